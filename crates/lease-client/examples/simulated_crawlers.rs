@@ -32,8 +32,8 @@ const PAGE: Traffic = Traffic {
     errors: 0,
     bytes: 50_000,
 };
-/// The leases of a crawler offer their exits together, at this interval. After an exchange a lease leaves out one offer,
-/// because real crawlers fetch ten pages through an exit, and the benchmark allows each lease one page a second.
+/// The interval at which all leases of a crawler offer their exits to the server for an exchange. After an exchange, a lease
+/// skips one offer. It then keeps the exit for ten pages, as real crawlers do, because the benchmark allows one page a second.
 const OFFER_INTERVAL: Duration = Duration::from_secs(5);
 
 type Failure = Box<dyn std::error::Error>;
@@ -62,13 +62,14 @@ async fn main() -> Result<(), Failure> {
     println!("ready");
 
     let stop = CancellationToken::new();
-    // Crawlers in separate processes would not be in step.
+    // The crawlers' offers are spread over the interval, because crawlers in separate processes would not be in step.
     let gap = OFFER_INTERVAL / u32::try_from(crawlers.len())?.max(1);
     let start = |(crawler, number): (Arc<Crawler>, u32)| {
         let first_offer = Instant::now() + OFFER_INTERVAL + gap * number;
         tokio::spawn(crawler.crawl(first_offer, stop.clone()))
     };
     let tasks: Vec<_> = crawlers.iter().cloned().zip(0..).map(start).collect();
+    // The crawlers run until the benchmark closes the input.
     tokio::io::copy(&mut tokio::io::stdin(), &mut tokio::io::sink()).await?;
     stop.cancel();
     let lost = try_join_all(tasks).await?.concat();
@@ -181,6 +182,7 @@ async fn rotate(
         let Some(grant) = lease.watch().borrow().grant().cloned() else {
             continue;
         };
+        // With `only_if_needed` off, the server may exchange the exit even if no other lease waits.
         let preview = lease.preview_offer(&grant, false).await;
         if preview.is_ok_and(|it| it.outcome != RotationOutcome::Kept) {
             let _exchange = in_use.lock().await;

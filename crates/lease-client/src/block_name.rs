@@ -4,11 +4,11 @@ use std::fmt;
 
 use crawl_api::lease_report::{MAX_BLOCK_CHARS, is_block_name};
 
-/// The name of a kind of block page, such as `aws-waf`. It holds its letters itself, so that a
-/// [`RateRefusal`](crate::RateRefusal) can be copied.
+/// The name of a kind of block page, such as `aws-waf`. It is an array instead of a `String`, so that
+/// [`RateRefusal`](crate::RateRefusal) can be `Copy`.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub struct BlockName {
-    /// The name is followed by spaces.
+    /// The name, padded with spaces at the end.
     letters: [u8; MAX_BLOCK_CHARS],
 }
 

@@ -1,4 +1,4 @@
-//! Requests to the lease API, with retries where they are safe.
+//! The [`LeaseClient`] and its requests to the lease API, with retries where they are safe.
 //!
 //! A create whose answer was lost is repeated: the object has a name or a request ID, so the server
 //! returns the same lease again. A refusal is repeated only if it may come from a kube-apiserver that is still starting.
@@ -51,7 +51,7 @@ pub(crate) const WATCH_PAUSE: BackoffPolicy = BackoffPolicy {
 };
 /// The time after which a batch or a shared watch that was refused is tried again, because the server or the role may change.
 pub(crate) const RETRY_REFUSED_AFTER: Duration = Duration::from_mins(5);
-/// The time after an outage in which a 401, 403 or 404 says nothing about the token, the role or the server. A
+/// The time after an outage in which a request is repeated although it has got a 401, 403 or 404. A
 /// kube-apiserver that has just started may not know its accounts, roles and aggregated APIs yet.
 const STARTUP_TIME: Duration = Duration::from_mins(2);
 /// How long after `waitSeconds` the server may still answer.
@@ -71,7 +71,9 @@ pub struct LeaseClient {
     /// Ends all those tasks when it is cancelled.
     pub(crate) closing: CancellationToken,
     pub(crate) release_queue: Arc<Mutex<ReleaseQueue>>,
+    /// The throttling state that all leases for the same site share.
     pub(crate) sites: Arc<Mutex<Sites>>,
+    /// Sends the reports and renewals of all held leases.
     pub(crate) outbox: Arc<Outbox>,
     pub(crate) shared_watch: Arc<SharedWatch>,
     /// Whether the program itself waits for the pace before each request.
@@ -130,7 +132,7 @@ impl LeaseClient {
     /// Uses this clock for renewals, pauses and time limits, instead of that of the system.
     pub fn with_clock(mut self, clock: Arc<dyn Clock>) -> Self {
         self.clock = clock;
-        // They keep times, which mean nothing on the clock of an earlier clone.
+        // These fields store times, so they cannot be shared with earlier clones, which have another clock.
         self.outbox = Arc::default();
         self.shared_watch = Arc::default();
         self.last_outage = Arc::default();
@@ -160,7 +162,7 @@ impl LeaseClient {
     }
 
     /// Waits until a lease that was just created is Bound. If it gets no proxy, deletes it and returns an error. A lease
-    /// that had a proxy before stays: a crawler may use it.
+    /// that had a proxy before is not deleted, because a crawler may still use it.
     pub async fn wait_until_bound(&self, lease: Lease, wait: Duration) -> Result<Lease, Error> {
         let name = lease.name().to_owned();
         let uid = lease.uid().map(str::to_owned);
@@ -208,7 +210,8 @@ impl LeaseClient {
             has_credentials = false;
             let change = self.changes(&lease).await.next().await;
             match change {
-                // In a full pool, others wait while we take over the slot, so we save the request that would read it again.
+                // The lease from the event is used without reading it again. In a full pool, others wait for the slot, so
+                // each request saved here counts.
                 Some(Some(newer)) if newer.phase() == LeasePhase::Bound => {
                     lease = newer;
                     continue;
@@ -329,7 +332,8 @@ impl LeaseClient {
         self.once("post", call).await
     }
 
-    /// Gives a lease whose exit works another one. If that takes longer than `wait`, the lease goes on waiting.
+    /// Replaces the exit of a lease without reporting a failure. If no other exit is free within `wait`, this returns an
+    /// error, and the lease stays Pending.
     pub async fn rotate(&self, name: &str, wait: Duration) -> Result<Lease, Error> {
         let report = LeaseReportSpec {
             result: ReportResult::Ok,
@@ -352,6 +356,7 @@ impl LeaseClient {
         (self.on_notice)(notice);
     }
 
+    /// Sends a notice if the lease's sticky session has got another exit.
     pub(crate) fn tell_if_moved(&self, lease: &Lease) {
         if let Some((_, message)) = lease.condition(SESSION_MOVED) {
             let message = message.to_owned();
@@ -382,7 +387,7 @@ impl LeaseClient {
                     earlier_error = Some(error);
                 },
                 Err(error) if self.may_be_starting(&error) && is_in_time(&error) => {},
-                // The caller must learn that the server may have carried out an earlier attempt.
+                // An earlier error is preferred, because it tells the caller that the server may have carried out that attempt.
                 Err(error) if error.status().is_none() => {
                     return Err(earlier_error.unwrap_or(error));
                 },

@@ -7,7 +7,7 @@ use crawl_api::lease::denial::LeaseDenial;
 use kube::core::Status;
 use runtime_kit::{chain, tls};
 
-/// An error of the lease client. None contains the password of a proxy.
+/// An error of the lease client. No error contains the password of a proxy.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
@@ -28,7 +28,7 @@ pub enum Error {
     /// No proxy became free in time, or the lease ended while it waited.
     #[error("lease {name} got no proxy: {reason}")]
     NotBound {
-        /// Of the lease.
+        /// The name of the lease.
         name: String,
         /// Reason and message of the condition `Bound`.
         reason: String,
@@ -36,7 +36,7 @@ pub enum Error {
     /// A held lease has ended.
     #[error("lease {name} is lost, its proxy may be used by others: {cause}")]
     Lost {
-        /// Of the lease.
+        /// The name of the lease.
         name: String,
         /// Why it has ended.
         cause: String,
@@ -44,7 +44,7 @@ pub enum Error {
     /// The response is not what the API promises.
     #[error("the server's answer for lease {name} {problem}")]
     InvalidAnswer {
-        /// Of the lease.
+        /// The name of the lease.
         name: String,
         /// What is wrong with the response.
         problem: String,
@@ -87,7 +87,7 @@ impl Error {
         }
     }
 
-    /// Stands for the answer to an item that was not sent, or that has to be sent again.
+    /// The error for a report or a renewal that was not sent, or that has to be sent again.
     pub(crate) const NO_ANSWER: Self = Self::Timeout(Duration::ZERO);
 
     pub(crate) fn code(&self) -> Option<u16> {
@@ -99,7 +99,8 @@ impl Error {
         self.is_retryable() || self.status().is_none()
     }
 
-    /// Whether a starting kube-apiserver refuses requests in this way. Only the lease API knows quotas and missing leases.
+    /// Whether this refusal could come from a kube-apiserver that is still starting. An exceeded quota or a missing lease
+    /// cannot, because only the lease API reports those.
     pub(crate) fn may_be_from_start(&self) -> bool {
         self.status().is_some_and(|status| match status.code {
             401 | 403 => self.denial().is_none(),
@@ -119,7 +120,8 @@ impl Error {
         Duration::from_secs(details.map_or(0, |it| it.retry_after_seconds.into()))
     }
 
-    /// Copies the error of a batch for one of its items. The errors of kube cannot be cloned.
+    /// Copies the error of a failed batch, so that each report and renewal in it can get one. The errors of kube cannot be
+    /// cloned, so this builds a new error with the same text and of the same kind.
     pub(crate) fn duplicate(&self) -> Self {
         if let Self::Timeout(limit) = self {
             return Self::Timeout(*limit);

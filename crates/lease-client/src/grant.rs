@@ -1,4 +1,7 @@
 //! A [`Grant`] is the proxy that a lease has now, with everything that a client needs to use it.
+//!
+//! A held lease builds a new grant whenever it gets another proxy. The grant's [`Pacer`] throttles its requests, and gives
+//! each a *turn*, which is the permission to start.
 
 use std::sync::Arc;
 
@@ -33,10 +36,10 @@ pub struct Grant {
     pub can_rotate: bool,
     /// The name of the proxy's pool. Servers before 0.4.0 do not tell it.
     pub pool: Option<String>,
-    /// The pools after that one, for the last attempts at a page. They are in the namespace of the proxy.
+    /// The fallback pools that follow `pool`, for the last attempts at a page. They are in the namespace of the proxy.
     pub fallback_pools: Vec<String>,
-    /// The host and port of the proxy's health check. A CONNECT to it shows whether the proxy or the site has made another
-    /// one fail.
+    /// The host and port of the proxy's health check. If a CONNECT to a site fails, a CONNECT to this target shows
+    /// whether the proxy or the site is at fault.
     pub probe_target: Option<String>,
     /// Whether a lease of this namespace has recently got a page from the host of the target.
     pub host_has_worked: bool,
@@ -60,7 +63,7 @@ struct Pacing {
     turn: Turn,
 }
 
-/// Grants are equal if they have the same proxy, whichever request they are for.
+/// The comparison of grants ignores this part, so that they are equal whichever request they are for.
 impl PartialEq for Pacing {
     fn eq(&self, _: &Self) -> bool {
         true
@@ -78,7 +81,7 @@ impl Grant {
             .ok_or_else(|| invalid("has no status.proxy or status.lastToken"))?;
         let (endpoint, credentials) =
             parse_url(url).ok_or_else(|| invalid("has an invalid proxyURL"))?;
-        // A server that knows no pacing has dropped `keepsPace`.
+        // The grant gets a pacer only if the stored lease has `keepsPace`. A server that knows no pacing drops that field.
         let spec = &lease.typed.spec;
         let host = spec
             .target
@@ -145,7 +148,7 @@ impl Grant {
         self.pacing.turn
     }
 
-    /// Returns the grant for the request that has this turn. Turns differ only after a pause, so it is rarely copied.
+    /// Returns the grant for the request that has this turn. Turns differ only after a pause, so the grant is rarely copied.
     pub(crate) fn with_turn(mut self: Arc<Self>, turn: Turn) -> Arc<Self> {
         if turn != self.pacing.turn {
             Arc::make_mut(&mut self).pacing.turn = turn;
@@ -163,7 +166,7 @@ impl Grant {
         })
     }
 
-    /// Takes what can change in a stored lease while it keeps its proxy.
+    /// Returns a copy with the fields of `lease` that can change while it keeps its proxy.
     pub(crate) fn updated(&self, lease: &Lease) -> Self {
         let status = lease.typed.status.clone().unwrap_or_default();
         Self {

@@ -26,13 +26,13 @@ use crate::keeper::Keeper;
 use crate::outbox::{Purpose, Report};
 use crate::{Error, Grant, Lease, LeaseClient, Notice, Pacer, RateRefusal};
 
-/// How long to wait for the answer to a create that nobody wants any more.
+/// How long to wait for the answer to a create after the caller has dropped its future.
 const ABANDONED_CREATE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The shortest time that the report of a rate limit takes, so that it also slows down a program that does not wait for its
 /// turns.
 const MIN_WAIT_AFTER_REFUSAL: Duration = Duration::from_secs(1);
 
-/// What a held lease can be used for.
+/// The state of a held lease, which says whether it has a proxy.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LeaseState {
     /// It has a proxy.
@@ -70,7 +70,7 @@ impl LeaseClient {
     /// A lease with a target announces that it keeps the pace of its site. If you cannot call [`HeldLease::proxy`] before each
     /// request, set `spec.keeps_pace` to `Some(false)`.
     ///
-    /// In the demand of the pool, denied calls count once for each session, or else for each pod and site.
+    /// Denied calls count as demand for the pool, but only once for each session, or else for each pod and site.
     pub async fn hold(&self, spec: ProxyLeaseSpec) -> Result<HeldLease, Error> {
         self.hold_annotated(&spec, BTreeMap::new()).await
     }
@@ -109,6 +109,7 @@ impl LeaseClient {
         self.hold_object(object, spec).await
     }
 
+    /// Adds the label by which the client's shared watch finds its leases.
     fn add_label(&self, object: &mut DynamicObject) {
         let label = self.shared_watch.label.clone();
         object.labels_mut().insert(LABEL_CLIENT.to_owned(), label);
@@ -144,7 +145,7 @@ impl LeaseClient {
     ) -> Result<HeldLease, Error> {
         let name = object.name_any();
         let params = PostParams::default();
-        // If a delete overtook the create, the lease would stay.
+        // An abandoned create is still awaited for a while. If our delete arrived before it, the lease would stay.
         let too_late = async {
             abandoned.cancelled().await;
             self.clock.sleep(ABANDONED_CREATE_TIMEOUT).await;

@@ -71,10 +71,11 @@ pub(crate) struct Keeper {
     expires: parking_lot::Mutex<Duration>,
     pub(crate) state: watch::Sender<LeaseState>,
     pub(crate) mail: parking_lot::Mutex<Mail>,
-    /// The totals of the bindings that may still be counted for. The latest one is at the end.
+    /// The running request counts (*totals*) of each binding that may still get more. The latest binding is at the end.
     pub(crate) tallies: parking_lot::Mutex<Vec<Arc<Tally>>>,
-    /// Whether the lease has the label of this client, which promises the last totals.
+    /// Whether the lease has the label of this client. The server then expects a report with the final totals.
     has_label: bool,
+    /// Concludes from the program's calls which of its requests have succeeded.
     pub(crate) inference: parking_lot::Mutex<Inference>,
     /// Whether the last request about this lease has succeeded.
     pub(crate) in_contact: AtomicBool,
@@ -181,7 +182,7 @@ impl Keeper {
     /// Renews the lease until that is no longer possible, and returns why.
     async fn renew_until_lost(&self) -> Loss {
         let clock = &self.client.clock;
-        let left = || self.expires.lock().saturating_sub(clock.elapsed());
+        let time_left = || self.expires.lock().saturating_sub(clock.elapsed());
         let mut failures = 0;
         // The pause that the server has asked for with its last error.
         let mut retry_after = Duration::ZERO;
@@ -192,14 +193,14 @@ impl Keeper {
             // A regular renewal may leave a little early, so that it can join a batch.
             let (delay, early) = match failures {
                 0 => {
-                    let delay = renewal_delay(left());
+                    let delay = renewal_delay(time_left());
                     (delay, delay / 5)
                 },
-                _ => (RETRY.delay(failures).min(left()), Duration::ZERO),
+                _ => (RETRY.delay(failures).min(time_left()), Duration::ZERO),
             };
             let due = began + delay.max(asked_pause);
             let renewal = self.renew(due.saturating_sub(early), due, failures > 0);
-            let limit = left().max(delay + MIN_RENEWAL_TIMEOUT);
+            let limit = time_left().max(delay + MIN_RENEWAL_TIMEOUT);
             let (sent, renewed) = match self.client.within(limit, async { Ok(renewal.await) }).await
             {
                 Ok(renewed) => renewed,
@@ -215,7 +216,7 @@ impl Keeper {
                     failures = 0;
                     continue;
                 },
-                Err(error) if left().is_zero() => return Loss::NotRenewed(error),
+                Err(error) if time_left().is_zero() => return Loss::NotRenewed(error),
                 Err(error) => {
                     failures += 1;
                     retry_after = error.retry_after();
@@ -239,7 +240,8 @@ impl Keeper {
             {
                 pacer.adopt(status.pace);
             }
-            // A server that names no pool is too old to name the binding, so there its absence means nothing.
+            // An answer without a binding means that the lease has left its proxy. The exception is an old server, which
+            // names neither bindings nor pools.
             let has_left = status.binding.is_none() && grant.is_none_or(|it| it.pool.is_some());
             if let Some(deadline) = status.drain_deadline.filter(|_| !has_left)
                 && !drain_announced
@@ -303,7 +305,7 @@ impl Keeper {
 
     /// Publishes the changes of the lease until it ends, and returns why it has ended.
     async fn watch_until_lost(&self, mut lease: Lease) -> Loss {
-        let mut known = lease.typed.binding();
+        let mut published = lease.typed.binding();
         // The number of watches in a row that have ended soon. The pause before the next one grows with it.
         let mut short_watches = 0;
         // Whether the latest state could not be read or published.
@@ -311,7 +313,7 @@ impl Keeper {
         loop {
             let started = self.client.clock.elapsed();
             let watch = async {
-                // The shared watch outlasts an outage, but what has failed must be tried again.
+                // The shared watch does not end in an outage. So if we are behind, a timer ends it, and the lease is read again.
                 let retry = async {
                     if is_behind {
                         self.client.clock.sleep(WATCH_PAUSE.max).await;
@@ -322,7 +324,7 @@ impl Keeper {
                 let mut changes = pin!(self.client.changes(&lease).await.take_until(retry));
                 while let Some(change) = changes.next().await {
                     let changed = change.ok_or(Loss::Deleted)?;
-                    let is_published = self.observe(&changed, &mut known).await?;
+                    let is_published = self.observe(&changed, &mut published).await?;
                     if !is_published {
                         break;
                     }
@@ -351,7 +353,7 @@ impl Keeper {
             self.in_contact.store(read.is_ok(), Ordering::Relaxed);
             match read {
                 Ok(newer) => {
-                    match self.observe(&newer, &mut known).await {
+                    match self.observe(&newer, &mut published).await {
                         Ok(is_published) => is_behind = !is_published,
                         Err(cause) => return cause,
                     }
@@ -364,9 +366,13 @@ impl Keeper {
         }
     }
 
-    /// Publishes a state of the lease. `known` is the last binding that was published. Returns whether that worked, or
+    /// Publishes a state of the lease. `published` is the last binding that was published. Returns whether that worked, or
     /// why the lease is lost.
-    async fn observe(&self, lease: &Lease, known: &mut Option<LeaseBinding>) -> Result<bool, Loss> {
+    async fn observe(
+        &self,
+        lease: &Lease,
+        published: &mut Option<LeaseBinding>,
+    ) -> Result<bool, Loss> {
         if lease.uid() != self.uid.as_deref() {
             return Err(Loss::NameTaken);
         }
@@ -377,16 +383,19 @@ impl Keeper {
         };
         {
             // An event that still shows a binding from before a rotation is outdated.
-            let mut left = self.left_bindings.lock().await;
-            if binding.as_ref().is_some_and(|it| left.contains(it)) {
+            let mut ended_bindings = self.left_bindings.lock().await;
+            if binding
+                .as_ref()
+                .is_some_and(|it| ended_bindings.contains(it))
+            {
                 return Ok(true);
             }
-            if !left.is_empty() {
-                left.clear();
-                *known = self.grant().map(|grant| grant.binding.clone());
+            if !ended_bindings.is_empty() {
+                ended_bindings.clear();
+                *published = self.grant().map(|grant| grant.binding.clone());
             }
         }
-        if binding.is_some() && binding == *known {
+        if binding.is_some() && binding == *published {
             // A grant that was given up does not come back with an older event.
             self.update(|state| Some(state_of(lease, state.grant()?.updated(lease))));
             return Ok(true);
@@ -405,9 +414,9 @@ impl Keeper {
         let Some(Ok(grant)) = grant else {
             return Ok(false);
         };
-        *known = binding;
+        *published = binding;
         self.update(|_| Some(state_of(lease, grant)));
-        // Its time has begun again.
+        // The ttl begins again with a new proxy, and a renewal tells us when it ends.
         self.renew_now.notify_one();
         let name = self.name.clone();
         self.client.tell(Notice::OtherExit { lease: name });
@@ -426,7 +435,7 @@ impl Keeper {
                 let begins_drain =
                     matches!(state, LeaseState::Bound(_)) && matches!(new, LeaseState::Draining(_));
                 if begins_drain {
-                    // The answer to a renewal has the time that is left.
+                    // A renewal is sent at once, because its answer has the deadline of the drain.
                     self.renew_now.notify_one();
                 }
                 if let Some(old) = state.grant()
@@ -515,7 +524,7 @@ fn seconds(count: i32) -> Duration {
 
 /// Returns 40 to 50 % of the remaining time, at random, so that many leases are not renewed together.
 fn renewal_delay(remaining: Duration) -> Duration {
-    // The first delay of this policy is 10 to 20 %, which is taken from 60 %.
+    // The first delay of this policy is a random 10 to 20 % of the remaining time. It is subtracted from 60 %.
     let jitter = BackoffPolicy {
         base: remaining / 5,
         max: remaining / 5,

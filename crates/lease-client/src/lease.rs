@@ -45,7 +45,7 @@ impl Lease {
         self.object.metadata.uid.as_deref()
     }
 
-    /// `status.proxyURL`. It has the password after a create and after a wait.
+    /// `status.proxyURL`. It contains the password only if the lease was returned by a create, or by a wait for its proxy.
     pub fn proxy_url(&self) -> Result<&str, Error> {
         self.typed
             .status
@@ -68,7 +68,7 @@ impl Lease {
         Some((&found.reason, &found.message))
     }
 
-    /// Why it has no proxy.
+    /// Says why the lease has no proxy.
     pub(crate) fn reason(&self) -> String {
         self.condition(BOUND).map_or_else(
             || format!("it is {:?}", self.phase()),

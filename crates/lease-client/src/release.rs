@@ -25,10 +25,12 @@ pub(crate) struct ReleaseQueue {
     has_task: bool,
 }
 
+/// A lease whose delete has to be repeated.
 struct Release {
     name: String,
     uid: Option<String>,
-    /// This is locked while a delete is on its way, so that a create with the same name cannot overtake the delete.
+    /// Whether the delete needs no further attempt. It is locked while a delete is on its way, so that a create with the same
+    /// name cannot overtake the delete.
     is_done: tokio::sync::Mutex<bool>,
     first_refused_at: Mutex<Option<Duration>>,
 }
@@ -163,7 +165,8 @@ fn delete_params(uid: Option<&str>) -> DeleteParams {
     }
 }
 
-/// Turns the answer to a delete into a success if the lease is gone. A 404 for the whole API does not show that.
+/// Turns the answer to a delete into a success if the lease is gone. A 409 means that its name has another uid by now.
+/// A 404 for the whole API does not show that the lease is gone.
 fn accept_gone<T>(deleted: Result<T, Error>) -> Result<(), Error> {
     let is_gone = |error: &Error| {
         error

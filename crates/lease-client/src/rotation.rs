@@ -13,7 +13,7 @@ use crate::keeper::{Keeper, RETRY, state_of};
 use crate::outbox::{Purpose, Report};
 use crate::{Error, Grant, HeldLease, LeaseState};
 
-/// The time in which an offer must leave. The lease stands idle meanwhile, so it keeps its exit if the API is slower.
+/// The time in which an offer must leave. The lease is idle meanwhile, so after this time the offer is taken back.
 const DEPARTURE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The time for which an offer whose answer was lost is repeated. Then the lease goes on with its old exit.
 const OFFER_TIMEOUT: Duration = Duration::from_secs(20);
@@ -79,7 +79,8 @@ fn build_report(grant: &Grant, purpose: Purpose, request: RotationRequest) -> Re
 impl Keeper {
     /// Sends an offer, and publishes the state that follows from the answer.
     async fn offer_exit(&self, grant: &Grant, request: RotationRequest) -> Result<Rotation, Error> {
-        // The watch has to wait, because only the answer has the new exit's password and the time of its first request.
+        // This lock makes the lease's watch wait. Only the answer to the offer has the new exit's password and the time of
+        // its first request.
         let mut left_bindings = self.left_bindings.lock().await;
         if self.grant().is_none_or(|it| it.binding != grant.binding) {
             return Ok(Rotation::default());
@@ -90,19 +91,19 @@ impl Keeper {
         if rotation.outcome == RotationOutcome::Kept
             && status.binding.is_some_and(|it| it != grant.binding)
         {
-            // The server has forgotten the first attempt, so the watch has to bring the new exit.
+            // An earlier attempt has exchanged the exit, but the server has forgotten that. The watch will bring the new exit.
             rotation.outcome = RotationOutcome::Exchanged;
         }
-        if let Some((next, mut lease)) = rotation.lease.take().zip(self.crawl_lease.clone()) {
-            lease.typed.status = Some(*next);
-            let next = Grant::new(&self.client, &lease, lease.proxy_url()?)?;
-            if let Some(pacer) = next.pacer() {
+        if let Some((new_status, mut lease)) = rotation.lease.take().zip(self.crawl_lease.clone()) {
+            lease.typed.status = Some(*new_status);
+            let new_grant = Grant::new(&self.client, &lease, lease.proxy_url()?)?;
+            if let Some(pacer) = new_grant.pacer() {
                 let last_start = grant.pacer().and_then(|it| it.last_start());
                 pacer.continue_from(last_start.unwrap_or(began));
             }
             left_bindings.push(grant.binding.clone());
             self.restart_ttl(began);
-            self.update(|_| Some(state_of(&lease, next)));
+            self.update(|_| Some(state_of(&lease, new_grant)));
         } else if rotation.outcome == RotationOutcome::GaveWay {
             self.update(|_| Some(LeaseState::Lost("it has given way".to_owned())));
         } else if rotation.outcome != RotationOutcome::Kept {
@@ -131,6 +132,7 @@ impl Keeper {
             },
         };
         if let Some(pacer) = grant.pacer().filter(|_| answer.is_err()) {
+            // The offer may have been carried out, so the server has to confirm the lease's share of a ceiling.
             pacer.doubt_share();
             pacer.retry_report_after(None, RETRY.base);
         }

@@ -1,4 +1,7 @@
-//! One watch for all leases that have the label of a client. It keeps their latest states, so a reader may come at any time.
+//! One Kubernetes watch for all leases of a client, which finds them by the client's label.
+//!
+//! A *reader* follows one lease, for the task that holds it or waits for its proxy. The watch keeps the latest state of
+//! each lease, so a reader misses nothing if it begins late.
 
 use std::collections::HashMap;
 use std::pin::pin;
@@ -22,20 +25,20 @@ const IDLE_TIME: Duration = Duration::from_secs(30);
 pub(crate) struct SharedWatch {
     /// The value of [`LABEL_CLIENT`].
     pub(crate) label: String,
-    known: Mutex<Known>,
+    state: Mutex<WatchState>,
 }
 
 /// The state of the watch, and the leases that it has seen.
 #[derive(Default)]
-struct Known {
+struct WatchState {
     is_running: bool,
     is_failing: bool,
     /// Until this time, each lease has a watch of its own.
     refused_until: Duration,
-    /// `leases` are all that the client had at this resource version.
+    /// The resource version up to which `leases` is complete.
     version: u64,
     leases: HashMap<String, DynamicObject>,
-    /// By the name of the lease. If a sender is dropped, the streams of its readers end.
+    /// Wakes the readers of each lease, by its name. If a sender is dropped, the streams of its readers end.
     readers: HashMap<String, watch::Sender<()>>,
 }
 
@@ -50,7 +53,7 @@ impl Default for SharedWatch {
     fn default() -> Self {
         Self {
             label: LeaseClient::new_name(),
-            known: Mutex::default(),
+            state: Mutex::default(),
         }
     }
 }
@@ -63,34 +66,34 @@ impl SharedWatch {
 
     /// Whether the API is away, as far as this watch knows.
     pub(crate) fn is_failing(&self) -> bool {
-        self.known.lock().is_failing
+        self.state.lock().is_failing
     }
 
     fn record_list(&self, version: u64, leases: Vec<DynamicObject>) {
-        let mut known = self.known.lock();
-        if version < known.version {
-            // The store was restored, so the versions that the readers know mean nothing any more.
-            known.readers.clear();
+        let mut state = self.state.lock();
+        if version < state.version {
+            // The store was restored, so the versions that the readers have seen mean nothing any more.
+            state.readers.clear();
         }
-        known.version = version;
-        known.is_failing = false;
-        known.leases = leases.into_iter().map(|it| (it.name_any(), it)).collect();
-        for reader in known.readers.values() {
+        state.version = version;
+        state.is_failing = false;
+        state.leases = leases.into_iter().map(|it| (it.name_any(), it)).collect();
+        for reader in state.readers.values() {
             reader.send_replace(());
         }
     }
 
     fn record_event(&self, lease: DynamicObject, presence: Presence) {
         let name = lease.name_any();
-        let mut known = self.known.lock();
-        known.version = known.version.max(version_of(&lease).unwrap_or(0));
-        if let Some(reader) = known.readers.get(&name) {
+        let mut state = self.state.lock();
+        state.version = state.version.max(version_of(&lease).unwrap_or(0));
+        if let Some(reader) = state.readers.get(&name) {
             reader.send_replace(());
         }
         if presence == Presence::Exists {
-            known.leases.insert(name, lease);
+            state.leases.insert(name, lease);
         } else {
-            known.leases.remove(&name);
+            state.leases.remove(&name);
         }
     }
 }
@@ -112,21 +115,21 @@ impl Reader {
     async fn next(mut self) -> Option<(Option<Lease>, Self)> {
         loop {
             {
-                let known = self.client.shared_watch.known.lock();
-                let latest = known.leases.get(&self.name);
+                let state = self.client.shared_watch.state.lock();
+                let latest = state.leases.get(&self.name);
                 match latest.and_then(|it| Some((it, version_of(it)?))) {
                     Some((lease, version)) if version > self.version => {
                         let lease = Lease::new(lease.clone()).ok()?;
-                        drop(known);
+                        drop(state);
                         return Some((Some(lease), Self { version, ..self }));
                     },
-                    None if known.version >= self.version => break,
+                    None if state.version >= self.version => break,
                     Some(_) | None => {},
                 }
             }
             self.changes.changed().await.ok()?;
         }
-        // A lease also leaves the watch if somebody removes its label.
+        // The lease has left the watch. A request shows whether it was deleted, or whether somebody has removed its label.
         let error = self.client.get(&self.name).await.err()?;
         let is_deleted = error.status().is_some_and(is_object_missing);
         is_deleted.then_some((None, self))
@@ -140,16 +143,16 @@ impl LeaseClient {
         lease: &Lease,
     ) -> Option<BoxStream<'static, Option<Lease>>> {
         let version = version_of(&lease.object).filter(|_| self.shared_watch.covers(lease))?;
-        let mut known = self.shared_watch.known.lock();
-        if self.closing.is_cancelled() || self.clock.elapsed() < known.refused_until {
+        let mut state = self.shared_watch.state.lock();
+        if self.closing.is_cancelled() || self.clock.elapsed() < state.refused_until {
             return None;
         }
-        if !known.is_running {
-            known.is_running = true;
+        if !state.is_running {
+            state.is_running = true;
             tokio::spawn(self.clone().run_shared_watch());
         }
         let name = lease.name().to_owned();
-        let changes = known.readers.entry(name.clone()).or_default().subscribe();
+        let changes = state.readers.entry(name.clone()).or_default().subscribe();
         let reader = Reader {
             client: self.clone(),
             name,
@@ -168,12 +171,12 @@ impl LeaseClient {
                 () = self.closing.cancelled() => Some(Duration::ZERO),
                 () = self.clock.sleep(IDLE_TIME) => None,
             };
-            let mut known = self.shared_watch.known.lock();
-            known.readers.retain(|_, it| !it.is_closed());
-            if refused_until.is_some() || known.readers.is_empty() {
-                *known = Known {
+            let mut state = self.shared_watch.state.lock();
+            state.readers.retain(|_, it| !it.is_closed());
+            if refused_until.is_some() || state.readers.is_empty() {
+                *state = WatchState {
                     refused_until: refused_until.unwrap_or_default(),
-                    ..Known::default()
+                    ..WatchState::default()
                 };
                 return;
             }
@@ -182,18 +185,19 @@ impl LeaseClient {
 
     /// Lists and watches again and again, and returns only if the server does not allow that.
     async fn watch_until_refused(&self) {
+        // The number of watches in a row that have failed or ended soon. The pause before the next one grows with it.
         let mut short_watches = 0;
         loop {
             let started = self.clock.elapsed();
             let error = self.list_and_watch().await.err();
-            let has_worked = self.shared_watch.known.lock().version > 0;
+            let has_worked = self.shared_watch.state.lock().version > 0;
             if let Some(error) = &error {
                 let is_refused = error.is_denied() || error.code() == Some(405);
                 if is_refused && !(has_worked && self.may_be_starting(error)) {
                     return;
                 }
             }
-            self.shared_watch.known.lock().is_failing = error.is_some();
+            self.shared_watch.state.lock().is_failing = error.is_some();
             if error.is_none() && self.clock.elapsed() > started + WATCH_PAUSE.max {
                 // The server ends each watch after some minutes.
                 short_watches = 0;

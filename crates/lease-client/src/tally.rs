@@ -120,7 +120,7 @@ impl Tally {
         state.sequence > 0 || state.totals != Sums::default()
     }
 
-    /// Whether the server lacks something.
+    /// Whether the server lacks some counts, or has yet to hear that they are the last ones.
     pub(crate) fn has_news(&self) -> bool {
         let state = self.state.lock();
         state.owes_last || state.totals != state.acknowledged
@@ -143,8 +143,8 @@ impl Tally {
         self.state.lock().owes_last
     }
 
-    /// Builds the sender of a report. A repeated report keeps the number that it had `earlier`, unless it has failed and a
-    /// later one has succeeded: the server would then take it for done.
+    /// Builds the sender of a report. A repeated report keeps the sequence number of its `earlier` sender. But if the server
+    /// has answered a later report meanwhile, it gets a new number, because the server would ignore the old one.
     pub(crate) fn sender(&self, earlier: Option<&Sender>, has_totals: bool) -> Sender {
         let mut state = self.state.lock();
         let kept = earlier.filter(|it| it.sequence > state.answered);
@@ -161,7 +161,7 @@ impl Tally {
         sender
     }
 
-    /// Records the answer to a report. Only a server that `has_read` the sender has its totals now.
+    /// Records the answer to a report. The totals count as delivered only if the server `has_read` the sender.
     pub(crate) fn acknowledge(&self, sender: &Sender, has_read: bool) {
         let mut state = self.state.lock();
         state.owes_last &= !sender.last;
@@ -179,14 +179,15 @@ impl Tally {
         state.owes_last = false;
     }
 
-    /// Returns what the server lacks, for one that reads no totals.
+    /// Returns the counts that have not been delivered yet. They are sent to an old server, which reads no totals.
     pub(crate) fn increments(&self) -> Option<RequestCounts> {
         let state = self.state.lock();
         let growth = state.totals.join(state.acknowledged, i64::saturating_sub);
         (growth != Sums::default()).then(|| growth.counts())
     }
 
-    /// Takes increments that have been counted out of the totals, so that an upgraded server does not count them again.
+    /// Subtracts the increments that an old server has counted from the totals, so that it does not count them again after
+    /// an upgrade.
     pub(crate) fn subtract(&self, counted: RequestCounts) {
         let mut state = self.state.lock();
         state.totals = state.totals.join(Sums::of(counted), i64::saturating_sub);

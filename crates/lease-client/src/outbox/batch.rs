@@ -17,7 +17,7 @@ use super::report::Purpose;
 use crate::client::{renewal_body, report_body};
 use crate::{Error, LeaseClient, Notice};
 
-/// The number of different warnings that are remembered, so that each is told once.
+/// The number of different warnings that are remembered, so that the program gets each only once.
 const MAX_WARNINGS: usize = 64;
 
 /// The server's response, with one item for each that was sent, in the same order.
@@ -51,8 +51,8 @@ impl Item {
     }
 }
 
-/// Sends one batch within `limit`, and returns the answers for each parcel. `warnings` has those that the program has been
-/// told.
+/// Sends one batch within `limit`, and returns the answers for each parcel. `warnings` has the server's warnings that
+/// the program has already got.
 pub(super) async fn send(
     client: &LeaseClient,
     parcels: &mut [Parcel],
@@ -63,6 +63,7 @@ pub(super) async fn send(
     for parcel in &mut *parcels {
         let name = &parcel.keeper.name;
         for report in &mut parcel.reports {
+            // Sealing gives the report its sequence number and the lease's latest request counts.
             let body = report_body(report.seal());
             let dry_run = report.is_dry_run();
             items.push(
@@ -91,16 +92,16 @@ pub(super) async fn send(
 fn read_answers(
     parcel: &Parcel,
     items: &mut impl Iterator<Item = Item>,
-    told: &mut HashSet<String>,
+    seen_warnings: &mut HashSet<String>,
 ) -> ParcelAnswers {
     let keeper = &parcel.keeper;
     let mut answers = ParcelAnswers::default();
     let mut tell = |item: &Item| {
         for text in &item.warnings {
-            if told.len() >= MAX_WARNINGS {
-                told.clear();
+            if seen_warnings.len() >= MAX_WARNINGS {
+                seen_warnings.clear();
             }
-            let is_new = told.insert(text.clone());
+            let is_new = seen_warnings.insert(text.clone());
             if is_new {
                 let text = single_line(text);
                 keeper.client.tell(Notice::Warning { text });

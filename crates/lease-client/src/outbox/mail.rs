@@ -26,10 +26,10 @@ const MAX_REPORT_DELAY: Duration = Duration::from_mins(10);
 /// The reports and the renewal of one lease that have not left yet.
 #[derive(Debug, Default)]
 pub(crate) struct Mail {
-    /// Repeats come first.
+    /// The waiting reports. Those that are being repeated come first.
     reports: Vec<Report>,
     renewal: Option<Renewal>,
-    /// Those who wait until everything is delivered. They go on when their sender is dropped.
+    /// One sender for each caller of `deliver_all`. Dropping it tells that caller that everything has been delivered.
     deliveries: Vec<oneshot::Sender<()>>,
     /// The length of the present streak of parcels in which a report has failed.
     failures: u32,
@@ -71,17 +71,19 @@ impl Mail {
         self.renewal.take_if(|it| it.reply.is_closed());
     }
 
+    /// Whether reports are held back after a failure.
     fn is_pausing(&self, now: Duration) -> bool {
         self.retry_at.is_some_and(|at| now < at)
     }
 
-    /// Only one report with a pace is built at a time, so that its answers come in their order.
+    /// Whether a report about the pace may be added. Only one may wait at a time, so that the answers come in order.
     fn may_report_pace(&self) -> bool {
         !self.reports.iter().any(Report::keeps_pace)
     }
 }
 
 impl Keeper {
+    /// Changes the mail, and wakes the task that sends it.
     fn change_mail<T>(&self, change: impl FnOnce(&mut Mail) -> T) -> T {
         let result = change(&mut self.mail.lock());
         self.client.outbox.wake.notify_one();
@@ -179,6 +181,7 @@ impl Keeper {
     pub(super) fn due(&self, gaps: Gaps) -> Option<Duration> {
         let mut mail = self.mail.lock();
         mail.drop_unwanted();
+        // `gaps` has the earliest times for a pressing batch and for a routine one.
         let grant = self.grant().filter(|_| mail.may_report_pace());
         let pace = grant.and_then(|grant| {
             let (time, is_pressing) = grant.pacer()?.next_report()?;
@@ -251,7 +254,7 @@ impl Keeper {
         let grant = self.grant();
         let reports = &mut mail.reports;
         let pacer = grant.as_ref().and_then(|it| it.pacer());
-        // A refused exit stays until the server has judged it.
+        // An exit with a refusal is not offered, because the server has to judge that refusal first.
         if pacer.is_some_and(|it| it.has_unreported_refusal())
             || reports.iter().any(Report::has_refusal)
         {
@@ -273,7 +276,7 @@ impl Keeper {
             && is_due
             && mail.may_report_pace()
         {
-            // It comes before a report that may end the binding.
+            // The pace goes before all new reports, because one of them may end the binding.
             let index = mail.reports.partition_point(Report::is_repeat);
             mail.reports.insert(index, Report::of_pace(grant));
         }

@@ -59,7 +59,9 @@ pub(crate) struct Outbox {
 /// The earliest times at which the next batch may leave, unless somebody waits for it.
 #[derive(Clone, Copy, Default)]
 struct Gaps {
+    /// For a batch with refusals or offers.
     short: Duration,
+    /// For any other batch.
     routine: Duration,
 }
 
@@ -67,11 +69,13 @@ struct Gaps {
 #[derive(Clone, Copy)]
 struct Round {
     now: Duration,
+    /// Whether the parcels travel in one batch, and not as single requests.
     is_batch: bool,
+    /// Whether totals that have changed are sent along.
     takes_totals: bool,
 }
 
-/// The state of the task. It outlasts times without a lease.
+/// The state of the task that sends the batches. It is kept while the client has no lease and the task does not run.
 #[derive(Default)]
 struct Courier {
     gaps: Gaps,
@@ -85,6 +89,7 @@ struct Courier {
     /// Until this time, items are sent as single requests.
     refused_until: Duration,
     singles: Singles,
+    /// The server's warnings that the program has already got.
     warnings: HashSet<String>,
 }
 
@@ -110,6 +115,7 @@ impl Outbox {
         join_all(ended.map(|it| it.deliver_all())).await;
     }
 
+    /// The task that sends each batch when it is due. It ends when no lease is left.
     async fn run(self: Arc<Self>, client: LeaseClient) {
         let mut courier = self.courier.lock().await;
         loop {
@@ -136,8 +142,8 @@ impl Outbox {
 }
 
 impl Courier {
-    /// Returns when the next batch has to leave. Counting does not wake the task, so that is never later than the next look
-    /// at the totals.
+    /// Returns when the next batch has to leave. That is never later than the next check of the totals, because a
+    /// lease does not wake the task when it counts a request.
     fn next_departure(&mut self, keepers: &[Arc<Keeper>], now: Duration) -> Duration {
         if self.resume_at > 0 {
             return self.retry_at;

@@ -19,7 +19,7 @@ use crate::pace::{Pacer, PendingReport, RateRefusal};
 use crate::tally::Tally;
 use crate::{Error, Grant};
 
-/// The number of attempts after which whoever waits for a report gets the error. Only a refusal is repeated further.
+/// The number of attempts after which whoever waits for a report gets the error. The report of a refusal may still be repeated.
 const AWAITED_ATTEMPTS: u32 = 2;
 
 type ReportAnswer = Result<LeaseReportStatus, Error>;
@@ -31,7 +31,7 @@ pub(crate) enum Purpose {
     Awaited,
     /// The program has left the report to the next batch.
     Background,
-    /// It asks what an offer would bring.
+    /// It asks what the server would do with an offer, and changes nothing.
     DryRun,
     /// It offers the exit.
     Offer,
@@ -50,7 +50,7 @@ pub(crate) struct Report {
     pacer: Option<Arc<Pacer>>,
     spec: LeaseReportSpec,
     refusal: Option<RateRefusal>,
-    /// When this is dropped, the requests that wait for the answer to the refusal go on.
+    /// The pacer's part of this report. Dropping it wakes the requests that wait for the answer to the refusal.
     pending: Option<PendingReport>,
     reply: Option<oneshot::Sender<ReportAnswer>>,
     failures: u32,
@@ -61,6 +61,7 @@ pub(crate) struct Report {
 #[derive(Clone, Copy)]
 pub(super) struct RepeatFacts {
     pub(super) now: Duration,
+    /// How long the pacer waits before its next report.
     pub(super) pace_delay: Duration,
     /// Whether the server recognises a repeat.
     pub(super) is_safe: bool,
@@ -224,6 +225,7 @@ impl Report {
     /// Whether an answer shows that the lease does not have the proxy of this report any more.
     fn has_left(&self, status: &LeaseReportStatus) -> bool {
         let is_bound = status.phase == Some(LeasePhase::Bound);
+        // A server that returns the sequence number also names the lease's binding. An older one has only the phase.
         if status.sequence.is_some() {
             let is_other = |binding| binding != &self.tally.binding;
             return !is_bound || status.binding.as_ref().is_some_and(is_other);
@@ -255,7 +257,7 @@ impl Report {
         }
         let is_paced = self.spec.pace.is_some() && self.keeps_pace();
         if !self.is_dry_run() && self.has_left(&status) {
-            // Whoever has offered the exit publishes what the lease has got for it.
+            // After a successful offer, the caller that waits for the answer publishes the lease's new state.
             let has_lost_exit = outcome(&status).is_some_and(|it| it != RotationOutcome::Kept);
             let caller_publishes =
                 self.purpose == Purpose::Offer && has_lost_exit && self.is_awaited();
@@ -304,7 +306,7 @@ impl Report {
         if is_final(&error) && self.purpose == Purpose::Totals {
             self.tally.abandon();
         }
-        // A report that is invalid says nothing about the lease.
+        // Only a 404 or a 410 shows that the binding has ended. Other final errors may just mean an invalid report.
         if is_final(&error) && matches!(error.code(), Some(404 | 410)) && self.keeps_pace() {
             keeper.give_up(&self.tally.binding);
         }
@@ -321,9 +323,9 @@ impl Report {
     /// Whether the report is sent again after this error.
     fn should_repeat(&self, error: &Error, retry: RepeatFacts) -> bool {
         match self.purpose {
-            // The next totals contain these.
+            // Lost totals are part of the next ones, and a dry run changes nothing.
             Purpose::Totals | Purpose::DryRun => false,
-            // Any server exchanges an exit only once, because the offer names its binding.
+            // An offer is always safe to repeat: it names its binding, so even an old server exchanges the exit only once.
             Purpose::Offer => {
                 self.is_repeat() || (error.is_retryable() && error.code() != Some(429))
             },

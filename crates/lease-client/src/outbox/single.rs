@@ -20,6 +20,7 @@ use crate::client::report_body;
 use crate::keeper::Keeper;
 use crate::tally::{Tally, sum};
 
+/// Sends single requests, and remembers what the server supports.
 #[derive(Default)]
 pub(super) struct Singles {
     /// Whether reports reach a server that reads their sender. It is `None` while that is unknown.
@@ -31,8 +32,11 @@ impl Singles {
     pub(super) fn record_batch(&self, refusal: Option<u16>) {
         let mut reads_sender = self.reads_sender.lock();
         *reads_sender = match (refusal, *reads_sender) {
+            // A server that accepts batches also reads the sender.
             (None, _) | (_, Some(true)) => Some(true),
+            // A role that forbids batches says nothing about the server's version.
             (Some(403), _) => None,
+            // Any other refusal comes from an old server.
             (Some(_), _) => Some(false),
         };
     }
@@ -42,8 +46,8 @@ impl Singles {
         *self.reads_sender.lock() != Some(false)
     }
 
-    /// Whether the server takes totals. One before 0.4.0, which names no pool, would count a report with only totals as a
-    /// page, so it is never tried there.
+    /// Whether the server takes totals. While that is unknown, we try it if the server has named the proxy's pool. A
+    /// server before 0.4.0 names none, and would count a report with only totals as a page.
     fn takes_totals(&self, tally: &Tally) -> bool {
         self.reads_sender.lock().unwrap_or(tally.has_pool)
     }
@@ -69,7 +73,8 @@ impl Singles {
         answers
     }
 
-    /// Sends a report if the server takes the counts from it. Otherwise a renewal has to carry them.
+    /// Delivers the totals in a report if the server takes them from there, and otherwise in a renewal. `is_renewed` says
+    /// that the parcel has a renewal anyway.
     async fn send_totals(
         &self,
         keeper: &Keeper,
@@ -79,7 +84,7 @@ impl Singles {
         let tally = Arc::clone(&report.tally);
         let status = LeaseReportStatus::default();
         if !is_renewed && !keeper.has_ended() {
-            // They were meant for a batch, and can wait for the next renewal.
+            // These totals were meant for a batch, and can wait for the next renewal.
             return Ok(status);
         }
         let is_only_way = !is_renewed && tally.has_pool && tally.increments().is_some();
@@ -137,7 +142,8 @@ impl Singles {
         if !report.is_dry_run() {
             *self.reads_sender.lock() = Some(status.sequence.is_some());
         }
-        // The counts of an offer count only if it ends the binding. If a repeat finds it ended, the first attempt has done that.
+        // The server takes the counts in an offer only if that offer ends the binding. If a repeated offer finds the binding
+        // ended, its first attempt has ended it, and was counted.
         let have_counted = match &status.rotation {
             Some(rotation) => rotation.outcome != RotationOutcome::Kept,
             None => !is_offer || report.is_repeat(),

@@ -33,7 +33,8 @@ impl Gate {
         self.last_start.map_or(Duration::ZERO, after)
     }
 
-    /// Records that a request starts. Timers are always a little late, so up to a tenth of an interval is made up for.
+    /// Records that a request starts. Timers always fire a little late, which would lower the rate. So a start counts as
+    /// on time if it is late by up to a tenth of an interval.
     pub(super) fn start(&mut self, now: Duration) {
         let earliest = now.saturating_sub(self.interval() / 10);
         self.last_start = Some(self.next_start().max(earliest));
@@ -56,6 +57,7 @@ mod tests {
             assert_eq!(gate.next_start(), ms(next));
         }
         gate.set_share(2, None);
+        // Four requests a second are 250 ms apart, and the last start counted as 4990.
         assert_eq!(gate.next_start(), ms(5240));
     }
 }

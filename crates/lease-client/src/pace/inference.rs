@@ -1,4 +1,5 @@
-//! Concludes from the calls of a program what has become of its requests.
+//! Infers which requests of a program have succeeded, from its calls to a held lease. The server needs the number of
+//! successes to learn a site's rate limit.
 //!
 //! Programs ask for the proxy before each request, which is called taking a *turn*, and they report failures. Few count their
 //! successes. So each turn counts as a success when the next one is taken, and each failure takes one success back.
@@ -27,9 +28,9 @@ impl Inference {
     pub(crate) fn record_results(&mut self, responses: u64, failures: u64) -> bool {
         self.responses += responses;
         self.failures += failures;
-        let is_news = !self.has_skipped_turns && self.responses > 2 * self.turns;
-        self.has_skipped_turns |= is_news;
-        is_news
+        let is_newly_noticed = !self.has_skipped_turns && self.responses > 2 * self.turns;
+        self.has_skipped_turns |= is_newly_noticed;
+        is_newly_noticed
     }
 
     /// Whether the program seems to ask for a turn before each request.
@@ -49,6 +50,7 @@ mod tests {
         assert!(inference.record_turn());
         assert!(inference.record_turn());
         for _ in 0..5 {
+            // One response, which is a failure. The next turn therefore adds no success.
             assert!(!inference.record_results(1, 1));
             assert!(!inference.record_turn());
         }

@@ -3,10 +3,10 @@
 //!
 //! | module | job |
 //! |---|---|
-//! | [`timekeeper`] | the rule for one exit: when a request may start, and what to report when. It is pure |
-//! | [`gate`] | the rule for all leases of a site under a ceiling. It is pure, too |
+//! | [`timekeeper`] | the rule for one exit: when a request may start, and what to report when. It does no I/O |
+//! | [`gate`] | the rule for all leases of a site under a ceiling. It does no I/O either |
 //! | [`pacer`] | lets requests wait for their turn by these rules |
-//! | [`inference`] | concludes from the calls of a program what has become of its requests |
+//! | [`inference`] | infers from the calls of a program which of its requests have succeeded |
 
 mod gate;
 mod inference;

@@ -38,12 +38,12 @@ pub(crate) struct Sites {
 #[derive(Default)]
 struct Site {
     pacers: Mutex<Vec<Weak<Pacer>>>,
-    /// It is locked after the timekeeper of a lease, and never before.
+    /// Spaces the requests under a ceiling. To avoid a deadlock, lock it after the timekeeper of a lease, and never before.
     gate: Mutex<Gate>,
-    /// The request that is next at the gate holds this.
+    /// The queue of the requests that wait for the gate. The first one holds the lock.
     gate_queue: tokio::sync::Mutex<()>,
     gate_changed: Notify,
-    /// When a request has last worked through any of them.
+    /// When a request has last worked through any lease for the site.
     worked_at: Mutex<Duration>,
     /// Since when all their paces have had the rate 0, without a notice.
     no_share_since: Mutex<Option<Duration>>,
@@ -93,7 +93,7 @@ impl Sites {
 /// Only programs that have called [`LeaseClient::with_manual_turns`](crate::LeaseClient::with_manual_turns) need it.
 pub struct Pacer {
     domain: String,
-    /// Identifies it at the gate.
+    /// Identifies this pacer's share at the gate.
     number: u64,
     can_pause: bool,
     clock: Arc<dyn Clock>,
@@ -114,7 +114,7 @@ struct RefusalAnswer {
     status: LeaseReportStatus,
     /// The turn that follows the pause of that refusal.
     turn: Turn,
-    /// A further report is on its way. Its answer is worth waiting for even if the lease has lost the proxy because of it.
+    /// Whether a further report is on its way. Callers wait for its answer even if that report costs the lease its proxy.
     is_expected: bool,
 }
 
@@ -442,7 +442,8 @@ impl Pacer {
         self.timekeeper.lock().last_start
     }
 
-    /// Under a ceiling, the first interval begins with the last request through the lease's previous exit.
+    /// Sets the time of the last request through the lease's previous exit. Under a ceiling, the first request through this
+    /// exit waits for one interval after that time.
     pub(crate) fn continue_from(&self, last_start: Duration) {
         self.timekeeper.lock().granted_at = last_start;
     }
@@ -511,6 +512,7 @@ impl Pacer {
         }
     }
 
+    /// Schedules another report after one has failed. `refusal` is the refusal that the server still has to hear of.
     pub(crate) fn retry_report_after(&self, refusal: Option<RateRefusal>, delay: Duration) {
         let retry_at = self.clock.elapsed() + delay;
         self.timekeeper
@@ -555,6 +557,7 @@ mod tests {
         pace
     }
 
+    /// Returns a simulated clock, and one pacer for each domain. They all belong to the same client.
     fn pacers<const COUNT: usize>(domains: [&str; COUNT]) -> (SteppedClock, [Arc<Pacer>; COUNT]) {
         let clock = SteppedClock::new(Timestamp::UNIX_EPOCH);
         let mut sites = Sites::default();
@@ -573,6 +576,7 @@ mod tests {
         assert!(pacers[0].try_turn().is_some());
         let mut second = pin!(pacers[1].wait_for_turn());
         assert_eq!((&mut second).now_or_never(), None);
+        // Together the two leases may start two requests a second.
         clock.advance(Duration::from_millis(500));
         assert!(second.await.is_some());
     }
@@ -659,6 +663,7 @@ mod tests {
         let (_clock, pacers) = pacers(["a.example", "a.example", "b.example"]);
         pacers[0].adopt(Some(share_of_ceiling(1.0)));
         let due = pacers.map(|pacer| pacer.next_report().map(|(time, _)| time.as_secs()));
+        // The first lease reports when its pace says so, the second at once, and the lease for another site never.
         assert_eq!(due, [Some(60), Some(0), None]);
     }
 }

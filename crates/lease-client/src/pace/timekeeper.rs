@@ -1,4 +1,5 @@
-//! When a request may start through one exit, and what to tell the server. All times are arguments, from a monotonic clock.
+//! Decides when a request may start through one exit, and what to report to the server. The `Pacer` calls it, and passes in
+//! all times, which come from a monotonic clock.
 //!
 //! A *turn* is the permission to start one request. After a refusal the exit *pauses*, and the first request after the
 //! pause is a *probe*, for whose result the others wait. A request is *held back* if it has to wait for its turn.
@@ -49,9 +50,10 @@ pub struct RateRefusal {
     pub(crate) keeps_exit: bool,
     /// The lease takes a free exit if it is refused again after a pause.
     pub(crate) may_move: bool,
-    /// It is `None` if the program has decided that the refusal is a rate limit.
+    /// The facts from which the server decides what kind of refusal this is. It is `None` if the program has decided that
+    /// it is a rate limit.
     evidence: Option<Evidence>,
-    /// The program has several exits, so this lease need not stay for a first pause.
+    /// Whether the program has compared several exits. The lease may then leave this exit without waiting for a pause.
     is_compared: bool,
     block: Option<BlockName>,
 }
@@ -106,8 +108,8 @@ impl RateRefusal {
         self.retry_after() > Some(MAX_PAUSE)
     }
 
-    /// Returns the pause that the site asks for. A long one that was only observed is left to the server, because one page
-    /// may ask everybody for it.
+    /// Returns the pause that the site asks for. For an observed refusal, a pause above `MAX_PAUSE` is left to the server,
+    /// because a single page may give that answer to every exit.
     fn retry_after(self) -> Option<Duration> {
         let asked = Duration::from_secs(self.retry_after_seconds?.into());
         (self.evidence.is_none() || asked <= MAX_PAUSE).then_some(asked)
@@ -162,7 +164,7 @@ pub(super) struct Timekeeper {
     pauses: u32,
     /// The number of refusals since the last success.
     refusal_streak: u32,
-    /// When the first of them came.
+    /// When the first of these refusals came.
     refused_since: Duration,
     /// Until then, requests wait for the result of the first one after a pause.
     probed_until: Duration,
@@ -274,7 +276,7 @@ impl Timekeeper {
         self.held_back || self.reported_held_back == Some(true)
     }
 
-    /// A request has to wait. [`Self::end_wait`] must follow.
+    /// Records that a request has to wait. [`Self::end_wait`] must follow.
     pub(super) fn begin_wait(&mut self, now: Duration) {
         self.waiting += 1;
         self.held_back = true;
@@ -287,7 +289,7 @@ impl Timekeeper {
         self.waiting -= 1;
     }
 
-    /// A request starts. The caller has checked [`Self::next_start`].
+    /// Records that a request starts. The caller has checked [`Self::next_start`].
     pub(super) fn start(&mut self, now: Duration) -> Turn {
         let reports_regularly = self.has_pace() && self.reported_held_back.is_some();
         let was_idle = self.last_start.is_none_or(|last| now > last + IDLE_GAP);
@@ -296,7 +298,8 @@ impl Timekeeper {
             self.successes = 0;
             self.has_good_page = false;
         }
-        // A program that counts pages may need a second request to judge the first. Some sites count refused ones too.
+        // Usually only the first request after a pause is a probe. For a program that counts pages, every request is a probe
+        // until one has worked: it may need a second request to judge the first, and some sites count refused requests too.
         let is_probe = self.counts_pages || self.latest_turn != self.present_turn();
         if self.refusal_streak > 0 && is_probe {
             self.probed_until = now + PROBE_TIME;
@@ -321,8 +324,8 @@ impl Timekeeper {
         self.tunnels.get_or_insert(0);
     }
 
-    /// Counts a tunnel. Nobody will report that a tunnel works. So the first one after a pause ends the refusals, and
-    /// pauses do not grow. Returns whether it has done that.
+    /// Counts a tunnel, and returns whether this ends the refusals of the exit. Nobody will report that a tunnel works, so the
+    /// first tunnel after a pause counts as a success. Otherwise the pauses would keep growing.
     pub(super) fn record_tunnel(&mut self, turn: Turn, now: Duration) -> bool {
         self.tunnels = Some((self.tunnels.unwrap_or(0) + 1).min(MAX_SUCCESSES));
         let is_first = self.refusal_streak > 0 && turn == self.present_turn();
@@ -366,6 +369,7 @@ impl Timekeeper {
         refusal: RateRefusal,
         now: Duration,
     ) -> bool {
+        // If the exit has worked again since the refusal, that refusal is reported, but causes no pause.
         if refusal.evidence.is_some_and(|evidence| evidence.has_passed) {
             if turn == self.present_turn() {
                 self.refusal.get_or_insert(refusal);

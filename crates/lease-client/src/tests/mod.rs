@@ -91,6 +91,7 @@ async fn paced_leases_report_together_and_offer_together() {
 async fn bytes_count_once_and_for_their_exit_although_answers_are_slow_or_lost() {
     // The cases are a new server, a role with resourceNames, and a server of 0.4.0.
     for (is_old, forbidden) in [(false, "none"), (false, "batch"), (true, "none")] {
+        // Each answer takes `seconds`, and the first `lost_answers` never arrive.
         for (seconds, lost_answers) in [(6, 0), (0, 2), (6, 1)] {
             let server = Server::default();
             let client = server.client();
@@ -118,6 +119,7 @@ async fn bytes_count_once_and_for_their_exit_although_answers_are_slow_or_lost()
             let loses_last_answer = !is_old && seconds == 0;
             server.state().lost_answers = usize::from(loses_last_answer);
             lease.release().await;
+            // The first exit has 100 bytes and the 20 that were counted after the exchange.
             assert_eq!(counted(&server), [120, 3], "{case:?}");
         }
     }
@@ -161,6 +163,7 @@ async fn a_report_is_repeated_only_while_its_program_waits() {
         let state = server.state();
         assert_eq!(answer.is_ok(), is_ok);
         assert_eq!(state.refusals, 1);
+        // Two batches are the attempts at the report, and the third has the renewal.
         assert_eq!(state.count("batch"), 3);
     }
 }
@@ -209,6 +212,7 @@ async fn no_request_is_repeated_before_its_retry_after() {
     server.wait_until(|it| !it.bytes.is_empty()).await;
     let state = server.state();
     assert_eq!(state.count("batch"), 2);
+    // There are three leases, and only the second one was refused. The third has waited for the same `Retry-After`.
     assert_eq!(state.count("create"), 4);
 }
 
@@ -295,6 +299,7 @@ async fn a_short_lease_is_renewed_although_no_batch_is_answered_in_time() {
 #[tokio::test(start_paused = true)]
 async fn counts_arrive_although_a_policy_denies_all_reports() {
     for code in [400, 403, 422] {
+        // A brief lease is released before its first counts have reached the server.
         for is_brief in [true, false] {
             let server = Server::default();
             server.state().denial = Some((code, "binding"));
@@ -411,6 +416,7 @@ async fn only_some_single_requests_are_on_their_way_at_a_time() {
     }
     client.close().await;
     assert_eq!(counted(&server), [10; 100]);
+    // This is the outbox's `MAX_SINGLES`.
     assert_eq!(server.state().most_open_requests, 32);
 }
 
@@ -432,6 +438,7 @@ async fn the_exchanges_of_a_full_batch_hold_although_the_next_one_is_refused() {
         server.state().busy_until = Some(Instant::now() + Duration::from_secs(5));
     });
     let served = answers.iter().flatten().count();
+    // A batch has at most 256 items, so only the first of the two batches is served.
     assert!((200..300).contains(&served), "{served}");
     assert_eq!(
         server.state().tokens,

@@ -56,7 +56,7 @@ pub(super) struct State {
     pub(super) forbidden: Vec<&'static str>,
     /// How long the answers to reports and renewals take.
     pub(super) delay: Duration,
-    /// How many of the next such answers are lost.
+    /// How many of the next answers to reports and renewals are lost, after the server has carried them out.
     pub(super) lost_answers: usize,
     /// How much longer the answer to a batch takes.
     pub(super) batch_delay: Duration,
@@ -81,6 +81,7 @@ pub(super) struct State {
     senders: BTreeMap<String, (i64, i64)>,
     /// All changes of leases. The index of a change is one less than its resource version.
     events: Vec<Value>,
+    /// The query of each open watch, and the sender of its events.
     pub(super) watches: Vec<(String, mpsc::UnboundedSender<Value>)>,
 }
 
@@ -156,6 +157,7 @@ impl State {
         (201, json!({ "status": status }))
     }
 
+    /// Counts the bytes and the refusal of a report unless it is a repeat, and exchanges the exit if it is an offer.
     fn report(&mut self, name: &str, body: &Value, dry_run: bool) -> ApiAnswer {
         let spec = &body["spec"];
         let mut status = json!({"counted": true});
@@ -184,6 +186,7 @@ impl State {
             self.refusals += 1;
         }
         if self.leases.contains_key(name) {
+            // Whether the report is about the exit that the lease has now.
             let is_present = self.binding(name) == *binding;
             let remembers_offer = id.is_some() && !self.forgets_offers;
             if spec["rotation"].is_object() && (is_present || remembers_offer) {
@@ -223,6 +226,7 @@ impl State {
         (201, json!({ "items": items }))
     }
 
+    /// Carries out a request of this kind, unless it is a watch.
     fn answer(&mut self, kind: &str, name: &str, query: &str, mut body: Value) -> ApiAnswer {
         match kind {
             "create" => {
@@ -257,6 +261,7 @@ impl State {
         }
     }
 
+    /// Opens a watch, which first gets the events after the resource version in its query.
     fn watch(&mut self, query: String) -> Reply {
         let version = query
             .split('&')
@@ -314,6 +319,7 @@ impl Server {
         panic!("the condition has not come true: {:?}", self.state().log);
     }
 
+    /// Answers one HTTP request, with the refusals, delays and lost answers that the test has set up.
     async fn serve(self, request: Request<Body>) -> Result<Reply, Infallible> {
         let (head, body) = request.into_parts();
         let body = serde_json::from_slice(&body.collect_bytes().await.unwrap()).unwrap_or_default();
