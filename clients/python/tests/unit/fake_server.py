@@ -29,7 +29,10 @@ BOUND = {
 
 
 class SingleRequests:
-    """A base for what takes the place of `Api`, and accepts no batches. test_batches.py has a server that does."""
+    """A base class for fakes of the client's `Api`. It accepts no batches, so each report and renewal comes alone.
+
+    A batch is one request with the reports and renewals of several leases. test_batches.py has a fake for those.
+    """
 
     namespace = "crawlers"
     outage = None
@@ -47,7 +50,7 @@ class ReceivedRequest(NamedTuple):
 
 
 class FakeServer:
-    """The answers that are left, each as its status and body, and a record of the requests."""
+    """The state of the HTTP server: its remaining answers, each as a status and a body, and the requests so far."""
 
     def __init__(self, answers: list[tuple[int, dict[str, Any]]]) -> None:
         self.answers = answers
@@ -85,7 +88,10 @@ class FakeServer:
 
 @contextmanager
 def fake_server(*answers: tuple[int, dict[str, Any]]) -> Iterator[FakeServer]:
-    """Answers 200 after the given answers. Batches have answers of their own, and succeed after those."""
+    """Runs a server that gives these answers in their order, and then always 200.
+
+    Batches take their answers from `batch_answers` instead, and succeed when that list is empty.
+    """
     fake = FakeServer(list(answers))
 
     class Handler(BaseHTTPRequestHandler):
@@ -98,7 +104,7 @@ def fake_server(*answers: tuple[int, dict[str, Any]]) -> Iterator[FakeServer]:
             fake.tokens.append(self.headers["Authorization"])
             fake.times.append(time.monotonic())
             status, document = fake.answer(self.path, request.body)
-            if status == 0:
+            if status == 0:  # This is the answer LOST.
                 self.close_connection = True
                 return
             content = json.dumps(document).encode()

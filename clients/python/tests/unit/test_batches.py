@@ -1,6 +1,8 @@
-"""The reports of a process share batches, and may be repeated. Old servers and narrow roles get single requests.
+"""Tests how leases send their reports and renewals, also if answers are lost, the server is old or a role forbids it.
 
-A `Holding` keeps one lease. An offer is a report that lets the server exchange the lease's exit.
+A batch is one request with the reports and renewals of all leases. A `Holding` keeps one lease, and its `check_lease`
+causes a renewal. An offer is a report that lets the server exchange the lease's exit. Each report names its sender,
+with a sequence number and the running totals of its counts, so that a repeat counts nothing twice.
 """
 
 import asyncio
@@ -19,7 +21,9 @@ from crawl_leases._lease.holding import Holding
 from crawl_leases._lease.pace import Refusal
 from crawl_leases._lease.wanted import Wanted
 
-WANTED = Wanted(None, "batches.test", None, ("http",), 300, 0, None, pace=True, crawl="a")
+WANTED = Wanted(
+    pool=None, target="batches.test", selector=None, schemes=("http",), ttl=300, wait=0, name=None, pace=True, crawl="a"
+)
 _exits = itertools.count()
 
 
@@ -44,7 +48,8 @@ class Server(Api):
         #: What it has done, in order, such as "renew", "exchange" or "delete".
         self.effects = []
         self.requests = []
-        #: What happens to the next reports or batches: None, "lost" for an answer, or an error instead of the request.
+        #: The faults of the next reports or batches. With "lost", the request is carried out but gets no answer. An
+        #: exception is raised instead of carrying it out.
         self.faults = []
         #: An admission policy: the status code with which it denies a request, if it does.
         self.policy = lambda subresource, spec: None
@@ -103,6 +108,7 @@ class Server(Api):
         return {"proxyUID": str(self.exits[name]), "token": 0}
 
     def _report(self, name, spec):
+        """Adds the report's counts to the usage, acts on it unless it is a repeat, and returns the answer's status."""
         sender = spec.get("sender") if self.kind != "old" else None
         had_exit = spec["binding"] == self._binding(name)
         is_new = True
@@ -152,27 +158,30 @@ async def until(condition):
         await asyncio.sleep(0.01)
 
 
-def page(holding):
+def count_page(holding):
     """Counts a good page of 700 bytes. Returns the report that this causes, if any."""
     return holding.count("OK", holding.exit, monotonic(), monotonic(), 700)
 
 
 def offer(holding):
+    """Offers the lease's present exit for an exchange."""
     return holding.offer_exit(holding.exit, {}, dry_run=False)
 
 
 def test_the_pages_and_renewals_of_many_leases_share_batches_of_at_most_256_items():
     async def steps(*holdings):
         for holding in holdings:
-            page(holding)
-            page(holding)
+            count_page(holding)
+            count_page(holding)
             holding.check_lease(holding.exit)
         await until(lambda: server.effects.count("renew") == 150)
+        # Each of the 150 leases sends one report and one renewal.
         assert [len(items) for items in server.batches()] == [256, 44]
         assert [item["subresource"] for item in server.batches()[0][:2]] == ["report", "renew"]
 
     server = Server()
     hold(server, steps, leases=150)
+    # The third batch has the last totals, which the release sends.
     assert len(server.batches()) == 3
     assert server.usage == Counter(ok=300, bytes=300 * 700)
     assert server.effects[150:] == ["last"] * 150 + ["delete"] * 150
@@ -182,12 +191,12 @@ def test_the_pages_and_renewals_of_many_leases_share_batches_of_at_most_256_item
 def test_lost_answers_count_no_page_twice_and_repeat_no_effect(kind):
     async def steps(holding):
         server.faults = ["lost", "lost"]
-        page(holding)
+        count_page(holding)
         holding.add_counts(holding.exit, {"refusals": 1})
         await holding.replace(holding.exit, {"result": "Banned"})
         server.faults = ["lost"]
         holding.pacer.refuse(None, Refusal(monotonic(), monotonic(), 429, 60))
-        page(holding)
+        count_page(holding)
         await holding.pacer.wait_for_report()
         server.faults = ["lost"]
 
@@ -200,8 +209,8 @@ def test_lost_answers_count_no_page_twice_and_repeat_no_effect(kind):
 @pytest.mark.parametrize("kind", ["new", "narrow", "old"])
 def test_after_a_lost_answer_to_an_offer_the_lease_continues_on_its_new_exit(kind):
     async def steps(holding):
-        await page(holding)
-        page(holding)
+        await count_page(holding)
+        count_page(holding)
         first = holding.exit
         server.faults = ["lost"]
         await offer(holding)
@@ -264,7 +273,7 @@ def test_an_item_that_fails_is_repeated_alone_and_acts_although_a_later_one_has_
         server.policy = fail_ban_in_first_batch
         banned = holding.start_replace(holding.exit, {"result": "Banned"})
         holding.start_report(holding.exit, {"result": "OK", "block": "aws-waf"})
-        page(other)
+        count_page(other)
         await banned
         assert [len(items) for items in server.batches()] == [3, 1]
 
@@ -275,13 +284,13 @@ def test_an_item_that_fails_is_repeated_alone_and_acts_although_a_later_one_has_
 
 def test_an_old_server_gets_each_count_once_also_if_it_is_upgraded():
     async def steps(holding):
-        await page(holding)
-        page(holding)
+        await count_page(holding)
+        count_page(holding)
         holding.check_lease(holding.exit)
         await until(lambda: "renew" in server.effects)
         assert server.usage == Counter(ok=2, bytes=1400)
         assert [path.rpartition("/")[2] for _, path, _ in server.requests] == ["", "report", "report", "renew"]
-        page(holding)
+        count_page(holding)
         server.kind = "new"
         server._no_batches_until = 0
 
@@ -293,9 +302,9 @@ def test_an_old_server_gets_each_count_once_also_if_it_is_upgraded():
 
 def test_a_role_without_reports_sends_its_counts_in_renewals():
     async def steps(holding):
-        page(holding)
+        count_page(holding)
         await until(lambda: "renew" in server.effects)
-        page(holding)
+        count_page(holding)
 
     server = Server("no reports")
     hold(server, steps)
@@ -309,7 +318,7 @@ def test_a_report_without_an_answer_does_not_hold_up_the_renewals(kind, monkeypa
         expires = bound.expires
         server.answers_reports.clear()
         holding.start_report(holding.exit, {"result": "OK", "block": "aws-waf"})
-        page(holding)
+        count_page(holding)
         await until(lambda: bound.expires > expires or holding.state is not bound)
         server.answers_reports.set()
         assert holding.state is bound
@@ -324,20 +333,20 @@ def test_a_report_without_an_answer_does_not_hold_up_the_renewals(kind, monkeypa
 @pytest.mark.parametrize(("kind", "code"), [("new", 400), ("new", 403), ("new", 422), ("narrow", 422)])
 def test_renewals_carry_the_counts_while_a_policy_denies_reports(kind, code):
     async def steps(holding):
-        await page(holding)
+        await count_page(holding)
         server.policy = lambda subresource, spec: code if subresource == "report" else None
         expires = holding.state.expires
-        page(holding)
+        count_page(holding)
         holding.check_lease(holding.exit)
         await until(lambda: holding.state.expires > expires)
         assert server.usage == Counter(ok=2, bytes=1400)
         policy = server.policy
         server.policy = lambda subresource, spec: None
-        page(holding)
+        count_page(holding)
         await holding.start_replace(holding.exit, {"result": "Banned"})
         await holding.next_exit()
         server.policy = policy
-        page(holding)
+        count_page(holding)
 
     server = Server(kind)
     hold(server, steps)
@@ -348,8 +357,8 @@ def test_renewals_carry_the_counts_while_a_policy_denies_reports(kind, code):
 @pytest.mark.parametrize("waits", [True, False])
 def test_the_counts_come_before_the_delete_if_a_policy_denies_renewals_and_replacements(kind, waits):
     async def steps(holding):
-        await page(holding)
-        page(holding)
+        await count_page(holding)
+        count_page(holding)
         holding.start_replace(holding.exit, {"result": "Banned"})
         if waits:
             await holding.next_exit()

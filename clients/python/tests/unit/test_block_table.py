@@ -1,4 +1,7 @@
-"""The table of known blocks, its generator and its matcher."""
+"""Tests the table of known block pages, config/known-blocks.json, with its generator and the code that matches it.
+
+Each entry of the table has `signs` by which a block is recognised, and examples of block pages and good pages.
+"""
 
 import gzip
 import json
@@ -22,7 +25,9 @@ else:
 REPOSITORY = Path(__file__).resolve().parents[4]
 GENERATOR = REPOSITORY / "hack/generate/known-blocks.py"
 ENTRIES = json.loads((REPOSITORY / "config/known-blocks.json").read_text())["blocks"]
+#: The markup by which Imperva's block page is recognised.
 FRAME = b'<iframe src="/_Incapsula_Resource?CWUDNSAI=9"></iframe>'
+#: Values of Content-Encoding, each with a function that compresses in that way. `wbits=-15` is raw deflate.
 COMPRESSORS = [
     ("gzip", gzip.compress),
     ("deflate", zlib.compress),

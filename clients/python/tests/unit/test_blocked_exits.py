@@ -1,6 +1,7 @@
-"""What a known block page means for a crawl: whose settings win, and long crawls in simulated time.
+"""Tests how a crawl handles known block pages, and when the user's settings override the table of those pages.
 
-`simulate` comes from test_verdicts.py. Its site is a function of the crawl, the number of an exit and a path.
+`simulate(site).run(paths, workers)` comes from test_verdicts.py, and crawls through ten exits in simulated time. `site`
+is a function that gets the crawl, the number of an exit and a path, and returns the response.
 """
 
 import logging
@@ -22,6 +23,10 @@ each_block = pytest.mark.parametrize("block", [AWS, CLOUDFLARE, VERCEL], ids=["2
 
 
 def read(response, *, url=SITE, ruling=None, banned=None, limited=None, pace=True, known_blocks=None):
+    """Returns the client's `Outcome` for a status and headers. `ruling` is what the user's rule has returned.
+
+    `banned` and `limited` are the status codes that the user has declared to be bans and rate limits.
+    """
     codes = StatusCodes.of(banned, limited, paces=pace, known_blocks=known_blocks)
     return codes.read_response(url, *response, ruling, Exit("http://proxy:1", None, "", 0))
 
@@ -109,6 +114,7 @@ def test_a_site_that_challenges_every_exit_ends_the_crawl_soon(simulate, caplog,
 
 @pytest.mark.parametrize(("block", "workers"), [(AWS, 16), (VERCEL, 1)])
 def test_pages_wait_for_a_challenge_that_passes_after_a_minute(simulate, caplog, block, workers):  # noqa: F811
+    """The site challenges an exit for 60 seconds after every ten pages."""
     recent = defaultdict(list)
     blocked_until = defaultdict(float)
 

@@ -1,4 +1,4 @@
-"""Which result a response has, and who is at fault for it in a crawl without pacing.
+"""Tests which result a response gets, and whether the page or the exit is blamed for it in a crawl without pacing.
 
 A ruling is what the user's rule has returned. A control request repeats a good page through the same exit.
 """
@@ -54,7 +54,7 @@ def test_what_a_response_looks_like(scheme, status, ruling, result):
     ],
 )
 def test_verdicts_without_pacing(status, facts, control, verdict):
-    """`control` is what a control request would get."""
+    """`facts` are fields of the `Evidence` about the page, and `control` is the result of a control request."""
     evidence = Evidence(CODES.read("http://shop.example.com/", status, None), **facts)
     found, _ = classify(evidence, control if needs_control(evidence) else None)
     assert found == verdict
@@ -67,6 +67,7 @@ def test_with_pacing_a_503_is_a_refusal_that_does_not_name_the_rate(status, retr
     assert not outcome.is_rate_limit
 
 
+#: The header with which Squid marks its own error pages.
 SQUID = {"x-squid-error": "ERR_ACCESS_DENIED 0"}
 
 
@@ -89,10 +90,12 @@ SQUID = {"x-squid-error": "ERR_ACCESS_DENIED 0"}
     ],
 )
 def test_a_page_of_the_proxy_is_told_from_one_of_the_site(scheme, status, headers, ruling, owner):
+    """`owner` is who has sent the response. With "certainly the proxy", the proxy is also blamed for it."""
     url = f"{scheme}://shop.example.com/"
     exit = Exit("http://proxy:3128", None, "uid", 1)
     outcome = StatusCodes([403, 509], [429], paces=True).read_response(url, status, headers, ruling, exit)
     assert outcome.no_tunnel == (owner != "site")
     assert outcome.is_proxy_at_fault == (owner == "certainly the proxy")
     assert outcome.answer.startswith(f"status {status}" if owner == "site" else f"the proxy answered {status}")
+    # Without pacing, the headers make no difference.
     assert CODES.read_response(url, status, headers, ruling, exit) == CODES.read(url, status, None, ruling)

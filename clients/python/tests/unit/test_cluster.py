@@ -1,4 +1,4 @@
-"""How the API server is found."""
+"""Tests how the client finds the API server and its credentials, in kubeconfigs or in the ServiceAccount of a pod."""
 
 import json
 import os
@@ -14,9 +14,9 @@ from crawl_leases import ConfigurationError
 from crawl_leases._kube.cluster import find, from_pod
 
 
-def write(path: Path, **lists: list[dict[str, Any]] | str) -> str:
+def write(path: Path, **fields: list[dict[str, Any]] | str) -> str:
     """Writes a kubeconfig with these fields, and returns its path."""
-    path.write_text(json.dumps({key.replace("_", "-"): value for key, value in lists.items()}))
+    path.write_text(json.dumps({key.replace("_", "-"): value for key, value in fields.items()}))
     return str(path)
 
 
@@ -91,7 +91,10 @@ def test_invalid_yaml_is_not_quoted(tmp_path: Path) -> None:
 
 @pytest.fixture
 def pod(monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
-    """The folder of a ServiceAccount, with a home directory in it. The test does not run as root, who reads all."""
+    """Yields the folder of a ServiceAccount, with a home directory in it.
+
+    Root can read any file, so a test that runs as root switches to another user meanwhile.
+    """
     user = os.geteuid()
     os.seteuid(54321 if user == 0 else user)
     try:
@@ -130,6 +133,7 @@ def test_a_pod_ignores_an_unreadable_kubeconfig_unless_it_is_named(
 
 def test_a_pod_needs_no_home_directory(pod: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delenv("HOME")
+    # This raises KeyError, as for a user who is not in /etc/passwd.
     monkeypatch.setattr("pwd.getpwuid", {}.__getitem__)
     assert find().credentials.file == pod / "token"
     with pytest.raises(ConfigurationError, match="kubeconfig not found: ~/config"):

@@ -1,6 +1,7 @@
-"""The lines about a crawl: the cases that the npm package passes too, and who gets to see them.
+"""Tests the log lines that say how a crawl is going, and when a program gets them.
 
-`simulate` comes from test_verdicts.py. Its site is a function of the crawl, the number of an exit and a path.
+`simulate(site, exits).run(paths, workers)` comes from test_verdicts.py, and crawls in simulated time. `site` is a
+function that gets the crawl, the number of an exit and a path, and returns the response.
 """
 
 import json
@@ -34,6 +35,7 @@ CAPTCHA = Outcome(Result.BANNED, 202, block="aws-waf")
 
 @pytest.mark.parametrize("case", CASES + HEALTH_CASES, ids=lambda case: case["name"])
 def test_the_shared_cases(case, monkeypatch, caplog):
+    """The npm package passes these cases too. The field "about" of testing/log-cases.json describes their steps."""
     caplog.set_level(logging.INFO)
     log = CrawlLog()
     now = 0.0
@@ -57,6 +59,7 @@ def test_the_shared_cases(case, monkeypatch, caplog):
             elif "expired" in step:
                 log.expire(host, started)
             elif fields := step.get("failure"):
+                # The cases write the names in camelCase, and `Failure` in snake_case.
                 fields = {re.sub("[A-Z]", r"_\g<0>", name).lower(): value for name, value in fields.items()}
                 kind = Kind(fields.pop("kind"))
                 log.fail(host, started, exit, Failure(kind, **fields))
@@ -67,7 +70,8 @@ def test_the_shared_cases(case, monkeypatch, caplog):
                 log.succeed(
                     host, started, exit, limit, is_page=step.get("isPage", True), status=step.get("status", 200)
                 )
-    lines = [("! " if it.levelno == logging.WARNING else "") + it.getMessage() for it in caplog.records]
+    # The cases mark a warning with "! ".
+    lines = [("! " if record.levelno == logging.WARNING else "") + record.getMessage() for record in caplog.records]
     if "words" in case:
         assert case["words"] in lines[-1]
     else:
@@ -107,7 +111,12 @@ def test_bad_pages_at_the_end_of_a_crawl_are_no_failing_site(simulate, caplog, m
 @pytest.mark.parametrize("exits", [1, 6, 100])
 @pytest.mark.parametrize(("workers", "left"), [(1, 1), (16, 100)])
 def test_a_site_that_fails_during_a_crawl_is_named(simulate, caplog, failure, verdict, exits, workers, left):  # noqa: F811
-    simulate(lambda crawl, *_: failure if crawl.requests.total() >= 200 else 200, exits).run(pages(200 + left), workers)
+    """The site serves 200 requests, and then always fails. `left` is the number of pages that remain by then."""
+
+    def site(crawl, *_):
+        return failure if crawl.requests.total() >= 200 else 200
+
+    simulate(site, exits).run(pages(200 + left), workers)
     if exits == 1:
         assert "No other proxy has been tried" in caplog.text
         assert not re.search("No proxy gets|would not help|check your", caplog.text)
@@ -188,6 +197,7 @@ def test_a_redirect_to_a_refusal_does_not_show_that_the_site_works(simulate, cap
     ],
 )
 def test_a_program_gets_one_summary_unless_it_is_small_or_wants_none(setup, adapters, count, lines):
+    """After the code in `setup`, each adapter fetches `count` pages. A program with fewer than ten pages is small."""
     program = f"""import logging, time
 from crawl_leases._log.crawl_log import CrawlLog
 {setup}

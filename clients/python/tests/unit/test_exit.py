@@ -1,4 +1,4 @@
-"""The forms in which an exit gives its proxy to libraries, and how the header Retry-After is read."""
+"""Tests the proxy settings that an `Exit` provides for HTTP libraries, and the parsing of the header Retry-After."""
 
 from datetime import UTC, datetime, timedelta
 from email.utils import format_datetime
@@ -10,7 +10,7 @@ from crawl_leases._lease.retry_after import retry_after_seconds
 
 
 def test_an_exit_has_the_forms_that_libraries_want() -> None:
-    exit = Exit("socks5://us%3Aer:p%40ss@[2001:db8::7]:1080", "2001:db8::7", "uid", 1)
+    exit = Exit("socks5://us%3Aer:p%40ss@[2001:db8::7]:1080", exit_ip="2001:db8::7", proxy_uid="uid", token=1)
     assert exit.requests["https"] == "socks5h://us%3Aer:p%40ss@[2001:db8::7]:1080"
     assert exit.playwright == {"server": "socks5://[2001:db8::7]:1080", "username": "us:er", "password": "p@ss"}
     assert "p%40ss" not in repr(exit)
@@ -24,12 +24,12 @@ def test_an_exit_has_the_forms_that_libraries_want() -> None:
         (1.6, 2),
         ("soon", None),
         ("-5", 0),
-        ("9999999", 86_400),
+        ("9999999", 86_400),  # The API accepts no more than a day.
         ("inf", None),
         ("nan", None),
         ("1e999", None),
         ("", None),
-        ("Sun Nov  6 08:49:37 1994", 0),
+        ("Sun Nov  6 08:49:37 1994", 0),  # This date has passed.
         ("Fri, 31 Dec 99999999999 23:59:59 GMT", None),
     ],
 )

@@ -1,4 +1,7 @@
-"""A page that fails in pool `a` tries the fallback pools `b` and `c`. The server never moves the whole site there."""
+"""Tests that a page which fails in pool `a` is retried in the fallback pools `b` and `c`.
+
+A real server may move a whole site to a fallback pool once clients report `fallbackWorked`. The fake one never does.
+"""
 
 from contextlib import contextmanager
 
@@ -41,7 +44,7 @@ class Response:
 
 
 class Scripted(Library):
-    """A request is a function that gets the pool, and returns the status code."""
+    """A fake HTTP library. Its request is a function that gets the name of the pool, and returns the status code."""
 
     blocks = True
     network_errors = ()
@@ -61,9 +64,10 @@ class Scripted(Library):
 
 @contextmanager
 def crawler(server):
-    """Yields a function that fetches one page, and takes the status code that the site gives each pool.
+    """Yields a function that fetches one page. With `fetch(a=403, b=200)`, the site refuses pool `a` and serves `b`.
 
-    It returns the last status, and a string with the pool of each request, such as "aaab".
+    The function returns the last status, and a string with the pool of each request, such as "aaab". A page has two
+    retries, so it usually goes to a fallback pool after three requests.
     """
     adapter = Adapter(Scripted(), "shared/a", client=server, retries=2)
     statuses = {}
@@ -103,6 +107,7 @@ def test_a_page_tries_the_pools_that_it_may_use_in_their_order(forbidden, status
 
 @pytest.mark.parametrize(("later", "is_closed"), [(503, True), (200, False)])
 def test_an_outage_that_ends_during_a_fallback_is_not_reported(later, is_closed):
+    """`later` is the status that pool `a` gets for the second page. `is_closed` says that the fallback is reported."""
     server = Pools()
     with crawler(server) as fetch:
         first_status, _ = fetch(a=503, b=200)

@@ -1,4 +1,7 @@
-"""One lease that is renewed, replaced after its end, and read by several threads."""
+"""Tests the `Holding`, which renews one lease, replaces it when it has ended, and shares its exit between threads.
+
+The fake server first grants the lease BOUND, whose token is 5. A token identifies one assignment of a proxy to a lease.
+"""
 
 import asyncio
 import json
@@ -16,8 +19,8 @@ from fake_server import BOUND, fake_server
 from crawl_leases import Client, Exit, LeaseError, _background, lease
 from crawl_leases._lease.holding import Bound, Holding, Wanted
 
-WANTED = Wanted("eu", "shop.example.com", None, ("http",), 300, 0, None)
-#: The same lease with another proxy.
+WANTED = Wanted(pool="eu", target="shop.example.com", selector=None, schemes=("http",), ttl=300, wait=0, name=None)
+#: The same lease with the next token, 6.
 OTHER: dict[str, Any] = json.loads(json.dumps(BOUND).replace('"lastToken": 5', '"lastToken": 6'))
 
 
@@ -28,6 +31,8 @@ OTHER: dict[str, Any] = json.loads(json.dumps(BOUND).replace('"lastToken": 5', '
 def test_another_proxy_is_leased_only_if_the_lease_has_ended(
     tmp_path: Path, status: int, reason: str, token: int
 ) -> None:
+    """The server refuses a renewal with this status and reason. `token` is that of the exit that is used afterwards."""
+
     async def hold(kubeconfig: Path) -> None:
         holding = Holding(Client(kubeconfig).api(), WANTED)
         await holding.acquire()
@@ -43,20 +48,21 @@ def test_another_proxy_is_leased_only_if_the_lease_has_ended(
 
 
 def test_other_threads_wait_while_the_exit_changes(tmp_path: Path) -> None:
+    """The test begins a change of the exit, which does not end until it sets the result of `granted`."""
     granted: Future[Exit] = Future()
 
     async def get_exit() -> Bound:
         exit = await asyncio.wrap_future(granted)
         return Bound(exit, proxy._held()._sender_of(exit), monotonic() + 300)
 
-    async def begin(holding: Holding) -> None:
+    async def begin_change(holding: Holding) -> None:
         holding._change(get_exit, previous=holding.exit)
 
     with fake_server((201, BOUND)) as server, ThreadPoolExecutor() as threads:
         client = Client(server.write_kubeconfig(tmp_path / "config", {"token": "t"}))
         with lease("eu", client=client) as proxy:
             other = replace(proxy.exit, token=6)
-            _background.submit(begin(proxy._held())).result()
+            _background.submit(begin_change(proxy._held())).result()
             reading = threads.submit(lambda: proxy.exit)
             with pytest.raises(TimeoutError):
                 reading.result(timeout=0.2)

@@ -1,4 +1,7 @@
-"""Unusual responses, as load balancers in front of an API server give them."""
+"""Tests the package's own HTTP client with unusual responses, as load balancers in front of an API server give them.
+
+The text "hunter2" stands for a secret in a response, which no error or repr may show.
+"""
 
 import asyncio
 
@@ -9,6 +12,8 @@ from crawl_leases._kube.http import Http, Response
 
 
 async def receive(response: bytes) -> Response:
+    """Sends a request to a local server that answers with these bytes, and returns what the client has read."""
+
     async def respond(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await reader.readuntil(b"\r\n\r\n")
         writer.write(response)

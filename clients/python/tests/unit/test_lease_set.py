@@ -1,6 +1,8 @@
-"""Leases that the requests of a crawler share, with a pool that has three proxies.
+"""Tests how the requests of a crawler share a set of leases. The fake API has three proxies by default.
 
-`Pool` is the client's set of leases, and each request takes a ticket from it.
+The client's class for that set is `Pool`. Each request takes a ticket from it, which names the exit to use, and returns
+the ticket with `finish`. A place is room for one request on a lease. In a handover, the crawler releases the lease of
+one site so that another site can get its proxy.
 """
 
 import asyncio
@@ -17,11 +19,13 @@ from crawl_leases._lease.wanted import Wanted
 from crawl_leases._pool import HANDOVER_SECONDS, Pool, Tried, slots
 from crawl_leases._pool.ticket import use_of
 
-WANTED = Wanted(None, "shop.example.com", None, ("http",), 300, 60, None)
+WANTED = Wanted(pool=None, target="shop.example.com", selector=None, schemes=("http",), ttl=300, wait=60, name=None)
 QUOTA = ApiError(403, "Forbidden", "exceeded quota")
 
 
 class FakeApi(SingleRequests):
+    """Grants one lease on each proxy, and raises `refusal` when none is free."""
+
     def __init__(self, proxies=3, refusal=None):
         self.free = [f"proxy-{number}" for number in range(proxies)]
         self.refusal = refusal or NoProxyAvailable("none is free", {}, retry_after=1)
@@ -43,7 +47,7 @@ class FakeApi(SingleRequests):
 
 
 def take(leases, wanted=WANTED, gives_up=lambda: False):
-    """Waits for a ticket."""
+    """Waits for a ticket. The result is None if the request would have to wait and `gives_up` returns true."""
     return asyncio.wait_for(asyncio.wrap_future(leases.acquire(wanted, None, gives_up)), 20)
 
 
@@ -117,7 +121,9 @@ def test_a_retry_waits_for_a_slow_handover_if_that_brings_an_exit_that_works(oth
         broken = await take(leases)
         leases.finish(broken)
         # The usual wait for another site's exit is already over.
-        tried = Tried({broken.exit.name}, {broken.exit.name}, at=monotonic() - HANDOVER_SECONDS, not_before=0)
+        tried = Tried(
+            exits={broken.exit.name}, with_error={broken.exit.name}, at=monotonic() - HANDOVER_SECONDS, not_before=0
+        )
         retry = asyncio.wrap_future(leases.acquire(WANTED, tried, lambda: False))
         while not retry.done() and leases.obstacle(WANTED) is None:
             await asyncio.sleep(0.01)
@@ -173,6 +179,7 @@ def test_at_the_quota_a_release_causes_one_create_however_many_sites_wait(monkey
     monkeypatch.setattr(slots, "QUEUE_AFTER", 60)
     api = CountingApi(1, QUOTA)
     run(crawl, api)
+    # Each of the 40 sites may have one create that is refused, and one that succeeds.
     assert api.creates <= 2 * 40
 
 

@@ -1,4 +1,4 @@
-"""Credential plugins that wait for a login."""
+"""Tests kubeconfigs whose credential plugin (`exec`) waits for the user to log in before it prints a token."""
 
 import json
 import os
@@ -25,7 +25,9 @@ case "$KUBERNETES_EXEC_INFO" in *'"interactive": true'*) read -r answer && echo 
 until [ -s output ]; do sleep 0.05; done
 cat output
 """
+#: The plugin's answer after a login. A test logs in by writing it to the file `output`.
 OUTPUT = json.dumps({"status": {"token": "t"}})
+#: A program that takes one lease with the kubeconfig in its first argument.
 LEASE = "import sys, crawl_leases as c\nwith c.lease('eu', client=c.Client(sys.argv[1])): pass"
 ENVIRONMENT = {**os.environ, "PYTHONPATH": str(Path(__file__).parents[2] / "src")}
 
@@ -56,6 +58,7 @@ def runs(config):
 
 
 def hold(config):
+    """Takes and releases one lease with this kubeconfig, and returns its exit IP."""
     with lease("eu", client=Client(config)) as proxy:
         return proxy.exit_ip
 
@@ -91,6 +94,7 @@ def test_a_late_refusal_of_old_credentials_causes_no_further_login(config):
     config.with_name("output").write_text(OUTPUT)
     before_login = time.monotonic()
     hold(config)
+    # This is what the client does when a request from before the login gets a 401.
     Client(config).api()._cluster.credentials.renew(before_login)
     hold(config)
     assert len(runs(config)) == 1

@@ -1,8 +1,8 @@
-"""The turns and the reports of one lease, in simulated time.
+"""Tests when the requests of one lease may start and what it reports to the server, in simulated seconds.
 
 A turn is the time at which the pace lets the next request start, and a `Timekeeper` computes it. `Pace(1, 4)` has the
 serial number 1, and allows four requests a second. `Refusal(0, 1)` is for a request that began at 0 and was refused at
-1.
+1. A `Gate` spaces the requests of all leases under a ceiling, and `Turns` keeps the separate rates of a site's hosts.
 """
 
 import bisect
@@ -70,6 +70,7 @@ def test_the_next_turn_follows_the_moment_at_which_a_request_really_left():
     keeper.last_sent = 10.01
     assert keeper.turn == 10.25
     keeper.last_sent = 10.2
+    # A request that has left late is followed by 90 % of the interval of 0.25 s.
     assert keeper.turn == pytest.approx(10.425)
 
 
@@ -81,11 +82,13 @@ def test_failed_reports_back_off():
         keeper.report(now)
         sent.append(now)
         keeper.report_failed(now)
+    # The pause doubles from 1 s up to 16 s.
     assert sent == [1, 2, 4, 8, 16, 32, 48]
 
 
 def test_a_refusal_after_which_the_exit_has_worked_counts_without_a_pause():
     keeper = keeper_with(None)
+    # A request from 2 to 3 has worked. Only at 4 is it clear that an earlier one was refused.
     keeper.succeed(2, 3)
     assert not keeper.refuse(Refusal(0, 1, 403, is_unexplained=True), 4)
     assert keeper.turn < 4
@@ -102,9 +105,11 @@ def test_only_a_request_that_began_after_the_refusal_shows_that_another_exit_wor
 def test_each_host_keeps_its_own_rate_and_pause_within_the_pace_of_the_lease():
     turns = Turns(keeper_with(Pace(1, 10, hosts={"api": Pace(1, 0.2)})))
     turns.start("api", 0)
+    # "api" allows a request every 5 s, and the whole lease one every 0.1 s.
     assert (turns.turn("api"), turns.turn("www")) == (5, 0.1)
     turns.succeed("api", 0, 1)
     turns.of("www").refuse(Refusal(1, 2, 503, 30, is_unexplained=True), 2)
+    # Only "www" pauses, for the 30 s of its Retry-After.
     assert (turns.turn("api"), turns.turn("www")) == (5, 32)
     spec = turns.report(2)
     hosts = [(host["name"], host["successes"], host["refused"]) for host in spec["pace"]["hosts"]]
@@ -135,6 +140,7 @@ def test_the_leases_of_a_process_together_keep_the_ceiling(rates):
     while now < 120:
         keeper = min(keepers, key=lambda keeper: (keeper.turn, keeper.last_start))
         now = max(now, keeper.turn) + chance.uniform(0, 0.002)
+        # The process stops for 3 s about every 30 s.
         if now > 30 + 10 * stopped:
             now += 3
             stopped += 3

@@ -1,7 +1,9 @@
-"""`lease`, `alease` and the sets of leases, against a server that sets a pace.
+"""Tests how `lease`, `alease` and a crawler's set of leases keep the pace that a fake server sets.
 
 A turn is the time at which the pace lets a request start. After a refusal, an exit pauses for a moment. The client's
-set of leases is a `Pool`, from which each request takes a ticket.
+set of leases is a `Pool`, from which each request takes a ticket. A place is room for one request on a lease.
+`use_of(ticket).visit.succeed()` marks the ticket's exit as one that has worked. `Tried` lists the exits through which a
+page has failed, and makes a request a retry. The 20 in `result(20)` is a timeout in seconds.
 """
 
 import asyncio
@@ -27,6 +29,7 @@ _numbers = itertools.count()
 
 
 def pace(rate=None, limit="SitePerExit"):
+    """Returns a pace as the server sends it, with `rate` requests a second."""
     fields = {"serial": 1, "reportAfterMilliseconds": 50, "limitedBy": limit, "underCeiling": limit == "Ceiling"}
     return fields if rate is None else {**fields, "requestsPerSecond": rate}
 
@@ -114,6 +117,7 @@ def turns(monkeypatch):
 
 
 def shortest_gap(times):
+    """Returns the shortest time between two turns. At 100 requests a second, that is 0.01 s less a rounding error."""
     return min(later - earlier for earlier, later in itertools.pairwise(times))
 
 
@@ -242,11 +246,16 @@ def test_wrong_arguments_are_refused_by_name():
 
 
 class Crawler:
+    """A set of leases for the server's site, with shortcuts for taking tickets."""
+
     def __init__(self, server, max_leases, requests_per_lease):
         self.leases = Pool(server, max_leases, requests_per_lease)
-        self.wanted = Wanted(None, server.site, None, ("http",), 300, 60, None, pace=True)
+        self.wanted = Wanted(
+            pool=None, target=server.site, selector=None, schemes=("http",), ttl=300, wait=60, name=None, pace=True
+        )
 
     def ask(self, gives_up=lambda: False):
+        """Returns the future of a ticket."""
         return self.leases.acquire(self.wanted, None, gives_up)
 
     def take_all(self):
@@ -285,6 +294,7 @@ def crawler_of(server, max_leases=16, requests_per_lease=None):
     [({}, 5, None, 5), ({}, 16, None, 12), ({}, 3, None, 3), ({}, 16, 1, 3), ({"is_old": True}, 16, None, 3)],
 )
 def test_leases_are_shared_when_the_pool_has_no_more(server, max_leases, requests_per_lease, places):
+    """The server has three proxies. By default, up to four requests share a lease, but only one with an old server."""
     server = Server(**server)
     with crawler_of(server, max_leases, requests_per_lease) as crawler:
         tickets = crawler.take_all()
@@ -322,6 +332,7 @@ def test_threads_that_take_leases_themselves_keep_the_limit_and_lose_no_count():
             with ThreadPoolExecutor(count) as threads:
                 list(threads.map(fetch, range(200)))
         wait_for("a lease without a wait", is_served_at_once)
+    # Three rounds of 200 requests have counted one byte each.
     assert sum(counts["bytes"] for counts in server.renewals) == 600
 
 
@@ -352,6 +363,7 @@ def test_a_retry_does_not_wait_for_the_turn_of_a_proven_exit_while_a_new_one_is_
         proven = crawler.ask().result(20)
         new = crawler.ask().result(20)
         use_of(proven).visit.succeed()
+        # The interval is 1000 s, so this makes the new exit's next turn due now.
         use_of(new).pacer.keeper._last_turn -= 1000
         for ticket in (proven, new):
             crawler.leases.finish(ticket)

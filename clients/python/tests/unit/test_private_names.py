@@ -1,4 +1,7 @@
-"""The private names of other libraries stand in `_private`, where they are checked."""
+"""Tests that only the package `_private` uses private names of other libraries, and that it checks them first.
+
+`Feature(library, consequence)` stands for something that needs such names. It turns off if one of them is missing.
+"""
 
 import ast
 import re
@@ -17,6 +20,7 @@ def test_missing_names_turn_a_feature_off_with_one_warning(caplog):
     feature = Feature("pytest", "nothing is counted")
     owner = SimpleNamespace(_pool=SimpleNamespace(size=None))
     assert feature.check(owner, "_pool.size")
+    # After the first missing name, the feature stays off, even for a name that exists.
     assert not any(feature.check(owner, name) for name in ("_pool.count", "_other", "_pool"))
     (warning,) = caplog.messages
     assert f"pytest {pytest.__version__} lacks SimpleNamespace._pool.count, so nothing is counted" in warning
@@ -49,6 +53,7 @@ def foreign_private_names(source):
 
 
 def test_no_other_module_uses_a_private_name_of_a_library():
+    # The search itself works. `_f` does not count, because the module defines it.
     assert foreign_private_names("from a._b import c; c._d; getattr(c, '_e'); self._f = c._f") == {"_b", "_d", "_e"}
     files = (file for file in PACKAGE.rglob("*.py") if file.parent.name != "_private")
     names_by_file = {str(file): foreign_private_names(file.read_text()) for file in files}

@@ -1,4 +1,7 @@
-"""Requests to the API server that fail."""
+"""Tests what the client does when a request to the lease API fails: what it repeats, and which errors it raises.
+
+`fake_server` gives the listed answers in their order. BOUND is a lease with a proxy, and LOST closes the connection.
+"""
 
 import asyncio
 from pathlib import Path
@@ -68,7 +71,7 @@ def test_a_plugin_is_asked_again_when_its_token_is_refused(tmp_path: Path) -> No
 
 
 def test_a_release_outlasts_the_start_of_kube_apiserver(tmp_path):
-    """It refuses everybody until it has read the roles."""
+    """A kube-apiserver that has just started refuses everybody until it has read the roles."""
     with fake_server((201, BOUND), LOST, refusal(403, "Forbidden")) as server:
         client = Client(server.write_kubeconfig(tmp_path / "config", {"token": "t"}))
         with lease("eu", client=client):
@@ -87,6 +90,7 @@ def test_the_request_id_of_a_denial_is_repeated_until_a_lease_has_it(tmp_path):
         with lease("crawlers/eu", target="ids.test", client=client), lease("eu", target="ids.test", client=client):
             pass
     ids = [body["spec"]["requestID"] for _, path, body in server.requests if path.endswith("proxyleases")]
+    # The two denied creates and the first granted one share an ID. The next lease needs a new one.
     assert ids[0] == ids[1] == ids[2] != ids[3]
 
 
@@ -121,7 +125,8 @@ def test_a_release_is_repeated_after_an_outage_of_any_length(tmp_path, monkeypat
 
 def test_a_lease_whose_create_was_never_answered_is_deleted_when_the_api_returns(tmp_path):
     async def give_up(api):
-        holding = Holding(api, Wanted("eu", None, None, ("http",), 300, 0, None), patience=0)
+        wanted = Wanted(pool="eu", target=None, selector=None, schemes=("http",), ttl=300, wait=0, name=None)
+        holding = Holding(api, wanted, patience=0)
         with pytest.raises(ApiUnreachable):
             await holding.acquire()
         await holding.release()
@@ -129,6 +134,7 @@ def test_a_lease_whose_create_was_never_answered_is_deleted_when_the_api_returns
     with fake_server(LOST, refusal(503, "ServiceUnavailable"), (201, BOUND)) as server:
         asyncio.run(give_up(Client(server.write_kubeconfig(tmp_path / "config", {"token": "t"})).api()))
     lost_create, *_, search, release = server.requests
+    # The client does not know the lease's name, so it finds the name by repeating the create as a dry run.
     assert search.path.endswith("?dryRun=All")
     assert search.body == lost_create.body
     assert release.method == "DELETE"

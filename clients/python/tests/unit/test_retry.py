@@ -1,5 +1,6 @@
-"""The cases of testing/retry-cases.json, which the forwarder passes too. That file describes their format.
+"""Tests the retry rule, which decides after each request who is at fault, and whether and when the page is retried.
 
+The cases are in testing/retry-cases.json, which describes their format. The forwarder passes them too.
 The last test removes each condition from the rule's source in turn, and expects a case to fail for it. So `run` takes
 the rule as an argument: an object that has the names of all its modules.
 """
@@ -30,6 +31,7 @@ STATUS = {"Ok": 200, "Forbidden": 403, "RateLimited": 429, "ServerError": 500, "
 
 
 def snake(name):
+    """Converts a name from camelCase to snake_case."""
     return re.sub("[A-Z]", lambda letter: "_" + letter[0].lower(), name)
 
 
@@ -40,11 +42,12 @@ def run(case, rule=RULE):
     if case.get("hostHasWorked"):
         site.breaker.note_success(rule.Success.ELSEWHERE)
     pages = {}
-    of_page = {}
+    page_facts = {}
     leases = defaultdict(LeaseBackoff)
     streaks = defaultdict(rule.ExitStreak)
 
     def request(step, exit, kind, started, ended, status):
+        """Builds the rule's `Attempt` from the facts in a step."""
         facts = {snake(name): step[name] for name in (*FACTS, "retryAfter", "deadHosts", "jitter") if name in step}
         states = {"tie": rule.Tie, "otherLeases": rule.OtherLeases}
         facts |= {snake(name): state(step[name]) for name, state in states.items() if name in step}
@@ -71,12 +74,13 @@ def run(case, rule=RULE):
             if name not in pages:
                 limit = case.get("retries", rule.DEFAULT_RETRIES)
                 pages[name] = rule.Retries(limit, step.get("usedRetries", 0), is_robots_txt=name == "robots.txt")
-                of_page[name] = {key: step.get(key, False) for key in ("wasRedirected", "isPost")}
+                page_facts[name] = {key: step.get(key, False) for key in ("wasRedirected", "isPost")}
             page = pages[name]
             lease = step.get("lease", exit)
-            step = step | of_page[name]
+            step = step | page_facts[name]
             now += step.get("after", 0.125)
             observed = {}
+            # A step ends an attempt in a fallback pool, asks for a turn, or sends a request with the result `kind`.
             if "fallback" in step:
                 page.end_fallback(site, now, has_come=step["fallback"] == "Ok")
             elif "kind" not in step:
@@ -106,6 +110,7 @@ def run(case, rule=RULE):
                     observed |= {"pausesExit": decision.pauses_exit, "leavesExit": decision.leaves_exit}
                     observed["leaseDelay"] = max(0, decision.backoff.until - sent.ended)
             observed |= {"isOpen": site.has_tripped_breaker, "fallbackAttempts": site.fallbacks.attempts(now)}
+        # The expectations of a repeated step are for its last repetition.
         expected = step.get("expect", {})
         actual = {
             key: round(observed[key], 6) if isinstance(observed[key], float) else observed[key] for key in expected

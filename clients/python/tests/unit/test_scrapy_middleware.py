@@ -1,4 +1,8 @@
-"""The middleware for Scrapy, without a cluster."""
+"""Tests the parts of the Scrapy middleware that need no cluster: settings, download handlers and reading responses.
+
+A rule is the user's function that recognises bans. A slot is Scrapy's download slot, which keeps the delay between
+requests, and not a slot of a proxy.
+"""
 
 import gzip
 from functools import partial
@@ -48,10 +52,12 @@ def test_a_rate_limit_is_read_with_its_retry_after():
 
 
 class Renamed(HTTP11DownloadHandler):
-    pass
+    """Scrapy's own download handler under another name, so it is known to use the proxy."""
 
 
 class OwnDownload(HTTP11DownloadHandler):
+    """A download handler with its own code, which might ignore the proxy."""
+
     async def download_request(self, request):
         return Response(request.url)
 
@@ -105,6 +111,8 @@ def test_a_newer_scrapy_than_the_tested_one_causes_one_warning(monkeypatch, capl
 
 
 class WithErrbacks(Spider):
+    """A spider with two errbacks. Only `check_failure` names `PageRefused`, which shows that it expects that error."""
+
     name = "errbacks"
 
     def log_failure(self, failure):

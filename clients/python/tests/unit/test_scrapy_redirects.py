@@ -1,4 +1,8 @@
-"""Redirects that the duplicates filter drops, in the orders that a crawl leaves to chance."""
+"""Tests pages whose redirect Scrapy drops as a duplicate, because another request has the same target.
+
+If that target is refused, the page has to be retried, or it would be lost. In a real crawl, the target's response may
+come before or after the drop, so both orders are tested.
+"""
 
 from unittest.mock import Mock
 
@@ -18,13 +22,14 @@ TARGET = "https://shop.example.com/target"
 @pytest.mark.parametrize("is_known", [False, True])
 @pytest.mark.parametrize(("outcome", "retried"), [(Outcome("Banned", 403), [PAGE]), (Outcome("OK", 200), [])])
 def test_a_dropped_redirect_is_retried_once_if_its_target_is_refused(is_known, outcome, retried):
-    """With `is_known`, another request has fetched the target before the drop. Otherwise two do so after it."""
+    """With `is_known`, one other request fetches the target before the drop. Otherwise two fetch it after the drop."""
     crawler = get_crawler(Spider)
     crawler.engine = Mock()
     crawler.spider = Spider("shop")
     redirects = Redirects(crawler, lambda request, page: request, retries=5)
     request = Request(PAGE)
     response = Response(PAGE, 302, headers={"Location": TARGET})
+    # PAGE redirects to TARGET. `redirects.end` later tells our code the outcome of a request for TARGET.
     redirects.follow(request, Mock(), Mock(), "shop.example.com/target", may_retry=True)
     redirected = RedirectMiddleware.from_crawler(crawler).process_response(request, response)
     if is_known:

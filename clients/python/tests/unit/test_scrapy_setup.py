@@ -1,4 +1,4 @@
-"""How the manual and our own tests set Scrapy up."""
+"""Checks the Scrapy examples in the manual, and that the spiders of our own tests need no internet."""
 
 import re
 import subprocess
@@ -10,6 +10,7 @@ from scrapy.http import Response
 
 
 def test_the_rule_of_the_manual_also_reads_images():
+    """The manual's function `is_ban` must not fail for a response that has no text."""
     (example,) = re.findall(r"def is_ban[^`]+", (REPOSITORY / "docs/crawlers/scrapy.md").read_text())
     pasted = {}
     exec(example, pasted)
@@ -25,5 +26,6 @@ def test_each_account_in_the_manual_has_its_own_cookies(page):
 
 
 def test_the_spiders_of_our_tests_download_no_list_of_public_suffixes():
+    """Scrapy uses tldextract, which downloads that list by default. In the tests' processes, it must have no URL."""
     program = "import tldextract; assert not tldextract.TLDExtract().suffix_list_urls"
     subprocess.run([sys.executable, "-c", program], check=True)

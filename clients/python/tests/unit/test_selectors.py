@@ -16,7 +16,8 @@ US = {"geo": "us"}
 
 
 def wanted(selector: dict[str, str]) -> Wanted:
-    return wanted_for(source_of(None, selector), "example.com", None, 300)
+    """Returns the settings of a lease that has this selector and no pool."""
+    return wanted_for(source_of(None, selector), "example.com", session=None, ttl=300)
 
 
 @pytest.mark.parametrize(
@@ -74,6 +75,7 @@ def test_no_lease_is_released_for_labels_that_its_proxy_cannot_have(other: dict[
 
 
 def test_a_denied_request_id_is_repeated_only_for_the_same_labels() -> None:
+    # The ID of a denied create is kept for the next attempt at the same lease. Here that ID is "denied".
     request_ids.put_back("denied", "crawlers", wanted(EU))
     assert request_ids.take("crawlers", wanted(US)) != "denied"
     assert request_ids.take("crawlers", wanted(EU)) == "denied"

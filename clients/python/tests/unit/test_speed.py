@@ -1,7 +1,11 @@
-"""Whether an exit counts as slow, by the cases of testing/speed-cases.json, which the forwarder passes too.
+"""Tests when an exit counts as slow. The cases are in testing/speed-cases.json, and the forwarder passes them too.
 
-A visit is the time that a lease spends on one exit. `others` are the earlier pages of the crawl, as their number and
-their seconds. `pages` and `lost` are the seconds of the visit's pages, and of its requests that got no response.
+A visit is the time that a lease spends on one exit. A case has these fields:
+
+- `others`: the earlier pages of the crawl, as pairs of a number of pages and the seconds that each took
+- `pages`: the seconds that each page of the visit took
+- `lost`: the seconds of each request of the visit that got no response
+- `slow`: the expected verdict
 """
 
 import json

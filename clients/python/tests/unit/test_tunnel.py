@@ -1,4 +1,7 @@
-"""What each library shows of a proxy that opens no tunnel."""
+"""Tests that the adapter of each HTTP library recognises a proxy that opens no tunnel, and reports the proxy's answer.
+
+Each test sends one real request to a fake proxy on loopback. The `Outcome` is the client's reading of the failure.
+"""
 
 import asyncio
 import socket
@@ -29,7 +32,7 @@ from crawl_leases.httpx import _Async, _Blocking
 from crawl_leases.requests import _Requests
 
 PASSWORD = "s3cr\\et p@ss'wörd"
-#: In place of an answer, it makes the proxy stay silent.
+#: Pass this as the answer to make the proxy stay silent.
 HANG = object()
 LIBRARIES = ["requests", "httpx", "async httpx", "aiohttp", "crawlee", "curl_cffi", "async curl_cffi"]
 each_library = pytest.mark.parametrize("library", LIBRARIES)
@@ -64,27 +67,27 @@ async def send(library, exit, url, seconds):
     async with AsyncExitStack() as stack:
         match library:
             case "requests":
-                inner = _Requests()
+                sender = _Requests()
                 request = requests.Request("GET", url).prepare(), {"timeout": seconds, "stream": False}, None
             case "httpx" | "async httpx":
-                inner = (_Blocking if library == "httpx" else _Async)(verify=False, http2=False, options={})
+                sender = (_Blocking if library == "httpx" else _Async)(verify=False, http2=False, options={})
                 request = httpx.Request("GET", url, extensions={"timeout": httpx.Timeout(seconds).as_dict()})
             case "crawlee":
-                inner = _Crawlee({})
+                sender = _Crawlee({})
                 request = Hop(url, timedelta(seconds=seconds))
             case "curl_cffi" | "async curl_cffi":
-                inner = curl.Blocking(None) if library == "curl_cffi" else curl.Async()
+                sender = curl.Blocking(None) if library == "curl_cffi" else curl.Async()
                 request = Request.of(curl_cffi.Session(), "GET", url, {"timeout": seconds})
             case "aiohttp":
-                inner = _Aiohttp({})
+                sender = _Aiohttp({})
                 session = aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(connect=seconds))
                 await stack.enter_async_context(session)
                 await session.get(
-                    url, middlewares=[lambda *request: inner.send(inner.open(ticket), (*request, []), meter)]
+                    url, middlewares=[lambda *request: sender.send(sender.open(ticket), (*request, []), meter)]
                 )
-        transport = inner.open(ticket)
-        stack.push_async_callback(inner.close, transport)
-        await inner.send(transport, request, meter)
+        transport = sender.open(ticket)
+        stack.push_async_callback(sender.close, transport)
+        await sender.send(transport, request, meter)
 
 
 def fail(library, answer, scheme="https"):
@@ -120,7 +123,7 @@ def test_an_unreachable_proxy_is_at_fault(library, scheme):
 @pytest.mark.parametrize("answer", ["", "SSH-2.0\r\n\r\n", HANG], ids=["closed", "junk", "hangs"])
 def test_a_connect_without_an_answer_has_opened_no_tunnel(library, answer):
     outcome, _ = fail(library, answer)
-    # impit has one timeout for everything.
+    # Crawlee's HTTP library impit has one timeout for everything, so it cannot tell that the tunnel was what hung.
     assert outcome.no_tunnel == (library != "crawlee" or answer is not HANG)
     assert not outcome.is_proxy_at_fault
 
@@ -149,6 +152,7 @@ def test_an_earlier_error_that_the_caller_is_handling_does_not_count():
     "echo", [PASSWORD, quote(PASSWORD), *(b64encode(f"me:{PASSWORD}".encode(it)).decode() for it in ("utf8", "latin1"))]
 )
 def test_a_proxy_cannot_put_the_password_or_a_flood_into_a_message(library, echo):
+    """`echo` is the password in one of the encodings in which a proxy might repeat it."""
     outcome, error = fail(library, f"HTTP/1.1 407 Not {echo}\r\nX-Error: \u009b{echo}{' and so on' * 50}\r\n\r\n")
     shown = repr(error) + "".join(traceback.format_exception(error))
     assert len(outcome.answer) <= 200
@@ -168,5 +172,6 @@ def test_a_proxy_cannot_put_the_password_or_a_flood_into_a_message(library, echo
     ],
 )
 def test_a_control_connect_says_whether_the_tunnel_stood(answer, stands):
+    """A control CONNECT tests whether the proxy itself works. `stands` is true if its answer shows that it does."""
     with proxy(answer) as exit:
         assert asyncio.run(control_connect(exit, "127.0.0.1:9")) == stands

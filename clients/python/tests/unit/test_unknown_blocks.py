@@ -1,4 +1,8 @@
-"""The warning about a block that the table does not know. tests/e2e has the tests that paste its rule."""
+"""Tests the warning about a block page that is not in the table of known blocks.
+
+`UnknownBlocks` warns if some exits keep getting the same answer while others get pages. `look_of` reduces a response to
+what is compared. The warning proposes a rule, which is code that recognises the block. tests/e2e runs those rules.
+"""
 
 import pickle
 import random
@@ -8,10 +12,12 @@ import pytest
 from crawl_leases._blocks.unknown import Suspicion, UnknownBlocks, look_of
 
 WORDS = ["green", "tiny", "iron", "royal", "plain", "sturdy", "round", "smooth", "shiny", "lively"]
+#: The numbers of the exits that get the block page.
 BLOCKED = {0, 3, 6}
 
 
 def html(title, text=""):
+    """Returns a page as its status, headers and body."""
     return 200, {}, f"<html><title>{title}</title><p>Welcome to our shop.</p><p>{text}</p></html>".encode()
 
 
@@ -35,7 +41,10 @@ BLOCK_PAGES = {
 
 
 def crawl(site, seed, pages=600, exits=10):
-    """Returns the warnings and the watcher. `site` gets a random generator, the exit and the path."""
+    """Fetches pages through random exits, and follows redirects. Returns the warnings and the `UnknownBlocks`.
+
+    `site` gets a random generator, the exit and the path, and returns the page.
+    """
     rng = random.Random(seed)
     watcher = UnknownBlocks()
     warnings = []

@@ -1,7 +1,8 @@
-"""Long crawls of simulated sites, in simulated time. The client's code that finds who is at fault is the real one.
+"""Tests whether the client blames the page, the exit or the site for failures, in long crawls in simulated time.
 
-The leases and the server are a model. After a refusal, an exit pauses for some seconds, and if it is still refused
-after its pauses, it goes into cooldown. The names of the tests say "rest" for that.
+The code that decides is the real one, while the sites, the leases and the server are models. After a refusal, an exit
+pauses for some seconds. If it is still refused after its pauses, it goes into cooldown. The names of the tests say
+"rest" for that.
 """
 
 import heapq
@@ -31,6 +32,7 @@ from crawl_leases._pool.ticket import ticket_for, use_of
 from crawl_leases._responses.outcome import Outcome, StatusCodes
 
 SITE = "https://shop.example.com"
+#: The average seconds that a request takes.
 LATENCY = 0.1
 
 
@@ -71,7 +73,8 @@ class Simulation:
         self.feedback = feedback.Feedback(nullcontext())
         self._crawl = Crawl(self, self.log)
         self._members = [self._member(number) for number in range(exits)]
-        self._codes = StatusCodes([403], [429], pace)
+        self._codes = StatusCodes(banned=[403], rate_limited=[429], paces=pace)
+        #: The number of requests for each path, the numbers of the exits in cooldown, and the paths that were given up.
         self.requests = Counter()
         self.in_cooldown = set()
         self.lost = set()
@@ -79,6 +82,7 @@ class Simulation:
         self.reported_paths = []
 
     def _member(self, number):
+        """Returns the lease on this exit, as a real `Member` of the pool with extra fields for the simulation."""
         keeper = Timekeeper(Gate(), 0)
         pacer = SimpleNamespace(
             can_pause=not self._is_gateway, turns=Turns(keeper), is_pausing=lambda _: self.now < keeper.paused_until
@@ -112,6 +116,11 @@ class Simulation:
                 self.lost.add(path)
 
     def attempt(self, page, path):
+        """Makes one attempt at a page, and returns its last step.
+
+        The client's code asks for one step after the other, and the `Cursor` passes our answers back: a turn, a lease,
+        the response, and any checks, such as a control request.
+        """
         cursor = Cursor(page.attempt())
         while seconds := cursor.step.take_turn():
             yield min(seconds, 1)
@@ -145,6 +154,7 @@ class Simulation:
     # --- What a page calls on its pool ---------------------------------------------------------
 
     def acquire(self, wanted, tried, *_, can_retry=True):
+        """Returns the use of a free lease, or None. A retry prefers exits that it has not tried and that work."""
         members = [member for member in self._members if member.number not in self.in_cooldown]
         if tried:
             members = [member for member in members if str(member.number) not in tried.exits] or members

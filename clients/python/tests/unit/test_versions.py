@@ -1,4 +1,4 @@
-"""Libraries that are older or newer than the extras of the package allow."""
+"""Tests the check that refuses an installed library if it is older or newer than the package's extras allow."""
 
 import importlib
 import sys
