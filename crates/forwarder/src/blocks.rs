@@ -47,6 +47,7 @@ pub(crate) fn find_block(status: u16, headers: &HeaderMap, body: &[u8]) -> Optio
     BlockName::new(sign.block.name)
 }
 
+/// Returns the signs that a response with this status can match.
 fn signs_of(status: u16) -> impl Iterator<Item = &'static Sign> {
     SIGNS
         .iter()
@@ -80,11 +81,11 @@ mod tests {
 
     use super::*;
 
+    /// Returns the block that is found in an example page of the table, after `padding` spaces were put before its body.
     #[expect(
         clippy::unwrap_in_result,
         reason = "a faulty example must not look like a good page"
     )]
-    /// Returns the block that is found in an example page of the table, after `padding` spaces were put before its body.
     fn name_of(page: &Value, padding: usize) -> Option<String> {
         let headers = page["headers"]
             .as_object()
@@ -112,6 +113,7 @@ mod tests {
                 for padding in [0, room] {
                     assert_eq!(name_of(page, padding).as_deref(), block["name"].as_str());
                 }
+                // Amazon's block is known only by its body, which is not searched if it is one byte too large.
                 if block["name"] == "amazon" {
                     assert_eq!(name_of(page, room + 1), None);
                 }

@@ -1,4 +1,4 @@
-//! Settings, and why a forwarder does not start.
+//! The settings of a forwarder, and the errors that keep it from starting.
 
 use std::io;
 use std::net::SocketAddr;
@@ -19,17 +19,18 @@ use crate::log::Sink;
 #[non_exhaustive]
 pub struct Config {
     /// What leases ask for. A user name overrides pool, selector, session and target. `wait_seconds` is how long a connection
-    /// waits for a proxy, and for its turn. `keeps_pace: Some(false)` turns pacing off.
+    /// waits for a proxy, and for its lease's pace. `keeps_pace: Some(false)` turns pacing off.
     pub lease: ProxyLeaseSpec,
-    /// The password that clients must send. With `None`, any will do.
+    /// The password that clients must send. With `None`, any password is accepted.
     pub password: Option<String>,
-    /// How many leases a site gets at most, for clients without session and site.
+    /// How many leases a site gets at most, for clients whose user name has neither a session nor a site.
     pub leases_per_site: usize,
     /// How many leases a site gets at most while connections wait for its pace, and more exits would help.
     pub leases_per_paced_site: usize,
-    /// How many leases such a site gets at most, including extra leases, which take only free exits and make no pool grow.
+    /// How many leases a site gets at most while connections wait for its pace, including *extra* leases. These are the
+    /// leases beyond `leases_per_paced_site`, which take only free exits and make no pool grow.
     pub leases_with_extras: usize,
-    /// Whether no lease offers its exit to the server for an exchange.
+    /// Whether each lease keeps its exit, instead of offering it to the server in exchange for another one.
     pub keeps_exits: bool,
     /// Whether each connection without a session gets the next exit of its site, instead of the least busy one.
     pub rotates: bool,
@@ -50,7 +51,7 @@ pub struct Config {
 }
 
 impl Config {
-    /// The defaults. Proxies with the scheme https need a certificate from a CA of the system or of this PEM file.
+    /// Returns the defaults. Proxies with the scheme https need a certificate from a CA of the system or of this PEM file.
     pub fn new(proxy_ca_file: Option<&Path>) -> Result<Self, Error> {
         Ok(Self {
             lease: ProxyLeaseSpec {
@@ -85,11 +86,13 @@ impl Config {
         self.keeps_exits && self.leases_per_site == 1
     }
 
+    /// Returns how long a connection waits for a proxy, which is the flag `--wait`.
     pub(crate) fn wait(&self) -> Duration {
         Duration::from_secs(self.lease.wait_seconds.try_into().unwrap_or(0))
     }
 }
 
+/// Builds the dialer that connects to proxies. It trusts the CAs of the system and those in `ca_file`.
 fn dialer(ca_file: Option<&Path>) -> Result<Dialer, Error> {
     runtime_kit::tls::install_default_provider();
     let mut roots = RootCertStore::empty();
@@ -112,7 +115,7 @@ fn dialer(ca_file: Option<&Path>) -> Result<Dialer, Error> {
     Ok(Dialer::new(Arc::new(tls.with_no_client_auth()).into()))
 }
 
-/// Why a forwarder does not start, or is not found.
+/// Why a forwarder does not start, or why [`crate::check`] finds none running.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 #[expect(missing_docs, reason = "the messages explain them")]

@@ -1,13 +1,13 @@
-//! Switches on the lines that say why the forwarder does what it does.
+//! Switches on the debug log, which gives the reason for each decision of the forwarder.
 //!
-//! They are `tracing` events at debug level. They name leases, proxies, sites, statuses and reasons, but never quote a user
-//! name, a header, a URL or a proxy's answer, any of which could have a secret.
+//! Its lines are `tracing` events at debug level. They name leases, proxies, sites, statuses and reasons, but never
+//! quote a user name, a header, a URL or a proxy's answer, any of which could have a secret.
 
 use runtime_kit::logging::{self, LogArgs, LogFormat};
 
 use crate::Error;
 
-/// The target of the lines begins with this name.
+/// The name of this crate, with which the `tracing` target of each of its log lines begins.
 const CRATE: &str = "forwarder";
 
 /// Writes the decisions of the forwarder to standard error, if the variable `RUST_LOG` asks for them. Call it only once.

@@ -19,11 +19,12 @@ pub(crate) struct Destination {
     pub(crate) host: String,
     /// Registrable domain of the host.
     pub(crate) domain: String,
+    /// The host and the port, in the form in which the proxy is asked for them.
     pub(crate) target: Target,
 }
 
 impl Destination {
-    /// `host` is a name or an address without brackets.
+    /// Checks and normalises a destination. `host` is a name or an address without brackets.
     pub(crate) fn new(host: &str, port: u16) -> Result<Self, ForwarderRefusal> {
         let is_name = |c: char| c.is_alphanumeric() || matches!(c, '-' | '_' | '.');
         let is_host = (host.chars().all(is_name) && !host.starts_with('.'))
@@ -45,7 +46,7 @@ impl Destination {
         })
     }
 
-    /// Reads `host:port`. Only a URL has a default port.
+    /// Parses `host:port`. The port may be missing only if there is a `default_port`, as there is for a URL.
     pub(crate) fn parse(
         authority: &str,
         default_port: Option<u16>,

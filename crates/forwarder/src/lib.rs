@@ -6,9 +6,9 @@
 //!           user: who wants what      plan    lease-client
 //! ```
 //!
-//! The user name of a client selects a *route*, which has leases. [`plan`] decides about them without I/O, and [`fleet`]
-//! carries that out. Once a route has a lease, a connection needs no request to the API. The only address that the forwarder
-//! ever dials is that of a leased proxy.
+//! A *route* is the set of leases that the connections of one proxy user name use. [`plan`] decides without I/O which leases
+//! to take and release, and [`fleet`] carries out those decisions. Once a route has a lease, a connection needs no request
+//! to the API. The only address that the forwarder ever dials is that of a leased proxy.
 
 #![warn(missing_docs)]
 
@@ -35,6 +35,7 @@ pub use self::debug_log::log_decisions_if_asked;
 pub use self::server::{Port, check, serve};
 pub use self::user::{DEFAULT_USER, parse_pool, parse_session, parse_site};
 
+/// Returns proptest's settings with a fixed seed, so that every run tests the same cases.
 #[cfg(test)]
 fn seeded() -> proptest::test_runner::Config {
     proptest::test_runner::Config {

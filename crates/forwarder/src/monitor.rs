@@ -21,6 +21,7 @@ use crate::user::Selection;
 /// The outcome of a connection that has got through to its site or its proxy's error page.
 const CONNECTED: &str = "Connected";
 
+/// Records events in the metrics and in the log of connections, as far as these are switched on.
 pub(crate) struct Monitor {
     metrics: Option<Metrics>,
     log: Option<Sink>,
@@ -149,7 +150,7 @@ impl Monitor {
         }
     }
 
-    /// Returns `None` if there is neither a log nor metrics.
+    /// Counts a connection that has opened, and returns its record. Returns `None` if there is neither a log nor metrics.
     pub(crate) fn begin_connection(
         &self,
         to: &Destination,
@@ -187,7 +188,7 @@ impl Monitor {
         self.write_line(record, selection, Some(exit), CONNECTED);
     }
 
-    /// Writes the line of a connection that has got no exit, or whose last attempt was on this one.
+    /// Writes the line of a connection that was refused. `exit` is that of its last attempt, if it has got any exit.
     pub(crate) fn log_refusal(
         &self,
         connection: Connection<'_>,

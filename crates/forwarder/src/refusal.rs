@@ -12,6 +12,7 @@ use http::StatusCode;
 /// How the forwarder names itself in `Proxy-Status`.
 pub(crate) const NAME: &str = "kubectl-px";
 const MAX_MESSAGE_BYTES: usize = 600;
+const MAX_CAUSE_CHARS: usize = 40;
 
 /// Defines [`RefusalKind`] from a table, in which each row has a name, a status and an error type of RFC 9209.
 macro_rules! kinds {
@@ -65,7 +66,8 @@ pub(crate) struct ForwarderRefusal {
     /// The explanation for the user, in printable ASCII.
     message: String,
     retry_after: Option<u32>,
-    /// It is set if waiting for a proxy might have helped. Decisions depend on this, and never on the causes or the message.
+    /// The server's reasons for denying a lease, if that is why the client is refused. Decisions about leases depend on this
+    /// field, and never on the causes or the message.
     pub(crate) denial: Option<LeaseDenial>,
 }
 
@@ -127,11 +129,12 @@ impl ForwarderRefusal {
         refusal
     }
 
+    /// Adds a cause to the reason phrase. Only its letters and digits are kept.
     pub(crate) fn with_cause(mut self, cause: &str) -> Self {
         let name: String = cause
             .chars()
             .filter(char::is_ascii_alphanumeric)
-            .take(40)
+            .take(MAX_CAUSE_CHARS)
             .collect();
         if !name.is_empty() {
             self.causes.push(name);
@@ -155,7 +158,7 @@ impl ForwarderRefusal {
         self.causes.iter().any(|known| known == cause)
     }
 
-    /// Whether the target lists of all proxies exclude the host. Another host may get one.
+    /// Whether the target lists of all proxies exclude the host. A connection to another host may still get a proxy.
     pub(crate) fn is_about_host(&self) -> bool {
         let denial = self.denial.as_ref();
         denial.is_some_and(|denial| denial.is_permanent() && denial.has(Reason::TargetNotAllowed))
@@ -274,6 +277,7 @@ mod tests {
             let mut headers = [httparse::EMPTY_HEADER; 16];
             let mut response = httparse::Response::new(&mut headers);
             prop_assert!(response.parse(text.as_bytes()).unwrap().is_complete());
+            // These are Proxy-Status, Content-Type, Retry-After, Content-Length and Connection.
             prop_assert_eq!(response.headers.len(), 5);
             // A string of RFC 8941 has the escapes of JSON.
             let status = str::from_utf8(response.headers[0].value).unwrap();

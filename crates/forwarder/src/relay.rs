@@ -15,7 +15,7 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 const BUFFER_BYTES: usize = 64 * 1024;
-/// The number of directions that have ended when a tunnel has.
+/// The number of directions of a tunnel. The tunnel is over when both have ended.
 const BOTH_DIRECTIONS: usize = 2;
 /// The silence after which a tunnel ends, once one side has closed. Otherwise a client that is gone could keep a lease
 /// for ever.
@@ -44,8 +44,8 @@ struct Pipe {
 }
 
 impl Pipe {
-    /// Copies what can be copied now, and is ready when this direction has ended. Fails if reading does. If writing does,
-    /// only this direction ends: the other side may still have sent a response.
+    /// Copies what can be copied now, and is ready when this direction has ended. A read error is returned. A write error
+    /// ends only this direction, because the other side may still have sent a response.
     fn poll(
         &mut self,
         context: &mut Context<'_>,
@@ -171,7 +171,7 @@ pub(crate) async fn relay(
             (1, false) => Poll::Pending,
             (ended, _) => Poll::Ready(ended),
         });
-        // Boxed, so that an open tunnel has no room for a timer.
+        // Boxed, so that the timer takes no memory while both directions are open.
         let progress = Box::pin(tokio::time::timeout(HALF_CLOSED_TIMEOUT, progress));
         ended = progress.await.unwrap_or(BOTH_DIRECTIONS);
     }
@@ -193,11 +193,11 @@ mod tests {
             early in prop::collection::vec(any::<u8>(), 0..50),
             request in prop::collection::vec(any::<u8>(), 0..2000),
             response in prop::collection::vec(any::<u8>(), 0..2000),
-            windows in (1..500_usize, 1..500_usize),
+            (client_buffer, site_buffer) in (1..500_usize, 1..500_usize),
         ) {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
-            let (mut client, mut inner) = duplex(windows.0);
-            let (outer, mut site) = duplex(windows.1);
+            let (mut client, mut inner) = duplex(client_buffer);
+            let (outer, mut site) = duplex(site_buffer);
             let mut outer = BufWriter::with_capacity(100, outer);
             let mut at_site = vec![0; early.len() + request.len()];
             let mut at_client = Vec::new();

@@ -70,7 +70,7 @@ impl Port {
                 SocketAddr::V6(_) => TcpSocket::new_v6(),
             }?;
             socket.set_reuseaddr(true)?;
-            // Connections inherit it.
+            // The accepted connections inherit this option.
             socket.set_nodelay(true)?;
             socket.bind(address)?;
             let listener = socket.listen(BACKLOG)?;
@@ -89,7 +89,8 @@ impl Port {
         self.address
     }
 
-    /// Accepts connections for ever. Each takes a permit of `served`, or one of `refused` if none of those is left.
+    /// Accepts connections for ever. Each takes a permit of `served`. If none is left, it takes a permit of `refused`,
+    /// and is answered with an error.
     async fn accept(self, fleet: Arc<Fleet>, served: Arc<Semaphore>, refused: Arc<Semaphore>) {
         let scrapes = Arc::new(Semaphore::new(MAX_SCRAPES));
         loop {
@@ -194,7 +195,8 @@ pub async fn check(address: SocketAddr) -> Result<(), Error> {
     require_loopback(address)?;
     let ask = async {
         let mut stream = TcpStream::connect(address).await?;
-        // Without a whole URL, so that no other proxy passes it on.
+        // The request has no whole URL, so that another proxy on this port would not pass it on. A forwarder refuses it,
+        // and names itself in the refusal.
         let request =
             format!("GET / HTTP/1.1\r\nHost: {CONTROL_HOST}\r\nConnection: close\r\n\r\n");
         stream.write_all(request.as_bytes()).await?;

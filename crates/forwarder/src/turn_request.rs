@@ -3,8 +3,8 @@
 //! A *turn* is the permission to send one request through one exit. A *control request* asks for a page that has worked
 //! before, to test an exit. A *hop* is a request that follows a redirect.
 //!
-//! Turns have their own path, because an older forwarder takes a `/report` without a result for a ban. A client can
-//! poll for its turn, so that a thousand waiting pages do not need a thousand sockets.
+//! Turns do not use the path `/report`, because an older forwarder takes a `/report` without a result for a ban. A client
+//! can poll for its turn, so that a thousand waiting pages do not need a thousand sockets.
 
 use std::time::Duration;
 
@@ -32,7 +32,7 @@ pub(crate) struct TurnRequest {
 /// What a client reports about its turn.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Response {
-    /// It is `None` if the client has not used the turn.
+    /// How the request has ended, or `None` if the client has not used the turn.
     pub(crate) result: Option<ReportResult>,
     pub(crate) status: Option<u16>,
     pub(crate) retry_after: Option<u32>,
@@ -56,7 +56,7 @@ pub(crate) struct Response {
     pub(crate) is_bad_certificate: bool,
     /// Whether a program waits for this call, and has not said for how long.
     pub(crate) is_impatient: bool,
-    /// Whether the client's deadline has ended the request, although that has had most of the page's time.
+    /// Whether the client's deadline has ended the request, after the request had had most of the page's time.
     pub(crate) is_cut_off: bool,
     /// Whether the page has loaded further resources without turns.
     pub(crate) is_of_browser: bool,
@@ -73,7 +73,7 @@ pub(crate) fn result_of(status: u16) -> ReportResult {
 }
 
 impl Response {
-    /// A block page is a ban whatever its status, and its `Retry-After` means nothing.
+    /// Marks the response as a block page. That is a ban whatever its status, and its `Retry-After` means nothing.
     pub(crate) fn set_block(&mut self, block: BlockName, is_challenge: bool) {
         self.block = Some(block);
         self.is_challenge = is_challenge;

@@ -19,7 +19,7 @@ pub(crate) const EXIT_KEY: &str = "exit=";
 const MAX_SESSION_LENGTH: usize = 128;
 const KEYS: [&str; 4] = ["pool=", "selector=", "session=", "site="];
 
-/// What a client wants, with the defaults of the forwarder.
+/// What a client's user name asks for. The forwarder's defaults fill in what the user name leaves out.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Selection {
     pub(crate) pool: Option<PoolRef>,
@@ -28,7 +28,7 @@ pub(crate) struct Selection {
     pub(crate) session: Option<String>,
     /// The host in `site=`.
     pub(crate) site: Option<String>,
-    /// The name of an exit that `/turn` has given the client. It stands for the user name that has asked for it.
+    /// The name of an exit that `/turn` has given the client. The connection then goes through that exit.
     pub(crate) exit: Option<String>,
 }
 
@@ -42,6 +42,7 @@ pub fn parse_pool(text: &str) -> Result<PoolRef, String> {
         let allowed = |c: char| matches!(c, 'a'..='z' | '0'..='9' | '-' | '.');
         (1..=max).contains(&name.len()) && name.chars().all(allowed)
     };
+    // These are Kubernetes' limits for the names of objects and of namespaces.
     if !is_name(name, 253) || namespace.is_some_and(|namespace| !is_name(namespace, 63)) {
         return Err("must be NAME or NAMESPACE/NAME, in lower case".to_owned());
     }
@@ -67,7 +68,7 @@ pub fn parse_site(text: &str) -> Result<String, String> {
     target::host(text).map_err(|error| error.to_string())
 }
 
-/// Reads `KEY=VALUE`. Taking no other operator keeps commas and spaces out of the user name.
+/// Reads a label, as `KEY=VALUE`. The other operators of selectors are refused, because they need commas and spaces.
 fn parse_label(text: &str) -> Result<(String, String), String> {
     let is_valid = |(key, value): &(&str, &str)| {
         label_key_errors(key).is_empty() && label_value_errors(value).is_empty()
@@ -191,7 +192,8 @@ impl Access<'_> {
             })?;
         let user = &decoded[..colon];
         let password = &decoded[colon + 1..];
-        // `site=example.com:8443,session=a` would lose its session.
+        // Refuse a user name with a colon in it. In `site=example.com:8443,session=a`, the session would silently become
+        // part of the password.
         let name = String::from_utf8_lossy(user);
         let after_colon = String::from_utf8_lossy(password);
         let rest = decode_keys(&after_colon);

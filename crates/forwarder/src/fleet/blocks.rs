@@ -1,4 +1,6 @@
 //! Warns the user of block pages, and tells the server which block pages and statuses a site has refused requests with.
+//!
+//! In this file, a *block* is a kind of block page, such as `aws-waf`. Its `Extent` says how much of the crawl it affects.
 
 use std::time::Duration;
 
@@ -9,11 +11,11 @@ use super::hosts::Extent;
 use super::shared::Fleet;
 use crate::blocks::describe_block;
 
-/// The time after which the server hears again of the same block or status of an exit.
+/// The shortest time between two reports of the same block or status, for one exit and one host.
 const NOTICE_INTERVAL: Duration = Duration::from_mins(1);
 
 impl Fleet {
-    /// Warns once for each host and block, and again only if the block turns out to reach further.
+    /// Warns once for each host and block, and again only if the block turns out to have a larger extent.
     pub(super) fn warn_of_block(&self, host: &str, block: BlockName, extent: Extent) {
         if !self.hosts.lock().is_news(host, block, extent) {
             return;
@@ -47,7 +49,7 @@ impl Fleet {
         self.name_refusal(exit, host, block.to_string(), spec);
     }
 
-    /// Tells the server the status of a refusal. Otherwise it would know only those that have paused an exit.
+    /// Tells the server the status of a refusal. Otherwise it would know only the refusals that have paused an exit.
     pub(super) fn name_status(&self, exit: &Exit, host: &str, status: u16) {
         let spec = LeaseReportSpec {
             http_status: Some(status),
@@ -56,8 +58,8 @@ impl Fleet {
         self.name_refusal(exit, host, status.to_string(), spec);
     }
 
-    /// Sends the report, unless the server has heard of this block or status during the last [`NOTICE_INTERVAL`]. The
-    /// report counts as no request, and neither pauses nor bans the exit.
+    /// Sends the report `spec`, unless the server has heard of the block or status in `name` during the last
+    /// [`NOTICE_INTERVAL`]. The report counts as no request, and neither pauses nor bans the exit.
     fn name_refusal(&self, exit: &Exit, host: &str, name: String, spec: LeaseReportSpec) {
         let grant = exit.grant();
         let now = self.clock.elapsed();

@@ -1,7 +1,7 @@
 //! Watches `ProxyCooldown` objects, so that connections avoid an exit that a site has banned.
 //!
-//! The forwarder has to know them itself, because the server applies them only when it grants a lease, and only to the
-//! lease's target.
+//! The forwarder has to know the cooldowns itself, because the server applies them only when it grants a lease, and only to the
+//! lease's target. A `Grant` describes the proxy that a lease has got.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -25,13 +25,13 @@ use crate::log::Log;
 /// How long the first lease of a namespace waits for its cooldowns.
 const LIST_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// An exit may not be used for a site.
+/// One cooldown of an exit, during which the exit may not be used for a site.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Cooldown {
     /// Registrable domain; `None` for all sites.
     pub(super) site: Option<String>,
     pub(super) until: Timestamp,
-    /// The site has refused the exit, so open tunnels are of no use. Otherwise a user has asked for the cooldown.
+    /// Whether a reported ban has started it, so that open tunnels are of no use. Otherwise a user has asked for it.
     pub(super) is_reported: bool,
     /// Whether it applies to all namespaces that use the proxy.
     is_shared: bool,
@@ -59,6 +59,7 @@ enum Presence {
 }
 
 impl NamespaceCooldowns {
+    /// Adds, updates or removes a cooldown, according to an event of the watch.
     fn set(&mut self, cooldown: Decoded<ProxyCooldown>, presence: Presence) {
         let Some(cooldown) = readable_part(cooldown) else {
             return;
@@ -93,7 +94,7 @@ pub(super) struct Cooldowns {
     namespace: String,
     log: Arc<Log>,
     /// The cooldowns by namespace. A namespace appears when its first list has succeeded or failed.
-    known: watch::Sender<HashMap<String, NamespaceCooldowns>>,
+    by_namespace: watch::Sender<HashMap<String, NamespaceCooldowns>>,
     /// The namespaces whose watch has been started.
     watched: Mutex<Vec<String>>,
     stop: CancellationToken,
@@ -105,7 +106,7 @@ impl Cooldowns {
             client,
             namespace: namespace.to_owned(),
             log,
-            known: watch::Sender::default(),
+            by_namespace: watch::Sender::default(),
             watched: Mutex::default(),
             stop: CancellationToken::new(),
         }
@@ -126,22 +127,24 @@ impl Cooldowns {
                 tokio::spawn(self.stop.clone().run_until_cancelled_owned(task));
             }
         }
-        let mut known = self.known.subscribe();
+        let mut known = self.by_namespace.subscribe();
         let listed =
             known.wait_for(|known| namespaces.iter().all(|name| known.contains_key(*name)));
         drop(tokio::time::timeout(LIST_TIMEOUT, listed).await);
     }
 
+    /// Returns a receiver that is notified whenever a cooldown changes.
     pub(super) fn changes(&self) -> watch::Receiver<HashMap<String, NamespaceCooldowns>> {
-        self.known.subscribe()
+        self.by_namespace.subscribe()
     }
 
-    /// The cooldowns that keep our leases from this exit.
+    /// Returns the active cooldowns of this grant's exit. All cooldowns in the proxy's namespace apply, and so do the
+    /// unshared ones in the namespace of our leases.
     pub(super) fn of(&self, grant: &Grant, now: Timestamp) -> Vec<Cooldown> {
         let exit = grant.exit_ip.as_ref().unwrap_or(&grant.proxy.uid);
         let exits: Vec<_> = exits_covering(exit).collect();
         let mut found = Vec::new();
-        for (namespace, of_namespace) in &*self.known.borrow() {
+        for (namespace, of_namespace) in &*self.by_namespace.borrow() {
             let applies = |cooldown: &&Cooldown| {
                 *namespace == grant.proxy.namespace
                     || (*namespace == self.namespace && !cooldown.is_shared)
@@ -162,7 +165,7 @@ impl Cooldowns {
         let api = Api::namespaced(self.client.clone(), &namespace);
         let mut events = watch_decoded::<ProxyCooldown>(api, &watcher::Config::default(), &[]);
         let change = |edit: &mut dyn FnMut(&mut NamespaceCooldowns)| {
-            self.known
+            self.by_namespace
                 .send_modify(|known| edit(known.entry(namespace.clone()).or_default()));
         };
         let mut listed = NamespaceCooldowns::default();

@@ -38,6 +38,7 @@ const PROXY_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) trait ConnectAttempt: Send {
     type Output: Send;
 
+    /// Makes one attempt through the exit of `usage`. `grant` has the address and the credentials of its proxy.
     fn run(
         &mut self,
         usage: &Usage,
@@ -48,10 +49,10 @@ pub(crate) trait ConnectAttempt: Send {
     /// Whether it is safe to run it again after its last failure, because the site has received nothing that has an effect.
     fn may_repeat(&self) -> bool;
 
-    /// What the client gets in place of a refusal, after [`ConnectError::ErrorPage`].
+    /// Takes the proxy's own error page after [`ConnectError::ErrorPage`]. The client gets it in place of a refusal.
     fn take_error_page(&mut self) -> Option<Self::Output>;
 
-    /// The status that a client may take for the site's after the last failure.
+    /// The status that the client gets after the last failure, and that it may mistake for an answer of the site.
     fn failure_status(&self) -> Option<u16>;
 }
 
@@ -208,8 +209,8 @@ async fn fail_over<A: ConnectAttempt>(
     }
 }
 
-/// Runs the attempt on the exit of `usage`. It tries that exit once more if it has new credentials, or before a session
-/// leaves it.
+/// Runs the attempt on the exit of `usage`. It tries the same exit a second time if new credentials have arrived, or if a
+/// session would otherwise leave the exit because its proxy has failed.
 async fn try_exit<A: ConnectAttempt>(
     usage: &Usage,
     to: &Destination,
@@ -268,6 +269,7 @@ async fn try_exit<A: ConnectAttempt>(
         );
         let has_new_credentials = may_work_now && blame == Blame::Credentials;
         if has_new_credentials {
+            // The attempt must not be repeated, but the proxy will probably accept the next one, so it is not blamed.
             return Err((refusal, Blame::Nobody));
         }
         return Err((refusal, blame));
@@ -432,14 +434,14 @@ fn record_blame(
     }
     match blame {
         Blame::Proxy | Blame::Credentials => {
-            // For a crawl that takes turns, the rule for failures decides when its lease leaves a proxy.
+            // For a client of `/turn` without a session, the retry rule decides when its lease leaves a proxy.
             if !usage.is_pinned || visit.key.selection.session.is_some() {
                 fleet.update(|table, now| table.state.record_proxy_failure(visit, now));
             }
             fleet.log.warn(&refusal.reason(), &refusal.to_string());
             Some(RetryCause::ProxyFailed)
         },
-        // The rule for failures decides when its client has reported it.
+        // The client will report this failure to `/turn`, and the retry rule then decides what follows.
         Blame::Path if usage.is_pinned => None,
         Blame::Path => {
             let may_move =

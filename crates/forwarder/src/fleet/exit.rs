@@ -2,7 +2,8 @@
 //!
 //! Connections watch it to learn when they must close. It also keeps the records of *turns*: a turn is the permission to
 //! send one request through this exit, which a client gets from `/turn` and ends by reporting the response. A *streak* is a
-//! run of failures without a success in between.
+//! run of failures without a success in between. A `Grant` is the server's description of the proxy, and a `Pacer` keeps
+//! the lease's rate. A `Visit` is the use of this exit for one site under one user name.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -27,7 +28,7 @@ pub(crate) const EXIT_IP_HEADER: &str = "Px-Exit-IP";
 pub(crate) const MOVED_HEADER: &str = "Px-Session-Moved";
 /// In the user name of a turn, this comes between the name of the exit and [`TurnRecord::generation`].
 pub(super) const GENERATION_MARK: char = '_';
-/// The user name of a turn ends with this if its client is to get a 402. It begins with [`GENERATION_MARK`].
+/// The user name of a turn ends with this if the site's own 402 is to reach the client. It begins with [`GENERATION_MARK`].
 pub(super) const PAID_PAGE_MARK: &str = "_paid";
 /// The number of failed connections that an exit remembers for the reports of its turns.
 const MAX_FAILURES: usize = 256;
@@ -61,7 +62,7 @@ impl View {
 /// What clients that take turns have done through an exit.
 #[derive(Default)]
 pub(super) struct TurnRecord {
-    /// The route and the site of the latest turn.
+    /// The user name and the site of the latest turn.
     pub(super) visit: Option<Arc<Visit>>,
     /// The number of turns whose report has not come yet.
     pub(super) open: usize,
@@ -82,7 +83,7 @@ pub(super) struct TurnRecord {
     streaks: HashMap<String, ExitStreak>,
 }
 
-/// The forwarder has seen a connection of a turn fail, so it knows more than the client can report.
+/// A failure of a turn's connection that the forwarder has seen itself. It says more than the client can report.
 pub(super) struct SeenFailure {
     pub(super) domain: String,
     pub(super) at: Duration,
@@ -133,8 +134,8 @@ impl TurnRecord {
         }
     }
 
-    /// Records the end of a turn. Returns the failure that explains the report of a turn. The turns of an exit share a user
-    /// name, so any that fits will do.
+    /// Records the end of a turn, and returns the failed connection that explains the reported response, if there is one.
+    /// The turns of an exit share a user name, so we cannot tell whose connection it was, and take the oldest that fits.
     pub(super) fn end(
         &mut self,
         domain: &str,
@@ -178,7 +179,7 @@ pub(crate) struct Exit {
     pub(super) pacer: Option<Arc<Pacer>>,
     pub(super) turns: Mutex<TurnRecord>,
     pub(super) tunnels: Mutex<TunnelRecord>,
-    /// Whether the forwarder has seen refusals itself, so that those which a client reports are counted already.
+    /// Whether the forwarder has counted a refusal itself. It then does not count the refusals in reports a second time.
     pub(super) sees_refusals: AtomicBool,
     /// When the server last heard that a host has sent this exit a certain block page or status.
     pub(super) named_refusals: Mutex<HashMap<(String, String), Duration>>,
@@ -281,8 +282,8 @@ impl Exit {
         });
     }
 
-    /// Whether a connection belongs to an open turn, and so needs none of its own. A browser opens several for one page,
-    /// which only a ceiling forbids.
+    /// Counts a new connection, and returns whether it belongs to an open turn, so that it needs no turn of its own. A turn
+    /// covers any number of connections, because a browser opens several for one page. Under a ceiling it covers only one.
     pub(super) fn covers_connection(&self, domain: &str) -> bool {
         let has_ceiling = self.view.borrow().limited.contains(domain);
         let mut turns = self.turns.lock();
@@ -291,6 +292,7 @@ impl Exit {
         is_covered
     }
 
+    /// Records which sites have a ceiling or a block. If the lease's own site is among them, the pacer asks for its rate.
     pub(super) fn set_limited_sites(&self, sites: &LimitedSites) {
         if let Some(pacer) = self.pacer.as_ref().filter(|it| sites.contains(it.domain())) {
             pacer.ask_for_pace();
@@ -299,7 +301,7 @@ impl Exit {
             .send_modify(|view| view.limited = Arc::clone(sites));
     }
 
-    /// Returns when a tunnel must close that belongs to one of these sites.
+    /// Waits until a tunnel to `domain` must close. `site` is the site in its user name, whose bans close the tunnel too.
     pub(super) async fn closed_for(&self, domain: &str, site: Option<&str>) {
         let own_site = || self.spec.target.as_deref().map(target::domain_of);
         let closes = |view: &View| {

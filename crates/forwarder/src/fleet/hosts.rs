@@ -1,10 +1,9 @@
 //! Keeps what the forwarder has learned about each host from the responses that clients have reported to `/turn`.
 //!
-//! The *rule* is the rule for failures in [`crate::retry`], which decides about retries. Times are seconds of the monotonic
-//! clock.
+//! The *rule* is the rule for failures in [`crate::retry`], which decides about retries. A *block* is a kind of block page,
+//! and a `Selection` is what a client's user name asks for. Times are seconds of the monotonic clock.
 //!
-//! All ports of a host share one circuit breaker, and so do all sessions of a pool. Over plain HTTP, a site's own 402
-//! is blamed on the proxy before the first good page, and always in a browser context.
+//! All ports of a host share one record, and with it one circuit breaker. So do all sessions of a pool.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -22,7 +21,7 @@ const MAX_HOSTS: usize = 4096;
 pub(super) struct HostRecord {
     /// The state of the rule for failures, including the host's circuit breaker.
     pub(super) rule: Host,
-    /// The server hears of the host's failures again at this time.
+    /// The earliest time at which the host's failures are reported to the server again.
     pub(super) next_report: f64,
     /// When a request for it last failed at a proxy.
     pub(super) proxy_failed_at: f64,
@@ -41,12 +40,13 @@ pub(super) enum Extent {
     EveryExit,
 }
 
+/// The records of all hosts, and what the hosts have shown together.
 #[derive(Default)]
 pub(super) struct Hosts {
     records: HashMap<(Selection, String), SharedHost>,
-    /// When hosts were given up that had served no page, the oldest first.
+    /// The hosts that were given up without having served a page, each with the time. The oldest comes first.
     given_up: VecDeque<(String, f64)>,
-    /// By proxy: when its latest successful request to any host began.
+    /// For each proxy, the start of its latest successful request to any host.
     worked_from: HashMap<String, f64>,
     /// The blocks of which the user has been warned.
     warned: HashMap<(String, BlockName), Extent>,
@@ -91,7 +91,7 @@ impl Hosts {
         self.worked_from.get(proxy).is_some_and(|at| *at > time)
     }
 
-    /// Whether the user does not know yet that a block has this extent. From now on, they count as warned.
+    /// Returns whether the user has yet to be warned that a block has this extent, and records the warning as given.
     pub(super) fn is_news(&mut self, host: &str, block: BlockName, extent: Extent) -> bool {
         let key = (host.to_owned(), block);
         if self.warned.get(&key) >= Some(&extent) {

@@ -1,7 +1,8 @@
 //! Creates the leases that the plan asks for, and tells the plan what becomes of them.
 //!
 //! The *plan* ([`crate::plan`]) decides about leases without I/O. A *request* is its attempt to get one lease. A `Grant` is
-//! the proxy that a lease has got, and its *binding* tells it from the other grants of the same lease.
+//! the proxy that a lease has got, and its *binding* tells it from the other grants of the same lease. An `Exit` is what
+//! the connections through one grant share.
 
 use std::convert::Infallible;
 use std::pin::pin;
@@ -30,10 +31,11 @@ const GRACES_OF_DOWNLOAD: usize = 20;
 const MAX_REPLACEMENTS: usize = 3;
 /// The longest wait for each of those proxies.
 const REPLACE_TIMEOUT: Duration = Duration::from_secs(2);
-/// The time between the end of a waiting lease and the create of the next one.
+/// The delay after a lease has waited in the server's queue in vain, before the plan may create the next one.
 const QUEUE_PAUSE: Duration = Duration::from_millis(250);
 
-/// A lease that no exit has taken over yet. If it is dropped, it is released, although an earlier exit may still refer to it.
+/// A guard that releases a lease when it is dropped, unless an [`Exit`] has taken the lease over. Dropping the `Arc` would
+/// not be enough, because the lease's previous exit may still hold another one.
 struct Unclaimed(Option<Arc<HeldLease>>);
 
 impl Drop for Unclaimed {
@@ -114,7 +116,7 @@ async fn create(
     Ok((lease, grant))
 }
 
-/// A report that counts as no request, and starts neither a pause nor a cooldown.
+/// Builds the report of a failure. It counts as no request, and starts neither a pause nor a cooldown.
 pub(super) fn failure_report(failure: Failure) -> LeaseReportSpec {
     LeaseReportSpec {
         failure: Some(failure),
@@ -138,7 +140,8 @@ async fn add_exit(
     let (outdated, cooldowns): (Vec<_>, Vec<_>) = known
         .into_iter()
         .partition(|cooldown| cooldown.covers(site));
-    let status = build_status(fleet, &grant, false, &cooldowns);
+    let is_draining = false;
+    let status = build_status(fleet, &grant, is_draining, &cooldowns);
     let identity = Arc::new(ExitIdentity {
         lease: grant.lease.clone(),
         binding: grant.binding.clone(),
@@ -165,8 +168,8 @@ async fn add_exit(
 
 /// Converts a time of the wall clock to one of the monotonic clock.
 pub(super) fn to_monotonic(fleet: &Fleet, time: Timestamp) -> Duration {
-    let left = Duration::try_from(time.duration_since(fleet.clock.now()));
-    fleet.clock.elapsed() + left.unwrap_or_default()
+    let time_left = Duration::try_from(time.duration_since(fleet.clock.now()));
+    fleet.clock.elapsed() + time_left.unwrap_or_default()
 }
 
 /// Describes the proxy of a lease for the plan.
@@ -250,7 +253,7 @@ async fn wait_for_downloads(fleet: &Fleet, exit: &Exit) {
     }
 }
 
-/// The server has ended a lease. That changes nothing if the plan has given it up already.
+/// Tells the plan that the server has ended a lease, and closes its tunnels, unless the plan has given it up already.
 fn record_loss(fleet: &Fleet, id: LeaseId, exit: &Exit) {
     let is_news = exit.set_gone();
     if is_news {

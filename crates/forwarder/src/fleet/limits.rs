@@ -1,7 +1,8 @@
 //! Finds out which sites are *limited*, which means that a `ProxySite` sets a ceiling for them or blocks them. The server
 //! applies such a limit only to leases that were taken for the site, so the forwarder must not use other leases for it.
 //!
-//! A `LeaseReview` names them, because a tenant may not read the `ProxySite` objects of a pool's owner.
+//! The forwarder asks for these sites with a `LeaseReview`, because it may not read the `ProxySite` objects in the namespace
+//! of a pool's owner. The *plan* ([`crate::plan`]) is the module that decides about leases.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -65,12 +66,12 @@ async fn fetch_limits(fleet: &Fleet, pool: Option<&PoolRef>) {
         );
     }
     fleet.update(|table, _| {
-        let known = table.state.limited_sites(pool).cloned().unwrap_or_default();
+        let previous = table.state.limited_sites(pool).cloned().unwrap_or_default();
         let sites = match sites {
             Some(names) => Arc::new(names.into_iter().collect()),
-            None => Arc::clone(&known),
+            None => Arc::clone(&previous),
         };
-        if sites != known {
+        if sites != previous {
             for exit in table
                 .exits
                 .values()

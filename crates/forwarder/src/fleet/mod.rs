@@ -9,7 +9,7 @@
 //! |---|---|
 //! | [`cooldowns`] | watches the cooldowns |
 //! | [`exit`] | the proxy of a held lease, as open connections see it |
-//! | [`hosts`] | what clients that take turns have learned about each host |
+//! | [`hosts`] | what the reported responses have shown about each host |
 //! | [`shared`] | what all tasks share |
 //! | [`blocks`] | tells the user and the server about block pages |
 //! | [`waiters`] | finds out which other clients wait for a proxy |

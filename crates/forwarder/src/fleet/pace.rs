@@ -1,8 +1,9 @@
 //! Lets connections wait for their *turn*, which is the moment at which the pace of their exit allows a request. It also
 //! tells the exit's `Pacer`, which hands out the turns, how the site has answered.
 //!
-//! The rule itself is in lease-client. Only connections to the site of a lease are paced: a lease without a target has no
-//! pace, and neither have the other hosts of a page.
+//! The pacing itself is in lease-client. Only connections to the site of a lease are paced: a lease without a target has no
+//! pace, and neither have the other hosts of a page. A `Usage` is a connection's hold on the exit that the *plan*
+//! ([`crate::plan`]) has chosen for it.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -89,7 +90,7 @@ async fn wait_for_turn(
         let is_retry = connection.tried.is_some_and(|tried| !tried.is_empty());
         let turn = pacer.wait_in_line(is_retry).await;
         if turn.is_none() {
-            // Until then the plan would choose the same lease again.
+            // The lease is leaving its exit. Until the exit is gone, the plan would choose the same lease again.
             usage.exit.gone().await;
         }
         turn

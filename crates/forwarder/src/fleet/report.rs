@@ -59,6 +59,7 @@ pub(crate) async fn report(
     report: Report,
 ) -> Result<Value, ForwarderRefusal> {
     fleet.settings.normalize(&mut caller.selection.pool);
+    // Find the visit that the report is about, and the lease that has its exit now.
     let reported = ReportedConnection {
         domain: report.spec.target.as_deref().map(target::domain_of),
         exit: report.exit.as_deref(),
@@ -71,7 +72,7 @@ pub(crate) async fn report(
         let would_return = state.would_return_to(&visit);
         (visit, domain, would_return)
     };
-    // Only a lease that has the exit can move its session. If that was released for somebody else, get one first.
+    // Only a lease that has the exit can move its session. If the lease was released for somebody else, get a new one.
     let _usage = if report.is_rotation && would_return {
         let connection = Connection::new(&visit.to, caller.port);
         Some(Box::pin(choose_exit(fleet, &visit.key, connection)).await?)
@@ -92,6 +93,7 @@ pub(crate) async fn report(
     let _reporting = present
         .as_ref()
         .map(|(id, _)| Reporting { fleet, lease: *id });
+    // Send the report to the server.
     let result = report.spec.result;
     let mut leaves_exit = report.spec.then == Some(AfterReport::Replace);
     let mut spec = LeaseReportSpec {
@@ -133,6 +135,7 @@ pub(crate) async fn report(
         }
         fleet.leases.report(&visit.exit.lease, spec).await?
     };
+    // Apply the server's answer: remember the cooldown, which ends at `rest_until`, and leave the exit.
     fleet.monitor.count_report(result);
     if let Some(until) = &status.rest_until {
         let cooldown = SiteCooldown {

@@ -32,6 +32,7 @@ pub(super) type Reply = Result<Admission, ForwarderRefusal>;
 /// Sends the answer to a client that waits for its next turn at a page. If this is dropped, the page needs no further turn.
 pub(super) type TurnReply = oneshot::Sender<Result<Value, ForwarderRefusal>>;
 
+/// The settings, API clients, leases and records of one forwarder.
 pub(crate) struct Fleet {
     pub(crate) config: Config,
     pub(crate) clock: Arc<dyn Clock>,
@@ -122,7 +123,7 @@ impl Fleet {
         }
     }
 
-    /// Changes the table at the present time, and has the plan run afterwards.
+    /// Changes the table at the present time, and wakes the task that runs the plan.
     pub(super) fn update<T>(&self, change: impl FnOnce(&mut Table, Duration) -> T) -> T {
         let result = change(&mut self.table.lock(), self.clock.elapsed());
         self.wake.notify_one();
@@ -135,7 +136,7 @@ impl Fleet {
     }
 
     /// Tells the server at once about the first success of a crawl. The server counts a crawl's further leases as demand
-    /// only after a success, so the first one waits for no renewal.
+    /// only after a success, so that news should not wait for the lease's next renewal.
     pub(super) fn announce_success(&self, id: LeaseId, pacer: &Pacer) {
         let is_first = self.table.lock().state.take_first_success(id);
         if is_first {
@@ -143,7 +144,8 @@ impl Fleet {
         }
     }
 
-    /// Reads or changes the backoff of a lease. One that has left its exit gets a new backoff, which is dropped afterwards.
+    /// Reads or changes the backoff of a lease, which is its wait after failures of its proxy. If the lease has left its
+    /// exit, `change` gets a throwaway backoff.
     pub(super) fn with_backoff<T>(
         &self,
         id: LeaseId,

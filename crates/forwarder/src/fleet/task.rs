@@ -18,7 +18,8 @@ use super::waiters::{poll_demand, watch_waiting_leases};
 use crate::plan::{ConnectionId, Effect, Offer};
 use crate::refusal::ForwarderRefusal;
 
-/// The plan also depends on the time. This is the longest time between two of its runs while somebody waits.
+/// The longest time between two runs of the plan while somebody waits. It runs without an event too, because its
+/// decisions depend on the time.
 const BUSY_TICK: Duration = Duration::from_millis(50);
 /// The longest time between two runs while nobody waits.
 const IDLE_TICK: Duration = Duration::from_millis(500);
@@ -26,7 +27,7 @@ const IDLE_TICK: Duration = Duration::from_millis(500);
 /// Runs the plan, and the watches and polls that inform it, until the forwarder stops.
 pub(crate) async fn run(fleet: Arc<Fleet>) -> Infallible {
     let has_lease = Notify::new();
-    // A forwarder without a lease is in nobody's way, and sends no request.
+    // The watch starts only with the first lease, because until then the forwarder has no slot to give to anybody.
     let watch = async {
         has_lease.notified().await;
         Box::pin(watch_waiting_leases(&fleet)).await

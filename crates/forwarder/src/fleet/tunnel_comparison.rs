@@ -1,7 +1,8 @@
 //! Moves a session whose connections keep failing, if another exit opens a tunnel while its own does not.
 //!
-//! This test is for clients that cannot compare the exits themselves, by sending a request without their login through
-//! each.
+//! This test is called a *comparison*. Some clients compare exits themselves, by sending a request without their login
+//! through each exit. The forwarder does it only for the other clients. A `Visit` is the session's use of its exit for one
+//! site, and a *streak* is a run of failures without a success in between.
 //!
 //! The comparison needs a second lease, so without a free slot the session keeps its exit.
 
@@ -20,7 +21,7 @@ use crate::plan::Visit;
 use crate::retry::PATIENCE;
 
 const HTTP_PORT: u16 = 80;
-/// Why the connections of a session go on failing.
+/// The explanation for the user if a session has to stay on an exit that fails.
 pub(super) const KEPT_BAD_EXIT: &str =
     "its exit fails while another one works, and --session-policy required forbids a move";
 
@@ -83,8 +84,8 @@ async fn move_if_better(fleet: Arc<Fleet>, visit: Arc<Visit>, exit: Arc<Exit>) {
     }
 }
 
-/// Whether a second lease opens a tunnel that the session's exit does not. The other exit comes first, so that the end of
-/// an outage cannot make it look better.
+/// Whether a second lease opens a tunnel that the session's exit does not. The other exit is tested first, so that the
+/// end of an outage cannot make it look better.
 async fn finds_better_exit(fleet: &Fleet, exit: &Exit, failed: &Destination) -> bool {
     let spec = ProxyLeaseSpec {
         session: None,

@@ -4,7 +4,8 @@
 //! its user name, which *pins* the connection to it. Such a client reports the response itself, so the connection does not
 //! count it.
 //!
-//! When a lease changes its pool, the bytes of the connections that are still open count for the new pool.
+//! A *route* is the set of leases that the connections of one user name use, and a `Visit` is its use of one exit for one
+//! site. When a lease changes its pool, the bytes of the connections that are still open count for the new pool.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -51,7 +52,7 @@ pub(crate) struct Usage {
     pub(super) visit: Arc<Visit>,
     /// Whether the exit has failed before, for this destination or for all.
     pub(super) has_failed_before: bool,
-    /// It is set if the connection keeps the pace of its lease.
+    /// The pacer's record of this connection, or `None` if the connection is not paced.
     pub(super) turn: Option<Turn>,
     /// Whether its user name names the exit of a turn. The turn then keeps the lease busy, and the connection itself does
     /// not.
@@ -63,9 +64,9 @@ pub(crate) struct Usage {
     /// The exit that its session had before, if this connection is the first through another one.
     moved_from: Option<Arc<ExitIdentity>>,
     has_response: AtomicBool,
-    /// The duration in the log begins here, because plain HTTP counts as open only when its response comes.
+    /// When it got its exit. The duration in the log begins here, because plain HTTP is open only once its response comes.
     admitted_at: Duration,
-    /// It is set once the connection is open, if there is a log or metrics.
+    /// Its entry for the log and the metrics. This is `None` until the connection is open, or if both are off.
     record: Option<Box<ConnectionRecord>>,
 }
 
@@ -133,8 +134,8 @@ pub(super) async fn choose_exit(
     Usage::new(fleet, admission, exit)
 }
 
-/// Gives a connection the exit of a turn if its user name asks for that. If that exit may not carry it, it goes on with the
-/// user name that has asked for the turn.
+/// Gives a connection the exit of a turn if its user name asks for that. If that exit may not carry the connection, it
+/// returns `None`, and `caller` then has the user name that has asked for the turn.
 pub(super) fn pin(
     fleet: &Arc<Fleet>,
     caller: &mut Caller,
@@ -148,8 +149,9 @@ pub(super) fn pin(
     let table = fleet.table.lock();
     let is_named = |exit: &&Arc<Exit>| exit.headers.first().is_some_and(|(_, own)| own == name);
     let exit = table.exits.values().find(is_named);
-    let known = exit.and_then(|exit| Some((exit.turns.lock().visit.clone()?, Arc::clone(exit))));
-    let (visit, exit) = known.ok_or_else(|| {
+    let latest_turn =
+        exit.and_then(|exit| Some((exit.turns.lock().visit.clone()?, Arc::clone(exit))));
+    let (visit, exit) = latest_turn.ok_or_else(|| {
         RefusalKind::UnknownExit
             .because("no recent turn has had this user name: ask /turn for a new one")
     })?;
@@ -217,7 +219,7 @@ impl Usage {
         })
     }
 
-    /// Turns this request into the connection of a turn, and returns that turn, which now keeps the lease busy.
+    /// Pins this request to its exit, and returns a second `Usage` that stands for its turn and keeps the lease busy.
     pub(super) fn split_off_turn(&mut self) -> Self {
         self.is_pinned = true;
         Self {
@@ -233,7 +235,7 @@ impl Usage {
         }
     }
 
-    /// From now on the connection counts in the log and the metrics.
+    /// Marks the connection as open, so that it counts in the log and the metrics.
     pub(super) fn set_open(&mut self, to: &Destination, client_port: u16) {
         self.record = self
             .fleet
@@ -271,7 +273,7 @@ impl Usage {
         }
     }
 
-    /// The client gets this block page. If it has come in a turn, the rule for failures decides about the warning.
+    /// Warns that the client gets this block page. In a turn it does nothing, because the turn's report causes the warning.
     pub(crate) fn warn_of_block(&self, to: &Destination, block: BlockName) {
         if !self.is_reported() {
             self.fleet.warn_of_block(&to.host, block, Extent::Page);
@@ -354,7 +356,14 @@ impl Usage {
     pub(crate) fn note_unsigned_response(&self, to: &Destination, status: u16) {
         if matches!(status, 501 | 502 | 504..600) && self.exit.turns.lock().worked_from.is_none() {
             let answer = format!("the proxy or the site answers {status}");
-            self.note_failure(to, retry::Kind::NoTunnel, Some(status), answer, false);
+            let may_be_paid_page = false;
+            self.note_failure(
+                to,
+                retry::Kind::NoTunnel,
+                Some(status),
+                answer,
+                may_be_paid_page,
+            );
         }
     }
 
@@ -363,7 +372,7 @@ impl Usage {
         watch_tunnels(&self.fleet, &self.visit, &self.exit, None);
     }
 
-    /// Adds this connection to that streak.
+    /// Adds this connection to the streak of failures after which a session compares its exit with another one.
     pub(super) fn note_connection_failure(&self) {
         watch_tunnels(&self.fleet, &self.visit, &self.exit, Some(self.admitted_at));
     }

@@ -21,8 +21,8 @@ use runtime_kit::watch::watch_decoded;
 use super::shared::Fleet;
 use crate::plan::Demand;
 
-/// An annotation of each lease, with the ID of its forwarder. A forwarder gives up a lease that it needs only for other
-/// forwarders, because they give the slot back.
+/// An annotation of each lease, with the ID of its forwarder. A forwarder gives up a busy lease only if the waiting lease
+/// belongs to another forwarder, because a forwarder will give the slot back.
 const FORWARDER: &str = "crawl.example.com/forwarder";
 /// An annotation of a lease with a session, with the uid of the proxy that the session had before.
 const SESSION_PROXY: &str = "crawl.example.com/session-proxy";
@@ -101,6 +101,7 @@ fn add_waiter(fleet: &Fleet, lease: ProxyLease) {
 
 /// Tells the plan whether other namespaces wait for the pools in which we have spare leases, until the forwarder stops.
 pub(super) async fn poll_demand(fleet: &Fleet) -> Infallible {
+    // The pools for which other namespaces seem to wait, according to the latest round of reads.
     let mut contested_now = HashSet::new();
     // The pools that need not be read for a while, each with the end of that time.
     let mut paused: Vec<(PoolRef, Duration)> = Vec::new();
@@ -108,14 +109,14 @@ pub(super) async fn poll_demand(fleet: &Fleet) -> Infallible {
         fleet.clock.sleep(DEMAND_INTERVAL).await;
         paused.retain(|(_, until)| fleet.clock.elapsed() < *until);
         let mut pools = fleet.table.lock().state.pools_to_observe();
-        pools.retain(|pool| !paused.iter().any(|(known, _)| known == pool));
+        pools.retain(|pool| !paused.iter().any(|(paused_pool, _)| paused_pool == pool));
         let contested_before = std::mem::take(&mut contested_now);
         for pool in pools {
             let (mut demand, pause) = read_demand(fleet, &pool).await;
             paused.push((pool.clone(), fleet.clock.elapsed() + pause));
             if demand == Demand::TenantsWait {
                 contested_now.insert(pool.clone());
-                // The count and our watch are not from the same moment, so a single difference means nothing.
+                // The server's count and our watch are not from the same moment, so we believe only two reads in a row.
                 if !contested_before.contains(&pool) {
                     demand = Demand::NobodyWaits;
                 }
@@ -144,6 +145,7 @@ async fn read_demand(fleet: &Fleet, pool: &PoolRef) -> (Demand, Duration) {
         // Without the API, nobody could get the slot of a spare lease.
         Ok(Err(_)) | Err(_) => return (Demand::NobodyWaits, Duration::ZERO),
     };
+    // Any waiting leases beyond those of our own namespace must belong to other namespaces.
     let known = known_before.max(fleet.table.lock().state.count_known_waiters(pool));
     if usize::try_from(status.waiting).is_ok_and(|waiting| waiting > known) {
         (Demand::TenantsWait, Duration::ZERO)

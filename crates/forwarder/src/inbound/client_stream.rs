@@ -1,8 +1,8 @@
-//! The connection of a client of plain HTTP, with three things that hyper's server cannot do.
+//! Wraps the connection of a client of plain HTTP, in order to do three things that hyper's server cannot do:
 //!
-//! It sends interim responses such as 103, which a proxy must pass on (RFC 9110, section 15.2). And it percent-encodes the
-//! characters in a URL that hyper refuses, but that clients send and other proxies accept. It also notices when a client
-//! that waits for the answer of `/turn` hangs up.
+//! - It sends interim responses such as 103, which a proxy must pass on (RFC 9110, section 15.2).
+//! - It percent-encodes the characters in a URL that hyper refuses, but that clients send and other proxies accept.
+//! - It notices when a client hangs up while it waits for the answer of `/turn`.
 
 use std::fmt::Write as _;
 use std::io;
@@ -21,7 +21,7 @@ use crate::relay::Stream;
 /// The number of unsent bytes of interim responses at which further ones are dropped.
 const MAX_INTERIM_BYTES: usize = 64 * 1024;
 
-/// What the code that answers a request tells the stream.
+/// The state that a [`ClientStream`] shares with the code that answers its requests.
 #[derive(Default)]
 pub(super) struct Exchange {
     interim: Mutex<Interim>,
@@ -57,7 +57,7 @@ impl Exchange {
         self.is_uploading.store(false, Ordering::Relaxed);
     }
 
-    /// The present request is dropped if the client closes its side of the connection.
+    /// Asks the stream to drop the present request if the client closes its side of the connection.
     pub(super) fn end_at_hang_up(&self) {
         self.ends_at_hang_up.store(true, Ordering::Relaxed);
     }
@@ -91,6 +91,7 @@ enum Position {
     Elsewhere,
 }
 
+/// The client's connection, as hyper reads and writes it.
 pub(super) struct ClientStream {
     stream: Box<dyn Stream>,
     exchange: Arc<Exchange>,
@@ -190,11 +191,13 @@ impl AsyncWrite for ClientStream {
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        ready!(self.poll_interim(context, false))?;
+        let may_begin = false;
+        ready!(self.poll_interim(context, may_begin))?;
         Pin::new(&mut self.stream).poll_write(context, bytes)
     }
 
-    /// hyper flushes only when it has written all that it has, so an interim response cannot end up inside another one.
+    /// Checks whether the client has hung up, and sends the interim responses. hyper flushes only when it has written all
+    /// that it has, so an interim response cannot end up inside another response.
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         self.exchange.flusher.register(context.waker());
         if self.exchange.ends_at_hang_up.load(Ordering::Relaxed) && self.encoded.is_empty() {
@@ -207,7 +210,8 @@ impl AsyncWrite for ClientStream {
             }
             self.encoded.extend_from_slice(read.filled());
         }
-        ready!(self.poll_interim(context, true))?;
+        let may_begin = true;
+        ready!(self.poll_interim(context, may_begin))?;
         Pin::new(&mut self.stream).poll_flush(context)
     }
 

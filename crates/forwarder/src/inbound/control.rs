@@ -30,6 +30,7 @@ enum ReportPath {
     Rotate,
 }
 
+/// A parsed request to the forwarder itself.
 pub(super) enum Command {
     Turn(Box<TurnRequest>),
     Report(Box<Report>),
@@ -48,7 +49,7 @@ pub(super) async fn read(
             "{CONTROL_HOST} has only POST /turn, POST /report and POST /rotate"
         )));
     }
-    // Browsers add it to each POST of a page. A site that is crawled must not be able to report bans.
+    // Browsers add `Origin` to each POST of a page. A site that is crawled must not be able to report bans.
     if head.headers.contains_key(header::ORIGIN) {
         return Err(invalid(
             "web pages may not report: send the request without the header Origin",
@@ -145,10 +146,11 @@ fn parse_report(path: ReportPath, query: &str, body: &[u8]) -> Result<Report, St
     Ok(report)
 }
 
+/// Parses a request to `/turn`, and checks that its fields fit together.
 fn parse_turn(query: &str, body: &[u8]) -> Result<TurnRequest, String> {
     let mut request = TurnRequest::default();
     let response = &mut request.response;
-    let mut names = Vec::new();
+    let mut seen_names = Vec::new();
     let mut challenge = None;
     for (name, value) in fields(query, body)? {
         let flag = || {
@@ -158,7 +160,7 @@ fn parse_turn(query: &str, body: &[u8]) -> Result<TurnRequest, String> {
                 .map_err(|_| format!("{name} must be true or false"))
         };
         match name.as_str() {
-            _ if names.contains(&name) => return Err(format!("{name} is given twice")),
+            _ if seen_names.contains(&name) => return Err(format!("{name} is given twice")),
             "target" => {
                 let host = parse_site(&value).map_err(|error| format!("target {error}"))?;
                 request.next =
@@ -191,7 +193,7 @@ fn parse_turn(query: &str, body: &[u8]) -> Result<TurnRequest, String> {
             "browser" => response.is_of_browser = flag()?,
             _ => return Err(UNKNOWN_TURN_FIELD.into()),
         }
-        names.push(name);
+        seen_names.push(name);
     }
     let Response {
         result,
@@ -252,7 +254,7 @@ fn parse_port(text: &str) -> Result<u16, &'static str> {
 }
 
 fn parse_seconds(text: &str) -> Result<u32, &'static str> {
-    // The site has chosen it, and no cooldown lasts longer than a day.
+    // A larger number is cut to a day and is no error, because it comes from the site. No cooldown lasts longer.
     let seconds = text.parse().map(|seconds: u32| seconds.min(86_400));
     seconds.map_err(|_| "retryAfterSeconds must be a number of seconds")
 }

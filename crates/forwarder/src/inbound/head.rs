@@ -8,6 +8,7 @@ pub(super) const MAX_HEAD_BYTES: usize = 64 * 1024;
 /// The most headers that a request may have, which is also hyper's limit.
 const MAX_HEADERS: usize = 100;
 
+/// What the first request of a client asks for.
 #[derive(PartialEq, Eq)]
 pub(super) enum Head {
     Connect {
@@ -21,11 +22,13 @@ pub(super) enum Head {
 
 /// Returns a parser for a buffer that grows. A head that arrives byte by byte is parsed once for each line.
 pub(super) fn parser() -> impl FnMut(&[u8]) -> Parsed<Head> {
-    let mut seen = 0;
+    let mut seen_bytes = 0;
     move |bytes| {
-        let has_news = seen == 0 || bytes[seen..].contains(&b'\n') || bytes.len() >= MAX_HEAD_BYTES;
-        seen = bytes.len();
-        if has_news { parse(bytes) } else { Ok(None) }
+        let is_first_call = seen_bytes == 0;
+        let has_new_line = bytes[seen_bytes..].contains(&b'\n');
+        let should_parse = is_first_call || has_new_line || bytes.len() >= MAX_HEAD_BYTES;
+        seen_bytes = bytes.len();
+        if should_parse { parse(bytes) } else { Ok(None) }
     }
 }
 
@@ -65,6 +68,7 @@ mod tests {
 
     use super::*;
 
+    /// Parses the bytes as if `piece` of them arrived at a time.
     fn parse_in_pieces(bytes: &[u8], piece: usize) -> Parsed<Head> {
         let mut parse = parser();
         let ends = (piece..bytes.len()).step_by(piece).chain([bytes.len()]);

@@ -1,4 +1,4 @@
-//! Which headers of plain HTTP are passed on.
+//! Chooses the headers of plain HTTP that the forwarder passes on, in requests and in responses.
 //!
 //! They keep their order and case, and no `Via` is added, because it would reveal the proxy to the site.
 
@@ -25,6 +25,7 @@ const NOT_PASSED_ON: [&str; 13] = [
     MOVED_HEADER,
 ];
 
+/// Returns the names that are listed in the header `Connection`.
 fn connection_options(headers: &HeaderMap) -> impl Iterator<Item = &str> {
     headers
         .get_all(header::CONNECTION)
@@ -61,7 +62,7 @@ pub(super) fn passed_on(headers: &HeaderMap, is_upgrade: bool) -> HeaderMap {
     kept
 }
 
-/// Adds headers of the forwarder, which are valid.
+/// Adds the forwarder's own headers. An invalid name or value would be left out.
 pub(super) fn add(
     headers: &mut HeaderMap,
     own: impl IntoIterator<Item = (&'static str, impl AsRef<str>)>,

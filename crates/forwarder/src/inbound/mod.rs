@@ -32,7 +32,8 @@ use crate::user::{Access, Selection};
 
 /// How long a refused client may go on sending. If we closed with unread bytes, it could lose the response.
 const LINGER: Duration = Duration::from_secs(1);
-/// The time after which a client that has closed its side counts as gone. An earlier one may still want the response.
+/// How long a client must have waited for its tunnel before closing its side counts as hanging up. A client that closes
+/// its side at once may still want the response.
 const HANG_UP_AFTER: Duration = Duration::from_secs(1);
 
 /// A client that has connected to one of the forwarder's ports.
@@ -77,11 +78,12 @@ impl From<ForwarderRefusal> for Stop {
 /// What follows a successful handshake.
 enum Next {
     Tunnel(Usage, Connection),
-    /// Requests follow. With a selection they are in a tunnel to the forwarder itself.
+    /// Requests of plain HTTP follow. If they come through a tunnel to the forwarder itself, this has what the tunnel's
+    /// user name has selected.
     Requests(Option<Selection>),
 }
 
-/// Returns a message and its length if it is complete.
+/// The result of a parser: a message and its length in bytes, or `None` if the message is not complete yet.
 type Parsed<T> = Result<Option<(T, usize)>, ForwarderRefusal>;
 
 impl Inbound {
@@ -135,7 +137,7 @@ impl Client {
             buffer: Vec::new(),
             protocol: Protocol::Http,
         };
-        // What is boxed takes no room in an open tunnel.
+        // The large futures are boxed, so that they take no memory in the task of an open tunnel.
         match Box::pin(self.handshake(&mut inbound)).await {
             Ok(Next::Tunnel(usage, mut proxy)) => {
                 inbound.buffer.shrink_to_fit();
@@ -210,6 +212,7 @@ impl Client {
         &self,
         inbound: &mut Inbound,
     ) -> Result<Option<(Selection, Destination)>, Stop> {
+        // The length 0 leaves the first byte in the buffer.
         let first = inbound
             .read(|bytes| Ok(bytes.first().map(|first| (*first, 0))))
             .await?;

@@ -2,7 +2,8 @@
 //! drain or a ban.
 //!
 //! *Control* requests are those to the forwarder itself, such as `/turn` and `/report`. `OwnTurns` decides whether a failed
-//! request is retried, and through which exit.
+//! request is retried, and through which exit. A `Selection` is what a client's user name asks for, a `Usage` is a request's
+//! hold on its exit, and an `Upstream` is a connection to a proxy.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -49,7 +50,7 @@ enum Afterwards {
 /// Why a request has no response of the site.
 enum NoSiteResponse {
     Refused(ForwarderRefusal),
-    /// See [`ForwardingOutcome::Stale`].
+    /// The proxy has closed the idle connection that the request was sent on. See [`ForwardingOutcome::Stale`].
     Stale,
 }
 
@@ -83,7 +84,7 @@ impl ExitResponse {
             .count(sent, headers::count_bytes(response.headers()).max(1));
     }
 
-    /// Counts the part of the body that has probably arrived.
+    /// Drops the response, and counts the part of its body that has probably arrived.
     fn discard(self) {
         let unread = usize::try_from(self.response.body().size_hint().lower());
         self.usage
@@ -107,7 +108,7 @@ impl Download {
 /// What the requests on one connection of a client share.
 struct Requests<'a> {
     client: &'a Client,
-    /// Set in a tunnel to the forwarder itself.
+    /// In a tunnel to the forwarder itself, this has what the tunnel's user name has selected.
     control: Option<Selection>,
     exchange: Arc<Exchange>,
     /// The connection to a proxy that the last request has used.
@@ -184,6 +185,7 @@ impl Requests<'_> {
         }
     }
 
+    /// Forwards a request, answers it as a control request, or opens its tunnel.
     async fn dispatch(
         &self,
         mut request: Request<Incoming>,
@@ -197,7 +199,8 @@ impl Requests<'_> {
             .client
             .access()
             .of_header(authorization.map(HeaderValue::as_bytes))?;
-        match (request.method() == Method::CONNECT, to.is_control()?) {
+        let is_connect = request.method() == Method::CONNECT;
+        match (is_connect, to.is_control()?) {
             (false, false) => self.forward(selection, &to, request).await,
             (false, true) => self.control(selection, request).await,
             (true, is_control) => {
@@ -303,6 +306,7 @@ impl Requests<'_> {
         sent: usize,
         mut turns: Option<&mut OwnTurns>,
     ) -> Result<ExitResponse, NoSiteResponse> {
+        // `kept` is the result that the client gets, unless a retry does better.
         let mut kept = self.send(selection, to, forwarding).await;
         let mut report = self.describe(&kept);
         let may_be_of_site = kept.as_ref().err().is_none_or(NoSiteResponse::may_be_cut);
@@ -318,7 +322,7 @@ impl Requests<'_> {
             return kept;
         };
         if let Ok(answer) = &mut kept {
-            // Its connection closes if the lease leaves this exit.
+            // Read the body now, because its connection closes if the lease leaves this exit during the retries.
             answer.response.body_mut().read_if_small().await;
         }
         if let AfterFirstAttempt::TestWithoutLogin(same_exit) = next {

@@ -1,4 +1,4 @@
-//! Looks for a known block in a response of plain HTTP, without holding up a download or a stream.
+//! Looks for a known block page in a response of plain HTTP, without holding up a download or a stream.
 //!
 //! A slow body is not checked, and neither is one that is compressed with Brotli or zstd.
 
@@ -25,12 +25,15 @@ const STREAM_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// The body of a response, whose start may have been read already.
 pub(super) struct ReadAhead {
+    /// The name of the block page, if the response is one.
     pub(super) block: Option<BlockName>,
+    /// The frames that were read ahead, and have not been passed on yet.
     frames: VecDeque<Frame<Bytes>>,
+    /// The error that has ended the reading. It is passed on after the frames.
     error: Option<hyper::Error>,
     /// Whether hyper has had a chance to send what came before the error.
     has_yielded: bool,
-    /// It is `None` if the body has ended.
+    /// The unread part of the body, or `None` if the body has ended.
     rest: Option<Incoming>,
 }
 
@@ -189,6 +192,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_compressed_block_page_is_found_and_passed_on_unchanged() {
+        // With the padding, the page is too large for a block page once it is decompressed.
         for (padding, name) in [(0, BlockName::new("imperva")), (MAX_BODY_BYTES, None)] {
             let page = IMPERVA.to_owned() + &" ".repeat(padding);
             let mut packed = Vec::new();

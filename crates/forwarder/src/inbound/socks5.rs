@@ -8,14 +8,24 @@ use crate::refusal::{ForwarderRefusal, RefusalKind};
 use crate::user::{Access, Selection};
 
 pub(super) const VERSION: u8 = 5;
+
+// The version of the password messages, and the statuses in their replies.
 const PASSWORD_VERSION: u8 = 1;
+const PASSWORD_ACCEPTED: u8 = 0;
+const PASSWORD_REFUSED: u8 = 1;
+
+// The methods of authentication.
 const NO_AUTH: u8 = 0;
 const PASSWORD: u8 = 2;
 const NO_METHOD: u8 = 0xff;
+
+// The only supported command, and the types of addresses.
 const CONNECT: u8 = 1;
 const IPV4: u8 = 1;
 const DOMAIN: u8 = 3;
 const IPV6: u8 = 4;
+
+// The causes by which a refusal gets a reply code of its own.
 const UNKNOWN_COMMAND: &str = "UnknownCommand";
 const UNKNOWN_ADDRESS_TYPE: &str = "UnknownAddressType";
 
@@ -38,6 +48,7 @@ pub(super) enum Step {
     Request,
 }
 
+/// Returns the reply to a request. It names 0.0.0.0:0 as the bound address.
 const fn reply(code: u8) -> [u8; 10] {
     [VERSION, code, 0, IPV4, 0, 0, 0, 0, 0, 0]
 }
@@ -46,7 +57,7 @@ const fn reply(code: u8) -> [u8; 10] {
 pub(super) fn refusal(step: Step, refusal: &ForwarderRefusal) -> Vec<u8> {
     match step {
         Step::Greeting => vec![VERSION, NO_METHOD],
-        Step::Password => vec![PASSWORD_VERSION, 1],
+        Step::Password => vec![PASSWORD_VERSION, PASSWORD_REFUSED],
         Step::Request => reply(reply_code(refusal)).into(),
     }
 }
@@ -67,6 +78,7 @@ fn reply_code(refusal: &ForwarderRefusal) -> u8 {
     }
 }
 
+/// Takes a client through greeting, password and request. Returns what its user name selects, and where it wants to go.
 pub(super) async fn read_request(
     inbound: &mut Inbound,
     access: Access<'_>,
@@ -78,7 +90,9 @@ pub(super) async fn read_request(
         inbound.protocol = Protocol::Socks5(Step::Password);
         let (user, password) = inbound.read(parse_password).await?;
         let selection = access.of_user(&user, &password)?;
-        inbound.write(&[PASSWORD_VERSION, 0]).await?;
+        inbound
+            .write(&[PASSWORD_VERSION, PASSWORD_ACCEPTED])
+            .await?;
         selection
     } else if methods.contains(&NO_AUTH) && !access.needs_user() {
         inbound.write(&[VERSION, NO_AUTH]).await?;
@@ -188,11 +202,12 @@ mod tests {
 
     #[test]
     fn other_commands_and_address_types_get_the_codes_of_the_rfc() {
+        // A request begins with the version, the command, a reserved byte and the type of the address.
         for (request, code) in [
-            ([5, 2, 0, 1], 7),
-            ([5, 3, 0, 1], 7),
-            ([5, 1, 0, 9], 8),
-            ([4, 1, 0, 1], 1),
+            ([5, 2, 0, 1], 7), // The command BIND is not supported.
+            ([5, 3, 0, 1], 7), // Neither is UDP ASSOCIATE.
+            ([5, 1, 0, 9], 8), // The address type 9 is not supported.
+            ([4, 1, 0, 1], 1), // Version 4 is a general failure.
         ] {
             assert_eq!(
                 refusal(Step::Request, &parse_request(&request).unwrap_err())[..2],

@@ -33,7 +33,8 @@ use crate::fleet::{ConnectAttempt, ConnectError, Exit, Usage, dial_proxy};
 use crate::refusal::RefusalKind;
 use crate::turn_request::result_of;
 
-/// The time limit for the head of a response. A client that has closed its side may still want it, so nothing else ends the wait.
+/// The time limit for the head of a response. The wait does not end when the client closes its side, because the client may
+/// still want the response.
 const RESPONSE_TIMEOUT: Duration = Duration::from_mins(5);
 const RESPONSE_TIMEOUT_WITH_UPLOAD: Duration = Duration::from_hours(1);
 /// How long an upload with `Expect: 100-continue` waits for the site to ask for it. Many sites never do.
@@ -57,7 +58,7 @@ type RequestBody = Either<Upload, Empty<Bytes>>;
 pub(super) struct Upstream {
     sender: SendRequest<RequestBody>,
     exit: Weak<Exit>,
-    /// Set if it is a tunnel to a site.
+    /// The site to which it is a tunnel, or `None` if the proxy itself reads the requests.
     tunnel_to: Option<Target>,
     /// Whether it has not carried a response yet.
     is_new: bool,
@@ -72,7 +73,7 @@ pub(super) enum ForwardingOutcome {
 /// One request of a client, which may be sent through several exits.
 pub(super) struct Forwarding {
     head: Parts,
-    /// It is taken when the request is sent, so a request with a body is sent only once.
+    /// The body is taken when the request is sent, so a request with a body is sent only once.
     body: Option<Incoming>,
     has_body: bool,
     is_upgrade: bool,
@@ -145,7 +146,8 @@ impl Forwarding {
     ) -> Result<Upstream, ConnectError> {
         let needs_tunnel = grant.endpoint.scheme == Scheme::Socks5;
         if self.is_upgrade && !needs_tunnel {
-            // Many proxies drop the header Upgrade, and others refuse a tunnel to this port.
+            // Try a tunnel first, because many proxies drop the header Upgrade. If the proxy refuses a tunnel to this
+            // port, it gets the request itself after all.
             match dial_proxy(usage, grant, Some(to)).await {
                 Ok(connection) => return Upstream::start(usage, connection, Some(to)).await,
                 Err(ConnectError::Dial(error)) if error.fault() == Fault::Target => {},
@@ -226,6 +228,7 @@ impl ConnectAttempt for Forwarding {
         to: &Destination,
     ) -> Result<ForwardingOutcome, ConnectError> {
         self.error_page = None;
+        // Send the request, and wait for the head of the response.
         let mut upstream = self.open(usage, grant, to).await?;
         let proxy = upstream.tunnel_to.is_none().then_some(grant);
         let request = self.build_request(to, proxy)?;
@@ -248,6 +251,7 @@ impl ConnectAttempt for Forwarding {
             },
             Err(elapsed) => return Err(no_response(&elapsed)),
         };
+        // Find out whether the response comes from the site or from the proxy.
         let status = response.status();
         let fields = response.headers();
         let has_wrong_credentials = proxy.is_some()
@@ -258,7 +262,7 @@ impl ConnectAttempt for Forwarding {
             return Err(ConnectError::Dial(quote(&response, grant)));
         }
         if status == StatusCode::PROXY_AUTHENTICATION_REQUIRED {
-            // A vendor that limits connections may have had one free for our test.
+            // The 407 may still be the proxy's: a vendor that limits connections may have had one free for the test above.
             if proxy.is_some() && usage.is_reported() {
                 return Err(ConnectError::ErrorPage(quote(&response, grant)));
             }
@@ -406,7 +410,8 @@ impl Upstream {
     }
 }
 
-/// The body of a request. hyper tells the client to continue when it is first read, so it is not read before the site agrees.
+/// The body of a request. hyper sends `100 Continue` to the client when the body is first read, so reading waits for the
+/// site's `go_ahead`.
 struct Upload {
     body: Incoming,
     go_ahead: Option<BoxFuture<'static, ()>>,

@@ -2,7 +2,8 @@
 //! next.
 //!
 //! A *route* is the set of leases that the connections of one user name use. A *request* is a route's attempt to get a
-//! lease, and a *waiter* is a request or another client that waits for a slot.
+//! lease, and a *waiter* is a request or another client that waits for a slot. A *create* is the API call that creates a
+//! lease.
 
 use std::time::Duration;
 
@@ -24,7 +25,7 @@ pub(super) enum Action {
     Refuse(RouteId, ConnectionId, ForwarderRefusal),
     /// Begins a request for a lease.
     Ask(RouteId, Purpose, Destination),
-    /// Sends a request to the server that has waited in the forwarder, because too many others were under way.
+    /// Lets a request go to the server. It has waited in the forwarder, because too many others were under way.
     LeaveLine(RequestId),
     /// Repeats the create of a request.
     AskAgain(RequestId),
@@ -39,6 +40,7 @@ pub(super) enum Action {
     Cancel(RequestId, Why),
     /// Lets new connections avoid a lease, so that it becomes idle and can give way to the waiter.
     Pause(LeaseId, WaiterId),
+    /// Ends a [`Self::Pause`], so that new connections use the lease again.
     Resume(LeaseId),
     /// Releases a lease, so that the waiter gets its slot.
     GiveWay(LeaseId, WaiterId, Why),
@@ -60,5 +62,6 @@ pub(crate) struct Offer {
     pub(super) route: RouteId,
     pub(crate) lease: LeaseId,
     pub(crate) request: RotationRequest,
+    /// Whether the lease only asks what it would get, and keeps its exit for now.
     pub(crate) is_dry_run: bool,
 }

@@ -22,7 +22,7 @@ const GROWTH_TIME: Duration = Duration::from_secs(1);
 const RETRY_PATIENCE: Duration = Duration::from_secs(5);
 /// The doubts about a lease that backs off. They put it after all leases that work, even if those have been tried.
 const DOUBTS_OF_BACKOFF: u32 = 5;
-/// The time after a refusal in which other exits are preferred, so that the retry can show the cause first.
+/// The time after a refusal in which other exits are preferred, until the retry has shown whether the exit was at fault.
 const DOUBT_TIME: Duration = Duration::from_secs(1);
 
 /// How well a lease suits a connection, from the best to the worst.
@@ -103,7 +103,7 @@ struct Rank {
     is_main: bool,
     /// The number of its open connections.
     load: usize,
-    /// Decides between leases that are equal in all else.
+    /// Decides between leases that are equal in all else, by their age or by their last use.
     order: u64,
 }
 
@@ -156,7 +156,7 @@ pub(super) fn choose_for_retry<'a>(
                 is_in_doubt: false,
                 is_main: !lease.is_detour,
                 load: 0,
-                order: u64::MAX - id.0,
+                order: u64::MAX - id.0, // The latest lease comes first.
             });
         }
         if fitness.is_good() && connection.preferred_exit == Some(lease.exit.address()) {
@@ -237,6 +237,7 @@ pub(super) fn is_held_back(state: &State, route: &Route, now: Duration) -> bool 
             .filter(|(_, lease)| lease.is_healthy())
             .map(|(_, lease)| lease.pace.unwrap_or_default())
     };
+    // Every healthy lease has to wait because of a limit on its own exit, and at least one has a queue of connections.
     route.is_paced
         && paces().all(|pace| now < pace.next_turn && !pace.is_shared_by_exits)
         && paces().any(|pace| now + pace.interval < pace.next_turn)
@@ -248,9 +249,9 @@ pub(super) fn count_present_need(state: &State, route: &Route, now: Duration) ->
         let awaits_turn = lease.pace.is_some_and(|pace| now < pace.next_turn);
         lease.open_connections.max(awaits_turn.into())
     });
-    let most = state.settings.leases_with_extras;
-    let waiting = state.waiting_in(route.id).take(most).count();
-    most.min(1 + in_use.sum::<usize>() + waiting)
+    let most_leases = state.settings.leases_with_extras;
+    let waiting = state.waiting_in(route.id).take(most_leases).count();
+    most_leases.min(1 + in_use.sum::<usize>() + waiting)
 }
 
 /// The most leases that a route has needed at once during `--release-after`. With `--rotate`, or if its leases cannot

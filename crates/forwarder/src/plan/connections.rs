@@ -25,8 +25,8 @@ use crate::refusal::{ForwarderRefusal, RefusalKind};
 const API_TIMEOUT: Duration = Duration::from_secs(10);
 /// The wait for the first answer of the API if the connection has a last resort. A retry waits as long for another exit.
 pub(super) const SHORT_WAIT: Duration = Duration::from_secs(3);
-/// The number of leases that are of no use to a connection at which its route stops asking for more. It keeps them
-/// meanwhile, because the server then grants other exits.
+/// A route stops asking for further leases for a connection once it has this number that are of no use to the connection.
+/// It keeps the useless leases meanwhile, so that the server grants other exits.
 const MAX_USELESS_LEASES: usize = 3;
 
 /// What happens to a connection that waits.
@@ -80,6 +80,7 @@ fn judge(
     // First see whether a lease that the route has will do.
     let waited = now.saturating_sub(connection.since);
     let best = choose_for_retry(state, route, connection.connection(), now);
+    // The connection's page has failed through all leases, so it waits a little for one that it has not tried.
     let needs_other = waited < SHORT_WAIT && lacks_untried_exit(state, route, &connection.tried);
     match best {
         Some(_) if needs_other => {},
@@ -252,7 +253,7 @@ fn purpose_for(state: &State, route: &Route, to: &Destination, now: Duration) ->
     }
 }
 
-/// Whether a connection to this destination shares the outcome of a request.
+/// Whether a request is for the lease that a connection to this destination needs, so that the connection shares its outcome.
 pub(super) fn is_for(
     state: &State,
     route: &Route,

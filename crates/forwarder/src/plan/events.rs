@@ -38,7 +38,7 @@ pub(super) const GROWTH_PAUSE: Duration = Duration::from_secs(5);
 /// How long a request goes on without a connection, if the next connection will probably need it.
 pub(super) const LINGER: Duration = Duration::from_secs(5);
 
-/// A connection has got a lease. [`State::end_connection`] must follow.
+/// The lease that a connection has got. The caller must call [`State::end_connection`] when the connection ends.
 #[derive(Debug)]
 pub(crate) struct Admission {
     pub(crate) visit: Arc<Visit>,
@@ -50,7 +50,7 @@ pub(crate) struct Admission {
 
 /// What happens to a new connection.
 pub(crate) enum Arrival {
-    /// `needs_plan` says that there is now something to decide.
+    /// The connection has got a lease at once. `needs_plan` says that the plan should run, because the route wants to grow.
     Admitted {
         admission: Admission,
         needs_plan: bool,
@@ -187,6 +187,7 @@ impl State {
         lease.total_connections += 1;
         lease.last_connection = number;
         lease.reserve_turn(to, now);
+        // Find out whether the site last saw this session at another exit.
         let mut moved_from = None;
         if route.has_session() {
             let mut visits = route.visits.iter().map(|record| &record.visit);
@@ -201,11 +202,12 @@ impl State {
                 route.session_exit = Some(Arc::clone(&lease.exit));
             }
         }
+        // Find or create the record of the visit, and move it to the front.
         let position = route.visits.iter().position(|record| {
             record.visit.lease == lease_id && record.visit.to.domain == to.domain
         });
-        let known = position.and_then(|index| route.visits.remove(index));
-        let mut record = known.unwrap_or_else(|| VisitRecord {
+        let existing = position.and_then(|index| route.visits.remove(index));
+        let mut record = existing.unwrap_or_else(|| VisitRecord {
             visit: Arc::new(Visit {
                 route: route_id,
                 key: Arc::clone(&route.key),
@@ -234,7 +236,7 @@ impl State {
         })
     }
 
-    /// A client has hung up while it waited.
+    /// Removes a connection from those that wait, for example because its client has hung up.
     pub(crate) fn remove_waiting(&mut self, route: RouteId, id: ConnectionId) {
         self.waiting.remove(&(route, id));
     }
@@ -265,8 +267,8 @@ impl State {
         }
     }
 
-    /// Records that a proxy has not reached a destination. Returns whether the connection should try another exit. A dead
-    /// site must move neither a session nor a page.
+    /// Records that a proxy has not reached a destination. Returns whether the connection should try another exit. A site
+    /// that is down must not move a session to another exit, and neither must another host of a page with `site=`.
     pub(crate) fn record_path_failure(
         &mut self,
         visit: &Visit,
@@ -291,7 +293,7 @@ impl State {
         true
     }
 
-    /// A connection through a lease that had failed before has succeeded.
+    /// Records that a connection has succeeded, and forgets the earlier failures of its proxy and its path.
     pub(crate) fn record_success(&mut self, visit: &Visit, to: &Destination) {
         let uid = &visit.exit.proxy.uid;
         self.failed_proxies.remove(uid);
@@ -370,7 +372,7 @@ impl State {
         Some(lease_id)
     }
 
-    /// A create was refused, or a lease has stopped waiting.
+    /// Records that a request has got no lease, because its create was refused or its lease has stopped waiting.
     pub(crate) fn record_refusal(
         &mut self,
         id: RequestId,
@@ -417,7 +419,7 @@ impl State {
         lacks_share && is_full && is_held_back(self, route, now)
     }
 
-    /// A dry run has shown why somebody waits. `None` says that it would get a proxy now.
+    /// Records the result of a dry run that has asked why somebody waits. Without a refusal, the waiter would get a proxy now.
     pub(crate) fn record_check(
         &mut self,
         waiter: &WaiterId,
@@ -435,9 +437,9 @@ impl State {
             .is_some_and(|denial| denial.has(Reason::QuotaExceeded))
         {
             // The waiting lease has its place in the quota, but the dry run has none, so it has not looked at the proxies.
-            let known = &mut wait.denial.get_or_insert_default().reasons;
-            if !known.contains(&Reason::AtCapacity) {
-                known.push(Reason::AtCapacity);
+            let reasons = &mut wait.denial.get_or_insert_default().reasons;
+            if !reasons.contains(&Reason::AtCapacity) {
+                reasons.push(Reason::AtCapacity);
             }
             return;
         }
@@ -461,7 +463,7 @@ impl State {
         }
     }
 
-    /// A report has started a cooldown. The watch will show it, too, but the next connection may come first.
+    /// Records a cooldown that a report has started. The watch will show it too, but the next connection may come first.
     pub(crate) fn record_cooldown(&mut self, reported: &Visit, cooldown: &SiteCooldown) {
         let exit = &reported.exit;
         for (_, lease) in self.leases.values_mut() {
@@ -484,8 +486,8 @@ impl State {
         }
     }
 
-    /// A lease has given up its exit, and waits for another one with this spec. Returns the request that stands for it, or
-    /// `None` if the lease was not ours any more.
+    /// Records that a lease has given up its exit, and waits for another one with this spec. Returns the request that stands
+    /// for the waiting lease, or `None` if the lease was not ours any more.
     pub(crate) fn record_replacement(
         &mut self,
         id: LeaseId,
@@ -540,7 +542,7 @@ impl State {
         }
     }
 
-    /// The lease has expired, or was deleted or revoked.
+    /// Records that a lease has expired, or was deleted or revoked.
     pub(crate) fn record_loss(&mut self, id: LeaseId) {
         self.log_lease(
             id,
@@ -588,7 +590,7 @@ impl State {
 
 /// The leases of other clients.
 impl State {
-    /// A lease in our namespace waits for a proxy. We begin to act on it at the time `since`.
+    /// Records that another client's lease in our namespace waits for a proxy. We begin to act on it at the time `since`.
     pub(crate) fn add_other_waiter(
         &mut self,
         name: String,
@@ -599,7 +601,7 @@ impl State {
     ) {
         self.settings.normalize(&mut spec.pool_ref);
         spec.target = spec.target.and_then(|text| target::host(&text).ok());
-        // What is left out has no effect on the choice of the proxy, and could make our dry run invalid.
+        // These fields have no effect on the choice of the proxy, and their values could make our dry run invalid.
         spec.wait_seconds = 0;
         spec.request_id = None;
         spec.ttl_seconds = self.settings.lease.ttl_seconds;
@@ -625,13 +627,14 @@ impl State {
             .count()
     }
 
+    /// Records whether other namespaces wait for a pool.
     pub(crate) fn record_demand(&mut self, pool: &PoolRef, demand: Demand, now: Duration) {
-        self.hidden_pools.retain(|known| known != pool);
+        self.hidden_pools.retain(|hidden| hidden != pool);
         if demand == Demand::Hidden {
             self.hidden_pools.push(pool.clone());
         }
         if demand != Demand::TenantsWait {
-            self.waiting_tenants.retain(|(known, _)| known != pool);
+            self.waiting_tenants.retain(|(awaited, _)| awaited != pool);
         } else if self.wait_mut(&WaiterId::Tenants(pool.clone())).is_none() {
             let wait = Wait {
                 denial: Some(LeaseDenial::new([Reason::AtCapacity], None)),

@@ -54,7 +54,7 @@ impl ExitIdentity {
     }
 }
 
-/// An exit may not be used for a site.
+/// One cooldown of an exit, during which the exit may not be used for a site.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct SiteCooldown {
     /// The registrable domain, or `None` for all sites.
@@ -71,6 +71,7 @@ pub(crate) struct ExitStatus {
     pub(crate) allows: Arc<dyn Fn(&str) -> bool + Send + Sync>,
     /// The proxy is unhealthy or being drained.
     pub(crate) is_draining: bool,
+    /// Whether the lease can offer its exit.
     pub(crate) can_rotate: bool,
     /// The exit has recently failed, and the lease has got it in order to test it.
     pub(crate) is_on_trial: bool,
@@ -84,7 +85,9 @@ pub(super) enum OfferStep {
     DryRun,
     /// New connections avoid the lease, so that it becomes idle.
     Emptying {
+        /// The offer is given up if connections are still open at this time.
         until: Duration,
+        /// Whether the lease has no wish for another exit itself.
         only_if_needed: bool,
     },
     /// It has made the offer, and waits for the answer.
@@ -112,7 +115,7 @@ pub(super) struct Lease {
     pub(super) is_detour: bool,
     /// Whether it was taken only to spread the connections over more exits.
     pub(super) began_as_spare: bool,
-    /// What its request has waited for, until a turn has told its client.
+    /// The limit that has delayed its grant. This is cleared once a turn has told a client about it.
     pub(super) waited_for: Option<Bottleneck>,
     /// Whether the last request to the API about this lease has succeeded.
     pub(super) is_in_contact: bool,
@@ -122,7 +125,7 @@ pub(super) struct Lease {
     pub(super) backoff: LeaseBackoff,
     /// The lease whose backoff it has taken over.
     pub(super) replaces: Option<LeaseId>,
-    /// Whether a page of a turn has come through it.
+    /// Whether a client of `/turn` has loaded a page through it.
     pub(super) has_worked: bool,
     /// How long its pages have taken.
     pub(super) times: VisitTimes,
@@ -159,8 +162,8 @@ impl Lease {
         self.refused_at.is_some() || self.pace.is_some_and(|pace| pace.is_refused)
     }
 
-    /// Whether it keeps a rate, and its next turn follows a refusal that has not made it pause. Above its rate, a limiter
-    /// without a burst accepts only such requests.
+    /// Whether the lease is paced, and its last request has just been refused without making it pause. Its next request is
+    /// then likely to be accepted: above its rate, a limiter without a burst accepts only a request that follows a refusal.
     pub(super) fn follows_refusal(&self, now: Duration) -> bool {
         let refusal = self.refused_at.zip(self.pace);
         refusal.is_some_and(|(at, pace)| !pace.is_refused && now < at + pace.interval)

@@ -4,9 +4,11 @@
 //! wait in a *line* in the forwarder, and only a few of them are at the server. So the crawl slows down with a slow API,
 //! instead of sending more requests than the API can answer in time.
 //!
-//! The head of the line waits in the server's queue. That costs one more request for each lease than waiting for a release,
-//! as the Python client does. But the forwarder need not count the pool's slots, and other clients and the autoscaler see it
-//! wait.
+//! In a full pool, the requests at the head of the line wait in the server's queue. The Python client instead waits until
+//! it has released a lease itself, which saves one API call for each lease. But with the queue, the forwarder need not count
+//! the pool's slots, and other clients and the autoscaler see it wait.
+//!
+//! A *create* is the API call that creates a lease. A route may *borrow* the leases of other sites if it gets none itself.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -40,7 +42,8 @@ fn recent_denial(line: &Line, now: Duration) -> Option<&ForwarderRefusal> {
     (now < *at + FULL_TIME).then_some(refusal)
 }
 
-/// Whether a request waits only for the API or for a slot. One that waits for a cooldown must not hold up the line.
+/// Whether a request counts towards [`MAX_UNDER_WAY`], because it waits only for the API or for a slot. A request that waits
+/// for a cooldown must not hold up the line.
 fn is_under_way(request: &Request) -> bool {
     let wait = &request.wait;
     request.step == Step::Asking
@@ -116,8 +119,8 @@ impl State {
             .find_map(|it| it.refusal.as_ref())
     }
 
-    /// Learns from the server's answer to a request, which is a grant if there is no refusal. Returns what the request
-    /// has waited for.
+    /// Records whether the server's answer to a request shows a full pool or a slow API. Without a refusal, the answer is a
+    /// grant. Returns the limit that has delayed the request, if any.
     pub(super) fn update_line(
         &mut self,
         id: RequestId,

@@ -24,7 +24,8 @@ use crate::destination::Destination;
 use crate::refusal::ForwarderRefusal;
 use crate::retry::LeaseBackoff;
 
-/// The last part of a pause, which a page spends in the line of its exit. There the pace counts it as held back.
+/// The last part of an exit's pause, which is no obstacle. A page spends this time waiting for its turn on the exit, so that
+/// the pacer counts it as held back.
 const SHORT_PAUSE: Duration = Duration::from_secs(3);
 
 /// Why a page can have no turn soon.
@@ -79,20 +80,21 @@ impl State {
         let route = self.routes.get(route)?;
         let settings = &self.settings;
         // Only offers find the free exits for extra leases.
-        let most = if lease.status.can_rotate {
+        let most_leases = if lease.status.can_rotate {
             settings.leases_with_extras
         } else {
             settings.leases_without_extras()
         };
         let is_held_by_exit =
             has_waited_for_pace && lease.pace.is_some_and(|it| !it.is_shared_by_exits);
-        let lacks_leases = is_held_by_exit && route.key.is_shared() && route.leases.len() >= most;
+        let lacks_leases =
+            is_held_by_exit && route.key.is_shared() && route.leases.len() >= most_leases;
         let waited_for = lease.waited_for.take();
         waited_for.or_else(|| lacks_leases.then_some(Bottleneck::LeasesPerSite))
     }
 
-    /// Ends the backoff of the lease or request that has replaced this lease, because a page has come through this one
-    /// after all.
+    /// Ends the backoff of the lease or request that has replaced this lease, because a page has been loaded through the
+    /// old lease after all.
     pub(crate) fn end_inherited_backoff(&mut self, id: LeaseId) {
         let leases = self
             .leases
@@ -154,7 +156,8 @@ impl State {
         }
     }
 
-    /// Returns `true` once for each route that has had several connections, and so may ask for further leases.
+    /// Returns whether this success is the first to be announced for the lease's route, and marks it as announced. Only a
+    /// route that has had several connections announces one, because only such a route may ask for further leases.
     pub(crate) fn take_first_success(&mut self, id: LeaseId) -> bool {
         let route = self
             .leases
@@ -177,11 +180,12 @@ impl State {
 
     /// Whether the lease of a visit may carry a connection to this destination.
     pub(crate) fn may_carry(&self, visit: &Visit, to: &Destination, now: Duration) -> bool {
-        let known = self
+        let route_and_lease = self
             .routes
             .get(&visit.route)
             .zip(self.leases.get(&visit.lease));
-        known.is_some_and(|(route, (_, lease))| compute_fitness(route, lease, to, now).is_some())
+        route_and_lease
+            .is_some_and(|(route, (_, lease))| compute_fitness(route, lease, to, now).is_some())
     }
 
     /// Records the pace of a lease. A route with a pace borrows no leases.

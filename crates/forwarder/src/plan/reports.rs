@@ -3,8 +3,9 @@
 //! Connections are remembered as *visits*. A visit is the use of one exit for one site by one *route*, which is the set of
 //! leases of a user name.
 //!
-//! By default that is the latest one to the site. So the reports of all requests that met one ban replace one exit, as long as
-//! they come before the next connection. A client that names its port or the exit is always safe.
+//! By default, a report is about the latest visit to the site. So if several requests meet the same ban, their reports
+//! replace only one exit, as long as they come before the next connection. A report that names the client's port or the exit
+//! always finds the right visit.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -45,6 +46,7 @@ impl State {
         selection: Selection,
         reported: ReportedConnection<'_>,
     ) -> Result<(Arc<Visit>, Option<String>), ForwarderRefusal> {
+        // A port identifies the connection.
         if let Some(port) = reported.client_port {
             let visit = self
                 .client_ports
@@ -58,6 +60,7 @@ impl State {
                 .or_else(|| (!is_for_all_sites).then_some(visited_site));
             return Ok((Arc::clone(visit), domain.map(str::to_owned)));
         }
+        // Without a port, find the route, and then its latest visit that fits the report.
         let key = RouteKey::new(selection, reported.domain.unwrap_or_default());
         if key.is_shared() && reported.domain.is_none() {
             return Err(needs_target());
@@ -120,8 +123,8 @@ impl State {
         )))
     }
 
-    /// The lease that has the exit of a visit now. If the lease of the visit has given way, its route may have a later one
-    /// on the same exit.
+    /// The lease that has the exit of a visit now. If the visit's own lease was released for somebody who waited, its
+    /// route may have got a later lease on the same exit.
     pub(crate) fn find_present_lease(&self, visit: &Visit) -> Option<LeaseId> {
         if let Some((_, lease)) = self.leases.get(&visit.lease) {
             return (lease.offer != Some(OfferStep::Sent)).then_some(visit.lease);
@@ -146,8 +149,8 @@ impl State {
             || records.any(|it| it.has_rotated && it.visit.lease == visit.lease)
     }
 
-    /// A lease counts as busy until [`Self::end_report`]. The cooldown of a report may be known before the answer to it, and
-    /// must not release the lease, to which the server has perhaps given its next exit already.
+    /// Makes a lease count as busy until [`Self::end_report`]. The watch may show the report's cooldown before the server has
+    /// answered. An idle lease would then be released, although the server may already have given it another exit.
     pub(crate) fn begin_report(&mut self, id: LeaseId) {
         if let Some(lease) = self.lease_mut(id) {
             lease.open_connections += 1;

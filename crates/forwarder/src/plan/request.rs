@@ -17,7 +17,7 @@ use crate::retry::LeaseBackoff;
 /// The time that the server may need to pass the slot of a released lease on.
 const HANDOVER_TIME: Duration = Duration::from_secs(1);
 
-/// Older connections have smaller IDs.
+/// Identifies a waiting connection. Older connections have smaller IDs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct ConnectionId(pub(super) u64);
 
@@ -37,7 +37,7 @@ pub(crate) struct Connection<'a> {
     /// The port on the client's side, by which it can name this connection in a report.
     pub(crate) client_port: u16,
     pub(crate) retry: Option<RetryCause>,
-    /// It is set for a turn, whose response the client will report, and has the leases that have refused its page.
+    /// For a turn, these are the leases through which its page has failed so far. Other connections have `None`.
     pub(crate) tried: Option<&'a [LeaseId]>,
     /// The address of an exit that the turn waits for, as long as the route has a good lease of it.
     pub(crate) preferred_exit: Option<&'a str>,
@@ -101,7 +101,7 @@ pub(super) enum Purpose {
 pub(super) enum Step {
     /// It has sent no create yet, because many others are under way.
     InLine,
-    /// A create that does not wait is on its way. It comes first, because only a refusal has the reasons.
+    /// A create that does not wait is on its way. This comes before queueing, because only a refusal says why no proxy is free.
     Asking,
     /// The last create was refused.
     Denied,
@@ -202,7 +202,7 @@ impl Wait {
 }
 
 impl Request {
-    /// Whether it makes no sense to wait for this request for as long as `wait`.
+    /// Whether the request has been refused for a reason that cannot end within the time `wait`.
     pub(super) fn is_hopeless(&self, wait: Duration) -> bool {
         match &self.wait.denial {
             Some(denial) => !denial.may_end_within(wait),

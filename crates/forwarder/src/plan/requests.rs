@@ -39,6 +39,7 @@ const SHARE_WAIT: Duration = Duration::from_secs(10);
 /// Returns the next steps of all requests, the requests for spare leases, and the check of another client's wait.
 pub(super) fn plan_requests(state: &State, now: Duration) -> Vec<Action> {
     let mut actions = Vec::new();
+    // The requests are sorted by age.
     let mut is_first_for_quota = true;
     for (id, request) in &state.requests {
         if let Some(route) = state.routes.get(&request.route) {
@@ -116,6 +117,7 @@ fn plan_step(
         Step::InLine | Step::Asking => None,
         Step::Denied if wait.is_for_quota() => {
             // A lease that waits counts towards the quota, too. So the oldest request tries again, and the others follow it.
+            // A request also asks again once the server has had time to process a release that was made for it.
             let has_room = wait
                 .freed_at
                 .is_some_and(|at| wait.answered_at < at + SERVER_DELAY && now >= at + SERVER_DELAY);
@@ -137,7 +139,7 @@ fn is_wanted(state: &State, route: &Route, request: &Request, now: Duration) -> 
         return true;
     }
     match choose(state, route, &request.to, now).map(|choice| choice.fitness) {
-        // The server may have a proxy for a replacement at once. Only if it has none, the other leases are enough.
+        // The server may have a proxy for a replacement at once. If it has none, the route's other leases will do.
         Some(Fitness::Good | Fitness::Borrowed | Fitness::Offered | Fitness::Paused) => {
             request.purpose == Purpose::Replacement
                 && request.refusal.is_none()
@@ -187,15 +189,15 @@ fn find_lenders(
     (!least_busy.is_empty()).then_some(least_busy)
 }
 
-/// When to fetch the reasons for a wait again, or `None` while that is happening.
+/// Returns the time of the next check of a wait, or `None` while a check is under way.
 fn check_time(wait: &Wait, has_answer: bool, waiters: usize) -> Option<Duration> {
     let interval = if has_answer {
         let age = wait.answered_at.saturating_sub(wait.since);
-        let of_all =
+        let shortest_for_all_waiters =
             CHECK_INTERVAL_PER_WAITER.saturating_mul(waiters.try_into().unwrap_or(u32::MAX));
         (age / AGE_PER_CHECK_INTERVAL)
             .clamp(MIN_CHECK_INTERVAL, MAX_CHECK_INTERVAL)
-            .max(of_all)
+            .max(shortest_for_all_waiters)
     } else {
         SERVER_DELAY
     };

@@ -4,7 +4,8 @@
 //! A *route* is the set of leases that the connections of one user name use. A *spare* lease is one without which its route
 //! can still serve all connections. Spare leases give way to everybody. The others give way when they are idle. A busy one
 //! gives way only to this or another forwarder, which will give the slot back. It is first *paused*: new connections avoid
-//! it, so that it becomes idle.
+//! it, so that it becomes idle. A lease that is not spare is *needed*. A *shared* route serves one site for all clients
+//! without session and site, and can *borrow* the leases of other shared routes.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -53,6 +54,7 @@ struct Waiter<'a> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Cost {
     IdleSpare,
+    /// It is idle, and its shared route has no other lease of its own.
     IdleShared,
     BusySpare,
     /// Its site has to use the leases of other sites afterwards.
@@ -124,8 +126,8 @@ impl<'a> Waiter<'a> {
 
     /// Whether it waits for the exit of its session, and had another proxy than this lease has.
     fn had_other_proxy(&self, lease: &Lease) -> bool {
-        let known = self.wait.session_proxy.as_ref();
-        self.needs_own_exit() && known.is_some_and(|uid| *uid != lease.exit.proxy.uid)
+        let last_proxy = self.wait.session_proxy.as_ref();
+        self.needs_own_exit() && last_proxy.is_some_and(|uid| *uid != lease.exit.proxy.uid)
     }
 
     fn has_site_of(&self, lease: &Lease) -> bool {
@@ -248,17 +250,21 @@ fn find_cheapest<'a>(
         Some((id, lease, cost))
     });
     costs.min_by_key(|(_, lease, cost)| {
-        let attempts = waiter
+        let earlier_releases = waiter
             .wait
             .freed_proxies
             .iter()
             .filter(|uid| **uid == lease.exit.proxy.uid)
             .count();
         ReleaseRank {
-            search_order: if waiter.needs_own_exit() { attempts } else { 0 },
+            search_order: if waiter.needs_own_exit() {
+                earlier_releases
+            } else {
+                0
+            },
             session_had_other_proxy: waiter.had_other_proxy(lease),
             cost: *cost,
-            earlier_releases: attempts,
+            earlier_releases,
             is_not_paused: lease.paused_at.is_none(),
             is_for_other_site: !waiter.has_site_of(lease),
             open_connections: lease.open_connections,
@@ -277,6 +283,7 @@ fn is_in_the_way(
 ) -> bool {
     let wait = waiter.wait;
     let is_own = waiter.route == Some(route.id);
+    // A crawl that uses `/turn` keeps offering its exits to the server, which itself passes them on to other clients.
     let rotates_in_crawl = route.is_reported_crawl() && lease.status.can_rotate;
     let is_in_use = lease.idle_for(now) < Some(MIN_IDLE_FOR_OTHERS);
     let is_shared_out_by_server = rotates_in_crawl && is_in_use && waiter.route.is_none();
@@ -284,9 +291,11 @@ fn is_in_the_way(
         return false;
     }
     if wait.is_for_quota() {
-        // The main lease of a session may make room for its detour.
+        // Any lease of another route frees the quota. A session's main lease may also make room for the session's extra
+        // lease for one site.
         return !is_own || (route.site.is_none() && lease.is_healthy());
     }
+    // Otherwise the lease must hold a slot that the waiter lacks, on a proxy that the waiter can use and would accept.
     let holds_the_limit = wait.is_ended_by(EndedBy::ReleaseInPool)
         || (wait.is_ended_by(EndedBy::ReleaseForTarget) && waiter.has_site_of(lease));
     let waiting_route = waiter.route.and_then(|id| state.routes.get(&id));
@@ -352,7 +361,7 @@ fn compute_cost(
     alternative: Option<Alternative>,
     now: Duration,
 ) -> Option<Cost> {
-    // Borrowing would get around the limit of the site that the waiter is bound by.
+    // If the waiter is for the same site, borrowing is no alternative, because it would get around that site's limit.
     let alternative =
         alternative.filter(|found| *found == Alternative::OwnLease || !waiter.has_site_of(lease));
     let is_paused = lease.paused_at.is_some();
@@ -374,7 +383,7 @@ fn compute_cost(
         }
     }
     match alternative {
-        // Open tunnels are not put at risk for a mere guess.
+        // The waiter's session probably wants another proxy, so this lease's open tunnels are not put at risk for it.
         Some(_) if waiter.had_other_proxy(lease) => None,
         Some(Alternative::OwnLease) => Some(Cost::BusySpare),
         Some(Alternative::BorrowedLease) => Some(Cost::BusyBorrower),

@@ -5,8 +5,9 @@
 //! one exit, and a *turn* is the moment at which its pace allows a request. A *spare* lease is one that its route could do
 //! without.
 //!
-//! Only a lease without connections can leave its exit. So it first asks in a dry run, and new connections avoid it only if
-//! that would lead somewhere. A refused exit stays until the server has judged it.
+//! Only a lease without connections can leave its exit. So the lease first asks in a dry run. If the server would take the
+//! exit, the lease is *emptied*: new connections avoid it until it is idle, and it then makes the real offer. A lease whose
+//! exit the site has refused keeps that exit until the server has judged the refusal.
 
 use std::time::Duration;
 
@@ -50,6 +51,7 @@ const MAX_OFFERS: usize = 32;
 /// before it got another one.
 const MIN_WAIT_TO_GIVE_WAY: Duration = Duration::from_secs(15);
 
+/// Returns at most one action for each route, which continues an offer or begins one.
 pub(super) fn plan_rotation(state: &State, now: Duration) -> Vec<Action> {
     state
         .routes
@@ -67,8 +69,8 @@ fn is_idle(route: &Route, lease: &Lease, now: Duration) -> bool {
         .is_some_and(|idle| idle >= REPORT_TIME || route.is_reported_crawl())
 }
 
-/// Whether a lease must keep its exit until the server has judged a refusal. For a slow exit, a timeout is no such refusal,
-/// unless the exit pauses.
+/// Whether a lease must keep its exit until the server has judged a refusal. A slow exit may be left after a timeout, and
+/// has to be kept only if a refusal has made it pause.
 fn must_stay(lease: &Lease) -> bool {
     if lease.times.is_slow {
         lease.pace.is_some_and(|pace| pace.is_refused)
@@ -115,7 +117,7 @@ fn continue_offer(state: &State, route: &Route, now: Duration) -> Option<Action>
                 "the server would take it, and the connections have ended",
             ));
         }
-        // Each attempt of a route's last lease holds up new connections.
+        // A route's last lease waits longer for its next offer, because emptying it holds up new connections.
         let time = if is_spare(state, id, route, now) {
             SHORTEST_VISIT
         } else {
@@ -132,7 +134,9 @@ fn needs_fresh_exits(state: &State, route: &Route, now: Duration) -> bool {
     let most_leases = route.available_exits.min(state.settings.leases_with_extras);
     let can_grow =
         route.next_growth.is_none() && route.leases.len() + route.requests.len() < most_leases;
-    let is_ready = |it: &&Lease| it.offer.is_none() && it.pace.is_none_or(|it| it.next_turn <= now);
+    let is_ready = |lease: &&Lease| {
+        lease.offer.is_none() && lease.pace.is_none_or(|pace| pace.next_turn <= now)
+    };
     let ready = leases().filter(is_ready).count();
     let is_short = route.finds_exits && ready < route.leases.len() / READY_SHARE;
     let is_waiting = leases()
@@ -170,6 +174,7 @@ fn begin_offer(state: &State, route: &Route, now: Duration) -> Option<Action> {
         let is_between_uses = is_idle(route, lease, now) && lease.total_connections > 0;
         needs_fresh_exits && is_far && is_between_uses
     };
+    // Choose the lease.
     let due = leases().filter(|(_, lease)| {
         let shortest_visit = if lease.began_as_spare {
             SHORTEST_VISIT_OF_SPARE
@@ -182,6 +187,7 @@ fn begin_offer(state: &State, route: &Route, now: Duration) -> Option<Action> {
     });
     // Leases that would skip a wait come first, and then the one whose offer is most overdue.
     let (id, lease) = due.min_by_key(|(_, lease)| (!skips_wait(lease), lease.next_offer))?;
+    // Decide whether it wants another exit itself, or offers its exit only in case others need it.
     let is_spare = is_spare(state, id, route, now);
     let holds_up_nobody = is_spare || lease.open_connections <= 1;
     let is_used_up = (lease.total_connections >= VISIT_CONNECTIONS && holds_up_nobody)
@@ -269,6 +275,7 @@ impl State {
                 record.has_rotated |= record.visit.lease == offer.lease;
             }
         } else if let Some((_, lease)) = self.leases.get_mut(&offer.lease) {
+            // After a successful dry run, the lease is emptied for the real offer. Otherwise its offer has ended.
             let last_turn = lease.pace.unwrap_or_default().next_turn;
             lease.offer = leaves.then_some(OfferStep::Emptying {
                 until: last_turn.clamp(now, now + wait) + EMPTYING_TIME,

@@ -81,7 +81,7 @@ pub(super) struct VisitRecord {
     pub(super) has_rotated: bool,
 }
 
-/// A proxy could not reach a destination, so the route prefers other exits for it.
+/// A destination that a proxy has failed to reach. For a while, the route prefers other exits for it.
 pub(super) struct FailedPath {
     pub(super) proxy_uid: String,
     pub(super) target: Target,
@@ -107,7 +107,7 @@ pub(super) struct Route {
     pub(super) limited_sites: LimitedSites,
     /// The registrable domains for which its clients take turns, and report the responses.
     pub(super) reported_sites: BTreeSet<String>,
-    /// Whether a turn has worked, or it had connections before its first turn.
+    /// Whether its client may have logged in, because a turn has worked or it had connections before its first turn.
     pub(super) may_have_logged_in: bool,
     /// Whether the server has been told of its first success.
     pub(super) has_reported_success: bool,
@@ -123,11 +123,11 @@ pub(super) struct Route {
     /// Its latest lease that has given up its exit.
     pub(super) last_replaced: Option<LeaseId>,
     pub(super) total_connections: usize,
-    /// When it last needed one lease, two leases, and so on.
+    /// When it last needed each number of leases. The first entry is for one lease, the second for two, and so on.
     pub(super) needed_at: Vec<Duration>,
     /// The number of its leases and of the free exits, at its last offer.
     pub(super) available_exits: usize,
-    /// Whether its last wish for another exit was met.
+    /// Whether the server had another exit the last time that one of its leases wanted one.
     pub(super) finds_exits: bool,
     /// None of its leases begins an offer before this time.
     pub(super) next_offer: Duration,

@@ -51,7 +51,7 @@ pub(crate) enum Effect {
     Offer(Offer),
     /// Stop the create of a request, and delete its lease.
     Cancel(RequestId),
-    /// `gives_way` says that somebody waits for the slot.
+    /// Release the lease. `gives_way` says that somebody waits for its slot.
     Release {
         lease: LeaseId,
         gives_way: bool,
@@ -62,7 +62,7 @@ pub(crate) enum Effect {
 #[derive(Clone, Debug)]
 pub(crate) struct LeaseOrder {
     pub(crate) spec: ProxyLeaseSpec,
-    /// Nobody waits for this lease, so a denial must not count as demand and make the pool grow.
+    /// Whether nobody waits for this lease. A denial must then not count as demand and make the pool grow.
     pub(crate) is_spare: bool,
     /// The uid of the proxy that its session had last, so that other forwarders know which slot it waits for.
     pub(crate) session_proxy: Option<String>,
@@ -266,8 +266,9 @@ impl State {
         let route = self.routes.get(&self.requests.get(&id)?.route)?;
         // The server has no queue for a quota, so a new request lines up behind our older ones.
         let at_quota = self.requests.values().find(|it| it.wait.is_for_quota());
-        let known = at_quota.and_then(|it| it.refusal.as_ref());
-        if let Some(refusal) = known.or_else(|| self.known_denial(route, now)).cloned() {
+        let quota_refusal = at_quota.and_then(|it| it.refusal.as_ref());
+        let known_refusal = quota_refusal.or_else(|| self.known_denial(route, now));
+        if let Some(refusal) = known_refusal.cloned() {
             self.record_refusal(id, refusal, now);
             return None;
         }
@@ -279,7 +280,8 @@ impl State {
         let request = self.requests.get_mut(&id)?;
         request.step = Step::Asking;
         request.asked_at = now;
-        self.order(id, 0, now)
+        let wait_seconds = 0;
+        self.order(id, wait_seconds, now)
     }
 
     /// Returns the spec of a new lease, from the forwarder's settings and the route's user name.
@@ -295,7 +297,7 @@ impl State {
             spec.selector = None;
             spec.selector.get_or_insert_default().match_labels = Some(selection.labels);
         }
-        // The first host of a session says nothing about its site: a browser begins with its own services.
+        // A session's main lease does not take its first host as the target, because a browser begins with its own services.
         let has_target = route.key.is_shared() || purpose == Purpose::Detour;
         spec.target = has_target.then(|| to.host.clone()).or(selection.site);
         // The server gives a session its dead proxy again until the probes fail, and `Replace` would move the session for

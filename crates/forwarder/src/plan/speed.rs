@@ -34,7 +34,7 @@ pub(super) struct PageTimes {
 pub(super) struct VisitTimes {
     pages: usize,
     fastest_page: Option<f64>,
-    /// The total time of first attempts that got no response. Retries do not count, because they may hang for their page.
+    /// The total time of first attempts that got no response. Retries do not count, because their page may be what hangs.
     lost_seconds: f64,
     pub(super) is_slow: bool,
 }

@@ -49,7 +49,7 @@ impl Settings {
         route.has_session() && self.lease.session_policy == Some(SessionPolicy::Required)
     }
 
-    /// Whether a lease wants another value for a label than the proxies of a route have, so that it can get none of them.
+    /// Whether the lease in `spec` can get none of a route's proxies, because the two select different values of a label.
     pub(super) fn has_other_labels(&self, spec: &ProxyLeaseSpec, key: &RouteKey) -> bool {
         fn labels_of(spec: &ProxyLeaseSpec) -> Option<&BTreeMap<String, String>> {
             spec.selector.as_ref()?.match_labels.as_ref()
@@ -135,7 +135,7 @@ impl State {
         self.leases.get_mut(&id).map(|(_, lease)| lease)
     }
 
-    /// Those of these leases that still exist.
+    /// Returns the leases with these IDs, as far as they still exist.
     pub(super) fn leases_in<'a>(
         &'a self,
         ids: &'a [LeaseId],
@@ -168,7 +168,7 @@ impl State {
             WaiterId::Tenants(pool) => self
                 .waiting_tenants
                 .iter_mut()
-                .find(|(known, _)| known == pool)
+                .find(|(awaited, _)| awaited == pool)
                 .map(|(_, wait)| wait),
         }
     }
@@ -191,13 +191,14 @@ impl State {
 
     /// The pools whose demand matters, because we hold several leases there or have recently given some up.
     pub(crate) fn pools_to_observe(&self) -> Vec<PoolRef> {
+        // Each pool with the number of our leases in it.
         let mut pools: Vec<(&PoolRef, usize)> = Vec::new();
         let routes = self.routes.values().filter(|it| !it.is_reported_crawl());
         for route in routes.filter(|route| self.settings.spreads(&route.key)) {
             let Some(pool) = &route.key.selection.pool else {
                 continue;
             };
-            match pools.iter_mut().find(|(known, _)| *known == pool) {
+            match pools.iter_mut().find(|(counted, _)| *counted == pool) {
                 Some((_, leases)) => *leases += route.leases.len(),
                 None => pools.push((pool, route.leases.len())),
             }

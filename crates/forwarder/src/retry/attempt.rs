@@ -43,9 +43,11 @@ pub(crate) enum Kind {
 /// What a crawl that keeps its exit would lose with it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Tie {
-    /// It is a session that has had neither a response nor a connection without a turn.
+    /// It has nothing to lose, because it cannot have logged in. A session counts as such until it has had a response, or a
+    /// connection that was not announced to `/turn`.
     #[default]
     Loose,
+    /// It is a session that may have logged in, and the site may have tied that login to the exit.
     MayHaveLoggedIn,
     /// It is a session with the policy `Required`, which never moves.
     Required,
@@ -87,7 +89,7 @@ impl ExitStreak {
         self.since = self.since.min(started);
     }
 
-    /// The exit has been compared with others. The next comparison follows when the streak has lasted twice as long.
+    /// Records a comparison of the exit with others. The next one follows when the streak has lasted twice as long.
     pub(crate) fn note_comparison(&mut self, now: f64) {
         self.next_comparison = now + PATIENCE.max(now - self.since);
     }
@@ -96,7 +98,7 @@ impl ExitStreak {
         self.failures >= SUSPECT_STREAK
     }
 
-    /// Whether it has lasted for `patience` seconds, and has had no recent comparison.
+    /// Whether a comparison is due, because the streak has lasted for `patience` seconds and there was no recent one.
     pub(crate) fn is_due(&self, now: f64, patience: f64) -> bool {
         self.is_failing() && now >= self.next_comparison.max(self.since + patience)
     }
@@ -120,7 +122,7 @@ pub(crate) struct Attempt {
     pub(crate) is_bad_certificate: bool,
     /// Whether the request follows a redirect, which may have been the refusal of another exit.
     pub(crate) was_redirected: bool,
-    /// For a response to the hop of a redirect, this is the exit that got the redirect.
+    /// If the request follows a redirect and has got a response, this is the exit that got the redirect.
     pub(crate) redirected_exit: Option<String>,
     /// Whether this is a control request that was redirected like the page.
     pub(crate) is_redirected_too: bool,
@@ -198,6 +200,7 @@ impl Attempt {
         self.is_challenge && self.keeps_exit()
     }
 
+    /// Returns the seconds that the site has asked to wait, up to [`MAX_PAUSE`].
     pub(super) fn asked_pause(&self) -> f64 {
         self.retry_after.min(MAX_PAUSE)
     }

@@ -9,6 +9,7 @@ pub(crate) fn backoff(failures: u32) -> f64 {
     let Some(doublings) = failures.checked_sub(3) else {
         return 0.0;
     };
+    // The limit of 10 only keeps the shift from overflowing.
     f64::from(1 << doublings.min(10)).min(MAX_BACKOFF)
 }
 

@@ -17,7 +17,8 @@ const BREAKER_PAGES: u32 = 6;
 const START_SECONDS: f64 = 15.0;
 /// The seconds that the pages of such a host wait at least, however many dead hosts there are.
 const SHORTEST_START: f64 = 3.0;
-/// The seconds to the next probe if the last one has paused its exit. The server needs to hear of each to find a ban.
+/// The seconds to the next probe if the last one has paused its exit. They are few, because the server needs to hear of
+/// several pauses in order to find a ban.
 const PAUSED_PROBE_SECONDS: f64 = 1.0;
 
 /// What the breaker does with the pages of its host.
@@ -101,12 +102,12 @@ pub(crate) struct Breaker {
     pub(super) streak: HostStreak,
     /// The seconds that the host gets to start, which are [`START_SECONDS`] or fewer.
     start_seconds: f64,
-    /// It is `None` until the breaker trips.
+    /// The schedule of the probes, or `None` until the breaker trips.
     probes: Option<Probes>,
 }
 
 impl Breaker {
-    /// `patience` is the user's limit for the wait of a page, unless the host asks for fewer requests.
+    /// Returns a breaker that has not tripped. `patience` is the user's limit for the wait of a page, in seconds.
     pub(super) fn new(patience: f64) -> Self {
         Self {
             patience: patience.min(RETRY_DEADLINE),

@@ -1,5 +1,7 @@
 //! Decides about the retries of one page in one fallback pool. They follow the same rule as in the page's own pool, but
 //! there are fewer of them, because a fallback pool usually costs more.
+//!
+//! `Retries` applies that rule to one page, and `Host` is its record of the page's host.
 
 use super::attempt::{Attempt, DEFAULT_RETRIES, Kind, RETRY_DEADLINE};
 use super::backoff::LeaseBackoff;
@@ -12,6 +14,7 @@ pub(crate) struct FallbackRetries {
     /// A separate record of the host, because the page's own pool shows nothing about this one.
     host: Host,
     retries: Retries,
+    /// How the page has failed in its own pool.
     cause: Kind,
     /// The number of attempts that count towards the page's limit in this pool.
     counted_attempts: u32,
@@ -36,7 +39,7 @@ impl FallbackRetries {
         attempt: &Attempt,
         most_attempts: u32,
     ) -> Decision {
-        // No control request is sent in a fallback pool, and no challenge is returned from there.
+        // No control request is sent in a fallback pool, and a challenge there is retried like any other refusal.
         let attempt = Attempt {
             has_control_page: false,
             has_fallback: false,

@@ -11,7 +11,7 @@ use super::table::Owner;
 
 /// The number of attempts that a page usually gets in a fallback pool.
 const FALLBACK_ATTEMPTS: u32 = 2;
-/// The number that it gets if there is a reason to expect the page there.
+/// The number of attempts that a page gets in a fallback pool if there is a reason to expect the page there.
 const PROMISING_FALLBACK_ATTEMPTS: u32 = 6;
 
 /// Limits how many pages fall back. Once [`SUSPECT_STREAK`] pages have failed in the fallback pools too, only an occasional
@@ -58,7 +58,7 @@ impl Fallbacks {
         self.rescue_pages(breaker, now) || self.for_streak.take_probe(now)
     }
 
-    /// Whether a page falls back before it is given up.
+    /// Whether a page falls back before it is given up. `is_second_time` says that it has fallen back before.
     pub(super) fn admit_last(
         &mut self,
         breaker: &Breaker,
@@ -82,7 +82,8 @@ impl Fallbacks {
         self.for_streak.take(now)
     }
 
-    /// Whether the host seems to refuse the whole pool, and has just served a fallback pool.
+    /// Whether the fallback pools are rescuing the pages: the host seems to refuse all exits of the pages' own pool,
+    /// and has recently served a fallback pool.
     pub(super) fn rescue_pages(&self, breaker: &Breaker, now: f64) -> bool {
         seems_to_refuse_pool(breaker) && self.have_worked(now)
     }

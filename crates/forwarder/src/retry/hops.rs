@@ -15,7 +15,7 @@ const HOP_RETRIES: u32 = 3;
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Restart {
     FirstUrl,
-    /// The hop is retried as the table says.
+    /// The hop is retried, with the delay and the limits of an ordinary retry.
     Hop,
     /// The hop gets one of its free retries, after a backoff. Its failures so far no longer count against the page.
     FreeHop,
@@ -29,6 +29,7 @@ pub(super) struct Hops {
 }
 
 impl Hops {
+    /// `limit` is the user's number of retries. A hop gets no more free retries than that.
     pub(super) fn new(limit: u32) -> Self {
         Self {
             limit: limit.min(HOP_RETRIES),
@@ -58,7 +59,8 @@ impl Hops {
                 self.take_retry(self.limit)
             };
         }
-        // A session would only meet this block again, and a control request will show whether the redirect is at fault.
+        // The hop has got a block page. A session repeats the hop while a control request can still show whether the
+        // redirect is at fault, because it would only meet the same block again from the first URL.
         let may_be_page =
             row.owner == Owner::Unknown && attempt.has_control_page && self.retries < HOP_RETRIES;
         if attempt.has_session && may_be_page {

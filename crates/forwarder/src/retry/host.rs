@@ -13,7 +13,7 @@ use super::slowdown::Slowdown;
 
 /// The seconds for which a host remembers how it has treated its exits.
 const MEMORY: f64 = 60.0;
-/// The number of exits above which those are forgotten that have not been used during [`MEMORY`].
+/// With more exits than this, a host forgets the exits that have not been used during [`MEMORY`].
 const MAX_EXITS: usize = 256;
 
 /// How one host has treated one exit.
@@ -100,8 +100,9 @@ pub(crate) struct Host {
     refuses_by_cuts: bool,
 }
 
-/// What it has shown.
+/// What is known about the host.
 impl Host {
+    /// Returns the record of a new host. `patience` is the user's limit for the wait of a page.
     pub(crate) fn new(patience: f64) -> Self {
         Self {
             breaker: Breaker::new(patience),
@@ -241,7 +242,7 @@ impl Host {
     pub(crate) fn blame(&mut self, attempt: &Attempt, now: f64) {
         self.refuses_by_cuts |= attempt.kind == Kind::NoResponse;
         let exit = self.exit_mut(&attempt.exit);
-        // An exit that has worked since does not pause.
+        // If the exit has worked since the failure, the blame is dated back, so that the exit does not count as blamed now.
         let at = if exit.worked_from > attempt.ended {
             attempt.ended
         } else {
@@ -268,7 +269,7 @@ impl Host {
         self.worked_from = self.worked_from.max(attempt.started);
     }
 
-    /// The failures so far were those of one exit, and say nothing about the host.
+    /// Ends the host's streak after a better exit was found, because the failures so far were those of one exit.
     pub(super) fn note_better_exit(&mut self) {
         self.end_streak();
     }

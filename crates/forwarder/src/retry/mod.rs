@@ -3,7 +3,8 @@
 //!
 //! It is a port of `_rule` of the Python client. Both pass testing/retry-cases.json.
 //!
-//! A *streak* is a run of failures without a success in between. A *row* is a line of the table in [`table`].
+//! A *streak* is a run of failures without a success in between. Begin with [`Retries::fail`], which decides about one
+//! failed attempt with the help of the table in [`table`].
 
 mod attempt;
 mod backoff;

@@ -1,4 +1,5 @@
-//! Decides whether a lease leaves an exit for which neither a pause nor another lease would find a better one.
+//! Decides whether a lease leaves a failing exit. That is needed where neither a pause of the exit nor a retry through
+//! another lease would take the crawl to a better exit.
 //!
 //! A crawl that keeps its exit moves on evidence: after a streak of failures, the same anonymous request fails through that exit
 //! and works through another one. We call that test a comparison.
@@ -12,8 +13,8 @@ use super::backoff::LeaseBackoff;
 use super::host::Host;
 use super::table::Owner;
 
-/// The lengths of a new host's streak at which a lease leaves an exit at its first refusals. A crawl with many leases may
-/// have got only banned exits.
+/// While a host that has served nothing has a streak of this length, a lease leaves its exit at the first refusals. This
+/// searches the pool for an exit that works, because all leases of the crawl may have got banned exits.
 const SEARCH_FAILURES: std::ops::Range<u32> = 17..257;
 /// The length of a streak of error pages that is worth a comparison. The clients warn of an unknown block at this length.
 const ERROR_PAGE_STREAK: u32 = 5;
@@ -93,7 +94,8 @@ fn is_stuck(host: &Host, attempt: &Attempt) -> bool {
     !must_stay && attempt.needs_same_exit() && is_due
 }
 
-/// The seconds for which failures may pass by themselves. That is worth a wait only if a move would cost a login.
+/// Returns the seconds for which a lease stays on a failing exit, in case the failures pass by themselves. Unless the site
+/// asks for a wait, staying is worth it only for a crawl that keeps its exit.
 fn patience(host: &Host, attempt: &Attempt) -> f64 {
     if attempt.asks_to_wait() {
         return MAX_PAUSE;

@@ -24,12 +24,13 @@ const SLOW_SECONDS: f64 = 5.0;
 /// The length of a streak through a gateway that causes a control request.
 const GATEWAY_SUSPECT_STREAK: u32 = 16;
 
-/// What the records have said about an attempt before it was added to them.
+/// What the earlier attempts and the control request say about a failed attempt.
 #[derive(Clone, Copy)]
 struct Evidence {
     blames_exit: bool,
     /// Whether other pages or a control request have worked, which points to this page.
     others_work: bool,
+    /// Whether the page would be given up if this attempt were a strike.
     is_last_strike: bool,
 }
 
@@ -77,7 +78,7 @@ impl Retries {
         }
     }
 
-    /// The page has come. Returns its strikes that are now reported against their exits.
+    /// Records that the page has been loaded. Returns its strikes that are now reported against their exits.
     pub(crate) fn succeed(
         &self,
         host: &mut Host,
@@ -85,7 +86,8 @@ impl Retries {
         attempt: &Attempt,
     ) -> Vec<&Attempt> {
         let is_robots_txt = self.is_robots_txt || attempt.is_robots_txt;
-        host.record(attempt, false);
+        let is_new_page = false;
+        host.record(attempt, is_new_page);
         host.note_page(count(self.strikes.all()), is_robots_txt);
         lease.reset();
         if is_robots_txt {
@@ -117,7 +119,8 @@ impl Retries {
             lease.reset();
         }
         if attempt.returns_challenge() {
-            // The program may answer it through this exit. If the host counted it, its breaker would hold that back.
+            // The program may answer the challenge through this exit. It does not count as a failure of the host, because
+            // the host's circuit breaker could then hold back that answer.
             return Decision {
                 finding: None,
                 limit: None,
@@ -160,14 +163,14 @@ impl Retries {
         }
     }
 
-    /// The page has had its attempts in the fallback pools.
+    /// Records that the page has had its attempts in the fallback pools. `has_come` says whether it was loaded there.
     pub(crate) fn end_fallback(&mut self, host: &mut Host, now: f64, has_come: bool) {
         self.has_fallen_back = true;
         host.fallbacks
             .end_page(&host.breaker, now, has_come, self.was_blocked);
     }
 
-    /// The hop that was retried has led to another redirect, whose hop gets its own retries.
+    /// Gives the next hop its own retries, after the hop that was retried has led to another redirect.
     pub(crate) fn begin_next_hop(&mut self) {
         self.hops = Hops::new(self.limit);
     }
@@ -270,6 +273,7 @@ impl Retries {
     /// Returns what the records and the control request say about an attempt.
     fn evidence(&self, host: &Host, attempt: &Attempt, control: Option<&Attempt>) -> Evidence {
         let (blames_exit, others_work) = match control {
+            // This control request proves nothing, so the page counts as the cause only once it has had its retries.
             Some(control) if may_be_used_link(attempt, control) => {
                 (false, self.tries >= self.limit)
             },
@@ -307,14 +311,16 @@ impl Retries {
         self.is_robots_txt = attempt.is_robots_txt;
         self.time.add(attempt);
         if attempt.kind != Kind::ProxyError {
-            host.record(attempt, self.tries == 0);
+            let is_new_page = self.tries == 0;
+            host.record(attempt, is_new_page);
             let is_slow =
                 attempt.status.is_none() && attempt.ended > attempt.started + SLOW_SECONDS;
             let counts_twice = is_slow && attempt.dead_hosts > 0;
             self.tries += if counts_twice { 2 } else { 1 };
         }
         if let Some(control) = control.filter(|it| !may_be_used_link(attempt, it)) {
-            host.record(control, false);
+            let is_new_page = false;
+            host.record(control, is_new_page);
         }
     }
 
@@ -340,6 +346,7 @@ impl Retries {
             }
             let is_new_ban = attempt.kind == Kind::Forbidden && (is_new_exit || attempt.is_gateway);
             let failures = host.streak().failures;
+            // Each dead host of the crawl shortens the search for an exit that this host accepts.
             let has_searched = failures.saturating_mul(1 + attempt.dead_hosts) >= BREAKER_FAILURES;
             if is_new_ban && !(has_searched || host.has_served()) {
                 return Finding::SearchForExit;
@@ -436,7 +443,9 @@ impl Retries {
     fn delay(&self, host: &Host, attempt: &Attempt, retry: Retry) -> Option<f64> {
         let random_pause = 1.0 + 2.0 * attempt.jitter;
         let asked = attempt.asked_pause();
-        let host_backoff = backoff(self.tries + 1).max(if self.tries > 1 { asked } else { 0.0 });
+        // The backoff for a failing host heeds `Retry-After` only from the second try on.
+        let heeded_pause = if self.tries > 1 { asked } else { 0.0 };
+        let host_backoff = backoff(self.tries + 1).max(heeded_pause);
         Some(match retry {
             Retry::Never => return None,
             Retry::AtOnce => 0.0,

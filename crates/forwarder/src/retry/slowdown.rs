@@ -8,16 +8,21 @@ const OVERLOAD_STATUS: [Option<u16>; 2] = [Some(502), Some(504)];
 /// Each overload doubles the seconds between two attempts within these bounds.
 const SHORTEST_INTERVAL: f64 = 0.125;
 const LONGEST_INTERVAL: f64 = 1.0;
-/// Each success shortens them by this factor, until they are negligible.
+/// The factor by which each success shortens the interval.
 const SPEED_UP: f64 = 0.95;
+/// The interval at which a success ends the slowdown.
 const NEGLIGIBLE_INTERVAL: f64 = SHORTEST_INTERVAL / 8.0;
 
+/// The spacing of the attempts at one host.
 #[derive(Debug, Default)]
 pub(super) struct Slowdown {
     /// The overloads since the last success.
     overloads: u32,
+    /// The shortest time between the starts of two attempts, which is 0 without a slowdown.
     interval: f64,
+    /// When the interval was last doubled.
     slowed_at: f64,
+    /// The next attempt may start at this time.
     next_start: f64,
 }
 
@@ -32,7 +37,8 @@ impl Slowdown {
         };
     }
 
-    /// Doubles the interval if overloads keep coming although the last slowdown had already begun.
+    /// Counts an overload, and doubles the interval if they keep coming. An attempt that began before the last doubling
+    /// causes no further one.
     pub(super) fn fail(&mut self, attempt: &Attempt) {
         let is_overload =
             attempt.kind == Kind::ServerError && OVERLOAD_STATUS.contains(&attempt.status);

@@ -18,11 +18,12 @@ const ROBOTS_TXT_STRIKES: u32 = 2;
 const ROBOTS_TXT_RATE_LIMITED_STRIKES: u32 = 3;
 /// The most strikes that are forgiven because their exits have since refused good pages too.
 const MAX_FORGIVEN: u32 = 10;
-/// Through a gateway with banned addresses, a page gets up to `SEARCH_FACTOR` times as many free strikes as any page has
-/// needed so far, but at most `MAX_FREE_STRIKES`.
+/// A *free* strike uses none of a page's retries. Through a gateway with banned addresses, a page gets up to `SEARCH_FACTOR`
+/// times as many free strikes as any page has needed so far, but at most `MAX_FREE_STRIKES`.
 const SEARCH_FACTOR: u32 = 4;
 const MAX_FREE_STRIKES: u32 = 64;
 
+/// Returns the number of items, as a `u32`.
 pub(super) fn count<T>(items: impl IntoIterator<Item = T>) -> u32 {
     items.into_iter().map(|_| 1).sum()
 }
@@ -35,7 +36,8 @@ pub(crate) struct Strikes {
     /// The retries that another process has spent on this page.
     used: u32,
     all: Vec<Attempt>,
-    /// Those since the last pardon, which follows a fixed exit's failed control request or a hop's free retry.
+    /// The strikes since the last [`Self::pardon`]. A page is pardoned when its exit proves to be at fault, and when a hop
+    /// gets a retry that does not count.
     recent: Vec<Attempt>,
 }
 
@@ -66,7 +68,7 @@ impl Strikes {
         self.recent.clear();
     }
 
-    /// The page has come, and a redirect explains this strike, so its exit is not to be blamed.
+    /// Removes a strike, so that its exit is not blamed. This is for a page that has loaded, if a redirect explains the strike.
     pub(crate) fn withdraw(&mut self, strike: &Attempt) {
         self.all.retain(|it| it != strike);
     }
@@ -76,7 +78,7 @@ impl Strikes {
         if !attempt.may_repeat {
             return true;
         }
-        let free = self.free(host, attempt);
+        let free = self.count_free_strikes(host, attempt);
         if attempt.asks_to_wait() {
             let most = if attempt.is_robots_txt {
                 ROBOTS_TXT_RATE_LIMITED_STRIKES
@@ -94,7 +96,7 @@ impl Strikes {
         enough_with_status(host, attempt).is_some_and(|enough| with_same_status >= enough)
     }
 
-    /// Whether other pages have served as the control, because the exit of the last strike has worked since.
+    /// Whether the exit of the last strike has served other pages since, which makes a control request unnecessary.
     pub(super) fn have_others_worked(&self, host: &Host, attempt: &Attempt) -> bool {
         let Some(last) = self.counted(host).last() else {
             return false;
@@ -112,14 +114,14 @@ impl Strikes {
     /// Returns the recent strikes that count against the page. Up to [`MAX_FORGIVEN`] do not, if their exits have been
     /// blamed since.
     fn counted(&self, host: &Host) -> impl Iterator<Item = &Attempt> {
-        let all_count = self.count_recent() >= self.limit + MAX_FORGIVEN;
+        let forgives_none = self.count_recent() >= self.limit + MAX_FORGIVEN;
         self.recent.iter().filter(move |it| {
-            all_count || it.is_gateway || it.ended > host.exit(&it.exit).blamed_at
+            forgives_none || it.is_gateway || it.ended > host.exit(&it.exit).blamed_at
         })
     }
 
     /// Returns how many refusals use no retry, because the page may just have met banned addresses of a gateway.
-    fn free(&self, host: &Host, attempt: &Attempt) -> u32 {
+    fn count_free_strikes(&self, host: &Host, attempt: &Attempt) -> u32 {
         if !(attempt.is_gateway && host.is_flaky(attempt.ended)) {
             return 0;
         }

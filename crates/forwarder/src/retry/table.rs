@@ -23,7 +23,8 @@ pub(crate) enum Owner {
 pub(super) enum Finding {
     /// A comparison has found a better exit, so the crawl moves and the page begins anew. moves.rs has that rule.
     WorseExit,
-    /// The site's certificate is not accepted. The first time, a proxy may have replaced it. The host counts neither.
+    /// The site's certificate is not accepted for the first time, so a proxy may have replaced it. Neither this finding nor
+    /// the next one counts as a failure of the host.
     DoubtfulCertificate,
     /// The site's certificate is not accepted for the second time.
     BadCertificate,
@@ -75,7 +76,7 @@ pub(super) enum Finding {
 pub(super) enum Retry {
     Never,
     AtOnce,
-    /// Meanwhile the exit serves other pages, which saves a control request.
+    /// After one second. Meanwhile the exit serves other pages, which saves a control request.
     AfterOneSecond,
     /// After one to three seconds.
     AfterRandomPause,
@@ -134,9 +135,12 @@ impl Finding {
 /// What denies a page the retry that its row would give it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Limit {
+    /// The client will not send the request again.
     NoRepeat,
     HostIsDown,
+    /// The page has used both its number of retries and its time.
     TimeIsUp,
+    /// The page has had its attempts in this fallback pool.
     FallbackAttempts,
 }
 
@@ -153,7 +157,7 @@ pub(super) enum MoveCause {
 /// What happens after a failed attempt. It is final, and the caller only carries it out.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Decision {
-    /// It is `None` for a challenge that the program gets at once.
+    /// What the attempt has shown, or `None` for a challenge that the program gets at once.
     pub(super) finding: Option<Finding>,
     pub(super) limit: Option<Limit>,
     pub(crate) owner: Owner,

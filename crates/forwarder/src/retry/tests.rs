@@ -28,7 +28,7 @@ fn number<T: TryFrom<u64>>(value: &Value) -> Option<T> {
     value.as_u64()?.try_into().ok()
 }
 
-/// Returns the state with this name, or the default.
+/// Returns the variant among `states` that has this name, or else the default variant.
 fn parse_state<T: std::fmt::Debug + Default>(states: [T; 2], name: &Value) -> T {
     states
         .into_iter()
@@ -126,6 +126,7 @@ impl Run {
             .entry(step["lease"].as_str().unwrap_or(&exit).to_owned())
             .or_default();
         self.now += step["after"].as_f64().unwrap_or(DEFAULT_SECONDS);
+        // Two kinds of step are no request: the end of a page's fallback, and the question how long a page must wait.
         if !step["fallback"].is_null() {
             page.end_fallback(host, self.now, step["fallback"] == "Ok");
             return json!({});
@@ -133,6 +134,7 @@ impl Run {
         if step["kind"].is_null() {
             return json!({"wait": host.take_turn(self.now)});
         }
+        // Build the request, and compare exits if the rule asks for that.
         let started = self.now;
         self.now += step["seconds"].as_f64().unwrap_or(DEFAULT_SECONDS);
         let mut sent = request(step, &exit, &step["kind"], (started, self.now));
@@ -159,6 +161,7 @@ impl Run {
                 .collect();
             return json!({"blamed": blamed, "compares": compares, "leavesExit": sent.has_better_exit});
         }
+        // The request has failed. Play the control request if the rule asks for one, and let the rule decide.
         let needs_control_connect = Retries::needs_control_connect(host, &sent);
         let needs_control = page.needs_control(host, &sent);
         let mut control = None;

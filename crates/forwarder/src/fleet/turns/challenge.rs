@@ -1,8 +1,10 @@
-//! Decides whether a session gets a challenge that has a status such as 403, or whether its request is retried.
+//! Decides whether a challenge with a status such as 403 is passed to the program of a session, or is retried.
 //!
-//! A session keeps its exit, so it can answer a challenge, and usually gets it at once. But if other exits are not
-//! challenged, the challenge is a ban of this exit. To find that out, the client sends a *control request* through other
-//! exits, which is a request for a page that has worked before.
+//! A session keeps its exit, so its program can answer a challenge, and usually gets the challenge at once. But if other
+//! exits are not challenged, the challenge is really a ban of this exit. To find that out, the client sends a *control
+//! request* through other exits, which is a request for a page that has worked before.
+//!
+//! `Attempts` is the state of one page that a client loads through `/turn`, and `Reported` is one of its requests.
 //!
 //! The Python client does the same in `_page/challenges.py`, where it also tests the fallback pools.
 
@@ -41,7 +43,8 @@ impl Attempts {
         if !attempt.has_control_page {
             return Some(true);
         }
-        // A crawl that has only one lease reaches another exit after a few pauses.
+        // If no other exit can be tested, the page is retried up to this number of attempts. A crawl that has only one
+        // lease reaches another exit after a few pauses.
         let most_attempts = if attempt.has_session {
             SUSPECT_STREAK
         } else {

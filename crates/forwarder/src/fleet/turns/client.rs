@@ -32,13 +32,13 @@ pub(super) struct Client {
     reply: Option<TurnReply>,
     /// Whether it understands the action `Wait`.
     pub(super) can_wait: bool,
-    /// See [`TurnRequest::own_deadline`].
+    /// When the retries end, if the forwarder itself plays the client for a request of plain HTTP.
     pub(super) own_deadline: Option<Duration>,
     /// Whether it has been told to wait, and has let another page take its place.
     is_aside: bool,
     /// Whether its last request asks for a turn at another page if this one has ended.
     has_next_page: bool,
-    /// Why its last request has got no response. The next answer has this.
+    /// Why its last request to the site has got no response. This is sent in the field `failure` of the next answer.
     pub(super) failure: Option<Value>,
 }
 
@@ -92,8 +92,9 @@ impl Client {
             let clock = Arc::clone(&self.fleet.clock);
             return self.unless_gone(clock.sleep(time.min(LOOK_INTERVAL))).await;
         }
-        let turns = u32::try_from(self.fleet.table.lock().turns.len()).ok()?;
-        let shortest = (POLL_DELAY_PER_TURN * (turns + 1)).min(REPORT_TIMEOUT / 2);
+        // The more pages there are, the less often each of them asks again.
+        let open_turns = u32::try_from(self.fleet.table.lock().turns.len()).ok()?;
+        let shortest = (POLL_DELAY_PER_TURN * (open_turns + 1)).min(REPORT_TIMEOUT / 2);
         fields["seconds"] = time
             .clamp(shortest, shortest + POLL_INTERVAL)
             .as_secs_f64()
@@ -115,7 +116,7 @@ impl Client {
     async fn say_wait(&mut self, mut answer: Value) -> Option<()> {
         answer["action"] = "Wait".into();
         self.exchange(answer).await?;
-        // Here the target is that of the same page. Without one, the client gives the page up.
+        // After a `Wait`, a request with `target=` asks for a turn at the same page. One without it gives the page up.
         let wants_turn = std::mem::take(&mut self.has_next_page);
         wants_turn.then_some(())
     }

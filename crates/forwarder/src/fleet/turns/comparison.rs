@@ -4,8 +4,8 @@
 //! is always the crawl's own exit, and `last` is the request that has failed there. A method returns `None` if the client
 //! has gone.
 //!
-//! The Python client does the same in `_page/comparison.py`. The other exits come first, so that the end of an outage cannot
-//! make them look better.
+//! The Python client does the same in `_page/comparison.py`. The other exits are tested first, so that the end of an
+//! outage cannot make them look better.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,7 +25,7 @@ const WAIT_FOR_EXIT: Duration = Duration::from_secs(3);
 /// What the client requests without its login.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum TestPage {
-    /// It is a page that has worked, or the one that has failed if there is none.
+    /// A page of the crawl that has worked before. If there is none, it is the page that has failed.
     OfCrawl,
     /// The front page, which a site may show even to an exit that it has banned.
     Front,
@@ -82,16 +82,19 @@ impl Attempts {
     /// Returns whether a test page does better through another exit than through the crawl's own.
     async fn compare(&mut self, own: &mut Usage, last: &Reported) -> Option<bool> {
         // If another exit gets an error page too, further exits would only get the same.
-        let is_enough = |it: &Attempt| it.kind == Kind::Ok || does_better(it, &last.attempt);
+        let is_enough =
+            |other: &Attempt| other.kind == Kind::Ok || does_better(other, &last.attempt);
         for page in choose_pages(last) {
             let answers = self.ask_other_exits(own, page, is_enough).await?;
             let Some(better) = answers.last().filter(|it| does_better(it, &last.attempt)) else {
+                // No other exit does better. The next test page is worth a try only if the site is up.
                 let is_site_up = |it: &Attempt| matches!(it.kind, Kind::Ok | Kind::Forbidden);
                 if answers.iter().any(is_site_up) {
                     continue;
                 }
                 break;
             };
+            // Another exit does better, so request the same test page through the crawl's own exit.
             if !wait_for_control(own, last).await {
                 break;
             }

@@ -52,7 +52,7 @@ impl Attempts {
         );
     }
 
-    /// Logs a wait. A page looks again several times a second, so it gets a further line only for another cause.
+    /// Logs a wait. A waiting page calls this several times a second, so it logs only when the cause changes.
     pub(super) fn log_wait(
         &mut self,
         cause: WaitCause,

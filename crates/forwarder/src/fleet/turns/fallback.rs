@@ -67,6 +67,7 @@ impl Attempts {
             .fallback_pools
             .iter()
             .any(|pool| self.has_recent_page(pool));
+        // Each pool begins with an empty list of tried leases. The list of the page's own pool is restored afterwards.
         let own_tried = std::mem::take(&mut self.tried);
         let mut end = FallbackEnd::Failed;
         for pool in &grant.fallback_pools {
@@ -90,7 +91,8 @@ impl Attempts {
         }
         self.last_answer = None;
         let is_own_pool_failing = !self.has_recent_page(grant.pool.as_deref()?);
-        // The first page that comes may only show that an outage has ended.
+        // The fallback pool must have worked before this page too, because a single page may only show that an outage of
+        // the site has ended.
         if has_fallback_worked && is_own_pool_failing && cause.attempt.kind != Kind::RateLimited {
             self.log_decision(
                 cause,
@@ -143,7 +145,8 @@ impl Attempts {
                 self.report_broken_proxy(&last).await;
             }
             if decision.pauses_exit {
-                self.blame(&last, &last, false).await;
+                let has_page_come = false;
+                self.blame(&last, &last, has_page_come).await;
             }
             let Some(delay) = decision.delay else {
                 return Some(FallbackEnd::Failed);
@@ -155,7 +158,7 @@ impl Attempts {
     /// Tells the server about a proxy that keeps failing. A lease without a session then leaves its exit.
     async fn report_broken_proxy(&mut self, last: &Reported) {
         let failures = self.fleet.with_backoff(last.lease, |lease| lease.failures);
-        let failure = self.tell_of_proxy(last, failures);
+        let failure = self.record_proxy_failure(last, failures);
         let leaves_exit = failures >= SUSPECT_STREAK && self.selection.session.is_none();
         if leaves_exit {
             self.log_decision(

@@ -5,6 +5,9 @@
 //! *strike* is a failure that may be due to the page or to the exit, and that counts against the exit if the page comes
 //! later. A *control request* tells the two apart: it asks the same exit for a page that has worked before. A *streak* is a
 //! run of failures without a success in between.
+//!
+//! `Attempts` is the state of one page, and `Reported` is one of its requests with the response. A decision's `Owner` says
+//! whose fault a failure is.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -26,7 +29,7 @@ use crate::retry::{
 
 /// The length of a host's streak of failures at which the server hears of it.
 const REPORTED_FAILURES: u32 = 16;
-/// The seconds between two such reports.
+/// The seconds between two reports that a host is failing.
 const REPORT_SECONDS: f64 = 10.0;
 /// The seconds without a page after which every exit counts as blocked. Block pages often come before the first good ones.
 const BLOCKED_SECONDS: f64 = 10.0;
@@ -48,6 +51,7 @@ impl Attempts {
             .lock()
             .state
             .end_inherited_backoff(last.lease);
+        // Each entry has the request whose exit is to blame, and the request that got the refusal.
         let mut blamed = Vec::new();
         for Suspect {
             redirects,
@@ -76,7 +80,7 @@ impl Attempts {
         blamed.extend(
             refusals
                 .filter(|it| strikes.contains(&&it.attempt) || is_unpaced(it))
-                .map(|it| (it, it)),
+                .map(|refusal| (refusal, refusal)),
         );
         for (culprit, refusal) in blamed {
             if let Some(block) = refusal.report.response.block {
@@ -87,7 +91,8 @@ impl Attempts {
                 culprit,
                 "blames the exit for its failure, because the page has come since",
             );
-            self.blame(culprit, refusal, true).await;
+            let has_page_come = true;
+            self.blame(culprit, refusal, has_page_come).await;
         }
     }
 
@@ -108,7 +113,8 @@ impl Attempts {
             step.record_success();
             self.fleet.with_backoff(step.lease, LeaseBackoff::reset);
             if !last.is_of_fallback {
-                step.host.lock().rule.record(&step.attempt, false);
+                let is_new_page = false;
+                step.host.lock().rule.record(&step.attempt, is_new_page);
             }
         }
         if last.report.redirect.is_some() {
@@ -133,6 +139,7 @@ impl Attempts {
             .failed_tunnels
             .iter()
             .any(|(proxy, at)| self.fleet.hosts.lock().has_worked_since(proxy, *at));
+        // Run the tests that the rule asks for: a tunnel to the probe target, a comparison of exits, a control request.
         let needs_connect = Retries::needs_control_connect(&self.host.lock().rule, &last.attempt);
         if needs_connect && !control_connect(&self.fleet.config, &usage.exit.grant()).await {
             self.log_decision(
@@ -165,6 +172,7 @@ impl Attempts {
         if !last.attempt.has_session {
             last.attempt.other_leases = self.other_leases(last);
         }
+        // Let the rule decide, and carry out its decision.
         let (decision, proxy_failures) = {
             let host = &mut self.host.lock().rule;
             self.fleet.with_backoff(last.lease, |lease| {
@@ -179,14 +187,15 @@ impl Attempts {
         }
         let is_unpaced_refusal = decision.owner == Owner::Exit && last.exit.pacer.is_none();
         if decision.pauses_exit || (is_unpaced_refusal && !last.attempt.has_better_exit) {
-            self.blame(last, last, false).await;
+            let has_page_come = false;
+            self.blame(last, last, has_page_come).await;
         }
-        // The control request has the proxy's answer, if that was at fault.
+        // If the proxy is at fault, the report quotes its answer to the control request.
         let described = control
             .as_ref()
             .filter(|_| decision.owner == Owner::Proxy)
             .unwrap_or(last);
-        let failure = self.tell(described, decision, proxy_failures);
+        let failure = self.warn_of_failure(described, decision, proxy_failures);
         self.report(last, failure, decision.leaves_exit()).await;
         Some(decision)
     }
@@ -211,8 +220,8 @@ impl Attempts {
         });
     }
 
-    /// The client's deadline has ended the attempt, so no retry will show whether its proxy hangs. The next pages of the
-    /// host prefer other exits, unless a later request has worked through this one.
+    /// Makes the next pages of the host prefer other exits, unless a later request has worked through this exit. It is called
+    /// when the client's deadline has ended an attempt, so that no retry will show whether the proxy hangs.
     pub(super) fn avoid_hanging_exit(&self, usage: &Usage, last: &Reported) {
         let has_worked = last.exit.turns.lock().worked_from >= Some(last.began_at);
         if !has_worked && !self.fleet.config.keeps_one_exit() {
@@ -223,7 +232,7 @@ impl Attempts {
     }
 
     /// Logs a failing host or a block, and returns what the server should hear.
-    fn tell(
+    fn warn_of_failure(
         &mut self,
         last: &Reported,
         decision: Decision,
@@ -231,7 +240,7 @@ impl Attempts {
     ) -> Option<Failure> {
         let block = last.report.response.block;
         if decision.owner == Owner::Proxy {
-            return self.tell_of_proxy(last, proxy_failures);
+            return self.record_proxy_failure(last, proxy_failures);
         } else if decision.owner != Owner::Host && block.is_none() {
             return None;
         }
@@ -243,7 +252,7 @@ impl Attempts {
             self.fleet.hosts.lock().give_up(name, now);
         }
         if let Some(block) = block {
-            return self.tell_of_block(&mut host, last, block, decision);
+            return self.warn_of_blocked_attempt(&mut host, last, block, decision);
         }
         let effect = if host.rule.is_down() {
             "now get one attempt each"
@@ -265,8 +274,8 @@ impl Attempts {
         Some(Failure::new(FailureOwner::Host, name, answer))
     }
 
-    /// Warns of a block that has lasted or has cost a page. The server hears of it only if every exit is blocked.
-    fn tell_of_block(
+    /// Warns of a block that has lasted or has cost a page. Returns a failure for the server only if every exit is blocked.
+    fn warn_of_blocked_attempt(
         &self,
         host: &mut HostRecord,
         last: &Reported,
@@ -302,8 +311,12 @@ impl Attempts {
         Some(Failure::new(FailureOwner::Host, name, &last.answer).with_block(Some(block.as_str())))
     }
 
-    /// Records a failure of a proxy, and returns what the server should hear once it has had a streak of `failures`.
-    pub(super) fn tell_of_proxy(&mut self, last: &Reported, failures: u32) -> Option<Failure> {
+    /// Records a failure of a proxy, and returns it for a report if the lease's streak of `failures` is long enough.
+    pub(super) fn record_proxy_failure(
+        &mut self,
+        last: &Reported,
+        failures: u32,
+    ) -> Option<Failure> {
         let name = &self.to.host;
         let answer = &last.answer;
         self.host.lock().proxy_failed_at = last.attempt.ended;

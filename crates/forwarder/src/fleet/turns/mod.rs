@@ -39,8 +39,8 @@ use crate::retry::{self, DEFAULT_RETRIES, Retries};
 use crate::turn_request::TurnRequest;
 use crate::user::Selection;
 
-/// Tells clients that they may send the fields `wait`, `redirect`, `idempotent`, `robotsTxt`, `block` and `challenge`. Version
-/// 3 has added `frontPage`.
+/// The version of the protocol, which is part of each answer. It tells clients that they may send the fields `wait`,
+/// `redirect`, `idempotent`, `robotsTxt`, `block` and `challenge`. Version 3 has added `frontPage`.
 const PROTOCOL: u32 = 3;
 /// The number of redirects after which the next request counts as a new page.
 const MAX_REDIRECTS: usize = 32;
@@ -71,6 +71,7 @@ async fn find_answer(
         return Err(RefusalKind::InvalidUserName
             .because("send /turn with your own user name, not with that of a turn"));
     }
+    // If the request reports a turn, the task of that page answers, unless the page has ended.
     let page = match &request.id {
         Some(id) => fleet.table.lock().turns.remove(id),
         None => None,
@@ -90,6 +91,7 @@ async fn find_answer(
             return answer;
         }
     }
+    // Start the task of a new page, if the client has asked for one.
     let stop = json!({"action": "Stop"});
     let Some(to) = request.next else {
         return Ok(stop);
@@ -146,16 +148,17 @@ enum NextStart {
     HopThroughRedirectedExit,
 }
 
-/// The attempts at one page. A method returns `None` if no further one follows.
+/// The attempts at one page. A method returns `None` if the page has ended, so that no further attempt follows.
 struct Attempts {
     fleet: Arc<Fleet>,
     client: Client,
+    /// The exit of the first attempt, if the forwarder has already sent that attempt itself.
     first_turn: Option<Usage>,
     client_port: u16,
     selection: Selection,
-    /// Where the page begins.
+    /// The host of the page's first URL.
     first: Destination,
-    /// Whether a request that must not be repeated was redirected there.
+    /// Whether that URL is itself the target of a redirect, whose request must not be repeated.
     was_redirected: bool,
     /// Whether the client has asked for the turn with `idempotent=false`.
     is_post: bool,
@@ -176,6 +179,7 @@ struct Attempts {
     tried: Vec<(usize, LeaseId)>,
     /// The number of entries of `tried` that stay after the next failure.
     lasting_tried: usize,
+    /// The failed attempts whose exits may be blamed if the page is loaded later.
     suspects: Vec<Suspect>,
     /// The proxies that have opened no tunnel for the page, each with the time of that failure.
     failed_tunnels: Vec<(String, f64)>,

@@ -50,7 +50,7 @@ pub(crate) struct OwnTurns {
 }
 
 impl OwnTurns {
-    /// Returns `None` for a client that keeps its exit or takes turns itself.
+    /// Prepares the retries of a request. Returns `None` for a client that keeps its exit or uses `/turn` itself.
     pub(crate) fn new(
         fleet: &Arc<Fleet>,
         caller: Caller,
@@ -82,7 +82,7 @@ impl OwnTurns {
         response: Response,
         usage: Option<&mut Usage>,
     ) -> AfterFirstAttempt {
-        // Other exits have been tried already after the error page of a proxy.
+        // If the response is a proxy's own error page, `connect` has already tried other exits.
         if usage.as_ref().is_some_and(|it| it.has_error_page) {
             return AfterFirstAttempt::Respond;
         }
@@ -93,7 +93,7 @@ impl OwnTurns {
             return AfterFirstAttempt::Respond;
         }
         let keeps_login = self.may_be_tied && response.block.is_none();
-        // A rate limit passes by itself, so it is not worth a login.
+        // A rate limit passes by itself, so it is not worth losing the login by a move to another exit.
         if keeps_login && matches!(response.kind(), Kind::RateLimited | Kind::Busy) {
             return AfterFirstAttempt::Respond;
         }
@@ -133,8 +133,8 @@ impl OwnTurns {
         site == Some(&self.to.domain)
     }
 
-    /// Tells the rule about a first attempt that has worked. Without these, it would take a host with some forbidden pages
-    /// for one that refuses everything.
+    /// Tells the rule about a first attempt that has worked. If the rule heard only of failures, it would take a
+    /// host with some forbidden pages for one that refuses everything.
     fn record_success(&self, usage: &Usage) {
         let fleet = &self.fleet;
         let visit = &usage.visit;

@@ -1,9 +1,11 @@
-//! Finds out who has sent a 402 over plain HTTP. A vendor answers so when an account is used up, and a site for a paid page.
+//! Finds out whether a 402 over plain HTTP comes from a vendor whose account is used up, or from a site that wants payment
+//! for the page.
 //!
-//! A client would take that status for a success, so it gets an error instead until the 402 is known to be the page's.
+//! A client would take a 402 for a success, so the forwarder *hides* it behind an error of its own. The client then sends
+//! *control requests*, which ask the same exit for a page that has worked before. If they succeed, the 402 is the site's,
+//! and the next attempt passes it on.
 //!
-//! That is known once *control requests*, which ask the same exit for a page that has worked before, have succeeded after
-//! it.
+//! If no control request is possible, as before the first good page or in a browser, the proxy is blamed.
 
 use super::judge::wait_for_control;
 use super::{Attempts, Reported, TurnPurpose};

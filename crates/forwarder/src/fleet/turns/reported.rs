@@ -1,6 +1,9 @@
 //! Hands a *turn* to the client, which is the permission to send one request through one exit. It then joins the client's
 //! report of the response with what the forwarder has seen itself, and makes an `Attempt` of both for the rule for
-//! failures.
+//! failures ([`crate::retry`]), which decides about retries.
+//!
+//! `Attempts` is the state of one page, and a page has *come* when it has been loaded. A `Usage` is the turn's hold on its
+//! exit, and a `Pacer` keeps the rate of that exit's lease.
 
 use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
@@ -52,7 +55,7 @@ pub(super) struct Reported {
     pub(super) address: String,
     pub(super) proxy: String,
     pub(super) is_of_fallback: bool,
-    /// It is set if the request has kept the pace of its lease.
+    /// The pacer's record of this request, or `None` if the request was not paced.
     pub(super) turn: Option<Turn>,
 }
 
@@ -91,7 +94,7 @@ impl Reported {
         Some(json!({"answer": self.answer, "kind": kind}))
     }
 
-    /// Counts a success for the exit and its pace. A redirect is one only if its page comes, because it may be a refusal.
+    /// Counts a success for the exit and its pace. A redirect may be a refusal, so it is counted only once its page has come.
     pub(super) fn record_success(&self) {
         let mut turns = self.exit.turns.lock();
         turns.worked_from = turns.worked_from.max(Some(self.began_at));
@@ -117,7 +120,7 @@ impl Attempts {
         let report = self.client.exchange(answer).await;
         let response = report.as_ref().map(|it| it.response).unwrap_or_default();
         let seen_failure = exit.turns.lock().end(&self.to.domain, began_at, response);
-        // Without a result, the client has gone or has given the turn back unused.
+        // Work out how the request has ended. Without a result, the client has gone or has not used the turn.
         let result = response.result?;
         self.fleet.monitor.count_report(result);
         let was_redirected = self.was_redirected || !self.redirects.is_empty();
@@ -133,9 +136,10 @@ impl Attempts {
         // The forwarder's own observation counts first, then the failure that a redirected control request repeats.
         let (kind, status, answer) = match (seen_failure, tested.filter(|_| is_redirected)) {
             (Some(failure), _) => (failure.kind, None, failure.answer),
-            (None, Some(it)) => (it.attempt.kind, it.attempt.status, it.answer.clone()),
+            (None, Some(page)) => (page.attempt.kind, page.attempt.status, page.answer.clone()),
             (None, None) => (response.kind(), response.status, response.quote()),
         };
+        // Gather what the rule needs to know about the exit and the host.
         let at = self.fleet.clock.elapsed();
         let grant = exit.grant();
         let has_rate = pacer.is_some_and(Pacer::has_learned_rate);

@@ -25,8 +25,8 @@ use crate::fleet::usage::{Usage, choose_exit};
 use crate::plan::{Connection, LeaseId, Obstacle, RouteKey};
 use crate::refusal::ForwarderRefusal;
 
-/// What the page's next request needs a lease for.
-struct Wanted {
+/// Describes the page's next request, so that a lease can be chosen for it.
+struct NextRequest {
     key: RouteKey,
     to: Destination,
     client_port: u16,
@@ -36,7 +36,7 @@ struct Wanted {
     can_retry: bool,
 }
 
-impl Wanted {
+impl NextRequest {
     fn connection(&self) -> Connection<'_> {
         Connection {
             to: &self.to,
@@ -53,7 +53,7 @@ impl Wanted {
 struct ObstacleFinder {
     fleet: Arc<Fleet>,
     host: SharedHost,
-    wanted: Wanted,
+    next_request: NextRequest,
     /// Whether the client can wait aside.
     can_wait: bool,
     is_for_fallback_pool: bool,
@@ -65,8 +65,8 @@ impl ObstacleFinder {
     /// Returns an obstacle for which the page should not yet line up for a turn.
     fn find_obstacle(&self) -> Option<Obstacle> {
         let obstacle = self.fleet.table.lock().state.find_obstacle(
-            &self.wanted.key,
-            self.wanted.connection(),
+            &self.next_request.key,
+            self.next_request.connection(),
             self.fleet.clock.elapsed(),
         )?;
         let is_worth_waiting = match obstacle {
@@ -99,14 +99,15 @@ impl ObstacleFinder {
         };
         tokio::select! {
             biased;
-            taken = take_turn(&self.fleet, &self.wanted.key, self.wanted.connection()) => Some(taken),
+            taken = take_turn(&self.fleet, &self.next_request.key, self.next_request.connection()) => Some(taken),
             () = interruption => None,
         }
     }
 }
 
 impl Attempts {
-    /// Returns when the next request may start, with its exit or with the reason why it gets none. `pool` is a fallback pool.
+    /// Returns when the next request may start, with its exit or with the reason why it gets none. `pool` is the name
+    /// of a fallback pool, or `None` for the page's own pool.
     pub(super) async fn take_turn(
         &mut self,
         pool: Option<&str>,
@@ -165,15 +166,15 @@ impl Attempts {
         ObstacleFinder {
             fleet: Arc::clone(&self.fleet),
             host: Arc::clone(&self.host),
-            wanted: self.wanted(pool),
+            next_request: self.next_request(pool),
             can_wait: self.client.can_wait,
             is_for_fallback_pool: pool.is_some(),
             is_probe: self.is_probe,
         }
     }
 
-    /// Describes the lease for the page's next request. `pool` is a fallback pool.
-    fn wanted(&self, pool: Option<&str>) -> Wanted {
+    /// Describes the page's next request. `pool` is the name of a fallback pool, or `None` for the page's own pool.
+    fn next_request(&self, pool: Option<&str>) -> NextRequest {
         let mut selection = self.selection.clone();
         if let Some(name) = pool.map(str::to_owned) {
             let default_pool = self.fleet.config.lease.pool_ref.as_ref();
@@ -190,7 +191,7 @@ impl Attempts {
             .collect();
         let repeats_through_same_exit = self.restart == NextStart::HopThroughRedirectedExit;
         let redirect = self.redirects.last().filter(|_| repeats_through_same_exit);
-        Wanted {
+        NextRequest {
             key: RouteKey::new(selection, &self.to.domain),
             to: self.to.clone(),
             client_port: self.client_port,
@@ -252,8 +253,8 @@ impl Attempts {
             .with_backoff(usage.visit.lease, |it| self.now() < it.until())
     }
 
-    /// Whether the page keeps this refusal from its client. The proxies of a vendor that is down become unhealthy, and a
-    /// client that cannot wait aside may give up after a few errors.
+    /// Whether the page goes on waiting, instead of passing this refusal to its client. During a vendor's outage its proxies
+    /// become unhealthy, and a client that cannot wait aside might give up after a few errors.
     fn waits_for_healthy_proxy(&self, refusal: &ForwarderRefusal) -> bool {
         let is_patient = self
             .proxies_fail_since
@@ -265,15 +266,15 @@ impl Attempts {
         is_patient && is_outage && !self.client.can_wait
     }
 
-    /// Asks for a lease while the client waits aside. If one comes, the client is ready afterwards.
+    /// Asks for a lease while the client waits aside. If a lease comes, it waits until the client is back.
     pub(super) async fn await_lease(
         &mut self,
         pool: Option<&str>,
         fields: Value,
     ) -> Option<Result<(), ForwarderRefusal>> {
         let fleet = Arc::clone(&self.fleet);
-        let wanted = self.wanted(pool);
-        let choose = async move { choose_exit(&fleet, &wanted.key, wanted.connection()).await };
+        let request = self.next_request(pool);
+        let choose = async move { choose_exit(&fleet, &request.key, request.connection()).await };
         let asking = AbortOnDropHandle::new(tokio::spawn(choose));
         self.client.pause(POLL_INTERVAL, fields.clone()).await?;
         while !asking.is_finished() {

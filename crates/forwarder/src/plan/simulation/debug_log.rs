@@ -48,6 +48,7 @@ fn the_debug_log_says_why_each_lease_was_released_and_changes_no_decision() {
             site,
         ],
     );
+    // The crawl has leases 1 to 3, one on each exit, and the stranger has lease 4.
     for lease in ["lease=1 ", "lease=2 ", "lease=3 "] {
         assert_has_line(&log, &["has got a lease", lease, site]);
         assert_has_line(&log, &["releases the lease, because", lease, site]);

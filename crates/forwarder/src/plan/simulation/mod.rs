@@ -70,7 +70,7 @@ fn keep_alive(habit: Habit) -> Habit {
 fn account(number: usize) -> Habit {
     Habit {
         session: Some(format!("account-{number}")),
-        // Some accounts are never idle, and others most of the time.
+        // The pauses are milliseconds. Some accounts are never idle, and others are idle most of the time.
         pause: 0..[1, 300, 3000][number % 3],
         ..shop_crawler()
     }
@@ -191,6 +191,7 @@ fn spare_leases_give_way_to_everybody_although_their_tunnels_stay_open() {
             world.add_client(0, keep_alive(shop_crawler()));
         }
         world.run(3);
+        // The crawl has one lease on each of the three exits, so two of them are spare.
         assert_eq!(world.server.leases.len(), 3, "seed {seed}");
         let second = world.add_client(1, keep_alive(shop_crawler()));
         let stranger = add_stranger(&mut world, SHOP);
@@ -227,6 +228,7 @@ fn a_lease_that_had_to_wait_serves_all_connections_before_it_gives_way_again() {
 #[test]
 fn spare_leases_stay_if_their_release_would_not_help() {
     let mut world = World::new(0, sample_pool(), &[settings()]);
+    // The stranger's site has banned every exit, so a free slot would be of no use to it.
     for proxy in &mut world.server.proxies {
         proxy.banned_by.push("other.example".to_owned());
     }
@@ -252,6 +254,8 @@ fn a_route_is_not_in_the_way_of_a_lease_that_wants_other_labels() {
     settings.lease = spec(serde_json::json!({"geo": "eu"}));
     let wanted = spec(serde_json::json!({"geo": "us"}));
     let label = |key: &str, value: &str| [(key.to_owned(), value.to_owned())].into();
+    // A row has the pool and the labels in a route's user name, and whether the route's proxies certainly lack geo=us.
+    // With neither pool nor labels, the route has the forwarder's default, geo=eu.
     for (pool, labels, expected) in [
         (None, [].into(), true),
         (None, label("geo", "asia"), true),
@@ -357,6 +361,7 @@ fn a_connection_finds_the_one_exit_that_reaches_its_site() {
         for site in [None, Some(SHOP.to_owned())] {
             let mut world = World::new(seed, sample_pool(), &[settings()]);
             let working = world.rng.random_range(0..3);
+            // The other two proxies cannot reach the shop.
             for other in [1, 2] {
                 world.server.proxies[(working + other) % 3]
                     .blocked
@@ -426,7 +431,7 @@ fn a_crawl_of_many_sites_has_few_creates_under_way_and_remembers_a_full_pool() {
     world.latency = Duration::from_secs(2);
     for site in other_sites(150) {
         let one_page = Habit {
-            pause: 900_000..900_001,
+            pause: 900_000..900_001, // This is longer than the test, so the client connects only once.
             ..crawler(&[site])
         };
         world.add_client(0, one_page);
@@ -473,6 +478,7 @@ fn paced_crawl(is_shared_by_exits: bool) -> World {
 
 #[test]
 fn a_crawl_that_waits_for_its_pace_gets_more_exits_only_if_they_help() {
+    // With a rate for each exit, the crawl takes all ten. With one rate for all exits together, one lease is enough.
     for (is_shared_by_exits, leases) in [(false, 10), (true, 1)] {
         let world = paced_crawl(is_shared_by_exits);
         assert_eq!(world.server.leases.len(), leases);

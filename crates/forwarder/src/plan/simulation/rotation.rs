@@ -56,12 +56,14 @@ fn sixteen_requests_a_second_spread_over_a_large_pool_while_sessions_and_pages_s
             );
         }
         world.run(90);
+        // The first two clients have a session and a site, so each of them must stay on one exit.
         let (fixed, crawlers) = world.clients.split_at(2);
         assert!(fixed.iter().all(|it| count_exits(&it.exits) == 1));
         let mut pages = [0; 100];
         for exit in crawlers.iter().flat_map(|it| &it.exits) {
             pages[*exit] += 1;
         }
+        // At one page a second, 16 crawlers could get 1,440 pages. No exit may have more than about twice its share of 14.
         assert!(pages.iter().all(|it| *it <= 30), "seed {seed}: {pages:?}");
         assert!(pages.iter().sum::<usize>() > 1250, "seed {seed}");
         world.finish();
@@ -72,6 +74,7 @@ fn sixteen_requests_a_second_spread_over_a_large_pool_while_sessions_and_pages_s
 fn after_a_peak_a_sequence_of_connections_has_one_lease_and_still_spreads() {
     for seed in seeds() {
         let mut world = crawl(seed, 10, 1, settings());
+        // Eight further clients connect once each, which makes the crawl take the four leases that a site may have.
         for _ in 0..8 {
             world.add_client(
                 0,
@@ -96,6 +99,7 @@ fn after_a_peak_a_sequence_of_connections_has_one_lease_and_still_spreads() {
 #[test]
 fn with_one_lease_per_site_a_crawl_moves_only_if_it_has_to() {
     let mut world = crawl(0, 3, 4, with_leases_per_site(1));
+    // The crawl stays on the first proxy during the first round. That proxy is then cordoned, so it moves once.
     for exits in [1, 2] {
         world.run(90);
         assert_eq!(count_exits(&world.clients[0].exits), exits);
@@ -106,6 +110,7 @@ fn with_one_lease_per_site_a_crawl_moves_only_if_it_has_to() {
 
 #[test]
 fn the_last_lease_gives_way_to_a_crawl_unless_a_tunnel_stays_open_or_nobody_may_wait() {
+    // A row has the habit of one more client, the seconds of `--wait`, and whether the waiting crawl gets the only exit.
     for (habit, wait, gives_way) in [
         (shop_crawler(), 20, true),
         (shop_crawler(), 2, false),
@@ -157,6 +162,7 @@ fn a_crawl_that_takes_turns_spreads_although_the_api_is_slow() {
     for exit in world.clients.iter().flat_map(|it| &it.exits) {
         pages[*exit] += 1;
     }
+    // At one page a second, 16 crawlers could get 1,440 pages. No exit may have more than about twice its share of 14.
     assert!(pages.iter().all(|it| *it <= 30), "{pages:?}");
     assert!(pages.iter().sum::<usize>() > 1100, "{pages:?}");
     world.finish();
@@ -189,14 +195,16 @@ fn a_crawl_with_few_leases_gets_the_rate_of_a_long_list_although_offers_wait_for
 
 #[test]
 fn a_connection_that_cannot_be_retried_uses_an_exit_on_trial_only_if_there_is_no_other() {
-    for (can_retry, exits, uses_it) in [(true, 3, true), (false, 3, false), (false, 1, true)] {
+    for (can_retry, exits, uses_exit_on_trial) in
+        [(true, 3, true), (false, 3, false), (false, 1, true)]
+    {
         let mut world = crawl(0, exits, 1, settings());
         world.takes_turns = can_retry;
         world.server.proxies[0].is_on_trial = true;
         world.run(60);
         let used = &world.clients[0].exits;
         assert!(used.len() > 20, "{used:?}");
-        assert_eq!(used.contains(&0), uses_it, "{used:?}");
+        assert_eq!(used.contains(&0), uses_exit_on_trial, "{used:?}");
         world.finish();
     }
 }

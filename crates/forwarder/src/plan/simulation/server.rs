@@ -30,7 +30,7 @@ pub(super) struct Proxy {
 
 pub(super) struct Lease {
     pub(super) spec: ProxyLeaseSpec,
-    /// It is `None` while the lease waits.
+    /// The index of its proxy, or `None` while the lease waits.
     pub(super) proxy: Option<usize>,
     /// The index of its forwarder, if it has one.
     pub(super) holder: Option<usize>,
@@ -40,7 +40,9 @@ pub(super) struct Lease {
 
 pub(super) struct Server {
     pub(super) proxies: Vec<Proxy>,
+    /// The number of slots of each proxy.
     pub(super) max_leases: usize,
+    /// The most leases that may exist, including those that wait.
     pub(super) quota: usize,
     /// Whether it supports rotation. An older server drops `spec.crawl`.
     pub(super) knows_rotation: bool,
@@ -93,6 +95,7 @@ impl Server {
             return Vec::new();
         };
         let is_usable = |proxy: &usize| self.unusable(*proxy, site_of(spec)).is_none();
+        // If only another site has banned the session's own proxy, the substitute is for that site and not for this lease.
         let is_for_other_site = is_usable(&own) && !self.proxies[own].banned_by.is_empty();
         let substitute = substitute.filter(|_| !is_for_other_site);
         [own]
@@ -106,7 +109,7 @@ impl Server {
     fn choose(&self, spec: &ProxyLeaseSpec) -> Result<usize, LeaseDenial> {
         let awaited = self.awaited(spec);
         let site = site_of(spec);
-        let check = |proxy: usize| {
+        let reason_against = |proxy: usize| {
             let is_rival = |other: &Lease| {
                 site_of(&other.spec) == site
                     && (spec.session.is_none() || other.spec.session != spec.session)
@@ -134,9 +137,9 @@ impl Server {
             (!is_own, left_at, self.leases_on(*proxy).count())
         };
         let best = all()
-            .filter(|proxy| check(*proxy).is_none())
+            .filter(|proxy| reason_against(*proxy).is_none())
             .min_by_key(rank);
-        best.ok_or_else(|| LeaseDenial::new(all().filter_map(check), None))
+        best.ok_or_else(|| LeaseDenial::new(all().filter_map(reason_against), None))
     }
 
     pub(super) fn dry_run(&self, spec: &ProxyLeaseSpec) -> Result<(), LeaseDenial> {

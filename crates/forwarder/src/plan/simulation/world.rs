@@ -78,6 +78,7 @@ pub(super) struct Client {
     habit: Habit,
     activity: Activity,
     to: Destination,
+    /// The number of exits through which its present connection has failed.
     attempts: usize,
     /// The proxy of each connection that has worked.
     pub(super) exits: Vec<usize>,
@@ -95,6 +96,7 @@ pub(super) struct Forwarder {
     requested: BTreeMap<RequestId, u64>,
     /// The server's number for each lease that has a proxy.
     held: BTreeMap<LeaseId, u64>,
+    /// How often it has asked the server to create a lease.
     pub(super) creates: usize,
 }
 
@@ -114,6 +116,7 @@ impl Forwarder {
         }
     }
 
+    /// Hands an offer to the server, and tells the plan what has become of the lease.
     fn send_offer(&mut self, server: &mut Server, offer: Offer, now: Duration) {
         let Some((_, lease)) = self.state.leases.get(&offer.lease) else {
             return;
@@ -147,6 +150,7 @@ pub(super) struct World {
     pub(super) is_api_down: bool,
     /// Whether the clients ask `/turn` before each request, and so can retry it.
     pub(super) takes_turns: bool,
+    /// The time that a call of the API takes to reach the server.
     pub(super) latency: Duration,
     /// The pace that new leases get.
     pub(super) pace: Option<Outlook>,
@@ -334,6 +338,7 @@ impl World {
         let time = self.rng.random_range(client.habit.connection_time.clone());
         let (_, lease) = &self.forwarders[client.forwarder].state.leases[&visit.lease];
         let pace = lease.pace.unwrap_or_default();
+        // The plan has reserved this connection's place in the pace, which is one interval before the next one.
         let turn = pace.next_turn.saturating_sub(pace.interval).max(now);
         client.activity = Activity::Connected(visit, turn + Duration::from_millis(time));
     }
@@ -377,11 +382,11 @@ impl World {
     }
 
     fn find_client(&self, forwarder: usize, id: ConnectionId) -> usize {
-        let is_it = |client: &Client| {
+        let is_waiting_client = |client: &Client| {
             client.forwarder == forwarder
                 && matches!(client.activity, Activity::Waiting(own) if own == id)
         };
-        self.clients.iter().position(is_it).unwrap()
+        self.clients.iter().position(is_waiting_client).unwrap()
     }
 
     /// Hands the server the calls that have arrived by now. During an outage creates and offers fail, and lease-client
