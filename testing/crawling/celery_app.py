@@ -1,4 +1,7 @@
-"""Tasks for a worker of Celery. Its broker and its results are files in the folder CELERY_FOLDER."""
+"""The tasks that tests/e2e/test_gevent.py runs in a Celery worker. They lease from the test pools `six` and `one`.
+
+The broker and the results are files in the folder that the variable CELERY_FOLDER names.
+"""
 
 import asyncio
 import os

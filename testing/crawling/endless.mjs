@@ -1,4 +1,8 @@
-// The crawlers of endless.py for Node.js: node endless.mjs LIBRARY URL OPTIONS
+// Crawlers for Node.js that fetch new pages of a site until they are stopped, and print a line for each lost page.
+// endless.py starts them: node endless.mjs LIBRARY URL OPTIONS_AS_JSON
+//
+// LIBRARY is `fetch` (our client), `fetch-no-reports` (plain undici through the forwarder), or one of Crawlee's:
+// `cheerio` (with our adapter) and `crawlee-list` (with the fixed list in the option `proxyUrls`).
 const CONCURRENCY = 16;
 /** The number of pages that Crawlee always has in its queue. */
 const BACKLOG = 200;
@@ -18,21 +22,22 @@ function crawlWithFetch(fetch, retries) {
     await response.arrayBuffer();
     if (!response.ok) throw new Error(response.status);
   };
-  const retry = (url, left) =>
+  const loadWithRetries = (url, retriesLeft) =>
     load(url).catch((error) => {
-      if (left) return retry(url, left - 1);
+      if (retriesLeft) return loadWithRetries(url, retriesLeft - 1);
       printLostPage(url, error);
     });
   const work = async () => {
-    for (;;) await retry(nextPage(), retries);
+    for (;;) await loadWithRetries(nextPage(), retries);
   };
   for (let worker = 0; worker < CONCURRENCY; worker++) work();
 }
 
 if (library === "fetch") {
   const { leaseFetch } = await import("crawl-leases/fetch");
-  // A program that a signal kills logs no summary.
+  // The client logs its summary only if the program exits, and not if a signal kills it.
   process.on("SIGTERM", () => process.exit());
+  // Our client retries by itself, so the crawler adds no retries.
   crawlWithFetch(leaseFetch({ ...options, tls }), 0);
 } else if (library === "fetch-no-reports") {
   const { fetch, ProxyAgent } = await import("undici");

@@ -1,6 +1,7 @@
 """Crawlers that fetch new pages of a site until they are stopped. Each has a process of its own.
 
-They know nothing about limits. For each page that they give up, they print a line.
+Tests and benchmarks start one with `Crawler`, which runs this module as a program. The crawlers have no settings for
+the site's rate limit. For each page that they give up, they print a line.
 """
 
 import asyncio
@@ -101,6 +102,7 @@ class Crawler:
 
 
 def processor_seconds_of(pid: int) -> float:
+    # These are the fields after the program's name. proc(5) calls the two that we need utime and stime.
     fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
     user_ticks = int(fields[11])
     system_ticks = int(fields[12])
@@ -108,7 +110,10 @@ def processor_seconds_of(pid: int) -> float:
 
 
 def _crawl_with_scrapy(url: str, settings: dict[str, Any]) -> None:
-    """Two settings are our own: `PROXY` for a crawl without a middleware, and `ONE_START_URL`."""
+    """Runs a spider with these Scrapy settings. Two of them are our own.
+
+    `PROXY` is the proxy URL for a crawl without a middleware. With `ONE_START_URL`, the crawl begins with one page.
+    """
     from scrapy import Request, Spider
     from scrapy.crawler import AsyncCrawlerProcess
 
@@ -127,7 +132,8 @@ def _crawl_with_scrapy(url: str, settings: dict[str, Any]) -> None:
             backlog = max(BACKLOG, self.settings.getint("CONCURRENT_REQUESTS"))
             # With one start URL, the first page links to the whole backlog. Each later page has one link.
             self.links = backlog if settings.get("ONE_START_URL") else 1
-            for _ in range(1 + backlog - self.links):
+            start_urls = 1 if settings.get("ONE_START_URL") else backlog
+            for _ in range(start_urls):
                 yield self.next_page()
 
         def parse(self, response):
@@ -141,7 +147,7 @@ def _crawl_with_scrapy(url: str, settings: dict[str, Any]) -> None:
             yield self.next_page()
 
     quiet = {"LOG_LEVEL": "INFO", "TELNETCONSOLE_ENABLED": False, "REMOTE_CONTROL_ENABLED": False}
-    # Nobody needs the last pages. A stop does not wait for them if it can leave them to the scheduler.
+    # With SCHEDULER_PERSIST, a spider that is stopped leaves its waiting pages to the scheduler, and so ends sooner.
     process = AsyncCrawlerProcess(quiet | {"SCHEDULER_PERSIST": True} | settings)
     process.crawl(EndlessSpider)
     process.start()
@@ -189,7 +195,7 @@ def _crawl_with_crawlee(url: str, options: dict[str, Any]) -> None:
         http_client=ImpitHttpClient(verify=False),
         proxy_configuration=ProxyConfiguration(**options),
         storage_client=MemoryStorageClient(),
-        concurrency_settings=ConcurrencySettings(16, 16, desired_concurrency=16),
+        concurrency_settings=ConcurrencySettings(min_concurrency=16, max_concurrency=16, desired_concurrency=16),
         configure_logging=False,
     )
     crawler.failed_request_handler(add_page)

@@ -1,7 +1,7 @@
-"""Programs that gevent patches: greenlets.py PROGRAM URL MOMENT.
+"""Programs that use our client under gevent. tests/e2e/test_gevent.py runs them: greenlets.py PROGRAM URL MOMENT.
 
 PROGRAM names a function below. MOMENT says when the patch comes: `first`, `after-import` of our client, or
-`after-lease`.
+`after-lease`. The pool `six` has six slots, and the pool `one` has a single slot.
 """
 
 import asyncio
@@ -41,7 +41,7 @@ def run_all(function, count):
 
 
 def share():
-    """The program keeps asyncio and its greenlets, and leaves a lease and a session open when it ends."""
+    """Checks that asyncio and other greenlets work while a lease is held. It ends with a lease and a session open."""
 
     async def in_asyncio():
         async with alease("six") as proxy:
@@ -62,6 +62,7 @@ def share():
         assert asyncio.run(in_asyncio())
         waiting = gevent.spawn(wait_for_slot)
         name = proxy.exit.lease_name
+        # Wait for a renewal. The other greenlet must still be waiting for the only slot.
         granted = lease_object(name).status["expiresAt"]
         while lease_object(name).status["expiresAt"] == granted:
             gevent.sleep(0.2)
@@ -74,19 +75,19 @@ def share():
 
 
 def crowd():
-    """Hundreds of greenlets, many of which are interrupted. The handler of the log lets the others run."""
+    """Runs hundreds of greenlets, many of which a timeout interrupts. Each log line switches to another greenlet."""
     handler = logging.Handler()
     handler.emit = lambda record: gevent.sleep(0.001)
     logging.basicConfig(level=logging.DEBUG, handlers=[handler])
     logging.getLogger("urllib3").setLevel(logging.WARNING)
 
     def fetch(number):
-        with gevent.Timeout(number / 1000, False):
+        with gevent.Timeout(number / 1000, exception=False):
             session.get(url)
         assert session.get(f"{url}/{number}").ok
 
     def hold(number):
-        with gevent.Timeout(number / 100, False), lease("six"):
+        with gevent.Timeout(number / 100, exception=False), lease("six"):
             pass
         with lease("six") as proxy:
             assert requests.get(url, proxies=proxy.requests).ok

@@ -24,7 +24,8 @@ def _steps(case: Counter[str]) -> list[dict[str, Any]]:
         status.
         """
         limit = {"by": "SitePerExit", "requestsPerSecond": 1, "heldBack": number < case["heldBack"]}
-        exit = exits("working")[number % max(1, case["working"])]
+        working_exits = exits("working")
+        exit = working_exits[number % len(working_exits)]
         return {"count": 1, "status": 401 if number < case["errorPages"] else 200, "limit": limit, "exits": [exit]}
 
     steps: list[dict[str, Any]] = [
@@ -35,6 +36,7 @@ def _steps(case: Counter[str]) -> list[dict[str, Any]]:
         {"count": case["banned"], "failure": REFUSAL, "exits": exits("banned")},
         {"count": case["expired"], "expired": True},
         *map(page, range(1, case["pages"])),
+        # Three timeouts, of which the first and the last are `downFor` seconds apart.
         {"count": 3 if case["downFor"] else 0, "failure": TIMEOUT, "every": case["downFor"] / 2},
         {"call": "end"},
     ]

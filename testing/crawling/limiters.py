@@ -1,4 +1,7 @@
-"""Real rate limiters, each in a process of its own. Unless an argument says otherwise, they answer as by default."""
+"""Real rate limiters, such as nginx, that tests and benchmarks use in place of the imitations in limits.py.
+
+Each runs in a process of its own, and keeps its default answers unless an argument says otherwise.
+"""
 
 import shutil
 import socket

@@ -1,4 +1,7 @@
-"""Rate limits for the sites of web.py. Each has the requests that the site has seen in `hits`."""
+"""Rate limits and bans for the fake sites of web.py.
+
+A test or benchmark applies one with `guarding`, and then finds each request that the site has seen in `hits`.
+"""
 
 import math
 import random
@@ -112,7 +115,10 @@ class BanningBucket(Bucket):
 
 
 class Window(Limit):
-    """Accepts `count` requests of an address in any `seconds`. After one more, it refuses for `penalty` seconds."""
+    """Accepts `count` requests of an address in any `seconds`. After one more, it refuses for `penalty` seconds.
+
+    With `says_when`, its refusals have the header Retry-After.
+    """
 
     def __init__(self, count: int, seconds: float, *, penalty: float = 0, says_when: bool = True) -> None:
         super().__init__()
@@ -125,7 +131,8 @@ class Window(Limit):
     def refusal(self, address: str, now: float) -> Response | None:
         times = self._accepted[address]
         if now >= self._closed_until[address]:
-            if len(times) != times.maxlen or times[0] + self._seconds <= now:
+            is_window_full = len(times) == times.maxlen and now < times[0] + self._seconds
+            if not is_window_full:
                 times.append(now)
                 return None
             self._closed_until[address] = max(times[0] + self._seconds, now + self._penalty)
@@ -174,7 +181,9 @@ class Blocklist(Limit):
         return FORBIDDEN if self._requests[address] > self._after else None
 
     def figures(self) -> list[tuple[str, float, float | None]]:
-        return [("most requests to a banned exit", max(self._requests.values()) - self._after, 15)]
+        most_refused = max(self._requests.values()) - self._after
+        upper_limit = 15
+        return [("most requests to a banned exit", most_refused, upper_limit)]
 
 
 class LimitedBlocklist(Blocklist):
@@ -182,7 +191,7 @@ class LimitedBlocklist(Blocklist):
 
     def __init__(self, fifths: int) -> None:
         super().__init__(fifths)
-        self._bucket = Bucket(0.2, 1, retry_after=5)
+        self._bucket = Bucket(rate=0.2, burst=1, retry_after=5)
 
     def refusal(self, address: str, now: float) -> Response | None:
         return super().refusal(address, now) or self._bucket.refusal(address, now)
@@ -196,7 +205,10 @@ class Outage(Limit):
         self._seconds = seconds
 
     def refusal(self, address: str, now: float) -> Response | None:
-        return (503, {}, "Down") if len(self._hits) >= 100 and now < self._hits[99].at + self._seconds else None
+        if len(self._hits) < 100:
+            return None
+        hundredth_request = self._hits[99]
+        return (503, {}, "Down") if now < hundredth_request.at + self._seconds else None
 
 
 class ForbiddenPages(Limit):

@@ -168,7 +168,7 @@ def _with_scrapy(url, pool, headers, options):
 if __name__ == "__main__":
     from crawl_leases._pool import rotation
 
-    # A crawl that did not keep its exit would lose it after a few pages.
+    # Rotate much sooner than usual, so that a client that fails to keep the login's exit shows it after a few pages.
     rotation.SHORTEST_VISIT = 0.3
     rotation.ASK_SECONDS = 0.3
     crawl = globals()[f"_with_{sys.argv[1]}"]

@@ -24,6 +24,7 @@ from typing import Any, Self
 from . import REPOSITORY
 from .system import TIMEOUT, reserve_port, wait_for
 
+#: The program that sets up a machine, checks its logins and runs the service.
 PROGRAM = REPOSITORY / "config/cloud-init/lease-logins.py"
 LIST_HOST = "logins.invalid"
 #: Under root, squid changes its user, who may be unable to read the tests' own Python.
@@ -44,6 +45,7 @@ class Login:
 
 
 def binding_login(key: str, uid: str, token: int) -> Login:
+    """Returns a lease's login for the Proxy with this UID. Both of its parts have digits of one signature."""
     digits = sign(key, "binding", uid, token)
     return Login(f"{token}.{uid}.{digits[:12]}", digits[12:44])
 
@@ -54,7 +56,10 @@ def probe_login(key: str, uid: str, host: str) -> Login:
 
 
 def login_list(uid: str, serial: int, last: int | None, live: Iterable[int] = (), **fields: Any) -> str:
-    """Returns the JSON of a list. It has no bindings if `last` is None."""
+    """Returns the JSON of a list. `last` is the highest token so far, and `live` has the tokens that are still valid.
+
+    The list has no bindings if `last` is None.
+    """
     if last is not None:
         fields["bindings"] = {"lastToken": last, "liveTokens": list(live)}
     return json.dumps({"proxyUID": uid, "serial": serial, "allowedTargets": [], "deniedTargets": [], **fields})

@@ -21,7 +21,10 @@ _installing = threading.Lock()
 
 @cache
 def _install(replacements: str) -> Path:
-    """Installs the packed file into an empty project. Node.js finds the other libraries in the folder above."""
+    """Packs our npm package, installs it into an empty project, and returns the project's folder.
+
+    Node.js finds the other libraries in the folder above. `replacements` is the value of TEST_NODE_PACKAGES.
+    """
     parent = Path(tempfile.mkdtemp())
     atexit.register(shutil.rmtree, parent)
     # With this variable, the tests use other versions of the libraries.
@@ -30,7 +33,8 @@ def _install(replacements: str) -> Path:
         libraries = subprocess.check_output([REPOSITORY / "hack/setup/node-modules.sh"], text=True).strip()
     (parent / "node_modules").symlink_to(libraries)
     pack = [REPOSITORY / "hack/lib/npm-in-package.sh", "pack", "--silent", "--pack-destination", parent]
-    subprocess.run(pack, check=True, stdout=2)
+    standard_error = 2
+    subprocess.run(pack, check=True, stdout=standard_error)
     project = parent / "project"
     project.mkdir()
     (project / "package.json").write_text("{}")

@@ -1,4 +1,4 @@
-"""Runs spider.py in a process of its own."""
+"""Runs the Scrapy spider of spider.py in a process of its own, and lets a test read its results and its log."""
 
 import json
 import os
@@ -26,7 +26,7 @@ SETTINGS = {
 
 
 class Run:
-    """A crawl of spider.py. Its `with` block ends when the crawl has."""
+    """A running crawl of spider.py. Use it in a `with` statement, which waits for the end of the crawl."""
 
     def __init__(self, folder, urls, **settings):
         """`urls` has URLs, or pairs of a URL and its `meta`."""

@@ -32,7 +32,7 @@ def _has_exchange(body: bytes) -> bool:
     """Whether a request, or an item of its batch, asks to exchange the exit of a lease for another one."""
     request = json.loads(body or b"{}")
     items = request.get("items", [{"body": request}])
-    return any("rotation" in it["body"].get("spec", {}) and not it.get("dryRun") for it in items)
+    return any("rotation" in item["body"].get("spec", {}) and not item.get("dryRun") for item in items)
 
 
 class SlowApi:

@@ -1,4 +1,7 @@
-"""A spider that fetches the URLs in urls.json, and writes a line to results.jsonl for each of them."""
+"""A Scrapy spider that fetches the URLs in urls.json, and writes a line to results.jsonl for each of them.
+
+run.py starts it. The other classes are parts of Scrapy that single tests switch on in their settings.
+"""
 
 import asyncio
 import json
@@ -12,12 +15,13 @@ from twisted.internet.defer import Deferred
 
 
 def captcha(response):
+    """The rule with which our middleware judges responses: a page with the word "captcha" is a ban."""
     assert "lease_exit_ip" in response.meta
     return "Banned" if b"captcha" in response.body else None
 
 
 class ReplacesOnce:
-    """A middleware that takes a request away after it has got its lease."""
+    """A middleware that replaces a request with a copy, once, after the request has got its lease."""
 
     def process_request(self, request):
         if request.meta.pop("replace", False):

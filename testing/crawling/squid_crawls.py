@@ -91,8 +91,8 @@ class Comparison:
                 refusals = sum(each.refusals_for(crawl.site.host) for each in machines)
                 figures = f"{len(crawl.site.visits)} pages, {len(crawl.crawler.lost)} lost, {refusals} times 407"
                 print(f"{crawl.library} with {kind}: {figures}", *crawl.crawler.lost[:3], sep="\n  ")
-        for ours, peer in zip(self.with_logins, self.with_password, strict=True):
-            assert len(ours.crawler.lost) <= len(peer.crawler.lost), ours.crawler.log[-3000:]
+        for login_crawl, password_crawl in zip(self.with_logins, self.with_password, strict=True):
+            assert len(login_crawl.crawler.lost) <= len(password_crawl.crawler.lost), login_crawl.crawler.log[-3000:]
 
 
 @contextmanager

@@ -1,4 +1,7 @@
-"""Real squids that join the running system as existing machines do, with logins for each lease or one password."""
+"""Starts real squid servers, and adds them to the running system as external proxies, alone or as a pool.
+
+Each squid either checks a login for each lease, or has one password for all crawlers.
+"""
 
 import json
 import secrets
@@ -80,6 +83,7 @@ class Machine:
 
     def refusals_for(self, host: str) -> int:
         """Returns how many requests for this host have got 407, although they had a login."""
+        # The host and the status are the sixth and the seventh column of the log.
         hosts_and_statuses = [fields[5:7] for fields in self.squid.log()]
         return hosts_and_statuses.count([host, "407"])
 

@@ -111,10 +111,10 @@ def end_cooldowns(site):
 
 @contextmanager
 def pools(web, wanted=None, specs=None, dead=()):
-    """Creates pools. `wanted` has the URLs of the proxies and the spec of the members, by the name of the pool.
+    """Creates pools for the block. `wanted` maps each pool's name to its proxy URLs and the spec of its members.
 
     By default, `six` has six exits with one slot each, and `one` the first of them. `rotating` and `sessions` have a
-    gateway. `specs` has further fields for some pools. Nobody waits for the URLs in `dead`.
+    gateway. `specs` has further fields for some pools. It waits until all proxies are ready, except those in `dead`.
     """
     session = {"usernameTemplate": "{{username}}-{{session}}"}
     wanted = wanted or {
@@ -170,7 +170,7 @@ def pod(in_namespace=None):
 def listed_pools(lists, size, specs=None):
     """Creates pools from lists in Secrets, waits for `size` proxies, and deletes the pools after the block.
 
-    `lists` has the keys of the Secret and the fields of the template for each pool.
+    `lists` maps each pool's name to the data of its Secret and the spec of its members.
     """
     items = []
     for name, (keys, proxy) in lists.items():
@@ -205,7 +205,8 @@ def _has_ended(process):
         status = (process / "status").read_text()
     except OSError:
         return True
-    return "\nState:\tZ" in status and "\nThreads:\t1\n" in status
+    is_zombie = "\nState:\tZ" in status
+    return is_zombie and "\nThreads:\t1\n" in status
 
 
 @contextmanager

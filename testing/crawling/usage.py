@@ -1,4 +1,4 @@
-"""What the server has counted for a site."""
+"""Reads from the ProxyUsage objects what the lease server has counted for a fake site."""
 
 from collections import Counter
 
@@ -7,7 +7,7 @@ from .web import Site
 
 
 def usage(site: Site, pool: str | None = None) -> Counter[str]:
-    """The sums of all days: pages, refusals, errors, bytes and cost."""
+    """Sums the site's pages, refusals, errors, bytes and cost over all days, for one pool or for all pools."""
     sums: Counter[str] = Counter()
     for day in objects("proxyusages"):
         for row in day["status"]["rows"]:

@@ -69,14 +69,14 @@ def created_pool(name: str, lines: str, *flags: str) -> Iterator[str]:
 def endpoints(pool: str) -> list[dict[str, object]]:
     """The status of each member, as the lease server knows it."""
     found = objects("proxyendpoints")
-    return [it["status"] for it in found if it["metadata"].get("labels", {}).get(POOL_LABEL) == pool]
+    return [item["status"] for item in found if item["metadata"].get("labels", {}).get(POOL_LABEL) == pool]
 
 
 def wait_for_slots(pool: str, slots: int) -> None:
-    wait_for("the members", lambda: sum(it["max"] for it in endpoints(pool) if it["accepting"]) == slots)
+    wait_for("the members", lambda: sum(member["max"] for member in endpoints(pool) if member["accepting"]) == slots)
 
 
 def estimated_bytes(output: str, pool: str) -> float:
-    """What a command says that the probes of a pool use in a day."""
+    """Reads from a command's output how many bytes the probes of a pool are estimated to use in a day."""
     ((number, unit),) = re.findall(rf"probes of pool {pool} use about ([\d.]+)(\w+) a day", output)
     return float(number) * UNITS[unit]

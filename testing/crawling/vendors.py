@@ -1,4 +1,7 @@
-"""Sites for which the exits of a vendor differ: some are banned, slow or unreliable."""
+"""Makes a fake site treat the exits of a vendor differently: some are banned, slow or unreliable.
+
+Each class is a `Limit` of limits.py, which a benchmark applies to a site with `guarding`.
+"""
 
 import time
 from collections import Counter
@@ -72,7 +75,7 @@ class UnevenExits(BanningWindow):
     """Bans an address above 30 requests a minute. Its slowest exit needs twice as long for a page as its fastest."""
 
     def __init__(self, exits: list[str]) -> None:
-        super().__init__(30, 60)
+        super().__init__(count=30, seconds=60)
         self._exits = exits
 
     @contextmanager
@@ -84,5 +87,8 @@ class UnevenExits(BanningWindow):
 
     def figures(self) -> list[tuple[str, float, float | None]]:
         pages = Counter(visit.address for visit in self._site.visits)
-        shortfall = 1 - min(pages[exit] for exit in self._exits) * len(self._exits) / pages.total()
-        return [*super().figures(), ("part of an equal share that the least used exit lacks", shortfall, 0.5)]
+        fewest_pages = min(pages[exit] for exit in self._exits)
+        part_of_equal_share = fewest_pages * len(self._exits) / pages.total()
+        shortfall = 1 - part_of_equal_share
+        upper_limit = 0.5
+        return [*super().figures(), ("part of an equal share that the least used exit lacks", shortfall, upper_limit)]

@@ -1,4 +1,8 @@
-"""Sites and proxies on loopback. Each exit connects from an address of its own."""
+"""Fake web sites and proxies on loopback, for the tests and benchmarks of whole crawls.
+
+Each exit connects from a loopback address of its own, so a site can tell exits apart, and ban or limit them. A test
+gives a response as a tuple of its status code, headers and body.
+"""
 
 import asyncio
 import itertools
@@ -61,17 +65,17 @@ class Site:
     #: The response for all pages that are not refused, instead of a greeting.
     page: tuple | None = None
     delay: float = 0
-    #: The delay of a refusal, if it is another one.
+    #: The seconds before a response with a status of 400 or more. With None, `delay` applies to these too.
     refusal_delay: float | None = None
     #: Gets an exit, and returns the seconds until its request arrives. An OSError cuts the connection.
     latency: Callable = lambda exit: 0
     #: The seconds that a proxy needs to open a tunnel to this site.
     tunnel_delay: float = 0
-    #: By exit: what has passed its tunnels to this site, in both directions.
+    #: For each exit, the bytes that have passed its tunnels to this site, in both directions.
     bytes: Counter = field(default_factory=Counter)
     visits: list = field(default_factory=list)
     proxy_errors: int = 0
-    #: The exits whose proxy has failed. They get a cooldown if that lasts until the pauses run out.
+    #: The exits for which `proxy_error` has returned a status. One that keeps failing gets a cooldown.
     broken: set = field(default_factory=set)
 
     def respond(self, visit):
@@ -95,7 +99,7 @@ class Site:
         self.policy = lambda visit: response if visit.address in self.addresses()[:count] else None
 
     def break_first(self, status):
-        """Breaks the first exit that is used."""
+        """Makes the proxy of the first exit that is used answer with this status, in place of the site."""
         first = {}
 
         def proxy_error(exit):
@@ -105,8 +109,11 @@ class Site:
         self.proxy_error = proxy_error
 
     def make_hostile(self, allowance):
-        """One exit is broken. The first three to exceed the allowance are banned: by 403, by a captcha, and by 429 with
-        odd values of Retry-After. robots.txt is forbidden. Returns the bans, by address."""
+        """Breaks the first of EXITS, forbids robots.txt, and bans the first three exits above `allowance` requests.
+
+        The bans are a 429 with odd values of Retry-After, a captcha, and a 403. It returns a dict, to which the site
+        adds each address that it bans.
+        """
         requests = Counter()
         bans = {}
         odd = itertools.cycle(["inf", "nan", "-1", "soon", "1e999"])
@@ -285,6 +292,7 @@ async def _read(reader):
 
 
 def _write(writer, first, headers, body):
+    """Writes a request or a response. `first` is its first line."""
     if "Transfer-Encoding" in headers:
         body = b"%x\r\n%b\r\n0\r\n\r\n" % (len(body), body)
     else:
@@ -316,7 +324,14 @@ def self_signed(host="shop.example.com"):
     key = ec.generate_private_key(ec.SECP256R1())
     name = x509.Name.from_rfc4514_string("CN=site")
     now = datetime.now()
-    builder = x509.CertificateBuilder(name, name, key.public_key(), 1, now - timedelta(1), now + timedelta(2))
+    builder = x509.CertificateBuilder(
+        issuer_name=name,
+        subject_name=name,
+        public_key=key.public_key(),
+        serial_number=1,
+        not_valid_before=now - timedelta(days=1),
+        not_valid_after=now + timedelta(days=2),
+    )
     subject = x509.IPAddress(ip_address(host)) if host[-1].isdigit() else x509.DNSName(host)
     builder = builder.add_extension(x509.SubjectAlternativeName([subject]), critical=False)
     certificate = builder.sign(key, SHA256()).public_bytes(Encoding.PEM)

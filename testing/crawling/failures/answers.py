@@ -1,4 +1,7 @@
-"""How sites and proxies refuse. The proxies' answers imitate those of squid, tinyproxy and vendors."""
+"""The responses and failures that the sites and proxies of the benchmark `failures` can give.
+
+cases.py draws from them. The proxies' answers imitate those of squid, tinyproxy and vendors.
+"""
 
 import json
 from functools import cache
@@ -16,7 +19,7 @@ class Answer(NamedTuple):
     headers: dict[str, str] = {}
     #: The part of the headers that tells a user what is wrong.
     code: str = ""
-    #: Only a page from the table of known blocks has these. Its `code` is the name of the block.
+    #: Only a block page from KNOWN_BLOCKS has `body`, `title` and `helps`. Its `code` is the name of the block.
     body: str | None = None
     title: str = ""
     #: What gets a crawler past the block, such as "browser".
@@ -27,11 +30,11 @@ class Answer(NamedTuple):
 
     @property
     def shows_its_author(self) -> bool:
-        """Whether a client can tell over plain HTTP that it is from the proxy, and not from the site."""
+        """Whether a client can tell over plain HTTP that this answer is from the proxy, and not from the site."""
         return self.status in (402, 407) or "Proxy-Status" in self.headers or "Server" in self.headers
 
 
-# These take the place of a site's answer. With the last two, the proxy cannot connect to the site.
+# Failures without a response. With NO_NAME and NO_LISTENER, the proxy cannot even connect to the site.
 CUT = Answer(0, "cut connections")
 HANG = Answer(0, "hanging requests")
 NO_NAME = Answer(0, "no DNS entry")
@@ -53,7 +56,7 @@ GATEWAY_TIMEOUT = Answer(504, "Gateway Timeout")
 
 @cache
 def block_pages() -> list[Answer]:
-    """The examples of the table of known blocks."""
+    """Returns an answer for each example of a block page in KNOWN_BLOCKS."""
     return [
         Answer(page["status"], "Blocked", page["headers"], block["name"], page["body"], block["title"], block["helps"])
         for block in json.loads(KNOWN_BLOCKS.read_text())["blocks"]
@@ -79,8 +82,9 @@ def _bright_data(status: int, reason: str, code: str) -> Answer:
 
 
 class Software(NamedTuple):
-    """A kind of proxy server, with its answers when it gets nothing from the site. A flaky one also gives them for its
-    own faults.
+    """A kind of proxy server, with its answers if it cannot resolve the site's name, connect, or get a response.
+
+    A flaky proxy also answers with `no_connection` when the fault is its own.
     """
 
     name: str
@@ -111,7 +115,7 @@ SOFTWARE = [
     Software("bare 502", BAD_GATEWAY, BAD_GATEWAY, BAD_GATEWAY),
 ]
 LOG_IN = Answer(407, "Proxy Authentication Required")
-#: A vendor that is down or used up. With NO_LISTENER, its ports are closed.
+#: The answers of a vendor that is down, or whose traffic is used up. With NO_LISTENER, its ports are closed.
 VENDOR_OUTAGES = [
     NO_LISTENER,
     Answer(402, "Payment Required", {"X-Webshare-Reason": "bandwidthlimit"}, "bandwidthlimit"),

@@ -14,7 +14,7 @@ from . import answers
 from .answers import Answer, Software
 
 CLIENTS = ("scrapy", "requests", "fetch", "curl_cffi", "async curl_cffi")
-#: These seeds draw known blocks, and the others draw THEMES. Lower seeds have only the first three clients.
+#: These seeds draw from BLOCK_THEMES, and all others from THEMES. Lower seeds use only the first three CLIENTS.
 BLOCK_SEEDS = range(10_000, 20_000)
 #: The kinds of pool. A list is named by its number of exits.
 LISTS = ("1", "4", "20", "100")
@@ -74,13 +74,14 @@ class Case:
     scheme: str
     page_seconds: float
     software: Software
+    #: Whether an outage may last for minutes.
     may_be_long: bool
     pages: int = PAGES
-    #: One description for each behaviour.
+    #: The description of each behaviour of the site. `proxy_trait` describes the one behaviour of the proxies.
     site_traits: list[str] = field(default_factory=list)
     proxy_trait: str = ""
 
-    #: What the site answers to every request.
+    #: If this is set, the site refuses every request with this answer.
     closed: Answer | None = None
     outage: Outage | None = None
     banned: Share | None = None
@@ -108,8 +109,9 @@ class Case:
 
     @property
     def adapter_options(self) -> dict[str, int]:
-        """The client's options. It waits for a new host that answers 503 without Retry-After only if it is given
-        `wait`.
+        """The options for our client.
+
+        If a host answers 503 without Retry-After from its first request on, the client waits for it only with `wait`.
         """
         is_unexplained = self.outage and self.outage.answer == answers.UNAVAILABLE and not self.outage.after_pages
         return {"wait": 300} if is_unexplained else {}
@@ -125,8 +127,9 @@ class Case:
 
     @property
     def unblocked(self) -> "Case | None":
-        """The same crawl through only the exits that are not blocked. It is None unless a known block is all that is
-        wrong.
+        """The same case with only the exits that are not blocked, as a baseline for the crawl's speed.
+
+        It is None unless the case's only fault is that some exits of a list get a known block page.
         """
         has_blocked_exits = self.block and self.banned
         has_other_faults = self.proxy_trait or len(self.site_traits) > 1
@@ -144,7 +147,7 @@ class Case:
         return outages + (300 if self.rate_limit or self.capacity or self.is_broad else 180)
 
 
-#: Adds itself to a case, and returns its description. It returns nothing if it does not suit the case.
+#: Adds one failure to a case, and returns its description. It returns None if the failure does not suit the case.
 Behaviour = Callable[[Case, Random], str | None]
 
 
@@ -156,7 +159,9 @@ def _outage(case: Case, chance: Random, answer: Answer, after_pages: int) -> Out
 
 def _vendor_answer(case: Case, chance: Random, choices: list[Answer]) -> Answer:
     """Draws a vendor's answer. Over plain HTTP, it draws only one that a client can tell from an answer of the site."""
-    return chance.choice([one for one in choices if case.scheme == "https" or one.shows_its_author or not one.status])
+    if case.scheme == "https":
+        return chance.choice(choices)
+    return chance.choice([answer for answer in choices if answer.shows_its_author or not answer.status])
 
 
 def nothing(case: Case, chance: Random) -> str:
@@ -174,7 +179,9 @@ def closed_host(case: Case, chance: Random) -> str:
 
 
 def early_outage(case: Case, chance: Random) -> str:
-    case.outage = _outage(case, chance, chance.choice([answers.UNAVAILABLE, answers.UNAVAILABLE_FOR_NOW]), 0)
+    case.outage = _outage(
+        case, chance, chance.choice([answers.UNAVAILABLE, answers.UNAVAILABLE_FOR_NOW]), after_pages=0
+    )
     return str(case.outage)
 
 
@@ -225,7 +232,7 @@ def challenged_exits(case: Case, chance: Random) -> str:
 
 def challenge_after_ten(case: Case, chance: Random) -> str:
     case.block = _challenge(chance, [200, 202, 403, 429])
-    case.rate_limit = RateLimit(1, None, case.block, penalty=60)
+    case.rate_limit = RateLimit(rate=1, burst=None, answer=case.block, penalty=60)
     return f"{case.block} for a minute after ten requests in 10 s"
 
 
@@ -262,9 +269,13 @@ def many_hosts(case: Case, chance: Random) -> str:
 
 def flaky(case: Case, chance: Random) -> str:
     if case.exits >= 4 and chance.random() < 0.3:
-        case.flakiness = Flakiness(0.25, chance.uniform(0.2, 0.5), chance.uniform(0, 0.2))
+        case.flakiness = Flakiness(
+            share_of_proxies=0.25, failed_connects=chance.uniform(0.2, 0.5), cuts=chance.uniform(0, 0.2)
+        )
     else:
-        case.flakiness = Flakiness(1, chance.uniform(0.03, 0.15), chance.uniform(0, 0.03))
+        case.flakiness = Flakiness(
+            share_of_proxies=1, failed_connects=chance.uniform(0.03, 0.15), cuts=chance.uniform(0, 0.03)
+        )
     return "{:.0%} are flaky, with {:.0%} failed connections and {:.0%} cuts".format(*case.flakiness)
 
 
@@ -369,7 +380,8 @@ def draw_from(theme: Theme, seed: int, client: str) -> Case:
     first, trait = add(theme.site)
     if trait:
         case.site_traits.append(trait)
-    _, trait = add([one for one in theme.second_site if one is not first or one is nothing])
+    # The site does not get the same failure twice.
+    _, trait = add([second for second in theme.second_site if second is not first or second is nothing])
     if trait:
         case.site_traits.append(trait)
     return case

@@ -41,6 +41,7 @@ SESSIONS = 20
 SAMPLE_SECONDS = 1
 #: The seconds that the server may need to write the status of a ProxySite.
 STATUS_SECONDS = 6
+#: Lets only one thread pack and install the npm package.
 _packing = threading.Lock()
 
 
@@ -63,8 +64,9 @@ class Crawl:
 
     @property
     def lost(self) -> int:
-        """The number of good pages that are missing. One has come only if the site served it, and the program got
-        exactly that.
+        """The number of pages that the crawl could have got, but has not.
+
+        A page has arrived only if the site served it, and the program got exactly its text.
         """
         site = self.network.site
         texts = {url: result["text"] for url, result in self.results.items() if result.get("status") == 200}
@@ -73,7 +75,10 @@ class Crawl:
     @property
     def false_pages(self) -> int:
         """How often the program has got something else than its page, with a status that looks like a success."""
-        return sum(got.get("status", 400) < 400 and got["text"] != text_of(url) for url, got in self.results.items())
+        successes = {
+            url: result for url, result in self.results.items() if "status" in result and result["status"] < 400
+        }
+        return sum(result["text"] != text_of(url) for url, result in successes.items())
 
     @property
     def requests(self) -> int:
@@ -94,7 +99,7 @@ def with_round_robin(case: Case, folder: Path, time_limit: float, settings: dict
             proxies = [proxies[0].replace("//me:", f"//me-{number}:") for number in range(SESSIONS)]
         with _logs(crawl, folder) as log:
             job = {"client": "round robin", "proxies": proxies, "settings": settings or {}}
-            _run(crawl, job, {}, log, time_limit, lambda: None)
+            _run(crawl, job, environment={}, log=log, time_limit=time_limit, sample=lambda: None)
     return crawl
 
 
@@ -112,8 +117,9 @@ def with_our_client(case: Case, folder: Path, time_limit: float) -> Crawl:
 
 
 def read_last_status(case: Case, crawl: Crawl) -> None:
-    """Reads the learned rate once more, because one from the last seconds of a crawl appears in the ProxySite only
-    later.
+    """Reads the learned rate once more, if the site refuses nothing and so no rate should have been learned.
+
+    A rate from the last seconds of a crawl appears in the ProxySite only later.
     """
     if not case.site_traits:
         time.sleep(STATUS_SECONDS)
@@ -131,8 +137,9 @@ def _address(proxy: str) -> str:
 
 
 def _ask_server(case: Case, crawl: Crawl, pool: str) -> None:
-    """Notes the present rate, cooldowns and demand. They come and go, so this runs throughout the crawls that are
-    judged by them.
+    """Adds the present learned rate, cooldowns and demand to `crawl`. They come and go, so this is called repeatedly.
+
+    gates.py looks at them only if the site refuses nothing or everything, so other cases are skipped.
     """
     site = crawl.network.site
     if case.site_traits and not case.closed:
@@ -150,9 +157,7 @@ def _ask_server(case: Case, crawl: Crawl, pool: str) -> None:
 
 @contextmanager
 def _pool(case: Case, network: Network) -> Iterator[str]:
-    """Creates the case's pool and yields its name. Unlike `system.pools`, it does not mind other pools that come and
-    go.
-    """
+    """Creates the case's pool and yields its name. The name is unique, so that cases can run at the same time."""
     name = f"seed-{case.seed}-{uuid.uuid4().hex[:6]}"
     gateway = {"maxLeases": 100, "exit": GATEWAY_EXITS[case.pool]} if case.is_gateway else {}
     source = {"listFrom": {"secretRef": {"name": name, "key": "proxies"}}}
@@ -175,6 +180,7 @@ def _pool(case: Case, network: Network) -> Iterator[str]:
 
 @contextmanager
 def _logs(crawl: Crawl, folder: Path) -> Iterator[IO[str]]:
+    """Yields the crawler's log file. Afterwards, writes the logs of the site and the proxies, and the results."""
     folder.mkdir(parents=True)
     file = folder / "crawler.log"
     network = crawl.network

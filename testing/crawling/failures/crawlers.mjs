@@ -1,4 +1,5 @@
-// The crawler of crawlers.py for Node.js: node crawlers.mjs JOB_FILE
+// The Node.js crawler of the benchmark `failures`. crawl.py starts it: node crawlers.mjs JOB_FILE
+// It fetches the job's URLs through the forwarder, and prints a line of JSON for each page, as crawlers.py does.
 import { once } from "node:events";
 import { readFileSync } from "node:fs";
 import { leaseFetch } from "crawl-leases/fetch";

@@ -31,7 +31,10 @@ class Finding(NamedTuple):
 
 
 def judge(case: Case, ours: Crawl, round_robin: Crawl, unblocked: Crawl | None = None) -> list[Finding]:
-    """Returns what is wrong. The comparison with the last release comes later, because it needs another system."""
+    """Returns the findings for our crawl. `unblocked` is the same crawl through only the exits that are not blocked.
+
+    The benchmark compares with the last release separately, because that needs another system.
+    """
     findings = [*_every_case(case, ours, round_robin)]
     if not case.site_traits:
         findings += _site_that_refuses_nothing(case, ours, round_robin)
@@ -41,7 +44,8 @@ def judge(case: Case, ours: Crawl, round_robin: Crawl, unblocked: Crawl | None =
         findings += _closed_host(case, ours)
     if case.block:
         findings += _known_block(case, ours, unblocked)
-    if case.is_broad and not case.vendor_outage and ours.seconds > 1.5 * round_robin.seconds:
+    is_much_slower = ours.seconds > 1.5 * round_robin.seconds
+    if case.is_broad and not case.vendor_outage and is_much_slower:
         text = f"{ours.seconds / round_robin.seconds:.1f} times the time of round robin"
         findings.append(Finding(text, is_gate=False, is_about_time=True))
     if case.forbidden_share and len(case.site_traits) == 1:
@@ -93,6 +97,7 @@ def _vendor_outage(case: Case, ours: Crawl) -> Iterator[Finding]:
         # Over plain HTTP, Scrapy shows no reason phrase to a middleware.
         status = f"{answer.status} {answer.reason}" if case.scheme == "https" else str(answer.status)
         quotes = {f'"{text}"': rf"\b{re.escape(text)}\b" for text in (status, answer.code) if text}
+    # The target "*" means that a proxy has closed its port, which affects all hosts.
     was_met = any(entry.answer == answer and entry.target in ("*", *site.hosts) for entry in ours.network.log)
     for name, pattern in quotes.items():
         if was_met and not re.search(pattern, ours.log, re.IGNORECASE):
@@ -101,7 +106,8 @@ def _vendor_outage(case: Case, ours: Crawl) -> Iterator[Finding]:
     if case.site_traits or ours.seconds <= end:
         return
     pages_left = len(site.good) - sum(at < end for at in site.served.values())
-    delay = ours.seconds - end - pages_left * case.page_seconds / LEAST_CONCURRENCY
+    seconds_at_full_speed = pages_left * case.page_seconds / LEAST_CONCURRENCY
+    delay = ours.seconds - end - seconds_at_full_speed
     if delay > RECOVERY_SECONDS:
         yield Finding(f"full speed only {delay:.0f} s after the outage", is_gate=False, is_about_time=True)
 
@@ -131,7 +137,7 @@ def _closed_host(case: Case, ours: Crawl) -> Iterator[Finding]:
     if ours.was_stopped or ours.seconds > CLOSED_SECONDS:
         text = f"{len(ours.results)} of {len(site.urls)} pages ended in {ours.seconds:.0f} s"
         yield Finding(text, is_about_time=True)
-    # What a proxy has failed to deliver is no attempt at the host.
+    # Only the site's log counts, because a request that a proxy has failed to deliver does not burden the host.
     attempts = len(site.log) / len(site.urls)
     if attempts > 1.2:
         yield Finding(f"{attempts:.2f} attempts a page", is_gate=attempts > 2)

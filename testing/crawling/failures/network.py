@@ -1,4 +1,7 @@
-"""The proxies of a case, and the site behind them, on loopback. Each crawl has a network of its own."""
+"""Serves the proxies and the site of a case of the benchmark `failures` on loopback. Each crawl has its own network.
+
+This module does the I/O. proxies.py and site.py decide how each request fails.
+"""
 
 import asyncio
 import itertools
@@ -40,8 +43,8 @@ class Network(Proxies):
     """
 
     def __init__(self, case: Case) -> None:
-        block = next(_numbers) % 256
-        addresses = [f"127.{64 + WORKER}.{block}.{1 + number}" for number in range(case.exits)]
+        subnet = next(_numbers) % 256
+        addresses = [f"127.{64 + WORKER}.{subnet}.{1 + number}" for number in range(case.exits)]
         # Each crawl has new names, so that the server knows nothing about them.
         site_name = "".join(secrets.choice(string.ascii_lowercase) for _ in range(8))
         super().__init__(case, addresses, f"127.{96 + WORKER}.0.1", site_name)
@@ -111,6 +114,7 @@ class Network(Proxies):
 
     async def _serve(self, proxy: str, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         asyncio.current_task().add_done_callback(lambda _: self._connections.discard(writer))
+        # The exit of each user name on this connection.
         exits: dict[str, str] = {}
         while True:
             method, target, headers, body = await _read(reader)
@@ -170,6 +174,7 @@ class _ToClient:
         if self._writer.is_closing():
             raise ConnectionResetError
         if self._cuts():
+            # The last quarter of the data never arrives.
             self._writer.write(data[: -len(data) // 4])
             raise ConnectionResetError
         self._writer.write(data)

@@ -1,4 +1,8 @@
-"""Decides how the proxies of a case treat each connection. It has no I/O, so that the simulation can use it too."""
+"""Decides how the proxies of a case of the benchmark `failures` treat each connection.
+
+network.py serves the real connections. This module has no I/O, so that a simulated crawl can use it too. The failures
+begin with the crawl: until then, `site.now` is negative and all proxies work.
+"""
 
 import itertools
 from collections import defaultdict
@@ -61,8 +65,9 @@ class Proxies:
         return proxy in self._flaky and self.site.now >= 0
 
     def refusal(self, proxy: str, other_connections: int) -> Answer | None:
-        """Returns the proxy's answer if it refuses a request, also a probe. `other_connections` is 0 on an open
-        connection.
+        """Returns the proxy's answer if it refuses a request or a probe.
+
+        `other_connections` counts towards the vendor's limit. It is 0 if this connection has been accepted before.
         """
         case = self.case
         failure = self.vendor_failure() or self._own_failure(proxy)

@@ -1,4 +1,7 @@
-"""The site of a case, for one crawl. It serves all hosts of the case, and logs each request."""
+"""The fake site for one crawl of a case of the benchmark `failures`. It serves all hosts, and logs each request.
+
+An overloaded site has a front: a reverse proxy that answers with an error if the server behind it is too slow.
+"""
 
 import asyncio
 import math
@@ -55,6 +58,7 @@ class Site:
         self.hosts = [f"{name}{number}.example" for number in range(BROAD_HOSTS if case.is_broad else 1)]
         pages = range(1 if case.is_broad else case.pages)
         self.urls = [f"{case.scheme}://{host}/page/{page}" for host in self.hosts for page in pages]
+        # A fifth of the hosts are dead, so a site with a single host has no dead one.
         dead = self._chance.sample(self.hosts, len(self.hosts) // 5)
         self._dead = {host: self._chance.choice([answers.NO_NAME, answers.NO_LISTENER]) for host in dead}
         self.forbidden = set(self._chance.sample(self.urls, round(case.forbidden_share * len(self.urls))))
@@ -121,9 +125,7 @@ class Site:
         return answers.FORBIDDEN if url in self.forbidden else None
 
     async def _make_page(self) -> Answer:
-        """Takes the time for a page. An overloaded server has a queue, and its front, a reverse proxy, may give up on
-        it.
-        """
+        """Waits as long as a page takes. An overloaded server queues the page, and its front may answer 502 or 504."""
         seconds = self._case.page_seconds
         if not self._case.capacity:
             return await asyncio.sleep(seconds, answers.OK)
