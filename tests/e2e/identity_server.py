@@ -1,4 +1,7 @@
-"""A server that tells its clients how they have identified themselves."""
+"""A stand-in for kube-apiserver in test_kubeconfig.py, which shows the credentials that a client has sent.
+
+It answers each GET with the name in the client's certificate, and the headers for authorization and impersonation.
+"""
 
 import json
 import ssl
@@ -17,7 +20,7 @@ from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption,
 
 
 def write_certificates(folder: Path) -> None:
-    """Writes NAME.crt and NAME.key. The server's CA is an intermediate one."""
+    """Writes NAME.crt and NAME.key for a root CA, an intermediate CA, the server, and the users alice and bob."""
     issuers = {"root": "root", "ca": "root", "server": "ca", "alice": "root", "bob": "root"}
     keys = {name: ec.generate_private_key(ec.SECP256R1()) for name in issuers}
     for name, issuer in issuers.items():
@@ -29,7 +32,7 @@ def write_certificates(folder: Path) -> None:
             .serial_number(x509.random_serial_number())
             .not_valid_before(datetime.now(UTC) - timedelta(days=1))
             .not_valid_after(datetime.now(UTC) + timedelta(days=1))
-            .add_extension(x509.BasicConstraints(name in issuers.values(), None), critical=True)
+            .add_extension(x509.BasicConstraints(ca=name in issuers.values(), path_length=None), critical=True)
             .add_extension(x509.SubjectAlternativeName([x509.DNSName(name)]), critical=False)
             .sign(keys[issuer], SHA256())
         )
@@ -68,7 +71,7 @@ def identity_server(certificates: Path | None, host: str = "127.0.0.1") -> Itera
             tls.load_verify_locations(certificates / "root.crt")
             tls.verify_mode = ssl.CERT_OPTIONAL
             server.socket = tls.wrap_socket(server.socket, server_side=True)
-        threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
+        threading.Thread(target=server.serve_forever, kwargs={"poll_interval": 0.01}, daemon=True).start()
         try:
             yield f"{'https' if certificates else 'http'}://{host}:{server.server_port}"
         finally:

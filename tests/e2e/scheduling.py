@@ -1,4 +1,8 @@
-"""Decides which worker of pytest-xdist runs a test, and when."""
+"""Decides which worker of pytest-xdist runs a test, and when. conftest.py installs this scheduler.
+
+A test with the mark `alone` disturbs the servers that all workers share, so no other test may run beside it.
+pytest-xdist calls a worker a node.
+"""
 
 from xdist.scheduler import LoadScheduling
 
@@ -27,9 +31,11 @@ class AloneLastScheduling(LoadScheduling):
         # A worker starts a test only when it knows its next one, or that there is none.
         while self.pending and not node.shutting_down and len(self.node2pending[node]) < 2:
             others = [other for other in self.nodes if other is not node]
-            if self._groups[self.pending[0]] != "alone" or not others:
+            next_test_runs_alone = self._groups[self.pending[0]] == "alone"
+            if not next_test_runs_alone or not others:
                 self._send_tests(node, 1)
             elif all(other.shutting_down for other in others):
+                # This is the last worker. `remove_node` schedules again when one of the others has ended.
                 return
             else:
                 node.shutdown()

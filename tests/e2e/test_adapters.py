@@ -2,6 +2,7 @@
 
 `shop` is a fake site, and the pools `six` and `one` have six exits and one. A control request repeats a GET that has
 recently worked, to tell a refused page from a banned exit. A plain lease comes from `lease`, without an adapter.
+An account is a client with the option `session`, which keeps its exit.
 """
 
 import asyncio
@@ -53,7 +54,10 @@ async def async_captcha(response):
 
 @contextmanager
 def client(library, pool, **options):
-    """Yields a function that sends a request, and returns the status code. It fetches a list of URLs in parallel."""
+    """Yields a function that sends a GET, or a POST if it gets a body, and returns the status code.
+
+    Given a list of URLs, the function fetches them in parallel and returns all status codes.
+    """
     with asyncio.Runner() as runner:
         stack = AsyncExitStack()
         match library:
@@ -181,6 +185,7 @@ def test_a_gateway_changes_the_exit_after_a_ban(library, pool, shop):
 @pytest.mark.group("more-crawls", main=["aiohttp", "requests"])
 @each_library
 def test_a_refusal_at_a_gateway_costs_only_its_own_connection(library, shop):
+    # Each connection to the gateway has its own address, and the site bans the second one.
     shop.policy = lambda visit: CAPTCHA if visit.address in shop.addresses()[1:2] else None
     shop.delay = 0.05
     with client(library, "rotating", max_leases=1, requests_per_proxy=2) as fetch:
@@ -207,6 +212,7 @@ def test_a_rate_limit_pauses_the_exit_and_bytes_are_counted(library, shop):
     counted = usage(shop)
     assert counted["pages"] == 1
     assert counted["refusals"] == 1
+    # The page's body has 100,000 bytes. The rest are the headers and the refusal.
     assert 100_200 < counted["bytes"] < 101_500
 
 
@@ -218,7 +224,7 @@ def test_without_a_pace_a_rate_limit_starts_a_cooldown(shop):
 
 
 def test_waiting_for_a_ceiling_is_no_lack_of_proxies(shop, caplog, monkeypatch):
-    """The last request waits for longer than `wait`."""
+    """The ceiling holds the last requests back for longer than `wait`, which must not count as a lack of proxies."""
     apply_site(shop, maxRequestsPerSecond=4)
     with ThreadPoolExecutor(32) as threads, LeaseSession("six", wait=0) as session:
         # On a busy machine, the first lease can take any time.
@@ -245,7 +251,7 @@ def test_errors_and_logs_have_no_password(library, shop, caplog):
     shop.proxy_error = lambda exit: 503
     with client(library, "six") as fetch, pytest.raises(Exception) as failure:
         fetch(shop.https)
-    assert shop.proxy_errors >= 6
+    assert shop.proxy_errors >= 6, "the first attempt and five retries have failed"
     assert not shows_password(failure.value, caplog.text)
 
 
@@ -370,6 +376,7 @@ def test_cancelled_requests_give_their_places_back(shop):
     async def main():
         async with httpx.AsyncClient(transport=AsyncLeaseTransport("one", verify=False)) as session:
             await session.get(shop.http)
+            # Each request is cancelled a tenth of a millisecond later than the one before.
             for step in range(40):
                 await asyncio.gather(asyncio.wait_for(session.get(shop.http), step / 10_000), return_exceptions=True)
             return await asyncio.wait_for(session.get(shop.http), 60)
@@ -413,6 +420,7 @@ def test_crawlee_adds_no_retries(web, shop):
         await lease_crawler(HttpCrawler, leases, **options).run([*forms, f"{shop.http}/crash", broken.https])
 
     asyncio.run(main())
+    # With `retries=1`, each GET is tried twice. Each POST, whose body is its base URL, is sent only once.
     assert sorted(visit.body.decode() for visit in shop.visits) == ["", "", shop.http, shop.https]
     assert broken.proxy_errors == 2
 

@@ -39,7 +39,7 @@ def assert_one_warning(caplog, name):
 
 
 class Lacking:
-    """Shows a class without one of its names. The library itself still needs that name."""
+    """Stands in for the class `kind`, but lacks its attribute `name`. The library itself needs the class unchanged."""
 
     def __init__(self, kind, name):
         self.kind = kind

@@ -1,4 +1,8 @@
-"""A URL that cannot be leased raises the library's error for a bad URL, and huge options work or are refused."""
+"""Tests two kinds of odd input with each adapter.
+
+If the server rejects a URL's host as a lease's target, the program must get its library's own error for a bad URL.
+A huge value for an option must either mean "no limit", or be refused with the option's name.
+"""
 
 import asyncio
 import pickle
@@ -67,6 +71,7 @@ def test_a_bad_host_fails_only_its_own_request_in_scrapy(shop, tmp_path):
     shop.policy = lambda visit: (302, {"Location": "http://b-.shop.test/"}, "") if visit.path == "/away" else None
     run = crawl(tmp_path, [*BAD_URLS, "https:///", f"{shop.http}/away", f"{shop.http}/page"])
     assert run.parsed == {f"{shop.http}/page"}
+    # The two further errors are those of the URL without a host, and of the redirect.
     assert sum("InvalidURL" in result.get("error", "") for result in run.results.values()) == len(BAD_URLS) + 2
 
 

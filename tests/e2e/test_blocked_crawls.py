@@ -34,7 +34,7 @@ from crawl_leases.requests import LeaseSession
 
 pytestmark = pytest.mark.filterwarnings("ignore:Unverified HTTPS")
 TABLE = {block["name"]: block for block in json.loads((REPOSITORY / "config/known-blocks.json").read_text())["blocks"]}
-#: The settings of a spider that was written before the table.
+#: Removes the settings for bans that `crawl` adds, so that the spider relies on the table alone.
 UNCHANGED = {"CRAWL_LEASES_RULE": None, "CRAWL_LEASES_RAISE_PAGE_REFUSED": None}
 
 
@@ -126,7 +126,8 @@ def is_good(result):
 
 
 def warnings(caplog):
-    return [it.getMessage() for it in caplog.records if it.name == "crawl_leases" and it.levelno >= logging.WARNING]
+    ours = [record for record in caplog.records if record.name == "crawl_leases"]
+    return [record.getMessage() for record in ours if record.levelno >= logging.WARNING]
 
 
 @pytest.mark.group(
@@ -172,7 +173,7 @@ def test_an_unchanged_spider_gets_all_pages_and_caches_no_block(name, packed, sh
     for is_offline in (False, True):
         run = crawl(tmp_path, urls, **UNCHANGED, HTTPCACHE_ENABLED=True, HTTPCACHE_IGNORE_MISSING=is_offline)
         assert run.parsed == set(run.results) == set(urls)
-        assert all("Hello" in it["text"] and "lease_block" not in it["meta"] for it in run.results.values())
+        assert all("Hello" in page["text"] and "lease_block" not in page["meta"] for page in run.results.values())
         assert (f"'crawl_leases/block/{name}'" in run.log) != is_offline
 
 
@@ -195,16 +196,16 @@ def test_a_spider_whose_exits_are_all_blocked_gets_one_warning_and_marks(name, r
     blocked = shop.policy
     shop.policy = lambda visit: (200, {}, "User-agent: *") if visit.path == "/robots.txt" else blocked(visit)
     settings = UNCHANGED | {"CRAWL_LEASES_RAISE_REFUSED": raises, "ROBOTSTXT_OBEY": True}
-    # The older setting concerns only the spider's own bans.
+    # This setting must have no effect here, because it concerns only the bans that the spider's own rule finds.
     settings["CRAWL_LEASES_RAISE_PAGE_REFUSED"] = True
     run = crawl(tmp_path, pages(shop.https, 200), **settings)
     assert {result["meta"]["lease_block"] for result in run.results.values()} == {name}
     assert len((tmp_path / "results.jsonl").read_text().splitlines()) == 200
-    assert all(("_IgnoredPage" in it.get("error", "")) == bool(raises) for it in run.results.values())
+    assert all(("_IgnoredPage" in result.get("error", "")) == bool(raises) for result in run.results.values())
     first, *others = [line for line in run.log.splitlines() if "[crawl_leases] WARNING" in line]
     assert f"({name}) through every exit" in first and "200 pages failed" in others[-1], first
     assert all("The site answers every request with" in line for line in others), others
-    assert sum(visit.path.startswith("/page") for visit in shop.visits) <= 400
+    assert sum(visit.path.startswith("/page") for visit in shop.visits) <= 400, "at most two attempts a page"
     assert cooldowns(shop) == set()
     assert name in kubectl("px", "why", "--pool", "six", "--site", shop.host)
 
@@ -219,7 +220,7 @@ def test_the_last_response_has_a_mark_unless_the_program_wants_an_exception(libr
         fetch(shop.https)
     assert raised.value.block == "amazon"
     assert raised.value.status == 200
-    assert len(shop.visits) == 4
+    assert len(shop.visits) == 4, "each of the two clients has made one retry"
     for options in ({"known_blocks": False}, {"pace": False}, {"rule": lambda _: "OK"}):
         with client(library, raise_refused=True, **options) as fetch:
             assert fetch(shop.https) == (None, shop.page[2])
@@ -229,7 +230,7 @@ def test_the_last_response_has_a_mark_unless_the_program_wants_an_exception(libr
 @pytest.mark.group("more-crawls")
 @each_library
 def test_a_stream_stays_unread(library, shop):
-    """aiohttp has the end of this body in its buffer, so it can tell without reading it."""
+    """A stream gets no mark, because that would need its body. Only aiohttp has a short body in its buffer anyway."""
     shop.page = block_page("amazon")
     with client(library, retries=0) as fetch:
         assert fetch(shop.https, stream=True) == ("amazon" if library == "aiohttp" else None, shop.page[2])
@@ -259,7 +260,7 @@ def test_a_session_gets_a_challenge_at_once_and_can_answer_it(library, name, sho
         assert [fetch(url).mark for url in pages(shop.https, 4)] == [name] * 4
         assert is_good(fetch(f"{shop.https}/answer", "POST"))
         assert is_good(fetch(shop.https))
-    assert len(shop.visits) == 6
+    assert len(shop.visits) == 6, "none of the six requests was retried"
     assert len(shop.addresses()) == 1
     [warning] = [line for line in warnings(caplog) if " pages/s" not in line]
     assert name in warning
@@ -290,6 +291,7 @@ def test_a_crawl_answers_a_challenge_through_the_exit_that_got_it_and_stays_ther
             assert is_good(fetch(f"{shop.https}/answer")) and is_good(fetch(shop.https, headers=cookie))
             passes.clear()
             assert fetch(shop.https, headers=cookie).mark == "aws-waf"
+    # The third attempt got the last challenge, and the six requests of the loop have all used its exit.
     assert [visit.address for visit in shop.visits[2:]] == [shop.addresses()[2]] * 7
 
 
@@ -378,6 +380,8 @@ def test_a_post_is_repeated_only_after_403_or_429(name, sent, in_scrapy, shop, t
 @pytest.mark.parametrize("section", ["/", "/page"])
 @pytest.mark.parametrize("helps", [False, True])
 def test_only_probes_go_to_a_fallback_pool_unless_it_gets_the_page(web, shop, section, helps):
+    """With `helps`, the site accepts the fallback pool's exits. Otherwise only a few trial pages may go there."""
+
     def policy(visit):
         is_blocked = visit.path.startswith(section) and (visit.address in CHEAP or not helps)
         return block_page("cloudflare-challenge") if is_blocked else None

@@ -35,9 +35,10 @@ from crawl_leases.playwright import alease_context, lease_context
 
 pytestmark = pytest.mark.group("browsers")
 
-#: The number of pages that share files. For the figure in benches/README.md it is 200, and they load only one script.
+#: The number of pages that share files. The figure in benches/README.md was measured with BROWSER_PAGES=200. If that
+#: variable is set, the pages load only one script.
 PAGES = int(os.environ.get("BROWSER_PAGES", "8"))
-BLOCKS = {it["name"]: it for it in json.loads((REPOSITORY / "config/known-blocks.json").read_text())["blocks"]}
+BLOCKS = {block["name"]: block for block in json.loads((REPOSITORY / "config/known-blocks.json").read_text())["blocks"]}
 #: The script that the pages share. It is not UTF-8, so a cache that decodes it would change it.
 SCRIPT = b"document.title = '\xe9t\xe9'; //" + os.urandom(200_000).hex().encode()
 JAVASCRIPT = {"Content-Type": "text/javascript; charset=iso-8859-1"}
@@ -86,7 +87,7 @@ def browser(web, shop):
 
 
 def run_in_node(program, urls, check):
-    """`check` has assertions about `page` and `response`."""
+    """Loads the URLs with NODE_CONTEXT or NODE_CRAWLER. `check` is JavaScript that checks `page` and `response`."""
     with connect("six") as forwarder:
         text = f"async function check(page, response) {{ {check} }}\n{program}"
         run(forwarder, text, urls=urls, launchOptions=launch_options())
@@ -189,7 +190,7 @@ def test_a_browser_tells_a_forbidden_page_from_a_refused_exit(browser, shop):
     shop.page = 200, FOR_A_YEAR, "Hello"
     shop.policy = lambda visit: (403, {}, "") if visit.path == "/empty" else None
     context = lease_context(
-        browser, "six", base_url=shop.http, retries=1, rule=lambda it: "captcha" in it.text and "Banned"
+        browser, "six", base_url=shop.http, retries=1, rule=lambda response: "captcha" in response.text and "Banned"
     )
     page = context.new_page()
     page.goto("/good")
@@ -210,7 +211,7 @@ def test_a_browser_with_an_account_gets_a_challenge_that_it_does_not_pass(browse
     with lease_context(browser, "six", session="account-7", raise_refused=False) as context:
         assert context.new_page().goto(shop.https).lease_block == refused.value.block == "fastly"
     stylesheet_requests = requests_for(shop, "/_fs-ch-1T1w/assets/styles.css")
-    assert len(page_visits(shop)) - len(stylesheet_requests) == 2
+    assert len(page_visits(shop)) - len(stylesheet_requests) == 2, "each of the two contexts has asked only once"
     assert len(shop.addresses()) == 1
     assert "Your browser has not passed it" in caplog.text
     assert "Only a browser" not in caplog.text
@@ -243,7 +244,7 @@ def test_a_browser_keeps_its_exit_for_a_login_and_for_requests_outside_of_goto(w
         page.get_by_text("Hello").wait_for()
         assert page.evaluate("async () => (await fetch('/up', {method: 'PUT', body: 'x'.repeat(1e5)})).status") == 200
         assert page.goto(f"{shop.http}/mail#end") is None
-        assert [it["metadata"]["name"] for it in objects("proxyleases")] == [held["metadata"]["name"]]
+        assert [item["metadata"]["name"] for item in objects("proxyleases")] == [held["metadata"]["name"]]
     assert len(requests_for(shop, "/up")[0].body) == 100_000
     assert not objects("proxyleases")
 

@@ -2,6 +2,8 @@
 
 If only its own exit is challenged, the crawl must move to another one. If all exits are, the program must get the
 challenge of its own exit, so that it can answer it.
+
+`shop` is a fake site. A response's `mark` is the name of the block page that it is, or None for a real page.
 """
 
 import pytest
@@ -20,6 +22,7 @@ each_way_to_keep_an_exit = pytest.mark.parametrize("has_session", [False, True],
 
 
 def account(shop, has_session=True):
+    """Returns the name of a sticky session that no other test uses, or None for a crawl without a session."""
     return f"account-{shop.host}" if has_session else None
 
 
@@ -39,11 +42,11 @@ def challenge_everybody(shop, section="/"):
 
     def policy(visit):
         if visit.path == "/answer":
-            last_with_cookie = [it for it in shop.visits if it.was_refused and "cookie" in it.headers][-1]
+            last_with_cookie = [seen for seen in shop.visits if seen.was_refused and "cookie" in seen.headers][-1]
             if visit.address == last_with_cookie.address:
                 passes.add(visit.address)
-        is_open = len(shop.visits) == 1 or visit.address in passes or not visit.path.startswith(section)
-        return None if is_open else block_page(NAME)
+        needs_pass = len(shop.visits) > 1 and visit.path.startswith(section)
+        return block_page(NAME) if needs_pass and visit.address not in passes else None
 
     shop.policy = policy
 
@@ -86,6 +89,7 @@ def test_a_session_loses_no_page_to_a_challenged_exit_in_node(good_pages, shop):
 
 
 def answer_challenge(fetch, shop):
+    """Gets a page, meets the challenge, answers it, and checks that the crawl then goes on through its first exit."""
     assert is_good(fetch(f"{shop.https}/home", headers=COOKIE))
     assert fetch(f"{shop.https}/page", headers=COOKIE).mark == NAME
     assert is_good(fetch(f"{shop.https}/answer", "POST", COOKIE))
@@ -100,7 +104,8 @@ def test_a_session_answers_a_challenge_for_everybody_and_shows_its_cookie_to_no_
     challenge_everybody(shop)
     with client(library, session=account(shop)) as fetch:
         answer_challenge(fetch, shop)
-    assert len(shop.addresses()) > len(addresses_with_cookie(shop)) == 1
+    assert len(shop.addresses()) > 1, "the client has tested another exit"
+    assert len(addresses_with_cookie(shop)) == 1
     assert caplog.text.count("banned_status=[]") == 1
 
 

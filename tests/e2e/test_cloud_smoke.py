@@ -1,4 +1,4 @@
-"""Runs scripts/cloud-smoke.sh on the fake clouds, so that an owner is not the first to run it."""
+"""Tests scripts/cloud-smoke.sh, with which users try their real cloud account, by running it against fake clouds."""
 
 import os
 import shutil
@@ -27,6 +27,7 @@ DEFAULT_AND_OTHER_TYPE = {
 
 def smoke_test(cloud: str, folder: Path, sold_out: str = "", **variables: str) -> subprocess.CompletedProcess[str]:
     """Runs the script against a fake cloud in which the machine type `sold_out` is out of stock."""
+    # In spite of its name, this program imitates the other clouds too.
     program = shutil.which("fake-hetzner")
     assert program
     fake_command = [program, "--proxy-port=3128"]

@@ -58,7 +58,10 @@ def assert_true_counts(sites):
 
 @asynccontextmanager
 async def client(library):
-    """Yields a function that fetches a page without a rule, so that most libraries read its body late."""
+    """Yields a function that gets a page, or uploads `body`. With `streams`, it uses streams where the library can.
+
+    The adapters have no rule, so most libraries read the body only after our adapter has returned the response.
+    """
 
     async def with_requests(url, body, streams):
         data = iter([body]) if body and streams else body
@@ -171,7 +174,7 @@ def test_a_single_lease_counts_what_its_program_reports(shop):
         proxy.rate_limited(bytes=300)
         proxy.banned(bytes=4000)
         proxy.rotate()
-    # The plus sign drops the counts that are zero.
+    # `rotate` counts as the third page. The plus sign drops the counts that are zero.
     assert +usage(shop) == {"pages": 3, "refusals": 2, "errors": 1, "bytes": 4321}
 
 
@@ -182,7 +185,7 @@ def test_a_role_that_may_not_send_batches_counts_each_request_once(shop, tmp_pat
     version = "rbac.authorization.k8s.io/v1"
     rules = [
         {"resources": ["proxyleases"], "verbs": ["create", "get", "delete"]},
-        {"resources": [f"proxyleases/{it}" for it in subresources], "verbs": ["create"], "resourceNames": [name]},
+        {"resources": [f"proxyleases/{sub}" for sub in subresources], "verbs": ["create"], "resourceNames": [name]},
     ]
     rules = [{"apiGroups": ["leases.crawl.example.com"], **rule} for rule in rules]
     binding = {"roleRef": {"kind": "Role", "name": name}, "subjects": [{"kind": "ServiceAccount", "name": name}]}

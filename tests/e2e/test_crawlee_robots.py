@@ -1,4 +1,8 @@
-"""What Crawlee, for Node.js and for Python, makes of a robots.txt that does not come. See RFC 9309, section 2.3.1."""
+"""Tests what our Crawlee adapters, for Node.js and for Python, do if robots.txt cannot be fetched.
+
+As RFC 9309 says in section 2.3.1, a missing file allows all pages, and an unreachable one allows none. Each test
+crawls /private, which the file disallows, and /public.
+"""
 
 import asyncio
 import json
@@ -18,7 +22,7 @@ from crawl_leases.crawlee import LeaseHttpClient, lease_crawler
 
 pytestmark = pytest.mark.group("more-crawls")
 
-#: The site's robots.txt. The crawlers' rules take it for a ban, as would a rule that looks for signs of a real page.
+#: The site's robots.txt. The crawlers' rules call it a ban on purpose, as a user's rule for HTML pages might.
 ROBOTS_TXT = (200, {}, "User-agent: *\nDisallow: /private")
 OUTAGE = (503, {}, "Later")
 
@@ -88,7 +92,10 @@ def in_python(urls, on_warning):
 
 @pytest.fixture(params=[pytest.param(in_node, marks=[pytest.mark.group("node"), pytest.mark.needs("npm")]), in_python])
 def crawl(request, shop):
-    """Returns what became of an allowed and a disallowed page, and calls `on_warning` when the file has not come."""
+    """A function that crawls, and returns what became of /private and of /public, in this order.
+
+    It calls `on_warning` when the client warns that robots.txt has not come.
+    """
 
     def crawl(on_warning=lambda: None):
         def pass_on_warning(text):

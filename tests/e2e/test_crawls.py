@@ -28,6 +28,7 @@ def test_a_hostile_site_and_a_restart_cost_no_page(shop, tmp_path, pace):
     urls = random.Random(1).sample(good + bad, len(good + bad))
     settings = {"HTTPCACHE_ENABLED": True, "JOBDIR": "job", "ROBOTSTXT_OBEY": True, "CRAWL_LEASES_PACE": pace}
     with Run(tmp_path, urls, **settings) as run:
+        # Of the six exits, the broken one never reaches the site.
         wait_for("a crawl at full speed", lambda: len(shop.addresses()) == 5)
         shop.delay = 0.3
         with killed("lease-apiserver"):
@@ -44,7 +45,8 @@ def test_a_hostile_site_and_a_restart_cost_no_page(shop, tmp_path, pace):
     else:
         assert cooldowns(shop) == set(bans)
         # Over HTTPS, the 502 answers the CONNECT, so the page gets no response.
-        names = [it["metadata"]["name"] for it in objects("proxyendpoints") if it["status"].get("exitIP") == EXITS[0]]
+        endpoints = objects("proxyendpoints")
+        names = [item["metadata"]["name"] for item in endpoints if item["status"].get("exitIP") == EXITS[0]]
         assert re.search(rf"broken proxy: (502|no response) from \S+ through ({'|'.join(names)}):", run.log)
     assert DIRECT not in shop.addresses()
     assert run.files_with_password() == []
@@ -86,6 +88,7 @@ def test_gateways_change_the_exit_after_a_ban(web, shop, tmp_path):
         site.delay = 0.1
     run = crawl(tmp_path, urls + bad, DOWNLOADER_MIDDLEWARES={**MIDDLEWARE, "crawling.spider.ReadsSlot": 800})
     assert run.parsed == {url for url, _ in urls}
+    # Each exit has a download slot of its own. A page's text names its exit.
     results = [run.results[url] for url in pages(sites["sessions"].https, 10)]
     assert len({result["meta"]["slot_name"] for result in results}) == len({result["text"] for result in results})
 
@@ -166,7 +169,7 @@ def test_scrapy_without_a_reactor_changes_exits_and_shows_no_password(web, shop,
     run = crawl(tmp_path, urls, TWISTED_REACTOR_ENABLED=False)
     assert run.parsed == {f"{shop.https}/"}
     assert "503" in run.results[f"{broken.https}/"]["error"]
-    assert broken.proxy_errors == 6
+    assert broken.proxy_errors == 6, "the first attempt and five retries"
 
 
 IN_BROWSER = {

@@ -1,4 +1,8 @@
-"""What only curl_cffi needs, in the adapter and in scrapy-impersonate. The tests of all adapters cover the rest."""
+"""Tests what is special about our adapter for curl_cffi, and about scrapy-impersonate, which is built on curl_cffi.
+
+test_adapters.py has the cases that all adapters share. `shop` is a fake site, and `vendor` a fake proxy that a test
+can make refuse tunnels.
+"""
 
 import asyncio
 import io
@@ -92,7 +96,7 @@ def test_options_cookies_and_redirects_work_as_without_the_adapter(kind, web, sh
         response = run(session.request(method, "/start", {"page": 2}, **arguments))
         for visit in shop.visits + other.visits:
             visit.headers["cookie"] = sorted(visit.headers.get("cookie", "").split("; "))
-        visits = [(it.method, it.path, it.headers, it.body) for it in shop.visits + other.visits]
+        visits = [(visit.method, visit.path, visit.headers, visit.body) for visit in shop.visits + other.visits]
         shop.visits = []
         other.visits = []
         history = [(hop.url, hop.status_code) for hop in response.history]
@@ -113,7 +117,7 @@ def test_redirects_end_with_the_errors_of_curl_cffi(shop):
     with LeaseSession("six", max_redirects=3, raise_for_status=True) as session:
         with pytest.raises(exceptions.TooManyRedirects):
             session.get(shop.http)
-        assert len(shop.visits) == 4
+        assert len(shop.visits) == 4, "the first request and three redirects"
         for path in odd:
             with pytest.raises((exceptions.InvalidSchema, exceptions.InvalidURL)):
                 session.get(shop.http + path)
@@ -145,6 +149,7 @@ def test_threads_share_the_tunnels_and_close_ends_them_all(vendor, shop, streams
         with one_at_a_time:
             response = session.get(url, stream=streams)
             assert b"Hello" in (b"".join(response.iter_content()) if streams else response.content)
+        # The barrier makes sure that each page has a thread of its own.
         everybody.wait()
 
     tunnels = []
@@ -202,6 +207,7 @@ def test_cancelled_requests_give_their_places_back(shop):
     async def main():
         async with AsyncLeaseSession("one", verify=False, max_clients=1) as session:
             await session.get(shop.https)
+            # Each request is cancelled a tenth of a millisecond later than the one before.
             for step in range(40):
                 request = session.get(shop.https, stream=step % 2 == 0)
                 await asyncio.gather(asyncio.wait_for(request, step / 10_000), return_exceptions=True)

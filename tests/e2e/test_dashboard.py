@@ -1,4 +1,6 @@
-"""`kubectl px dashboard` in Chromium. The incidents are staged on the running system. TEST_CLOUD is its mock cloud.
+"""Tests `kubectl px dashboard` in Chromium. Each test causes a problem on the running system, and looks at the page.
+
+The pool `eu` has three machines of the mock cloud, whose URL is in TEST_CLOUD.
 
 The page shows all namespaces, so the tests that look at it run alone.
 """
@@ -191,6 +193,7 @@ def test_the_owner_sees_the_machines_and_their_cost(page: Page) -> None:
     try:
         with dashboard("--kubeconfig", ADMIN, "-n", namespace()) as process:
             page.goto(process.url)
+            # Two machines at 1.25 an hour cost 60.00 a day.
             expect(page.get_by_role("group", name="Machine cost a day")).to_contain_text("60.00some machines have no")
             # Earlier tests may have paid for a little traffic.
             expect(page.get_by_role("group", name="Traffic cost today")).to_contain_text(re.compile(r"today\d+\.\d\d"))
@@ -308,6 +311,7 @@ def test_a_pool_is_too_small(page, url, cleanup):
         scaler = {"apiVersion": "autoscale.example.com/v1alpha1", "kind": "AutoScaler", "metadata": metadata}
         create(*(lease(f"small-{n}", "small") for n in range(5)), {**scaler, "spec": scaling})
         page.goto(url)
+        # At most two proxies with one slot each serve two of the five leases.
         found = problem(page, f"Pool {namespace()}/small is too small: no proxy for 3 leases")
         expect(found).to_contain_text("Raise maxReplicas of AutoScaler small")
         found.get_by_role("link", name="Why no proxy?").click()
@@ -504,6 +508,7 @@ def test_a_cloud_token_expires(page, url, cleanup):
         page.goto(url)
         found = problem(page, "provider local rejects the operator's credentials")
         expect(found).to_contain_text("providers file")
+        # The pool has six slots, so the seventh lease waits.
         create(*(lease(f"more-{n}", "eu") for n in range(7)))
         expect(problem(page, f"Pool {namespace()}/eu is too small")).to_contain_text("Mend CredentialsRejected")
         found.get_by_role("link", name="Proxies").click()

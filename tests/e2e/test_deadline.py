@@ -122,7 +122,9 @@ def test_a_busy_crawl_avoids_a_proxy_that_hangs_and_names_it(web, shop, caplog):
         frozen.is_down = True
         with LeaseSession("freezing", deadline=DEADLINE) as session, ThreadPoolExecutor(6) as threads:
             calls = [threads.submit(session.get, shop.http) for _ in range(180)]
-    assert 1 <= sum(call.exception() is not None for call in calls) < len(calls) / 30
+    # Round robin would lose every sixth page to the frozen proxy.
+    lost = sum(call.exception() is not None for call in calls)
+    assert 1 <= lost < len(calls) / 30
     assert '"no response within the deadline" through freezing-' in caplog.text
 
 
@@ -249,7 +251,7 @@ def test_a_page_ends_at_its_deadline_in_node(web, shop):
         }).run([hanging, good]);
         assert.deepEqual(ends, [["TimeoutError", true]]);"""
     with connect("six") as forwarder:
-        run(forwarder, FETCH + CHEERIO + text, urls=[it.http for it in (shop, limited, hanging)], deadline=DEADLINE)
+        run(forwarder, FETCH + CHEERIO + text, urls=[site.http for site in (shop, limited, hanging)], deadline=DEADLINE)
 
 
 HANGING_PAGE = {
@@ -268,6 +270,7 @@ def test_a_connect_that_hangs_keeps_no_process_alive_in_node(shop, library):
 
 
 def hang_at_first_exit(shop):
+    """Makes the tunnels of the first exit hang. `proxy_error` serves as a hook, which runs before each tunnel."""
     exits = []
 
     def open_tunnel(exit):

@@ -17,6 +17,7 @@ from conftest import Leases
 from crawling import REPOSITORY
 
 GO_EXAMPLE = REPOSITORY / "examples/crawlers/go"
+#: A code block is skipped if the HTML comment before it has this text.
 NOT_RUN = "The tests do not run this block"
 
 

@@ -1,4 +1,4 @@
-"""Each page and byte counts once, although the API is slow, loses answers or restarts.
+"""Tests that the server's usage counts each page and byte once, even if the API is slow, loses answers or restarts.
 
 In each test, Scrapy, `lease` and the forwarder crawl side by side. Each has its own site, and changes its exits.
 """
@@ -37,7 +37,7 @@ SCRAPY_PAGES = 600
 SCRAPY_BYTES_ERROR = 0.005
 SHORT_TTL = 45
 
-#: A function that crawls with these faults of the API, and calls each step after a change of exits.
+#: The type of the fixture `crawl`. It gets the faults of the API, and the steps to take during the crawl.
 Crawl = Callable[[Faults, list[Callable[[], None]]], SlowApi]
 
 
@@ -93,7 +93,10 @@ def crawl_with_forwarder(pool: str, site: Site, kubeconfig: Path, stop: threadin
 
 @pytest.fixture
 def crawl(web: Web, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Crawl]:
-    """Yields a function that crawls, takes each step after a change of exits, and compares the usage with the wire."""
+    """Yields a function that runs the three crawlers, and checks that the usage equals what their sites have seen.
+
+    Before and after each of its `steps`, it waits until the crawlers have changed an exit.
+    """
     sites = {client: web.site() for client in ("scrapy", "lease", "forwarder")}
     for site in sites.values():
         site.page = PAGE
@@ -162,6 +165,7 @@ def test_counts_are_exact_if_reports_arrive_late(crawl: Crawl) -> None:
 
 
 def test_counts_are_exact_if_answers_are_dropped(crawl: Crawl) -> None:
+    # The empty steps make the crawl last for two more changes of exits.
     assert crawl(Faults(dropped_share=0.3), [lambda: None] * 2).dropped
 
 

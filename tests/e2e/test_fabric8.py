@@ -1,4 +1,7 @@
-"""fabric8, a Kubernetes client for Java. It watches over a WebSocket, and falls back to HTTP if it gets none."""
+"""Tests that fabric8, a Kubernetes client for Java, can watch the lease API.
+
+It asks for a WebSocket, and falls back to HTTP if it gets none. The test requires the WebSocket.
+"""
 
 import json
 import os
@@ -67,6 +70,6 @@ def test_an_informer_gets_a_new_lease_over_a_websocket(leases: Leases, tmp_path:
         finally:
             informers.kill()
 
-    # A watch over HTTP has the status 200, and a refused WebSocket has 503.
+    # The status 101 accepts a WebSocket. A watch over HTTP would have 200, and a refused WebSocket 503.
     watches = {line for line in output.read_text().splitlines() if line.startswith("watch ")}
     assert watches == {f"watch {resource} 101" for resource in RESOURCES.values()}

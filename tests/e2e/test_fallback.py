@@ -71,10 +71,12 @@ def closed_pools(site):
 
 
 def paid_paths(site):
+    """The paths of the requests that came through the dear pool."""
     return [visit.path for visit in site.visits if visit.address not in CHEAP]
 
 
 def true_cost(site):
+    """What the bytes in the dear pool's tunnels to this site cost at PRICE."""
     return sum(count for exit, count in site.bytes.items() if exit not in CHEAP) / 1e6
 
 
@@ -190,7 +192,9 @@ def test_a_budget_holds_over_a_kill_and_loses_no_page(web, shop, tmp_path):
     urls = pages(shop.https, 120)
     renewal_seconds = 5
     settings = {"CRAWL_LEASES_TTL": 3 * renewal_seconds, "CONCURRENT_REQUESTS": 2}
-    cost_per_second = 2 / shop.delay * len(PAGE[2]) / 1e6
+    pages_per_second = settings["CONCURRENT_REQUESTS"] / shop.delay
+    _, _, body = PAGE
+    cost_per_second = pages_per_second * len(body) / 1e6
     with (
         two_pools(web, budgetPerDay="1") as pool,
         Run(tmp_path, urls, CRAWL_LEASES_POOL=pool.cheap, **settings) as spider,
@@ -201,6 +205,7 @@ def test_a_budget_holds_over_a_kill_and_loses_no_page(web, shop, tmp_path):
             pass
         wait_for("the reason", lambda: "budgetPerDay" in spider.log)
         assert closed_pools(shop) == [pool.cheap]
+        # The budget of 1 may be exceeded by what was not yet reported, and by what the kill has lost.
         assert 0.85 < true_cost(shop) < 1 + (renewal_seconds + UNSAVED_SECONDS) * cost_per_second
         with LeaseSession(pool.cheap, wait=5) as session, pytest.raises(NoProxyAvailable, match="budgetPerDay"):
             session.get(shop.http)

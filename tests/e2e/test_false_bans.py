@@ -49,7 +49,7 @@ def test_no_page_is_lost_if_most_addresses_of_a_gateway_are_banned(shop):
     def policy(visit):
         # Of the first four requests, only the third is refused. After them, six in seven are.
         number = len(shop.visits)
-        is_banned = number % 7 > 0 if number > 4 else number == 3
+        is_banned = (number == 3) if number <= 4 else (number % 7 != 0)
         return (403 if is_banned else 200), {}, "Hello"
 
     shop.policy = policy
@@ -88,6 +88,8 @@ def test_the_first_pages_refuse_everybody(shop, monkeypatch, kind, status, pace)
 
 @pytest.mark.parametrize(("most", "banned"), [(1, 1), (16, 3)])
 def test_without_pacing_real_bans_are_reported_and_lose_no_page(shop, tmp_path, most, banned):
+    """The spider holds at most `most` leases. After 20 requests, the site bans its first `banned` exits."""
+
     def policy(visit):
         return FORBIDDEN if len(shop.visits) > 20 and visit.address in shop.addresses()[:banned] else None
 
@@ -142,6 +144,7 @@ def test_a_refusal_for_rate_costs_no_retry_and_no_exit(shop, tmp_path, scheme, r
     urls = pages(getattr(shop, scheme), 20)
     run = crawl(tmp_path, urls, CRAWL_LEASES_RETRY_TIMES=1, RETRY_TIMES=0, JOBDIR=job_folder)
     assert run.parsed == set(urls)
+    # The three refusals cost three more requests, and one more is allowed.
     assert len(shop.visits) <= len(urls) + 4
     wait_for_refusal(shop)
     assert cooldowns(shop) == set()

@@ -1,4 +1,6 @@
-"""Five crawls run at once with default settings, and each has another fate. All tools must name the same state for it.
+"""Runs five crawls at once with default settings: one is healthy, and each of the others has a different problem.
+
+The dashboard, `kubectl px top`, `kubectl px why` and the crawler's log must agree on each crawl's state and remedy.
 
 If TEST_SCENE_DIR names a folder, the test leaves a screenshot of the overview and the end of each crawler's log there.
 """
@@ -85,9 +87,10 @@ def running_crawls() -> Iterator[list[Crawler]]:
             web.name(site, [crawl.site])
         sites[BLOCKED].page = block_page("aws-waf")
         sites[LIMITED].delay = 0.1
-        stack.enter_context(Bucket(1, 2).guarding(sites[LIMITED]))
+        stack.enter_context(Bucket(rate=1, burst=2).guarding(sites[LIMITED]))
         vendors = {name: Vendor(web, web.static) for name in PRICES}
-        stack.enter_context(pools(web, {name: (it.urls, {"maxLeases": 10}) for name, it in vendors.items()}, PRICES))
+        members = {name: (vendor.urls, {"maxLeases": 10}) for name, vendor in vendors.items()}
+        stack.enter_context(pools(web, members, PRICES))
         crawlers = []
         for crawl in CRAWLS:
             options: dict[str, object] = {"pool": crawl.pool}
@@ -132,7 +135,9 @@ def test_all_tools_name_the_state_of_each_crawl(page: Page, cleanup: None, tmp_p
             page.get_by_label("Filter", exact=True).fill(f"{namespace()}/{crawl.site}")
             row = site_row(page, crawl.site)
             expect(row).to_contain_text(crawl.remedy)
-            wait_for(f"{crawl.state} in top", lambda it=crawl: summaries_of_top()[it.site]["state"] == it.state)
+            wait_for(
+                f"{crawl.state} in top", lambda crawl=crawl: summaries_of_top()[crawl.site]["state"] == crawl.state
+            )
             expect(row.locator(".state")).to_have_text(summaries_of_top()[crawl.site]["title"])
             why = ["px", "why", "--pool", crawl.pool, "--site", crawl.site]
             assert crawl.remedy in kubectl(*why).splitlines()[0]

@@ -1,4 +1,7 @@
-"""Keeps a fleet in a Helm chart, and treats it as docs/fleet/gitops.md and docs/operate/backup.md say."""
+"""Tests the advice of docs/fleet/gitops.md and docs/operate/backup.md on a fleet that is kept in a Helm chart.
+
+The chart in fleet-chart has a pool of two machines, a single Proxy, an AutoScaler and a ProxySite with a ceiling of 5.
+"""
 
 import json
 import os
@@ -78,6 +81,7 @@ def test_helm_installs_upgrades_replaces_and_uninstalls_a_fleet(fleet: Fleet) ->
     wait_for("the finalizers", lambda: all(proxy["metadata"].get("finalizers") for proxy in fleet.proxies()))
     assert fleet.machines() == machines
 
+    # The uninstallation must wait for the two proxies that have leases.
     with fleet.start(command(PAGE, "helm uninstall")) as uninstall:
         try:
             wait_for("the end of the idle proxies", lambda: len(fleet.proxies()) == 2)

@@ -1,5 +1,8 @@
-"""Programs that know nothing of leases, through `kubectl px connect`. They are the recipes of
-docs/crawlers/single-proxy.md and docs/crawlers/other-languages.md."""
+"""Runs the recipes of docs/crawlers/single-proxy.md and docs/crawlers/other-languages.md through the forwarder.
+
+These programs know nothing of leases, and only get the URL of `kubectl px connect` as their proxy. The user name in
+that URL, such as `account-7`, names a sticky session. The fake site `shop` greets each visitor with its address.
+"""
 
 import os
 import re
@@ -100,6 +103,7 @@ def forwarder(web, shop, tmp_path):
 
 @pytest.fixture
 def other_forwarder(web, shop, tmp_path):
+    """A forwarder that is started as other-languages.md says."""
     yield from run_forwarder(OTHER_START, web, shop, tmp_path)
 
 
@@ -114,6 +118,7 @@ def leased_exits():
 
 
 def test_curl_keeps_its_exit_with_http_and_socks5(forwarder, shop):
+    # The recipe has two commands, and runs with https and with http, so there are four greetings.
     recipe = forwarder.adapt(CURL)
     output = forwarder.run("bash", "-ec", recipe + recipe.replace("https://", "http://"))
     assert output == f"Hello, {leased_exits()['account-7']}." * 4

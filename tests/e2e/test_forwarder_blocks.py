@@ -21,6 +21,7 @@ def block_page(name):
 
 
 def client(forwarder, user="-"):
+    """A plain session of requests that uses the forwarder. The user name `-` asks for no sticky session."""
     session = requests.Session()
     session.trust_env = False
     session.proxies = {"http": forwarder.replace("//", f"//{user}:x@")}
@@ -99,8 +100,8 @@ def test_only_a_client_that_opts_in_gets_a_turn_through_an_exit_outside_its_sess
         while turns[-1]["action"] != "Stop":
             offered = {"anonymousControl": True} if opts_in and turns[-1].get("anonymousControl") else {}
             turns.append(turn(id=turns[-1]["id"], **challenge, **offered))
-    assert any(it.get("anonymous") for it in turns) == opts_in
-    assert {it["exit"] for it in turns[:-1] if not it.get("anonymous")} == {turns[0]["exit"]}
+    assert any(given.get("anonymous") for given in turns) == opts_in
+    assert {given["exit"] for given in turns[:-1] if not given.get("anonymous")} == {turns[0]["exit"]}
 
 
 @pytest.mark.group("more-crawls")

@@ -1,5 +1,8 @@
-"""Programs that know nothing of leases get past a banned exit: over plain HTTP by themselves, and over HTTPS with the
-first example of docs/crawlers/forwarder.md."""
+"""Tests that programs which know nothing of leases get past a banned exit through the forwarder.
+
+Over plain HTTP, the forwarder sees the refusal and retries through another exit. Over HTTPS it cannot, so the program
+retries, as in the first example of docs/crawlers/forwarder.md. `shop` is a fake site.
+"""
 
 import re
 import time
@@ -22,7 +25,7 @@ LOGINS = [{"Cookie": "login=1"}, {"Authorization": "Bearer 1"}]
 
 def ban_first_and_limit(shop):
     """Bans the first exit, and allows each other one three requests a second. The front page links to all files."""
-    limit = Bucket(3, 5)
+    limit = Bucket(rate=3, burst=5)
     links = "".join(f'<a href="/p/{number}.html">{number}</a>' for number in range(FILES))
 
     def policy(visit):
@@ -68,11 +71,11 @@ def test_gallery_dl_gets_every_image_although_the_first_exit_is_banned(web, shop
 
 def cut_first(shop):
     """Makes the site cut each connection of the first exit that visits it."""
-    first = []
+    exits = []
 
     def latency(exit):
-        first.append(exit)
-        if exit == first[0]:
+        exits.append(exit)
+        if exit == exits[0]:
             raise OSError("the site cuts this exit")
         return 0
 
@@ -105,6 +108,7 @@ def test_a_page_that_is_forbidden_to_everybody_reaches_the_program_and_costs_no_
 
 @pytest.mark.group("slow")
 def test_the_program_gets_the_first_response_if_the_retries_are_refused_for_their_signature(shop):
+    """The site fails once, and then refuses each retry, as if the request's signature were valid only once."""
     shop.policy = lambda _: FORBIDDEN if len(shop.visits) > 1 else (500, {}, "Oops")
     with connect("six") as forwarder, client(forwarder) as session:
         response = session.get(shop.http, headers={"X-Nonce": "1"})
@@ -120,7 +124,7 @@ def test_a_post_and_a_request_with_a_login_are_sent_once(shop):
             url = shop.http + path
             responses = [session.post(url), session.post(url, "order"), account.get(url)]
             responses += [session.get(url, headers=login) for login in LOGINS if status == 429]
-            assert {it.status_code for it in responses} == {status}
+            assert {response.status_code for response in responses} == {status}
             assert sum(visit.path == path for visit in shop.visits) == len(responses)
 
 

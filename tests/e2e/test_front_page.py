@@ -1,5 +1,6 @@
-"""A client can test an exit by asking for the site's front page without the cookies, login and body of a failed
-request.
+"""Tests the anonymous request for a site's front page, with which a client checks an exit after a failure.
+
+That request must not have the cookies, the login or the body of the request that failed.
 
 These tests force that step after each failure, and check the request that each library sends for it.
 """
@@ -45,6 +46,7 @@ def test_an_adapter_asks_for_the_front_page(library, shop, monkeypatch):
 
 
 def test_scrapy_asks_for_the_front_page(shop, tmp_path):
+    # The spider has its own process, so it gets the patch as a module, which Scrapy imports as an empty extension.
     imports = "from crawl_leases._page.page import Page\n"
     imports += "from crawl_leases._page.steps import AnonymousControl\n"
     patch = "Page._check_failure = ask_for_front_page\nclass Patch: pass\n"

@@ -180,6 +180,7 @@ def rotating(web: Web) -> Iterator[str]:
 @pytest.mark.group("more-crawls")
 @pytest.mark.parametrize("scheme", ["https", "http"])
 def test_scrapy_closes_only_the_refused_connections_of_a_rotating_gateway(rotating, shop, tmp_path, scheme):
+    # Each connection has its own address, and the site accepts only every third address.
     shop.policy = lambda visit: FORBIDDEN if shop.addresses().index(visit.address) % 3 else None
     shop.delay = 0.05
     urls = pages(getattr(shop, scheme), 100)
@@ -187,7 +188,7 @@ def test_scrapy_closes_only_the_refused_connections_of_a_rotating_gateway(rotati
     good = {visit.address for visit in shop.visits if not visit.was_refused}
     refusals = Counter(visit.address for visit in shop.visits if visit.was_refused)
     assert run.parsed == set(urls)
-    assert len(good) <= 4
+    assert len(good) <= 4, "each of the four concurrent requests keeps its good connection"
     # A request may take a connection just before it is closed.
     assert refusals.total() <= 2 * len(refusals)
 

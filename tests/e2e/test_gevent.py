@@ -1,5 +1,7 @@
-"""Runs the programs of testing/crawling/greenlets.py and a worker of Celery, which gevent patches, in processes of
-their own.
+"""Tests the Python client in programs whose standard library gevent has patched.
+
+Each program has its own process. They are the functions of testing/crawling/greenlets.py, which also have most of the
+assertions, and a Celery worker.
 """
 
 import importlib
@@ -57,6 +59,7 @@ def test_a_fork_with_a_credential_plugin_and_a_host_name(shop, tmp_path, monkeyp
     user["user"] = {"exec": {"command": "sh", "args": ["-c", 'echo "Log in" >&2; echo "$0"', output]}}
     (tmp_path / "config").write_text(json.dumps(config))
     monkeypatch.setenv("KUBECONFIG", str(tmp_path / "config"))
+    # The credential plugin prints "Log in" each time, and must not run again in the child.
     assert run("fork", shop).count("Log in") == 1
 
 

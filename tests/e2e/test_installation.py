@@ -20,6 +20,7 @@ pytestmark = [pytest.mark.group("install"), pytest.mark.needs("pinned-kubernetes
 
 MANIFEST = REPOSITORY / "manifests/install.yaml"
 NAMESPACE = "proxy-operator"
+#: The released manifests have this binding and the present chart does not, so Helm's upgrade must remove it.
 OLD_BINDING = "rolebinding lease-apiserver-auth-reader -n kube-system"
 RELEASED_MANIFESTS = sorted(REPOSITORY.glob("tests/released/*/install.yaml"))
 from_each_release = pytest.mark.parametrize("released", RELEASED_MANIFESTS, ids=lambda file: file.parent.name)
@@ -33,7 +34,7 @@ def cluster(tmp_path: Path) -> Iterator[OwnCluster]:
 
 @contextmanager
 def no_failed_request(cluster: OwnCluster) -> Iterator[None]:
-    """A crawler lists its leases again and again while the block runs."""
+    """Lists leases as a crawler again and again while the block runs, and checks that every request succeeds."""
     cluster.run("kubectl create serviceaccount crawler")
     cluster.run("kubectl create rolebinding crawler --clusterrole=crawl-leaser --serviceaccount=default:crawler")
     headers = {"Authorization": "Bearer " + cluster.run("kubectl create token crawler").strip()}

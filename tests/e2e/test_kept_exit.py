@@ -77,6 +77,7 @@ def test_a_session_leaves_an_exit_that_stops_working(expect, shop):
 
 
 def test_a_session_leaves_an_unhealthy_proxy_although_no_comparison_can_decide(web, shop):
+    """The site fails every request without the cookie, so an anonymous test of another exit proves nothing."""
     shop.policy = lambda visit: None if "cookie" in visit.headers else (500, {}, "Oops")
     shop.page = 200, {"Connection": "close"}, "Hello"
     proxies = {urlsplit(url).hostname: Meter(web, url) for url in web.static[:2]}
@@ -102,16 +103,17 @@ def test_a_loop_of_posts_loses_only_three_to_an_exit_that_is_cut(expect, shop, h
     expect([("POST", url) for url in pages(shop.https, 6)], [0] * 3 + [200] * 3, **options)
     # A session tests another exit with a request for the front page before it moves.
     control_requests = [("GET", "/", b"")] if has_session else []
-    assert [(it.method, it.path, it.body) for it in shop.visits[:-3]] == control_requests
+    assert [(visit.method, visit.path, visit.body) for visit in shop.visits[:-3]] == control_requests
 
 
 def test_a_login_outlasts_a_first_page_that_is_forbidden(expect, shop):
     requests = [("POST", f"{shop.https}/login"), ("GET", f"{shop.https}/forbidden"), *gets(shop, 2)]
     expect(requests, [200, 403, 200, 200], session=shop.host)
-    assert {it.address for it in shop.visits[-2:]} == {shop.visits[0].address}
+    assert {visit.address for visit in shop.visits[-2:]} == {shop.visits[0].address}
 
 
 def test_a_session_leaves_the_only_exit_that_gets_an_odd_status(expect, shop):
+    """451 is not a known status of bans, so the session moves only after it has got five of them."""
     shop.ban_first(response=NOT_IN_YOUR_COUNTRY)
     expect(gets(shop, 7), [451] * 5 + [200] * 2, session=shop.host)
 

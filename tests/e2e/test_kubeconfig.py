@@ -61,6 +61,7 @@ def server(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[str]:
 
 
 def configure(server: str, user: Fields, cluster: Fields) -> None:
+    """Writes the kubeconfig `config` with this user. `cluster` adds to or replaces the usual fields of its cluster."""
     cluster = {"server": server, "certificate-authority": "root.crt", "tls-server-name": "server"} | cluster
     config = {
         "current-context": "c",
@@ -198,6 +199,7 @@ def test_a_renewed_certificate_gets_a_new_connection(server: str, user: Fields) 
                 shutil.copy(f"bob.{suffix}", f"alice.{suffix}")
             cluster.credentials.renew()
             seen.append(json.loads(runner.run(http.request("GET", "/")).body)["certificate"])
+    # The second round has replaced only the certificate, without its key, so the client stays with alice's.
     assert seen == ["alice", "alice", "bob"]
 
 

@@ -1,4 +1,8 @@
-"""No single refused request takes much of lease-apiserver's memory, and kubectl can read its refusal."""
+"""Tests that lease-apiserver refuses huge or deeply nested requests without using much memory.
+
+The refusal must also be short enough for kubectl to read. The bodies are built as text, because some are invalid on
+purpose. "!" is an invalid key or value of a label.
+"""
 
 import http.client
 import json
@@ -40,7 +44,9 @@ class Request(NamedTuple):
 
 def repeated(item: str, count: int = 0) -> str:
     """A list that has the item `count` times, or as often as a body has room for."""
-    return f"[{','.join([item] * (count or ROOM // (len(item) + 1)))}]"
+    most_that_fit = ROOM // (len(item) + len(","))
+    items = ",".join([item] * (count or most_that_fit))
+    return f"[{items}]"
 
 
 def keyed(value: str, count: int, prefix: str = "!") -> str:
@@ -77,8 +83,11 @@ def batch(spec: str) -> Request:
 
 def requests() -> Iterator[tuple[str, Request]]:
     """Yields named hostile requests. Most shapes come as large as a body may be, and just within `VALUES`."""
+    # Each of these has 50 values, which are nested in each other.
     lists = "[" * 50 + "]" * 50
     objects = '{"":' * 49 + "0" + "}" * 49
+    hundred_fields = keyed("0", 100).strip("{}")
+    each_field_twice = "{" + hundred_fields + "," + hundred_fields + "}"
     selectors = {
         "200,000 invalid values": expression(repeated('"!"', 200_000)),
         "11,900 invalid values": expression(repeated('"!"', VALUES)),
@@ -89,7 +98,7 @@ def requests() -> Iterator[tuple[str, Request]]:
         "11,900 nested objects with long keys": keyed(objects.replace('""', f'"{"k" * 240}"'), VALUES // 50),
         "200,000 invalid labels": keyed('"!"', 200_000),
         "11,900 long invalid labels": keyed('"!"', VALUES, "!" * 240),
-        "duplicates below a long key": f'{{"{"k" * 3_000_000}":{{{keyed("0", 100)[1:-1]},{keyed("0", 100)[1:]}}}',
+        "duplicates below a long key": f'{{"{"k" * 3_000_000}":{each_field_twice}}}',
     }
     for name, selector in selectors.items():
         yield f"create, {name}", create(lease(selector))
@@ -105,6 +114,7 @@ def requests() -> Iterator[tuple[str, Request]]:
     add = '{"op":"add","path":"/spec/selector","value":%s}'
     copy = '{"op":"copy","from":"/spec/selector","path":"/spec/selector/-"}'
     yield "JSON patch, nested lists", patch(f"[{add % repeated(lists)}]", JSON_PATCH)
+    # Each of the 30 copies would double the selector. The slice drops the opening bracket of their list.
     yield "JSON patch, copies", patch(f"[{add % lists},{repeated(copy, 30)[1:]}", JSON_PATCH)
     yield "batch, nested objects", batch(f'{{"result":{repeated(objects, 48)}}}')
     yield "batch, 39,000 nested objects", batch(f'{{"result":{repeated(objects, 3)}}}')
@@ -157,7 +167,9 @@ def send_if_available(request: Request) -> tuple[int, bytes] | None:
 def peak_megabytes() -> float:
     """The most memory that lease-apiserver has used since its start."""
     pid = Path(os.environ["TEST_PIDS"], "lease-apiserver").read_text().strip()
-    return int(re.search(r"VmHWM:\s*(\d+)", Path(f"/proc/{pid}/status").read_text())[1]) * 1024 / 1e6
+    status = Path(f"/proc/{pid}/status").read_text()
+    kibibytes = int(re.search(r"VmHWM:\s*(\d+)", status)[1])
+    return kibibytes * 1024 / 1e6
 
 
 @pytest.mark.alone
@@ -174,6 +186,7 @@ def test_no_refused_request_takes_much_memory():
             status, body = wait_for("an answer of lease-apiserver", partial(send_if_available, request))
             growth = peak_megabytes() - before
             print(f"{name}: {status}, {len(body)} bytes, {growth:.0f} MB")
+            # A batch gets 201, with a status code for each of its items.
             codes = [item["code"] for item in json.loads(body)["items"]] if status == 201 else [status]
             assert set(codes) <= {400, 409, 413, 422}, f"{name}: {body[:500]}"
             assert len(body) < MAX_RESPONSE_BYTES, name

@@ -1,4 +1,7 @@
-"""Tests `lease` and `alease`, which give a program one proxy and leave its requests to the program itself."""
+"""Tests `lease` and `alease`, which give a program one proxy and leave its requests to the program itself.
+
+The pool `eu` has three proxies, and each allows one lease for a site. So a fourth lease for SHOP has to wait.
+"""
 
 import asyncio
 import multiprocessing
@@ -62,7 +65,7 @@ def fetch_with_recipe(proxy: Proxy, url: str) -> int:
 
 
 def test_the_recipe_keeps_its_exit_at_a_rate_limit_and_the_server_learns_the_rate(shop: Site) -> None:
-    limit = Bucket(4, 2)
+    limit = Bucket(rate=4, burst=2)
     with limit.guarding(shop) as url, lease("six", target=shop.host) as proxy, ThreadPoolExecutor(4) as threads:
         assert list(threads.map(fetch_with_recipe, [proxy] * 24, [url] * 24)) == [200] * 24
         assert wait_for("the rate", lambda: site_status(shop).get("learnedRequestsPerSecond"))
@@ -152,7 +155,7 @@ def test_a_holder_follows_when_somebody_else_rotates_its_lease(leases: Leases, s
         subprocess.run(["kubectl", "px", "lease", "rotate", name], check=True)
         # The holder learns of the rotation with its next renewal, which this brings forward.
         held = proxy._held()
-        _background.submit(held._renew(held.state, 0)).result()
+        _background.submit(held._renew(held.state, pause=0)).result()
         assert visitor(proxy, site) == leases.all()[name]["exitIP"] != first
 
 
@@ -160,7 +163,7 @@ def test_a_lease_that_ends_early_is_replaced(leases: Leases, site: str) -> None:
     with lease("eu", target=SHOP) as proxy:
         (name,) = leases.all()
         leases.delete(name)
-        # The first error makes the client look.
+        # After the first error, the client checks whether its lease still exists.
         proxy.error()
         (other,) = wait_for("another lease", lambda: leases.all())
         assert other != name
@@ -170,9 +173,11 @@ def test_a_lease_that_ends_early_is_replaced(leases: Leases, site: str) -> None:
 def test_an_exit_is_replaced_after_three_errors_in_a_row(leases: Leases) -> None:
     with lease("eu", target=SHOP) as proxy:
         first = proxy.exit
+        # The success resets the count, so these end with two errors in a row. The third one follows below.
         for report in (proxy.error, proxy.error, proxy.ok, proxy.error, proxy.error):
             report()
         with lease("eu", target=SHOP, session="visitor-9") as account:
+            # A lease with a session keeps its exit even after four errors.
             kept = account.exit
             for _ in range(4):
                 account.error()
@@ -197,7 +202,7 @@ def test_a_session_gets_the_same_exit_again(leases: Leases) -> None:
         with account(session) as proxy:
             return proxy.exit_ip
 
-    # Other tests use sessions that already have an exit.
+    # These names are new, because the sessions of other tests already have an exit.
     accounts = ["visitor-1", "visitor-2", "visitor-3"]
     with ExitStack() as stack:
         exits = [stack.enter_context(account(session)).exit_ip for session in accounts]

@@ -61,11 +61,12 @@ def members(session):
     "library, token", [*((library, None) for library in LIBRARIES), ("requests", "secret"), ("crawlee", "secret")]
 )
 def test_it_does_not_give_way_and_the_waiting_crawler_says_why(shop, library, token, caplog):
-    mail = Mail(shop, math.inf)
+    mail = Mail(shop, last_page=math.inf)
     with Worker(library, shop.https, "one", token=token) as worker:
         wait_for("the login", lambda: worker.pages)
         with LeaseSession("one", wait=20) as waiting, pytest.raises(NoProxyAvailable, match="may have logged in"):
             waiting.get(f"{shop.http}/login")
+        # The next page has no link, which ends the worker.
         mail.last_page = 0
         assert set(worker.wait()) == {"welcome", "page"}
     assert "may have logged in" in caplog.text
@@ -95,6 +96,7 @@ def test_it_gets_every_page_that_its_own_exit_can_get(shop, library, options):
     }
     with Worker(library, shop.https, "six", **options) as worker:
         got = dict(enumerate(worker.wait()))
+    # Response 0 is the welcome after the login. The others have the numbers of their pages.
     assert got.pop(2) == "500"
     assert {number for number in got if got[number] != "page"} == {0, 6, 7, 8}
 
@@ -201,7 +203,7 @@ def test_it_keeps_the_exit_through_which_its_login_was_retried(shop):
     with LeaseSession("six") as session:
         session.post(f"{shop.http}/login")
         # Without a pause, the first exit would get the next request.
-        wait_for("the end of the pause", lambda: all(it.turn < monotonic() for it in members(session)))
+        wait_for("the end of the pause", lambda: all(member.turn < monotonic() for member in members(session)))
         assert {session.get(url).text[:4] for url in pages(shop.http, mail.last_page)} == {"page"}
 
 

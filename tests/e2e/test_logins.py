@@ -75,9 +75,8 @@ def release(name: str) -> None:
 
 
 def bound_leases(team: Team) -> list[dict[str, Any]]:
-    return json.loads(team.kubectl_at_team("get", "proxyleases", "--field-selector=status.phase=Bound", "-ojson"))[
-        "items"
-    ]
+    output = team.kubectl_at_team("get", "proxyleases", "--field-selector=status.phase=Bound", "-ojson")
+    return json.loads(output)["items"]
 
 
 @pytest.fixture
@@ -108,7 +107,8 @@ def test_a_removed_team_is_locked_out_while_another_one_crawls_on(
     web: Web, shop: Site, squids: list[Machine], new_team: Callable[[], Team]
 ) -> None:
     def addresses() -> dict[str, tuple[str, object]]:
-        return {it["metadata"]["uid"]: (it["status"]["exitIP"], it["status"]["endpoint"]) for it in members(POOL)}
+        statuses = {member["metadata"]["uid"]: member["status"] for member in members(POOL)}
+        return {uid: (status["exitIP"], status["endpoint"]) for uid, status in statuses.items()}
 
     pool = f"{namespace()}/{POOL}"
     removed = new_team()
@@ -217,7 +217,8 @@ def test_a_machine_refuses_denied_targets_and_the_logins_of_a_drained_proxy(
     create_proxy("lone", lone_squid.spec | {"deniedTargets": [denied.host]})
     url = Holder(shop, "--selector=machine=lone").lease("drained")
     wait_for("the refusal of the denied site", lambda: status(url, denied) == 403)
-    assert status(url.replace("@", "x@"), shop) == 407
+    with_wrong_password = url.replace("@", "x@")
+    assert status(with_wrong_password, shop) == 407
     assert status(url, shop) == 200
     kubectl("px", "drain", "lone", "--wait")
     wait_until_refused([url], shop)

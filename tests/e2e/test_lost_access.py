@@ -21,7 +21,8 @@ from test_released import write_kubeconfig
 
 pytestmark = pytest.mark.group("slow")
 
-#: The lifetime of a lease in seconds. A client renews within the grace period, and then has time left to try again.
+#: The lifetime of a lease in seconds. With it, a client tries to renew during the grace period, and has time left to
+#: try again after that has been refused.
 TTL = 50
 #: A part of the server's message to a team without access.
 DENIAL = "is not open to namespace"

@@ -3,6 +3,9 @@
 A binding is one assignment of a proxy to a lease, and has a rising number, its token. Its login is signed with the
 machine's key. The operator sends the machine signed lists with the last token given out, the tokens that are still
 live, and the denied sites. A probe's login reaches only one host.
+
+So `send_list(3, (2,))` says that the tokens 1 to 3 have been given out, and that only 2 is still live. The service is
+the program beside squid that receives the lists.
 """
 
 import functools
@@ -87,7 +90,7 @@ def running_site(host: str = "127.0.0.1", port: int = 0) -> Iterator[int]:
         has_stopped = threading.Event()
 
     with Server((host, port), Page) as server:
-        threading.Thread(target=server.serve_forever, args=[0.01], daemon=True).start()
+        threading.Thread(target=server.serve_forever, kwargs={"poll_interval": 0.01}, daemon=True).start()
         try:
             yield server.server_address[1]
         finally:
@@ -168,7 +171,7 @@ class Machine:
         return {self.answer(line, headers) for line in (f"GET http://{target}/", f"CONNECT {target}")}
 
     def wait_for(self, status: int, login: Login, host: str = SHOP) -> None:
-        """squid remembers a verdict for two seconds."""
+        """Waits until the login gets this status, because squid remembers an earlier verdict for two seconds."""
         wait_for(f"{status} for {login.user} at {host}", lambda: self.statuses(login, host) == {status})
 
     def put(self, body: Any) -> tuple[int, str]:
@@ -202,7 +205,7 @@ def receipt(serial: int) -> tuple[int, str]:
 
 
 def is_closed(connection: socket.socket) -> bool:
-    """Reads all that has arrived."""
+    """Whether the other side has closed the connection. It discards all data that has arrived."""
     connection.setblocking(False)
     try:
         while connection.recv(65536):
@@ -317,6 +320,7 @@ def test_every_binding_works_before_the_first_list(machine: Machine) -> None:
 
 
 def test_a_binding_works_if_it_is_live_or_newer_than_the_list(machine: Machine) -> None:
+    # The tokens below are offsets from this large one. The offset `1 - floor` gives the very old token 1.
     floor = 1798801000000000
     machine.send_list(floor + 7, (floor + 3, floor + 6))
     for token, status in {3: 200, 4: 407, 6: 200, 7: 407, 8: 200, 1 - floor: 407}.items():
@@ -471,6 +475,7 @@ def test_a_bad_list_is_refused_with_a_reason_and_changes_nothing(machine: Machin
         (403, signed_list(KEY, text) + b"\n"),
         (403, f"{sign(KEY, 'serial', text)}\n{text}".encode()),
         (403, f"\n{text}".encode()),
+        # The signature's line adds 65 bytes, so this body is one byte too large.
         (413, signed_list(KEY, text.ljust(MAX_LIST_BYTES - 64))),
         *((400, signed_list(KEY, each)) for each in invalid),
     ]
@@ -545,9 +550,11 @@ def test_a_verdict_that_expires_while_squid_waits_for_dns_still_counts(request: 
             answered = set()
             while not answered or answered != seen:
                 query, sender = dns.recvfrom(512)
+                # The question follows the header of 12 bytes: a name that ends with a zero, then its type and class.
                 question = query[12 : query.index(0, 12) + 5]
                 if question in seen:
                     wants_ipv4 = question.endswith(b"\0\1\0\1")
+                    # An A record with 127.0.0.1. The question for IPv6 gets an empty answer.
                     record = bytes.fromhex("c00c 0001 0001 0000003c 0004 7f000001") if wants_ipv4 else b""
                     counts = bytes.fromhex(f"8180 0001 {wants_ipv4:04} 0000 0000")
                     dns.sendto(query[:2] + counts + question + record, sender)
@@ -617,6 +624,7 @@ def test_a_damaged_list_admits_only_probes_until_the_next_one(squid: Machine) ->
 
 @needs_squid
 def test_the_log_has_binding_host_and_bytes_but_no_secret(squid: Machine) -> None:
+    """The columns are: time, duration, client, the Proxy's UID, token, host, status, bytes sent and bytes received."""
     squid.send_list(3, (2, 3))
     assert squid.statuses(Login(lease(2).user, "wrong")) == {407}
     assert squid.answer(f"GET http://{NEWS}:{squid.site_port}/", lease(1).headers()) == 407
@@ -645,6 +653,7 @@ def test_the_log_keeps_the_newest_lines_within_its_space() -> None:
     with running_squid("--log-bytes", "8000") as squid:
         for token in range(1, 201):
             assert squid.answer(f"GET http://{SHOP}:{squid.site_port}/", lease(token).headers()) == 200
+        # The fifth column of a line is its token.
         wait_for("the last line", lambda: any(line[4] == "200" for line in squid.server.log()))
         text = "".join(file.read_text() for file in squid.server.log_file.parent.iterdir())
     assert 6000 < len(text) <= 8000
@@ -736,4 +745,4 @@ def test_the_template_fits_ec2_with_64_networks() -> None:
     }
     template = (REPOSITORY / "config/cloud-init/squid-per-lease.yaml").read_text()
     rendered = re.sub(r"\{\{proxy\.(\w+)\}\}", lambda placeholder: values[placeholder[1]], template)
-    assert len(rendered.encode()) <= 16 * 1024
+    assert len(rendered.encode()) <= 16 * 1024, "EC2's limit for user data"

@@ -1,4 +1,8 @@
-"""Clients and arguments with which a request could leave without a proxy."""
+"""Tests clients and arguments with which a request could leave without a proxy, and so show the crawler's address.
+
+Our adapters must either refuse them with a `ConfigurationError`, or use the lease all the same. `shop` is a fake site
+that records where each request came from, and EXITS are the addresses of the proxies.
+"""
 
 import asyncio
 
@@ -77,5 +81,5 @@ def test_no_proxy_and_redirects_do_not_bypass_the_lease(web, shop, monkeypatch):
         assert requests.get(shop.http, proxies=proxy.requests).ok
     with httpx.Client(transport=LeaseTransport("six"), mounts={"http://": None}, follow_redirects=True) as client:
         assert client.get(shop.http).is_success
-    assert len(other.visits) == 3
+    assert len(other.visits) == 3, "each of the three clients has followed the redirect"
     assert {*shop.addresses(), *other.addresses()} <= set(EXITS)

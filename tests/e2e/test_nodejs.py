@@ -26,6 +26,7 @@ from crawl_leases import lease
 
 pytestmark = [pytest.mark.group("node"), pytest.mark.needs("npm")]
 
+#: The guide's first block starts the forwarder, and the others are programs.
 (_, _, START), *BLOCKS = code_blocks(REPOSITORY / "docs/crawlers/nodejs.md")
 FETCH = 'import { leaseFetch } from "crawl-leases/fetch";'
 CRAWLEE = 'import { leaseCrawler } from "crawl-leases/crawlee";'
@@ -132,6 +133,7 @@ def test_the_package_has_types_and_the_version_of_the_workspace_and_can_be_requi
 
 
 def test_mistakes_are_named_with_a_remedy(shop):
+    # The site stands in for a forwarder of an old release, which does not know turns.
     old = "InvalidRequest: px.invalid has only POST /report and POST /rotate"
     shop.policy = lambda _: (400, {"Proxy-Status": f'kubectl-px; error=http_request_error; details="{old}"'}, old)
     text = """
@@ -281,7 +283,7 @@ def test_a_page_starts_anew_when_its_turn_is_forgotten_but_not_for_ever(shop):
 
     shop.policy = policy
     run(shop.http, FETCH + "assert.equal((await leaseFetch()(site)).status, 403);", site=shop.http)
-    assert sum(visit.method == "GET" for visit in shop.visits) == 11
+    assert sum(visit.method == "GET" for visit in shop.visits) == 11, "the first attempt and ten new starts"
 
 
 def test_crawlee_waits_for_an_exit_for_longer_than_its_timeouts(shop):
@@ -477,7 +479,7 @@ def test_crawlee_and_scrapy_share_a_rate_and_a_ban(web, shop, tmp_path):
     done = tmp_path / "done"
     urls = pages(shop.https, 20, "scrapy")
     pool = {"both": (web.static[:3], {"maxLeases": 2})}
-    with pools(web, pool), connect("both") as forwarder, Bucket(1, 2).guarding(shop):
+    with pools(web, pool), connect("both") as forwarder, Bucket(rate=1, burst=2).guarding(shop):
         limit = shop.policy
         shop.policy = lambda visit: FORBIDDEN if visit.address == banned else limit(visit)
         with started(forwarder, CHEERIO + text, site=shop.https, done=str(done)):

@@ -45,7 +45,7 @@ WARNINGS = """
     process.on("warning", ({ name, message }) => name === "LeaseWarning" && warnings.push(message));
     // A slow crawl also gets the line of each minute, which begins with its speed.
     const warned = () => new Promise(setImmediate).then(() => warnings.filter((it) => !it.includes(" pages/s")));"""
-each_library = pytest.mark.parametrize("loader", [WARNINGS + it for it in LOADERS.values()], ids=LOADERS)
+each_library = pytest.mark.parametrize("loader", [WARNINGS + loader for loader in LOADERS.values()], ids=LOADERS)
 
 
 @each_library
@@ -78,7 +78,7 @@ def test_if_every_exit_is_challenged_one_warning_says_so_and_pages_fail_quickly(
         assert.match((await warned()).join("\\n"), /^.*kasada.*every exit.*Only a browser.*$/);"""
     with connect("six") as forwarder:
         run(forwarder, loader + text, urls=pages(shop.https, 200))
-    assert len(shop.visits) <= 400
+    assert len(shop.visits) <= 400, "at most two attempts a page"
     assert cooldowns(shop) == set()
 
 
@@ -103,7 +103,7 @@ def test_if_every_exit_is_blocked_a_client_of_plain_http_gets_marked_pages(shop,
 
     with connect("six") as forwarder, ThreadPoolExecutor(16) as threads:
         assert set(threads.map(get, pages(shop.http, 200))) == {"imperva"}
-    assert len(shop.visits) <= 400
+    assert len(shop.visits) <= 400, "at most two attempts a page"
     assert cooldowns(shop) == set()
     (warning,) = [line for line in capfd.readouterr().err.splitlines() if shop.host in line]
     assert "(imperva) through every exit" in warning
@@ -118,7 +118,7 @@ def test_a_session_gets_a_challenge_at_once_and_keeps_its_exit(shop, loader, cap
         assert.match((await warned()).join("\\n"), /^.*your program gets this page.*$/);"""
     with connect("six") as forwarder:
         run(forwarder, loader + text, urls=pages(shop.https, 8), site=shop.https)
-    assert len(shop.visits) == 9
+    assert len(shop.visits) == 9, "none of the nine requests was retried"
     assert len(shop.addresses()) == 1
     assert cooldowns(shop) == set()
     assert "pages failed" not in capfd.readouterr().err
@@ -186,6 +186,7 @@ def test_an_unknown_block_causes_a_warning_with_a_rule_that_works(shop, answer, 
     def policy(visit):
         if visit.path.startswith("/wall"):
             return 200, {}, "The wall"
+        # Each good page has a text of its own: the digits of its path, written as letters.
         words = "".join(chr(ord("k") + int(digit)) for digit in visit.path if digit.isdigit())
         return answer if visit.address == shop.addresses()[0] else (200, {}, f"Hello, {words}.")
 
@@ -200,4 +201,5 @@ def test_an_unknown_block_causes_a_warning_with_a_rule_that_works(shop, answer, 
         run(forwarder, WARNINGS + LOADERS["fetch"] + text, urls=pages(shop.https, 80))
     errors = capfd.readouterr().err
     assert "may be block pages" in errors
-    assert ("If your crawl logs in" in errors) == (answer[0] != 418)
+    status, _, _ = answer
+    assert ("If your crawl logs in" in errors) == (status != 418)

@@ -1,4 +1,8 @@
-"""The npm package meets failures of proxies, hosts, exits and pages."""
+"""Tests what the npm package does and logs when proxies, hosts, exits or single pages fail.
+
+Each test runs a small JavaScript program through a forwarder. `shop` is a fake site. A hop is the request for the
+target of a redirect, and a fallback pool gets the pages that the first pool is refused.
+"""
 
 from collections import Counter
 
@@ -120,7 +124,7 @@ def test_the_pages_of_a_dead_host_fail_with_the_answer_of_the_proxy(shop, loader
     text = "for (const result of await load(urls)) assert.match(result, /the proxy answers 503 Status/);"
     with connect("six") as forwarder:
         run(forwarder, loader + text, urls=pages(shop.https, 40))
-    assert shop.proxy_errors <= 2 * 40
+    assert shop.proxy_errors <= 2 * 40, "at most two attempts a page"
     assert cooldowns(shop) == set()
 
 
@@ -137,8 +141,9 @@ def test_a_redirect_to_a_refusal_counts_against_the_exit_that_was_redirected(sho
     with connect("six") as forwarder:
         run(forwarder, loader + ALL_PAGES_COME, urls=pages(shop.https, 30))
     redirects = [visit for visit in shop.visits if visit.was_refused and not visit.path.startswith("/sorry")]
-    # Each hop has three retries.
-    assert sum(visit.path.startswith("/sorry") for visit in shop.visits) / 4 <= len(redirects) < 15
+    # Each redirect leads to at most four requests for /sorry: the hop and its three retries.
+    hops = sum(visit.path.startswith("/sorry") for visit in shop.visits)
+    assert hops / 4 <= len(redirects) < 15
     assert cooldowns(shop) <= {shop.addresses()[0]}
 
 
@@ -168,6 +173,7 @@ def test_pages_that_wait_for_a_budget_hold_up_no_others(web, shop, loader):
     urls = [shop.https, *pages(shop.https, 4, "forbidden"), *pages(shop.https, 10, "good")]
     shop.page = PAGE
     with two_pools(web, budgetPerDay="0.01") as pool, connect(pool.cheap, "--wait=1s") as forwarder:
+        # This one page uses up the fallback pool's budget.
         with LeaseSession(pool.dear) as session:
             session.get(shop.http)
         shop.visits.clear()
@@ -177,6 +183,7 @@ def test_pages_that_wait_for_a_budget_hold_up_no_others(web, shop, loader):
             while "good\n" not in seen or "budgetPerDay" not in seen:
                 seen += next(lines).decode()
             set_budget(pool, "100")
+    # A forbidden page gets two attempts through the fallback pool, after at most six through the cheap one.
     assert set(Counter(paid_paths(shop)).values()) == {2}
     assert len(requests_for(shop, "/forbidden/0")) <= 6 + 2
 

@@ -1,4 +1,7 @@
-"""The log of a crawl in Node.js names what limits its speed."""
+"""Tests that the log of the npm package names what limits a crawl's speed, and gives the advice that fits.
+
+The limit may be an option, a full pool or the site's rate. `shop` is a fake site, and the pool `six` has six slots.
+"""
 
 import pytest
 from crawling.limits import Bucket
@@ -69,7 +72,7 @@ def test_named_sessions_that_wait_for_each_other_are_told_why(web, shop, capfd):
 
 
 def test_a_rate_that_another_crawl_has_caused_is_explained(shop, crawl):
-    with Bucket(3, 3).guarding(shop):
+    with Bucket(rate=3, burst=3).guarding(shop):
         assert "another crawl" not in crawl(pages(shop.http, 300))
     shop.policy = lambda visit: None
     assert "learned from another crawl of this namespace" in crawl(pages(shop.http, 60))

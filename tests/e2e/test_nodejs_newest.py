@@ -1,4 +1,7 @@
-"""The quicker tests of the npm package again, on the newest LTS of Node.js and with the newest undici and Puppeteer."""
+"""Runs the quicker tests of the npm package again, on the newest LTS of Node.js, with the newest undici and Puppeteer.
+
+pytest collects the imported tests as tests of this module, so the fixture `newest` applies to them.
+"""
 
 import json
 import os

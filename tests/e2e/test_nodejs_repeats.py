@@ -65,7 +65,10 @@ STAND_IN = """
 
 
 def require_cookie(shop, status, pages_per_cookie=1000):
-    """The site refuses a request that lacks its present cookie, and sets that."""
+    """Makes the site refuse a request that lacks its present cookie, and set the cookie in the refusal.
+
+    The cookie changes whenever the site has served `pages_per_cookie` pages.
+    """
 
     def policy(visit):
         served_pages = sum(not earlier.was_refused for earlier in shop.visits[:-1])
@@ -82,9 +85,9 @@ def require_nonce(shop):
 
     def policy(visit):
         earlier = shop.visits[:-1]
-        if any(it.headers["x-nonce"] == visit.headers["x-nonce"] for it in earlier):
+        if any(other.headers["x-nonce"] == visit.headers["x-nonce"] for other in earlier):
             return FORBIDDEN
-        is_first = not any(it.path == visit.path for it in earlier)
+        is_first = not any(other.path == visit.path for other in earlier)
         return (500, {}, "Oops") if is_first and visit.path.endswith(("4", "9")) else None
 
     shop.policy = policy

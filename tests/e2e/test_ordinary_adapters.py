@@ -17,7 +17,7 @@ from test_browsers import launch_arguments
 
 METHODS = ["GET", "POST", "PUT"]
 PACKED = gzip.compress(random.Random(1).randbytes(300_000), mtime=0)
-LINKS = "".join(f'<a class="plain" href="{it}">link</a>' for it in ("/item/1", "/item/2", "/missing", "/private"))
+LINKS = "".join(f'<a class="plain" href="{path}">link</a>' for path in ("/item/1", "/item/2", "/missing", "/private"))
 PAGES = {
     "/catalogue": f'<html>{LINKS}<a href="/moved/301/item/3">old link</a></html>',
     "/private": "private",
@@ -82,9 +82,10 @@ def routes(shop):
         return {
             "method": request.method,
             "values": request.values.to_dict(flat=False),
-            "files": {name: [it.filename, sha256(it.read()).hexdigest()] for name, it in request.files.items()},
+            "files": {name: [file.filename, sha256(file.read()).hexdigest()] for name, file in request.files.items()},
             "body": sha256(request.get_data()).hexdigest(),
-            "headers": {name: it.partition("boundary=")[0] for name, it in request.headers if name != "Host"},
+            # The host and a form's random boundary differ between the two runs.
+            "headers": {name: value.partition("boundary=")[0] for name, value in request.headers if name != "Host"},
         }
 
 

@@ -146,7 +146,9 @@ def test_a_program_gets_the_same_results_in_node(web, program, condition):
     compare(web, program, condition)
 
 
-@pytest.mark.parametrize("program", [it for it in PROGRAMS if "fetch" in it.command], ids=lambda it: it.command)
+@pytest.mark.parametrize(
+    "program", [program for program in PROGRAMS if "fetch" in program.command], ids=lambda program: program.command
+)
 def test_the_oldest_undici_gets_the_same_results_in_node(web, program, monkeypatch):
     monkeypatch.setenv("TEST_NODE_PACKAGES", json.dumps({"undici": "undici-oldest"}))
     compare(web, program, Condition.HEALTHY)

@@ -1,4 +1,7 @@
-"""Crawls while a server is down."""
+"""Tests that crawlers wait, say why, and lose no page while lease-apiserver or kube-apiserver is down.
+
+The tests of long outages exist only with `make test-outage`, which sets their length in TEST_OUTAGE_SECONDS.
+"""
 
 import os
 import signal
@@ -28,13 +31,13 @@ def test_crawlers_that_start_in_an_outage_say_so_and_wait_until_ctrl_c(shop, tmp
     assert len(shop.visits) == 1
 
 
-# `make test-outage` sets the variable.
 if OUTAGE_SECONDS:
 
     @pytest.mark.parametrize(("server", "pace"), [("lease-apiserver", True), ("kube-apiserver", False)])
     def test_a_long_outage_loses_no_page_and_no_ban(server, pace, web, shop, tmp_path):
         """The leases have their default TTL, so they expire meanwhile. With pacing, only the server finds bans."""
         shop.delay = 1
+        # These pages belong to another site, so they need new leases, which nobody can get during the outage.
         later = pages(web.site().https, 20)
         urls = pages(shop.http, 100)
         queue = "scrapy.pqueues.ScrapyPriorityQueue"

@@ -22,6 +22,7 @@ from crawl_leases.requests import LeaseSession
 WITH_COOKIE = (200, {"Set-Cookie": "visitor=1"}, "Hello")
 ENVIRONMENT = os.environ | {"PYTHONPATH": os.pathsep.join(sys.path)}
 ONE_PAGE = "import sys, crawl_leases.requests as adapter; adapter.LeaseSession('one').get(sys.argv[1])"
+#: A program with two worker processes. Its arguments are a URL, the start method, and "join" or "terminate".
 WORKERS = """
 import multiprocessing, sys
 from crawl_leases.requests import LeaseSession
@@ -52,6 +53,7 @@ def test_more_sessions_than_exits_share_leases_and_no_login_moves(shop, caplog):
                 else:
                     session.close()
         wait_for("the release of the leases that nobody shares", lambda: len(objects("proxyleases")) == 4)
+    # Each session has its own path, so ten pairs mean that none has changed its exit.
     assert len({(visit.path, visit.address) for visit in shop.visits}) == 10
     assert caplog.text.count("session=") == 1
 
@@ -102,7 +104,7 @@ def test_sessions_without_cookies_share_a_lease_and_still_give_way_to_others(sho
         loops = [threads.submit(loop, path) for path in ("/a", "/b", "/c")]
         wait_for("requests side by side", lambda: len({visit.path for visit in shop.visits[-3:]}) == 3)
         subprocess.run([sys.executable, "-c", ONE_PAGE, shop.http], env=ENVIRONMENT, check=True, timeout=120)
-    assert [it.exception() for it in loops] == 3 * [None]
+    assert [future.exception() for future in loops] == 3 * [None]
 
 
 @pytest.mark.group("more-crawls")

@@ -1,4 +1,8 @@
-"""Crawls of sites with rate limits, ceilings and blocks. The benchmark `rate-limit` has the lower bounds on speed."""
+"""Tests crawls of sites that have a rate limit, or that a ProxySite gives a ceiling or blocks.
+
+`shop` is a fake site. Some tests put a real nginx or HAProxy in front of it. They do not check that a crawl is fast
+enough, which the benchmark `rate-limit` does.
+"""
 
 import itertools
 from contextlib import ExitStack
@@ -45,11 +49,11 @@ NEEDS_HAPROXY = pytest.mark.needs("haproxy")
 @pytest.mark.parametrize(
     ("limiter", "most_refused"),
     [
-        pytest.param(Nginx(2, 2, status=429), 20, id="nginx-429", marks=NEEDS_NGINX),
-        pytest.param(Nginx(2, 2), 80, id="nginx-503", marks=NEEDS_NGINX),
-        pytest.param(Haproxy(4, 2), 80, id="haproxy-deny", marks=NEEDS_HAPROXY),
+        pytest.param(Nginx(rate=2, burst=2, status=429), 20, id="nginx-429", marks=NEEDS_NGINX),
+        pytest.param(Nginx(rate=2, burst=2), 80, id="nginx-503", marks=NEEDS_NGINX),
+        pytest.param(Haproxy(count=4, seconds=2), 80, id="haproxy-deny", marks=NEEDS_HAPROXY),
         # Cut connections count as refusals only once most exits have had three in a row. That takes about 50 requests.
-        pytest.param(Haproxy(4, 2, "reject"), 120, id="haproxy-reject", marks=NEEDS_HAPROXY),
+        pytest.param(Haproxy(count=4, seconds=2, action="reject"), 120, id="haproxy-reject", marks=NEEDS_HAPROXY),
     ],
 )
 def test_an_unchanged_spider_crawls_a_site_behind_a_limiter_and_kubectl_shows_its_rate(
@@ -82,7 +86,7 @@ def test_an_unchanged_spider_crawls_a_site_behind_a_limiter_and_kubectl_shows_it
 @pytest.mark.needs("nginx")
 def test_no_page_is_lost_while_nginx_refuses_every_second_request(shop):
     shop.delay = 0.5
-    limiter = Nginx(1)
+    limiter = Nginx(rate=1)
     apply_site(shop, maxRequestsPerSecondPerExit=1.6)
     with limiter.guarding(shop) as url, Crawler("requests", url, pool="six") as crawler:
         wait_for("the rate of the site", lambda: 0 < site_status(shop).get("learnedRequestsPerSecond", 0) <= 1)

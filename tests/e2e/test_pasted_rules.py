@@ -53,6 +53,7 @@ def good_paths(shop):
 @each_library
 def test_an_adapter_prints_a_rule_that_gets_all_pages(shop, caplog, monkeypatch, library, block):
     def use_rule(rule):
+        """Replaces the rules that `client` gives to the adapters."""
         monkeypatch.setattr(test_adapters, "captcha", rule)
         monkeypatch.setattr(test_adapters, "async_captcha", rule)
 

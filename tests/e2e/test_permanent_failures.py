@@ -83,6 +83,8 @@ def test_a_402_belongs_to_its_page_in_node(shop, options, capfd):
 
 @pytest.mark.group("more-crawls")
 def test_a_used_link_is_no_evidence_against_an_exit(shop):
+    """Each link works only once, so the control request that repeats /link1 is refused although its exit is fine."""
+
     def policy(visit):
         is_used_link = "link" in visit.path and len(requests_for(shop, visit.path)) > 1
         return FORBIDDEN if is_used_link else None
@@ -90,12 +92,13 @@ def test_a_used_link_is_no_evidence_against_an_exit(shop):
     shop.policy = policy
     with LeaseSession("six") as session:
         assert [session.get(shop.http + path).status_code for path in ("/link1", "/crash", "/link2")] == [200, 500, 200]
-    assert len(requests_for(shop, "/crash")) == 6
+    assert len(requests_for(shop, "/crash")) == 6, "the first attempt and five retries"
 
 
 @pytest.mark.group("more-crawls")
 @pytest.mark.parametrize(("options", "status"), [({}, 503), ({"wait": 300}, 200)])
 def test_a_call_waits_for_a_new_host_with_503_only_if_it_is_asked_to(shop, options, status):
+    # The outage outlasts the first attempt and its five retries.
     shop.policy = lambda visit: UNAVAILABLE if len(shop.visits) <= 6 else None
     with LeaseSession("six", **options) as session:
         assert session.get(shop.http).status_code == status

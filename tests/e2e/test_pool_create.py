@@ -1,6 +1,7 @@
 """Tests `kubectl px pool create` with a gateway and with a price, and what the other commands say about such pools.
 
 A line is one entry in a vendor's list of proxies. A `Meter` stands in front of a proxy and counts its bytes.
+By default, an ordinary line has 20 slots, and a gateway has 1000.
 """
 
 import json
@@ -109,10 +110,11 @@ def test_three_commands_estimate_the_bytes_that_probes_really_use(web: Web, shop
         # Each proxy gets one probe, and one request without a password, which belongs to no account.
         wait_for("the tests for open proxies", lambda: len(meter.counts) == 6)
         assert meter.connections == 6
-        probes = sum(size for _, size in meter.counts.most_common(3))
-        real = probes * DAY_SECONDS / template("paid")["healthCheck"]["healthyIntervalSeconds"]
+        # The three largest connections are the probes.
+        probe_bytes = sum(size for _, size in meter.counts.most_common(3))
+        bytes_a_day = probe_bytes * DAY_SECONDS / template("paid")["healthCheck"]["healthyIntervalSeconds"]
         for text in output, px("doctor", "paid"), px("top"), px("top", "--by=site,pool"):
-            assert estimated_bytes(text, "paid") == pytest.approx(real, rel=0.05)
+            assert estimated_bytes(text, "paid") == pytest.approx(bytes_a_day, rel=0.05)
             assert "which costs 0.004" in text
             assert "kubectl patch" not in text
         assert json.loads(kubectl("px", "top", "--pool=paid", "-o", "json")) == []
@@ -132,7 +134,7 @@ def test_an_existing_pool_keeps_its_interval_until_the_advice_is_followed(web: W
 @pytest.mark.group("more-crawls")
 def test_errors_of_a_crawl_make_a_rarely_probed_pool_unhealthy(web: Web, shop: Site) -> None:
     def healthy() -> int:
-        return sum(bool(it["healthy"]) for it in endpoints("used-up"))
+        return sum(bool(member["healthy"]) for member in endpoints("used-up"))
 
     meter = Meter(web, web.sessions)
     with created_pool("used-up", meter.lines(30), "--price-per-gb=4", "--timeout=0"):

@@ -22,7 +22,8 @@ USED_UP += "Content-Length: 0\r\nConnection: close\r\n\r\n"
 QUOTED = "the proxy answered 407 TRAFFIC_EXHAUSTED (X-Error-Description: top up ***"
 #: An answer that is no complete response, so the client waits for more.
 HANG = "It sends no more than this."
-#: The number of refusals that a page gets, with its backoff, before any library would close an idle connection.
+#: A page waits through this many refusals before any library closes an idle connection by itself. If there are
+#: fewer, our client has closed it.
 MANY = 7
 REACTORLESS = {"TWISTED_REACTOR_ENABLED": False}
 POOL = {"CRAWL_LEASES_POOL": "vendor"}

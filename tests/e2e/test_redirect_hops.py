@@ -25,7 +25,7 @@ each_failure = pytest.mark.parametrize(("scheme", "status", "times"), [("https",
 
 
 def fail_behind_links(shop, status, times):
-    """/link/N leads to /file/N, whose first requests fail."""
+    """Makes /link/N redirect to /file/N, whose first `times` requests get this status."""
 
     def policy(visit):
         if visit.path.startswith("/link"):
@@ -46,7 +46,7 @@ def assert_only_hops_were_retried(shop, count, times):
 
 @pytest.mark.group("more-crawls", main=["requests-http-502-2", "requests-https-429-1"])
 @each_failure
-@pytest.mark.parametrize("library", [it for it in LIBRARIES if it != "crawlee"])
+@pytest.mark.parametrize("library", [name for name in LIBRARIES if name != "crawlee"])
 def test_an_adapter_retries_the_hop_through_the_exit_that_got_the_redirect(library, scheme, status, times, shop):
     fail_behind_links(shop, status, times)
     with client(library, "six") as fetch:
@@ -77,7 +77,7 @@ def test_the_hop_is_retried_in_node(library, scheme, status, times, shop):
 @pytest.mark.group("node")
 @pytest.mark.needs("npm")
 def test_a_hop_without_a_response_is_retried_alone_in_node(shop):
-    fail_behind_links(shop, 200, 0)
+    fail_behind_links(shop, status=200, times=0)
     requests = []
 
     def cut_second_request(exit):
@@ -94,10 +94,10 @@ def test_a_hop_without_a_response_is_retried_alone_in_node(shop):
 @pytest.mark.group("more-crawls")
 @pytest.mark.parametrize("status", [403, 429, 503])
 def test_a_session_adds_each_item_to_its_cart_once(status, shop):
-    fail_behind_links(shop, status, 1)
+    fail_behind_links(shop, status, times=1)
     with client("requests", "six", session=f"cart-{shop.host}") as fetch:
         assert [fetch(url) for url in [shop.https, *pages(shop.https, 3, "link")]] == [200] * 4
-    assert_only_hops_were_retried(shop, 3, 1)
+    assert_only_hops_were_retried(shop, count=3, times=1)
 
 
 def challenge_behind_links(shop):
@@ -187,7 +187,7 @@ def with_aiohttp(link, file):
 @pytest.mark.group("more-crawls")
 @pytest.mark.parametrize("follow", [with_requests, with_next_of_requests, with_curl_cffi, with_httpx, with_aiohttp])
 def test_a_program_that_follows_a_redirect_itself_gets_the_url_that_it_has_asked_for(follow, shop):
-    fail_behind_links(shop, 403, 100)
+    fail_behind_links(shop, status=403, times=100)
     assert str(follow(f"{shop.http}/link/0", f"{shop.http}/file/0")) == f"{shop.http}/file/0"
     assert len(requests_for(shop, "/link/0")) == 1
 

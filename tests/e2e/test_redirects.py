@@ -1,4 +1,7 @@
-"""Tests sites that ban an exit by redirecting it to a ban page. A hop is the request for the target of a redirect."""
+"""Tests sites that ban an exit by redirecting it to a ban page. A hop is the request for the target of a redirect.
+
+The fake site `shop` always answers /forbidden with 403, /captcha with a captcha, and /limited with 429.
+"""
 
 import asyncio
 
@@ -19,7 +22,7 @@ pytestmark = [pytest.mark.group("more-crawls"), pytest.mark.filterwarnings("igno
 
 
 def ban_by_redirect(shop, location):
-    """Bans the first exit after its first page."""
+    """Redirects the first exit to `location` after its first page. `{}` in there stands for the requested path."""
 
     def policy(visit):
         is_banned = len(shop.visits) > 1 and visit.address == shop.addresses()[0]
@@ -202,7 +205,7 @@ def test_the_attempts_are_bounded_if_the_block_page_has_a_new_path_each_time(sho
         assert session.get(f"{shop.http}/page/0").ok
         shop.policy = lambda visit: visit.path == "/gone" and (302, {"Location": f"/forbidden/{len(shop.visits)}"}, "")
         assert session.get(f"{shop.http}/gone").status_code == 403
-    assert sum(visit.path == "/gone" for visit in shop.visits) == 3
+    assert sum(visit.path == "/gone" for visit in shop.visits) == 3, "the first attempt and two retries"
 
 
 def test_a_restart_follows_the_new_query_of_a_redirect(shop):

@@ -234,6 +234,7 @@ def test_a_released_recipe_for_a_browser_works(connected, pool, shop, recipe):
 def test_the_released_settings_for_java_work(forwarder, pool, recipe):
     forwarder.run_block("bash", "keytool -importcert -noprompt -file ca.crt -keystore trusted -storepass changeit")
     trust = "-Djavax.net.ssl.trustStore=trusted -Djavax.net.ssl.trustStorePassword=changeit"
+    # The recipe names the forwarder's default ports: 3128, and 3129 for clients that send no user name.
     ports = {"3128": forwarder.address.partition(":")[2], "3129": str(reserve_port())}
     text = re.sub("312[89]", lambda port: ports[port[0]], recipe.text)
     with forwarder.running(*CONNECT, pool, "--site", SITE, without_auth=f"127.0.0.1:{ports['3129']}"):
@@ -257,14 +258,16 @@ def test_a_released_worker_empties_its_queue_in_redis(forwarder, pool, tmp_path,
     def redis(*words):
         return subprocess.run(["redis-cli", "-p", port, *words], capture_output=True, text=True).stdout.split()
 
-    manifests = {(it["kind"], it["metadata"]["name"]): it for it in yaml.safe_load_all((RELEASED / name).read_text())}
+    documents = yaml.safe_load_all((RELEASED / name).read_text())
+    manifests = {(manifest["kind"], manifest["metadata"]["name"]): manifest for manifest in documents}
     (container,) = manifests["Deployment", "crawler"]["spec"]["template"]["spec"]["containers"]
     port = str(reserve_port())
     sidecar = f"127.0.0.1:{reserve_port()}"
     environment = forwarder.environment | {"QUEUE": f"127.0.0.1:{port}", "https_proxy": f"http://{sidecar}"}
     page, *refused = (f"https://{SITE}/{path}" for path in ("page", "forbidden", "limited"))
     command = [part.replace('LeaseSession("crawler"', f'LeaseSession("{pool}"') for part in container["command"]]
-    if command != container["command"]:
+    uses_our_adapter = command != container["command"]
+    if uses_our_adapter:
         # This worker would wait for more than a minute before it gives up a page that always gets 429.
         refused.pop()
     with (

@@ -62,7 +62,7 @@ def test_the_cookie_of_a_refusal_is_sent_back(library, status, shop, named):
     shop.policy = demand_cookie(status)
     with client(library, "six", deadline=DEADLINE) as fetch:
         assert [fetch(url) for url in pages(named, 3)] == [200] * 3
-    assert len(shop.visits) == 4
+    assert len(shop.visits) == 4, "three pages, and one refusal before the cookie was known"
     assert cooldowns(shop) == set()
 
 
@@ -109,7 +109,7 @@ def test_the_cookie_of_a_refusal_does_not_keep_the_crawl_on_one_exit(library, sh
 @pytest.mark.parametrize("library", ["requests", "own session", "httpx", "curl_cffi"])
 def test_a_retry_keeps_the_cookies_and_the_header_of_its_request(library, shop):
     def crash_once(visit):
-        is_first = sum(it.path == visit.path for it in shop.visits) == 1
+        is_first = sum(other.path == visit.path for other in shop.visits) == 1
         return (500, {"Set-Cookie": f"key={visit.path[1:]}; Path=/"}, "Oops") if is_first else None
 
     shop.policy = crash_once
@@ -124,8 +124,11 @@ def test_a_retry_keeps_the_cookies_and_the_header_of_its_request(library, shop):
         session.get(f"{shop.http}/b", headers={"Cookie": "explicit=1"})
         # This is what the library sends by itself with such a header, now that the jar has the cookie.
         session.get(f"{shop.http}/b", headers={"Cookie": "explicit=1"})
-    assert cookies_of(shop.visits[1]) == {"own=1", "key=a"}
-    assert shop.visits[3].headers["cookie"] == shop.visits[4].headers["cookie"]
+    retry_of_a = shop.visits[1]
+    retry_of_b = shop.visits[3]
+    new_request_for_b = shop.visits[4]
+    assert cookies_of(retry_of_a) == {"own=1", "key=a"}
+    assert retry_of_b.headers["cookie"] == new_request_for_b.headers["cookie"]
 
 
 def test_without_a_jar_in_reach_the_program_gets_a_new_cookie_once(shop):
@@ -143,10 +146,10 @@ def accept_each_nonce_once(shop):
         return [visit.headers["x-nonce"]] if "x-nonce" in visit.headers else parse_qs(urlsplit(visit.path).query)["n"]
 
     def policy(visit):
-        if len(nonces(visit)) > 1 or any(nonces(it) == nonces(visit) for it in shop.visits[:-1]):
+        if len(nonces(visit)) > 1 or any(nonces(earlier) == nonces(visit) for earlier in shop.visits[:-1]):
             return 403, {}, "This signature was used"
         path = urlsplit(visit.path).path
-        visits = sum(urlsplit(it.path).path == path for it in shop.visits)
+        visits = sum(urlsplit(other.path).path == path for other in shop.visits)
         return (500, {}, "Oops") if path[-1] in "13" and visits <= 2 else None
 
     shop.policy = policy
@@ -196,8 +199,9 @@ def test_async_clients_sign_each_attempt(shop):
         return await handler(sign_header(request))
 
     async def fetch():
-        async with httpx.AsyncClient(transport=AsyncLeaseTransport("six", deadline=DEADLINE), auth=sign_header) as it:
-            assert (await it.get(f"{shop.http}/page/1")).status_code == 200
+        transport = AsyncLeaseTransport("six", deadline=DEADLINE)
+        async with httpx.AsyncClient(transport=transport, auth=sign_header) as httpx_client:
+            assert (await httpx_client.get(f"{shop.http}/page/1")).status_code == 200
         leases = LeaseMiddleware("six", deadline=DEADLINE)
         async with lease_session(leases, middlewares=(leases, sign)) as session:
             assert (await session.get(f"{shop.http}/page/3")).status == 200
@@ -246,6 +250,7 @@ def test_digest_authentication_counts_on(library, shop):
     with session:
         auth = (httpx.DigestAuth if is_httpx else requests.auth.HTTPDigestAuth)("me", "secret")
         assert session.get(shop.http, auth=auth).status_code == 200
+    # `nc` counts the uses of the server's nonce, so the retry must have the next number.
     assert ["nc=00000002" in visit.headers["authorization"] for visit in shop.visits[1:]] == [False, True]
 
 

@@ -39,8 +39,9 @@ def short_visits(monkeypatch):
 
 
 def fetch(session, url, count=1):
-    """Fetches `count` pages in parallel, and checks them. Returns True, so that a wait can crawl on and then test
-    something.
+    """Fetches `count` pages in parallel, and checks that they succeed.
+
+    It returns True, so that `wait_for` can repeat `fetch(...) and CONDITION` until the condition holds.
     """
     with ThreadPoolExecutor(count) as threads:
         assert all(list(threads.map(session.get, pages(url, count))))
@@ -132,7 +133,7 @@ def test_a_crawl_that_rotates_finds_a_ban(shop):
     shop.policy = lambda visit: FORBIDDEN if visit.address == EXITS[3] else None
     shop.delay = 0.2
     with LeaseSession(POOL, max_leases=2) as session:
-        # If the server moves the lease away, it returns to the exit once a minute, so the cooldown takes two.
+        # If the server moves the lease away, it returns to the exit once a minute, so a cooldown needs two minutes.
         banned = wait_for("the cooldown", lambda: fetch(session, shop.http, 4) and cooldowns(shop), timeout=300)
         assert banned == {EXITS[3]}
 
@@ -172,7 +173,7 @@ def test_a_post_avoids_an_exit_on_trial_unless_no_other_is_free(
         session.get(shop.http)
         used = {shop.visits[-1].address}
         return bad in wait_for(
-            "the next exit", lambda: {it["status"]["exitIP"] for it in objects("proxyleases")} - used
+            "the next exit", lambda: {item["status"]["exitIP"] for item in objects("proxyleases")} - used
         )
 
     monkeypatch.setattr(rotation, "VISIT_REQUESTS", 1)

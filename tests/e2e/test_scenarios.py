@@ -1,5 +1,7 @@
-"""What a client does when it gets no proxy. Each scenario runs against the forwarder and against the Python client,
-because both implement the same rules."""
+"""Tests what a client does when it gets no proxy, because of a full pool, a cordon, a quota or an outage.
+
+Each scenario runs against the forwarder and against the Python client, because both implement the same rules.
+"""
 
 import itertools
 import time
@@ -60,9 +62,10 @@ def python_client(web, folder, site, wait, ttl):
                     return visit(site, proxy.url)
             except NoProxyAvailable as denial:
                 raise Refused(" ".join(denial.causes)) from denial
-        wanted = Wanted(pool, site.host, None, ("http",), ttl, 60, None, session)
+        wanted = Wanted(pool, site.host, selector=None, schemes=("http",), ttl=ttl, wait=60, name=None, session=session)
         deadline = time.monotonic() + wait
-        use = manager.acquire(wanted, None, lambda: time.monotonic() > deadline).result()
+        no_tried_exits = None
+        use = manager.acquire(wanted, no_tried_exits, lambda: time.monotonic() > deadline).result()
         if use is None:
             raise Refused(manager.obstacle(wanted))
         try:
@@ -78,8 +81,9 @@ def python_client(web, folder, site, wait, ttl):
 
 @pytest.fixture(params=[forwarder_client, python_client], ids=["forwarder", "python"])
 def start(request, web, shop, pool, tmp_path):
-    """Yields a function that starts a client. That returns `get(pool, session)`, which fetches a page and returns its
-    exit.
+    """Yields a function that starts the forwarder or the Python client.
+
+    The started client is a function `get(pool, session)`, which fetches a page and returns the exit that it has used.
     """
     with ExitStack() as clients:
 

@@ -1,4 +1,4 @@
-"""The middleware for Scrapy, with the spider of docs/crawlers/scrapy.md."""
+"""Tests our Scrapy middleware with the spider in examples/crawlers/spider.py, on both of Twisted's usual reactors."""
 
 import json
 import os
@@ -18,7 +18,7 @@ from crawling import REPOSITORY
     "reactor", ["twisted.internet.asyncioreactor.AsyncioSelectorReactor", "twisted.internet.epollreactor.EPollReactor"]
 )
 def test_a_spider_gets_all_pages_of_a_site_that_bans(leases: Leases, site: str, tmp_path: Path, reactor: str) -> None:
-    """An exit gets 60 of 101 pages, so the spider needs another one."""
+    """The site has 101 pages and bans an exit after 60, so a spider with one lease has to change its exit."""
     spider = str(REPOSITORY / "examples/crawlers/spider.py")
     command = [sys.executable, "-m", "scrapy", "runspider", spider, "-a", f"start={site}", "-O", "pages.json"]
     settings = ["-s", f"TWISTED_REACTOR={reactor}", "-s", "CRAWL_LEASES_MAX=1"]

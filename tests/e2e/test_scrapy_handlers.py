@@ -65,6 +65,7 @@ def test_an_unknown_named_handler_sends_only_requests_that_want_no_proxy(shop, t
 def test_the_login_of_the_lease_replaces_one_in_proxy_headers(shop, tmp_path):
     meta = {"proxy_headers": {"Proxy-Authorization": "Basic b2xkOm9sZA==", "X-Country": "de"}, "dont_retry": True}
     assert len(crawl(tmp_path, [(shop.http, meta), (shop.https, meta)]).parsed) == 2
+    # Over plain HTTP, the fake proxy passes the header on. Over HTTPS, it stays in the CONNECT.
     assert {visit.headers.get("x-country") for visit in shop.visits} == {"de", None}
 
 
@@ -105,7 +106,10 @@ def test_a_control_request_leaves_the_body_file_of_its_page_alone(shop, tmp_path
 
 
 def lose_name(folder, name):
-    """A crawl in this folder imports a copy of the client that looks for another name, as if the library lacked it."""
+    """Makes a crawl in this folder behave as if its library lacked this private name.
+
+    The crawl imports a copy of our client, in which the name is replaced with one that does not exist.
+    """
     copy = shutil.copytree(Path(crawl_leases.__file__).parent, folder / "crawl_leases")
     for file in copy.glob("_private/*.py"):
         file.write_text(re.sub(rf"\b{name}\b", f"{name}_of_old", file.read_text()))

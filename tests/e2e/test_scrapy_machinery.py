@@ -1,4 +1,8 @@
-"""Scrapy's stop, its filters, its retries and its limit on memory work as they do without our middleware."""
+"""Tests that Scrapy's stop, its filters, its retries and its limit on memory work as they do without our middleware.
+
+`shop` is a fake site. A job folder is Scrapy's JOBDIR, in which a stopped crawl saves its queue. A chain is a request
+with all the redirects that follow from it.
+"""
 
 import re
 import signal
@@ -149,5 +153,5 @@ def test_the_limit_on_memory_holds_while_another_site_waits(web, shop, tmp_path)
     with Run(tmp_path, pages(waiting.http, 50) + slow, CONCURRENT_REQUESTS=4, JOBDIR="job") as run:
         wait_for("the large pages", lambda: len(shop.visits) == len(urls), timeout=120)
         run.process.send_signal(signal.SIGINT)
-    # The limit is 5 MB, and the requests that have begun come on top.
+    # Scrapy's limit of 5 MB allows ten of these pages in callbacks, and the requests that have begun come on top.
     assert max(result["meta"]["in_callbacks"] for result in run.results.values()) <= 20

@@ -1,4 +1,7 @@
-"""Some crawls again, with the oldest Scrapy that the package declares."""
+"""Runs some of the Scrapy tests again, with the oldest Scrapy that our package supports.
+
+pytest collects the imported tests as tests of this module, so the fixture `oldest` applies to them.
+"""
 
 import subprocess
 

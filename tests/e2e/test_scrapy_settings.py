@@ -23,6 +23,7 @@ def test_the_settings_of_a_slot_apply_to_each_exit(web, shop, tmp_path):
     shop.policy = lambda visit: (403, {}, "Once") if len(shop.visits) == 1 else None
     middlewares = {**MIDDLEWARE, "crawling.spider.ReadsSlot": 800}
     run = crawl(tmp_path, urls, DOWNLOAD_SLOTS=slots, DOWNLOADER_MIDDLEWARES=middlewares)
+    # The third site has no slot in the settings, so it gets Scrapy's defaults.
     for urls, delay, concurrency in ((by_host, 0.02, 1), (own, 0.03, 2), (other, 0, 8)):
         assert [run.results[url]["meta"]["slot"] for url in urls] == [[delay, concurrency]] * 5
     assert {run.results[url]["meta"]["download_slot"] for url in own} == {"gentle"}
@@ -58,6 +59,7 @@ def test_pages_that_wait_hold_up_no_others_and_stay_in_the_scheduler(web, shop, 
         wait_for("the good pages", lambda: run.parsed == set(good), timeout=45)
         run.process.send_signal(signal.SIGINT)
     counts = [run.results[url]["meta"]["counts"] for url in good]
+    # Waiting pages do not count towards CONCURRENT_REQUESTS, but few of the 1,500 may leave the scheduler.
     assert 4 < max(active for active, _ in counts) < 100
     assert max(downloading for _, downloading in counts) <= 4
 

@@ -1,5 +1,4 @@
-"""Runs a few short cases of the benchmark `failures`, in which a seed draws a client and the failures of a site and its
-proxies.
+"""Runs a few short cases of the benchmark `failures`. A seed draws each case's client, and how site and proxies fail.
 
 A gate is a check that our client's crawl must pass, often in comparison with a simple round robin. These tests
 leave out the gates about time. To look into a failure, run its seed alone:
@@ -66,6 +65,7 @@ def test_twenty_seeds_cover_each_gate_for_blocks_with_each_client() -> None:
 
 @pytest.mark.parametrize(("first", "count", "expected"), [(0, 60, 3), (1007, 60, 3), (123456, 75, len(CLIENTS))])
 def test_a_run_of_seeds_covers_each_gate_with_each_client(first: int, count: int, expected: int) -> None:
+    """Each kind of case must occur with the first `expected` clients. Low seeds draw only three of the clients."""
     cases = [draw(seed) for seed in range(first, first + count)]
     rows = {
         "flaky": lambda case: case.flakiness and case.exits >= 4 and not case.site_traits,

@@ -1,4 +1,7 @@
-"""Labels select proxies wherever a pool does. These proxies belong to no pool."""
+"""Tests that every client, and `kubectl px why`, can choose proxies by their labels instead of by a pool.
+
+The two proxies here belong to no pool, and have the labels `country=eu` and `country=us`.
+"""
 
 import subprocess
 from collections.abc import Iterator
@@ -46,7 +49,7 @@ def proxies(web: Web) -> Iterator[None]:
 
 
 def assert_countries(shop: Site, count: int) -> None:
-    """Each path begins with the country that its request has asked for."""
+    """Checks that there were `count` requests, each through the exit of the country with which its path begins."""
     visits = [visit for visit in shop.visits if visit.path != "/favicon.ico"]
     assert len(visits) == count
     assert [visit.address for visit in visits] == [EXIT_OF[visit.path.split("/")[1]] for visit in visits]
@@ -54,7 +57,7 @@ def assert_countries(shop: Site, count: int) -> None:
 
 def test_each_adapter_gets_its_country(shop: Site) -> None:
     for library in LIBRARIES:
-        with client(library, None, selector={"country": "us"}) as fetch:
+        with client(library, pool=None, selector={"country": "us"}) as fetch:
             assert fetch(f"{shop.http}/us/{library[-4:]}") == 200
     assert_countries(shop, len(LIBRARIES))
 

@@ -1,4 +1,8 @@
-"""The hosts of a domain borrow each other's idle leases, because a proxy has only one lease for each domain."""
+"""Tests crawls of many hosts of one domain, such as h0.shop.com and h1.shop.com.
+
+By default, a proxy allows only one lease for each domain. So the client lets a host borrow the idle lease of another
+host, instead of taking a new lease for each page.
+"""
 
 import uuid
 from contextlib import contextmanager
@@ -36,7 +40,7 @@ def test_most_pages_need_no_lease_of_their_own(web, hosts, caplog):
         assert {session.get(f"http://{host}/").status_code for host in 10 * hosts} == {200}
     # The debug log has such a line whenever a lease gets an exit.
     leases_taken = sum(" has Exit(" in line for line in caplog.messages)
-    assert 0 < leases_taken < 30
+    assert 0 < leases_taken < 30, "far fewer leases than the 120 pages"
     assert "None of them has a problem" in caplog.text
 
 

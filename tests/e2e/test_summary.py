@@ -1,4 +1,7 @@
-"""The summary of a site in `kubectl px why` and `kubectl px top`, with the permissions of a crawler."""
+"""Tests how `kubectl px why` and `kubectl px top` sum up a crawl, for a user with only a crawler's permissions.
+
+A crawl has a state, such as `Healthy`, and a verdict, which is the sentence that explains the state.
+"""
 
 import json
 import subprocess
@@ -36,7 +39,7 @@ def test_a_healthy_crawl_gets_no_advice_and_its_bans_are_no_rate_limit(shop: Sit
         why = px("why", "six", f"--site={shop.host}")
         assert why.startswith(verdict)
         assert "raise" not in why
-        assert why.count("\nsix-") == 6
+        assert why.count("\nsix-") == 6, "a line for each proxy of the pool"
 
         shop.policy = lambda visit: FORBIDDEN if visit.address in EXITS[:4] else None
         verdict = str(wait_for_state(shop, "MostlyBanned")["verdict"])

@@ -1,4 +1,7 @@
-"""Follows docs/fleet/two-clouds.md and Hetzner's page on the fake clouds, and combines the pages of all providers."""
+"""Runs the commands of docs/fleet/two-clouds.md and of the pages in docs/providers against fake clouds.
+
+`block(PAGE, TEXT)` is the code block of a page that contains TEXT. The doctor is `kubectl px doctor`.
+"""
 
 import json
 import os
@@ -36,7 +39,7 @@ def administrator(tmp_path: Path) -> Administrator:
 
 @contextmanager
 def fake_cloud(*flags: str) -> Iterator[str]:
-    """Yields the URL of its API."""
+    """Runs a fake cloud, which is Hetzner's unless a flag names another one, and yields the URL of its API."""
     with subprocess.Popen(["fake-hetzner", "--proxy-port=3128", *flags], stdout=subprocess.PIPE, text=True) as fake:
         try:
             assert fake.stdout
@@ -292,7 +295,9 @@ def test_after_the_steps_of_all_providers_each_one_finds_its_own_credentials(adm
     (secret_name,) = secret_names - {None}
     secret = administrator.get(f"secret {secret_name} -n proxy-operator")["data"]
     contents = {f"{CREDENTIALS_FOLDER}/{key}": b64decode(value).decode() for key, value in secret.items()}
-    assert {cloud: contents[file] for cloud, file in credentials_files(samples).items()} == {c: c for c in CLOUDS}
+    # The credentials of each cloud are just its name.
+    found = {cloud: contents[file] for cloud, file in credentials_files(samples).items()}
+    assert found == {cloud: cloud for cloud in CLOUDS}
     assert credentials_files(providers).items() <= credentials_files(samples).items()
     (administrator.folder / "my-values.yaml").write_text(json.dumps({"providers": providers}))
     assert "providers.yaml" in administrator.run(RENDER)

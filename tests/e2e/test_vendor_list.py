@@ -1,4 +1,4 @@
-"""A crawl through a pool that downloads its list from a vendor."""
+"""Tests that a pool which downloads its list from a vendor keeps its proxies while the vendor serves bad lists."""
 
 import json
 
@@ -27,6 +27,7 @@ def test_a_crawl_loses_no_page_while_the_vendor_serves_errors(web, shop, tmp_pat
 
     vendor.policy = serve_list
     billing = f"https://{vendor.host}:9"
+    # All three come with status 200: two errors whose URL looks like a proxy, and a list that is cut short.
     errors = [
         json.dumps({"error": "key expired", "url": billing}),
         proxies[0],

@@ -63,15 +63,16 @@ case $cloud in
     *) fail "usage: cloud-smoke.sh ec2|digitalocean|gcp|hetzner" ;;
 esac
 
-# Exists while there may be an instance, and has the time of its creation.
+# This file exists while there may be an instance, and contains the time of the instance's creation.
 readonly created=$dir/created
 
+# Runs at every exit: deletes the instance, prints its cost, and stops the servers.
 finish() {
     local status=$? seconds
     # Another Ctrl-C must not stop the deletion.
     trap '' INT TERM HUP
     set +e
-    # The logs would bury the remedy for an account.
+    # After an error of the cloud account, the logs would only hide the message that says how to mend it.
     if [ "$status" -ne 0 ] && [ -z "${account_error:-}" ]; then
         show_logs
     fi

@@ -3,7 +3,8 @@
 
     scripted-prometheus.py PORT FILE
 
-The file has the load. While it does not exist, all queries fail.
+FILE contains the number with which the query for the load is answered. The queries for the age of the data and for
+`up` always get a healthy answer. While the file does not exist, all queries fail.
 """
 
 import json

@@ -28,6 +28,7 @@ PAGES = ["README.md", "docs/start/tutorial.md"]
 #: The registrable domain of the site in these pages. The demo itself crawls another one.
 SITE = "example.com"
 FORWARDER_PORT = 3128
+#: The most lines that the demo may print after its servers have started.
 MAX_LINES_OF_STORY = 70
 #: The longest wait, which only a broken test reaches.
 DEADLINE_SECONDS = 600
@@ -57,7 +58,7 @@ def code_blocks(language: str) -> list[str]:
 
 
 def run_demo(block: str) -> None:
-    """Runs in the user's own shell, which has the compilers. CI runs `make test` in a step of its own."""
+    """Runs `make demo` in the user's own environment, which has the compilers. CI runs `make test` separately."""
     commands = [line.partition("#")[0].strip() for line in block.splitlines()]
     require(commands == ["make demo", "make test"], "the README does not begin with make demo and make test")
     environment = {**os.environ, "DEMO_ONESHOT": ""}
@@ -97,12 +98,12 @@ def check_dashboard(url: str) -> None:
 
 
 def with_expected_failures(commands: str) -> str:
-    """The shell ends at the first error, so this turns the status of the commands that must fail around."""
+    """Rewrites each line that ends with `# fails`, so that the shell stops only if its command succeeds."""
     return re.sub(r"^(.+?) +# fails$", r"if \1; then exit 1; fi", commands, flags=re.MULTILINE)
 
 
 def paste(commands: str) -> str:
-    """Returns the output. Checks the dashboard, and then ends it."""
+    """Runs the commands in a clean shell and returns their output. Checks the dashboard that the last one starts."""
     with tempfile.NamedTemporaryFile("a") as file:
         log = Path(file.name)
         shell = subprocess.Popen(
@@ -135,7 +136,7 @@ def without_details(text: str) -> str:
 
 
 def check_shown_output(output: str) -> None:
-    """Within a line, … stands for any text."""
+    """Checks that the output has each line of the pages' `text` blocks. Within a line, … stands for any text."""
     for block in code_blocks("text"):
         for line in block.splitlines():
             pattern = ".*".join(map(re.escape, without_details(line).split("…")))

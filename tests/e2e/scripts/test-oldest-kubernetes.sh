@@ -13,7 +13,8 @@ if [ -z "$assets" ]; then
 fi
 "$assets/kube-apiserver" --version
 
-# devcluster sets a flag that Kubernetes has only since 1.32. This leaves it out.
+# devcluster sets --requestheader-uid-headers, which Kubernetes has only since 1.32. So it gets a folder in which
+# kube-apiserver is a wrapper that drops this flag.
 KUBEBUILDER_ASSETS=$(mktemp -d)
 export KUBEBUILDER_ASSETS
 trap 'rm -r "$KUBEBUILDER_ASSETS"' EXIT

@@ -100,7 +100,7 @@ class Gateway(BaseHTTPRequestHandler):
     """A vendor's gateway. A session keeps its exit, and the country chooses the network of the exits."""
 
     networks = {"de": "127.49.0", "fr": "127.33.0"}
-    #: The vendor ends TLS itself if this is the port of its own server.
+    #: The port to which tunnels lead. One step changes it to imitate a vendor that intercepts TLS.
     site_port = 443
 
     def do_CONNECT(self) -> None:
@@ -173,7 +173,8 @@ def warnings() -> list[str]:
                 cards = json.load(response)["problems"]
         finally:
             dashboard.terminate()
-    return [it["message"] for it in findings if it["level"] in ("warn", "fail")] + [it["title"] for it in cards]
+    messages = [finding["message"] for finding in findings if finding["level"] in ("warn", "fail")]
+    return messages + [card["title"] for card in cards]
 
 
 def prepare(home: Path) -> None:
@@ -298,7 +299,7 @@ def rates_cooldowns_and_usage_survive_a_stop_and_the_plain_demo(blocks: Blocks) 
     run(f"{ENV}kubectl config view --raw --flatten >~/of-running-crawler")
     run(f"{DEMO}-stop")
     run(f"{ENV}kubectl get proxies", fails=True)
-    # The plain demo has deleted its old data when it finds that it has no programs.
+    # The plain demo first deletes its own old data, and only then fails. The list's data must survive that.
     assert "has no program" in run(f"{DEMO} DEMO_PROGRAMS=missing", fails=True)
     run(f"{DEMO} LIST=~/proxies.txt")
     assert any(rates())
@@ -370,7 +371,8 @@ def each_country_gets_its_pool(blocks: Blocks) -> None:
     assert "ignores these columns" not in output
     assert "2 of 2 proxies" in output
     assert "1 of 1 proxies" in output
-    check_items(Path("de.jsonl").read_text(), EXITS[::2])
+    german_exits = [EXITS[0], EXITS[2]]
+    check_items(Path("de.jsonl").read_text(), german_exits)
 
 
 def a_vendor_with_its_own_ca_gets_a_remedy(_: Blocks) -> None:

@@ -10,6 +10,7 @@ readonly dir=target/test-release
 . hack/setup/tools.sh
 . hack/lib/local-system.sh
 
+# A folder outside the checkout, in which the parts of the release are used as a user would.
 outside=$(mktemp -d)
 finish() {
     local status=$?
@@ -26,6 +27,7 @@ start_control_plane
 use_devcluster_tools helm
 
 step "The Dockerfile's build command"
+# Take the RUN instruction without its mounts, and let it write to a folder of ours instead of /image.
 command=$(sed -n '/^RUN --mount/,/[^\\]$/p' Dockerfile | grep -v -e --mount)
 run "${command/% \/image/ $outside/dockerfile}"
 
@@ -85,7 +87,7 @@ tar -xf target/dist/kubectl-px_*.tar.gz -C "$outside"
 lease_with "$outside/kubectl-px_${version}_linux_$arch"
 
 step "The plugins of cargo install take a lease"
-# A repository of its own, because this one may be shallow or have uncommitted changes.
+# Install from a new repository with the present files, because the checkout may be shallow or have uncommitted changes.
 git init --quiet "$outside/repository"
 git --git-dir "$outside/repository/.git" add --all
 git -C "$outside/repository" -c user.name=test -c user.email=test@example.com commit --quiet --no-gpg-sign --message test

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Starts the whole system on this machine, runs the commands that users need, and stops it. It prints each command, and ends with
-# an error if one has an unexpected result.
+# an error if one has an unexpected result. `pxl` and `pxe` are the short names of proxyleases and proxyendpoints.
 set -euo pipefail
 cd "$(dirname "$0")/../../.."
 
@@ -81,7 +81,7 @@ use_the_forwarder() {
         fail "each account should have one exit of its own, but the target saw ${exits[*]}"
     fi
     run kubectl get proxyleases -n crawlers -o wide
-    # It releases its leases.
+    # The forwarder releases its leases when it stops.
     stop_process "$dir/pids/forwarder"
 }
 
@@ -145,13 +145,14 @@ walk_through() {
     run kubectl delete pod crawler-0 -n crawlers
     wait_until 120 "the release of the pod's leases" no_lease_is_left
     run kubectl get pxl -n crawlers
-    # The next steps need its kubeconfig.
+    # Create the pod again, because the next steps need its kubeconfig.
     start_crawler
 
     step "Delete a proxy; its port no longer accepts connections"
     proxy=$(kubectl get proxies -n crawlers -o jsonpath='{.items[0].metadata.name}')
     url=$(kubectl get pxe "$proxy" -n crawlers -o jsonpath='{.status.url}')
     run kubectl delete proxy "$proxy" -n crawlers
+    # "onnect" matches curl's message with either "connect" or "Connect".
     run_refused "onnect" curl --silent --show-error --max-time 60 -x "$url" --cacert "$dir/echo/ca.crt" "https://127.0.0.1:$echo_port/ip"
     run kubectl get events -n crawlers --field-selector "involvedObject.name=$proxy"
 }

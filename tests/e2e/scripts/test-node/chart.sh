@@ -22,7 +22,7 @@ tar -cf "$dir/node.tar" -C "$dir/node" .
 start_guest "$dir/node.tar" "cloud-init=disabled systemd.wants=node.service" -smp 2 -m 3072
 wait_until 900 "the registration of the node" grep -q 'Successfully registered node' "$dir/logs/guest.log"
 run kubectl wait --for=condition=Ready --timeout=5m node guest
-# Not a hostPath, which ignores fsGroup.
+# The volume for the lease store is `local`, because a hostPath would ignore fsGroup.
 kubectl apply -f - <<END
 apiVersion: v1
 kind: PersistentVolume
@@ -39,7 +39,7 @@ kubectl create namespace crawlers
 kubectl create namespace proxy-operator
 kubectl label namespace proxy-operator pod-security.kubernetes.io/enforce=restricted
 kubectl config set-context --current --namespace crawlers
-# A watch, because an upgrade deletes pods together with their counts.
+# Log the restart counts of all pods throughout the test, because an upgrade deletes pods together with their counts.
 start restarts kubectl get pods --all-namespaces --watch -o jsonpath='{.metadata.name} {..restartCount}{"\n"}'
 run helm package charts/proxy-operator --destination "$dir"
 release=(proxy-operator "$dir"/proxy-operator-*.tgz --namespace proxy-operator --wait --timeout 10m)

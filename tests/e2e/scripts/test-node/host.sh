@@ -1,4 +1,5 @@
-# What a guest finds around it: a network, a control plane, DNS and a web site. Scripts set `dir` and source this.
+# Starts what a QEMU guest of `make test-node` needs on its host: a network, a control plane, DNS and a web site.
+# chart.sh and template.sh set `dir` and source this file. The host is 198.18.0.1, and the guest is 198.18.0.2.
 # shellcheck shell=bash
 
 . hack/lib/local-system.sh
@@ -17,18 +18,18 @@ expect() {
     echo "ok: $1"
 }
 
-# certificate NAME SUBJECT [FLAG ...]
+# certificate NAME SUBJECT [FLAG ...]: writes a key and a certificate, which is self-signed unless the flags name a CA.
 certificate() {
     openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -noenc -keyout "$pki/$1.key" -out "$pki/$1.crt" \
         -subj "$2" "${@:3}" 2>>"$dir/logs/openssl.log"
 }
 
-# issue CA NAME SUBJECT [FLAG ...]
+# issue CA NAME SUBJECT [FLAG ...]: writes a key and a certificate that this CA has signed.
 issue() {
     certificate "${@:2}" -CA "$pki/$1.crt" -CAkey "$pki/$1.key" -addext basicConstraints=CA:FALSE
 }
 
-# kubeconfig NAME SUBJECT
+# kubeconfig NAME SUBJECT: writes a kubeconfig with a new client certificate.
 kubeconfig() {
     issue ca "$@"
     cat >"$pki/$1.kubeconfig" <<END
@@ -55,7 +56,7 @@ ip link set guest up
 # The templates refuse private targets. These ranges are reserved for benchmarks and documentation.
 ip address add 198.18.0.1/24 dev guest
 ip address add 2001:db8::1/64 dev guest nodad
-# Pods and Services.
+# The addresses of pods and Services are reached through the guest.
 ip route add 198.19.0.0/16 via 198.18.0.2
 # The site also has private addresses.
 ip address add 10.0.0.1/32 dev lo

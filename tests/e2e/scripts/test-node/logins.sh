@@ -1,7 +1,9 @@
-# Plays the operator and two leases for squid-per-lease, by docs/reference/logins.md. template.sh sources this.
+# Tests the logins of the template squid-per-lease, as docs/reference/logins.md describes them. It plays the operator and
+# two leases, whose bindings have the tokens 1 and 2. A list tells the machine which tokens are still live.
+# template.sh sources this file, and defines `lease_key`, `uid` and `fetch`.
 # shellcheck shell=bash disable=SC2154,SC2034
 
-# sign PART ...
+# sign PART ...: prints the HMAC of the parts, joined by newlines, in hexadecimal.
 sign() {
     local IFS=$'\n'
     printf %s "$*" | openssl dgst -sha256 -hmac "$lease_key" -r | cut -c1-64
@@ -25,7 +27,7 @@ send_list() {
         --proxy-user "$(login_of probe logins.invalid)" -X PUT --data-binary "$(sign list "$list")"$'\n'"$list")"
 }
 
-# has_answer STATUS TOKEN
+# has_answer STATUS TOKEN: whether both a plain request and a tunnel get this status with the token's login.
 has_answer() {
     local statuses
     statuses=$(fetch shop.example.com --proxy-user "$(login_of "$2")" -o /dev/null -w '%{http_code} ')

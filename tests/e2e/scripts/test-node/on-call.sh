@@ -7,8 +7,9 @@ commands() {
         !is_code && /^#/ { is_inside = ($0 == heading) }
         is_inside && is_bash' "$1" | grep .
 }
-# Runs its standard input in a folder where the docs' path of the chart works.
+# The docs' commands name the chart by a relative path.
 ln -s "$PWD/charts" "$dir/charts"
+# Runs the commands on its standard input, as if a user had pasted them.
 paste_in() { env --chdir="$dir" bash -euxo pipefail -c "$(cat)"; }
 create_lease() {
     kubectl create --raw "/apis/$group/$api_version/namespaces/crawlers/proxyleases" -f - \

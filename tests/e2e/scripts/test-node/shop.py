@@ -1,5 +1,8 @@
 #!/usr/bin/env python3
-"""A web site: shop.py [PORT]. Its page shows the client's address and the headers of the request."""
+"""The site that `make test-node` fetches through its proxies: shop.py [PORT].
+
+Its page is JSON with the client's address and the headers of the request. It listens on IPv4 and IPv6.
+"""
 
 import json
 import socket

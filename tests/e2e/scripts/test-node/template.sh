@@ -5,7 +5,7 @@ set -euo pipefail
 readonly template=${1%-ipv6} dir=target/test-node/$1
 . tests/e2e/scripts/test-node/host.sh
 
-# The machine checks this key, so it has characters that a shell or YAML would misread.
+# The key and the password have characters that a shell or YAML would misread, to show that they arrive unchanged.
 readonly lease_key="a key with \"quotes\", a \$ign and 'more' than 32 characters"
 user=crawler password="p a\"s\$s:w'ord" scheme=http auth='{secretRef: {name: login}}'
 case $template in
@@ -43,14 +43,14 @@ start proxy-operator proxy-operator --providers-config config/providers/mock.yam
 mkdir "$dir/seed"
 read_user_data() { jq -enj 'first(inputs | .. | .cloudInit? // empty)' "$dir"/cloud/*.json >"$dir/seed/user-data"; }
 wait_until 120 "the creation of the instance" read_user_data
-# The guest needs the processor.
+# The template is rendered, so stop the servers: the guest needs the processor.
 disown -a
 for name in proxy-operator mock-cloud kube-apiserver etcd; do
     kill -KILL "$(<"$dir/pids/$name")"
     rm "$dir/pids/$name"
 done
 
-# A proxy that connected to the mail port would get a page.
+# Serve a page on the mail port, so that a refusal of that port can only come from the proxy.
 start mail tests/e2e/scripts/test-node/shop.py 25
 wait_until 60 "the start of the site on the mail port" curl --silent --fail http://198.18.0.1:25/
 
@@ -85,14 +85,17 @@ if [ "$template" = squid-per-lease ]; then
     . tests/e2e/scripts/test-node/logins.sh
 fi
 
-# has_booted TIMES
+# has_booted TIMES: whether cloud-init has finished at least this often.
 has_booted() { [ "$(grep -aoE 'Cloud-init v.* finished at .* seconds' "$dir/logs/guest.log" | sort -u | wc -l)" -ge "$1" ]; }
 
 step "First boot"
 echo '{instance-id: guest, local-hostname: guest}' >"$dir/seed/meta-data"
+ip_version=$((prefix == 24 ? 4 : 6))
+# The guest's address ends with 2, and the host's with 1.
+gateway=${address%2}1
 cat >"$dir/seed/network-config" <<END
 version: 2
-ethernets: {eth0: {addresses: ["$address/$prefix"], accept-ra: false, gateway$((prefix == 24 ? 4 : 6)): "${address%2}1"}}
+ethernets: {eth0: {addresses: ["$address/$prefix"], accept-ra: false, gateway$ip_version: "$gateway"}}
 END
 genisoimage -quiet -volid cidata -joliet -rock -output "$dir/seed.iso" "$dir/seed"
 start_guest "$dir/seed.iso" systemd.journald.forward_to_console -m 1024 -monitor tcp:127.0.0.1:4444,server,nowait
@@ -103,10 +106,11 @@ use_proxy
 
 case $1 in
     squid-per-lease) end_a_binding ;;
-    # The other variants start their service in the same way.
+    # The other variants need no reboot, because they start their service as their base template does.
     *-*) exit 0 ;;
 esac
 step "Reboot"
+# This port is QEMU's monitor.
 exec 3<>/dev/tcp/127.0.0.1/4444
 echo 'sendkey ctrl-alt-delete' >&3
 wait_until 600 "the second boot" has_booted 2
