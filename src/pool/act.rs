@@ -159,16 +159,16 @@ async fn patch_all(
     writes.result
 }
 
-/// Makes the pool the owner of members that have none. Each comes with the resourceVersion that it
-/// must still have.
+/// Makes the pool the owner of members that have no owner. Each member is paired with its cached
+/// resourceVersion, and its patch fails if the member has changed since.
 async fn adopt(
     ctx: &Context,
     pool: &ProxyPool,
     api: &Api<Proxy>,
     members: &[(Member, Option<String>)],
 ) -> Result<(), Error> {
-    // After `kubectl delete --cascade=orphan` the cache may still have the pool. Kubernetes would delete the members
-    // that it adopts.
+    // The pool is read again, because the cache may still have it after `kubectl delete
+    // --cascade=orphan`. If a deleted pool adopted members, Kubernetes would delete them.
     let pools: Api<ProxyPool> =
         Api::namespaced(ctx.client.clone(), &pool.namespace().unwrap_or_default());
     let current = pools
@@ -245,7 +245,8 @@ async fn set_surplus(
     writes.result
 }
 
-/// Writes into surplus members when their leases end. A deadline of `None` removes the annotation.
+/// Annotates each surplus member with the time at which its leases will be ended. A deadline of
+/// `None` removes the annotation.
 async fn set_deadlines(
     ctx: &Context,
     pool: &ProxyPool,

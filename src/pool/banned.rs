@@ -2,8 +2,8 @@
 //! their addresses, and when that has to stop. It does no I/O.
 //!
 //! A chosen member counts as outdated, so an ordinary rolling update replaces it within the pool's
-//! strategy and limits. The choice takes effect only once the pool's status has it. A restart
-//! therefore cannot forget a replacement that did not help.
+//! strategy and limits. The choice takes effect only after it has been stored in the pool's status,
+//! so that a restart cannot forget a replacement that did not help.
 //!
 //! A new member is *useless* for a site in two cases: the site has *refused* it at once, or the
 //! provider has *reissued* an address that the site had banned before. After [`MAX_USELESS`] such
@@ -25,9 +25,9 @@ use super::member::{Member, Outdated, Readiness};
 use super::rollout;
 use crate::lease_api_client::BanView;
 
-/// The number of new members that were of no use for a site, at which its bans stop causing replacements.
+/// After this number of useless new members, a site's bans stop causing replacements.
 const MAX_USELESS: usize = 3;
-/// How long a replacement counts for [`default_limit`].
+/// The period to which the limit of [`default_limit`] applies.
 const LIMIT_WINDOW: SignedDuration = SignedDuration::from_hours(1);
 /// How long a site is remembered after its last replacement, unless replacing has stopped for it.
 const SITE_MEMORY: SignedDuration = SignedDuration::from_hours(7 * 24);
@@ -44,12 +44,13 @@ pub(super) struct BanPlan {
     pub condition: ConditionUpdate,
     /// How many replacements begin with this plan.
     pub newly_chosen: usize,
-    /// The members whose replacement the stored status has, each with the state that it is in now.
+    /// The members that an earlier reconciliation has chosen, by name. The value says whether the
+    /// member may be deleted now, or has to be kept for the moment.
     outdated: HashMap<String, Outdated>,
 }
 
 impl BanPlan {
-    /// Makes the chosen members outdated, unless they have to go anyway.
+    /// Marks the chosen members as outdated, unless they are outdated for another reason already.
     pub(super) fn mark(&self, members: &mut [Member]) {
         for member in members {
             let chosen = self.outdated.get(&member.name).copied();
@@ -177,7 +178,8 @@ fn is_refused(site: &BanningSite) -> bool {
     site.refused.len() > site.reissued.len()
 }
 
-/// Ends a stop for reissued addresses once no member has such an address with a ban of the site.
+/// Resumes replacements for the sites that were stopped because the provider reissued banned
+/// addresses, once no member has an address with an inherited ban of that site.
 fn end_stops_for_reissues(sites: &mut [BanningSite], bans: &[Ban<'_>]) {
     for site in sites {
         let is_reissued = |(ban, _): &Ban<'_>| ban.inherited && ban.site == site.site;
@@ -189,7 +191,8 @@ fn end_stops_for_reissues(sites: &mut [BanningSite], bans: &[Ban<'_>]) {
 
 /// Forgets all replacements after `kubectl px resume`, and otherwise the sites whose last replacement was long ago.
 fn forget_sites(status: &mut BanReplacementStatus, pool: &ProxyPool, now: Timestamp) {
-    // Each value resumes once. If times were compared, one in the future would switch the stop off.
+    // Each new value of the annotation clears the history once. Its time is not compared with the
+    // clock, because a time in the future would then keep any site from being stopped.
     let resume = pool
         .annotations()
         .get(names::ANNOTATION_RESUME)
@@ -254,9 +257,11 @@ fn due_bans<'a>(
     bans
 }
 
-/// Updates the members that are being replaced, and returns those that may be deleted. No more are chosen than the rollout
-/// replaces at a time, so that the first new addresses are tried before further machines are bought. At most `allowed`
-/// replacements begin.
+/// Writes the members that are being replaced into `status.members`, and returns the names of the
+/// ones that may be deleted. At most `allowed` new replacements begin.
+///
+/// `width` is how many members a rolling update replaces at a time. No more are chosen, so that the
+/// first new addresses are tried before further machines are bought.
 fn choose(
     status: &mut BanReplacementStatus,
     already_chosen: &HashSet<String>,
@@ -273,13 +278,14 @@ fn choose(
         names
     };
     let mut replaceable = names(|kept_for| kept_for.is_none());
-    let going_on = replaceable
+    let already_begun = replaceable
         .iter()
         .filter(|it| already_chosen.contains(*it))
         .count();
-    replaceable.truncate(width.min(going_on.saturating_add(allowed)));
-    // A member that is needed again waits beside its successor, until that can take the place of another banned member.
-    // Giving the successor up would buy a machine each time that a lease comes and goes.
+    replaceable.truncate(width.min(already_begun.saturating_add(allowed)));
+    // If a session or a lease needs a chosen member again, the pool keeps both that member and its
+    // successor, until the successor can replace another banned member. Deleting the successor
+    // would mean buying a machine each time that a lease comes and goes.
     let mut waiting =
         names(|kept_for| matches!(kept_for, Some(KeptFor::Session | KeptFor::OtherSite)));
     waiting.retain(|name| already_chosen.contains(name));
@@ -304,7 +310,8 @@ fn record_sites(
     members: &[Member],
     now: Timestamp,
 ) {
-    // The members' own times need no agreement between the clocks of the operator and of Kubernetes.
+    // A member counts as new if it is created after the newest present member. Comparing creation
+    // times works even if the clocks of the operator and of Kubernetes differ.
     let newest_creation = members.iter().map(|member| member.created).max();
     let newest = api_time(newest_creation.unwrap_or(now));
     let now = api_time(now);
@@ -319,8 +326,10 @@ fn record_sites(
             continue;
         };
         site.last_replacement_time = now.clone();
-        // A new member that worked before its ban makes up for one that did not.
-        if member.created > site.new_after.0 && !ban.inherited && !ban.refused_at_once {
+        // A new member that worked before its ban cancels one useless member in the site's count.
+        let is_new = member.created > site.new_after.0;
+        let has_worked = !ban.inherited && !ban.refused_at_once;
+        if is_new && has_worked {
             if site.refused.is_empty() {
                 site.reissued.pop();
             } else {
@@ -351,7 +360,7 @@ fn describe(
         let banned = format!(
             "{} is banned by {}",
             ban.member,
-            name_of(ban.site.as_deref())
+            site_name(ban.site.as_deref())
         );
         let cause = match ban.kept_for {
             None if is_chosen(status, &ban.member) => {
@@ -429,7 +438,7 @@ fn describe_stop(pool: &ProxyPool, sites: &[BanningSite]) -> Option<ConditionUpd
         (c::REASON_BANNED_ADDRESSES_REISSUED, until)
     };
     let causes = stopped.iter().map(|site| {
-        let name = name_of(site.site.as_deref());
+        let name = site_name(site.site.as_deref());
         if is_refused(site) {
             let count = site.refused.len();
             format!("{name} has refused {count} new addresses at once, so it probably blocks the provider's whole network")
@@ -452,7 +461,7 @@ fn describe_stop(pool: &ProxyPool, sites: &[BanningSite]) -> Option<ConditionUpd
     ))
 }
 
-fn name_of(site: Option<&str>) -> &str {
+fn site_name(site: Option<&str>) -> &str {
     site.unwrap_or("an unnamed site")
 }
 

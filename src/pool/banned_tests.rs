@@ -32,7 +32,7 @@ struct World {
     /// How many bans of other namespaces the lease API ignores. An older one does not report that.
     ignored: Option<u32>,
     api_is_down: bool,
-    /// The present time, in seconds. Each pass takes one.
+    /// The present time, in seconds. Each pass advances it by one second.
     second: i64,
     /// How many members the pool has ever created.
     created: usize,
@@ -233,6 +233,7 @@ fn a_banned_member_goes_after_its_successor_has_come() {
 #[test]
 fn nothing_is_replaced_for_a_short_cooldown_or_without_the_field() {
     let mut world = World::new(1);
+    // A cooldown has to last longer than `minCooldownSeconds`, which is 300 by default.
     world.ban_newest(|ban| ban.seconds_left = 300);
     world.pool.spec.replace_banned = None;
     world.ban_newest(|_| {});
@@ -293,6 +294,7 @@ fn no_banned_member_is_deleted_during_an_outage_or_after_a_block() {
 
 #[test]
 fn replacements_keep_the_strategy_and_the_limits() {
+    // The default surge of 25 % adds two members to the eight, unless `limits.replicas` forbids it.
     for (limit, peak) in [(None, 10), (Some(8), 8)] {
         let mut world = World::new(8);
         world.pool.spec.limits = Some(PoolLimits {
@@ -314,6 +316,7 @@ fn it_stops_for_a_site_that_refuses_three_new_addresses_until_somebody_resumes()
     let mut world = World::new(1);
     // A time in the future must not switch the stop off.
     world.resume("2999-01-01T00:00:00Z");
+    // The ban of m0 starts the replacements. The site then refuses the new members m1, m2 and m3.
     for _ in 0..4 {
         world.ban_newest(|ban| ban.refused_at_once = true);
     }
@@ -363,6 +366,7 @@ fn it_stops_if_the_provider_keeps_handing_out_banned_addresses() {
 
 #[test]
 fn by_default_a_pool_replaces_its_own_size_in_an_hour() {
+    // Even a smaller pool may replace three members in an hour.
     for (replicas, limit) in [(2, 3), (9, 9)] {
         let mut world = World::new(replicas);
         for _hour in 0..2 {

@@ -23,15 +23,15 @@ use super::state::PoolState;
 use super::{act, banned, cooldown_growth, fallback, list_downloads, member_secrets, read, status};
 use crate::post_params;
 
-/// The time until the next pass if this one found an outdated cache. The change that the cache
-/// lacks starts a pass too.
+/// The time until the next pass if this one found an outdated cache. A pass also starts as soon as
+/// the missing change reaches the cache.
 const CACHE_RETRY: Duration = Duration::from_secs(1);
 
 /// The time until the next pass if this one could not read the pool's list of proxies.
 const LIST_RETRY: Duration = Duration::from_secs(20);
 
-/// How often a pool with `replaceBanned` asks the lease API for bans. No event reports the end of a lease or a session that
-/// keeps a banned member.
+/// How often a pool with `replaceBanned` asks the lease API for bans. It has to poll, because no
+/// event reports when the last lease or session that needs a banned member has ended.
 const BAN_POLL: Duration = Duration::from_secs(5);
 
 /// How long a pass with few writes sleeps at its end, for each full hundred of members. Every
@@ -135,9 +135,9 @@ async fn run_pass(ctx: &Context, pool: &ProxyPool, pause: &mut Duration) -> Resu
     }
     tracing::debug!(?action, "decided");
     let list_retry = match &observed.list {
-        // No watch reports a changed permission, nor the end of an outage.
+        // The pool polls, because no watch reports a changed permission or the end of an outage.
         Some(Err(_)) => Some(LIST_RETRY),
-        // The next step may follow. Only writes of members start a pass by themselves.
+        // More may be left to do, and an action that wrote only Secrets starts no further pass.
         Some(Ok(_)) if action != Action::Nothing => Some(CACHE_RETRY),
         Some(Ok(_)) => Some(member_secrets::RESYNC),
         None => None,

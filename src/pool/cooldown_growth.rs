@@ -1,7 +1,8 @@
 //! Decides whether an AutoScaler adds members to a pool when its exits are in cooldown.
 //!
-//! lease-apiserver knows no AutoScalers. It reads the answer from the status of the pool, so that it does not tell clients
-//! to wait for the end of a cooldown while new proxies are on their way.
+//! The answer becomes the pool's `status.growsForCooldowns`. lease-apiserver, which does not watch
+//! AutoScalers, reads it there, so that it does not tell clients to wait for the end of a cooldown
+//! while new proxies are on their way.
 
 use std::sync::Arc;
 
@@ -16,7 +17,7 @@ use super::member::Readiness;
 use super::rollout::Rollout;
 use super::state::PoolState;
 
-/// The pool that an AutoScaler scales, if its workload is one.
+/// The pool that an AutoScaler scales, or `None` if it scales another kind of object.
 pub(crate) fn pool_of_scaler(scaler: &AutoScaler) -> Option<ObjectRef<ProxyPool>> {
     let target = &scaler.spec.target_ref;
     let pool = ObjectRef::new(&target.name).within(&scaler.namespace()?);
@@ -31,7 +32,8 @@ fn can_add_replicas(scaler: &AutoScaler) -> bool {
     ready.is_some_and(|ready| ready.status == "True" || ready.reason == REASON_REPLICAS_CONTESTED)
 }
 
-/// Up to how many replicas an AutoScaler raises the pool for cooldowns, or `None` if none does.
+/// The `maxReplicas` of the AutoScaler that adds members to this pool when its exits are in
+/// cooldown, or `None` if no AutoScaler does that at present.
 pub(super) fn max_replicas(pool: &ProxyPool, scalers: &[Arc<AutoScaler>]) -> Option<usize> {
     let reference = ObjectRef::from_obj(pool);
     let grows = |scaler: &&Arc<AutoScaler>| {
@@ -54,7 +56,7 @@ pub(super) fn max_replicas(pool: &ProxyPool, scalers: &[Arc<AutoScaler>]) -> Opt
     scaler.spec.max_replicas.try_into().ok()
 }
 
-/// Whether a lease that finds all exits in cooldown can expect a further one.
+/// Whether a lease that finds all exits in cooldown can expect the pool to get another member.
 pub(super) fn grows_for_cooldowns(state: &PoolState, rollout: &Rollout) -> bool {
     let ready = state
         .members

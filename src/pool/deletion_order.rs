@@ -13,8 +13,9 @@ use super::member::{Member, Outdated, Readiness};
 use super::placement;
 use super::state::PoolState;
 
-/// The time within which members that fall due count as equally urgent, so that their leases
-/// decide. It is needed because members notice a changed Secret one after the other.
+/// Members that fall due within this time after the first one count as equally urgent, so that the
+/// later rules decide their order. Members notice a changed Secret one after the other, and that
+/// order should not matter.
 const EQUALLY_URGENT_WITHIN: SignedDuration = SignedDuration::from_mins(1);
 
 /// Why members have to leave.
@@ -54,9 +55,13 @@ pub(super) struct Choice<'a> {
 struct Rank {
     is_drained: Reverse<bool>,
     readiness: Readiness,
+    /// The update has to delete first, and deleting this member may free quota at its provider.
     makes_room: Reverse<bool>,
+    /// When the member fell due. It is `None` when the pool shrinks.
     due: Option<Timestamp>,
+    /// The member is outdated, and its own placement has reached a quota.
     frees_quota: Reverse<bool>,
+    /// The member's price if a spread lacks the money for an update, and otherwise 0.
     freed_money: Reverse<Price>,
 }
 
@@ -93,23 +98,24 @@ pub(super) fn choose(state: &PoolState, purpose: Purpose, count: usize) -> Choic
     let first_due = ready.filter_map(|it| it.due_since).min();
     let equally_urgent_until = first_due.and_then(|at| at.checked_add(EQUALLY_URGENT_WITHIN).ok());
     let is_spread = state.spread.is_some();
+    // The price limit rules out at least one placement that could otherwise get new members.
     let lacks_money =
         state.headroom.placements.len() < placement::candidates(&state.placements).len();
-    let is_replaced = purpose != Purpose::Shrink;
-    let quota_counts = is_spread || is_replaced;
-    let money_counts = is_spread && is_replaced && lacks_money;
-    let rank = |it: &Member| {
-        let due = it.due_since.filter(|_| is_replaced);
-        let placement = it.placement.map(|index| &state.placements[index]);
+    let is_update = purpose != Purpose::Shrink;
+    let quota_counts = is_spread || is_update;
+    let money_counts = is_spread && is_update && lacks_money;
+    let rank = |member: &Member| {
+        let due = member.due_since.filter(|_| is_update);
+        let placement = member.placement.map(|index| &state.placements[index]);
         let is_at_quota = placement.is_some_and(|it| it.has_reached_quota);
         Rank {
-            is_drained: Reverse(it.is_drained),
-            readiness: it.readiness,
-            makes_room: Reverse(purpose == Purpose::MakeRoom && state.may_free_quota(it)),
+            is_drained: Reverse(member.is_drained),
+            readiness: member.readiness,
+            makes_room: Reverse(purpose == Purpose::MakeRoom && state.may_free_quota(member)),
             // All members that fall due until `equally_urgent_until` get that same time.
             due: due.and_then(|at| Some(at).max(equally_urgent_until)),
-            frees_quota: Reverse(quota_counts && it.outdated.is_some() && is_at_quota),
-            freed_money: Reverse(if money_counts { it.price } else { 0 }),
+            frees_quota: Reverse(quota_counts && member.outdated.is_some() && is_at_quota),
+            freed_money: Reverse(if money_counts { member.price } else { 0 }),
         }
     };
     members.sort_by_cached_key(|&member| SortKey {

@@ -33,8 +33,8 @@ pub(super) struct Expected {
     pub deleted: HashMap<String, Duration>,
     /// The patches by the member's UID, each with its new [`names::ANNOTATION_APPLIED_TEMPLATE`].
     pub patched: HashMap<String, (String, Duration)>,
-    /// The changes of the mark for members that the pool no longer needs, by the member's UID. The
-    /// flag says whether the member has the mark after the write.
+    /// The writes that mark a member as surplus or remove that mark, by the member's UID. The flag
+    /// says whether the member is surplus after the write.
     pub surplus: HashMap<String, (bool, Duration)>,
 }
 

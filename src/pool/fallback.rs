@@ -6,17 +6,17 @@ use jiff::Timestamp;
 use kube::ResourceExt;
 use kube::runtime::reflector::{ObjectRef, Store};
 
-/// The pools that name this one in their `fallbackPools`.
+/// The pools that have `fallback` in their `fallbackPools`.
 pub(crate) fn pools_falling_back_to(
     pools: &Store<ProxyPool>,
     fallback: &ProxyPool,
 ) -> Vec<ObjectRef<ProxyPool>> {
     let name = fallback.name_any();
-    let naming = pools.state_filter(|pool| {
+    let referring_pools = pools.state_filter(|pool| {
         pool.metadata.namespace == fallback.metadata.namespace
             && pool.spec.fallback_pools.contains(&name)
     });
-    naming
+    referring_pools
         .iter()
         .map(|pool| ObjectRef::from_obj(&**pool))
         .collect()

@@ -198,8 +198,8 @@ impl Fleet {
             .proxies
             .values()
             .filter(|it| it.phase() == Phase::Ready);
-        let mut full = self.quotas.clone();
-        full.retain(|zone, quota| {
+        let mut zones_at_quota = self.quotas.clone();
+        zones_at_quota.retain(|zone, quota| {
             running
                 .clone()
                 .filter(|it| it.zone() == Some(*zone))
@@ -213,7 +213,7 @@ impl Fleet {
         if self.sold_out.contains(zone.as_str()) {
             let stock = OutOfStock::new(&zone, Some("small"));
             refuse(proxy, format!("cannot create it: {stock}: request 17"));
-        } else if full.contains_key(zone.as_str()) {
+        } else if zones_at_quota.contains_key(zone.as_str()) {
             refuse(proxy, "the quota is used up".into());
         } else if self.creates_left == 0 {
             return false;
@@ -336,6 +336,7 @@ fn the_others_take_the_share_of_a_placement_that_is_full_paused_or_too_expensive
     assert_eq!(paused.condition(c::PLACEMENTS_MET), None);
     let prices = json!([{"zone": "a", "pricePerHour": "4"}, {"zone": "b", "pricePerHour": "1"}]);
     let limited = spread_with(prices, json!({"pricePerHour": "18"}));
+    // Two members at 4 and ten at 1 cost exactly the limit of 18.
     assert_eq!(limited.counts(), [2, 10, 0]);
     let uneven = limited.condition(c::PLACEMENTS_MET).unwrap();
     assert!(uneven.message.contains("limits.pricePerHour"), "{uneven:?}");
@@ -343,6 +344,7 @@ fn the_others_take_the_share_of_a_placement_that_is_full_paused_or_too_expensive
         json!([{"zone": "a"}, {"zone": "b"}, {"zone": "a"}]),
         Value::Null,
     );
+    // Zone a is listed twice, so it has twice the weight.
     assert_eq!(twice.counts(), [8, 4, 0]);
 }
 
@@ -524,6 +526,8 @@ fn removing_or_pausing_the_placement_of_a_failing_canary_ends_the_halt() {
 
 #[test]
 fn old_members_serve_while_their_successors_wait_for_creates_per_hour() {
+    // Each round may start six instances. After the first round, the pool has created its twelve
+    // original members, six successors that run, and a surge of three that wait for an instance.
     for start in [Fleet::request_all, Fleet::change_secret] {
         let mut fleet = Fleet::spread(12, &[1, 1, 1]);
         start(&mut fleet);

@@ -10,7 +10,8 @@ use std::time::Duration;
 
 /// The number of downloads that must return a shorter list before the pool believes it.
 pub(super) const CONFIRMATIONS: usize = 3;
-/// The shortest time between two confirmations by responses that may have been cut off. A fault tends to last for a while.
+/// If responses may have been cut off, two of them count as separate confirmations only if they are
+/// at least this far apart, because a fault that cuts them off tends to last for a while.
 const CUT_OFF_INTERVAL: Duration = Duration::from_mins(1);
 
 /// The last download of a list.
@@ -30,7 +31,7 @@ pub(super) struct Download {
 pub(super) struct History {
     /// How many working members the pool keeps. It is their number from before the list lost lines.
     size: Option<usize>,
-    /// The downloads that had fewer lines than `size`, of which at least one worked.
+    /// The downloads that had fewer lines than `size`, and at least one line that worked.
     shorter: Vec<ShorterDownload>,
     /// The most members with a line that have worked at once since `peak_since`.
     peak_working: usize,
@@ -91,7 +92,8 @@ impl Download {
         history.peak_working = history.peak_working.max(working);
     }
 
-    /// Adds this download to the history. Returns how many of the dropped members that work stay, and why.
+    /// Adds this download to the history. Returns how many working members stay although they have
+    /// lost their line, and why they stay.
     pub(super) fn keep(&mut self, counts: Counts) -> (usize, Doubt) {
         let Counts {
             lines,
@@ -124,6 +126,7 @@ impl Download {
                 lines,
             });
         }
+        // Once enough downloads agree, the pool shrinks to the longest of those shorter lists.
         if shorter.len() >= CONFIRMATIONS {
             *size = shorter
                 .drain(..)

@@ -18,7 +18,7 @@ use crate::lease_api_client::{LeaseApi, LeaseView};
 /// What one reconciliation of a pool knows about the leases of its members.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum LeaseCounts {
-    /// They were not needed so far.
+    /// The lease API has not been asked, because no decision has needed the leases so far.
     NotRead,
     /// The leases are known, by the member's UID.
     Known(BTreeMap<String, LeaseView>),

@@ -116,8 +116,10 @@ pub(super) fn compute_headroom(
     headroom
 }
 
-/// What a member costs, or `None` if it has no price and counts as free. Once the pool no longer has its placement, the price
-/// in its annotation counts. Without that, it counts at the pool's highest price, so that the limit holds.
+/// What a member costs, or `None` if it has no price and counts as free.
+///
+/// If the member's placement was removed from the pool, the price in the member's annotation is
+/// used. Without that annotation, the pool's highest price is used, so that the limit still holds.
 pub(crate) fn price_of(pool: &ProxyPool, member: &Proxy) -> Option<Price> {
     let placements = &pool.spec.placements;
     if let Some(index) = placement::index_of(pool, member) {
@@ -188,7 +190,8 @@ mod tests {
         placements: &[PlacementState],
         placed: &[Option<usize>],
     ) -> Headroom {
-        compute_headroom(limits, placements, &prices(placements, placed), 0)
+        let expected = 0;
+        compute_headroom(limits, placements, &prices(placements, placed), expected)
     }
 
     fn prices(placements: &[PlacementState], placed: &[Option<usize>]) -> Vec<Option<Price>> {

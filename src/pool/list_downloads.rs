@@ -22,7 +22,8 @@ use crate::health::{DownloadError, Downloader, File};
 
 /// How often a pool looks whether its download has ended.
 pub(super) const POLL: Duration = Duration::from_secs(1);
-/// The longest pause after a download that has failed, or whose list is in doubt or has stopped working.
+/// The longest wait for the next download if the last one has failed, if its list has to be
+/// confirmed before members are removed, or if its proxies have stopped working.
 const RETRY: Duration = Duration::from_mins(1);
 
 /// The largest number of lines and fields in a file that is parsed. Each of them takes memory.
@@ -48,7 +49,7 @@ struct PoolDownload {
     ended: Option<Duration>,
     /// Whether the last download has failed, or the pool needs the next one early.
     repeat_soon: bool,
-    /// The time of the call of [`ListDownloads::latest`] in the present pass.
+    /// When the present pass called [`ListDownloads::latest`], in monotonic time.
     asked_at: Option<Duration>,
 }
 
@@ -225,6 +226,7 @@ mod tests {
             asked_at: None,
         };
         downloads.pools.lock().insert("uid".into(), state);
+        // Ten seconds have passed of the one minute of `RETRY`, or of the ten minutes of `refresh`.
         for (repeat_soon, seconds_left) in [(true, 50), (false, 590)] {
             assert!(
                 downloads

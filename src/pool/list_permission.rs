@@ -1,8 +1,10 @@
 //! Decides whether a pool may use a Secret as its list of proxies.
 //!
-//! A pool shows the content of the Secret in its members, and gives the passwords to leases. So either the Secret has a
-//! label that allows this, or the user who named it in the pool may read it. The operator does not know that user. The
-//! admission policy in `config/rbac/proxies.yaml` checks them, and the operator trusts pools that are younger than it.
+//! A pool reveals the Secret's content: its members show the addresses, and leases get the
+//! passwords. So either the Secret must have a label that allows this, or the pool's *author*, the
+//! user who named the Secret in the pool, must be allowed to read it. The operator does not know
+//! the author. The admission policy in `config/rbac/proxies.yaml` checks the author's permission,
+//! and the operator trusts the pools that were created after that policy.
 //!
 //! Requiring the label on every Secret would break released manifests. Recording the author for a later check would
 //! need Kubernetes 1.36, or a webhook that delays every write.
@@ -41,7 +43,7 @@ enum LabelRequired {
     OlderThanPolicy,
 }
 
-/// Checks that the pool may use the Secret. An error says nothing about its content.
+/// Checks that the pool may use the Secret. An error never reveals the Secret's content.
 pub(super) async fn check(
     client: &Client,
     pool: &ProxyPool,
@@ -75,7 +77,8 @@ pub(super) async fn check(
     })
 }
 
-/// Checks that the policy has seen the user who named the Secret.
+/// Succeeds if the policy was enforced when the pool was created, so that it has checked the
+/// pool's author, and if the pool does not ask for the label anyway.
 fn check_author(pool: &ProxyPool, enforced_since: Option<Timestamp>) -> Result<(), LabelRequired> {
     if is_true(pool.annotations().get(names::ANNOTATION_REQUIRE_LIST_LABEL)) {
         return Err(LabelRequired::ByAnnotation);
@@ -87,7 +90,7 @@ fn check_author(pool: &ProxyPool, enforced_since: Option<Timestamp>) -> Result<(
     }
 }
 
-/// Reads since when the policy refuses pools. It is `None` if the binding only warns.
+/// Reads the time since which the policy is enforced. Returns `None` if its binding denies nothing.
 async fn read_policy(client: &Client) -> Result<Option<Timestamp>, kube::Error> {
     let policies: Api<ValidatingAdmissionPolicy> = Api::all(client.clone());
     let bindings: Api<ValidatingAdmissionPolicyBinding> = Api::all(client.clone());

@@ -62,8 +62,8 @@ impl ListData {
         }
     }
 
-    /// Refuses a list with more than `limit` proxies, unless the pool is above the limit already. Released versions had
-    /// none, and their pools have to keep working.
+    /// Refuses a list with more than `limit` proxies, unless the pool is above the limit already.
+    /// Earlier releases had no limit, and the pools that they created have to keep working.
     pub(super) fn within_limit(
         self,
         limit: usize,
@@ -127,8 +127,9 @@ pub(super) struct Unreadable {
 }
 
 impl Unreadable {
-    /// Describes a missing Secret or key with `message`, unless no Secret could have that `key`.
-    /// The key is checked only now, because a Secret with the URL of a list works with any key.
+    /// The error for a missing Secret or key. It has `message`, unless `key` is not a valid name for
+    /// a key, in which case it says that instead. The key is not validated earlier, because it is
+    /// not used if the Secret has the URL of a list.
     pub(super) fn missing(key: &str, message: String) -> Self {
         match references::secret_key_problem("spec.external.listFrom.secretRef.key", key) {
             Some(message) => Self {
@@ -209,7 +210,7 @@ pub(super) async fn write(
         .map(|(key, value)| (key.to_owned(), ByteString(value.clone().into_bytes())));
     let annotations = [
         (names::ANNOTATION_ISSUED_FOR, listed.endpoint.to_string()),
-        // Releases up to 0.2.0 know only this one.
+        // Releases up to 0.2.0 read only this annotation.
         (
             names::ANNOTATION_ALLOWED_HOSTS,
             listed.endpoint.host.clone(),

@@ -42,7 +42,8 @@ pub(super) struct ListState {
     pub ignored_columns: Option<String>,
     /// What the pool has to remember about a downloaded list.
     pub history: Option<History>,
-    /// Whether another download could settle a doubt about the list, or replace a list that has stopped working.
+    /// Whether the list should be downloaded again early, to confirm a suspicious change or
+    /// because its proxies have stopped working.
     pub needs_download: bool,
     /// Lines without a member, each with the name for it. There are no more than one reconciliation
     /// creates.
@@ -74,7 +75,7 @@ struct Candidate {
 }
 
 impl ListState {
-    /// Compares the list with the members. Returns those that stay.
+    /// Compares the list with the members. Returns the result, and the members that stay.
     ///
     /// `taken_names` has the names of all Proxies in the namespace.
     pub(super) fn new(
@@ -120,7 +121,8 @@ impl ListState {
             |line| Some(line.clone()),
             |candidate| candidate.listed.clone(),
         );
-        // The second round pairs those whose password has changed, unless only that tells them apart.
+        // The second round ignores passwords, and so pairs the members whose password has changed.
+        // It skips logins that occur several times, because only their passwords tell them apart.
         let ambiguous = if lines.is_empty() || candidates.is_empty() {
             HashSet::new()
         } else {
@@ -209,11 +211,13 @@ impl ListState {
             dropped: self.unlisted.len(),
             dropped_working: self.unlisted.iter().filter(|member| works(member)).count(),
         });
-        // While no line works, failing members stay too, because they may recover. They go only to
-        // make room for new ones, so that they do not pile up and no quota stops the exchange.
+        // While no line works, failing members without a line stay too, because they may recover.
+        // They are removed only if new members have to be created, so that members do not pile up
+        // until a quota for Proxies refuses the new ones.
         if doubt == Doubt::NothingWorks && self.missing.is_empty() {
             keep = self.unlisted.len();
         }
+        // Working members sort last, so they are the first to be kept.
         self.unlisted.sort_by_key(works);
         let kept = self.unlisted.split_off(self.unlisted.len() - keep);
         self.endpoints += keep;
@@ -397,7 +401,8 @@ fn name_members(
 ) -> Vec<(String, ListedEndpoint)> {
     let mut chosen = HashSet::new();
     let mut members = Vec::new();
-    // Thousands of lines may differ only in the password. Each continues where the last one stopped.
+    // Lines that differ only in the password try the same sequence of names. There may be thousands
+    // of them, so each continues at the attempt where the previous one stopped.
     let mut attempts = HashMap::new();
     for line in lines {
         if members.len() == batch {

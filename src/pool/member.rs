@@ -21,8 +21,8 @@ use super::template::{Difference, MemberPatch, Template};
 use super::{paid_time, placement, requests};
 use crate::proxy::{has_lost_finalizer, recent_failures};
 
-/// How often a pool checks a member with a failure or an old password again. Both count differently after an hour, and no event
-/// reports that.
+/// How often a pool looks again at a member that fails or has an old password. After an hour, the
+/// failure of an instance is forgotten and a password becomes overdue, and no event reports that.
 const RECHECK: Duration = Duration::from_mins(10);
 
 /// The time for which a member that is not Ready counts as simply starting. Some clouds accept a create before they
@@ -60,7 +60,8 @@ pub(super) enum Outdated {
 }
 
 impl Outdated {
-    /// Whether the pool's owner has caused this. The other reasons arise by themselves, and in a large pool they rarely stop.
+    /// Whether the pool's owner has caused the replacement. Age and bans need no action of the
+    /// owner, and a large pool nearly always has some member that is outdated for these reasons.
     pub(super) fn is_by_owner(self) -> bool {
         match self {
             Self::Template | Self::Drifted(_) | Self::Requested(_) => true,
@@ -104,13 +105,13 @@ pub(super) struct Member {
     /// Somebody has set `spec.drain`, so it will not become available.
     pub is_drained: bool,
     pub is_paused: bool,
-    /// What the template changes without another instance.
+    /// The patch that it needs to match the template, for changes that need no new instance.
     pub patch: Option<MemberPatch>,
     /// Its status describes an earlier spec, so it may turn out not to be ready.
     pub has_outdated_status: bool,
     /// The name of the provider that runs its instance.
     pub provider: Option<String>,
-    /// Which of the pool's placements it is in.
+    /// The index of its placement in the pool's `placements`.
     pub placement: Option<usize>,
     /// Where it runs, if the pool has placements and it is in none of them.
     pub outside: Option<String>,
@@ -276,8 +277,7 @@ pub(super) fn template_changes(members: &[Arc<Proxy>], now: Timestamp) -> Vec<Ti
     changes
 }
 
-/// The name of a new member: that of the pool, and five characters that follow from the seed. Without vowels
-/// they spell no words.
+/// Builds a member's name from the pool's name and five characters that are derived from `seed`.
 pub(super) fn build_name(pool: &ProxyPool, seed: &[u8]) -> String {
     let suffix: String = seed
         .iter()
@@ -287,11 +287,11 @@ pub(super) fn build_name(pool: &ProxyPool, seed: &[u8]) -> String {
     format!("{}-{suffix}", pool.name_any())
 }
 
-/// The characters of the suffix of a member's name.
+/// The characters of the suffix of a member's name. There are no vowels, so it spells no words.
 const ALPHABET: &[u8] = b"bcdfghjklmnpqrstvwxz2456789";
 const SUFFIX_LENGTH: usize = 5;
 
-/// The name of the pool, if this has the form of a member's name.
+/// Extracts the pool's name from a member's name. Returns `None` for a name of another form.
 pub(crate) fn pool_in_name(member: &str) -> Option<&str> {
     let (pool, suffix) = member.rsplit_once('-')?;
     let fits = suffix.len() == SUFFIX_LENGTH && suffix.bytes().all(|byte| ALPHABET.contains(&byte));
@@ -341,6 +341,7 @@ fn until_late(proxy: &Proxy, now: Timestamp) -> Option<Duration> {
 /// not while it reports a changed Secret.
 fn until_rotation(proxy: &Proxy, now: Timestamp) -> Option<Duration> {
     let rotation = Duration::from_secs(proxy.spec.auth.as_ref()?.rotate_seconds?.into());
+    // A Proxy without the condition Drifted has no rotation time.
     proxy.condition(c::DRIFTED)?;
     let running = proxy
         .condition(c::PROVISIONED)

@@ -1,6 +1,6 @@
-//! Writes the conditions and messages that name the members that keep a pool from reaching its
-//! spec: those that do not become ready, those that are paused, and those whose old password stays
-//! in use. It does no I/O.
+//! Builds the parts of a pool's status that name *obstacles*: members that keep the pool from
+//! reaching its spec, because they do not become ready, are paused, or still have an old password.
+//! It does no I/O.
 
 use crawl_api::conditions::{self as c, ConditionUpdate};
 use jiff::{SignedDuration, Timestamp};

@@ -24,7 +24,8 @@ pub(super) const EXHAUSTED_FOR: Duration = Duration::from_mins(15);
 /// The time after which a member without an instance counts as refused, if its provider answers with an error or not at all.
 const PROVIDER_TIMEOUT: SignedDuration = SignedDuration::from_mins(2);
 
-/// The most preemptions within [`PREEMPTION_WINDOW`] with which a spot placement does not count as exhausted.
+/// A spot placement is exhausted if it has had more preemptions than this within
+/// [`PREEMPTION_WINDOW`].
 const MAX_PREEMPTIONS: usize = 3;
 const PREEMPTION_WINDOW: SignedDuration = SignedDuration::from_hours(1);
 
@@ -231,9 +232,9 @@ struct PoolMemory {
 }
 
 impl PoolMemory {
-    /// Forgets the refusals that are old. A new entry in `replaceRequests` makes it forget all:
-    /// owners replace members when a placement has room again, and each successor that still went
-    /// to another placement would cost them an address.
+    /// Forgets the refusals that have expired, or all of them if `replaceRequests` has a new entry.
+    /// An owner often replaces members to move them back to a placement that has room again. If
+    /// the pool still avoided that placement, the owner would give up addresses for nothing.
     fn forget_refusals(&mut self, pool: &ProxyPool, elapsed: Duration) {
         let tokens: BTreeSet<_> = pool
             .spec
@@ -251,7 +252,8 @@ impl PoolMemory {
     }
 }
 
-/// The exhausted placements by the pool's UID. They are only in memory, so a restart costs one more attempt.
+/// The exhausted placements by the pool's UID. They are only in memory, so after a restart a pool
+/// tries each of them once more.
 #[derive(Debug, Default)]
 pub(super) struct ExhaustedPlacements(Mutex<HashMap<String, PoolMemory>>);
 
@@ -291,7 +293,8 @@ impl ExhaustedPlacements {
                 }
                 let entry = exhausted.entry(placement.clone()).or_default();
                 entry.until = elapsed + EXHAUSTED_FOR;
-                // The refusal of a deleted member is older than the present number of instances.
+                // Only a member that is not being deleted shows the quota. The number of instances
+                // may have changed since a deleted member was refused.
                 let mut staying = members
                     .iter()
                     .filter(|it| it.metadata.deletion_timestamp.is_none());

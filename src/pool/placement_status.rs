@@ -61,7 +61,7 @@ fn describe_later_placements(state: &PoolState) -> Option<(&'static str, String)
     let mut price = 0;
     let mut preferred_price = 0;
     let mut are_all_surplus = true;
-    // Members that the pool no longer needs count too, because it reuses them before it creates any.
+    // Surplus members count too, because a pool that grows reuses them before it creates new ones.
     let needed = state.members.iter().map(|member| (member, false));
     let surplus = state.surplus.iter().map(|it| (&it.member, true));
     for (member, is_surplus) in needed.chain(surplus) {

@@ -51,7 +51,8 @@ pub(super) enum Action {
     MarkSurplus(Vec<Member>),
     /// Remove the marks of surplus members.
     Reuse(Vec<Member>),
-    /// Tell the holders of leases on surplus members when these end, or that they do not end after all.
+    /// Annotate surplus members with the time at which their leases will be ended. `None` takes an
+    /// announced time back.
     SetDeadlines(Vec<(Member, Option<Timestamp>)>),
     Delete(DeletionReason, Vec<Member>),
     /// Write template changes into members. Each has a patch.
@@ -250,7 +251,8 @@ fn balance(state: &PoolState, rollout: &Rollout) -> Balance {
     let max = rollout.desired + rollout.surge;
     if present > max {
         let removable = state.members.iter().filter(|it| Purpose::Shrink.admits(it));
-        // Members that the cache does not show yet are the least useful, so no working member leaves in their place.
+        // Only members in the cache count as excess. The ones that it does not show yet are the
+        // least useful, so the pool waits for them instead of removing a working member.
         let excess = state.members.len().saturating_sub(max);
         return match excess.min(removable.count()) {
             0 => Balance::Even,
@@ -285,7 +287,8 @@ fn members_to_relocate(state: &PoolState) -> Vec<Member> {
         return Vec::new();
     }
     let is_stuck = |member: &&Member| moves_elsewhere(state, member);
-    // These would keep the rollout halted after the owner has removed or paused their broken placement.
+    // A failing new member also moves if the owner has removed or paused its placement. Otherwise
+    // it would keep the rolling update halted.
     let is_in_closed_placement = |member: &Member| {
         member
             .placement

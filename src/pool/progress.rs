@@ -43,7 +43,8 @@ pub(super) fn compute_progress(
     if let Some(cause) = causes.find(|cause| NEEDS_ACTION.contains(&cause.reason.as_str())) {
         return Progress::stalled(cause);
     }
-    // A new pool has no rolling update that could halt, so the reasons above miss its failures.
+    // A new pool whose members fail is stalled too. It has no rolling update that could halt, so
+    // none of its conditions has a reason from `NEEDS_ACTION`.
     if let Some(failure) = rollout.failures.first()
         && !any_member(|member| member.readiness == Readiness::Ready)
     {

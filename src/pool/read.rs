@@ -36,12 +36,12 @@ pub(super) struct Observed {
     pub list: Option<Result<ListData, Unreadable>>,
     /// The names of all Proxies in the namespace. It is empty for a pool without a list.
     pub taken_names: HashSet<String>,
-    /// Up to how many replicas an AutoScaler raises the pool for cooldowns.
+    /// The `maxReplicas` of an AutoScaler that adds members when exits are in cooldown, if any does.
     pub max_replicas_for_cooldowns: Option<usize>,
 }
 
-/// Reads the list of endpoints, if the pool has one. Call this before [`read`]: the cache then shows the
-/// members that belong to the list, or later ones.
+/// Reads the pool's list of proxies, if it has one. Call this before [`read`], so that the members
+/// are taken from the cache after the wait for the list, and not before it.
 ///
 /// Returns `Poll::Pending` during the first download of a list.
 pub(super) async fn read_list(
@@ -79,7 +79,7 @@ pub(super) async fn read_bans(ctx: &Context, pool: &ProxyPool) -> Option<BanView
 }
 
 /// All Proxies in the pool's namespace.
-fn read_neighbours(pool: &ProxyPool, cache: &Store<Proxy>) -> Vec<Arc<Proxy>> {
+fn proxies_in_namespace(pool: &ProxyPool, cache: &Store<Proxy>) -> Vec<Arc<Proxy>> {
     cache.state_filter(|proxy| proxy.metadata.namespace == pool.metadata.namespace)
 }
 
@@ -100,12 +100,12 @@ pub(super) fn read(
     now: Timestamp,
     elapsed: Duration,
 ) -> Observed {
-    let neighbours = read_neighbours(pool, cache);
+    let all_proxies = proxies_in_namespace(pool, cache);
     let taken_names = match pool.list_secret() {
-        Some(_) => neighbours.iter().map(|proxy| proxy.name_any()).collect(),
+        Some(_) => all_proxies.iter().map(|proxy| proxy.name_any()).collect(),
         None => HashSet::new(),
     };
-    let proxies = members_among(pool, neighbours);
+    let proxies = members_among(pool, all_proxies);
     let (placements, newly_exhausted) = exhausted.update(pool, &proxies, now, elapsed);
     Observed {
         expected: expectations.unmet(pool, &proxies, elapsed),

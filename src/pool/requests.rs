@@ -1,9 +1,9 @@
 //! Computes the status of a pool's `replaceRequests`, with which its owner asks it to replace some
 //! or all members: how far each request has come, and which have no effect. It does no I/O.
 //!
-//! A request keeps its unknown fields. If Kubernetes pruned a mistyped selector, the request would
-//! mean all members. The price is that kubectl's strict validation no longer sees the typo, so the
-//! pool reports it.
+//! The CRD preserves the unknown fields of a request. If Kubernetes pruned a mistyped selector, the
+//! request would replace all members. kubectl's strict validation therefore does not see such a
+//! typo, and the pool reports it in a condition instead.
 
 use std::sync::Arc;
 
@@ -80,7 +80,8 @@ pub(super) fn compute_requests_valid(
             return invalid(c::REASON_UNKNOWN_FIELD, message);
         }
     }
-    // A request that is older than all members, such as one in the manifest of a new pool, could not select any.
+    // A request that has selected nothing is reported only if some member is older than it. A
+    // request never applies to younger members, so one in the manifest of a new pool is no mistake.
     let has_older_member = |index| {
         state
             .live_members()

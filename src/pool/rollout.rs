@@ -92,15 +92,18 @@ impl Rollout {
         let missing = members.len() + expected < desired;
         let awaits_successor = state.delete_first && missing;
         let in_progress = !old.is_empty() || awaits_successor;
+        // How many more members the pool can get, by creating them or by reusing surplus ones.
         let room = if in_progress {
             let spares = state.surplus.iter().filter(|it| it.is_spare());
             room_for_successors(state).saturating_add(spares.count())
         } else {
             headroom.members
         };
-        let are_all_paused = headroom.limited_by == Some(LimitedBy::PausedPlacements);
+        // The rollout deletes first if a limit forbids a surge, if it still has to replace a member
+        // that it deleted first, or if quota is lacking and deleting an old member may free some.
+        let are_all_placements_paused = headroom.limited_by == Some(LimitedBy::PausedPlacements);
         let has_surged = instances > desired;
-        let is_limited = room == 0 && !has_surged && !are_all_paused;
+        let is_limited = room == 0 && !has_surged && !are_all_placements_paused;
         let lacks_quota = state.delete_first || is_surge_refused(state, &new);
         let deletion_makes_room = old.iter().any(|member| state.may_free_quota(member));
         let delete_first =
@@ -111,6 +114,7 @@ impl Rollout {
             resolve(&strategy.max_surge, desired, Rounding::Up)
         };
         let max_unavailable = resolve(&strategy.max_unavailable, desired, Rounding::Down);
+        // Without a surge, one member must be allowed to be unavailable, or nothing could move.
         let unavailable = if surge == 0 {
             max_unavailable.max(1)
         } else {
@@ -239,9 +243,9 @@ fn stays_unavailable(member: &Member, old: &[&Member]) -> bool {
     is_set_aside || (member.failure.is_some() && old.iter().all(is_requested_later))
 }
 
-/// The new members that show whether the rollout works. Those that an entry of `replaceRequests`
-/// has left out show nothing. Neither do those that were running before a Secret changed, because
-/// members notice that one after the other.
+/// The new members whose health shows whether the rollout works. This leaves out members that are
+/// drained or paused, and members that are older than a running entry of `replaceRequests`. It also
+/// leaves out those that were running before a Secret changed, which may not have noticed it yet.
 fn successors<'a>(old: &[&Member], new: &[&'a Member]) -> Vec<&'a Member> {
     let mut last_drift = None;
     let mut requests = BTreeSet::new();
@@ -265,8 +269,8 @@ fn successors<'a>(old: &[&Member], new: &[&'a Member]) -> Vec<&'a Member> {
 }
 
 /// The successors that fail, if the rollout is due to a changed Secret or to `replaceRequests`. The
-/// pool may move them to another placement. Other rollouts get none, because an older release may
-/// have begun them, and an upgrade of the operator must delete no machine.
+/// pool may move them to another placement. For any other rollout the result is empty, because an
+/// older release may have begun it, and an upgrade of the operator must delete no machine.
 pub(super) fn failing_successors(state: &PoolState) -> Vec<&Member> {
     let (old, new): (Vec<_>, Vec<_>) = state.members.iter().partition(|it| it.is_leaving());
     let may_relocate = old

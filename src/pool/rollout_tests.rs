@@ -268,13 +268,13 @@ impl Simulation {
                 let available = gone.iter().filter(|member| member.available).count();
                 if *reason == DeletionReason::Outdated {
                     assert!(gone.iter().all(|member| member.outdated.is_some()));
-                    let slack = usize::try_from(self.unavailable).unwrap();
-                    let slack = if rollout.delete_first {
-                        slack.max(1)
+                    let max_unavailable = usize::try_from(self.unavailable).unwrap();
+                    let max_unavailable = if rollout.delete_first {
+                        max_unavailable.max(1)
                     } else {
-                        slack
+                        max_unavailable
                     };
-                    let floor = rollout.desired.saturating_sub(slack);
+                    let floor = rollout.desired.saturating_sub(max_unavailable);
                     let left = self.available() - available;
                     assert!(
                         available == 0 || left >= floor,
@@ -312,7 +312,7 @@ impl Simulation {
                 (member.readiness, 0)
             },
         };
-        let worst = gone.iter().map(rank).max().unwrap();
+        let most_useful_deleted = gone.iter().map(rank).max().unwrap();
         let stays = self
             .members
             .iter()
@@ -321,7 +321,7 @@ impl Simulation {
             .filter(|member| !gone.iter().any(|other| other.uid == member.uid));
         for member in stays {
             assert!(
-                rank(&member) >= worst,
+                rank(&member) >= most_useful_deleted,
                 "{} should have gone first",
                 member.name
             );
@@ -539,6 +539,7 @@ fn idle_members_are_deleted_before_leased_ones() {
         gone.extend(pool.terminating.iter().copied());
         pool.tick();
     }
+    // These are the IDs of the members with no lease, with one lease and with two.
     assert_eq!(gone, [2, 1, 0]);
 }
 

@@ -13,8 +13,8 @@ use super::member::Member;
 use super::placement;
 use super::state::PoolState;
 
-/// How full a placement is for its weight. The next member goes where the load stays lowest, and the next one to go is taken
-/// from where it is highest.
+/// How full a placement is for its weight. A new member goes to the placement whose load is then
+/// lowest, and a pool that shrinks takes a member from the placement with the highest load.
 pub(super) type Load = u64;
 
 /// The factor by which a load is multiplied, so that the division by a weight is exact enough in
@@ -96,9 +96,10 @@ impl Spread {
         let Some(limit) = state.headroom.price_limit else {
             return self.assign(staying, &affordable, state.batch_size());
         };
-        let mut planned = self.plan_within(state, limit, staying.clone());
+        let mut planned = self.plan_within_price_limit(state, limit, staying.clone());
         planned.retain(|index| affordable.contains(index));
-        // A member that is missing is worse than an uneven spread, unless a deletion is about to free the money.
+        // A missing member is worse than an uneven spread, so it goes to any affordable placement.
+        // But the pool waits if a running deletion is about to free money for the right placement.
         let is_short = state.members.len() < state.replicas
             && state.terminating == state.paused_terminating.len();
         if planned.is_empty() && is_short {
@@ -107,9 +108,15 @@ impl Spread {
         planned
     }
 
-    /// Assigns all members that the pool still has to create, with the money that it has once the leaving ones are gone. So a
-    /// shortage that lasts only during an update does not decide where a machine stays.
-    fn plan_within(&self, state: &PoolState, limit: Price, mut counts: Vec<usize>) -> Vec<usize> {
+    /// Chooses a placement for each member that the pool still has to create, within the price
+    /// `limit`. Members that are being replaced cost nothing here, so that a lack of money that
+    /// ends with the update does not decide where a machine runs afterwards.
+    fn plan_within_price_limit(
+        &self,
+        state: &PoolState,
+        limit: Price,
+        mut counts: Vec<usize>,
+    ) -> Vec<usize> {
         let open = placement::candidates(&state.placements);
         let price = |index: usize| state.placements[index].price();
         let cheapest = open

@@ -37,10 +37,10 @@ pub(super) struct PoolState {
     pub replicas: usize,
     /// The members that are neither surplus nor being deleted. Without those whose lines were removed from the list.
     pub members: Vec<Member>,
-    /// Members that go when their leases have ended. They count for the limits, but not for a rollout, which they could
-    /// hold up for ever.
+    /// The surplus members, which are deleted when their leases have ended. They count for the
+    /// limits. They do not count for a rolling update, because a lease could hold it up for ever.
     pub surplus: Vec<SurplusMember>,
-    /// Up to how many replicas an AutoScaler raises the pool for cooldowns.
+    /// The `maxReplicas` of an AutoScaler that adds members when exits are in cooldown, if any does.
     pub max_replicas_for_cooldowns: Option<usize>,
     /// Members that the pool has to adopt, each with its resourceVersion.
     pub ownerless: Vec<(Member, Option<String>)>,
@@ -189,8 +189,8 @@ impl PoolState {
     }
 
     /// Whether deleting this member may free a quota for a new one. A quota belongs to one
-    /// provider, so the member must be at a provider that has reached its quota, or at the only
-    /// provider that new members can have.
+    /// provider, so the member must be at a provider that has reached its quota, or at the provider
+    /// of all placements. In a pool without placements, that is the template's provider.
     pub(super) fn may_free_quota(&self, member: &Member) -> bool {
         let is_at_template_provider = member.provider == self.template_provider;
         if self.placements.is_empty() {

@@ -96,7 +96,8 @@ pub(super) fn compute_status(
     compute_progress(&conditions, state, &rollout).set(&mut conditions, generation, now);
     let mut status = ProxyPoolStatus {
         desired_replicas: i32::try_from(state.replicas).unwrap_or(i32::MAX),
-        // A stopped rollout drops this, because there may be room for more members when it continues.
+        // A halted or blocked rollout forgets that it deletes first, because there may be room for
+        // a surge when it continues.
         delete_first: rollout.delete_first
             && rollout.failures.is_empty()
             && !rollout.is_blocked_by_limit(state),
@@ -355,7 +356,7 @@ fn limited(state: &PoolState, rollout: &Rollout) -> Option<ConditionUpdate> {
         return None;
     }
     let (reason, limit) = match state.headroom.limited_by.as_ref()? {
-        LimitedBy::PausedPlacements => return None, // the condition Ready says so
+        LimitedBy::PausedPlacements => return None, // the condition Ready reports this
         LimitedBy::Replicas(limit) => (
             c::REASON_REPLICA_LIMIT,
             format!("limits.replicas ({limit})"),

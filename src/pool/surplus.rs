@@ -25,7 +25,8 @@ use super::plan::{Action, DeletionReason};
 use super::rollout::{Rollout, Step};
 use super::state::PoolState;
 
-/// How long before the deadline the holders of leases learn of it. An earlier notice would make them leave exits that they may keep.
+/// How long in advance the holders of leases learn that `surplusTimeoutSeconds` will end their
+/// leases. With an earlier notice, they would leave exits that the pool may still reuse.
 const NOTICE: SignedDuration = SignedDuration::from_mins(5);
 
 /// The shortest time between two questions to the lease API. The pool has to ask, because no event
@@ -87,8 +88,9 @@ impl SurplusMember {
         self.is_usable && self.member.is_reusable()
     }
 
-    /// Whether it stays without leases, because it is paid for. A pool that is above a limit needs the room instead.
-    fn is_kept(&self, state: &PoolState) -> bool {
+    /// Whether it stays even without leases, because its hour is paid for. A pool that is above a
+    /// limit keeps no member for that reason.
+    fn is_kept_for_paid_time(&self, state: &PoolState) -> bool {
         self.paid_hour_ends.is_some() && !state.headroom.exceeded
     }
 
@@ -139,12 +141,13 @@ pub(super) fn plan_surplus(state: &PoolState, rollout: &Rollout) -> Option<Actio
         let chosen = state
             .surplus
             .iter()
-            .filter(|surplus| !surplus.member.is_paused && !surplus.is_kept(state))
+            .filter(|surplus| !surplus.member.is_paused && !surplus.is_kept_for_paid_time(state))
             .filter(|surplus| applies(surplus));
         let members: Vec<_> = chosen.map(|surplus| surplus.member.clone()).collect();
         (!members.is_empty()).then(|| Action::Delete(reason, state.first_batch(&members)))
     };
-    // A template that does not work must not cost any lease, so the other members are replaced first.
+    // Outdated surplus members are deleted only after the owner's update has replaced all other
+    // members. So a template that does not work ends none of their leases.
     let is_rolled_out = !state
         .members
         .iter()
@@ -212,8 +215,10 @@ fn members_to_reuse(state: &PoolState, rollout: &Rollout) -> Vec<Member> {
     };
     let mut reused = Vec::new();
     for surplus in candidates {
+        // This candidate is reused if fewer than `wanted` members have been chosen before it.
         let wanted = match surplus.member.outdated {
-            // A member that fails makes way for it: the pool then has too many, and the least useful one becomes surplus.
+            // A spare member can also replace a failing one. The pool then has too many members,
+            // and marks the least useful one as surplus.
             None if surplus.is_spare() => missing.max(substitutes),
             None => missing,
             // Without a surge, a missing member is the room that a rollout has made for a new one.
@@ -269,7 +274,7 @@ fn compute_using_paid_time(state: &PoolState) -> Option<ConditionUpdate> {
     let mut kept: Vec<_> = state
         .surplus
         .iter()
-        .filter(|surplus| surplus.is_kept(state))
+        .filter(|surplus| surplus.is_kept_for_paid_time(state))
         .filter_map(|surplus| Some((surplus.paid_hour_ends?, &surplus.member.name)))
         .collect();
     kept.sort_unstable();

@@ -256,6 +256,7 @@ fn a_surplus_member_stays_for_as_long_as_it_has_leases() {
     } = world.shrinking();
     assert_eq!(reason, "WaitingForLeases");
     assert!(message.contains("m1 has 1 lease."), "{message}");
+    // After so long a time, the pool asks for the leases at its longest interval.
     assert_eq!(world.state().next_change, Some(Duration::from_secs(15)));
 
     world.pool.status = Some(status);
@@ -327,6 +328,7 @@ fn a_deadline_is_announced_five_minutes_ahead_and_can_be_taken_back() {
             .contains("at 1970-01-01T01:00:00Z")
     );
     let announced = |world: &World| world.proxies["m0"].surplus_deadline();
+    // Five minutes before the deadline is second 3,300.
     world.wait(3_299);
     assert_eq!(announced(&world), None);
     world.wait(1);
@@ -501,6 +503,7 @@ fn an_idle_member_stays_until_shortly_before_its_paid_hour_ends() {
     let end = format!("m0 is paid until {}", at(120 * MINUTE));
     assert!(message.contains(&end), "{message}");
     world.scale(1);
+    // The paid hour ends at minute 120, and the member is deleted three minutes earlier, at 117.
     world.wait(51 * MINUTE);
     assert_eq!(world.members(), "m0 (m1)");
     world.wait(MINUTE);

@@ -122,8 +122,9 @@ impl Template {
         }
     }
 
-    /// Adds what the pool keeps in the metadata of every member, even of an outdated one: the label by which leases are counted,
-    /// the price of its placement, and an ownerReference that holds up the pool's deletion.
+    /// Extends `patch` so that it restores the metadata that every member must have, even an
+    /// outdated one: the pool's label, by which leases are counted, the price of its placement, and
+    /// `blockOwnerDeletion` in its ownerReference.
     fn with_own_metadata(
         &self,
         member: &Proxy,
@@ -160,7 +161,8 @@ impl Template {
             for owner in owners.iter_mut().filter(|it| it.uid == pool.uid) {
                 owner.block_owner_deletion = Some(true);
             }
-            // A merge patch replaces the whole list, so it must not bring back an owner that was just removed.
+            // A merge patch replaces the whole list of owners. The resourceVersion keeps it from
+            // bringing back an owner that somebody has just removed.
             metadata["resourceVersion"] = json!(member.resource_version());
             metadata["ownerReferences"] = json!(owners);
         }

@@ -140,13 +140,14 @@ fn a_pool_adopts_only_its_former_members_and_does_so_before_it_creates_any() {
         plan(&state_of(&pool(2), &[proxy], &Expectations::default(), 0))
     };
     assert!(matches!(plan_with(|_| {}), Action::Adopt(members) if members.len() == 1));
-    let strangers: [fn(&mut Proxy); 4] = [
+    // With any of these changes the pool does not adopt the Proxy, and creates both members itself.
+    let not_adoptable: [fn(&mut Proxy); 4] = [
         |proxy| proxy.metadata.namespace = Some("other".into()),
         |proxy| proxy.metadata.labels = None,
         |proxy| proxy.metadata.deletion_timestamp = Some(Time(at(2))),
         |proxy| proxy.metadata.owner_references = Some(vec![super::list_secrets::owner("x", "x")]),
     ];
-    for change in strangers {
+    for change in not_adoptable {
         assert_eq!(plan_with(change), Action::Create(2, None));
     }
 }
@@ -283,6 +284,7 @@ fn a_member_has_the_template_the_label_and_a_unique_name() {
     assert_eq!(built.spec, ProxySpec::managed("local"));
     let name = built.name_any();
     assert!(name.starts_with("eu-"), "{name}");
+    // The name is `eu-` and five random characters.
     assert_eq!(name.len(), 8, "{name}");
     assert_ne!(name, act::build_member(&pool(1), None).name_any());
 }
@@ -369,17 +371,17 @@ fn a_member_without_the_label_gets_it_even_if_it_is_outdated() {
     };
     let label = serde_json::json!({"crawl.example.com/pool": "eu"});
     assert_eq!(patched(|_| {}), None);
-    let only_that = serde_json::json!({"metadata": {"labels": label}});
+    let only_the_label = serde_json::json!({"metadata": {"labels": label}});
     let lost = patched(|proxy| {
         proxy.labels_mut().remove("crawl.example.com/pool");
     });
-    assert_eq!(lost, Some(only_that.clone()));
+    assert_eq!(lost, Some(only_the_label.clone()));
     let outdated = patched(|proxy| {
         proxy.labels_mut().remove("crawl.example.com/pool");
         let hash = "crawl.example.com/template-hash".to_owned();
         proxy.annotations_mut().insert(hash, "v2:0".into());
     });
-    assert_eq!(outdated, Some(only_that));
+    assert_eq!(outdated, Some(only_the_label));
     let adopted = patched(|proxy| {
         proxy.metadata.labels = None;
         proxy.metadata.annotations = None;
@@ -525,10 +527,10 @@ fn a_placement_overrides_zone_and_spot_of_the_template_and_nothing_else() {
 fn a_member_without_capacity_is_replaced_in_another_placement_for_15_minutes() {
     let pool = placed(2);
     let exhausted = ExhaustedPlacements::default();
-    let mut short = member_at(&pool, "short", 0);
-    set_not_provisioned(&mut short, conditions::REASON_QUOTA_EXCEEDED);
+    let mut without_capacity = member_at(&pool, "short", 0);
+    set_not_provisioned(&mut without_capacity, conditions::REASON_QUOTA_EXCEEDED);
     let fine = provisioned(member_at(&pool, "fine", 0), Phase::Ready);
-    let members = [short.clone(), fine.clone()];
+    let members = [without_capacity.clone(), fine.clone()];
     let (first, messages) = state_with_placements(&pool, &members, &exhausted, 0);
     assert_eq!(messages.len(), 1);
     let note = &messages[0];
@@ -569,10 +571,10 @@ fn correcting_a_placement_replaces_only_the_members_that_failed_in_it() {
 fn without_another_placement_a_member_waits_for_capacity() {
     let mut pool = placed(1);
     pool.spec.placements.truncate(1);
-    let mut short = member_at(&pool, "short", 0);
-    set_not_provisioned(&mut short, conditions::REASON_QUOTA_EXCEEDED);
+    let mut without_capacity = member_at(&pool, "short", 0);
+    set_not_provisioned(&mut without_capacity, conditions::REASON_QUOTA_EXCEEDED);
     let exhausted = ExhaustedPlacements::default();
-    let (waiting, _) = state_with_placements(&pool, &[short], &exhausted, 0);
+    let (waiting, _) = state_with_placements(&pool, &[without_capacity], &exhausted, 0);
     assert_eq!(plan(&waiting), Action::Nothing);
     let (gone, _) = state_with_placements(&pool, &[], &exhausted, 1);
     assert_eq!(

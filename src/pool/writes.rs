@@ -8,7 +8,7 @@ use super::error::Error;
 use super::member::Member;
 use super::plan::MIN_BATCH;
 
-/// The largest number of members that an event names. Of more members, it gives only the number.
+/// The most members that an event lists by name. If there are more, it gives only their number.
 const MAX_NAMES: usize = 5;
 /// How many writes of a pool run at once.
 const MAX_CONCURRENCY: usize = 8;
@@ -88,7 +88,8 @@ pub(super) async fn create_all<'a, T, F: Future<Output = Result<(), Error>>>(
     members: &'a [T],
     create: impl Fn(&'a T) -> F,
 ) -> (usize, Result<(), Error>) {
-    let results = run(ctx, pool, members, 1, create).await;
+    let max_failures = 1;
+    let results = run(ctx, pool, members, max_failures, create).await;
     let created = results.iter().filter(|result| result.is_ok()).count();
     (created, results.into_iter().collect())
 }

@@ -12,8 +12,8 @@ use crate::pool::deletion_order::{self, Purpose};
 use crate::pool::placement::ExhaustedPlacements;
 use crate::pool::tests::at;
 
-/// Two members run in zone a, whose cloud has no quota for more. Two run in zone b of another
-/// cloud, which has sold out since.
+/// A pool of four members. Two run in zone a, whose cloud has no quota for more. The other two run
+/// in zone b of another cloud, which sold out after they were created.
 fn at_a_quota_and_sold_out_in_another_cloud() -> Fleet {
     let placements = json!([{"zone": "a"}, {"provider": "other", "zone": "b"}]);
     let mut fleet = Fleet::new(json!({"placements": placements}));
@@ -60,7 +60,7 @@ fn an_update_that_has_forgotten_which_cloud_lacks_quota_tries_a_surge_again() {
     assert!(fleet.names_in("b").is_superset(&sold_out));
 
     fleet.sold_out.clear();
-    // The refused member tries again, as its own controller would make it.
+    // Clearing the status lets the refused member try again, as the Proxy controller would.
     for proxy in fleet.proxies.values_mut() {
         proxy.status.take_if(|status| status.phase != Phase::Ready);
     }

@@ -86,6 +86,7 @@ fn each_successor_that_works_replaces_one_member() {
     for _ in 0..5 {
         assert_eq!(cluster.download(&[5, 10, 11, 12]), "ListUnconfirmed");
         assert_eq!(cluster.working_members(), 4);
+        // The four lines have members, of which only port 5 works, so three old members stay.
         assert_eq!(cluster.ports().len(), 7);
     }
     assert_eq!(cluster.download(&[5, 6, 7, 8]), "ListRead");
@@ -103,6 +104,7 @@ fn members_that_fail_make_room_for_new_ones_at_once() {
 #[test]
 fn a_shorter_list_is_followed_after_three_downloads() {
     let mut cluster = working_pool();
+    // The complete list in the middle resets the count, so only the last two downloads confirm.
     for ports in [&[1, 2][..], &[1], &[1, 2, 3, 4], &[1, 2], &[1, 2]] {
         cluster.download(ports);
         assert_eq!(cluster.ports(), [1, 2, 3, 4]);
@@ -141,6 +143,7 @@ fn a_new_password_is_used_if_it_works_or_the_old_one_fails() {
     cluster.working.push(line(1).replace("secret", "new"));
     cluster.working.retain(|working| *working != line(2));
     assert_eq!(cluster.download_text(&list), "ListUnconfirmed");
+    // Port 1 accepts the new password, and port 2 no longer works with the old one.
     assert_eq!(count_new_passwords(&cluster), 2);
     assert_eq!(cluster.created, 4);
 }
