@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 use super::kubernetes::{ApiRefusal, Author, Kind, NAMESPACE, Object, Part, Propagation};
 use super::world::{SharedWorld, World};
 
-/// The time that a request needs to arrive, and so does its answer. Other things can happen in between.
+/// The time that a request or a response travels. Other events can happen meanwhile.
 const LATENCY: Duration = Duration::from_millis(5);
 
 /// A Kubernetes client whose requests go to the simulation.

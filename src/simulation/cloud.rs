@@ -20,7 +20,8 @@ use mock_cloud::model::Labels;
 use runtime_kit::{Clock, ErrorClass};
 
 use super::history::{
-    DEFAULT_TYPE, FIRST_CLOUD, Quirk, SECOND_CLOUD, Setup, ZONE_OF_SECOND_CLOUD, place, provider_of,
+    CreateFault, DEFAULT_TYPE, FIRST_CLOUD, SECOND_CLOUD, Setup, ZONE_OF_SECOND_CLOUD, place,
+    provider_of,
 };
 use super::promises;
 use super::world::SharedWorld;
@@ -28,7 +29,7 @@ use crate::health::MonitoredProxy;
 use crate::health::imitation::Reaction;
 use crate::providers::{self, Created, Error, Instance, InstanceRequest, Listing, Provider, Tags};
 
-/// The time that a call needs to arrive, and so does its answer.
+/// The time that a call or its response travels.
 const LATENCY: Duration = Duration::from_millis(100);
 const HOUR: Duration = Duration::from_hours(1);
 /// The time for which a machine still exists after its delete.
@@ -120,7 +121,7 @@ pub(super) struct Cloud {
     /// The most machines in all zones.
     pub quota: Option<usize>,
     /// What goes wrong with the next creates, in their order.
-    pub quirks: VecDeque<Quirk>,
+    pub create_faults: VecDeque<CreateFault>,
     /// When the API of the second cloud answers again.
     pub outage_ends: Option<Duration>,
 }
@@ -158,7 +159,7 @@ impl Cloud {
             machines: Vec::new(),
             zones: BTreeMap::new(),
             quota: None,
-            quirks: VecDeque::new(),
+            create_faults: VecDeque::new(),
             outage_ends: None,
         }
     }
@@ -272,17 +273,17 @@ impl Cloud {
                 "cloud-init[1]: util.py[WARNING]: Running module scripts-user failed".into();
             return Some(Fault::FailBootstrap { console });
         }
-        let quirk = self.quirks.pop_front()?;
-        match quirk {
-            Quirk::LostReply => Some(Fault::LostReply),
-            Quirk::Hang => Some(Fault::Hang),
-            Quirk::SlowBoot(time) => Some(Fault::SlowBoot {
+        let create_fault = self.create_faults.pop_front()?;
+        match create_fault {
+            CreateFault::LostReply => Some(Fault::LostReply),
+            CreateFault::Hang => Some(Fault::Hang),
+            CreateFault::SlowBoot(time) => Some(Fault::SlowBoot {
                 delay_milliseconds: time.as_secs() * 1000,
             }),
-            Quirk::NeverServes => Some(Fault::FailBootstrap {
+            CreateFault::NeverServes => Some(Fault::FailBootstrap {
                 console: String::new(),
             }),
-            Quirk::OldAddress => Some(Fault::GiveAddress {
+            CreateFault::OldAddress => Some(Fault::GiveAddress {
                 ip: self.free_address()?,
             }),
         }
@@ -341,11 +342,13 @@ impl Cloud {
 }
 
 fn place_of(request: &InstanceRequest) -> &str {
+    // `local-a` is the mock provider's default zone.
     let zone = request.placement.zone.as_deref().unwrap_or("local-a");
     place(zone, request.placement.machine_type.as_deref())
 }
 
-/// A provider that the operator gets. Both use the same mock cloud, and each shows only the machines in its own zones.
+/// One of the operator's two providers. It passes calls on to the shared mock cloud, injects faults,
+/// and reports creates and deletes to the checks. It lists only the machines in its own zones.
 pub(super) struct WatchedProvider {
     name: &'static str,
     world: SharedWorld,
@@ -398,7 +401,7 @@ impl Provider for WatchedProvider {
                 .as_ref()
                 .map(|it| format!(" ({it:?})"))
                 .unwrap_or_default();
-            world.tell(format!(
+            world.add_to_story(format!(
                 "The operator orders a machine for {name} in zone {}{how}.",
                 place_of(request)
             ));
@@ -433,7 +436,7 @@ impl Provider for WatchedProvider {
                 .position(|it| it.has_id(id) && it.deleted == Duration::MAX);
             if let Some(index) = index {
                 let name = world.cloud.machines[index].proxy_name().to_owned();
-                world.tell(format!("The operator deletes the machine of {name}."));
+                world.add_to_story(format!("The operator deletes the machine of {name}."));
                 promises::check_machine_deletion(&mut world, index);
                 world.cloud.machines[index].deleted = world.now();
                 world.process.count_write();

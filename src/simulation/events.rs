@@ -25,7 +25,7 @@ use super::world::{FIRST_CLOUD_INIT, Lease, POOL, World, cloud_init_data, login_
 pub(super) fn apply(world: &mut World, event: Event) {
     let sentence = carry_out(world, event);
     if let Some(sentence) = sentence {
-        world.tell(sentence);
+        world.add_to_story(sentence);
         world.publish_writes();
         promises::record_event(world);
     }
@@ -124,9 +124,9 @@ fn carry_out(world: &mut World, event: Event) -> Option<String> {
             let name = stop_machine(world, pick, StopCause::Breakdown)?;
             format!("The machine of {name} stops serving.")
         },
-        Event::NextCreate(quirk) => {
-            world.cloud.quirks.push_back(quirk);
-            format!("The next create will have the fault {quirk:?}.")
+        Event::NextCreate(create_fault) => {
+            world.cloud.create_faults.push_back(create_fault);
+            format!("The next create will have the fault {create_fault:?}.")
         },
         Event::Lease(pick, time) => lease_proxy(world, pick, time)?,
         Event::Lag(kind, lag) => {

@@ -59,7 +59,8 @@ pub(super) struct Step {
     pub event: Event,
 }
 
-/// Chooses one of the members that exist at the time of the event.
+/// Chooses the member that an event happens to. The number is an index into the members that exist
+/// at that time, modulo their count.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Pick(pub usize);
 
@@ -81,9 +82,9 @@ pub(super) enum Event {
     /// The owner writes a Proxy with PUT, without the finalizer and the annotations of the Proxy controller.
     Put(Pick),
     DeletePool(Propagation),
-    /// The zone gets a quota. The number says how many more machines it takes.
+    /// The zone gets a quota, which allows this number of machines beyond the present ones.
     ZoneQuota(&'static str, usize),
-    /// The whole account gets a quota. The number says how many more machines it takes.
+    /// The whole account gets a quota, which allows this number of machines beyond the present ones.
     AccountQuota(usize),
     SellOut(&'static str),
     /// Every create in the zone fails in this way.
@@ -95,7 +96,7 @@ pub(super) enum Event {
     Preempt(Pick),
     /// The machine of a member keeps running, but no longer answers as a proxy.
     Break(Pick),
-    NextCreate(Quirk),
+    NextCreate(CreateFault),
     /// A crawler leases a proxy for this time.
     Lease(Pick, Duration),
     /// For three minutes, the operator's watch of the given kind delivers each change late by the given duration.
@@ -144,7 +145,7 @@ pub(super) enum Selection {
 
 /// What goes wrong with one create.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Quirk {
+pub(super) enum CreateFault {
     LostReply,
     Hang,
     SlowBoot(Duration),
@@ -245,7 +246,8 @@ pub(super) fn proxy_spec(auth: Value) -> Value {
     let mut spec = json!({
         "provider": FIRST_CLOUD,
         "cloudInit": {"secretRef": {"name": CLOUD_INIT}},
-        // The operator connects to no private address that a user names, so its probes without a proxy open no socket.
+        // The operator refuses to connect to a private address that a user names. So with this URL,
+        // its direct probes, which use no proxy, open no socket.
         "healthCheck": {"probeUrl": "http://127.0.0.1/"},
     });
     spec["auth"] = auth;
@@ -307,7 +309,7 @@ impl Dice {
     }
 
     fn pick(&mut self) -> Pick {
-        // With few choices, two events often meet at one member.
+        // There are few choices, so that two events often happen to the same member.
         Pick(self.one_of(&[0, 0, 0, 1, 2, 5]))
     }
 
@@ -420,7 +422,7 @@ impl Dice {
             74..76 => Event::Restock,
             76..79 => Event::Preempt(self.pick()),
             79..81 => Event::Break(self.pick()),
-            81..85 => Event::NextCreate(self.quirk()),
+            81..85 => Event::NextCreate(self.create_fault()),
             85..87 => Event::Outage(self.seconds(&[30, 600])),
             87..93 => Event::Lease(self.pick(), self.seconds(&[45, 400, 100_000])),
             93..96 => Event::Lag(
@@ -460,14 +462,14 @@ impl Dice {
         }
     }
 
-    fn quirk(&mut self) -> Quirk {
-        let slow = Quirk::SlowBoot(self.seconds(&[200, 100_000]));
+    fn create_fault(&mut self) -> CreateFault {
+        let slow = CreateFault::SlowBoot(self.seconds(&[200, 100_000]));
         self.one_of(&[
-            Quirk::LostReply,
-            Quirk::Hang,
+            CreateFault::LostReply,
+            CreateFault::Hang,
             slow,
-            Quirk::NeverServes,
-            Quirk::OldAddress,
+            CreateFault::NeverServes,
+            CreateFault::OldAddress,
         ])
     }
 }

@@ -39,7 +39,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 
 use self::history::History;
-use self::promises::{Breach, Promise, Standing};
+use self::promises::{Breach, Promise, Verdict};
 use self::world::World;
 
 /// How often the deadlines and the status are checked.
@@ -88,8 +88,8 @@ async fn play(world: &Mutex<World>, history: &History) {
             let pause = left.min(CHECK_INTERVAL);
             tokio::time::sleep(pause).await;
             left = left.saturating_sub(pause);
-            let standing = promises::check_progress(&mut world.lock());
-            if standing == Standing::Broken {
+            let verdict = promises::check_progress(&mut world.lock());
+            if verdict == Verdict::Broken {
                 return;
             }
         }
@@ -98,8 +98,8 @@ async fn play(world: &Mutex<World>, history: &History) {
     world.lock().judge.is_history_over = true;
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;
-        let standing = promises::check_progress(&mut world.lock());
-        if standing != Standing::Open {
+        let verdict = promises::check_progress(&mut world.lock());
+        if verdict != Verdict::Open {
             return;
         }
     }

@@ -67,6 +67,7 @@ struct Lag {
 impl Process {
     /// Plans a kill after this number of further writes. With 0, it happens at once.
     pub(super) fn plan_kill(&mut self, after_writes: u32, down_for: Duration) {
+        // The extra write is counted at once, which triggers the kill if `after_writes` is 0.
         self.planned_kill = Some((after_writes + 1, down_for));
         self.count_write();
     }
@@ -122,10 +123,10 @@ impl Process {
 pub(super) async fn keep_running(world: &SharedWorld) {
     loop {
         let down_for = Operator::start(world).run_until_killed().await;
-        world.lock().tell("The operator is killed.");
+        world.lock().add_to_story("The operator is killed.");
         tokio::time::sleep(down_for).await;
         let mut world = world.lock();
-        world.tell("The operator starts again.");
+        world.add_to_story("The operator starts again.");
         world.process.down_for = None;
         world.process.started = world.now();
     }
@@ -146,8 +147,10 @@ struct Operator {
     verdicts: VerdictChanges,
     /// When the next pass over each object is due.
     queue: BTreeMap<Key, Duration>,
+    /// The objects whose pass is running.
     running: BTreeSet<Key>,
     passes: JoinSet<(Key, Action)>,
+    /// The garbage collector and the health engine.
     services: JoinSet<()>,
 }
 
@@ -229,7 +232,7 @@ impl Operator {
         world.process.watches.clear();
         for object in world.kubernetes.all() {
             let exists = true;
-            operator.see(object, exists);
+            operator.receive_change(object, exists);
         }
         operator
     }
@@ -244,7 +247,7 @@ impl Operator {
             }
             let now = self.clock.elapsed();
             while let Some(write) = self.take_arrived(now) {
-                self.see(write.object(), write.after.is_some());
+                self.receive_change(write.object(), write.after.is_some());
             }
             self.start_due_passes(now);
             let idle = self
@@ -283,7 +286,7 @@ impl Operator {
     }
 
     /// Writes an object that a watch has delivered into the cache, and queues the passes that it causes.
-    fn see(&mut self, object: &Object, exists: bool) {
+    fn receive_change(&mut self, object: &Object, exists: bool) {
         let uid = object.meta().uid.as_deref().unwrap();
         let mut keys = vec![object.key()];
         match object {

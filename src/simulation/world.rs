@@ -81,7 +81,7 @@ impl World {
             judge: Judge::default(),
             story: Vec::new(),
         };
-        world.tell(format!("The owner creates the pool {POOL}: {}", setup.pool));
+        world.add_to_story(format!("The owner creates the pool {POOL}: {}", setup.pool));
         let metadata = json!({"name": CLOUD_INIT, "labels": {names::LABEL_CLOUD_INIT: "true"}});
         world.create(
             Kind::Secret,
@@ -100,7 +100,7 @@ impl World {
         if let Some(policy) = setup.single {
             let mut spec = history::proxy_spec(json!({"generate": true}));
             spec["deletionPolicy"] = json!(policy);
-            world.tell(format!(
+            world.add_to_story(format!(
                 "The owner creates the Proxy {SINGLE}, with the deletionPolicy {policy:?}."
             ));
             world.create(
@@ -177,11 +177,11 @@ impl World {
         String::from_utf8(data[key].0.clone()).unwrap()
     }
 
-    /// Shows the latest writes to the checks, the watches and the garbage collector.
+    /// Passes the new writes on to the checks, the operator's watches and the garbage collector.
     pub(super) fn publish_writes(&mut self) {
         while !self.kubernetes.writes.is_empty() {
             for write in std::mem::take(&mut self.kubernetes.writes) {
-                self.tell_of(&write);
+                self.add_write_to_story(&write);
                 promises::check_write(self, &write);
                 if write.author == Author::Operator {
                     self.process.count_write();
@@ -193,14 +193,14 @@ impl World {
     }
 
     /// Adds a sentence to the story, with the present time.
-    pub(super) fn tell(&mut self, sentence: impl AsRef<str>) {
+    pub(super) fn add_to_story(&mut self, sentence: impl AsRef<str>) {
         let now = self.now().as_secs();
         let line = format!("{:3}:{:02}  {}", now / 60, now % 60, sentence.as_ref());
         self.story.push(line);
     }
 
     /// Adds a write to the story, if it changes something of interest.
-    fn tell_of(&mut self, write: &Write) {
+    fn add_write_to_story(&mut self, write: &Write) {
         let before = write.before.as_ref();
         let after = write.after.as_ref();
         let sentences = match write.object() {
@@ -219,7 +219,7 @@ impl World {
             Object::Secret(_) | Object::ConfigMap(_) => Vec::new(),
         };
         for sentence in sentences {
-            self.tell(sentence);
+            self.add_to_story(sentence);
         }
     }
 

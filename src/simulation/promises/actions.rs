@@ -22,10 +22,10 @@ use crate::simulation::cloud::Machine;
 use crate::simulation::kubernetes::{Author, Object, Write};
 use crate::simulation::world::World;
 
-/// The time within which members that fall due may go in any order.
+/// Members that fall due within this time of each other may be replaced in any order.
 const EQUALLY_URGENT_WITHIN: Duration = Duration::from_mins(3);
 
-/// The largest number of new members that a history can need within a minute.
+/// A pool that creates more members than this within a minute is taken to be in a loop.
 const MAX_NEW_MEMBERS: usize = 100;
 
 /// Checks a write of any object, and updates what the checks remember of it.
@@ -111,12 +111,13 @@ fn check_proxy(
         }
     }
     if after.is_none() {
-        world.judge.last_exchange = now;
+        world.judge.last_member_change = now;
         check_end_of_proxy(world, before)?;
     }
     Ok(())
 }
 
+/// What the cache showed when the pool's latest reconciliation began.
 pub(super) fn view(world: &World) -> &View {
     world.judge.view.as_ref().unwrap()
 }
@@ -153,7 +154,7 @@ fn check_new_proxy(world: &mut World, member: &Arc<Proxy>) -> Result<(), Breach>
         Promise::LimitsHold,
         || format!("the pool has {active} members, which is more than maxSurge allows"),
     )?;
-    world.judge.last_exchange = world.now();
+    world.judge.last_member_change = world.now();
     let records = world.judge.records.values();
     let recent = records.filter(|it| world.now() < it.created + Duration::from_mins(1));
     require(
@@ -179,6 +180,7 @@ fn check_new_proxy(world: &mut World, member: &Arc<Proxy>) -> Result<(), Breach>
 /// start, and knows a new limit only after its watch has shown it.
 pub(in crate::simulation) fn check_new_machine(world: &mut World, request: &InstanceRequest) {
     let now = world.now();
+    // Only members ask for a zone. The Proxy without a pool does not.
     let is_of_pool = |request: &InstanceRequest| request.placement.zone.is_some();
     let is_known = now > world.judge.last_event + LONGEST_LAG;
     let limit = world.pool().and_then(|it| spec::create_limit(it));
@@ -208,25 +210,25 @@ fn check_member_deletion(world: &mut World, member: &Arc<Proxy>) -> Result<(), B
     require(!member.spec.paused, Promise::PausedMembersStay, || {
         format!("the pool has deleted {name}")
     })?;
-    let may_go = world
+    let is_replaceable = world
         .judge
         .of(member)
-        .last_may_go
+        .last_replaceable
         .is_some_and(|at| world.now() <= at + NOTICE_TIME);
     if member.is_surplus() {
         paid_time::check_deletion(world, member)?;
-        let has_reason = may_go
+        let has_reason = is_replaceable
             || world.leases_on(member) == 0
             || view(world).pool.spec.surplus_timeout_seconds.is_some();
         return require(has_reason, Promise::LeasesOutlastDrains, || {
             format!("shrinking ends the leases of {name}")
         });
     }
-    if !may_go {
+    if !is_replaceable {
         world.judge.may_be_uneven = true;
     }
     if world.has_serving_machine(member) && is_ready(member) {
-        require(may_go, Promise::NothingIsReplacedUnasked, || {
+        require(is_replaceable, Promise::NothingIsReplacedUnasked, || {
             format!("nobody has asked to replace {name}")
         })?;
         check_order(world, member)?;
@@ -243,7 +245,7 @@ fn staying(world: &World) -> impl Iterator<Item = &Arc<Proxy>> {
 
 /// Checks that no other ready member fell due long before the one that is deleted.
 fn check_order(world: &World, deleted: &Proxy) -> Result<(), Breach> {
-    let earliest = world.judge.of(deleted).may_go_since.unwrap();
+    let earliest = world.judge.of(deleted).replaceable_since.unwrap();
     let is_overtaken = |other: &&Arc<Proxy>| {
         let due = world
             .judge
@@ -319,14 +321,19 @@ fn check_enough_ready(
         staying(world).any(|it| it.uid() == removed.uid() && is_ready(it) && !it.spec.drain);
     world.judge.of_mut(removed).is_removed_by_pool = true;
     let View { pool, members } = view(world);
-    let update_began = world.judge.of(removed).may_go_since.unwrap_or_default();
-    let counts = |member: &&Arc<Proxy>| {
+    let update_began = world
+        .judge
+        .of(removed)
+        .replaceable_since
+        .unwrap_or_default();
+    let counts_as_ready = |member: &&Arc<Proxy>| {
         let record = world.judge.of(member);
         let is_bystander = record.due_since.is_none() && record.created <= update_began;
         let is_set_aside = member.spec.drain || member.spec.paused;
         is_ready(member) || is_set_aside || is_bystander
     };
-    let left = staying(world).filter(counts).count();
+    let left = staying(world).filter(counts_as_ready).count();
+    // The pool's target size is `replicas`, or less if the limits do not allow that many.
     let members: Vec<_> = members.iter().collect();
     let allowances =
         spec::open_placements(pool).map(|it| spec::allowance(world, pool, &members, it));

@@ -26,7 +26,7 @@ use kube::ResourceExt;
 use serde_json::Value;
 
 pub(super) use self::actions::{check_machine_deletion, check_new_machine, check_write};
-pub(super) use self::progress::{Standing, check_progress};
+pub(super) use self::progress::{Verdict, check_progress};
 pub(super) use self::spec::cost;
 use super::world::World;
 
@@ -39,7 +39,7 @@ const LONGEST_LAG: Duration = Duration::from_secs(21);
 /// The time that the operator gets to restore a finalizer.
 const TIME_TO_RESTORE_FINALIZER: Duration = Duration::from_secs(20);
 
-/// The promises of `docs/fleet/pools.md`.
+/// What `docs/fleet/pools.md` promises about every pool. A [`Breach`] names the one that failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Promise {
     PausedMembersStay,
@@ -102,12 +102,12 @@ struct Record {
     is_abandoned: bool,
     /// Since when it has been surplus and without leases, while the operator was free to delete it.
     idle_since: Option<Duration>,
-    /// When the pool last had a reason not to use it again after it became surplus.
+    /// The last time at which the pool could not have reused it, or the operator was hindered.
     last_unwanted: Option<Duration>,
     /// Since when the pool may replace it. The pool may act on a maximum age a tenth early.
-    may_go_since: Option<Duration>,
+    replaceable_since: Option<Duration>,
     /// The last time at which the pool was allowed to replace it.
-    last_may_go: Option<Duration>,
+    last_replaceable: Option<Duration>,
     /// Since when the pool has to replace it.
     due_since: Option<Duration>,
 }
@@ -133,7 +133,7 @@ pub(super) struct Judge {
     /// When the owner last changed a Secret.
     last_new_secret: Option<Duration>,
     /// When a member last came or went.
-    last_exchange: Duration,
+    last_member_change: Duration,
     clocks: progress::Clocks,
 }
 
@@ -181,7 +181,7 @@ pub(super) fn record_event(world: &mut World) {
 /// Records the first breach, and writes it into the log of the run.
 fn report(world: &mut World, result: Result<(), Breach>) {
     if let (Err(breach), None) = (result, &world.judge.breach) {
-        world.tell(format!("Here {breach}."));
+        world.add_to_story(format!("Here {breach}."));
         world.judge.breach = Some(breach);
     }
 }

@@ -30,7 +30,7 @@ fn paid_machine<'a>(world: &'a World, member: &Proxy) -> Option<&'a Machine> {
     machine.is_billed_by_the_hour().then_some(machine)
 }
 
-/// Whether paid time can explain that this surplus member is still there.
+/// Whether this surplus member may stay because its machine is paid for by the hour.
 pub(super) fn may_stay(world: &World, member: &Proxy) -> bool {
     paid_machine(world, member).is_some() && !member.spec.drain
 }
@@ -45,28 +45,29 @@ pub(super) fn has_idle_member(world: &World) -> bool {
 }
 
 /// Whether the member could serve in place of a new one.
-fn is_wanted(world: &World, pool: &ProxyPool, member: &Proxy) -> bool {
+fn is_reusable(world: &World, pool: &ProxyPool, member: &Proxy) -> bool {
     let works = is_ready(member) && world.has_serving_machine(member) && !member.spec.drain;
-    let is_up_to_date = world.judge.of(member).last_may_go != Some(world.now());
+    let is_up_to_date = world.judge.of(member).last_replaceable != Some(world.now());
     let is_open = spec::placement_of(pool, member).is_some_and(|it| !it.paused);
     let has_room = is_open && !spec::is_above_limits(world, pool);
     works && is_up_to_date && has_room
 }
 
-/// Notes the members that the pool may give up, although they are paid for.
+/// Records the present time for each member that the pool may delete although it is paid for,
+/// because the member is not reusable or the operator is hindered.
 pub(super) fn update_records(world: &mut World, pool: &ProxyPool) {
     let now = world.now();
     let is_hindered = world.process.is_hindered(now);
     let members: Vec<_> = world.members().cloned().collect();
     for member in &members {
-        if is_hindered || !is_wanted(world, pool, member) {
+        if is_hindered || !is_reusable(world, pool, member) {
             world.judge.of_mut(member).last_unwanted = Some(now);
         }
     }
 }
 
-/// Whether the member has been wanted for long enough that the operator must know it.
-fn is_surely_wanted(world: &World, member: &Proxy) -> bool {
+/// Whether the member has been reusable for long enough that the operator must have noticed.
+fn is_surely_reusable(world: &World, member: &Proxy) -> bool {
     let last_unwanted = world.judge.of(member).last_unwanted;
     last_unwanted.is_none_or(|at| at + NOTICE_TIME < world.now())
 }
@@ -78,7 +79,7 @@ pub(super) fn check_deletion(world: &World, member: &Proxy) -> Result<(), Breach
     let has_paid_time =
         paid_machine(world, member).is_some_and(|it| now + LAST_MINUTES < it.paid_until(now));
     require(
-        !has_paid_time || !is_surely_wanted(world, member),
+        !has_paid_time || !is_surely_reusable(world, member),
         Promise::UsesPaidTime,
         || format!("{} is deleted early in its paid hour", member.name_any()),
     )
@@ -88,7 +89,7 @@ pub(super) fn check_deletion(world: &World, member: &Proxy) -> Result<(), Breach
 pub(super) fn check_purchase(world: &World) -> Result<(), Breach> {
     let is_still_spare = |seen: &&Arc<Proxy>| {
         let present = world.members().find(|it| it.uid() == seen.uid());
-        present.is_some_and(|it| may_stay(world, it) && is_surely_wanted(world, it))
+        present.is_some_and(|it| may_stay(world, it) && is_surely_reusable(world, it))
     };
     let spare = view(world)
         .members
@@ -115,6 +116,7 @@ pub(super) fn check_idle_hours(world: &mut World) -> Result<(), Breach> {
             continue;
         };
         let machine = world.machine_of(member).unwrap();
+        // The machine must be gone by the end of the first hour that leaves the pool time to act.
         let last_chance = machine.paid_until(idle_since + LAST_MINUTES);
         require(now < last_chance, Promise::UsesPaidTime, || {
             format!("{} begins a paid hour while it is idle", member.name_any())

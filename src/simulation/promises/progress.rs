@@ -43,15 +43,15 @@ const TIME_TO_CALL_AGAIN: Duration = Duration::from_mins(6);
 const SETTLE_TIME: Duration = Duration::from_mins(5);
 /// The time after the last event for which a pool is watched if its members keep falling due.
 const ROLLING_TIME: Duration = Duration::from_mins(25);
-/// The time after the last event by which the orphan collector has had a run in which every machine
-/// was old enough for it.
+/// How long a history with an abandoned machine goes on after its last event. By then the garbage
+/// collector has run while every machine was old enough to be deleted as an orphan.
 const COLLECTOR_TIME: Duration = Duration::from_mins(32);
 /// The time after the last event by which a pool must have settled.
 const LONGEST_HISTORY: Duration = Duration::from_hours(12);
 
-/// How a history stands with the promises.
+/// Whether a history has kept the promises.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::simulation) enum Standing {
+pub(in crate::simulation) enum Verdict {
     /// No promise is broken so far, and the history goes on.
     Open,
     /// The history has ended, and all promises were kept.
@@ -59,11 +59,12 @@ pub(in crate::simulation) enum Standing {
     Broken,
 }
 
-/// For how long each state has lasted since the last event.
+/// Stopwatches for the states that must not last too long. Each event resets all of them.
 #[derive(Default)]
 pub(super) struct Clocks {
     last_check: Duration,
-    /// Each gap that has no excuse. Its clock stands still during a delay.
+    /// How long each gap has lasted without an excuse, by its description. Time does not count
+    /// while the operator is hindered, or while [`is_delayed`] is true.
     gaps: BTreeMap<String, Duration>,
     /// A member has no machine, although a placement has room.
     waiting_beside_room: Duration,
@@ -87,7 +88,7 @@ impl Clocks {
     }
 }
 
-/// Lets a clock run while its state lasts, and returns its time.
+/// Adds `step` to a clock if its state `lasts`, and otherwise resets it. Returns the clock's time.
 fn run_clock(clock: &mut Duration, lasts: bool, step: Duration) -> Duration {
     *clock = if lasts { *clock + step } else { Duration::ZERO };
     *clock
@@ -100,17 +101,17 @@ struct Gap {
     excuse: Option<Vec<String>>,
 }
 
-/// Runs all checks of this file, and says how the history stands.
-pub(in crate::simulation) fn check_progress(world: &mut World) -> Standing {
+/// Runs all checks of this file, and returns the verdict on the history so far.
+pub(in crate::simulation) fn check_progress(world: &mut World) -> Verdict {
     let result = run_checks(world);
     let is_over = result.as_ref().is_ok_and(|is_over| *is_over);
     report(world, result.map(drop));
     if world.judge.breach.is_some() {
-        Standing::Broken
+        Verdict::Broken
     } else if is_over {
-        Standing::Kept
+        Verdict::Kept
     } else {
-        Standing::Open
+        Verdict::Open
     }
 }
 
@@ -133,7 +134,7 @@ fn run_checks(world: &mut World) -> Result<bool, Breach> {
     check_stored_passwords(world, step)?;
     let mut gaps = gaps_of_deletions(world);
     if let Some(pool) = &pool {
-        gaps.extend(Survey::new(world, pool).gaps());
+        gaps.extend(GapFinder::new(world, pool).gaps());
         check_placements(world, pool, step)?;
         check_completion(world, pool, step)?;
         check_overdue_passwords(world, pool, step)?;
@@ -152,8 +153,9 @@ fn run_checks(world: &mut World) -> Result<bool, Breach> {
         has_nothing_to_do,
         step,
     );
-    // A refused member moves on now and then, and the status needs a moment to name its successor.
-    let is_settled = idle_for >= SETTLE_TIME && now > world.judge.last_exchange + LONGEST_LAG;
+    // The pool now and then replaces a member that gets no machine with one in another placement,
+    // and the status needs a moment to name the new member.
+    let is_settled = idle_for >= SETTLE_TIME && now > world.judge.last_member_change + LONGEST_LAG;
     if let Some(pool) = pool.as_deref().filter(|_| is_settled) {
         check_settled_pool(world, pool, &gaps)?;
     }
@@ -195,6 +197,7 @@ fn is_delayed(world: &World, pool: Option<&ProxyPool>) -> bool {
     let now = world.now();
     let is_draining =
         |proxy: &Arc<Proxy>| proxy.is_marked_for_drain() && world.leases_on(proxy) > 0;
+    // Whether a Proxy's machine does not serve, and the operator still has time to replace it.
     let may_recover = |proxy: &Arc<Proxy>| {
         let Some(machine) = world.machine_of(proxy).filter(|it| !it.serves(now)) else {
             return false;
@@ -229,7 +232,7 @@ fn is_out_of_creates(world: &World, pool: &ProxyPool) -> bool {
         .machines
         .iter()
         .filter(|it| world.now() < it.created + Duration::from_mins(61));
-    // The operator also counts a create whose result it does not know.
+    // One is added, because the operator also counts a create whose result it does not know.
     let is_used_up = spec::create_limit(pool).is_some_and(|limit| recent.count() + 1 >= limit);
     is_used_up
         && world
@@ -260,13 +263,13 @@ fn words(word: &str) -> Vec<String> {
 }
 
 /// Finds the gaps of a pool that is not being deleted.
-struct Survey<'a> {
+struct GapFinder<'a> {
     world: &'a World,
     pool: &'a ProxyPool,
     members: Vec<&'a Arc<Proxy>>,
 }
 
-impl<'a> Survey<'a> {
+impl<'a> GapFinder<'a> {
     fn new(world: &'a World, pool: &'a ProxyPool) -> Self {
         let members = world.members().collect();
         Self {
@@ -296,8 +299,8 @@ impl<'a> Survey<'a> {
         let is_rolling = self.active().any(|it| self.is_due(it) && !it.spec.paused);
         if active < replicas {
             let excuse = self
-                .why_no_member()
-                .or_else(|| self.why_no_update().filter(|_| is_rolling));
+                .excuse_for_missing_member()
+                .or_else(|| self.excuse_for_stalled_update().filter(|_| is_rolling));
             add("members are missing".into(), excuse);
         } else if active > replicas && !is_rolling {
             let are_all_paused = self.active().all(|it| it.spec.paused);
@@ -319,12 +322,12 @@ impl<'a> Survey<'a> {
             } else if self.is_due(member) {
                 add(
                     format!("{name} is not replaced"),
-                    paused.or_else(|| self.why_no_update()),
+                    paused.or_else(|| self.excuse_for_stalled_update()),
                 );
             } else if !self.serves(member) {
                 add(
                     format!("{name} does not serve"),
-                    self.why_no_service(member),
+                    self.excuse_for_not_serving(member),
                 );
             }
         }
@@ -354,7 +357,7 @@ impl<'a> Survey<'a> {
     }
 
     /// The pause that keeps the pool from creating members, if there is one.
-    fn why_paused(&self) -> Option<Vec<String>> {
+    fn excuse_for_pause(&self) -> Option<Vec<String>> {
         if spec::open_placements(self.pool).next().is_none() {
             return Some(words("paused"));
         }
@@ -366,8 +369,8 @@ impl<'a> Survey<'a> {
     }
 
     /// Why the pool cannot create a member.
-    fn why_no_member(&self) -> Option<Vec<String>> {
-        if let Some(excuse) = self.why_paused() {
+    fn excuse_for_missing_member(&self) -> Option<Vec<String>> {
+        if let Some(excuse) = self.excuse_for_pause() {
             return Some(excuse);
         }
         let allowed = self.allowed_placements(None);
@@ -377,11 +380,11 @@ impl<'a> Survey<'a> {
     }
 
     /// Why the pool cannot replace its members. If there are several reasons, the status may name any of them.
-    fn why_no_update(&self) -> Option<Vec<String>> {
+    fn excuse_for_stalled_update(&self) -> Option<Vec<String>> {
         let mut unready = self
             .active()
             .filter(|it| !self.serves(it) && !it.spec.drain && !it.spec.paused);
-        let failing = unready.find_map(|it| self.why_no_service(it));
+        let failing = unready.find_map(|it| self.excuse_for_not_serving(it));
         let mut due = self
             .active()
             .filter(|it| self.is_due(it) && !it.spec.paused);
@@ -389,12 +392,14 @@ impl<'a> Survey<'a> {
             || due.any(|it| self.allowed_placements(Some(it)).is_empty());
         // A failing member counts against the limits, so the status may name a limit instead of that member.
         let limited = (is_limited || failing.is_some()).then(|| words("limits."));
-        let excuses = [self.why_paused(), failing, limited].into_iter().flatten();
+        let excuses = [self.excuse_for_pause(), failing, limited]
+            .into_iter()
+            .flatten();
         excuses.reduce(|all, more| [all, more].concat())
     }
 
     /// Why a member does not serve, if the pool can do nothing about it.
-    fn why_no_service(&self, member: &Proxy) -> Option<Vec<String>> {
+    fn excuse_for_not_serving(&self, member: &Proxy) -> Option<Vec<String>> {
         let world = self.world;
         let is_excused = if member.spec.paused || member.spec.drain {
             true
@@ -406,7 +411,8 @@ impl<'a> Survey<'a> {
                     .iter()
                     .any(|it| self.has_room(it))
         } else {
-            // If many machines fail, the operator replaces none, because the cause is probably elsewhere.
+            // If more than a fifth of the machines fail, and more than one, the operator replaces
+            // none, because the cause is probably elsewhere.
             let live = self.members.iter().filter(|it| !is_deleted(it));
             let has_failed = |it: &&&Arc<Proxy>| {
                 let mut machines = world.cloud.machines.iter();
@@ -436,7 +442,7 @@ impl<'a> Survey<'a> {
 /// Checks that a member without a machine soon moves to a placement that has room.
 fn check_placements(world: &mut World, pool: &ProxyPool, step: Duration) -> Result<(), Breach> {
     let is_free = !world.process.is_hindered(world.now()) && !is_out_of_creates(world, pool);
-    let waiting = Survey::new(world, pool)
+    let waiting = GapFinder::new(world, pool)
         .waiting_beside_room()
         .filter(|_| is_free);
     let time = run_clock(
@@ -489,7 +495,7 @@ fn check_overdue_passwords(
         is_active(it) && world.has_serving_machine(it) && spec::has_old_password(world, it)
     };
     let overdue = world.members().find(is_old).map(|it| it.name_any());
-    let stands_still = world.now() > world.judge.last_exchange + SETTLE_TIME
+    let stands_still = world.now() > world.judge.last_member_change + SETTLE_TIME
         && !world.members().any(|it| is_deleted(it));
     let is_silent =
         pool.condition(c::PASSWORDS_ROTATED).is_none() && !world.process.is_hindered(world.now());

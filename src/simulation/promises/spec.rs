@@ -19,8 +19,8 @@ use super::{is_active, is_deleted, paid_time};
 use crate::simulation::history::{CLOUD_INIT, LOGIN, place};
 use crate::simulation::world::World;
 
-/// The time for which a pool may still avoid a placement that has refused a machine. It avoids one
-/// for 15 minutes, and a refused member may renew that when it tries again after five.
+/// How long a pool may avoid a placement after the cloud has refused a machine there. The pool
+/// avoids it for 15 minutes, and that period may start again when the member retries after five.
 const REFUSAL_MEMORY: Duration = Duration::from_mins(21);
 
 pub(super) fn cents(price: &str) -> u64 {
@@ -164,6 +164,7 @@ pub(super) fn is_uneven(world: &World, pool: &ProxyPool) -> bool {
             .filter(|it| place_of_member(it) == place_of(placement))
             .count()
     };
+    // This compares (2n - 1) / weight of `from` with (2n + 1) / weight of `to`, without dividing.
     let is_fuller = |from, to| {
         (2 * count(from)).saturating_sub(1) * weight(to) > (2 * count(to) + 1) * weight(from)
     };
@@ -206,6 +207,7 @@ pub(super) fn is_selected(world: &World, token: &str, member: &Proxy) -> bool {
         .iter()
         .find(|it| it["token"] == token)
         .unwrap();
+    // Every field of the request has to fit. A mistyped field fits no member.
     let fits = |(field, value): (&String, &serde_json::Value)| match field.as_str() {
         "token" => !world.judge.of(member).tokens.contains(token),
         "zone" => value.as_str() == member.zone(),
@@ -239,7 +241,7 @@ pub(super) fn keeps_rolling(pool: &ProxyPool) -> bool {
 /// Whether a member is up for replacement.
 struct Due {
     /// The pool may replace it.
-    may_go: bool,
+    is_replaceable: bool,
     /// The pool has to replace it.
     is_due: bool,
 }
@@ -254,13 +256,14 @@ fn compute_due(world: &World, pool: &ProxyPool, member: &Proxy) -> Due {
         .spec
         .max_age_seconds
         .map(|it| Duration::from_secs(it.into()));
-    // The checks run every ten seconds, and must not be later than the operator.
+    // The checks run only every ten seconds, so they allow a replacement slightly early. Otherwise
+    // the operator could act on a member's age before the checks have noticed it.
     let early_age = age + Duration::from_secs(12);
     let may_be_old = max_age.is_some_and(|max| early_age >= max * 9 / 10)
         || rotation(member).is_some_and(|max| early_age >= max);
     let is_old = max_age.is_some_and(|max| age >= max) || has_old_password(world, member);
     Due {
-        may_go: is_asked || may_be_old,
+        is_replaceable: is_asked || may_be_old,
         is_due: is_asked || is_old,
     }
 }
@@ -273,13 +276,16 @@ pub(super) fn update_records(world: &mut World) {
     let now = world.now();
     let members: Vec<_> = world.members().cloned().collect();
     for member in &members {
-        let Due { may_go, is_due } = compute_due(world, &pool, member);
+        let Due {
+            is_replaceable,
+            is_due,
+        } = compute_due(world, &pool, member);
         // An operator that is hindered has not seen yet that a reason has ended.
         let is_hindered = world.process.is_hindered(now);
         let record = world.judge.of_mut(member);
-        if may_go || (is_hindered && record.last_may_go.is_some()) {
-            record.last_may_go = Some(now);
-            record.may_go_since.get_or_insert(now);
+        if is_replaceable || (is_hindered && record.last_replaceable.is_some()) {
+            record.last_replaceable = Some(now);
+            record.replaceable_since.get_or_insert(now);
         }
         record.due_since = is_due.then(|| record.due_since.unwrap_or(now));
         if let Some(price) = placement_of(&pool, member).map(price_of) {
@@ -298,7 +304,7 @@ fn update_excuses(world: &mut World, pool: &ProxyPool, members: &[&Arc<Proxy>]) 
     let now = world.now();
     let is_rolling = members
         .iter()
-        .any(|it| is_deleted(it) || world.judge.of(it).last_may_go == Some(now));
+        .any(|it| is_deleted(it) || world.judge.of(it).last_replaceable == Some(now));
     let serving = members
         .iter()
         .filter(|it| is_active(it) && world.has_serving_machine(it))
