@@ -11,6 +11,7 @@ use serde_json::json;
 
 use crate::{patch_params, post_params};
 
+/// The name of the ConfigMap.
 const NAME: &str = "proxy-operator-abandoned-instances";
 
 #[derive(Clone)]

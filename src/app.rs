@@ -105,12 +105,13 @@ async fn run_operator(args: OperatorArgs) -> anyhow::Result<()> {
     spawn_until_shutdown(&tasks, "start of controllers", startup.run());
     tokio::select! {
         stopped = supervisor.run(grace) => Ok(stopped?),
-        // Does not wait for running work, because it would continue beside the next leader.
+        // A replica that has lost the leadership exits at once. If it waited for running work, that
+        // work would overlap with the next leader's.
         Some(error) = leadership_lost.recv() => Err(error.into()),
     }
 }
 
-/// The parts that exist before the API server answers, and what the others are built from.
+/// What the operator has before the API server answers, and needs to build its controllers.
 struct Startup {
     args: OperatorArgs,
     clock: Arc<dyn Clock>,
@@ -331,7 +332,8 @@ impl Startup {
     }
 }
 
-/// The parts for Proxies and ProxyPools. Only the leader starts them.
+/// The controllers' state, watches and services for Proxies and ProxyPools. Every replica runs the
+/// watches, and only the leader starts the rest.
 struct Fleet {
     client: Client,
     events: Events,
@@ -347,6 +349,7 @@ struct Fleet {
 }
 
 impl Fleet {
+    /// Waits until both caches are filled. Returns `false` if a watch ends before that.
     async fn wait_until_listed(&self) -> bool {
         self.proxies.wait_until_listed().await && self.pools.wait_until_listed().await
     }

@@ -106,8 +106,9 @@ impl Controllers {
             .for_each(log_result)
     }
 
-    /// Runs the controller of AutoScalers. A pass over one starts when it changes, when the owner of its workload may
-    /// have changed, and when a lease begins to wait for its pool.
+    /// Runs the controller of AutoScalers. A pass over an AutoScaler starts when it changes, when a
+    /// related `ScaleBinding` or `HorizontalPodAutoscaler` changes, and when a lease begins to wait
+    /// for its pool.
     pub fn run_autoscalers(
         &self,
         scalers: &SharedWatch<AutoScaler>,

@@ -64,7 +64,8 @@ impl Events {
         }
     }
 
-    /// A publisher whose events have these annotations. They tell programs what the note tells people.
+    /// Returns a publisher that adds these annotations to its events, so that programs need not
+    /// parse the note.
     pub(crate) fn annotated(&self, annotations: &[(&str, String)]) -> Self {
         let pairs = annotations
             .iter()
@@ -75,8 +76,8 @@ impl Events {
         }
     }
 
-    /// Publishes an event for each condition of a Proxy that changed. Ready has none, because it
-    /// follows from the others.
+    /// Publishes an event for each condition of a Proxy that changed. The condition Ready gets no
+    /// event, because it follows from the other conditions.
     pub async fn publish_transitions(
         &self,
         object: &impl Resource<DynamicType = ()>,
@@ -89,7 +90,7 @@ impl Events {
     }
 
     /// Publishes an event for each changed condition of a pool's member that has its first
-    /// instance. The steps of a start without a problem get none.
+    /// instance. The usual steps of a successful start get no event.
     pub(crate) async fn publish_new_member_transitions(
         &self,
         object: &impl Resource<DynamicType = ()>,
@@ -101,8 +102,8 @@ impl Events {
             .await;
     }
 
-    /// Publishes an event for each condition of a pool that changed. The first Progressing has
-    /// none, because a new pool has nothing to replace.
+    /// Publishes an event for each condition of a pool that changed. The first appearance of the
+    /// condition Progressing gets no event, because a new pool has nothing to replace.
     pub async fn publish_pool_transitions(
         &self,
         object: &impl Resource<DynamicType = ()>,
@@ -221,7 +222,8 @@ impl Events {
     fn count_repeat(&self, key: &Key, now: Timestamp) -> Option<(String, i32)> {
         let mut all = self.published.lock();
         let is_recent = |time| now.duration_since(time) < COUNT_WITHIN;
-        // Old events are removed only now and then, because an outage has several events for each proxy.
+        // Old events are removed only once per `COUNT_WITHIN`, because the map is large during an
+        // outage, which causes several events for each proxy.
         let mut pruned = self.pruned.lock();
         if !is_recent(*pruned) {
             all.retain(|_, event| is_recent(event.last));
@@ -413,6 +415,7 @@ mod tests {
         (Events::new(client, "a".into(), Arc::new(clock)), sent)
     }
 
+    /// An object for the events to be about. Its kind does not matter.
     fn pool() -> ConfigMap {
         let mut object = ConfigMap::default();
         object.metadata.name = Some("eu".into());

@@ -1,5 +1,6 @@
-//! A client of the lease API. It reads how many leases a proxy has, when its clients last
-//! reported a success, how many errors they have reported, and which of its logins are live.
+//! The operator's client of the lease API. The controllers ask it how many leases a proxy has, and
+//! which members of a pool are banned. The health engine asks it when crawlers last reported a
+//! success through a proxy, how many errors they have reported, and which bindings the proxy has.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
@@ -103,7 +104,8 @@ pub(crate) enum BanView {
 #[derive(Clone)]
 pub struct LeaseApi {
     client: Client,
-    /// The namespaces whose errors could not be read the last time. The log warns of each only once.
+    /// The namespaces in which the last list of `ProxyMetrics` failed. They are remembered so that
+    /// the log warns only of the first failure in a row.
     unreadable: Arc<Mutex<HashSet<String>>>,
 }
 

@@ -1,4 +1,6 @@
-//! Finds references that can name no object. The released CRDs accept any text in these fields, so conditions report them.
+//! Validates the fields of a spec that refer to something else: the names and keys of Secrets,
+//! allowed namespaces, and the placeholders of a gateway. The released CRDs accept any text in
+//! these fields, so the controllers report an invalid value in a condition.
 
 use crawl_api::conditions::{self as c, ConditionUpdate};
 use crawl_api::pool::AllowedNamespaces;
@@ -9,13 +11,14 @@ use runtime_kit::names;
 /// The most bytes of a key, or of a text from a selector, that a message repeats. The CRDs do not limit these texts.
 const MAX_TEXT_BYTES: usize = 100;
 
-/// Says why `field` can name no Secret. Such a name must not be looked up, because it could change the meaning of the URL.
+/// Returns a message if `name`, the value of `field`, is not a valid name of a Secret. An invalid
+/// name must not be looked up, because it could change the meaning of the request's URL.
 pub(crate) fn secret_name_problem(field: &str, name: &str) -> Option<String> {
     let why = names::subdomain_errors(name).into_iter().next()?;
     Some(describe(field, name, &why))
 }
 
-/// Says why no Secret can have the key in `field`.
+/// Returns a message if `key`, the value of `field`, is not a valid key of a Secret.
 pub(crate) fn secret_key_problem(field: &str, key: &str) -> Option<String> {
     let why = names::secret_key_errors(key).into_iter().next()?;
     let key = runtime_kit::shortened(key, MAX_TEXT_BYTES);
@@ -47,8 +50,9 @@ fn describe(field: &str, text: &str, why: &str) -> String {
     format!("{field} has the invalid value {text:?}: {why}")
 }
 
-/// The condition that names an unknown placeholder in the templates of a gateway. The proxy stays in use, because released
-/// versions accept such a template, and so may the vendor.
+/// The condition `PlaceholdersValid`, if a template in a gateway's `exit.session` has an unknown
+/// placeholder. The proxy stays in use, because released versions accept such a template, and the
+/// vendor may accept it too.
 pub(crate) fn unknown_placeholder(spec: &ProxySpec) -> Option<ConditionUpdate> {
     let problem = spec.exit.session.as_ref()?.describe_unknown_placeholder()?;
     let message = format!("in exit.session, {problem}");

@@ -17,7 +17,8 @@ pub(crate) fn describe_error(
     }
     let account =
         runtime_kit::refused_service_account(&text).unwrap_or("proxy-operator:proxy-operator");
-    // lease-apiserver reads the same Secrets later, and a namespace that lacks one binding usually lacks both.
+    // The message also suggests a RoleBinding for lease-apiserver. It reads the same Secrets, and a
+    // namespace that lacks the operator's RoleBinding usually lacks this one too.
     let operator_namespace = account.split_once(':').map_or(account, |(first, _)| first);
     let bind = |program: &str, account: &str| {
         format!(

@@ -28,8 +28,8 @@ use tokio::task::coop::unconstrained;
 
 use crate::watch::{Change, SharedWatch};
 
-/// The pause after a forbidden watch. The backoff of kube-runtime stays at one second, because the
-/// event at the start of each attempt resets it.
+/// The pause after a forbidden watch. kube-runtime alone would try again every second, because the
+/// event at the start of each attempt resets its backoff.
 const FORBIDDEN_RETRY: Duration = Duration::from_secs(20);
 
 /// An object that refers to Secrets in its own namespace.
@@ -274,8 +274,10 @@ mod tests {
         assert!(found("other").is_empty());
         writer.apply_watcher_event(&watcher::Event::Apply(proxy("a", "auth", |_| {})));
         assert_eq!(found("s"), ["boot"]);
-        assert!(all[3].secrets().is_empty());
-        assert!(!all[2].secrets().is_empty());
+        let with_generated_secret = &all[2];
+        let without_secret = &all[3];
+        assert!(without_secret.secrets().is_empty());
+        assert!(!with_generated_secret.secrets().is_empty());
     }
 
     #[test]

@@ -5,8 +5,9 @@
 //! Each hash has a version. A release that hashes other fields uses another version, and stores its
 //! own hash instead of replacing the existing instances.
 //!
-//! `spec.scheme` is not hashed, because `cloudInit` decides what an instance speaks. It has no
-//! default either, which could contradict `endpoint.scheme` of an External proxy.
+//! `spec.scheme` is not hashed, because `cloudInit` decides which protocol an instance speaks. The
+//! field also has no default, because a default could contradict `endpoint.scheme` of an External
+//! proxy.
 
 use crawl_api::logins::LoginKind;
 use crawl_api::proxy::{Placement, ProxySpec};
@@ -44,7 +45,7 @@ pub(crate) fn of_template(spec: &ProxySpec) -> String {
 /// The fields that need another instance when they change, in the shape of a spec.
 pub(crate) fn instance_fields(spec: &ProxySpec) -> serde_json::Value {
     let mut fields = serde_json::json!(spec.instance_fields());
-    // It is left out unless it is set, so that the hashes of earlier releases stay the same.
+    // `perLease` is hashed only if it is set, so that the hashes of earlier releases stay the same.
     if spec.is_managed() && spec.login_kind() == LoginKind::PerLease {
         fields["auth"]["perLease"] = true.into();
     }

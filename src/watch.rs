@@ -51,7 +51,8 @@ where
 
 /// The objects of a kind: a cache of them, and streams of their changes.
 ///
-/// An unreadable object still exists, so the cache has its readable part, or else its last readable state.
+/// An object is *unreadable* if it cannot be decoded completely. It still exists, so the cache has
+/// the part that could be decoded, or else its last readable state.
 #[derive(Clone)]
 pub struct SharedWatch<K: Resource<DynamicType = ()> + Clone + 'static> {
     store: Store<K>,
@@ -142,7 +143,8 @@ where
         self.unreadable.clone()
     }
 
-    /// Whether an object from the cache is whole and still current. If it is not current, its change follows.
+    /// Whether an object was decoded completely, and is still the version that the cache has. If
+    /// the cache has a newer version, the subscribers receive that as a change.
     pub(crate) fn is_readable(&self, object: &K) -> bool {
         let reference = ObjectRef::from_obj(object);
         let is_same =
@@ -266,7 +268,8 @@ impl<K: Resource<DynamicType = ()> + Clone + 'static> Cache<K> {
             Ok(object) => self.write(Event::Apply(object), Decoding::Whole),
             Err(object) => {
                 let part = object.readable_part.clone();
-                // Before the cache has the part, so that nobody takes it for the whole object.
+                // The object is marked as unreadable before its readable part enters the cache, so
+                // that no reader takes the part for the whole object.
                 self.shared.unreadable.insert(reference, object.into());
                 if let Some(part) = part {
                     self.write(Event::Apply(part), Decoding::Partial);
@@ -352,8 +355,8 @@ fn reference<K: Resource<DynamicType = ()>>(metadata: &ObjectMeta) -> ObjectRef<
 #[derive(Default)]
 struct Outages(HashMap<Scope, Instant>);
 
-/// The time between two failures from which they count as two outages. A watch without events does not show
-/// that it has recovered.
+/// Two failures that are further apart than this count as separate outages. A time is needed,
+/// because a watch that has recovered gives no sign of that until it delivers an event.
 const SEPARATE_OUTAGES: Duration = Duration::from_mins(10);
 
 impl Outages {

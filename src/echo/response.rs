@@ -13,7 +13,8 @@ use data_encoding::HEXLOWER;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-/// Start of the signed text. A signature is therefore worthless in other protocols with the same key.
+/// The first line of the signed text. It keeps a signature from being valid in another protocol that
+/// uses the same key.
 const SIGNATURE_CONTEXT: &str = "proxy-operator-echo/v1";
 const MIN_KEY_BYTES: usize = 16;
 

@@ -161,6 +161,7 @@ mod tests {
         let files = create_files(directory.path(), &["localhost".into()]).unwrap();
         for path in [&files.echo_key, &files.serving.key] {
             let mode = std::fs::metadata(path).unwrap().permissions().mode();
+            // These are the permission bits of the group and of others.
             assert_eq!(mode & 0o077, 0, "{}", path.display());
         }
     }

@@ -74,6 +74,7 @@ fn parse_cluster_id(text: &str) -> Result<String, &'static str> {
         .ok_or("write the UUID in the label crawl-cluster of an old instance")
 }
 
+/// Searches all providers for orphans at regular intervals, and deletes them.
 pub struct Collector {
     client: Client,
     abandoned: AbandonedInstances,
@@ -131,7 +132,7 @@ impl Collector {
 
     /// Deletes orphans at each interval until `shutdown`.
     pub async fn run(self: Arc<Self>, shutdown: CancellationToken) {
-        if self.is_off() {
+        if self.is_disabled() {
             tracing::info!(
                 "garbage collection of instances is off: --namespaces is set and \
                  --gc-allow-namespaced is not"
@@ -222,7 +223,7 @@ impl Collector {
         let any_age = SignedDuration::MIN;
         let now = self.clock.now();
         let found = plan::find_orphans(&instances, &owned, &self.cluster_id, any_age, now);
-        let kept_because = if self.is_off() {
+        let kept_because = if self.is_disabled() {
             Some("it runs with --namespaces and without --gc-allow-namespaced")
         } else if self.args.dry_run {
             Some("it runs with --gc-dry-run or --dry-run")
@@ -238,7 +239,7 @@ impl Collector {
         view
     }
 
-    fn is_off(&self) -> bool {
+    fn is_disabled(&self) -> bool {
         !self.namespaces.is_empty() && !self.args.allow_namespaced
     }
 
@@ -306,7 +307,8 @@ impl Collector {
                 }
             }
         }
-        // After the Proxies, because a Proxy is recorded here before it is gone.
+        // Abandoned instances are read after the Proxies. A Proxy is added to that record before it
+        // disappears, so at least one of the two reads has its UID.
         let abandoned = self.abandoned.proxy_uids().await?;
         by_proxy.extend(abandoned.into_iter().map(|uid| (uid, None)));
         let namespaces = self.namespaces.iter().cloned().collect();

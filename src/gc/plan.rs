@@ -9,8 +9,8 @@ use jiff::{SignedDuration, Timestamp};
 use super::successors::Successors;
 use crate::providers::{Instance, InstanceState};
 
-/// Of this number of instances, one may be an orphan, and a single orphan is always allowed. If
-/// there are more, the cause is probably another problem, and none is deleted. Orphans that a
+/// A safety limit: at most one in this many instances may be an orphan, but a single orphan is
+/// always allowed. More orphans probably mean another problem, so none is deleted. Orphans that a
 /// restore from a backup explains do not count.
 const INSTANCES_PER_ORPHAN: usize = 10;
 
@@ -77,6 +77,8 @@ pub(super) fn find_orphans(
         })
         .map(|found| (*found).clone())
         .collect();
+    // A restore explains an orphan that is from a previous cluster, or whose Proxy or pool was
+    // created again after it.
     let is_explained = |ProviderInstance { instance, .. }: &&ProviderInstance| {
         let cluster = instance.tags.get(names::TAG_CLUSTER);
         cluster.is_some_and(|cluster| cluster != cluster_id)
@@ -162,6 +164,7 @@ mod tests {
 
     #[test]
     fn an_instance_without_its_proxy_is_an_orphan_if_it_is_old_enough() {
+        // The instance was created at second 0, and reaches `MIN_AGE` at second 1,200.
         assert_eq!(orphans(instance("u"), &owned(&[]), 1_199), 0);
         assert_eq!(orphans(instance("u"), &owned(&[]), 1_200), 1);
         assert_eq!(orphans(instance("u"), &owned(&["u"]), 1_200), 0);
@@ -174,7 +177,7 @@ mod tests {
         second.id = "mock://b/2".into();
         let both = [found(instance("u")), found(second)];
         // Returns the orphans if the Proxy has recorded this id.
-        let with = |id: Option<&str>, found: &[ProviderInstance], now| {
+        let orphans_with = |id: Option<&str>, found: &[ProviderInstance], now| {
             let owned = OwnedInstances {
                 by_proxy: [("u".to_owned(), id.map(str::to_owned))].into(),
                 ..OwnedInstances::default()
@@ -185,14 +188,23 @@ mod tests {
                 .map(|orphan| orphan.instance.id)
                 .collect::<Vec<_>>()
         };
-        assert_eq!(with(Some("mock://a/u"), &both, 9_999), ["mock://b/2"]);
-        assert_eq!(with(Some("mock://b/2"), &both, 9_999), ["mock://a/u"]);
-        assert!(with(Some("mock://a/u"), &both, 1_199).is_empty(), "young");
+        assert_eq!(
+            orphans_with(Some("mock://a/u"), &both, 9_999),
+            ["mock://b/2"]
+        );
+        assert_eq!(
+            orphans_with(Some("mock://b/2"), &both, 9_999),
+            ["mock://a/u"]
+        );
         assert!(
-            with(None, &both, 9_999).is_empty(),
+            orphans_with(Some("mock://a/u"), &both, 1_199).is_empty(),
+            "young"
+        );
+        assert!(
+            orphans_with(None, &both, 9_999).is_empty(),
             "one is about to be recorded"
         );
-        let gone = with(Some("mock://c/3"), &both, 9_999);
+        let gone = orphans_with(Some("mock://c/3"), &both, 9_999);
         assert!(gone.is_empty(), "the Proxy will find one of these");
     }
 

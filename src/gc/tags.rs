@@ -1,4 +1,5 @@
-//! Deletes the tags that instances leave behind in clouds where a tag is an object of its own.
+//! The part of the garbage collector that deletes unused tags. In some clouds a tag is an object of
+//! its own, which remains after its instance has been deleted.
 
 use crawl_api::names;
 
@@ -62,8 +63,9 @@ fn log_failure(provider: &str, error: &Error) {
     );
 }
 
-/// Whether no instance will get the tag any more. The latest tag of an existing Proxy stays, because it may belong
-/// to a new instance to which the cloud has not applied it yet.
+/// Whether an unused tag may be deleted: it is ours, and its Proxy is gone or has a later instance.
+/// The latest tag of an existing Proxy stays, because the cloud may be about to apply it to a new
+/// instance.
 fn is_obsolete(tag: &UnusedTag, owned: &OwnedInstances, cluster_id: &str) -> bool {
     let value = |key| tag.tags.get(key);
     let is_ours = value(names::TAG_CLUSTER)

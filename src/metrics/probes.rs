@@ -16,8 +16,8 @@ const BUCKETS: [f64; 8] = [0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0];
 pub(crate) struct ProbeCounts {
     /// The number of probes for each result that has occurred.
     by_result: Vec<(&'static str, u64)>,
-    /// How many successful probes took at most the time in [`BUCKETS`].
-    within: [u64; BUCKETS.len()],
+    /// For each bound in [`BUCKETS`], how many successful probes took at most that long.
+    bucket_counts: [u64; BUCKETS.len()],
     successes: u64,
     /// The time that all successful probes took together.
     seconds: f64,
@@ -66,7 +66,7 @@ impl ProbeCounts {
         if let Some(seconds) = latency.map(|latency| latency.as_secs_f64()) {
             self.successes += 1;
             self.seconds += seconds;
-            for (count, bound) in self.within.iter_mut().zip(BUCKETS) {
+            for (count, bound) in self.bucket_counts.iter_mut().zip(BUCKETS) {
                 if seconds <= bound {
                     *count += 1;
                 }
@@ -81,12 +81,16 @@ impl ProbeCounts {
     }
 
     fn histogram(&self, labels: &[Label<'_>]) -> Metric {
-        let buckets = self.within.iter().zip(BUCKETS).map(|(count, bound)| {
-            let mut bucket = Bucket::default();
-            bucket.set_upper_bound(bound);
-            bucket.set_cumulative_count(*count);
-            bucket
-        });
+        let buckets = self
+            .bucket_counts
+            .iter()
+            .zip(BUCKETS)
+            .map(|(count, bound)| {
+                let mut bucket = Bucket::default();
+                bucket.set_upper_bound(bound);
+                bucket.set_cumulative_count(*count);
+                bucket
+            });
         let mut histogram = Histogram::default();
         histogram.set_bucket(buckets.collect());
         histogram.set_sample_count(self.successes);

@@ -34,8 +34,8 @@ type Counts = HashMap<(String, String), HashMap<String, u64>>;
 #[derive(Clone, Default)]
 pub(crate) struct Replacements(Arc<Mutex<Counts>>);
 
-/// Builds the series at each scrape. A pool has all of them while it has a managed member, even
-/// before its first replacement, so that `increase()` notices that one.
+/// Builds the series at each scrape. A pool with a managed member has a series for every cause,
+/// starting at 0, so that Prometheus' `increase()` notices the first replacement.
 struct Series {
     counts: Replacements,
     proxies: Store<Proxy>,

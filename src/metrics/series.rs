@@ -1,5 +1,6 @@
-//! Builds series during a scrape, for collectors that have thousands of them. A `GaugeVec` would need several times the memory
-//! and the processor time, because it validates and stores a description for each one.
+//! Helpers that build Prometheus series directly during a scrape, for collectors with thousands of
+//! series. A `GaugeVec` would need several times the memory and the processor time, because it
+//! validates and stores a description for each series.
 
 use std::collections::HashMap;
 
