@@ -13,10 +13,11 @@ const FIRST: u32 = 0x7f10_0000;
 /// [`Behaviour::WrongExit`](crate::faults::Behaviour::WrongExit).
 const LAST: u32 = 0x7fff_0000 - 1;
 
-/// The position in the range of addresses.
+/// Hands out the addresses from [`FIRST`] to [`LAST`], and then starts again at the beginning.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 #[serde(transparent)]
 pub(crate) struct Addresses {
+    /// The address at which the next search begins.
     next: Ipv4Addr,
 }
 
@@ -48,6 +49,7 @@ impl Addresses {
 /// ones.
 pub(crate) fn first_address(seed: &[u8]) -> Ipv4Addr {
     let digest = Sha256::digest(seed);
+    // The second byte is between 16 and 239, which is within the range for instances.
     Ipv4Addr::new(127, 16 + digest[0] % 224, digest[1], 1)
 }
 

@@ -79,23 +79,25 @@ pub struct Cloud {
     shared_address: Option<Ipv4Addr>,
     connect_to: Arc<[(String, SocketAddr)]>,
     close_tunnels_after: Duration,
-    inner: Mutex<Inner>,
+    inner: Mutex<VersionedState>,
     /// The state's directory, which is locked during a write. It is `None` if the state is only in memory.
-    durable: Option<Arc<AsyncMutex<Durable>>>,
+    durable: Option<Arc<AsyncMutex<StoredState>>>,
     proxies: AsyncMutex<Proxies>,
     call_counts: Mutex<BTreeMap<String, u64>>,
     /// Wakes [`Cloud::run`] after a change of the state.
     changed: Notify,
 }
 
-struct Inner {
+/// The state in memory, with a version by which a call can tell whether its change is on disk.
+struct VersionedState {
     state: State,
     /// Counts the changes to `state`.
     version: u64,
 }
 
+/// The directory with the state, and how far the writes have come.
 #[derive(Debug)]
-struct Durable {
+struct StoredState {
     disk: Disk,
     /// The version of the state on disk.
     version: u64,
@@ -103,10 +105,11 @@ struct Durable {
 
 #[derive(Default)]
 struct Proxies {
+    /// The proxies that listen, by the ID of their instance.
     running: HashMap<u64, Proxy>,
     /// The instances whose proxy may have to start or stop. An instance stays here until that is
     /// done, because a port can be in use, and a caller can be dropped.
-    outdated: BTreeSet<u64>,
+    to_update: BTreeSet<u64>,
 }
 
 impl fmt::Debug for Cloud {
@@ -120,7 +123,8 @@ impl fmt::Debug for Cloud {
 impl Cloud {
     /// Reads the stored state. The proxies run during [`Cloud::run`].
     pub fn open(config: Config, clock: Arc<dyn Clock>) -> Result<Arc<Self>, disk::Error> {
-        Self::build(config, clock, true)
+        let has_sockets = true;
+        Self::build(config, clock, has_sockets)
     }
 
     /// A cloud for simulations, whose instances run no proxies. Call it with [`crate::client::Client::in_process`].
@@ -128,7 +132,8 @@ impl Cloud {
         config: Config,
         clock: Arc<dyn Clock>,
     ) -> Result<Arc<Self>, disk::Error> {
-        Self::build(config, clock, false)
+        let has_sockets = false;
+        Self::build(config, clock, has_sockets)
     }
 
     fn build(
@@ -175,8 +180,8 @@ impl Cloud {
             shared_address,
             connect_to: connect_to.into(),
             close_tunnels_after: close_tunnels_after.unwrap_or(CLOSE_TUNNELS_AFTER),
-            inner: Mutex::new(Inner { state, version: 1 }),
-            durable: disk.map(|disk| Arc::new(AsyncMutex::new(Durable { disk, version: 0 }))),
+            inner: Mutex::new(VersionedState { state, version: 1 }),
+            durable: disk.map(|disk| Arc::new(AsyncMutex::new(StoredState { disk, version: 0 }))),
             proxies: AsyncMutex::default(),
             call_counts: Mutex::default(),
             changed: Notify::new(),
@@ -207,7 +212,7 @@ impl Cloud {
         }
         let mut proxies = self.proxies.lock().await;
         for (id, proxy) in std::mem::take(&mut proxies.running) {
-            proxies.outdated.insert(id);
+            proxies.to_update.insert(id);
             proxy.stop().await;
         }
     }
@@ -364,7 +369,7 @@ impl Cloud {
         let now = self.clock.now();
         let (result, fault, version) = {
             let mut inner = self.inner.lock();
-            let Inner { state, version } = &mut *inner;
+            let VersionedState { state, version } = &mut *inner;
             let has_removed_instances = state.remove_deleted(now);
             let fault = state.take_fault(op, zone);
             let has_changed = has_removed_instances || fault.is_some() || target.is_some();
@@ -456,11 +461,13 @@ impl Cloud {
     /// Starts and stops proxies to match the instances. Returns false if a port was in use.
     async fn update_proxies(&self) -> bool {
         let mut proxies = self.proxies.lock().await;
-        let Proxies { running, outdated } = &mut *proxies;
+        let Proxies { running, to_update } = &mut *proxies;
+        // The settings that the proxy of each of these instances should have, or `None` if it
+        // should not run.
         let wanted: Vec<(u64, Option<proxy::Spec>)> = {
             let now = self.clock.now();
             let instances = &mut self.inner.lock().state.instances;
-            outdated.extend(std::iter::from_fn(|| instances.take_proxy_change(now)));
+            to_update.extend(std::iter::from_fn(|| instances.take_proxy_change(now)));
             let spec = |id| {
                 let record = instances.get(id)?;
                 let listens = self.has_sockets
@@ -468,7 +475,7 @@ impl Cloud {
                     && record.behaviour != Behaviour::Dead;
                 listens.then(|| proxy::Spec::of(record, &self.connect_to))
             };
-            outdated.iter().map(|id| (*id, spec(*id))).collect()
+            to_update.iter().map(|id| (*id, spec(*id))).collect()
         };
         // All stops come before the starts, because a new proxy may need the port of an old one.
         for (id, spec) in &wanted {
@@ -500,8 +507,8 @@ impl Cloud {
                     },
                 }
             }
-            outdated.remove(&id);
+            to_update.remove(&id);
         }
-        outdated.is_empty()
+        to_update.is_empty()
     }
 }

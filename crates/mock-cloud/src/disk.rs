@@ -17,8 +17,8 @@ const STATE: &str = "state.json";
 /// The file into which a whole state is written before it replaces [`STATE`].
 const NEXT: &str = "state.json.next";
 const LOCK: &str = "lock";
-/// The bytes of changes that may always be appended before the file is replaced, even if the state
-/// is smaller.
+/// The least number of bytes that may be appended to a whole state before the file is replaced.
+/// Without this minimum, a small state would be rewritten all the time.
 const MIN_ROOM: usize = 64 * 1024;
 
 #[derive(Debug, thiserror::Error)]
@@ -84,7 +84,8 @@ impl Disk {
         }
     }
 
-    /// Takes the changes of the state. The caller has to pass the result to [`Disk::write`].
+    /// Serializes the next write: the changes since the last one, or the whole state if no more may
+    /// be appended. The caller has to pass the result to [`Disk::write`].
     pub(crate) fn prepare(&mut self, state: &mut State) -> Result<Update, Error> {
         let changes = state.take_changes();
         let update = if self.room == 0 {

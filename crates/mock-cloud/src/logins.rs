@@ -55,7 +55,7 @@ pub(crate) struct List {
     allowed_targets: Vec<String>,
     #[serde(default)]
     denied_targets: Vec<String>,
-    /// Without this, no binding counts as ended, as if the last token were 0.
+    /// Which bindings have ended. `None` has the same effect as a last token of 0: none has ended.
     bindings: Option<Bindings>,
 }
 
@@ -123,6 +123,7 @@ impl Key {
         format!("{serial} {}", self.sign(&["serial", &serial]))
     }
 
+    /// Returns the HMAC of the parts, joined by line breaks, in hexadecimal digits.
     fn sign(&self, parts: &[impl AsRef<[u8]>]) -> String {
         let parts: Vec<&[u8]> = parts.iter().map(AsRef::as_ref).collect();
         let tag = hmac::sign(&self.0, &parts.join(&b'\n'));
@@ -134,7 +135,9 @@ impl Key {
 }
 
 impl List {
-    /// Returns the list that a machine keeps if it has `old` and receives this one, or `None` if it keeps `old`.
+    /// Returns the list to store when this one arrives at a machine that has `old`, or `None` if
+    /// this one is not newer. A list that says nothing about bindings inherits those of `old`, if
+    /// both are for the same proxy.
     pub(crate) fn replacing(mut self, old: Option<&Self>) -> Option<Self> {
         let Some(old) = old else { return Some(self) };
         if self.serial <= old.serial {
@@ -146,15 +149,16 @@ impl List {
         Some(self)
     }
 
-    /// Whether a binding has ended. One with a token above the last one is newer than this list, and has not.
+    /// Whether a binding has ended, or belongs to another proxy. A binding whose token is above
+    /// `last_token` is newer than this list, and so counts as live.
     pub(crate) fn has_ended(&self, binding: &Binding) -> bool {
-        let is_current = match &self.bindings {
-            Some(known) => {
-                binding.token > known.last_token || known.live_tokens.contains(&binding.token)
+        let is_live = match &self.bindings {
+            Some(bindings) => {
+                binding.token > bindings.last_token || bindings.live_tokens.contains(&binding.token)
             },
             None => binding.token > 0,
         };
-        binding.proxy_uid != self.proxy_uid || !is_current
+        binding.proxy_uid != self.proxy_uid || !is_live
     }
 
     /// Whether the lists of targets forbid this host.
@@ -166,7 +170,7 @@ impl List {
     }
 }
 
-/// Says whether a login claims to be that of a probe. It cannot be checked before the host is known.
+/// Says whether a login claims to be that of a probe. It cannot be checked before the host is bindings.
 pub(crate) fn names_a_probe(login: &ProxyAuth) -> bool {
     login.username.split('.').next() == Some(PROBE)
 }
@@ -180,8 +184,8 @@ pub(crate) fn normal_host(host: &str) -> String {
     }
 }
 
-/// Whether an entry of a target list includes a host, which it does for its subdomains too. An IP address is
-/// nobody's subdomain.
+/// Whether `host` is the entry of a target list, or a subdomain of the entry. An IP address has to
+/// match exactly.
 fn includes(entry: &str, host: &str) -> bool {
     match host.strip_suffix(&normal_host(entry)) {
         Some("") => true,

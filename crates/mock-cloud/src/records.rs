@@ -68,8 +68,11 @@ impl Records {
 
     pub(crate) fn set_deleted(&mut self, id: u64, at: Timestamp) {
         // The entries are in the order of their IDs.
-        let number = |entry: &CreatedInstance| entry.id.parse::<u64>().ok();
-        let index = self.created.binary_search_by_key(&Some(id), number).ok();
+        let numeric_id = |entry: &CreatedInstance| entry.id.parse::<u64>().ok();
+        let index = self
+            .created
+            .binary_search_by_key(&Some(id), numeric_id)
+            .ok();
         if let Some(entry) = index.and_then(|index| self.created.get_mut(index)) {
             entry.deleted_at = Some(at);
         }

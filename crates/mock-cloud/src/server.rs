@@ -85,9 +85,11 @@ pub async fn start(
     clock: Arc<dyn Clock>,
 ) -> Result<Running, StartError> {
     let cloud = Cloud::open(config, clock).map_err(StartError::Open)?;
-    let listen = |source| StartError::Listen { address, source };
-    let listener = runtime_kit::listen::bind(address).await.map_err(listen)?;
-    let address = listener.local_addr().map_err(listen)?;
+    let cannot_listen = |source| StartError::Listen { address, source };
+    let listener = runtime_kit::listen::bind(address)
+        .await
+        .map_err(cannot_listen)?;
+    let address = listener.local_addr().map_err(cannot_listen)?;
     let stop = CancellationToken::new();
     let serving = tokio::spawn(serve(listener, Arc::clone(&cloud), stop.clone()));
     Ok(Running {
@@ -132,7 +134,7 @@ struct Unanswered;
 #[error("the connection drops, as the test asked")]
 pub(crate) struct LostReply;
 
-/// Answers one call of the API.
+/// Answers one call of the API. Fails if a test has asked that the answer gets lost.
 pub(crate) async fn respond(api: Router, request: Request) -> Result<Response, LostReply> {
     let answer = api
         .oneshot(request)
@@ -194,7 +196,7 @@ pub(crate) fn router(cloud: Arc<Cloud>) -> Router {
 }
 
 /// The name and the value of each parameter of a query.
-type Pairs = Query<Vec<(String, String)>>;
+type QueryPairs = Query<Vec<(String, String)>>;
 
 async fn create(
     Shared(cloud): Shared<Arc<Cloud>>,
@@ -228,8 +230,8 @@ async fn remove(
     answer(cloud.delete(&zone, &key).await).await
 }
 
-async fn list(Shared(cloud): Shared<Arc<Cloud>>, Query(pairs): Pairs) -> Response {
-    match selection(pairs) {
+async fn list(Shared(cloud): Shared<Arc<Cloud>>, Query(pairs): QueryPairs) -> Response {
+    match parse_selection(pairs) {
         Ok(selection) => answer(cloud.list(&selection).await).await,
         Err(error) => refuse(error),
     }
@@ -247,8 +249,8 @@ async fn call_counts(Shared(cloud): Shared<Arc<Cloud>>) -> Response {
     Json(cloud.call_counts()).into_response()
 }
 
-async fn created(Shared(cloud): Shared<Arc<Cloud>>, Query(pairs): Pairs) -> Response {
-    match selection(pairs) {
+async fn created(Shared(cloud): Shared<Arc<Cloud>>, Query(pairs): QueryPairs) -> Response {
+    match parse_selection(pairs) {
         Ok(selection) => Json(cloud.created_instances(&selection.labels)).into_response(),
         Err(error) => refuse(error),
     }
@@ -327,7 +329,7 @@ async fn set_behaviour(
 }
 
 /// Reads the zone and the labels from the query of a list.
-fn selection(pairs: Vec<(String, String)>) -> Result<ListInstances, ErrorBody> {
+fn parse_selection(pairs: Vec<(String, String)>) -> Result<ListInstances, ErrorBody> {
     let mut zone = None;
     let mut labels = Labels::new();
     for (name, value) in pairs {
@@ -373,10 +375,10 @@ async fn answer<T: serde::Serialize>(outcome: CallOutcome<T>) -> Response {
 
 fn refuse(error: ErrorBody) -> Response {
     let status = StatusCode::from_u16(error.code.status());
-    let retry = error.code == ErrorCode::RateLimited;
+    let is_rate_limited = error.code == ErrorCode::RateLimited;
     let mut response = Json(ErrorAnswer { error }).into_response();
     *response.status_mut() = status.unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
-    if retry {
+    if is_rate_limited {
         response
             .headers_mut()
             .insert(header::RETRY_AFTER, HeaderValue::from_static("1"));

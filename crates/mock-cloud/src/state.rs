@@ -96,8 +96,9 @@ impl Record {
         match self.behaviour {
             Behaviour::WrongExit { ip: Some(ip) } => ip,
             Behaviour::WrongExit { ip: None } => {
-                let [_, _, c, d] = self.address.octets();
-                Ipv4Addr::new(127, 255, c, d)
+                // No instance has an address in 127.255.0.0/16.
+                let [_, _, third, fourth] = self.address.octets();
+                Ipv4Addr::new(127, 255, third, fourth)
             },
             Behaviour::Normal
             | Behaviour::Dead
@@ -124,6 +125,8 @@ impl Record {
     }
 }
 
+/// What the cloud stores about the progress of a create or a delete. `target` is the name of the
+/// instance.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct OperationRecord {
@@ -151,6 +154,7 @@ pub(crate) enum Change {
     },
     /// An instance is new or has changed.
     Instance(Record),
+    /// A new instance is added to the history that tests read.
     Created(CreatedInstance),
     Deleted {
         id: u64,
@@ -160,6 +164,8 @@ pub(crate) enum Change {
     Call(Call),
 }
 
+/// Everything that the cloud stores: its instances, operations and injected faults, and the history
+/// that tests read.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub(crate) struct State {
@@ -247,7 +253,8 @@ impl State {
         self.changes.len() != before
     }
 
-    /// Returns the first fault that matches the call, and counts it.
+    /// Returns the fault of the first rule that matches the call, and uses up one of the rule's
+    /// calls.
     pub(crate) fn take_fault(&mut self, op: Op, zone: Option<&str>) -> Option<Fault> {
         let index = self.faults.iter().position(|rule| {
             let is_for_call = rule.op == op && rule.fault.fits(op);
@@ -440,8 +447,8 @@ impl State {
         Ok(())
     }
 
-    /// Stores the operator's list for an instance, unless that has a newer one. Returns the serial number of the list that
-    /// it has now.
+    /// Stores the operator's list of ended logins for an instance, unless the instance has a newer
+    /// list. Returns the serial number of the list that the instance has afterwards.
     pub(crate) fn receive_list(&mut self, id: u64, list: List) -> Result<u64, ErrorBody> {
         let record = self.instances.get(id).ok_or_else(|| ErrorBody {
             code: ErrorCode::NotFound,

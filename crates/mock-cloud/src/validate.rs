@@ -23,7 +23,7 @@ pub(crate) fn create(zone: &str, request: &CreateInstance) -> Result<(), ErrorBo
         return Err(invalid("port", "0", "1 to 65535"));
     }
     for (key, value) in labels {
-        if key.is_empty() || key.len() > 63 || value.len() > 63 {
+        if key.is_empty() || key.len() > MAX_LENGTH || value.len() > MAX_LENGTH {
             return Err(invalid(
                 "labels",
                 key,
@@ -55,7 +55,10 @@ pub(crate) fn create(zone: &str, request: &CreateInstance) -> Result<(), ErrorBo
     }
 }
 
-/// The number of characters that a lease key must have.
+/// The most bytes in a name, and in the key or the value of a label.
+const MAX_LENGTH: usize = 63;
+
+/// The least number of characters in a lease key.
 const SHORTEST_KEY: usize = 32;
 
 /// What an error says about a valid name.
@@ -64,7 +67,7 @@ const NAME_RULE: &str = "lower-case letters, digits and dashes, starting with a 
 fn is_name(text: &str) -> bool {
     let is_allowed = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-';
     let has_valid_ends = text.starts_with(|c: char| c.is_ascii_lowercase()) && !text.ends_with('-');
-    has_valid_ends && text.len() <= 63 && text.bytes().all(is_allowed)
+    has_valid_ends && text.len() <= MAX_LENGTH && text.bytes().all(is_allowed)
 }
 
 fn invalid(field: &str, value: &str, wanted: &str) -> ErrorBody {

@@ -30,7 +30,8 @@ pub(crate) enum Error {
     Timeout(String),
 }
 
-/// Connects to the first address of the host that answers.
+/// Connects to the first address of the host that answers. A host that is listed in
+/// `spec.connect_to` is not resolved, but reached at the address given there.
 pub(crate) async fn dial(host: &str, port: u16, spec: &Spec) -> Result<TcpStream, Error> {
     let listed = spec
         .connect_to
@@ -62,7 +63,7 @@ async fn resolve(host: &str, port: u16) -> Result<Vec<SocketAddr>, Error> {
         .map_err(|_| Error::Timeout(host.to_owned()))?
         .map_err(|_| Error::Resolve(host.to_owned()))?;
     let mut addresses: Vec<SocketAddr> = found.collect();
-    // Only IPv4 connections can have the instance's address.
+    // IPv4 is tried first, because only such a connection can come from the exit IP.
     addresses.sort_by_key(SocketAddr::is_ipv6);
     Ok(addresses)
 }
@@ -71,8 +72,9 @@ async fn connect(address: SocketAddr, exit: Ipv4Addr) -> io::Result<TcpStream> {
     let socket = match address.ip() {
         IpAddr::V4(ip) => {
             let socket = TcpSocket::new_v4()?;
-            // A loopback address cannot connect to other computers (EINVAL), so those see the
-            // address of this one.
+            // A socket that is bound to a loopback address cannot reach other computers (EINVAL).
+            // So only targets on loopback see the exit IP, and others see the address of this
+            // computer.
             if ip.is_loopback() {
                 socket.bind(SocketAddr::new(IpAddr::V4(exit), 0))?;
             }

@@ -23,10 +23,12 @@ use crate::{
 pub(crate) struct Gate {
     pub(crate) key: Key,
     pub(crate) cloud: Weak<Cloud>,
+    /// The ID of the instance on which the proxy runs.
     pub(crate) instance: u64,
     pub(crate) clock: Arc<dyn Clock>,
     /// The time for which a tunnel stays open after the end of its binding.
     pub(crate) close_tunnels_after: Duration,
+    /// Wakes the open tunnels when a list arrives.
     pub(crate) list_changed: Notify,
 }
 
@@ -55,7 +57,8 @@ impl Gate {
         !names_a_probe(login) && self.admit(login, "") == Err(Denial::Login)
     }
 
-    /// Stores a list if it is newer. Returns the serial that the machine has now.
+    /// Stores a list if it is newer than the stored one. Returns the serial number of the list that
+    /// the proxy has afterwards.
     pub(crate) async fn receive(&self, list: List) -> Result<u64, ErrorBody> {
         let stopped = || ErrorBody {
             code: ErrorCode::BackendError,

@@ -18,9 +18,9 @@ const MAX_BODY: usize = 256 * 1024;
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Error {
     #[error("only the operator may send a list")]
-    NoProbe,
+    NotFromOperator,
     #[error("send the list with PUT http://{HOST}/list")]
-    OtherRequest,
+    WrongMethodOrPath,
     #[error("the list has more than {MAX_BODY} bytes")]
     TooLarge,
     #[error("the list has not arrived completely")]
@@ -34,8 +34,8 @@ pub(super) enum Error {
 impl Error {
     pub(super) fn status(&self) -> StatusCode {
         match self {
-            Self::NoProbe | Self::List(ListError::Signature) => StatusCode::FORBIDDEN,
-            Self::OtherRequest | Self::Incomplete | Self::List(ListError::Format(_)) => {
+            Self::NotFromOperator | Self::List(ListError::Signature) => StatusCode::FORBIDDEN,
+            Self::WrongMethodOrPath | Self::Incomplete | Self::List(ListError::Format(_)) => {
                 StatusCode::BAD_REQUEST
             },
             Self::TooLarge => StatusCode::PAYLOAD_TOO_LARGE,
@@ -52,10 +52,10 @@ pub(super) async fn receive(
     caller: Option<Caller>,
 ) -> Result<String, Error> {
     if caller != Some(Caller::Probe) {
-        return Err(Error::NoProbe);
+        return Err(Error::NotFromOperator);
     }
     if request.method() != Method::PUT || request.uri().path() != "/list" {
-        return Err(Error::OtherRequest);
+        return Err(Error::WrongMethodOrPath);
     }
     let limited = Limited::new(request.into_body(), MAX_BODY);
     let body = match timeout(HEAD_TIMEOUT, limited.collect()).await {

@@ -45,8 +45,8 @@ pub(crate) struct Connection {
     pub(crate) gate: Option<Arc<Gate>>,
     pub(crate) shutdown: CancellationToken,
     pub(crate) tasks: TaskTracker,
-    /// Its place among the proxy's concurrent connections. It is held until the connection and its
-    /// tunnel have ended.
+    /// The connection's share of the proxy's limit of concurrent connections. It is held until the
+    /// connection and its tunnel have ended.
     pub(crate) permit: Arc<OwnedSemaphorePermit>,
 }
 
@@ -71,8 +71,8 @@ pub(crate) async fn serve(stream: TcpStream, connection: Connection) {
         std::future::pending::<()>().await;
     }
     let mut first_byte = [0];
-    let begun = timeout(HEAD_TIMEOUT, stream.peek(&mut first_byte)).await;
-    let ended = match begun {
+    let peeked = timeout(HEAD_TIMEOUT, stream.peek(&mut first_byte)).await;
+    let ended = match peeked {
         Ok(Ok(1)) if first_byte == [socks5::VERSION] => socks5::serve(stream, &connection).await,
         Ok(Ok(_)) => serve_http(stream, connection)
             .await
@@ -103,6 +103,9 @@ async fn serve_http(stream: TcpStream, connection: Connection) -> Result<(), hyp
         .await
 }
 
+/// Answers one HTTP request: with the injected misbehaviour, with a refusal of the login or the
+/// host, or by passing it on. A request for [`lists::HOST`] carries the operator's list of ended
+/// logins, which the proxy takes itself.
 async fn answer(request: Request<Incoming>, connection: Connection) -> Response<Body> {
     let spec = &connection.spec;
     match spec.behaviour {
@@ -243,13 +246,13 @@ async fn forward(
     };
     let port = authority.port_u16().unwrap_or(80);
     let upstream = Upstream::open(authority.host(), port, &connection.spec, caller).await?;
-    let (mut sender, running) = hyper::client::conn::http1::Builder::new()
+    let (mut sender, upstream_connection) = hyper::client::conn::http1::Builder::new()
         .max_buf_size(MAX_HEAD)
         .handshake(TokioIo::new(upstream))
         .await?;
     let shutdown = connection.shutdown.clone();
     connection.tasks.spawn(async move {
-        if let Some(Err(error)) = shutdown.run_until_cancelled(running).await {
+        if let Some(Err(error)) = shutdown.run_until_cancelled(upstream_connection).await {
             tracing::debug!(error = %chain(&error), "upstream ended");
         }
     });
@@ -297,16 +300,17 @@ fn authentication_required() -> Response<Body> {
     answer
 }
 
-fn page(status: StatusCode, kind: &'static str, text: impl Into<Bytes>) -> Response<Body> {
+fn page(status: StatusCode, content_type: &'static str, text: impl Into<Bytes>) -> Response<Body> {
     let mut answer = Response::new(
         Full::new(text.into())
             .map_err(|never| match never {})
             .boxed(),
     );
     *answer.status_mut() = status;
-    answer
-        .headers_mut()
-        .insert(header::CONTENT_TYPE, http::HeaderValue::from_static(kind));
+    answer.headers_mut().insert(
+        header::CONTENT_TYPE,
+        http::HeaderValue::from_static(content_type),
+    );
     answer
 }
 

@@ -63,6 +63,7 @@ enum Authentication {
     Refused,
 }
 
+/// Serves one SOCKS5 client: it checks the login, connects to the target, and copies the bytes.
 pub(super) async fn serve(mut client: TcpStream, connection: &Connection) -> io::Result<()> {
     let spec = &connection.spec;
     let admitted = timeout(HEAD_TIMEOUT, negotiate(&mut client, connection)).await??;
@@ -107,7 +108,7 @@ async fn negotiate(
     let [_version, command, _reserved, kind] = read::<4>(client).await?;
     let host = match kind {
         address_type::IPV4 => Ipv4Addr::from(read::<4>(client).await?).to_string(),
-        address_type::DOMAIN => text(client).await?,
+        address_type::DOMAIN => read_text(client).await?,
         address_type::IPV6 => Ipv6Addr::from(read::<16>(client).await?).to_string(),
         _ => {
             answer(client, reply::ADDRESS_UNSUPPORTED).await?;
@@ -126,6 +127,8 @@ async fn negotiate(
     Ok(Some(Admitted { host, port, caller }))
 }
 
+/// Chooses one of the authentication methods that the client has `offered`, and checks the login if
+/// the proxy needs one.
 async fn authenticate(
     client: &mut TcpStream,
     connection: &Connection,
@@ -151,8 +154,8 @@ async fn authenticate(
     }
     let [_version] = read::<1>(client).await?;
     let given = ProxyAuth {
-        username: text(client).await?,
-        password: text(client).await?,
+        username: read_text(client).await?,
+        password: read_text(client).await?,
     };
     let is_accepted = match &connection.gate {
         _ if spec.behaviour == Behaviour::RejectAuth => false,
@@ -173,7 +176,7 @@ async fn authenticate(
 }
 
 /// Reads a length byte and a text of that length.
-async fn text(client: &mut TcpStream) -> io::Result<String> {
+async fn read_text(client: &mut TcpStream) -> io::Result<String> {
     let mut bytes = vec![0; usize::from(client.read_u8().await?)];
     client.read_exact(&mut bytes).await?;
     String::from_utf8(bytes).map_err(io::Error::other)

@@ -44,7 +44,9 @@ impl Upstream {
         })
     }
 
-    /// Copies bytes in both directions until both sides have closed, or the gate ends the tunnel.
+    /// Copies bytes in both directions until both sides have closed. If the proxy checks a login
+    /// for each lease, it has a `gate`, which also closes the tunnel some time after its binding
+    /// has ended.
     pub(super) async fn tunnel(
         mut self,
         mut client: impl AsyncRead + AsyncWrite + Unpin,

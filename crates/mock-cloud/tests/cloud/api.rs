@@ -226,6 +226,7 @@ async fn injected_errors_have_their_status_and_code_and_change_nothing() {
         .await
         .expect("the faults are spent");
     let calls = client.calls().await.unwrap();
+    // Seven creates were refused, and the last one was carried out.
     assert_eq!(calls.len(), 8);
     assert_eq!(
         calls.iter().filter(|call| call.refused.is_none()).count(),

@@ -37,6 +37,7 @@ pub(crate) async fn start(config: Config) -> Running {
         .expect("the cloud starts")
 }
 
+/// A request for an instance whose proxy needs no login.
 pub(crate) fn request(name: &str) -> CreateInstance {
     CreateInstance {
         name: name.to_owned(),
@@ -49,6 +50,7 @@ pub(crate) fn request(name: &str) -> CreateInstance {
     }
 }
 
+/// A request for an instance whose proxy needs the login `crawler:s3cret`.
 pub(crate) fn with_auth(name: &str) -> CreateInstance {
     let auth = ProxyAuth {
         username: "crawler".to_owned(),

@@ -39,7 +39,7 @@ struct Login {
 
 impl Login {
     /// Builds a login from a signature, whose first 12 digits end the user name, and whose next 32
-    /// are the password.
+    /// are the password. `first` begins the user name, and is a token or the word `probe`.
     fn new(first: &str, uid: &str, signature: &str) -> Self {
         Self {
             username: format!("{first}.{uid}.{}", &signature[..12]),
@@ -78,6 +78,7 @@ fn with_key(key: &str) -> CreateInstance {
     }
 }
 
+/// A cloud without delays, whose proxies reach a test server under the name [`SHOP`].
 async fn config() -> Config {
     Config {
         connect_to: vec![(SHOP.to_owned(), target().await)],
@@ -118,7 +119,7 @@ fn signed(rest: &str) -> String {
 }
 
 /// Sends a list, and returns the serial that the machine has afterwards.
-async fn send(proxy: SocketAddr, list: &Value) -> u64 {
+async fn send_list(proxy: SocketAddr, list: &Value) -> u64 {
     let login = Login::probe("logins.invalid");
     let answer = put(proxy, &login, &signed(&list.to_string())).await;
     assert_eq!(status(&answer), 200, "{answer}");
@@ -144,7 +145,8 @@ async fn open_socks5(proxy: SocketAddr, login: &Login, host: &str) -> Option<Tcp
     let password = [vec![1], text(&login.username), text(&login.password)].concat();
     let request = [vec![5, 1, 0, 3], text(host), vec![1, 187]].concat();
     let mut stream = connect(proxy).await;
-    // Each comes with the length of its answer, and the second byte of an answer that agrees.
+    // Each row has a message, the length of its answer, and the second byte that the answer has on
+    // success.
     for (message, length, success) in [(greeting, 2, 2), (password, 2, 0), (request, 10, 0)] {
         stream.write_all(&message).await.unwrap();
         let mut answer = vec![0; length];
@@ -157,7 +159,7 @@ async fn open_socks5(proxy: SocketAddr, login: &Login, host: &str) -> Option<Tcp
 }
 
 /// Returns the status of a page, and checks that CONNECT and SOCKS5 agree with it.
-async fn ask(proxy: SocketAddr, login: &Login, host: &str) -> u16 {
+async fn status_for(proxy: SocketAddr, login: &Login, host: &str) -> u16 {
     let header = login.header();
     let get = format!("GET http://{host}/ HTTP/1.1\r\n{header}Connection: close\r\n\r\n");
     let page = status(&exchange(proxy, &get).await);
@@ -167,42 +169,50 @@ async fn ask(proxy: SocketAddr, login: &Login, host: &str) -> u16 {
     page
 }
 
-async fn ask_with_token(proxy: SocketAddr, token: u64) -> u16 {
-    ask(proxy, &Login::binding(UID, token), SHOP).await
+async fn status_for_token(proxy: SocketAddr, token: u64) -> u16 {
+    status_for(proxy, &Login::binding(UID, token), SHOP).await
 }
 
 #[tokio::test]
 async fn only_a_signed_login_works_and_that_of_a_probe_only_for_its_host() {
     let (cloud, proxy) = machine(config().await).await;
-    assert_eq!(ask_with_token(proxy, 1).await, 200);
+    assert_eq!(status_for_token(proxy, 1).await, 200);
     let get = format!("GET http://{SHOP}/ HTTP/1.1\r\nConnection: close\r\n\r\n");
     assert_eq!(status(&exchange(proxy, &get).await), 407);
     let mixed = Login {
         password: Login::binding(UID, 2).password,
         ..Login::binding(UID, 1)
     };
-    assert_eq!(ask(proxy, &mixed, SHOP).await, 407);
+    assert_eq!(status_for(proxy, &mixed, SHOP).await, 407);
     let probe = Login::probe(SHOP);
-    assert_eq!(ask(proxy, &probe, &SHOP.to_uppercase()).await, 200);
-    assert_eq!(ask(proxy, &probe, "shop.localhost").await, 407);
+    assert_eq!(status_for(proxy, &probe, &SHOP.to_uppercase()).await, 200);
+    assert_eq!(status_for(proxy, &probe, "shop.localhost").await, 407);
     cloud.stop().await;
 }
 
 #[tokio::test]
 async fn the_newest_list_decides_which_bindings_have_ended() {
     let (cloud, proxy) = machine(config().await).await;
-    assert_eq!(send(proxy, &list(10, 3, &[2])).await, 10);
-    assert_eq!(send(proxy, &list(10, 3, &[3])).await, 10);
-    assert_eq!(send(proxy, &list(9, 3, &[3])).await, 10);
+    // Of the bindings 1 to 3, only 2 is live. The next two lists are ignored, because their serials
+    // are not higher.
+    assert_eq!(send_list(proxy, &list(10, 3, &[2])).await, 10);
+    assert_eq!(send_list(proxy, &list(10, 3, &[3])).await, 10);
+    assert_eq!(send_list(proxy, &list(9, 3, &[3])).await, 10);
+    // A newer list that says nothing about bindings keeps them. Binding 4 is newer than all lists,
+    // so it is live.
     let without_bindings = json!({"proxyUID": UID, "serial": 11, "unknown": true});
-    assert_eq!(send(proxy, &without_bindings).await, 11);
+    assert_eq!(send_list(proxy, &without_bindings).await, 11);
     for (token, expected) in [(1, 407), (2, 200), (3, 407), (4, 200)] {
-        assert_eq!(ask_with_token(proxy, token).await, expected, "{token}");
+        assert_eq!(status_for_token(proxy, token).await, expected, "{token}");
     }
 
-    send(proxy, &json!({"proxyUID": "uid-2", "serial": 12})).await;
-    assert_eq!(ask_with_token(proxy, 4).await, 407);
-    assert_eq!(ask(proxy, &Login::binding("uid-2", 1), SHOP).await, 200);
+    // When the machine passes to another Proxy object, all logins of the first one end.
+    send_list(proxy, &json!({"proxyUID": "uid-2", "serial": 12})).await;
+    assert_eq!(status_for_token(proxy, 4).await, 407);
+    assert_eq!(
+        status_for(proxy, &Login::binding("uid-2", 1), SHOP).await,
+        200
+    );
     cloud.stop().await;
 }
 
@@ -218,14 +228,14 @@ async fn target_lists_apply_to_bindings_but_not_to_probes() {
     ] {
         let mut list = list(serial, 2, &[2]);
         list[field] = json!([entry]);
-        send(proxy, &list).await;
-        assert_eq!(ask_with_token(proxy, 2).await, expected, "{list}");
-        assert_eq!(ask_with_token(proxy, 1).await, 407);
-        assert_eq!(ask(proxy, &Login::probe(SHOP), SHOP).await, 200);
+        send_list(proxy, &list).await;
+        assert_eq!(status_for_token(proxy, 2).await, expected, "{list}");
+        assert_eq!(status_for_token(proxy, 1).await, 407);
+        assert_eq!(status_for(proxy, &Login::probe(SHOP), SHOP).await, 200);
     }
     let other_spelling = "WWW.Shop.localhost.";
     assert_eq!(
-        ask(proxy, &Login::binding(UID, 2), other_spelling).await,
+        status_for(proxy, &Login::binding(UID, 2), other_spelling).await,
         403
     );
     cloud.stop().await;
@@ -237,6 +247,8 @@ async fn a_bad_list_is_refused_and_changes_nothing() {
     let probe = Login::probe("logins.invalid");
     let good = signed(&list(1, 1, &[]).to_string());
     for (login, body, expected) in [
+        // The rows have a wrong signature, missing fields, a body that is too large, the login of a
+        // probe for another host, and the login of a lease.
         (&probe, format!("{good} "), 403),
         (&probe, signed("{}"), 400),
         (&probe, " ".repeat(256 * 1024 + 1), 413),
@@ -245,7 +257,7 @@ async fn a_bad_list_is_refused_and_changes_nothing() {
     ] {
         assert_eq!(status(&put(proxy, login, &body).await), expected);
     }
-    assert_eq!(ask_with_token(proxy, 1).await, 200);
+    assert_eq!(status_for_token(proxy, 1).await, 200);
     cloud.stop().await;
 }
 
@@ -257,20 +269,20 @@ async fn the_list_survives_a_change_of_behaviour_and_a_restart() {
         ..config().await
     };
     let (cloud, proxy) = machine(config.clone()).await;
-    send(proxy, &list(10, 2, &[2])).await;
+    send_list(proxy, &list(10, 2, &[2])).await;
     for behaviour in [Behaviour::Dead, Behaviour::Normal] {
         let client = cloud.client();
         client.set_behaviour(ZONE, "one", &behaviour).await.unwrap();
     }
-    assert_eq!(ask_with_token(proxy, 1).await, 407);
-    send(proxy, &list(11, 3, &[3])).await;
+    assert_eq!(status_for_token(proxy, 1).await, 407);
+    send_list(proxy, &list(11, 3, &[3])).await;
     cloud.stop().await;
 
     let cloud = start(config).await;
     cloud.client().get(ZONE, "one").await.unwrap();
-    assert_eq!(ask_with_token(proxy, 2).await, 407);
-    assert_eq!(ask_with_token(proxy, 3).await, 200);
-    assert_eq!(send(proxy, &list(1, 0, &[])).await, 11);
+    assert_eq!(status_for_token(proxy, 2).await, 407);
+    assert_eq!(status_for_token(proxy, 3).await, 200);
+    assert_eq!(send_list(proxy, &list(1, 0, &[])).await, 11);
     cloud.stop().await;
 }
 
@@ -300,7 +312,7 @@ async fn a_tunnel_is_closed_15_minutes_after_its_binding_has_ended() {
         assert_eq!(read_rest(stream).await, " and good bye");
     };
 
-    send(proxy, &list(1, 2, &[2])).await;
+    send_list(proxy, &list(1, 2, &[2])).await;
     // The three tunnels of the ended binding each begin to wait.
     wait_for(async || (clock.sleepers() == 3).then_some(())).await;
     clock.advance(Duration::from_secs(15 * 60 - 1));

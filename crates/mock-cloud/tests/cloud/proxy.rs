@@ -155,23 +155,27 @@ async fn socks5_requires_credentials_and_returns_error_codes() {
         &[5, 0xff],
     )
     .await;
-    for (password, refused) in [("wrong", 1), ("s3cret", 0)] {
+    // The status of a login is 0 if the proxy accepts it.
+    for (password, status) in [("wrong", 1), ("s3cret", 0)] {
         let mut stream = connect(proxy).await;
         // The client offers two methods, and the proxy chooses 2, a password.
         exchange_bytes(&mut stream, &[5, 2, 0, 2], &[5, 2]).await;
+        // A login is the version 1, and then the user name and the password, each after its length.
         let mut given = vec![1, 7];
         given.extend_from_slice(b"crawler");
         given.push(u8::try_from(password.len()).unwrap());
         given.extend_from_slice(password.as_bytes());
-        exchange_bytes(&mut stream, &given, &[1, refused]).await;
-        if refused == 0 {
+        exchange_bytes(&mut stream, &given, &[1, status]).await;
+        if status == 0 {
             exchange_bytes(&mut stream, &socks5_request(target), SOCKS5_CONNECTED).await;
         }
     }
     let (_, open) = running(&client, &request("two")).await;
+    // This port is bound but does not listen, so it refuses connections.
     let reservation = tokio::net::TcpSocket::new_v4().unwrap();
     reservation.bind(([127, 0, 0, 1], 0).into()).unwrap();
     let closed = reservation.local_addr().unwrap();
+    // Byte 1 of a request is its command, and byte 3 its address type.
     let mut bind_command = socks5_request(target);
     bind_command[1] = 2;
     let mut unknown_address_type = socks5_request(target);

@@ -93,6 +93,7 @@ async fn instances_keep_their_addresses_after_kill_9() {
         .await
         .expect_err("the fault is kept");
     assert_eq!(refused.code(), Some(ErrorCode::QuotaExceeded));
+    // The three creates and the delete from before the kill are still recorded.
     assert_eq!(client.calls().await.unwrap()[..4], calls);
     let created = client.create(ZONE, &request("new")).await.unwrap();
     assert_ne!(created.instance.id, plain.id, "IDs are never reused");
@@ -228,6 +229,8 @@ async fn names(client: &Client) -> Vec<String> {
 #[tokio::test]
 async fn the_state_of_version_0_2_0_is_read_completely() {
     let state = tempfile::tempdir().unwrap();
+    // This state has the instance `kept`, the deleted instance `gone`, the IDs 1 to 5 in use, and a
+    // quota fault for the next delete.
     let released = include_str!("state_of_0_2_0.json");
     std::fs::write(state.path().join("state.json"), released).unwrap();
     let (mut child, client) = spawn(state.path()).await;
