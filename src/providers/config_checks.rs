@@ -7,9 +7,10 @@ use url::{Host, Url};
 
 use super::Tags;
 
-/// What is wrong, and the remedy.
+/// A mistake in the providers file: what is wrong, and how to correct it.
 pub(super) type Problem = (String, &'static str);
 
+/// Checks that there is at least one zone, and that each is well-formed and named only once.
 pub(super) fn check_zones(key: &str, zones: &[String]) -> Result<(), Problem> {
     if zones.is_empty() {
         return Err((format!("{key} is empty"), "name at least one zone"));
@@ -53,6 +54,7 @@ pub(super) fn is_loopback(url: &Url) -> bool {
     }
 }
 
+/// Checks that the value can be the path of a file: it is neither empty nor the token itself.
 pub(super) fn check_token_file(key: &str, path: &Path) -> Result<(), Problem> {
     if path.as_os_str().is_empty() {
         let remedy = "name the file that holds the API token";
@@ -90,9 +92,11 @@ pub(super) fn check_tags(key: &str, tags: &Tags) -> Result<(), Problem> {
     Ok(())
 }
 
+/// Whether a text can be the name or the value of a tag.
 fn is_tag(text: &str) -> bool {
-    let edge = |c: char| c.is_ascii_alphanumeric();
-    let inner = |b: u8| b.is_ascii_alphanumeric() || b"-_.".contains(&b);
-    let has_valid_edges = text.starts_with(edge) && text.ends_with(edge);
-    text.len() <= 63 && has_valid_edges && text.bytes().all(inner)
+    let is_allowed_at_edge = |c: char| c.is_ascii_alphanumeric();
+    let is_allowed = |b: u8| b.is_ascii_alphanumeric() || b"-_.".contains(&b);
+    let has_valid_edges =
+        text.starts_with(is_allowed_at_edge) && text.ends_with(is_allowed_at_edge);
+    text.len() <= 63 && has_valid_edges && text.bytes().all(is_allowed)
 }

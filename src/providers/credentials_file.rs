@@ -20,7 +20,8 @@ enum FileError {
 }
 
 impl<T: Send + Sync + 'static> CredentialsFile<T> {
-    /// Opens a file. For messages, `what` describes it, and `key` is its key in the providers file.
+    /// Opens and parses the file. `what` and `key` appear in error messages: `what` is the kind of
+    /// file, such as `token file`, and `key` is the setting in the providers file that names it.
     ///
     /// # Errors
     /// The file cannot be read, or `parse` failed.

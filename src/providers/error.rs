@@ -59,7 +59,8 @@ impl Error {
         }
     }
 
-    /// Says that a lack of stock, and no quota, has caused this error of the class [`ErrorClass::Quota`].
+    /// Marks an error of the class [`ErrorClass::Quota`] as a lack of stock: the cloud has no such
+    /// machine in that zone. Adds the zone, and appends `stock` to the message.
     pub fn out_of_stock(self, stock: &OutOfStock) -> Self {
         self.with_remedy(stock).exhausted_in(&stock.zone)
     }
@@ -122,10 +123,12 @@ impl Classify for Error {
 /// chance.
 const MIN_SECRET_LENGTH: usize = 6;
 
-/// The length from which a line of cloud-init counts as a secret. Shorter ones are common words of YAML.
+/// The length from which a line of cloud-init counts as a secret. Shorter lines are mostly common
+/// words of YAML.
 const MIN_SECRET_LINE_LENGTH: usize = 4 * MIN_SECRET_LENGTH;
-/// How many bytes at the start of a cloud-init are looked for in base64. It is a multiple of 3, so
-/// that their encoding is the start of the whole encoding.
+/// How many bytes from the start of a cloud-init are encoded in base64 and searched for in
+/// messages. The number is a multiple of 3, so that their encoding is the start of the whole
+/// encoding.
 const ENCODED_START_BYTES: usize = 3 * MIN_SECRET_LENGTH;
 
 /// The secret texts of a request, in the encodings in which they are sent.
@@ -209,6 +212,8 @@ mod tests {
             assert_eq!(error.class(), ErrorClass::Invalid);
             runtime_kit::chain(&error).to_string()
         };
+        // The messages quote the password, the cloud-init in base64, the password in base64, and a
+        // line of the cloud-init.
         for leak in [
             "Invalid value for field 'items[0]': 'correct horse'",
             "bad userData: I2Nsb3VkLWNvbmZpZwpydW5jbWQ6IFtzaCAtYyAnZWNobyBodW50",

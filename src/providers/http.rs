@@ -18,8 +18,8 @@ const MAX_RESPONSE_BYTES: usize = 8 * 1024 * 1024;
 const MAX_MESSAGE_CHARS: usize = 500;
 /// The header with the Unix time at which the account has all its requests again.
 const RATE_LIMIT_RESET: &str = "ratelimit-reset";
-/// The maximum pause because of [`RATE_LIMIT_RESET`]. The reset may be an hour away, but single
-/// requests are possible earlier.
+/// The longest pause that is derived from [`RATE_LIMIT_RESET`]. The full reset may be an hour away,
+/// but the account regains single requests before that.
 const MAX_RESET_PAUSE: Duration = Duration::from_mins(1);
 
 /// Sends requests with a time limit. It follows no redirects, because only the API may receive the
@@ -117,7 +117,8 @@ impl Response {
         self.headers.get(name)?.to_str().ok()
     }
 
-    /// How long the cloud asks to wait after an error of this class.
+    /// How long the cloud asks to wait after an error of this class. This is `Retry-After`, or
+    /// else, if the rate limit is used up, the time until its reset.
     pub(super) fn retry_after(&self, class: ErrorClass) -> Option<Duration> {
         let after = self
             .header(RETRY_AFTER.as_str())
@@ -131,7 +132,8 @@ impl Response {
         Some(until.clamp(Duration::from_secs(1), MAX_RESET_PAUSE))
     }
 
-    /// The error for a response whose body is not an error of the cloud's API.
+    /// The error for a failed response that does not come from the cloud's API but, for example,
+    /// from a load balancer in front of it.
     pub(super) fn gateway_error(&self, what: &str) -> Error {
         let status = self.status.as_u16();
         let class = class_of_gateway_response(status);
@@ -141,7 +143,7 @@ impl Response {
     }
 }
 
-/// Shortens the message of a cloud, so that it fits into a condition.
+/// Shortens the message of a cloud, so that it fits into a condition in a Proxy's status.
 pub(super) fn shorten(message: &str) -> String {
     message.chars().take(MAX_MESSAGE_CHARS).collect()
 }

@@ -1,4 +1,5 @@
-//! The client of a cloud whose API speaks JSON and takes a bearer token.
+//! The client of a cloud whose API speaks JSON and takes a bearer token. The providers `hetzner`
+//! and `digitalocean` use it.
 
 use std::path::Path;
 
@@ -159,7 +160,7 @@ impl JsonApi {
 /// Builds the header with a token. Returns `None` if the text is not a token.
 fn build_authorization(text: &str) -> Option<HeaderValue> {
     let token = text.trim();
-    // A line from an environment file is no token either.
+    // Quotes and `TOKEN=` show that somebody has copied a whole line from an environment file.
     let has_token_characters = token
         .bytes()
         .all(|b| b.is_ascii_graphic() && !b"\"'".contains(&b));

@@ -14,12 +14,13 @@ use runtime_kit::{Classify, Clock, ErrorClass};
 
 use super::{Error, Instance, InstanceState, Listing, RateLimiter};
 
-/// The time that each instance in a list adds to the shortest time for which the list is kept.
+/// A list is kept for at least this time, multiplied by the number of its instances.
 const KEEP_PER_INSTANCE: Duration = Duration::from_millis(1);
-/// Of this number of calls, the list uses at most one while its account is short of calls.
-const LIST_SHARE: u32 = 4;
-/// The longest wait for a new instance to appear in the list. After that it is read by itself, because lists
-/// leave out instances that could not start.
+/// While an account is short of calls, the list may use only one in every `CALLS_PER_LIST_CALL` of
+/// them.
+const CALLS_PER_LIST_CALL: u32 = 4;
+/// The longest wait for a new instance to appear in the list. After that, the instance is read with
+/// a call of its own, because one that could not start never appears.
 const MAX_LAG: Duration = Duration::from_secs(10);
 
 /// The result of [`super::Middleware::get_cached`].
@@ -45,13 +46,15 @@ pub(super) struct ListCache {
 #[derive(Default)]
 struct State {
     list: Option<List>,
-    /// When the first list was requested. Earlier leaders have sent all their creates before that.
+    /// When this process first requested the list. Replicas of the operator that were the leader
+    /// before it had sent all their creates by then.
     first_requested_at: Option<Duration>,
     /// When instances were deleted, by id.
     deleted: HashMap<String, Duration>,
     /// The instances that were created and are in no list yet, and when they were created.
     created: HashMap<String, (Duration, Instance)>,
-    /// The last instance that was needed while there was no list, and when.
+    /// The ID of the last instance that was asked for while the list was missing or out of date,
+    /// and when.
     last_miss: Option<(String, Duration)>,
 }
 
@@ -99,8 +102,11 @@ impl ListCache {
         state.deleted.insert(id.to_owned(), self.clock.elapsed());
     }
 
-    /// Returns an instance that probably runs. If the list is out of date, `read_list` runs only when a second instance
-    /// is needed, or when the account is short of calls. If this returns `None`, the caller has to read the instance.
+    /// Looks up an instance that probably runs. If this returns `None`, the caller has to read the
+    /// instance with a call of its own.
+    ///
+    /// A list that is out of date is not worth reading for a single instance. So `read_list` runs
+    /// only when a second instance is asked for, or when the account is short of calls.
     pub(super) async fn get(
         &self,
         id: &str,
@@ -159,7 +165,7 @@ impl ListCache {
         is_late_enough && list.proxies.as_ref().is_some_and(|all| !all.contains(uid))
     }
 
-    /// For how much longer the list is kept, however fresh a caller needs it.
+    /// The time until the list may be read again, even for a caller that asks for a fresher one.
     pub(super) fn kept_for(&self) -> Duration {
         let state = self.state.lock();
         let Some(list) = &state.list else {
@@ -170,7 +176,7 @@ impl ListCache {
         let took = list.answered_at.saturating_sub(list.requested_at);
         let mut keep = took.max(KEEP_PER_INSTANCE * size);
         if self.rate_limiter.is_short_of_calls() {
-            let calls = list.calls.saturating_mul(LIST_SHARE);
+            let calls = list.calls.saturating_mul(CALLS_PER_LIST_CALL);
             keep = keep.max(self.rate_limiter.time_to_regain(calls));
         }
         (list.answered_at + keep).saturating_sub(self.clock.elapsed())
@@ -209,6 +215,8 @@ impl ListCache {
             },
         };
         let lag = self.consistency_delay.min(MAX_LAG);
+        // Forget the deletes and creates that the new list reflects, and the creates that it should
+        // have shown by now.
         let mut state = self.state.lock();
         state.first_requested_at.get_or_insert(requested_at);
         state.last_miss = None;

@@ -25,7 +25,8 @@ fn instance(id: &str) -> Instance {
     }
 }
 
-/// Values for `is_inherited`.
+/// The values of `is_inherited` in [`ListCache::lacks_proxy`], which says whether another replica
+/// of the operator may have sent a create for the Proxy while it was the leader.
 const INHERITED: bool = true;
 const NOT_INHERITED: bool = false;
 
@@ -93,6 +94,7 @@ async fn a_single_instance_costs_no_list() {
 #[tokio::test]
 async fn many_instances_share_one_list_up_to_its_maximum_age() {
     let cloud = Cloud::with(&["1", "2", "3"]);
+    // The list is read only when a second instance is asked for.
     assert!(!cloud.finds("1").await);
     for id in ["2", "3", "1"] {
         assert!(cloud.finds(id).await, "{id}");
@@ -166,6 +168,7 @@ async fn a_slow_list_is_kept_for_as_long_as_it_took() {
     assert!(cache.get_starting("1", MAX_AGE, slow).await.is_some());
     clock.advance(MAX_AGE * 2);
     assert!(cache.get("1", MAX_AGE, listing(Vec::new())).await.is_some());
+    // The list took three times `MAX_AGE` to read, and has been kept for two of them.
     assert_eq!(cache.kept_for(), MAX_AGE);
 }
 
@@ -211,13 +214,13 @@ async fn only_a_complete_list_that_is_late_enough_shows_that_a_proxy_has_no_inst
     let mut owned = instance("1");
     let tag = crawl_api::names::TAG_PROXY_UID;
     owned.tags.insert(tag.into(), "owner".into());
-    // `is_inherited` says that an earlier leader may have sent a create for the Proxy.
     let lacks = async |uid: &str, is_inherited: bool| {
         let list = listing(vec![owned.clone()]);
         cache.lacks_proxy(uid, is_inherited, MAX_AGE, list).await
     };
     assert!(lacks("new", NOT_INHERITED).await);
     assert!(!lacks("owner", NOT_INHERITED).await);
+    // The first list is too early to show an instance that the previous leader has just created.
     assert!(!lacks("inherited", INHERITED).await);
     clock.advance(DELAY);
     assert!(lacks("inherited", INHERITED).await);

@@ -1,5 +1,6 @@
-//! Wraps every provider, and adds rate limits, time limits and metrics to its calls. It also keeps
-//! the *shared list*, a cached list of the cluster's instances that saves a call for each of them.
+//! Wraps every provider, and adds rate limits, time limits and metrics to its calls. The
+//! controllers reach a cloud only through this [`Middleware`]. It also keeps the *shared list*, a
+//! cached list of the cluster's instances that saves a call for each of them.
 
 use std::collections::HashMap;
 use std::future::Future;
@@ -22,7 +23,8 @@ use super::{
     Tags, UnusedTag,
 };
 
-/// The time after which a transient error counts as no answer. Clients of providers have timeouts of their own.
+/// A transient error that takes at least this long is treated as if the cloud had not answered,
+/// because it is probably the timeout of the provider's own HTTP client.
 const LATE_ERROR: Duration = Duration::from_secs(10);
 /// The pause after "too many requests" if the response has no `Retry-After`.
 const DEFAULT_PAUSE: Duration = Duration::from_secs(10);
@@ -98,11 +100,12 @@ impl Middleware {
         self.shared_credentials.as_deref()
     }
 
-    /// Reads an instance that probably runs. May use the shared list, which has the instances with these tags. It is at most
-    /// `max_age` old, unless it is too long to be read that often.
+    /// Reads an instance that probably runs, if possible from the shared list. `tags` select the
+    /// instances of that list. The list is at most `max_age` old, unless it is too long to be read
+    /// that often.
     ///
-    /// The list has high priority, because starting instances need it while creates use up the account's calls. The cache
-    /// limits its share of them.
+    /// The list is read with high priority, because starting instances depend on it just when
+    /// creates use up the account's calls. The cache limits how many of those calls the list takes.
     pub async fn get_cached(
         &self,
         id: &str,
@@ -131,8 +134,9 @@ impl Middleware {
         }
     }
 
-    /// Whether the shared list shows that a Proxy has no instance. If it does not, the caller has to search. `is_inherited`
-    /// says whether an earlier leader may have sent a create for the Proxy.
+    /// Whether the shared list proves that a Proxy has no instance. If not, the caller has to
+    /// search the cloud for one. `is_inherited` says whether another replica of the operator may
+    /// have sent a create for the Proxy while it was the leader.
     pub async fn shared_list_lacks(
         &self,
         proxy_uid: &str,
@@ -164,8 +168,10 @@ impl Middleware {
         }
     }
 
-    /// Checks whether the rate limits allow a create now, without a call. Each Proxy that has to wait gets a time of its
-    /// own. `has_searched` says whether the Proxy has just made a call, and so has waited for the account's limit already.
+    /// Checks whether the rate limits allow a create now, without a call. Each Proxy that has to
+    /// wait gets a time of its own to try again, its *turn*. `has_searched` says whether the Proxy
+    /// has just searched the cloud for its instance, and so has already waited for the account's
+    /// limit on calls.
     ///
     /// # Errors
     /// [`ErrorClass::RateLimited`], with the time to wait.
@@ -236,7 +242,7 @@ impl Middleware {
             }
             self.record_quota_error(error);
         }
-        let result = error.map_or("ok", |error| label(error.class()));
+        let result = error.map_or("ok", |error| result_label(error.class()));
         self.metrics
             .0
             .with_label_values(&[self.name.as_str(), op, result])
@@ -253,11 +259,11 @@ impl Middleware {
         errors.last = Some((self.clock.now(), text));
     }
 
-    /// The UID of the instance's Proxy. It is unknown until the instance was read once. Until then,
-    /// the calls count for the id of the instance.
+    /// The key under which the rate limiter counts the calls for an instance: the UID of its Proxy,
+    /// or the ID of the instance as long as that UID is unknown.
     fn proxy_of(&self, id: &str) -> String {
-        let known = self.proxies.lock().get(id).cloned();
-        known.unwrap_or_else(|| id.to_owned())
+        let proxy_uid = self.proxies.lock().get(id).cloned();
+        proxy_uid.unwrap_or_else(|| id.to_owned())
     }
 
     fn remember_proxy(&self, id: &str, found: Option<&Instance>) {
@@ -270,7 +276,7 @@ impl Middleware {
     }
 }
 
-fn label(class: ErrorClass) -> &'static str {
+fn result_label(class: ErrorClass) -> &'static str {
     match class {
         ErrorClass::NotFound => "not_found",
         ErrorClass::AlreadyExists => "already_exists",
@@ -307,7 +313,8 @@ impl Provider for Middleware {
     async fn delete(&self, id: &str) -> Result<(), Error> {
         let proxy = self.proxy_of(id);
         self.rate_limiter.take_delete(&proxy)?;
-        // Also before the call, because the delete may take effect although the response is lost.
+        // The delete is recorded before the call too, because it may take effect even if the
+        // response is lost.
         self.list_cache.record_deleted(id);
         self.call("delete", self.inner.delete(id)).await?;
         self.list_cache.record_deleted(id);
@@ -398,7 +405,8 @@ mod tests {
     use super::*;
     use crate::providers::{Limits, Rate, UnreadableZone};
 
-    /// Refuses the first read with "too many requests, retry after 7 s".
+    /// Refuses the first read with "too many requests, retry after 7 s". Its deletes never answer,
+    /// and its lists have a zone that asks for a pause of 3 s.
     #[derive(Default)]
     struct RateLimitedOnce(AtomicUsize);
 
@@ -476,9 +484,9 @@ mod tests {
             ErrorClass::RateLimited
         );
         clock.advance(Duration::from_secs(6));
-        let held = provider.list(&Tags::new()).await.unwrap_err();
-        assert_eq!(held.class(), ErrorClass::RateLimited);
-        assert_eq!(held.retry_after(), Some(Duration::from_secs(1)));
+        let refused = provider.list(&Tags::new()).await.unwrap_err();
+        assert_eq!(refused.class(), ErrorClass::RateLimited);
+        assert_eq!(refused.retry_after(), Some(Duration::from_secs(1)));
         clock.advance(Duration::from_secs(1));
         assert_eq!(provider.get("x").await.unwrap(), None);
         let text = text(&registry);
@@ -533,8 +541,8 @@ mod tests {
         let (provider, registry) = wrapped(&clock);
         let listing = provider.list_all_zones(&Tags::new()).await.unwrap();
         assert_eq!(listing.unreadable_zones.len(), 1);
-        let held = provider.check().await.unwrap_err();
-        assert_eq!(held.retry_after(), Some(Duration::from_secs(3)));
+        let refused = provider.check().await.unwrap_err();
+        assert_eq!(refused.retry_after(), Some(Duration::from_secs(3)));
         let text = text(&registry);
         let line = r#"{op="list_zone",provider="local",result="rate_limited"} 1"#;
         assert!(text.contains(line), "{text}");
@@ -555,6 +563,7 @@ mod tests {
             let (result, ()) = tokio::join!(provider.delete("x"), time);
             assert_eq!(result.unwrap_err().class(), ErrorClass::Transient);
         };
+        // After one call has timed out, a single call may try again, and others are refused.
         time_out().await;
         {
             let mut attempt = pin!(provider.delete("x"));

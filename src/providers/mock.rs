@@ -64,7 +64,7 @@ impl ProviderConfig for MockConfig {
     }
 }
 
-/// The provider of a cloud that this client calls.
+/// Builds a provider for tests, which calls a mock cloud through this client.
 #[cfg(test)]
 pub(crate) fn with_client(client: Client) -> Arc<dyn Provider> {
     Arc::new(Mock {
@@ -102,7 +102,8 @@ impl Provider for Mock {
             ("spot", placement.spot.then(|| "true".to_owned())),
         ];
         let lease_key = request.lease_key().map(|key| LeaseKey(key.into()));
-        // A request has its key in the place of a password.
+        // If the proxy checks a login for each lease, `auth` holds the signing key and not a
+        // password.
         let password_login = auth.as_ref().filter(|_| lease_key.is_none());
         let body = CreateInstance {
             name: name.clone(),
@@ -205,7 +206,8 @@ impl Provider for Mock {
         }
     }
 
-    /// Reads the log of calls, because faults that tests inject do not affect it.
+    /// Checks that the mock cloud answers. It reads the cloud's log of calls, because faults that
+    /// tests inject do not affect that request.
     async fn check(&self) -> Result<(), Error> {
         let calls = self.client.calls().await;
         calls.map_err(|error| failed("read", "the calls of the mock cloud", error))?;

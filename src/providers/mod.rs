@@ -66,6 +66,7 @@ impl Providers {
         metrics: &RequestMetrics,
         clock: &Arc<dyn Clock>,
     ) -> Result<Self, BuildError> {
+        // Providers of the same account share one rate limiter.
         let mut rate_limiters = BTreeMap::new();
         let mut providers = Vec::new();
         for entry in &file.providers {
@@ -89,6 +90,8 @@ impl Providers {
                 })?;
             providers.push((entry, built, rate_limiter.clone()));
         }
+        // The warning about a shared credentials file needs all providers, so they are wrapped
+        // last.
         let file_users: Vec<_> = providers
             .iter()
             .filter_map(|(entry, built, _)| {
@@ -116,8 +119,8 @@ impl Providers {
         Ok(wrapped.collect())
     }
 
-    /// Checks each account, and logs those that cannot be used. The operator continues
-    /// without them, because the proxies of other accounts need it.
+    /// Checks each account, and logs those that cannot be used. Such an account does not stop the
+    /// operator, which still has to look after the proxies of the other accounts.
     pub async fn check(&self) {
         for (name, provider) in self.iter() {
             if let Some(warning) = provider.shared_credentials() {

@@ -55,8 +55,8 @@ pub trait ProviderConfig: fmt::Debug + Send + Sync {
 /// What a provider is built with, in addition to its configuration.
 pub struct BuildContext {
     pub clock: Arc<dyn Clock>,
-    /// [`super::Middleware`] takes the calls from it. If the cloud reports how many calls are left,
-    /// the provider calls [`RateLimiter::set_remaining`].
+    /// The account's rate limiter, with which [`super::Middleware`] counts the calls. If the cloud
+    /// reports how many calls are left, the provider passes that to [`RateLimiter::set_remaining`].
     pub rate_limiter: RateLimiter,
 }
 
@@ -232,8 +232,9 @@ pub struct InstanceRequest {
     pub tags: Tags,
 }
 
-/// The user name that marks a password as a signing key. No real one has a colon. The key has no field of its own, because
-/// providers that were written for earlier releases name all fields of a request.
+/// The user name that marks the password in [`InstanceRequest::auth`] as a signing key. It cannot
+/// be a real user name, because those have no colon. A separate field for the key would break
+/// providers that were written for earlier releases, because they name all fields of a request.
 const USERNAME_OF_KEYS: &str = ":leaseKey";
 
 impl InstanceRequest {
@@ -252,9 +253,10 @@ impl InstanceRequest {
         (auth.username == USERNAME_OF_KEYS).then_some(&auth.password)
     }
 
-    /// The number of this create among those of its Proxy, from 1, for an idempotency token. It
-    /// stays the same while a create without a response is repeated. It is one of the tags, and 0
-    /// at providers with [unique names](Provider::has_unique_names).
+    /// The number of this create among those of its Proxy, counted from 1. A provider can build an
+    /// idempotency token from it, because it stays the same when a create without a response is
+    /// repeated. It is read from the tags, and is 0 at providers with [unique
+    /// names](Provider::has_unique_names).
     pub fn attempt(&self) -> u32 {
         read_attempt(&self.tags)
     }

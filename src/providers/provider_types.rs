@@ -2,6 +2,9 @@
 //!
 //! **To add one**, add its module to `mod.rs`, import its configuration here, and add a line to the list at the end
 //! of this file.
+//!
+//! An entry with `type: gcp` has its settings under the key `gcp`. These settings are called its
+//! *block*.
 
 use std::sync::Arc;
 
@@ -39,6 +42,8 @@ impl TypeBlock {
     }
 }
 
+/// From a list of `name: configuration type`, defines `TYPE_NAMES` and the struct `FileEntry`,
+/// which has an optional field for each type.
 macro_rules! provider_types {
     ($($type_name:ident: $config:ty),+ $(,)?) => {
         pub(super) const TYPE_NAMES: &[&str] = &[$(stringify!($type_name)),+];

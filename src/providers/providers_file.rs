@@ -10,6 +10,9 @@
 //!     type: mock
 //!     mock: {url: "http://127.0.0.1:7070", zone: local-a}
 //! ```
+//!
+//! The settings under the key that is named after an entry's type, here `mock`, are called its
+//! *block*.
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
@@ -127,6 +130,7 @@ struct FileContent {
     providers: Spanned<Option<Vec<Spanned<FileEntry>>>>,
 }
 
+/// A mistake in the file: its line, what is wrong, and how to correct it.
 struct Problem {
     line: u64,
     what: String,
@@ -160,11 +164,11 @@ fn parse(text: &str) -> Result<ProvidersFile, Problem> {
         let what = "providers is an empty list".into();
         return Err(problem(&providers, what, "add at least one provider"));
     }
-    let mut lines = BTreeMap::new();
+    let mut line_by_name = BTreeMap::new();
     for entry in entries {
         let name = &entry.value.name;
         check_name(name)?;
-        let earlier_line = lines.insert(&name.value, name.referenced.line());
+        let earlier_line = line_by_name.insert(&name.value, name.referenced.line());
         if let Some(first) = earlier_line {
             let what = format!(
                 "provider name {:?} is used already on line {first}",
@@ -237,9 +241,9 @@ fn check_name(name: &Spanned<String>) -> Result<(), Problem> {
         let remedy = "give it the name that Proxies have in spec.provider";
         return Err(problem(name, "a provider has an empty name".into(), remedy));
     }
-    let inner = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-';
+    let is_allowed = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-';
     let has_outer_dash = text.starts_with('-') || text.ends_with('-');
-    if text.len() > 63 || !text.bytes().all(inner) || has_outer_dash {
+    if text.len() > 63 || !text.bytes().all(is_allowed) || has_outer_dash {
         let what = format!("provider name {text:?} is malformed");
         let remedy = "use at most 63 lower-case letters, digits and inner dashes";
         return Err(problem(name, what, remedy));
@@ -269,7 +273,8 @@ fn unknown_type(name: &str, type_name: &Spanned<String>) -> Problem {
     problem(type_name, what, remedy)
 }
 
-/// Finds an entry with an unknown type. The parser reports only its block, which is unknown too.
+/// Finds an entry with an unknown type. This gives a better message than the parser, which would
+/// complain about the entry's block as an unknown key.
 fn find_unknown_type(text: &str) -> Option<Problem> {
     #[derive(Deserialize)]
     struct TypesOnly {

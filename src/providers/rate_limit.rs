@@ -19,18 +19,19 @@ use super::error::MAX_RETRY_AFTER;
 
 /// The time limit of a call to a provider.
 pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(30);
-/// Of this number of an account's calls, a single Proxy may use one.
+/// A single Proxy may use `1 / PROXY_SHARE` of an account's calls.
 const PROXY_SHARE: u32 = 10;
-/// Of this number of calls in a burst, one is reserved for [`Priority::High`].
+/// `1 / HIGH_PRIORITY_SHARE` of a burst is reserved for [`Priority::High`].
 const HIGH_PRIORITY_SHARE: u32 = 5;
-/// The number of recorded Proxies from which those without recent calls are forgotten.
+/// When the usage of this many Proxies is recorded, those without recent calls are forgotten.
 const MAX_PROXIES: usize = 1_024;
-/// Of this number of calls in a burst, creates leave one to deletes and to the list of all
+/// Creates leave `1 / NOT_FOR_CREATES_SHARE` of a burst to deletes and to the list of all
 /// instances.
 const NOT_FOR_CREATES_SHARE: u32 = 10;
 /// The largest number of calls that a new Proxy costs.
 const CALLS_PER_CREATE: u32 = 2;
-/// The longest time until a Proxy asks again for its turn to create. Those before it may have been deleted meanwhile.
+/// The longest time until a Proxy asks again for its turn to create. Its turn may come early, if
+/// the Proxies ahead of it have been deleted.
 const MAX_WAIT_FOR_TURN: Duration = Duration::from_mins(5);
 
 /// Which calls are made first when only few are left.
@@ -154,8 +155,9 @@ struct Usage {
     /// How many Proxies were left when those without recent calls were last removed.
     proxies_kept: usize,
     paused_until: Duration,
-    /// While the provider does not answer: when the next call may be made. All others would only wait for their timeout,
-    /// and Proxies of other providers with them.
+    /// When the next call may be made while the provider does not answer, and `None` while it
+    /// answers. Only one call tries at a time, because more would only wait for their timeouts, and
+    /// keep the workers from the Proxies of other providers.
     next_attempt: Option<Duration>,
 }
 
@@ -230,25 +232,26 @@ impl RateLimiter {
         Ok(())
     }
 
-    /// Checks whether a Proxy may create its instance now, and takes nothing. Unless it has just searched for its
-    /// instance, the account must have calls left too.
+    /// Checks whether a Proxy may create its instance now, without counting a call. The account
+    /// must have creates left. It must have calls left too, unless the Proxy `has_searched` for its
+    /// instance just now, and so has waited for that limit already.
     ///
     /// # Errors
-    /// [`ErrorClass::RateLimited`] with the time until its turn. If all Proxies tried again at the same time, each
-    /// create would cost a reconciliation of all of them.
+    /// [`ErrorClass::RateLimited`] with the time until the Proxy's turn. The turns differ, because
+    /// each create would otherwise wake all waiting Proxies for a reconciliation.
     pub(super) fn check_turn(&self, proxy: &str, has_searched: bool) -> Result<(), Error> {
         let mut usage = self.0.usage.lock();
         self.check_pause(&usage)?;
         let now = self.0.clock.elapsed();
-        let known = usage.proxies.get(proxy).copied().unwrap_or_default();
+        let proxy_usage = usage.proxies.get(proxy).copied().unwrap_or_default();
         let Limits { calls, creates } = self.0.limits;
         // The time between the turns of two Proxies.
         let mut spacing = Duration::ZERO;
-        // Whether the account is so little used that no queue can be left.
+        // Whether the account is used so little that no Proxy can still be waiting for a turn.
         let mut is_idle = false;
         let mut refusal = None;
         if let Some(rate) = calls.filter(|_| !has_searched) {
-            self.check_share(known.calls, rate)?;
+            self.check_share(proxy_usage.calls, rate)?;
             let count = rate.count;
             let seconds = rate.window.as_secs();
             let reserve = rate.capacity() / NOT_FOR_CREATES_SHARE;
@@ -277,10 +280,11 @@ impl RateLimiter {
             }
             return Ok(());
         };
+        // The Proxy keeps the turn that it has, or else joins the end of the queue.
         let soonest = now + wait;
-        let has_pending_turn = now < known.turn_at && known.turn_at <= usage.last_turn;
+        let has_pending_turn = now < proxy_usage.turn_at && proxy_usage.turn_at <= usage.last_turn;
         let turn_at = if has_pending_turn {
-            known.turn_at.max(soonest)
+            proxy_usage.turn_at.max(soonest)
         } else {
             soonest.max(usage.last_turn + spacing)
         };
@@ -311,9 +315,9 @@ impl RateLimiter {
         self.charge_write(&mut self.0.usage.lock(), Some(proxy))
     }
 
-    /// Counts a create or a delete. It does not wait for calls of the account, because the read or
-    /// the turn before it has done so. Otherwise, with few calls left, each Proxy would read, and
-    /// none would write.
+    /// Counts a create or a delete, even if the account has no calls left. The Proxy has waited for
+    /// that limit already, in the read or the turn before this write. If writes had to wait too,
+    /// reads would take each call that becomes available, and no Proxy would get to write.
     fn charge_write(&self, usage: &mut Usage, proxy: Option<&str>) -> Result<(), Error> {
         self.check_pause(usage)?;
         self.start_call(usage, proxy);
@@ -378,10 +382,10 @@ impl RateLimiter {
         let seconds = rate.window.as_secs();
         let cost = rate.interval();
         let capacity = rate.capacity();
-        let known = proxy.and_then(|proxy| usage.proxies.get(proxy).copied());
+        let proxy_usage = proxy.and_then(|proxy| usage.proxies.get(proxy).copied());
         let ProxyUsage {
             calls, retry_at, ..
-        } = known.unwrap_or_default();
+        } = proxy_usage.unwrap_or_default();
         self.check_share(calls, rate)?;
         let usable = match priority {
             Priority::High => capacity,
@@ -396,10 +400,11 @@ impl RateLimiter {
             Priority::High => &mut usage.last_retry_high,
             Priority::Low => &mut usage.last_retry_low,
         };
-        // A later time than `last_retry` belongs to a call of low priority, and this one has high
-        // priority.
-        let may_keep = (soonest..=*last_retry).contains(&retry_at);
-        let retry_at = if may_keep {
+        // A Proxy that tries too early keeps its time. The exception is a time after `last_retry`:
+        // that was given to a call of low priority, and a call of high priority need not wait for
+        // it.
+        let keeps_retry_time = (soonest..=*last_retry).contains(&retry_at);
+        let retry_at = if keeps_retry_time {
             retry_at
         } else {
             soonest.max(*last_retry + cost)
@@ -425,6 +430,7 @@ impl RateLimiter {
         Err(self.refuse(wait, CallRefused::ProxyLimit { count, seconds }))
     }
 
+    /// Takes calls from the buckets of the account and of the Proxy, without checking what is left.
     fn charge(&self, usage: &mut Usage, proxy: Option<&str>, calls: u32) {
         let Some(rate) = self.0.limits.calls else {
             return;
@@ -445,8 +451,8 @@ impl RateLimiter {
             return;
         };
         let now = self.0.clock.elapsed();
-        let left = rate.interval().saturating_mul(remaining);
-        let full_at = now + rate.capacity().saturating_sub(left);
+        let available = rate.interval().saturating_mul(remaining);
+        let full_at = now + rate.capacity().saturating_sub(available);
         let calls = &mut self.0.usage.lock().calls;
         calls.full_at = calls.full_at.max(full_at);
     }
@@ -473,8 +479,8 @@ impl RateLimiter {
     pub(super) fn calls_left(&self) -> Option<u32> {
         let rate = self.0.limits.calls?;
         let until_full = self.0.usage.lock().calls.until_full(self.0.clock.elapsed());
-        let left = rate.capacity().saturating_sub(until_full);
-        let calls = left.as_nanos() / rate.interval().as_nanos().max(1);
+        let available = rate.capacity().saturating_sub(until_full);
+        let calls = available.as_nanos() / rate.interval().as_nanos().max(1);
         Some(u32::try_from(calls).unwrap_or(u32::MAX))
     }
 

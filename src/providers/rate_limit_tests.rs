@@ -145,6 +145,7 @@ fn refused_proxies_get_different_retry_times() {
             waits.push(error.retry_after().unwrap());
         }
     }
+    // Low priority may use 720 calls of the burst of 900, so the other Proxies are refused.
     assert!(waits.len() > 200);
     for pair in waits.windows(2) {
         assert!(pair[1] >= pair[0] + Duration::from_secs(1), "{pair:?}");
@@ -154,6 +155,7 @@ fn refused_proxies_get_different_retry_times() {
 #[test]
 fn set_remaining_can_only_lower_the_remaining_calls() {
     let (limiter, clock) = account(limits(3_600));
+    // The burst is a quarter of the 3,600 calls.
     assert_eq!(limiter.calls_left(), Some(900));
     limiter.set_remaining(7);
     assert_eq!(limiter.calls_left(), Some(7));
@@ -260,7 +262,7 @@ fn high_priority_does_not_wait_behind_low_priority() {
     );
 }
 
-/// A cloud or a gateway may send any `Retry-After`.
+/// The pause is limited, because a cloud or a gateway may send any value in `Retry-After`.
 #[test]
 fn a_pause_lasts_an_hour_at_most() {
     let (limiter, _clock) = account(limits(3_600));
@@ -285,11 +287,12 @@ fn a_list_of_many_zones_is_finished_and_its_calls_count() {
             Err(error) => clock.advance(error.retry_after().unwrap()),
         }
     }
-    // A tenth of 1,000 calls are two lists and a half.
+    // The Proxy's tenth of 1,000 calls pays for two and a half lists, and a list that has begun is
+    // finished.
     assert_eq!(times.len(), 3, "{times:?}");
 }
 
-/// For example if a Proxy is deleted while its poll has to wait.
+/// This happens if a Proxy is deleted while its poll has to wait.
 #[test]
 fn a_proxy_does_not_keep_its_low_priority_retry_time_for_a_call_of_high_priority() {
     let (limiter, _clock) = account(limits(3_600));

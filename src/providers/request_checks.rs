@@ -5,8 +5,8 @@ use runtime_kit::ErrorClass;
 use super::{Error, InstanceRequest};
 
 impl InstanceRequest {
-    /// Returns the zone of the placement, or else the first of `zones`. `key` is their key in the
-    /// providers file.
+    /// Returns the zone that the request asks for, or else the first of `zones`, which are the
+    /// provider's. `key` names that list in the providers file, for the error message.
     ///
     /// # Errors
     /// The zone is not one of `zones`, so the operator might never find the instance again.

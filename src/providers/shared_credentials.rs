@@ -1,4 +1,5 @@
-//! Finds providers of different clouds that name one credentials file, so that one cloud gets the credentials of the other.
+//! Warns if providers of different clouds name the same credentials file. That is a mistake,
+//! because one cloud is then sent the credentials of the other.
 
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
@@ -10,7 +11,7 @@ pub(super) struct FileUser<'a> {
     pub(super) path: &'a Path,
 }
 
-/// The warning for a provider, if one of another cloud names its file too.
+/// Returns a warning for `provider` if a provider of another cloud names the same credentials file.
 pub(super) fn find_warning(provider: &str, users: &[FileUser<'_>]) -> Option<String> {
     let own = users.iter().find(|user| user.provider == provider)?;
     let sharing: Vec<_> = users
@@ -51,6 +52,8 @@ mod tests {
         std::fs::write(folder.path().join("copy"), "secret").unwrap();
         std::fs::create_dir(folder.path().join("inner")).unwrap();
         std::os::unix::fs::symlink("token", folder.path().join("link")).unwrap();
+        // The first provider is of Hetzner and names `token`. Each row has the cloud and the file
+        // of the second one, and whether both get a warning.
         for (cloud, name, is_shared) in [
             ("digitalocean", "token", true),
             ("digitalocean", ".//token", true),

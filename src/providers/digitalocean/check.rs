@@ -1,7 +1,8 @@
-//! Checks a DigitalOcean account: the token's scopes, the image, size, SSH keys and firewall.
+//! Checks a DigitalOcean account: the token's *scopes* (its permissions), and the image, size, SSH
+//! keys and firewall of its *droplets* (machines).
 //!
-//! The API has no dry run and does not list the scopes of a token. So the check tries each write with a request that
-//! cannot succeed, and looks only at whether it is forbidden.
+//! The API has no dry run and does not list the scopes of a token. So the check tries each write
+//! with a request that cannot succeed, and looks only at whether it is forbidden.
 
 use runtime_kit::{Classify, ErrorClass};
 use serde::Deserialize;
@@ -80,7 +81,7 @@ impl Findings<'_> {
 /// and each correction needs a new token.
 pub(super) async fn check(provider: &DigitalOcean) -> Result<(), Error> {
     let DigitalOcean { config, api, .. } = provider;
-    let mut found = Findings {
+    let mut findings = Findings {
         provider,
         missing_scopes: Vec::new(),
         problems: Vec::new(),
@@ -90,26 +91,27 @@ pub(super) async fn check(provider: &DigitalOcean) -> Result<(), Error> {
         let listed = api
             .get::<IgnoredAny>(&format!("list the {path}"), path, &one_item)
             .await;
-        found.record_call(scope, listed)?;
+        findings.record_call(scope, listed)?;
     }
     let what = "try the scopes of the token";
     for (scope, path) in [("droplet:create", "droplets"), ("tag:create", "tags")] {
         let created = api.post::<IgnoredAny>(what, path, &json!({})).await;
-        found.record_trial_write(scope, created)?;
+        findings.record_trial_write(scope, created)?;
     }
-    // Neither can exist: IDs begin with 1, and the tag of an instance has more than its prefix.
+    // The deletes name a droplet and a tag that cannot exist: IDs begin with 1, and no tag consists
+    // of the prefix alone.
     let no_tag = format!("tags/{}", tags::INSTANCE_PREFIX);
     for (scope, path) in [("droplet:delete", "droplets/0"), ("tag:delete", &no_tag)] {
         let deleted = api.delete(what, path).await;
-        found.record_trial_write(scope, deleted)?;
+        findings.record_trial_write(scope, deleted)?;
     }
     for key in &config.ssh_keys {
         let read = api
             .find::<IgnoredAny>("read an SSH key", &format!("account/keys/{key}"))
             .await;
-        let readable_key = found.record_call("ssh_key:read", read)?;
+        let readable_key = findings.record_call("ssh_key:read", read)?;
         if readable_key.is_some_and(|found_key| found_key.is_none()) {
-            found.problems.push(format!(
+            findings.problems.push(format!(
                 "the team has no SSH key {key}: set digitalocean.sshKeys to an ID from `doctl compute ssh-key list`"
             ));
         }
@@ -117,30 +119,33 @@ pub(super) async fn check(provider: &DigitalOcean) -> Result<(), Error> {
     let read = api
         .find("read the image", &format!("images/{}", config.image))
         .await;
-    let image = found.record_call("image:read", read)?;
+    let image = findings.record_call("image:read", read)?;
     if let Some(image) = image {
-        found.problems.extend(check_image(config, image));
+        findings.problems.extend(check_image(config, image));
     }
     let mut lack_of_stock = None;
     let read = provider.list_pages("sizes", None).await;
-    let listed_sizes = found.record_call("sizes:read", read)?;
+    let listed_sizes = findings.record_call("sizes:read", read)?;
     if let Some((all, _)) = listed_sizes {
-        found.problems.extend(sizes::find_mistake(config, &all));
+        findings.problems.extend(sizes::find_mistake(config, &all));
         lack_of_stock = sizes::find_lack_of_stock(config, &all);
     }
     let read = provider.list_pages("firewalls", None).await;
-    let listed_firewalls = found.record_call("firewall:read", read)?;
+    let listed_firewalls = findings.record_call("firewall:read", read)?;
     if let Some((firewalls, _)) = listed_firewalls {
-        found.problems.extend(check_firewalls(config, firewalls));
+        findings.problems.extend(check_firewalls(config, firewalls));
     }
-    if !found.missing_scopes.is_empty() {
-        let scopes = found.missing_scopes.join(", ");
+    if !findings.missing_scopes.is_empty() {
+        let scopes = findings.missing_scopes.join(", ");
         let message =
             format!("the token lacks {scopes}: create a token that also has these scopes");
         return Err(Error::new(ErrorClass::Forbidden, message));
     }
-    if !found.problems.is_empty() {
-        return Err(Error::new(ErrorClass::Invalid, found.problems.join("; ")));
+    if !findings.problems.is_empty() {
+        return Err(Error::new(
+            ErrorClass::Invalid,
+            findings.problems.join("; "),
+        ));
     }
     match lack_of_stock {
         Some(stock) => Err(Error::new(ErrorClass::Quota, stock.to_string())),
@@ -191,6 +196,8 @@ fn check_firewalls(config: &DigitalOceanConfig, mut firewalls: Vec<Firewall>) ->
         .iter()
         .flat_map(|each| each.outbound_rules.iter().flatten())
         .collect();
+    // Each row has the direction, its rules, the protocol, the port, and what the port is needed
+    // for.
     let needed = [
         (
             "inbound",
@@ -218,6 +225,8 @@ fn check_firewalls(config: &DigitalOceanConfig, mut firewalls: Vec<Firewall>) ->
 }
 
 impl Rule {
+    /// Whether the rule applies to this port. `ports` is one port, a range such as `80-443`, or `0`
+    /// or `all` for every port.
     fn covers(&self, port: u16) -> bool {
         let ports = self.ports.as_str();
         let (first, last) = ports.split_once('-').unwrap_or((ports, ports));

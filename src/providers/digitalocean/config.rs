@@ -15,9 +15,9 @@ use crate::providers::json_api::{ApiSettings, JsonApi};
 use crate::providers::{BuildContext, Error, Limits, Provider, ProviderConfig, Rate};
 
 const CALLS_PER_HOUR: u32 = 5_000;
-/// The most calls that the operator makes without a pause. DigitalOcean allows only 250 calls in a
-/// minute. About 80 become available during a minute, and the remaining 30 are for creates, which
-/// do not wait for the limiter.
+/// The most calls that the operator makes without a pause. DigitalOcean allows 250 calls in a
+/// minute. Beside this burst, the hourly rate adds about 80 calls in a minute, and the other 30 are
+/// kept for creates, which do not wait for the rate limiter.
 const BURST: u32 = 140;
 
 /// A team at DigitalOcean, and the defaults of its droplets.
@@ -43,6 +43,7 @@ pub(in crate::providers) struct DigitalOceanConfig {
     /// The port that the check expects a firewall to open.
     #[serde(default = "default_proxy_port")]
     pub(super) proxy_port: u16,
+    /// For how long reads may not find a droplet after its create was sent.
     #[serde(default = "default_consistency_delay")]
     pub(super) consistency_delay_seconds: u32,
 }
@@ -75,7 +76,7 @@ fn default_size() -> String {
     "s-1vcpu-1gb".into()
 }
 
-/// DigitalOcean no longer offers Debian 12.
+/// The default is Debian 13, because DigitalOcean does not offer Debian 12.
 fn default_image() -> Identifier {
     Identifier::parse("debian-13-x64")
 }
@@ -234,7 +235,8 @@ mod tests {
         }
     }
 
-    /// Eight workers create whenever the limiter lets their lists through.
+    /// Simulates five minutes in which eight workers create droplets as fast as the limiter allows.
+    /// Each first lists the droplets, and only that call has to wait for the limiter.
     #[test]
     fn the_default_limits_allow_at_most_250_calls_in_a_minute() {
         let clock = Arc::new(SteppedClock::default());
@@ -263,6 +265,7 @@ mod tests {
             calls_by_second.push(calls);
             clock.advance(Duration::from_secs(1));
         }
+        // The calls of one minute can fall into 61 of the simulated seconds, if both ends count.
         let most: Option<usize> = calls_by_second
             .windows(61)
             .map(|minute| minute.iter().sum())

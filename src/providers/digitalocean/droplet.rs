@@ -1,4 +1,5 @@
-//! The types of DigitalOcean's API, and the conversion of its droplets into instances.
+//! The types of DigitalOcean's API, and the conversion of its *droplets* (machines) into instances.
+//! An *action* is DigitalOcean's record of a task that runs in the background, such as a create.
 
 use jiff::Timestamp;
 use serde::Deserialize;
@@ -59,7 +60,8 @@ pub(super) struct Action {
     pub(super) status: String,
 }
 
-/// A page of any list. A response without items is an error, because droplets would count as deleted.
+/// A page of any list. A response that lacks the field with the items must not be read as an empty
+/// list, because all droplets would then count as deleted.
 #[derive(Debug, Deserialize)]
 pub(super) struct Page<T> {
     #[serde(
@@ -105,7 +107,8 @@ impl CreatedDroplet {
 
 impl Droplet {
     pub(super) fn into_instance(self) -> Instance {
-        // Unknown states count as running, because an old droplet in `Provisioning` would be replaced at once.
+        // An unknown status counts as running. If it counted as `Provisioning`, an old droplet
+        // would seem to have exceeded its time to start, and would be replaced at once.
         let state = match self.status.as_str() {
             "new" => InstanceState::Provisioning,
             "off" => InstanceState::Stopped,

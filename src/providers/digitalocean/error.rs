@@ -24,6 +24,8 @@ impl ApiError {
         self.message.to_lowercase().contains(words)
     }
 
+    /// Whether the message says that a size or a region is unavailable. An unavailable image is a
+    /// mistake in the configuration instead.
     fn lacks_capacity(&self) -> bool {
         (self.mentions("not available") || self.mentions("unavailable")) && !self.mentions("image")
     }

@@ -39,12 +39,13 @@ const MAX_PAGES: u32 = 100;
 struct DigitalOcean {
     config: DigitalOceanConfig,
     api: JsonApi,
-    /// The middleware counts one call for each method. Methods that make more calls add them here.
+    /// [`super::Middleware`] counts one API call for each method of [`Provider`]. Methods that make
+    /// more calls add them to this limiter.
     rate_limiter: RateLimiter,
 }
 
 impl DigitalOcean {
-    /// Reads all pages of a list. Returns also their number.
+    /// Reads all pages of a list. Returns the items and the number of pages.
     async fn list_pages<T: DeserializeOwned + Send>(
         &self,
         path: &str,
@@ -69,7 +70,8 @@ impl DigitalOcean {
         Err(Error::new(ErrorClass::Transient, message))
     }
 
-    /// Lists the droplets that exist, the oldest first. Returns also the number of calls.
+    /// Lists the droplets that exist, the oldest first. Returns them and the number of calls that
+    /// this took.
     async fn list_droplets(
         &self,
         filter: Option<(&str, String)>,
@@ -82,7 +84,8 @@ impl DigitalOcean {
         Ok((existing.collect(), calls))
     }
 
-    /// Finds out what can be ordered instead. If that fails, the refusal is still worth reporting.
+    /// Finds out what can be ordered instead of the size `wanted`, which is sold out in `region`.
+    /// If the sizes cannot be read, the result has no suggestions.
     async fn read_stock(&self, region: &str, wanted: &str) -> OutOfStock {
         match self.list_pages("sizes", None).await {
             Ok((all, calls)) => {

@@ -21,7 +21,8 @@ pub(super) struct CreateDroplet<'a> {
     user_data: Option<&'a str>,
     #[serde(skip_serializing_if = "Option::is_none")]
     vpc_uuid: Option<&'a str>,
-    /// The agent of the web console would compete with cloud-init for the package manager.
+    /// Whether to install the agent of the web console. It is always off, because it would compete
+    /// with cloud-init for the package manager.
     with_droplet_agent: bool,
 }
 
@@ -33,7 +34,7 @@ pub(super) fn build<'a>(
     config: &'a DigitalOceanConfig,
     request: &'a InstanceRequest,
 ) -> Result<CreateDroplet<'a>, Error> {
-    // The cloud-init has the port and the credentials.
+    // `port` and `auth` are not sent, because the cloud-init already contains them.
     let InstanceRequest {
         name,
         placement,

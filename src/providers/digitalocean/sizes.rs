@@ -9,6 +9,7 @@ use super::config::DigitalOceanConfig;
 
 #[derive(Deserialize)]
 pub(super) struct Size {
+    /// The name of the size, such as `s-1vcpu-1gb`.
     slug: String,
     available: bool,
     regions: Vec<String>,
@@ -21,7 +22,7 @@ impl Size {
     }
 }
 
-/// The slugs of the cheapest sizes that fit.
+/// The names of the cheapest sizes that `fits` accepts, the cheapest first.
 fn cheapest(sizes: &[Size], fits: impl Fn(&Size) -> bool) -> Vec<String> {
     let mut fitting: Vec<_> = sizes.iter().filter(|size| fits(size)).collect();
     fitting.sort_by(|one, other| one.price_monthly.total_cmp(&other.price_monthly));

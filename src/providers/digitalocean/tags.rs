@@ -50,7 +50,8 @@ pub(super) fn cluster_tag(cluster: &str) -> String {
     format!("{}:{cluster}", names::TAG_CLUSTER)
 }
 
-/// DigitalOcean's tags for a droplet that has these tags of ours.
+/// Converts our tags into those of a droplet. The values of [`INSTANCE_KEYS`] are joined into one
+/// tag. The cluster, and any other key, also gets a separate tag `KEY:VALUE`.
 pub(super) fn encode(tags: &Tags) -> Vec<String> {
     let values = INSTANCE_KEYS.map(|key| tags.get(key).map_or("", String::as_str));
     let is_separate = |key: &str| key == names::TAG_CLUSTER || !INSTANCE_KEYS.contains(&key);
@@ -95,7 +96,8 @@ struct InstanceTag<'a> {
     attempt: Option<u32>,
 }
 
-/// Finds the tags of instances that no resource has.
+/// Finds the tags `crawl-instance:…` that are attached to no droplet. Such a tag is *superseded* if
+/// a later create for the same Proxy has a tag that is in use.
 pub(super) fn find_unused(all: &[Tag]) -> Vec<UnusedTag> {
     let decoded = all.iter().filter_map(|tag| {
         let values = decode_instance(&tag.name)?;
@@ -111,19 +113,19 @@ pub(super) fn find_unused(all: &[Tag]) -> Vec<UnusedTag> {
         })
     });
     let (unused, used): (Vec<_>, Vec<_>) =
-        decoded.partition(|it| it.tag.resources.count == Some(0));
+        decoded.partition(|instance_tag| instance_tag.tag.resources.count == Some(0));
     let attempts_in_use: HashMap<_, _> = used
         .into_iter()
-        .map(|it| (it.proxy_uid, it.attempt))
+        .map(|instance_tag| (instance_tag.proxy_uid, instance_tag.attempt))
         .collect();
     unused
         .into_iter()
-        .map(|it| UnusedTag {
-            name: it.tag.name.clone(),
+        .map(|instance_tag| UnusedTag {
+            name: instance_tag.tag.name.clone(),
             is_superseded: attempts_in_use
-                .get(&it.proxy_uid)
-                .is_some_and(|in_use| *in_use > it.attempt),
-            tags: it.values,
+                .get(&instance_tag.proxy_uid)
+                .is_some_and(|in_use| *in_use > instance_tag.attempt),
+            tags: instance_tag.values,
         })
         .collect()
 }

@@ -13,12 +13,12 @@ use super::error;
 use crate::providers::Error;
 use crate::providers::http::Http;
 
-/// An action with its parameters.
+/// One call of the API: the name of an action, such as `RunInstances`, and its parameters.
 #[derive(Clone)]
 pub(super) struct Call {
     action: &'static str,
     parameters: Vec<(String, String)>,
-    /// How many filters it has. Each needs a number in its parameters.
+    /// How many filters have been added. Their parameters are numbered, as in `Filter.2.Name`.
     filters: usize,
 }
 
@@ -42,6 +42,7 @@ impl Call {
         self
     }
 
+    /// Adds a list as the parameters `NAME.1`, `NAME.2` and so on.
     pub(super) fn with_list(self, name: &str, values: &[impl AsRef<str>]) -> Self {
         let numbered = (1..).zip(values);
         numbered.fold(self, |call, (number, value)| {

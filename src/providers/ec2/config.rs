@@ -34,8 +34,9 @@ pub(in crate::providers) struct Ec2Config {
     pub(super) endpoint: Option<Url>,
     #[serde(default = "default_instance_type")]
     pub(super) instance_type: String,
-    /// `standard` or `unlimited`. Without it, the account's default applies, with which a new
-    /// instance boots at full speed unless somebody has changed it.
+    /// `standard` or `unlimited`, for instance types with CPU credits. Without this key, the
+    /// account's default applies. Unless somebody has changed that default, it lets a new instance
+    /// boot at full speed.
     #[serde(default)]
     pub(super) cpu_credits: Option<String>,
     /// The image, in one of the forms of [`ImageName`].
@@ -45,6 +46,7 @@ pub(in crate::providers) struct Ec2Config {
     pub(super) key_name: Option<String>,
     #[serde(default)]
     pub(super) tags: Tags,
+    /// For how long reads may not find an instance after its create was sent.
     #[serde(default = "default_consistency_delay_seconds")]
     pub(super) consistency_delay_seconds: u32,
 }
@@ -122,7 +124,8 @@ impl ProviderConfig for Ec2Config {
         "{regions: [{name: REGION, securityGroups: [ID], zones: [{name: ZONE, subnet: ID}]}]}"
     }
 
-    /// EC2 limits calls in each region. Credentials do not name their account.
+    /// Identifies the account by its credentials file and its regions, because credentials do not
+    /// name their account, and EC2 limits the calls in each region.
     fn account(&self) -> String {
         let regions = self.region_names().join(",");
         match &self.credentials_file {
@@ -131,7 +134,8 @@ impl ProviderConfig for Ec2Config {
         }
     }
 
-    /// EC2 allows 100 reads at once and then 20 a second, and 2 creates a second.
+    /// These limits stay below those of EC2, which allows 100 reads at once and then 20 a second,
+    /// and 2 creates a second. The last argument of each rate is its burst.
     fn default_limits(&self) -> Limits {
         Limits {
             calls: Rate::new(900, Duration::from_mins(1), 100),

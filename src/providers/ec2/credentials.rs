@@ -1,8 +1,11 @@
 //! Gets the credentials of an AWS account, and signs requests with them.
 //!
-//! There are three sources: a file, and the two ways in which EKS gives a pod a role, IRSA and Pod
-//! Identity. The library reqsign does the signing. It sees neither the environment nor a home
-//! folder, so it cannot fall back to anything else, such as the metadata service of the node.
+//! There are three sources: a file, and the two ways in which EKS gives a pod a role. With *IRSA*
+//! (IAM roles for service accounts), the pod's token is exchanged at AWS's token service STS. With
+//! *Pod Identity*, an agent on the node exchanges it.
+//!
+//! The library reqsign does the signing. It sees neither the environment nor a home folder, so it
+//! cannot fall back to anything else, such as the metadata service of the node.
 
 use std::fmt;
 
@@ -36,7 +39,8 @@ pub(super) struct Credentials {
 
 enum Source {
     File(CredentialsFile<Credential>),
-    /// Keeps temporary credentials, and renews them two minutes before they expire.
+    /// The pod's role. The signer keeps temporary credentials, and renews them two minutes before
+    /// they expire.
     Pod(Signer<Credential>),
 }
 
@@ -83,8 +87,8 @@ impl Credentials {
 }
 
 /// Finds the pod's identity in the environment variables. It prefers IRSA to Pod Identity, as AWS's
-/// SDKs do. If the endpoint is on this machine, credentials come from this machine too, so that a
-/// test reaches nothing else whatever its environment has.
+/// SDKs do. If `ec2.endpoint` is on loopback, as in tests, credentials are requested only on
+/// loopback too. So a test never reaches AWS, whatever its environment contains.
 fn find_pod_identity(
     config: &Ec2Config,
     variables: Variables<'_>,
@@ -145,6 +149,7 @@ fn parse_file(text: &str) -> Result<Credential, Error> {
     if !lines().any(|line| line == "[default]") {
         return Err(refuse("has no profile with the name default"));
     }
+    // Reads a value from the lines between `[default]` and the next profile.
     let optional = |key: &str| {
         let pair = lines()
             .skip_while(|line| *line != "[default]")

@@ -57,6 +57,7 @@ async fn check_renewal(variables: impl Fn(&str, &str) -> [(&'static str, String)
         std::fs::write(&token, "token-2\n").unwrap();
         list().await.unwrap();
         assert_eq!(fake.count_sessions(), 1);
+        // Credentials that last an hour are fetched once, and then kept.
         fake.trust_token("token-3", 3_600);
         std::fs::write(&token, "token-3\n").unwrap();
         for _ in 0..3 {
@@ -95,7 +96,8 @@ async fn pod_identity_credentials_are_kept_and_renewed_before_they_expire() {
     .await;
 }
 
-/// Building a provider makes no call.
+/// Keys in the environment, the credentials of ECS and an agent on another host are all refused. No
+/// address here is contacted, because building a provider makes no call.
 #[test]
 fn no_other_source_of_credentials_is_used() {
     let keys = [("AWS_ACCESS_KEY_ID", "a"), ("AWS_SECRET_ACCESS_KEY", "b")];

@@ -15,8 +15,8 @@ use crate::providers::http::{Response, shorten};
 
 /// The pause after a throttled call. EC2 does not say how long to wait, but it refills its buckets every second.
 const THROTTLE_PAUSE: Duration = Duration::from_secs(2);
-/// The codes with which a zone refuses an instance type. No call tells which types it has capacity for, but EC2's message
-/// names other zones.
+/// The error codes with which a zone says that it cannot supply an instance type. We suggest no
+/// other types, because no call reports capacity, but EC2's own message names other zones.
 const OUT_OF_STOCK: [&str; 3] = [
     "InsufficientInstanceCapacity",
     "SpotMaxPriceTooLow",
@@ -85,7 +85,8 @@ pub(super) fn code(error: &Error) -> Option<&str> {
     Some(&error.source()?.downcast_ref::<ErrorResponse>()?.code)
 }
 
-/// Adds the zone to the error of a create, unless the limit applies to the whole region.
+/// Marks the error of a create with its zone if only that zone lacks capacity or addresses, so that
+/// another zone can be tried.
 pub(super) fn with_zone(error: Error, zone: &str, instance_type: &str) -> Error {
     match code(&error) {
         Some(code) if OUT_OF_STOCK.contains(&code) => {
@@ -96,7 +97,8 @@ pub(super) fn with_zone(error: Error, zone: &str, instance_type: &str) -> Error 
     }
 }
 
-/// Why an instance never started. Returns `None` for the reasons for which a started instance ends.
+/// Converts the reason for an instance's state into the error of its create. Returns `None` if the
+/// reason is not about a failed start, for example if somebody has terminated the instance.
 pub(super) fn launch_error(
     id: Id<'_>,
     StateReason { code, message }: StateReason,

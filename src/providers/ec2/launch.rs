@@ -45,6 +45,7 @@ pub(super) struct Launch {
 }
 
 impl Launch {
+    /// Reads the instance type, the image and the security groups that `choice` names.
     pub(super) async fn read(client: &Client, choice: &Choice<'_>) -> Result<Self, Error> {
         let region = &choice.region.name;
         let name = choice.instance_type;
@@ -69,7 +70,8 @@ impl Launch {
         })
     }
 
-    /// The rules that let TCP in at a public address. A rule whose source is another group applies only to private ones.
+    /// The rules of the security groups that let TCP in at the public address. Rules whose source
+    /// is another group are left out, because they apply only to private addresses.
     fn rules(&self) -> impl Iterator<Item = &Rule> {
         self.groups
             .iter()
@@ -83,8 +85,9 @@ impl Launch {
             })
     }
 
-    /// Checks that the groups open a port, and that they fit the subnets. Each Proxy chooses its port, so
-    /// [`Self::warning`] checks that.
+    /// Checks that the security groups open some port other than that of SSH, that each subnet is
+    /// in its zone, and that the groups and the subnets are in the same network. Whether the port
+    /// of a particular Proxy is open is checked by [`Self::warning`].
     pub(super) async fn check_network(
         &self,
         client: &Client,
@@ -94,7 +97,7 @@ impl Launch {
             .rules()
             .all(|rule| rule.ports() == (SSH_PORT..=SSH_PORT));
         if opens_at_most_ssh {
-            return Err(invalid(self.closed_port("the proxy port")));
+            return Err(invalid(self.closed_port_message("the proxy port")));
         }
         let ids: Vec<_> = region.zones.iter().map(|zone| &zone.subnet).collect();
         let call = Call::new("DescribeSubnets").with_list("SubnetId", &ids);
@@ -119,13 +122,14 @@ impl Launch {
         Ok(())
     }
 
-    /// Says if nobody can reach the proxy of this request, or everybody can use it.
+    /// Returns a warning if the port of this request is closed, or if it is open to everybody and
+    /// the proxy has no password.
     pub(super) fn warning(&self, request: &InstanceRequest) -> Option<String> {
         let port = request.port;
         let has_port = |rule: &&Rule| rule.ports().contains(&port.into());
         let rules: Vec<_> = self.rules().filter(has_port).collect();
         if rules.is_empty() {
-            return Some(self.closed_port(&format!("port {port}")));
+            return Some(self.closed_port_message(&format!("port {port}")));
         }
         let mut sources = rules.iter().flat_map(|rule| &rule.ip_ranges.item);
         let is_open = sources.any(|source| source.cidr_ip == "0.0.0.0/0");
@@ -137,7 +141,7 @@ impl Launch {
         })
     }
 
-    fn closed_port(&self, port: &str) -> String {
+    fn closed_port_message(&self, port: &str) -> String {
         let ids: Vec<_> = self.groups.iter().map(|each| &*each.group_id).collect();
         format!(
             "no rule of {} opens {port}: allow it for the public addresses of your crawlers and the operator, with \

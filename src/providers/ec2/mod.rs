@@ -1,7 +1,8 @@
 //! The provider `ec2`: instances of Amazon EC2, over its Query API.
 //!
-//! Names are only tags in EC2, so a client token makes a repeated create return the same instance. EC2 shows a terminated
-//! instance for about an hour, which tells us why it is gone.
+//! In EC2, a name is only a tag and need not be unique. So each create carries a *client token*, by
+//! which EC2 recognises a repetition and returns the same instance. EC2 shows a terminated instance
+//! for about an hour, which tells us why it is gone.
 
 mod client;
 mod config;
@@ -53,8 +54,8 @@ impl Ec2 {
     /// that was read recently.
     async fn read_launch(&self, choice: &Choice<'_>) -> Result<Arc<Launch>, Error> {
         let now = self.clock.elapsed();
-        let known = self.launches.lock().get(&choice.key()).cloned();
-        if let Some((read_at, launch)) = known
+        let cached = self.launches.lock().get(&choice.key()).cloned();
+        if let Some((read_at, launch)) = cached
             && now < read_at + LAUNCH_MAX_AGE
         {
             return Ok(launch);
@@ -72,27 +73,31 @@ impl Ec2 {
         Ok(found.and_then(|list: InstanceList| list.into_instances().next()))
     }
 
-    /// Lists the instances of a region that have all these tags. Returns also the number of pages.
+    /// Lists the instances of a region that have all these tags. Returns them and the number of
+    /// pages.
     async fn list_region(&self, region: &str, tags: &Tags) -> Result<(Vec<Instance>, u32), Error> {
-        let mut first = Call::new("DescribeInstances")
+        let mut first_page_call = Call::new("DescribeInstances")
             .with("MaxResults", PAGE_SIZE)
             .filter("instance-state-name", &EXISTING);
         for (key, value) in tags {
-            first = first.filter(&format!("tag:{key}"), &[value]);
+            first_page_call = first_page_call.filter(&format!("tag:{key}"), &[value]);
         }
         let what = "list the instances";
         let mut found = Vec::new();
         let mut pages = 0;
         let mut token = None;
         loop {
-            let call = first.clone().with_optional("NextToken", token.as_ref());
+            let call = first_page_call
+                .clone()
+                .with_optional("NextToken", token.as_ref());
             let mut page: InstanceList = self.client.call(region, what, &call).await?;
             pages += 1;
             let next = page.next_token.take().filter(|next| !next.is_empty());
             let existing = page.into_instances().filter(|each| !each.is_gone());
             found.extend(existing.map(|each| each.into_instance(region)));
             if next.is_none() {
-                // Checked here too, because the garbage collector deletes instances of this list.
+                // The API has filtered by the tags already. They are checked again, because the
+                // garbage collector deletes instances of this list.
                 found.retain(|instance| instance.has_tags(tags));
                 return Ok((found, pages));
             }
@@ -123,7 +128,8 @@ impl Ec2 {
         self.client
             .dry_run(name, "create instances", create)
             .await?;
-        // A policy allows these only for instances with our tag, so they can be tried only when there is one.
+        // The IAM policy allows deletes and reads of the console only for instances with our tag.
+        // So these can be tried only if such an instance exists.
         if let Some(instance) = listed.into_instances().next() {
             let id = &instance.instance_id;
             let delete = Call::new("TerminateInstances").with("InstanceId.1", id);
@@ -217,7 +223,8 @@ impl Provider for Ec2 {
         Ok(listing)
     }
 
-    /// EC2 has no operations. An instance that could not start is terminated, and has the reason.
+    /// EC2 has no operations, so `operation` is the ID of the instance. One that could not start is
+    /// terminated, and its state says why.
     async fn operation_error(&self, operation: &str) -> Result<Option<Error>, Error> {
         let id = Id::parse(operation)?;
         let reason = self.read(id).await?.and_then(|found| found.state_reason);

@@ -1,6 +1,7 @@
-//! The parts of EC2's responses about instances that we read, and the ids of instances.
+//! The parts of EC2's responses about instances that we read, and the IDs of instances.
 //!
-//! The outermost list of a response is required, so that the page of a gateway does not pass for an empty list.
+//! The outermost list of a response is a required field. Otherwise a page that an HTTP gateway
+//! sends in place of the response would be read as an empty list.
 
 use jiff::Timestamp;
 use runtime_kit::ErrorClass;
@@ -67,6 +68,7 @@ impl InstanceList {
     }
 }
 
+/// The instances that one create has launched.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct Reservation {

@@ -56,7 +56,7 @@ impl<'a> Choice<'a> {
         })
     }
 
-    /// Everything that a [`Launch`] depends on.
+    /// The key under which a [`Launch`] is cached. It has everything that the `Launch` depends on.
     pub(super) fn key(&self) -> String {
         format!("{} {} {}", self.region.name, self.instance_type, self.image)
     }
@@ -85,7 +85,7 @@ pub(super) fn build(
     choice: &Choice<'_>,
     launch: &Launch,
 ) -> Call {
-    // The cloud-init has the port and the credentials.
+    // `port` and `auth` are not sent, because the cloud-init already contains them.
     let InstanceRequest {
         name,
         placement,
@@ -124,6 +124,7 @@ pub(super) fn build(
         .with_optional("CreditSpecification.CpuCredits", credits)
         .with_optional("InstanceMarketOptions.MarketType", market);
 
+    // The instance and each resource that is created with it get all tags.
     let mut all_tags = config.tags.clone();
     all_tags.extend(tags.clone());
     all_tags.insert("Name".into(), name.clone());
@@ -132,13 +133,14 @@ pub(super) fn build(
     for (number, resource) in (1..).zip(resources.chain(spot_request)) {
         let prefix = format!("TagSpecification.{number}");
         call = call.with(&format!("{prefix}.ResourceType"), resource);
-        for (number, (key, value)) in (1..).zip(&all_tags) {
+        for (tag_number, (key, value)) in (1..).zip(&all_tags) {
             call = call
-                .with(&format!("{prefix}.Tag.{number}.Key"), key)
-                .with(&format!("{prefix}.Tag.{number}.Value"), value);
+                .with(&format!("{prefix}.Tag.{tag_number}.Key"), key)
+                .with(&format!("{prefix}.Tag.{tag_number}.Value"), value);
         }
     }
-    // A tag numbers the creates for a Proxy, so only a repetition of this one has the same token.
+    // EC2 recognises a repeated create by its client token. The call includes a tag that numbers
+    // the creates for a Proxy, so only a repetition of this create has the same digest.
     let token = call.digest();
     call.with("ClientToken", token)
 }

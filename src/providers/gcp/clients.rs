@@ -20,8 +20,9 @@ use super::config::GcpConfig;
 use crate::providers::Error;
 use crate::providers::credentials_file::CredentialsFile;
 
-/// The OAuth scope of a service account's tokens. A user's token names none, because a refresh may ask only for the scopes of
-/// the login (RFC 6749, section 6), and gcloud logs in with `cloud-platform`.
+/// The OAuth scope that is requested for the tokens of a service account. No scope is requested for
+/// a user's credentials, because a refresh may ask only for the scopes of the login (RFC 6749,
+/// section 6), and gcloud logs in with `cloud-platform`.
 const SCOPE: &str = "https://www.googleapis.com/auth/compute";
 
 #[derive(Clone, Debug)]
@@ -57,14 +58,14 @@ impl ClientFactory {
     /// The credentials file cannot be read.
     pub(super) fn new(config: &GcpConfig) -> Result<Self, Error> {
         let file = config.credentials_file.as_ref().map(|path| {
-            let owned = path.clone();
-            let keep = move |text: &str| {
+            let key_path = path.clone();
+            let to_key_file = move |text: &str| {
                 Ok(KeyFile {
-                    path: owned.clone(),
+                    path: key_path.clone(),
                     text: text.into(),
                 })
             };
-            CredentialsFile::open(path, "credentials file", "gcp.credentialsFile", keep)
+            CredentialsFile::open(path, "credentials file", "gcp.credentialsFile", to_key_file)
         });
         Ok(Self {
             file: file.transpose()?,
@@ -102,15 +103,16 @@ impl ClientFactory {
         clients.get_or_try_init(|| build).await.cloned()
     }
 
-    /// Makes the next call request a new token. After one refused token request, the library returns that error
-    /// forever. It also keeps a revoked token until it expires.
+    /// Drops the clients, so that the next call requests a new token. This is needed because
+    /// Google's library never recovers from a refused token request, and keeps a revoked token
+    /// until it expires.
     pub(super) fn discard(&self) {
         self.current.lock().clients = Arc::default();
     }
 
     async fn build(&self, credentials: &Credentials) -> Result<Clients, Error> {
-        // The controllers decide what happens after a failure; the library would retry for a
-        // minute.
+        // Retries are off, because the controllers decide what happens after a failure. The library
+        // would retry for a minute.
         let mut instances = Instances::builder()
             .with_credentials(credentials.clone())
             .with_retry_policy(NeverRetry);

@@ -99,7 +99,7 @@ impl Default for Disk {
     }
 }
 
-/// The size that the public images need.
+/// The smallest boot disk on which the public images fit.
 const MIN_DISK_GIGABYTES: u16 = 10;
 
 #[async_trait]
@@ -116,6 +116,7 @@ impl ProviderConfig for GcpConfig {
         const MINUTE: Duration = Duration::from_mins(1);
         Limits {
             calls: Rate::new(1_500, MINUTE, 300),
+            // With `u32::MAX`, the burst is the largest that `Rate::new` allows.
             creates: Rate::new(60, MINUTE, u32::MAX),
         }
     }
@@ -140,9 +141,9 @@ impl ProviderConfig for GcpConfig {
             service_account,
             labels,
         } = self;
-        let project_id =
+        let is_allowed_in_project =
             |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b"-.:".contains(&b);
-        if project.is_empty() || !project.bytes().all(project_id) {
+        if project.is_empty() || !project.bytes().all(is_allowed_in_project) {
             let remedy = "write the project's id, as `gcloud projects list` shows it";
             return Err((format!("gcp.project {project:?} is no project id"), remedy));
         }
@@ -181,11 +182,11 @@ impl ProviderConfig for GcpConfig {
             return Err((format!("gcp.networkTags has {tag:?}"), remedy));
         }
         for (key, value) in labels {
-            let inner =
+            let is_allowed =
                 |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-' || b == b'_';
             let begins_with_letter = key.starts_with(|c: char| c.is_ascii_lowercase());
-            let fits = |text: &str| text.len() <= 63 && text.bytes().all(inner);
-            if !begins_with_letter || !fits(key) || !fits(value) {
+            let is_label_text = |text: &str| text.len() <= 63 && text.bytes().all(is_allowed);
+            if !begins_with_letter || !is_label_text(key) || !is_label_text(value) {
                 let remedy = "use at most 63 lower-case letters, digits, dashes and underscores";
                 return Err((format!("gcp.labels has {key:?}: {value:?}"), remedy));
             }
@@ -200,8 +201,8 @@ impl ProviderConfig for GcpConfig {
 
 /// Whether a name follows the rule of RFC 1035, as Compute Engine applies it.
 fn is_resource_name(text: &str) -> bool {
-    let inner = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-';
+    let is_allowed = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-';
     let has_valid_edges =
         text.starts_with(|c: char| c.is_ascii_lowercase()) && !text.ends_with('-');
-    text.len() <= 63 && has_valid_edges && text.bytes().all(inner)
+    text.len() <= 63 && has_valid_edges && text.bytes().all(is_allowed)
 }

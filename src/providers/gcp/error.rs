@@ -1,4 +1,9 @@
-//! Classifies Compute Engine's errors.
+//! Converts the errors of Compute Engine into ours, whose class decides what the controllers do
+//! next.
+//!
+//! A create, which Compute Engine calls an *insert*, can fail in two places: in the response to the
+//! call, or later in the *operation* that carries it out. A *stockout* means that a zone has no
+//! machine of the requested type left.
 
 use std::error::Error as _;
 
@@ -13,9 +18,10 @@ use runtime_kit::{Classify, ErrorClass};
 use crate::providers::Error;
 use crate::providers::error::{class_of_gateway_response, parse_retry_after};
 
-/// The status with which Compute Engine refuses what an organisation policy forbids. Its own advice is to exempt the instance
-/// by name, which does not help, because each new proxy has another name.
+/// The HTTP status with which Compute Engine refuses what an organisation policy forbids.
 const POLICY_STATUS: u16 = 412;
+/// Our advice for [`POLICY_STATUS`]. Compute Engine advises to exempt the instance by name, which
+/// does not help, because each new proxy has another name.
 const POLICY_HINT: &str = " (check the project's organisation policies, see docs/providers/gcp.md)";
 
 /// The error for a call that has failed. `what` completes "cannot …".
@@ -300,6 +306,8 @@ mod tests {
     fn failed_operations_are_classified() {
         use google_cloud_compute::model::operation::Error as Failed;
         use google_cloud_compute::model::operation::error::Errors;
+        // Each row has the code and the HTTP status of the operation, the expected class, and the
+        // zone that is expected to count as exhausted.
         let table = [
             ("QUOTA_EXCEEDED", 403, ErrorClass::Quota, Some("z-1")),
             (

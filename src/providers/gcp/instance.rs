@@ -2,7 +2,7 @@
 //! instances.
 
 use google_cloud_compute::model::instance::Status;
-use google_cloud_compute::model::{Instance as Found, Operation};
+use google_cloud_compute::model::{Instance as GceInstance, Operation};
 use jiff::Timestamp;
 use runtime_kit::ErrorClass;
 
@@ -10,7 +10,8 @@ use super::{Error, Instance, InstanceRequest, InstanceState};
 
 const PREFIX: &str = "gce://";
 
-/// The parts of an instance id. Unlike the name, the number is never used again.
+/// The parts of an instance's ID, `gce://PROJECT/ZONE/NUMBER`. It has the instance's number and not
+/// its name, because a number is never used again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Id<'a> {
     pub(super) project: &'a str,
@@ -48,11 +49,15 @@ fn format_id(project: &str, zone: &str, number: u64) -> String {
     format!("{PREFIX}{project}/{zone}/{number}")
 }
 
-pub(super) fn to_instance(project: &str, zone: &str, found: Found) -> Result<Instance, Error> {
+pub(super) fn to_instance(
+    project: &str,
+    zone: &str,
+    found: GceInstance,
+) -> Result<Instance, Error> {
     let name = found.name.unwrap_or_default();
-    let (Some(number), Some(created)) = (found.id, time(found.creation_timestamp.as_deref()))
+    let (Some(number), Some(created)) = (found.id, parse_time(found.creation_timestamp.as_deref()))
     else {
-        return Err(incomplete(&format!("instance {name:?} in {zone}")));
+        return Err(incomplete_response(&format!("instance {name:?} in {zone}")));
     };
     let access = found
         .network_interfaces
@@ -79,10 +84,12 @@ pub(super) fn from_operation(
     operation: &Operation,
 ) -> Result<(String, Instance), Error> {
     let started = operation.insert_time.as_deref();
-    let (Some(operation), Some(number), Some(created)) =
-        (operation.name.clone(), operation.target_id, time(started))
-    else {
-        return Err(incomplete(&format!(
+    let (Some(operation), Some(number), Some(created)) = (
+        operation.name.clone(),
+        operation.target_id,
+        parse_time(started),
+    ) else {
+        return Err(incomplete_response(&format!(
             "the operation that creates {}",
             request.name
         )));
@@ -100,9 +107,10 @@ pub(super) fn from_operation(
     Ok((operation, instance))
 }
 
-/// Converts a status. An instance that is being repaired counts as running, because an old instance in `Provisioning`
-/// would be replaced immediately. Probes show whether it works. An unknown status counts as
-/// `Provisioning`, which has a time limit.
+/// Converts the status of an instance. One that is being repaired counts as running, and probes
+/// show whether it works. As `Provisioning`, it would seem to have exceeded its time to start, and
+/// would be replaced at once. An unknown status does count as `Provisioning`, so that it cannot
+/// last for ever.
 fn state(status: Option<&Status>) -> InstanceState {
     match status {
         Some(Status::Running | Status::Repairing) => InstanceState::Running,
@@ -114,11 +122,11 @@ fn state(status: Option<&Status>) -> InstanceState {
     }
 }
 
-fn time(text: Option<&str>) -> Option<Timestamp> {
+fn parse_time(text: Option<&str>) -> Option<Timestamp> {
     text?.parse().ok()
 }
 
-fn incomplete(what: &str) -> Error {
+fn incomplete_response(what: &str) -> Error {
     let message = format!("Compute Engine's response about {what} has no number or no time");
     Error::new(ErrorClass::Transient, message)
 }
@@ -159,7 +167,7 @@ mod tests {
         let interface = NetworkInterface::new()
             .set_network_ip("10.0.0.2")
             .set_access_configs([access]);
-        let found = Found::new()
+        let found = GceInstance::new()
             .set_id(17_u64)
             .set_name("a")
             .set_creation_timestamp("2026-11-06T00:49:37.123-08:00")
@@ -176,7 +184,7 @@ mod tests {
 
     #[test]
     fn an_instance_without_number_or_time_is_an_error() {
-        let error = to_instance("p", "z-1", Found::new().set_name("a")).unwrap_err();
+        let error = to_instance("p", "z-1", GceInstance::new().set_name("a")).unwrap_err();
         assert_eq!(error.class(), ErrorClass::Transient);
     }
 

@@ -1,7 +1,8 @@
 //! The provider `gcp`: instances of Compute Engine, through the official client library.
 //!
-//! It never waits for an operation: a create returns when Compute Engine has accepted it. Later the
-//! instance exists, or the operation has an error.
+//! Compute Engine carries out a create, which it calls an *insert*, in the background, and reports
+//! the progress in an *operation*. This provider never waits for an operation: a create returns
+//! when Compute Engine has accepted it. Later the instance exists, or the operation has an error.
 
 mod clients;
 mod config;
@@ -39,7 +40,8 @@ const CONSISTENCY_DELAY: Duration = Duration::from_secs(5);
 const CONSOLE_BYTES: i64 = 256 * 1024;
 /// The number of instances on a page, which is the most that Compute Engine allows.
 const PAGE_SIZE: u32 = 500;
-/// How many finished operations of earlier, identical requests one create skips.
+/// The most request IDs that one create tries. It needs another ID whenever Compute Engine answers
+/// with the finished operation of an earlier, identical request whose instance does not exist.
 const MAX_EARLIER_OPERATIONS: usize = 16;
 
 struct Gcp {
@@ -125,8 +127,8 @@ impl Gcp {
         }
     }
 
-    /// Finds the instance that has the name of the request, after a create was refused because of
-    /// it.
+    /// Finds the instance that has the name of the request, after a create was refused because that
+    /// name is taken.
     async fn find_existing(
         &self,
         insert: &InsertRequest,
@@ -144,7 +146,8 @@ impl Gcp {
         Created::existing(found, request, refusal)
     }
 
-    /// Lists the instances of a zone that have all these tags. Returns also the number of pages.
+    /// Lists the instances of a zone that have all these tags. Returns them and the number of
+    /// pages.
     async fn list_zone(&self, zone: &str, tags: &Tags) -> Result<(Vec<Instance>, u32), Error> {
         let mut found = Vec::new();
         let mut pages = 0;
@@ -156,7 +159,8 @@ impl Gcp {
             pages += 1;
             for instance in page.items {
                 let instance = instance::to_instance(&self.config.project, zone, instance)?;
-                // Checked here too, because the garbage collector deletes instances of this list.
+                // The API has filtered by the tags already. They are checked again, because the
+                // garbage collector deletes instances of this list.
                 if instance.has_tags(tags) {
                     found.push(instance);
                 }

@@ -1,7 +1,9 @@
 //! Builds the request with which Compute Engine creates, or *inserts*, an instance.
 //!
-//! The request id also depends on the previous operation. Otherwise Compute Engine would answer the
-//! request for a replacement with the old operation, for an hour.
+//! Each insert carries a *request ID*, which is derived from its content. For an hour, Compute
+//! Engine answers a repeated ID with the *operation* (its record of the create) that the first
+//! request has started. A replacement for an instance has the same content, so its ID also depends
+//! on the name of the previous operation.
 
 use data_encoding::HEXLOWER;
 use google_cloud_compute::model::access_config::Type as AccessType;
@@ -50,7 +52,7 @@ pub(super) fn build(config: &GcpConfig, request: &InstanceRequest) -> Result<Ins
         service_account,
         labels,
     } = config;
-    // The cloud-init has the port and the credentials.
+    // `port` and `auth` are not sent, because the cloud-init already contains them.
     let InstanceRequest {
         name,
         placement,
@@ -120,7 +122,8 @@ pub(super) fn build(config: &GcpConfig, request: &InstanceRequest) -> Result<Ins
     if placement.spot {
         let scheduling = Scheduling::new()
             .set_provisioning_model(ProvisioningModel::Spot)
-            // A deleted instance would look as if somebody else had deleted it.
+            // A preempted instance is stopped and not deleted, so that we can tell a preemption
+            // from a deletion by somebody else.
             .set_instance_termination_action(InstanceTerminationAction::Stop)
             .set_on_host_maintenance(OnHostMaintenance::Terminate)
             .set_automatic_restart(false);
@@ -148,7 +151,8 @@ pub(super) fn image_warning(config: &GcpConfig, request: &InstanceRequest) -> Op
     })
 }
 
-/// Returns a path unchanged. Completes a name to a path.
+/// Returns `text` if it is the path of a resource already. If it is a bare name, returns the path
+/// that `complete` builds.
 fn complete_path(text: &str, complete: impl FnOnce() -> String) -> String {
     if text.contains('/') {
         text.to_owned()
@@ -168,7 +172,8 @@ impl InsertRequest {
             labels,
             project,
         } = self;
-        // The library keeps labels in random order.
+        // The labels are hashed separately and sorted, because the library keeps them in random
+        // order.
         let without_labels = instance.clone().set_labels::<_, String, String>([]);
         let rest = serde_json::to_string(&without_labels);
         let (Ok(rest), Ok(labels)) = (rest, serde_json::to_string(labels)) else {

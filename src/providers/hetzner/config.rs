@@ -79,11 +79,14 @@ impl ProviderConfig for HetznerConfig {
         "{tokenFile: FILE, locations: [LOCATION]}"
     }
 
-    /// A token is valid for one project, which it does not name.
+    /// Identifies the account by its token file, because a token belongs to one project but does
+    /// not name it.
     fn account(&self) -> String {
         self.token_file.display().to_string()
     }
 
+    /// Hetzner Cloud allows 3,600 calls an hour. With `u32::MAX`, each burst is the largest that
+    /// [`Rate::new`] allows.
     fn default_limits(&self) -> Limits {
         Limits {
             calls: Rate::new(3_600, Duration::from_hours(1), u32::MAX),

@@ -1,4 +1,8 @@
-//! Classifies Hetzner Cloud's errors.
+//! Converts the errors of Hetzner Cloud into ours, whose class decides what the controllers do
+//! next.
+//!
+//! A create can fail in two places: in the response to the call, or later in the *action*, the
+//! background task that carries it out.
 
 use std::error::Error as _;
 
@@ -234,6 +238,8 @@ mod tests {
 
     #[test]
     fn retry_after_is_preferred_to_the_reset_which_counts_for_a_minute_at_most() {
+        // `RateLimit-Reset` is a Unix time. The pause that follows from it is between a second and
+        // a minute.
         let second = now().as_second();
         // Each case has the headers `Retry-After` and `RateLimit-Reset`, and the expected pause.
         let cases = [

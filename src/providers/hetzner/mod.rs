@@ -33,7 +33,8 @@ use super::{Created, Error, Instance, InstanceRequest, InstanceState, Listing, P
 
 /// The number of items on a page, which is the most that Hetzner Cloud allows.
 const PAGE_SIZE: u32 = 50;
-/// The age up to which a listed server that is off counts as starting. Reading its actions would cost a call each time.
+/// The age up to which a server that is off counts as starting in a list. A list goes by the age,
+/// because asking for running actions would cost a call for each such server.
 const START_WITHIN: SignedDuration = SignedDuration::from_mins(5);
 
 struct Hetzner {
@@ -70,8 +71,8 @@ impl Hetzner {
         Ok(found.map(|ServerResponse { server }| server))
     }
 
-    /// Whether an action is running on a server. Until the action that starts a new server has
-    /// ended, the server is off and was not stopped.
+    /// Whether an action is running on a server. This tells a new server, which is off until an
+    /// action has started it, from one that was stopped.
     async fn has_running_action(&self, id: NumberedId<'_>) -> Result<bool, Error> {
         let NumberedId { zone, number } = id;
         let what = format!("read the actions of server {number} in {zone}");
@@ -81,7 +82,8 @@ impl Hetzner {
         Ok(!actions.is_empty())
     }
 
-    /// Finds out what can be ordered instead. If that fails, the refusal is still worth reporting.
+    /// Finds out what can be ordered instead of the type `wanted`, which is sold out in `location`.
+    /// If the types cannot be read, the result has no suggestions.
     async fn read_stock(&self, location: &str, wanted: Option<&str>) -> OutOfStock {
         match self.list_pages("server_types", &[]).await {
             Ok((types, _)) => server_type::describe_stock(
@@ -99,7 +101,7 @@ impl Hetzner {
         }
     }
 
-    /// Reads all pages of a list. Returns also their number.
+    /// Reads all pages of a list. Returns the items and the number of pages.
     async fn list_pages<T: DeserializeOwned>(
         &self,
         path: &str,
@@ -189,7 +191,8 @@ impl Provider for Hetzner {
                     ..server.into_instance()
                 }));
             }
-            // The action may have ended between the two reads.
+            // The action that starts the server may have ended since the server was read, so read
+            // it again.
             let Some(again) = self.read(id).await? else {
                 return Ok(None);
             };
@@ -220,7 +223,8 @@ impl Provider for Hetzner {
             instance
         });
         Ok(Listing {
-            // Checked here too, because the garbage collector deletes instances of this list.
+            // The API has filtered by the tags already. They are checked again, because the garbage
+            // collector deletes instances of this list.
             instances: instances
                 .filter(|instance| instance.has_tags(tags))
                 .collect(),

@@ -60,7 +60,7 @@ pub(super) fn build(
         ipv6,
         labels,
     } = config;
-    // The cloud-init has the port and the credentials.
+    // `port` and `auth` are not sent, because the cloud-init already contains them.
     let InstanceRequest {
         name,
         placement,

@@ -128,9 +128,9 @@ impl Server {
     }
 }
 
-/// Converts a status. `migrating`, `rebuilding`, `unknown` and future ones count as running,
-/// because an old server in `Provisioning` would be replaced at once. Its probes show whether it
-/// works.
+/// Converts the status of a server. `migrating`, `rebuilding`, `unknown` and future ones count as
+/// running, and probes show whether the server works. As `Provisioning`, an old server would seem
+/// to have exceeded its time to start, and would be replaced at once.
 fn state(status: &str) -> InstanceState {
     match status {
         "initializing" | "starting" => InstanceState::Provisioning,
@@ -140,16 +140,16 @@ fn state(status: &str) -> InstanceState {
     }
 }
 
-/// The public address. In its IPv6 network, a server has the first address.
+/// The public address of a server: its IPv4 address, or else the address `::1` of its IPv6 network.
 fn address(net: PublicNet) -> Option<String> {
     let PublicNet { ipv4, ipv6 } = net;
-    let first = |network: Address| {
+    let first_address = |network: Address| {
         let (network, _) = network.ip.split_once('/')?;
         let network: Ipv6Addr = network.parse().ok()?;
         Some(Ipv6Addr::from_bits(network.to_bits() | 1).to_string())
     };
     ipv4.map(|address| address.ip)
-        .or_else(|| ipv6.and_then(first))
+        .or_else(|| ipv6.and_then(first_address))
 }
 
 #[cfg(test)]

@@ -78,7 +78,7 @@ pub(super) fn describe_stock(
     wanted: Option<&str>,
     now: Timestamp,
 ) -> OutOfStock {
-    let is_wanted = |known: &ServerType| wanted.is_some_and(|name| known.is_named(name));
+    let is_wanted = |candidate: &ServerType| wanted.is_some_and(|name| candidate.is_named(name));
     let mut others: Vec<_> = types
         .iter()
         .filter(|other| !is_wanted(other) && other.can_be_ordered(location, now))
@@ -88,7 +88,7 @@ pub(super) fn describe_stock(
     let has_wanted = |other: &str| {
         types
             .iter()
-            .any(|known| is_wanted(known) && known.can_be_ordered(other, now))
+            .any(|candidate| is_wanted(candidate) && candidate.can_be_ordered(other, now))
     };
     let mut stock = OutOfStock::new(location, wanted);
     stock.other_types = others.iter().map(|other| other.name.clone()).collect();
@@ -112,9 +112,11 @@ pub(super) fn check(
     now: Timestamp,
 ) -> Result<(), Error> {
     let wanted = &config.server_type;
-    let found = types.iter().find(|known| known.is_named(wanted));
+    let found = types.iter().find(|candidate| candidate.is_named(wanted));
     let stock_in = |location: &str| describe_stock(config, types, location, Some(wanted), now);
-    let is_offered = |location: &str| found.is_some_and(|it| it.offer_in(location, now).is_some());
+    let is_offered = |location: &str| {
+        found.is_some_and(|server_type| server_type.offer_in(location, now).is_some())
+    };
     if let Some(location) = config
         .locations
         .iter()
@@ -129,7 +131,8 @@ pub(super) fn check(
         let message = format!("the server type {wanted} cannot be ordered in {location}: {remedy}");
         return Err(Error::new(ErrorClass::Invalid, message));
     }
-    let is_in_stock = |location: &str| found.is_some_and(|it| it.can_be_ordered(location, now));
+    let is_in_stock =
+        |location: &str| found.is_some_and(|server_type| server_type.can_be_ordered(location, now));
     match config
         .locations
         .iter()
@@ -149,6 +152,8 @@ mod tests {
 
     use super::*;
 
+    /// A server type that is offered only in `fsn1`. The fields of `offer` replace those of that
+    /// offer.
     fn server_type(id: u64, name: &str, price: &str, offer: &Value) -> Value {
         let mut location = json!({"id": 1, "name": "fsn1", "deprecation": null});
         let fields = offer.as_object().unwrap().clone();
@@ -175,6 +180,7 @@ mod tests {
         checked.err().map(|error| error.to_string())
     }
 
+    /// An offer that Hetzner Cloud withdraws at this time.
     fn ends(at: &str) -> Value {
         json!({"deprecation": {"announced": "2026-01-01T00:00:00Z", "unavailable_after": at}})
     }
