@@ -38,7 +38,9 @@ pub struct Method {
     /// Relative to the service path, with parameters in braces.
     pub path: String,
     parameters: BTreeMap<String, Parameter>,
+    /// The name of the schema of the request's body, if it has one.
     request: Option<String>,
+    /// The name of the schema of the response's body, if it has one.
     response: Option<String>,
 }
 
@@ -48,12 +50,12 @@ struct Parameter {
     #[serde(default)]
     required: bool,
     #[serde(flatten)]
-    shape: Limits,
+    constraints: Constraints,
 }
 
 /// The values that a parameter or a string may have.
 #[derive(Debug, Deserialize)]
-struct Limits {
+struct Constraints {
     #[serde(rename = "type")]
     type_: String,
     format: Option<String>,
@@ -66,6 +68,7 @@ struct Limits {
     repeated: Option<bool>,
 }
 
+/// The type of a JSON value, in the subset of JSON Schema that the descriptions use.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase", deny_unknown_fields)]
 struct Schema {
@@ -112,12 +115,12 @@ impl Api {
         path: &str,
         query: &[(String, String)],
     ) -> Result<Call<'a>, RouteError> {
-        let below = path
+        let method_path = path
             .strip_prefix('/')
             .and_then(|path| path.strip_prefix(&self.service_path))
             .ok_or(RouteError::NoSuchMethod)?;
         let mut calls = self.methods.iter().filter_map(|method| {
-            let parameters = match_path(&method.path, below)?;
+            let parameters = match_path(&method.path, method_path)?;
             (method.http_method == verb).then_some(Call { method, parameters })
         });
         let mut call = calls.next().ok_or(RouteError::NoSuchMethod)?;
@@ -125,8 +128,8 @@ impl Api {
             if self.system_parameters.contains(name) {
                 continue;
             }
-            let known = call.method.parameters.get(name);
-            if known.is_none_or(|parameter| parameter.location != "query") {
+            let declared = call.method.parameters.get(name);
+            if declared.is_none_or(|parameter| parameter.location != "query") {
                 return Err(RouteError::Wrong(format!(
                     "Unknown name \"{name}\": Cannot bind query parameter."
                 )));
@@ -139,7 +142,7 @@ impl Api {
         for (name, parameter) in &call.method.parameters {
             match call.parameters.get(name) {
                 Some(value) => parameter
-                    .shape
+                    .constraints
                     .check(value)
                     .map_err(|what| RouteError::Wrong(format!("parameter {name}: {what}")))?,
                 None if parameter.required => {
@@ -199,7 +202,7 @@ impl Api {
         match (schema.type_.as_deref().unwrap_or("any"), value) {
             ("any", _) | ("boolean", Value::Bool(_)) | ("number", Value::Number(_)) => Ok(()),
             ("string", Value::String(text)) => {
-                let shape = Limits {
+                let constraints = Constraints {
                     type_: "string".into(),
                     format: schema.format.clone(),
                     pattern: schema.pattern.clone(),
@@ -208,7 +211,7 @@ impl Api {
                     maximum: None,
                     repeated: None,
                 };
-                shape
+                constraints
                     .check(text)
                     .map_err(|what| format!("Invalid value at '{at}': {what}"))
             },
@@ -231,14 +234,14 @@ impl Api {
                     return Err(format!("Required field '{name}' is missing at '{at}'"));
                 }
                 for (name, field) in fields {
-                    let below = if at.is_empty() {
+                    let field_path = if at.is_empty() {
                         name.clone()
                     } else {
                         format!("{at}.{name}")
                     };
-                    let known = schema.properties.get(name);
-                    match known.or(schema.additional_properties.as_deref()) {
-                        Some(schema) => self.check(schema, field, &below)?,
+                    let declared = schema.properties.get(name);
+                    match declared.or(schema.additional_properties.as_deref()) {
+                        Some(schema) => self.check(schema, field, &field_path)?,
                         None => {
                             return Err(format!(
                                 "Invalid JSON payload received. Unknown name \"{name}\" at \
@@ -254,7 +257,7 @@ impl Api {
     }
 }
 
-impl Limits {
+impl Constraints {
     fn check(&self, text: &str) -> Result<(), String> {
         let Self {
             type_,
@@ -292,11 +295,12 @@ impl Limits {
                 ));
             }
         }
-        let number =
+        let parse_limit =
             |limit: &Option<String>| limit.as_ref().and_then(|digits| digits.parse::<i64>().ok());
-        let below = |limit: i64| text.parse::<i64>().is_ok_and(|value| value < limit);
-        let above = |limit: i64| text.parse::<i64>().is_ok_and(|value| value > limit);
-        if number(minimum).is_some_and(below) || number(maximum).is_some_and(above) {
+        let is_below = |limit: i64| text.parse::<i64>().is_ok_and(|value| value < limit);
+        let is_above = |limit: i64| text.parse::<i64>().is_ok_and(|value| value > limit);
+        if parse_limit(minimum).is_some_and(is_below) || parse_limit(maximum).is_some_and(is_above)
+        {
             return Err(format!("{text:?} is out of range"));
         }
         Ok(())

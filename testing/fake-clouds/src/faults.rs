@@ -36,7 +36,8 @@ pub struct SoldOut {
 pub struct Settings {
     /// Time from a create until the instance runs.
     pub boot_milliseconds: u64,
-    /// For how long the next instances run before their proxies listen. The last value applies to all later ones.
+    /// The time from the boot until the proxy listens, with one value for each of the next
+    /// instances. The last value applies to all later ones.
     pub listen_milliseconds: Vec<u64>,
     /// Time from a delete until the instance no longer exists, and from a preemption until it is
     /// stopped.
@@ -182,7 +183,8 @@ impl ActiveScript {
         })
     }
 
-    /// Returns the fault for a call, and counts it.
+    /// Returns the fault of the first rule that matches a call, and uses up one of the rule's
+    /// `times`.
     pub(crate) fn take_fault(&mut self, op: Op, zone: &str) -> Option<Fault> {
         let matches = |rule: &Rule| {
             rule.op.is_none_or(|wanted| wanted == op)
@@ -204,7 +206,8 @@ impl Settings {
         Duration::from_millis(self.boot_milliseconds)
     }
 
-    /// The time from the create of the next instance until its proxy listens.
+    /// Returns the time from the create of the next instance until its proxy listens. This uses up
+    /// the first value of `listen_milliseconds`, unless it is the last one.
     pub(crate) fn take_time_to_listen(&mut self) -> Duration {
         let next = self.listen_milliseconds.first().copied();
         if self.listen_milliseconds.len() > 1 {
@@ -222,7 +225,7 @@ impl Settings {
     }
 }
 
-/// The error of an accepted call.
+/// The error with which a create fails after it has been accepted.
 #[derive(Clone, Debug)]
 pub(crate) struct OperationError {
     pub(crate) code: String,

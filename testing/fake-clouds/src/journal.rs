@@ -1,4 +1,5 @@
-//! Records the calls of a fake, and violations of the API's description.
+//! Counts the calls that a fake cloud receives, and records *violations*: requests and responses that
+//! do not match the public description of the real API. Tests read both at these paths:
 //!
 //! | request | answer |
 //! |---|---|

@@ -11,7 +11,8 @@ use mock_cloud::model::{CreateInstance, Labels, LeaseKey};
 use runtime_kit::{Clock, SystemClock};
 use serde_json::Value;
 
-/// The file in which `config/cloud-init/squid-per-lease.yaml` stores the lease key.
+/// The file in which `config/cloud-init/squid-per-lease.yaml` stores the *lease key*, with which a
+/// machine checks the login of each lease.
 const KEY_FILE: &str = "/etc/lease-logins/key";
 
 #[derive(Clone, Debug)]
@@ -48,6 +49,8 @@ impl Proxies {
         let cloud = self.cloud.clone();
         let zone = zone.to_owned();
         let id = instance.id;
+        // The proxy refuses connections until `delay` has passed, like a machine that is still
+        // booting.
         let closed = cloud.set_behaviour(&zone, &id, &Behaviour::Dead).await;
         closed.map_err(failed)?;
         tokio::spawn(async move {

@@ -1,4 +1,5 @@
-//! An HTTP server that can drop connections without an answer.
+//! The HTTP server that all fake clouds share. It passes each request to a [`Fake`], which either
+//! responds or, to imitate a network fault, has the connection dropped without an answer.
 
 use std::convert::Infallible;
 use std::future::Future;
@@ -113,7 +114,10 @@ impl FakeResponse {
 
     #[cfg(test)]
     pub(crate) fn header(&self, name: &str) -> Option<&str> {
-        let found = self.headers.iter().find(|(known, _)| *known == name);
+        let found = self
+            .headers
+            .iter()
+            .find(|(header_name, _)| *header_name == name);
         found.map(|(_, value)| value.as_str())
     }
 
@@ -147,6 +151,7 @@ impl FakeResponse {
     }
 }
 
+/// The error that makes hyper close a connection without a response.
 #[derive(Debug)]
 struct Dropped;
 
@@ -222,7 +227,8 @@ mod tests {
 
     use super::*;
 
-    /// Hands out a channel for each call, and ends the call when it gets the outcome there.
+    /// A fake whose calls wait for the test. For each call, it sends the test a channel, and the
+    /// call ends with the outcome that the test sends through that channel.
     struct Stepped(mpsc::UnboundedSender<oneshot::Sender<CallEnd>>);
 
     impl Fake for Stepped {

@@ -1,4 +1,5 @@
-//! The bodies of DigitalOcean's responses.
+//! Builds the responses of the fake DigitalOcean: errors, droplets (its machines) and pages of
+//! lists.
 
 use serde_json::{Map, Value, json};
 
@@ -94,11 +95,12 @@ pub(super) fn droplet(droplet: &Droplet, status: &str, tags: &[String]) -> Value
     })
 }
 
-/// Returns the page of a list that the call asks for. `longest` limits its size.
-pub(super) fn page(call: &Call<'_>, longest: u32, key: &str, items: Vec<Value>) -> Value {
+/// Returns the page of a list that the call asks for, with at most `max_size` items under the field
+/// `key`.
+pub(super) fn page(call: &Call<'_>, max_size: u32, key: &str, items: Vec<Value>) -> Value {
     let wanted = parameter(call, "per_page").parse().unwrap_or(PER_PAGE);
     let size = wanted
-        .min(usize::try_from(longest).unwrap_or(wanted))
+        .min(usize::try_from(max_size).unwrap_or(wanted))
         .max(1);
     let number: usize = parameter(call, "page").parse().unwrap_or(1);
     let total = items.len();

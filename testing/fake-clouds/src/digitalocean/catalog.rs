@@ -1,5 +1,7 @@
-//! The sizes, images and SSH keys that the fake offers, and the rules for a create that no schema expresses. The
-//! API's OpenAPI description has no messages for these rules, so they follow public error reports.
+//! The sizes (machine types), images and SSH keys that the fake DigitalOcean offers, and the rules
+//! for a create that no schema expresses. The API's OpenAPI description has no messages for these
+//! rules, so the messages follow public error reports. A *slug* is the short name of a size or an
+//! image.
 
 use serde_json::{Value, json};
 
@@ -60,7 +62,9 @@ pub(super) fn ssh_key(identifier: &str) -> Option<Value> {
     (identifier == fingerprint || identifier.parse() == Ok(id)).then_some(key)
 }
 
-/// Returns the ID or name in a request as it is written in a path. An ID has to be a JSON number.
+/// Converts the ID or the name in a request's body into the text by which [`image`] and [`ssh_key`]
+/// look it up. An ID that is sent as a string keeps its quotes and is not found, because the real
+/// API takes IDs only as numbers.
 pub(super) fn identifier(value: &Value) -> String {
     let name = value.as_str().filter(|name| name.parse::<u64>().is_err());
     name.map_or_else(|| value.to_string(), str::to_owned)
@@ -74,6 +78,7 @@ pub(super) fn check_tag(name: &str) -> Result<(), ApiError> {
     Err(ApiError::unprocessable(format!("invalid tag {name:?}")))
 }
 
+/// Checks that the region, size, image, SSH keys, user data and tags of a create are acceptable.
 pub(super) fn check_create(body: &Value, setup: &ActiveScript) -> Result<(), ApiError> {
     let refuse = |message: &str| Err(ApiError::unprocessable(message));
     let region = text(body, "region");

@@ -1,5 +1,5 @@
-//! The rate limits of a token. Each request counts for one minute towards the first limit, and for one hour towards
-//! the second.
+//! The two rate limits that the fake DigitalOcean applies: `PER_MINUTE` requests within any minute,
+//! and `PER_HOUR` within any hour.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -36,7 +36,8 @@ impl Limit {
     pub(super) fn take(&mut self, now: Now) -> Usage {
         let age = |request: &Now| now.elapsed.saturating_sub(request.elapsed);
         self.requests.retain(|request| age(request) < HOUR);
-        // The next request has to wait until this one is a minute old.
+        // If the last `PER_MINUTE` requests all came within a minute, this request has to wait
+        // until the oldest of them is a minute old.
         let blocking = self.requests.iter().rev().nth(PER_MINUTE - 1);
         let wait = blocking
             .map(|request| MINUTE.saturating_sub(age(request)))
@@ -86,6 +87,7 @@ mod tests {
     #[test]
     fn both_limits_leave_no_requests_and_only_that_of_the_minute_names_a_pause() {
         let mut limit = Limit::default();
+        // 250 requests in each of 20 minutes use up the 5,000 of the hour.
         for minute in 0..20 {
             for _ in 0..250 {
                 assert!(!limit.take(at(minute * 60)).is_refused);
@@ -97,6 +99,8 @@ mod tests {
         let refused = limit.take(at(3_599));
         assert!(refused.is_refused);
         assert_eq!((refused.reset, refused.retry_after), (at(3_600).wall, None));
+        // After an hour, the 250 requests of the first minute no longer count, and this one takes
+        // one of them.
         assert_eq!(limit.take(at(3_600)).remaining, 249);
     }
 }

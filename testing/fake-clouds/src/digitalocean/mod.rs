@@ -10,6 +10,10 @@
 //! | `GET /fake/tags` | the names of the tags that exist |
 //! | `GET /fake/calls` | number of calls of each operation, and of `rate_limited` ones |
 //! | `GET /fake/violations` | requests and responses that violate the description |
+//!
+//! A *violation* is a request or a response that does not match the extract of the public API
+//! description in `data/`. A *droplet* is a machine, and an *action* is the background task that
+//! creates it.
 
 mod answers;
 mod catalog;
@@ -76,9 +80,10 @@ impl DigitalOcean {
             Err(RouteError::NoSuchMethod) => Err(ApiError::not_found()),
             Err(RouteError::Wrong(what)) => Err(ApiError::new(400, "bad_request", what)),
         };
-        // A client that tries its scopes sends these invalid requests on purpose.
-        let is_probe = request.text == "{}" || request.path == "/v2/droplets/0";
-        if !is_probe && let Err(error) = &checked {
+        // The operator finds out what its token may do by sending these invalid requests on
+        // purpose, so they are not recorded as violations.
+        let is_scope_check = request.text == "{}" || request.path == "/v2/droplets/0";
+        if !is_scope_check && let Err(error) = &checked {
             let text = format!("request {verb} {}: {}", request.path, error.message);
             self.journal.record_violation(text);
         }
@@ -95,7 +100,7 @@ impl DigitalOcean {
             _ => return None,
         };
         let mut state = self.state.lock();
-        let droplet = state.droplet(number(call, "droplet_id"));
+        let droplet = state.droplet(numeric_parameter(call, "droplet_id"));
         let region = text(droplet.map_or(body, |found| &found.request), "region").to_owned();
         state.setup.take_fault(op, &region)
     }
@@ -111,7 +116,10 @@ impl DigitalOcean {
         self.state.lock().update(now);
         match call.method.id.as_str() {
             "droplets_create" => self.create(body, fails, now).await,
-            "droplets_destroy" => self.delete(number(call, "droplet_id"), now).await,
+            "droplets_destroy" => {
+                self.delete(numeric_parameter(call, "droplet_id"), now)
+                    .await
+            },
             "tags_create" => {
                 let name = text(body, "name");
                 catalog::check_tag(name)?;
@@ -165,7 +173,7 @@ impl DigitalOcean {
         let page = |key, items| answers::page(call, state.setup.settings.page_size, key, items);
         let found = match call.method.id.as_str() {
             "droplets_get" => {
-                let id = number(call, "droplet_id");
+                let id = numeric_parameter(call, "droplet_id");
                 let found = state.visible(now).find(|droplet| droplet.id == id);
                 found.map(|droplet| json!({"droplet": show(droplet)}))
             },
@@ -182,14 +190,14 @@ impl DigitalOcean {
                 Some(page("droplets", found.map(show).collect()))
             },
             "actions_get" => {
-                let found = state.action(number(call, "action_id"), now);
+                let found = state.action(numeric_parameter(call, "action_id"), now);
                 found.map(|action| json!({"action": action}))
             },
             "tags_list" => {
                 let tags = state.tags.iter().map(|tag| {
                     let count = state
                         .visible(now)
-                        .filter(|it| state.has_tag(it, tag, now))
+                        .filter(|droplet| state.has_tag(droplet, tag, now))
                         .count();
                     let resources = json!({"count": count, "droplets": {"count": count}});
                     json!({"name": tag, "resources": resources})
@@ -288,7 +296,7 @@ fn parameter<'a>(call: &'a Call<'_>, name: &str) -> &'a str {
 }
 
 /// Returns a numeric parameter of the call, or 0 if it has none.
-fn number(call: &Call<'_>, name: &str) -> u64 {
+fn numeric_parameter(call: &Call<'_>, name: &str) -> u64 {
     parameter(call, name).parse().unwrap_or_default()
 }
 

@@ -31,11 +31,13 @@ pub(super) struct Droplet {
     pub(super) created: Now,
     pub(super) address: String,
     tags: Vec<String>,
-    /// Its action fails, and then the droplet disappears.
+    /// Whether a test has asked that its creation fails. The droplet then disappears instead of
+    /// starting.
     fails: bool,
     is_off: bool,
     /// When its deletion was requested.
     deleted: Option<Timestamp>,
+    /// The moment on the monotonic clock from which it no longer exists.
     disappears_at: Option<Duration>,
     is_gone: bool,
 }
@@ -49,7 +51,8 @@ impl Droplet {
         text(&self.request, "region")
     }
 
-    /// The ID of the action that creates it.
+    /// The ID of the *action*, the background task that creates the droplet. The offset only keeps
+    /// it apart from the IDs of droplets.
     pub(super) fn action(&self) -> u64 {
         self.id + 2_000_000_000
     }
@@ -76,6 +79,7 @@ fn requested_tags(request: &Value) -> impl Iterator<Item = &str> {
 
 #[derive(Debug)]
 pub(super) struct State {
+    /// The settings and the injected faults that the test has asked for.
     pub(super) setup: ActiveScript,
     pub(super) team: Team,
     /// A tag exists until it is deleted, even if no droplet has it.
@@ -122,7 +126,7 @@ impl State {
         let lag = self.setup.settings.reads_lag();
         self.droplets
             .values()
-            .filter(move |it| !it.is_gone && it.created.elapsed + lag <= now.elapsed)
+            .filter(move |droplet| !droplet.is_gone && droplet.created.elapsed + lag <= now.elapsed)
     }
 
     /// Returns the status that the API shows. No status shows that a droplet is being deleted.
@@ -151,7 +155,10 @@ impl State {
 
     /// Returns the action that creates a droplet, as the API shows it. One that has failed gives no reason.
     pub(super) fn action(&self, id: u64, now: Now) -> Option<Value> {
-        let droplet = self.droplets.values().find(|it| it.action() == id)?;
+        let droplet = self
+            .droplets
+            .values()
+            .find(|droplet| droplet.action() == id)?;
         let status = match (self.status(droplet, now), droplet.is_gone) {
             ("new", false) => "in-progress",
             ("new", true) => "errored",
@@ -170,7 +177,11 @@ impl State {
         fails: bool,
         now: Now,
     ) -> Result<Droplet, ApiError> {
-        let existing = self.droplets.values().filter(|it| !it.is_gone).count();
+        let existing = self
+            .droplets
+            .values()
+            .filter(|droplet| !droplet.is_gone)
+            .count();
         if self
             .team
             .droplet_limit
@@ -180,9 +191,11 @@ impl State {
             return Err(ApiError::unprocessable(message));
         }
         let number = self.droplets.len();
+        // Each network of 256 addresses gives out those that end in 1 to 250.
         let fresh = || format!("127.9.{}.{}", number / 250, number % 250 + 1);
         let last_id = self.droplets.keys().next_back();
         let droplet = Droplet {
+            // Like real IDs, these are large and not consecutive.
             id: last_id.map_or(500_000_000, |id| id + 79),
             created: now,
             address: self.setup.settings.addresses.pop().unwrap_or_else(fresh),
@@ -207,7 +220,11 @@ impl State {
                 "Droplet already has a pending event.",
             ));
         }
-        let Some(droplet) = self.droplets.get_mut(&id).filter(|it| it.deleted.is_none()) else {
+        let Some(droplet) = self
+            .droplets
+            .get_mut(&id)
+            .filter(|droplet| droplet.deleted.is_none())
+        else {
             return Ok(None);
         };
         droplet.deleted = Some(now.wall);
@@ -251,7 +268,7 @@ impl State {
         };
         self.droplets
             .values()
-            .filter(|it| !it.fails)
+            .filter(|droplet| !droplet.fails)
             .map(show)
             .collect()
     }

@@ -1,4 +1,5 @@
-//! What the owner of a DigitalOcean team sets up: tokens with their scopes, and firewalls.
+//! The account of the fake DigitalOcean, which is called a *team*: its tokens with their *scopes*
+//! (permissions), its firewalls and its limits. A test replaces it with `PUT /fake/team`.
 
 use std::collections::BTreeMap;
 
@@ -60,7 +61,7 @@ impl Team {
         let granted = tokens.get(token).ok_or_else(unknown)?;
         if required_scopes(request)
             .iter()
-            .all(|it| granted.contains(it))
+            .all(|scope| granted.contains(scope))
         {
             return Ok(());
         }
@@ -69,8 +70,10 @@ impl Team {
     }
 }
 
-/// The scope of the operation, and those that the description requires for single parameters and fields.
+/// The scopes that a request needs: the one of its operation, such as `droplet:create`, and those
+/// that the API requires for certain parameters and fields.
 fn required_scopes(request: &Request) -> Vec<String> {
+    // A path has the form `/v2/RESOURCE/…`. Most scopes name the resource in the singular.
     let resource = match request.path.split('/').nth(2).unwrap_or_default() {
         "account" => "ssh_key",
         plural @ ("actions" | "sizes") => plural,

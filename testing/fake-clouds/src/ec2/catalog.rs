@@ -25,9 +25,9 @@ pub fn subnet(zone: &str) -> String {
 
 pub(super) fn subnets(region: &str) -> Vec<Value> {
     let zones = ['a', 'b', 'c'].map(|letter| format!("{region}{letter}"));
-    let each =
+    let to_json =
         |zone: &String| json!({"subnetId": subnet(zone), "availabilityZone": zone, "vpcId": VPC});
-    zones.iter().map(each).collect()
+    zones.iter().map(to_json).collect()
 }
 
 pub(super) fn groups() -> Vec<Value> {
@@ -53,7 +53,7 @@ pub(super) fn groups() -> Vec<Value> {
 }
 
 pub(super) fn instance_types() -> Vec<Value> {
-    let each = |(name, architecture): (&str, &str)| {
+    let to_json = |(name, architecture): (&str, &str)| {
         json!({
             "instanceType": name, "burstablePerformanceSupported": name.starts_with('t'),
             "processorInfo": {"supportedArchitectures": [architecture]},
@@ -65,13 +65,13 @@ pub(super) fn instance_types() -> Vec<Value> {
         ("t3.nano", "x86_64"),
         ("c7g.medium", "arm64"),
     ];
-    types.map(each).into()
+    types.map(to_json).into()
 }
 
 /// Returns all images. The two newest are traps for a client: one has backports, and a stranger has published
 /// the other.
 pub(super) fn images() -> Vec<Value> {
-    let each = |(number, owner, name, month): (u8, &str, &str, u8)| {
+    let to_json = |(number, owner, name, month): (u8, &str, &str, u8)| {
         json!({
             "imageId": format!("ami-0000000000000000{number}"), "imageOwnerId": owner,
             "name": format!("debian-12-{name}-20260{month}01-1"), "imageState": "available",
@@ -84,6 +84,8 @@ pub(super) fn images() -> Vec<Value> {
         })
     };
     let debian = "136693071363";
+    // Each row has the last digit of the ID, the owner, the variable part of the name, and the
+    // month of publication.
     let images = [
         (1, debian, "arm64", 1),
         (2, debian, "arm64", 3),
@@ -92,10 +94,11 @@ pub(super) fn images() -> Vec<Value> {
         (5, debian, "backports-arm64", 5),
         (6, "444455556666", "arm64", 6),
     ];
-    images.map(each).into()
+    images.map(to_json).into()
 }
 
-/// Returns the things with these values in `field`, or all if there are none. An unknown value is the error `code`.
+/// Selects the items whose `field` has one of the `wanted` values, or all items if `wanted` is
+/// empty. A value that no item has gives an error with this `code`.
 pub(super) fn select(
     all: Vec<Value>,
     field: &str,
@@ -117,6 +120,7 @@ pub(super) fn filter(mut all: Vec<Value>, request: &Value) -> Result<Vec<Value>,
     for filter in items(&request["Filter"]) {
         let name = text(&filter["Name"]);
         let unknown = || ApiError::invalid(format!("The filter '{name}' is invalid"));
+        // An unknown filter is refused even if there is nothing to filter.
         properties(&Value::Null, name).ok_or_else(unknown)?;
         let patterns: Vec<_> = items(&filter["Value"])
             .iter()
@@ -146,13 +150,15 @@ fn properties<'a>(thing: &'a Value, filter: &str) -> Option<Vec<&'a str>> {
 
 /// Whether a value matches the pattern of a filter, in which `*` matches any characters, and `?` one or none.
 fn matches(pattern: &[u8], value: &[u8]) -> bool {
-    let shorter = value.get(1..);
+    let value_tail = value.get(1..);
     match pattern {
         [] => value.is_empty(),
-        [b'*', rest @ ..] => matches(rest, value) || shorter.is_some_and(|v| matches(pattern, v)),
-        [b'?', rest @ ..] => matches(rest, value) || shorter.is_some_and(|v| matches(rest, v)),
+        [b'*', rest @ ..] => {
+            matches(rest, value) || value_tail.is_some_and(|v| matches(pattern, v))
+        },
+        [b'?', rest @ ..] => matches(rest, value) || value_tail.is_some_and(|v| matches(rest, v)),
         [first, rest @ ..] => {
-            value.first() == Some(first) && shorter.is_some_and(|v| matches(rest, v))
+            value.first() == Some(first) && value_tail.is_some_and(|v| matches(rest, v))
         },
     }
 }
@@ -164,7 +170,7 @@ pub(super) fn check_launch(region: &str, request: &Value) -> Result<String, ApiE
         Ok::<_, ApiError>(found.into_iter().next().unwrap_or_default())
     };
     let interface = &request["NetworkInterface"][0];
-    let kind = find_one(
+    let instance_type = find_one(
         instance_types(),
         "instanceType",
         &request["InstanceType"],
@@ -200,7 +206,7 @@ pub(super) fn check_launch(region: &str, request: &Value) -> Result<String, ApiE
             "this fake launches one instance at a time",
         ),
         (
-            kind["processorInfo"]["supportedArchitectures"][0] != image["architecture"],
+            instance_type["processorInfo"]["supportedArchitectures"][0] != image["architecture"],
             "the image has another architecture",
         ),
         (
@@ -220,7 +226,7 @@ pub(super) fn check_launch(region: &str, request: &Value) -> Result<String, ApiE
             "the client token is too long",
         ),
         (
-            has_credits && kind["burstablePerformanceSupported"] == false,
+            has_credits && instance_type["burstablePerformanceSupported"] == false,
             "the instance type has no credits",
         ),
         (

@@ -1,5 +1,10 @@
-//! A fake EC2 for all regions, with the actions that the provider `ec2` uses. It also stands in for STS and the Pod Identity
-//! agent. It checks who has signed a request, but not the signature; the tests with moto do that.
+//! A fake EC2 for all regions, with the actions that the provider `ec2` uses. It also stands in for
+//! the two services that exchange a pod's token for temporary credentials: STS, and the Pod
+//! Identity agent of EKS.
+//!
+//! It checks requests and responses against the *model*, AWS's description of the API. It checks
+//! who has signed a request, but not the signature. The tests with moto, another imitation of AWS,
+//! do that.
 //!
 //! | request | effect |
 //! |---|---|
@@ -176,6 +181,8 @@ impl Ec2 {
         is_valid.then(|| region.into())
     }
 
+    /// Authenticates a request, checks it against the model and the denied actions, and returns its
+    /// call.
     fn parse(&self, request: &Request) -> Result<Call, ApiError> {
         let refused = || ApiError::new(401, "AuthFailure", "The access credentials are not valid");
         let region = self.authenticate(request).ok_or_else(refused)?;
@@ -201,6 +208,8 @@ impl Ec2 {
         })
     }
 
+    /// Does what the call asks for. With a `failure`, a launch is accepted, but its instance never
+    /// runs.
     async fn carry_out(
         &self,
         call: &Call,
@@ -338,10 +347,10 @@ impl Ec2 {
         let state = self.state.lock();
         let visible = state.visible(&call.region, self.now());
         let mut found = filter(select(visible, "instanceId", ids, NO_INSTANCE)?, request)?;
-        // A token is the ID of the last instance on the page before.
+        // `NextToken` is the ID of the last instance on the previous page.
         found.retain(|each| text(&each["instanceId"]) > text(&request["NextToken"]));
-        let longest = usize::try_from(state.setup.settings.page_size).unwrap_or(usize::MAX);
-        let size = size.map_or(usize::MAX, |size| size.min(longest));
+        let max_size = usize::try_from(state.setup.settings.page_size).unwrap_or(usize::MAX);
+        let size = size.map_or(usize::MAX, |size| size.min(max_size));
         let has_more = found.len() > size;
         found.truncate(size);
         let next = found

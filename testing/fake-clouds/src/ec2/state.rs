@@ -55,6 +55,8 @@ impl Instance {
         name == "terminated"
     }
 
+    /// Whether reads show the instance yet. Like EC2, the fake shows a new instance only after a
+    /// delay.
     pub(super) fn is_visible(&self, settings: &Settings, now: Now) -> bool {
         self.launched.elapsed + settings.reads_lag() <= now.elapsed
     }
@@ -107,6 +109,7 @@ impl Instance {
 
 #[derive(Debug)]
 pub(super) struct State {
+    /// The settings and the injected faults that the test has asked for.
     pub(super) setup: ActiveScript,
     /// The oldest comes first. Terminated instances stay until a test removes them.
     pub(super) instances: Vec<Instance>,
@@ -176,12 +179,14 @@ impl State {
                 "The client token has been used before.",
             ));
         }
+        // The addresses of terminated instances can be used again.
         for instance in &mut self.instances {
             if instance.is_terminated(settings, now) {
                 settings.addresses.extend(instance.address.take());
             }
         }
         let number = self.instances.len();
+        // Each network of 256 addresses gives out those that end in 1 to 250.
         let fresh = || format!("127.8.{}.{}", number / 250, number % 250 + 1);
         let is_public = request["NetworkInterface"][0]["AssociatePublicIpAddress"] == "true";
         let address = if is_public {
@@ -206,7 +211,10 @@ impl State {
 
     /// Issues temporary credentials for a pod's token, and returns their number and their end.
     pub(super) fn open_session(&mut self, token: &str, now: Now) -> Option<(usize, Timestamp)> {
-        let (_, seconds) = self.trusted.as_ref().filter(|(known, _)| known == token)?;
+        let (_, seconds) = self
+            .trusted
+            .as_ref()
+            .filter(|(trusted_token, _)| trusted_token == token)?;
         let expires = now.wall + Duration::from_secs(*seconds);
         self.sessions.push(expires);
         Some((self.sessions.len() - 1, expires))

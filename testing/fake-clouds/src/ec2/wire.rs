@@ -1,5 +1,6 @@
-//! EC2's wire format: forms with numbered lists, and XML. Both are checked against an extract of AWS's service model, which
-//! `hack/generate/extract-ec2-model.py` generates.
+//! Reads and writes EC2's wire format for the fake: a request is a form with numbered lists, and a
+//! response is XML. Both are handled as JSON values here, and are checked against the *model*, an
+//! extract of AWS's description of the API that `hack/generate/extract-ec2-model.py` generates.
 
 use std::fmt::Write as _;
 
@@ -120,6 +121,8 @@ mod tests {
         let model: Value = serde_json::from_str(super::super::MODEL).unwrap();
         let check = |form| check(&model["RunInstances"], &parse_form(form)?, "");
         check("MinCount=1&NetworkInterface.1.SecurityGroupId.1=sg-1").unwrap();
+        // These have a wrong type, a repeated or unknown name, a list that does not count from 1,
+        // or a value that is not allowed.
         for form in [
             "MinCount=one",
             "MinCount=1&MinCount=1",

@@ -1,4 +1,5 @@
-//! Builds the responses of Compute Engine.
+//! Builds the responses of the fake Compute Engine: errors, instances, operations, consoles and
+//! lists.
 
 use jiff::Timestamp;
 use jiff::tz::{Offset, TimeZone};
@@ -105,7 +106,7 @@ pub(super) fn instance(instance: &Instance, status: &str) -> Value {
     } = instance;
     let mut fields = body.as_object().cloned().unwrap_or_default();
     let url = zone_url(project, zone);
-    let more = json!({
+    let added_fields = json!({
         "kind": "compute#instance",
         "id": id.to_string(),
         "creationTimestamp": time(*created),
@@ -126,13 +127,13 @@ pub(super) fn instance(instance: &Instance, status: &str) -> Value {
             "autoDelete": body.pointer("/disks/0/autoDelete").cloned().unwrap_or(json!(false)),
         }],
     });
-    fields.extend(more.as_object().cloned().unwrap_or_default());
+    fields.extend(added_fields.as_object().cloned().unwrap_or_default());
     if let Some(machine_type) = body.get("machineType").and_then(Value::as_str) {
         let path = machine_type.trim_start_matches(&format!("projects/{project}/"));
         let full = format!("{SERVICE}/projects/{project}/{path}");
         fields.insert("machineType".into(), json!(full));
     }
-    let running = matches!(status, "RUNNING" | "STOPPING");
+    let has_addresses = matches!(status, "RUNNING" | "STOPPING");
     let interfaces = fields
         .get_mut("networkInterfaces")
         .and_then(Value::as_array_mut);
@@ -146,13 +147,15 @@ pub(super) fn instance(instance: &Instance, status: &str) -> Value {
             "networkIP".into(),
             json!(format!("10.128.0.{}", id % 250 + 2)),
         );
-        if running {
+        if has_addresses {
             give_addresses(interface, address, *id);
         }
     }
     Value::Object(fields)
 }
 
+/// Adds the external IPv4 and IPv6 addresses to a network interface, as far as its request has
+/// asked for them.
 fn give_addresses(interface: &mut Map<String, Value>, address: &str, id: u64) {
     let set_in_each = |interface: &mut Map<String, Value>, key: &str, field: &str, value: &str| {
         let configs = interface.get_mut(key).and_then(Value::as_array_mut);

@@ -1,5 +1,6 @@
-//! Rules of Compute Engine that are not in the discovery document, but in its reference (resource
-//! "instances", "Naming resources", "Labels", "Spot VMs").
+//! Checks a request to create (*insert*) an instance in the fake Compute Engine. These are the
+//! rules that Google's machine-readable API description lacks. They come from the reference
+//! (resource "instances", "Naming resources", "Labels", "Spot VMs").
 
 use regex::Regex;
 use serde_json::Value;
@@ -42,26 +43,26 @@ pub(super) fn check(zone: &str, body: &Value) -> Result<(), String> {
     let Some(boot) = boot.filter(|disk| disk.get("boot") == Some(&Value::Bool(true))) else {
         return invalid("disks", "", "At least one boot disk is required.");
     };
-    let disk = |at: &str| boot.pointer(at).and_then(Value::as_str).unwrap_or_default();
-    let image = disk("/initializeParams/sourceImage");
+    let boot_disk_text = |at: &str| boot.pointer(at).and_then(Value::as_str).unwrap_or_default();
+    let image = boot_disk_text("/initializeParams/sourceImage");
     let image_url =
         r"(?:https://[^/]+/compute/v1/)?projects/[^/]+/global/images/.+|global/images/.+";
-    if !matches(image_url, image) && disk("/source").is_empty() {
+    if !matches(image_url, image) && boot_disk_text("/source").is_empty() {
         return invalid(
             "disks[0].initializeParams.sourceImage",
             image,
             "The URL is malformed.",
         );
     }
-    let kind = disk("/initializeParams/diskType");
+    let disk_type = boot_disk_text("/initializeParams/diskType");
     let of_zone = format!(
         "(?:projects/[^/]+/)?zones/{}/diskTypes/[^/]+",
         regex::escape(zone)
     );
-    if !kind.is_empty() && !matches(&of_zone, kind) {
+    if !disk_type.is_empty() && !matches(&of_zone, disk_type) {
         return invalid(
             "disks[0].initializeParams.diskType",
-            kind,
+            disk_type,
             "The URL is malformed.",
         );
     }

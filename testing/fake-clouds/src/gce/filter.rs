@@ -1,8 +1,10 @@
-//! The filter of a list: `(field = "value") (field = "value")`. All terms must match. Other
-//! features of the real grammar are errors here.
+//! Parses and applies the filter of a list in the fake Compute Engine. It has the form `(field =
+//! "value") (field = "value")`, and all terms must match. Other features of the real grammar are
+//! errors here.
 
 use serde_json::Value;
 
+/// The field and the wanted value of each term.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Filter(Vec<(String, String)>);
 

@@ -9,6 +9,7 @@ use super::answers::ApiError;
 const DEBIAN: &str = "projects/debian-cloud/global/images/";
 const UBUNTU: &str = "projects/ubuntu-os-cloud/global/images/";
 
+/// The *families* that exist below each path. A family is a name that stands for its newest image.
 const FAMILIES: [(&str, &[&str]); 2] = [
     (DEBIAN, &["debian-12", "debian-12-arm64", "debian-13"]),
     (

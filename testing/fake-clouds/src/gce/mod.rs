@@ -12,6 +12,10 @@
 //! | `GET /fake/created` | all instances, including deleted ones |
 //! | `GET /fake/calls` | number of calls of each method |
 //! | `GET /fake/violations` | requests and responses that violate the discovery document |
+//!
+//! A *violation* is a request or a response that does not match the extract of the public API
+//! description in `data/`. An *insert* is a create, and an *operation* is the record from which a
+//! client reads the progress of an insert or a delete.
 
 mod answers;
 mod checks;
@@ -113,6 +117,7 @@ impl Gce {
         let Some(token) = token else {
             return false;
         };
+        // A token is a JWT, whose header names the signing key in the field `kid`.
         let key = || {
             let (head, _) = token.split_once('.')?;
             let head: Value = serde_json::from_slice(&URL_SAFE_NO_PAD.decode(head).ok()?).ok()?;
@@ -135,7 +140,7 @@ impl Gce {
         match op(call) {
             Op::Create => {
                 let body = body.unwrap_or_default();
-                let failure = failure.or_else(|| self.stockout(call, &body));
+                let failure = failure.or_else(|| self.sold_out_failure(call, &body));
                 self.insert(call, body, failure, now).await
             },
             Op::Delete => self.delete(call, now).await,
@@ -148,7 +153,7 @@ impl Gce {
 
     /// Returns the failure for an insert of a sold-out type. Compute Engine accepts such an insert, and lets
     /// its operation fail.
-    fn stockout(&self, call: &Call<'_>, body: &Value) -> Option<OperationError> {
+    fn sold_out_failure(&self, call: &Call<'_>, body: &Value) -> Option<OperationError> {
         let machine_type = body["machineType"].as_str()?.rsplit('/').next()?;
         let is_sold_out = self
             .state
@@ -333,7 +338,10 @@ impl Gce {
     /// add a scope to those of the login.
     fn token(&self, request: &Request) -> FakeResponse {
         self.journal.record_call("token");
-        let scopes = request.body.as_ref().and_then(|it| it["scope"].as_str());
+        let scopes = request
+            .body
+            .as_ref()
+            .and_then(|body| body["scope"].as_str());
         let adds_scope = scopes
             .unwrap_or_default()
             .split_whitespace()

@@ -22,6 +22,7 @@ pub(super) struct Operation {
     pub(super) target: u64,
     pub(super) target_name: String,
     pub(super) started: Timestamp,
+    /// The moment on the monotonic clock at which it is done.
     pub(super) ends: Duration,
     pub(super) failure: Option<OperationError>,
     pub(super) request_id: Option<String>,
@@ -56,14 +57,16 @@ pub(super) struct Instance {
     pub(super) created: Timestamp,
     pub(super) address: String,
     pub(super) console: String,
+    /// When its insert was accepted.
     accepted: Duration,
     stop: Option<Stop>,
-    /// Its address can be used again.
+    /// Whether its address has been given back for other instances.
     released: bool,
 }
 
 #[derive(Debug)]
 pub(super) struct State {
+    /// The settings and the injected faults that the test has asked for.
     pub(super) setup: ActiveScript,
     /// IDs of the keys that may sign tokens. `None`: all keys.
     pub(super) keys: Option<Vec<String>>,
@@ -137,12 +140,13 @@ impl State {
     }
 
     fn next_id(&mut self) -> u64 {
+        // Like real IDs, these are not consecutive.
         self.last_id += 7919;
         self.last_id
     }
 
-    /// Makes addresses of deleted instances available, and removes instances that no read shows any
-    /// more.
+    /// Catches up with the time: frees the addresses of stopped and deleted instances, records when
+    /// instances were deleted, and removes those that no read shows any more.
     pub(super) fn update(&mut self, now: Now) {
         for instance in self.instances.values_mut() {
             let ended = instance.stop.filter(|stop| stop.at <= now.elapsed);
@@ -235,7 +239,8 @@ impl State {
         })
     }
 
-    /// Creates an instance, and returns the operation of that. With a failure, it creates only the operation.
+    /// Creates an instance, and returns the operation that reports its progress. With a `failure`,
+    /// there is only the operation and no instance.
     pub(super) fn insert(
         &mut self,
         (project, zone, name): (&str, &str, &str),
@@ -246,6 +251,7 @@ impl State {
     ) -> Operation {
         let id = self.next_id();
         if failure.is_none() {
+            // Each network of 256 addresses gives out those that end in 1 to 250.
             let fresh = format!(
                 "127.8.{}.{}",
                 self.created_instances.len() / 250,
@@ -299,7 +305,9 @@ impl State {
             ..
         } = instance.clone();
         let target = (project.as_str(), zone.as_str(), name.as_str(), id);
-        Some(self.start(target, "delete", stop.at, None, None, now))
+        let failure = None;
+        let request_id = None;
+        Some(self.start(target, "delete", stop.at, failure, request_id, now))
     }
 
     /// Stops or deletes a spot instance, depending on its termination action. Returns false for any other instance.

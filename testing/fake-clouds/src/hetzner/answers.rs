@@ -1,4 +1,6 @@
-//! Builds the responses of Hetzner Cloud.
+//! Builds the responses of the fake Hetzner Cloud: errors, servers, server types, pages of lists,
+//! and *actions*, the background tasks that create, start and delete servers. Fields that the
+//! operator does not read have fixed values.
 
 use jiff::Timestamp;
 use serde_json::{Value, json};
@@ -81,9 +83,9 @@ fn time(at: Timestamp) -> String {
     at.strftime("%Y-%m-%dT%H:%M:%SZ").to_string()
 }
 
-/// Derives an ID from a name, so that it is always the same.
-fn number(known: &[&str], name: &str) -> u64 {
-    let index = known.iter().position(|each| *each == name);
+/// The ID of a location or a server type, which is its position among `names`, counted from 1.
+fn id_of(names: &[&str], name: &str) -> u64 {
+    let index = names.iter().position(|each| *each == name);
     index
         .and_then(|index| u64::try_from(index).ok())
         .map_or(ID_OF_UNKNOWN_NAME, |index| index + 1)
@@ -91,7 +93,7 @@ fn number(known: &[&str], name: &str) -> u64 {
 
 fn location(name: &str) -> Value {
     json!({
-        "id": number(&LOCATIONS, name),
+        "id": id_of(&LOCATIONS, name),
         "name": name,
         "description": format!("Location {name}"),
         "country": "DE",
@@ -117,7 +119,7 @@ fn price_per_hour(server_type: &str) -> &'static str {
 pub(super) fn server_type(name: &str, is_available: impl Fn(&str) -> bool) -> Value {
     let locations = LOCATIONS.map(|location| {
         json!({
-            "id": number(&LOCATIONS, location),
+            "id": id_of(&LOCATIONS, location),
             "name": location,
             "available": is_available(location),
             "recommended": false,
@@ -135,7 +137,7 @@ pub(super) fn server_type(name: &str, is_available: impl Fn(&str) -> bool) -> Va
         })
     });
     json!({
-        "id": number(&SERVER_TYPES, name),
+        "id": id_of(&SERVER_TYPES, name),
         "name": name,
         "description": name.to_ascii_uppercase(),
         "category": "Shared vCPU",
@@ -271,6 +273,7 @@ pub(super) struct Page {
 }
 
 impl Page {
+    /// Builds the response with this page of `all`, under the field `key`.
     pub(super) fn of(self, key: &str, all: Vec<Value>) -> Value {
         let Self { number, size } = self;
         let total = all.len();

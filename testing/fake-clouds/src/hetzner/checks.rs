@@ -1,5 +1,5 @@
-//! Rules of Hetzner Cloud that are only in its documentation (Servers, "Create a Server"; Labels;
-//! Label Selector).
+//! Checks requests to the fake Hetzner Cloud by the rules that its OpenAPI description lacks. They
+//! come from the documentation (Servers, "Create a Server"; Labels; Label Selector).
 
 use regex::Regex;
 use serde_json::Value;
@@ -20,15 +20,15 @@ pub(super) fn check(body: &Value) -> Result<(), (&'static str, String)> {
     if name.len() > 253 || !matches(&format!(r"{label}(?:\.{label})*"), &name) {
         return Err(("name", format!("{name:?} is no hostname as per RFC 1123")));
     }
-    let is_known = |known: &[&str], text: &str| known.contains(&text) || is_id(text);
-    let known: [(&'static str, &[&str]); 3] = [
+    let is_known = |names: &[&str], text: &str| names.contains(&text) || is_id(text);
+    let names_by_field: [(&'static str, &[&str]); 3] = [
         ("server_type", &SERVER_TYPES),
         ("image", &IMAGES),
         ("location", &LOCATIONS),
     ];
-    for (field, known) in known {
+    for (field, names) in names_by_field {
         let text = text(body, field);
-        if body.get(field).is_some() && !is_known(known, &text) {
+        if body.get(field).is_some() && !is_known(names, &text) {
             return Err((field, format!("{field} {text:?} not found")));
         }
     }
@@ -53,10 +53,10 @@ pub(super) fn check(body: &Value) -> Result<(), (&'static str, String)> {
         flag.unwrap_or(true)
     };
     let networks = body.get("networks").and_then(Value::as_array);
-    let is_private = networks.is_some_and(|networks| !networks.is_empty());
+    let has_network = networks.is_some_and(|networks| !networks.is_empty());
     if !is_enabled("/public_net/enable_ipv4")
         && !is_enabled("/public_net/enable_ipv6")
-        && !is_private
+        && !has_network
     {
         let what = "a server needs a public address or a network";
         return Err(("public_net", what.into()));

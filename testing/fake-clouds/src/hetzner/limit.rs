@@ -1,4 +1,5 @@
-//! The rate limit of a project, in requests per hour. They become available again one by one.
+//! The rate limit of the fake Hetzner Cloud, in requests per hour. It is a token bucket: used
+//! requests become available again one by one, evenly over the hour.
 
 use std::time::Duration;
 
@@ -39,15 +40,15 @@ impl Limit {
 }
 
 fn status(limit: u32, full_at: Duration, time_per_request: Duration, now: Now) -> LimitStatus {
-    let used = full_at.saturating_sub(now.elapsed);
-    let requests = used
+    let until_full = full_at.saturating_sub(now.elapsed);
+    let requests = until_full
         .as_millis()
         .div_ceil(time_per_request.as_millis().max(1));
     let used_requests = u32::try_from(requests).unwrap_or(u32::MAX);
     LimitStatus {
         limit,
         remaining: limit.saturating_sub(used_requests),
-        reset: now.wall + used,
+        reset: now.wall + until_full,
     }
 }
 
@@ -63,8 +64,8 @@ mod tests {
         }
     }
 
-    /// "When your limit is 3600 requests per hour, the number of remaining requests will increase
-    /// by 1 every second."
+    /// Hetzner's documentation says: "When your limit is 3600 requests per hour, the number of
+    /// remaining requests will increase by 1 every second."
     #[test]
     fn requests_come_back_one_by_one() {
         let mut limit = Limit::default();
@@ -78,6 +79,7 @@ mod tests {
         assert_eq!((empty.remaining, empty.reset), (0, at(3600).wall));
         assert_eq!(limit.take(3600, at(1)).unwrap().remaining, 0);
         limit.take(3600, at(1)).unwrap_err();
+        // Ten requests have come back in ten seconds, and this call takes one of them.
         assert_eq!(limit.take(3600, at(11)).unwrap().remaining, 9);
     }
 }

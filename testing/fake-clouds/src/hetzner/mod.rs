@@ -11,6 +11,10 @@
 //! | `GET /fake/created` | all servers with their requests, including deleted ones |
 //! | `GET /fake/calls` | number of calls of each method |
 //! | `GET /fake/violations` | requests and responses that violate the description |
+//!
+//! A *violation* is a request or a response that does not match the extract of the public API
+//! description in `data/`. An *action* is a background task that creates, starts or deletes a
+//! server.
 
 mod answers;
 mod checks;
@@ -69,7 +73,7 @@ impl Hetzner {
     }
 
     /// Counts the request. Returns an error if the limit is exceeded.
-    fn limit(&self) -> Result<LimitStatus, LimitStatus> {
+    fn count_request(&self) -> Result<LimitStatus, LimitStatus> {
         let now = self.now();
         let mut state = self.state.lock();
         let requests = state.setup.settings.requests_per_hour;
@@ -112,7 +116,7 @@ impl Hetzner {
         let access = match (token(&request.headers), &self.state.lock().tokens) {
             (None, _) => None,
             (Some(_), None) => Some(Access::ReadWrite),
-            (Some(token), Some(known)) => known.get(token).copied(),
+            (Some(token), Some(accepted_tokens)) => accepted_tokens.get(token).copied(),
         };
         match access {
             None => {
@@ -232,9 +236,9 @@ impl Hetzner {
         let name = parameter(call, "name");
         let servers = state.visible(now).into_iter().filter_map(|server| {
             let shown = answers::server(server, state.status(server, now));
-            let holds = |(key, value): &(String, String)| shown["labels"][key] == **value;
+            let has_label = |(key, value): &(String, String)| shown["labels"][key] == **value;
             let is_named = name.is_none_or(|name| name == server.name);
-            (is_named && selector.iter().all(holds)).then_some(shown)
+            (is_named && selector.iter().all(has_label)).then_some(shown)
         });
         let page = page(call, state.setup.settings.page_size)?;
         Ok(page.of("servers", servers.collect()))
@@ -365,7 +369,7 @@ impl Fake for Hetzner {
         if request.path.starts_with("/fake/") {
             return CallEnd::Respond(self.handle_test_request(&request));
         }
-        let limit = self.limit();
+        let limit = self.count_request();
         let call = match limit {
             Ok(_) => self.check(&request),
             Err(_) => Err(ApiError::new(
@@ -426,17 +430,17 @@ fn id(call: &Call<'_>) -> u64 {
     id.unwrap_or_default()
 }
 
-/// Returns the page that the call asks for. `longest` limits its size.
-fn page(call: &Call<'_>, longest: u32) -> Result<Page, ApiError> {
+/// Returns the page that the call asks for, with at most `max_size` items.
+fn page(call: &Call<'_>, max_size: u32) -> Result<Page, ApiError> {
     let number = |name: &str| parameter(call, name).and_then(|text| text.parse::<usize>().ok());
     let size = number("per_page").unwrap_or(PER_PAGE);
     if size > MAX_PER_PAGE {
         return Err(ApiError::invalid("per_page", "must not be more than 50"));
     }
-    let longest = usize::try_from(longest).unwrap_or(MAX_PER_PAGE);
+    let max_size = usize::try_from(max_size).unwrap_or(MAX_PER_PAGE);
     Ok(Page {
         number: number("page").unwrap_or(1),
-        size: size.min(longest),
+        size: size.min(max_size),
     })
 }
 

@@ -26,6 +26,7 @@ pub(super) struct Action {
     pub(super) command: &'static str,
     pub(super) server: u64,
     pub(super) started: Timestamp,
+    /// The moment on the monotonic clock at which it is done.
     pub(super) ends: Duration,
     pub(super) failure: Option<OperationError>,
 }
@@ -40,6 +41,7 @@ pub(super) struct Server {
     pub(super) created: Timestamp,
     /// `None` if the request disabled IPv4.
     pub(super) ipv4: Option<String>,
+    /// The moment on the monotonic clock at which its create was accepted.
     accepted: Duration,
     /// The time from which it is no longer found.
     deleted: Option<Duration>,
@@ -60,6 +62,7 @@ pub(super) struct CreatedServer {
 
 #[derive(Debug)]
 pub(super) struct State {
+    /// The settings and the injected faults that the test has asked for.
     pub(super) setup: ActiveScript,
     pub(super) limit: Limit,
     /// The accepted tokens. `None`: all.
@@ -89,6 +92,7 @@ impl State {
     }
 
     fn next_id(&mut self) -> u64 {
+        // Like real IDs, these are not consecutive.
         self.last_id += 79;
         self.last_id
     }
@@ -171,6 +175,7 @@ impl State {
         let flag = |at: &str| body.pointer(at).and_then(Value::as_bool);
         let wants_ipv4 = flag("/public_net/enable_ipv4").unwrap_or(true);
         let number = self.created_servers.len();
+        // Each network of 256 addresses gives out those that end in 1 to 250.
         let fresh = || format!("127.8.{}.{}", number / 250, number % 250 + 1);
         let ipv4 = if wants_ipv4 {
             Some(self.setup.settings.addresses.pop().unwrap_or_else(fresh))

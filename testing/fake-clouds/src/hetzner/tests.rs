@@ -56,6 +56,8 @@ async fn a_server_is_created_started_and_deleted_by_actions() {
     assert_eq!(created["next_actions"][0]["command"], "start_server");
     let path = format!("/v1/servers/{}", created["server"]["id"]);
     let running = format!("{path}/actions");
+    // A boot takes 200 ms by default. Every third of that time, this records the status of the
+    // server and the number of its running actions.
     let mut seen = vec![];
     for _ in 0..4 {
         let (_, server) = get(&fake, &path, &[]).await;
@@ -200,6 +202,7 @@ async fn the_rate_limit_is_in_every_answer_and_is_enforced() {
         let (status, _) = answer.into_parts();
         assert_eq!(status, wanted);
     }
+    // With two requests an hour, one comes back every 30 minutes.
     clock.advance(Duration::from_mins(30));
     assert_eq!(status_of(&fake, list()).await, 200);
 }
