@@ -1,4 +1,5 @@
-//! Errors, which clients get as `metav1.Status`.
+//! The errors with which the server answers requests. Clients get an [`ApiError`] as a Kubernetes `Status` object, and each
+//! [`FieldError`] as one of its causes.
 //!
 //! An error is small whatever you put into it: long texts lose their middle, and causes beyond a limit are only counted.
 
@@ -82,7 +83,7 @@ impl FieldError {
 
     /// The value is not allowed. The message contains it as JSON.
     pub fn invalid(field: impl Into<String>, value: &impl Serialize, detail: &str) -> Self {
-        let message = format!("Invalid value: {}: {detail}", shown(value));
+        let message = format!("Invalid value: {}: {detail}", quoted_json(value));
         Self::new(field, "FieldValueInvalid", &message)
     }
 
@@ -107,7 +108,7 @@ impl FieldError {
         let quoted: Vec<_> = supported.iter().map(|s| format!("{s:?}")).collect();
         let message = format!(
             "Unsupported value: {}: supported values: {}",
-            shown(value),
+            quoted_json(value),
             quoted.join(", ")
         );
         Self::new(field, "FieldValueNotSupported", &message)
@@ -136,7 +137,7 @@ impl FieldError {
 }
 
 /// A value as JSON, in the length in which an error quotes it.
-fn shown(value: &impl Serialize) -> String {
+fn quoted_json(value: &impl Serialize) -> String {
     serde_json::to_string(value).map_or_else(|_| "?".to_owned(), |json| excerpt(&json))
 }
 
@@ -147,7 +148,7 @@ fn shown(value: &impl Serialize) -> String {
 pub struct FieldErrors(Vec<FieldError>);
 
 impl FieldErrors {
-    /// Adds an error, or counts it.
+    /// Adds an error. If the list is full, it only counts the error.
     pub fn push(&mut self, error: FieldError) {
         let is_full = self.0.len() >= MAX_REPORTED;
         match self.0.last_mut() {
@@ -267,6 +268,7 @@ impl ApiError {
         self
     }
 
+    /// Adds `details: {}`, which kube-apiserver sends with some errors.
     pub(crate) fn with_empty_details(mut self) -> Self {
         self.0.details = Some(Details::default());
         self
@@ -505,7 +507,7 @@ impl ApiError {
         self
     }
 
-    /// Keeps only the first cause, and an excerpt of the message.
+    /// Shortens the error to its first cause and an excerpt of its message.
     pub(crate) fn brief(mut self) -> Self {
         self.0.message = excerpt(&self.0.message);
         if let Some(details) = &mut self.0.details {

@@ -10,7 +10,7 @@ pub(crate) struct Shares {
 }
 
 impl Shares {
-    /// Whether `name` may use `more` of `capacity`. Nobody may use more than what is still free. So one user alone
+    /// Whether `name` may use `more` of `capacity`. Nobody's total may exceed what is still free. So one user alone
     /// gets half of the capacity, and some is always left for others.
     pub(crate) fn allows(&self, name: &str, more: usize, capacity: usize) -> bool {
         let free = capacity.saturating_sub(self.total);
@@ -61,10 +61,12 @@ mod tests {
     #[test]
     fn nobody_uses_more_than_is_left_for_others() {
         let mut shares = Shares::default();
+        // Each takes half of what the earlier ones have left.
         assert_eq!(take_all(&mut shares, "a"), 100);
         assert_eq!(take_all(&mut shares, "b"), 50);
         assert_eq!(take_all(&mut shares, "c"), 25);
         shares.remove("a", 100);
+        // Now "b" holds 50, and "c" grows to half of the other 150.
         assert_eq!(take_all(&mut shares, "c"), 75);
         shares.remove("b", 50);
         shares.remove("c", 75);

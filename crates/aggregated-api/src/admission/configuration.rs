@@ -53,6 +53,8 @@ impl Configuration {
         self.policies.is_empty() && self.webhooks.is_empty()
     }
 
+    /// Whether a policy or webhook can match a write, as far as that is known without its object. `namespace` has the
+    /// labels of the write's namespace, if they are known.
     pub(super) fn may_match(&self, target: &Target<'_>, namespace: Option<&Labels>) -> bool {
         let may_match = |matcher: &Matcher| matcher.may_match(target, namespace);
         let policy_may_match = self.policies.iter().any(|(policy, bindings)| {
@@ -66,16 +68,17 @@ impl Configuration {
     }
 }
 
-/// The prepared objects of one kind.
+/// The prepared objects of one kind, or why they are not known.
 type Listed<T> = Result<Vec<Arc<T>>, Unlisted>;
 
+/// The new state of one of the three kinds.
 enum Update {
     Policies(Listed<Policy>),
     Bindings(Listed<Binding>),
     Webhooks(Listed<Webhook>),
 }
 
-/// A configuration after each change. It never ends.
+/// Watches all three kinds, and yields the whole configuration after each change. The stream never ends.
 pub(super) fn watch(client: &Client, group: &str) -> impl Stream<Item = Configuration> + use<> {
     let updates = select_all([
         watch_kind(client, group, Update::Policies, |group, policy| {
@@ -102,6 +105,7 @@ pub(super) fn watch(client: &Client, group: &str) -> impl Stream<Item = Configur
     })
 }
 
+/// Joins the three kinds into a configuration. Fails if one of them is not known.
 fn combine<'a>(
     policies: &'a Listed<Policy>,
     bindings: &'a Listed<Binding>,
@@ -124,7 +128,8 @@ fn combine<'a>(
     })
 }
 
-/// Watches the objects of one kind. `prepare` returns the parts of an object that can match the group.
+/// Watches the objects of one kind. `prepare` returns the policy, the binding or the webhooks of an object, if they can
+/// match the group. `update` is the variant of [`Update`] for this kind.
 fn watch_kind<K, T>(
     client: &Client,
     group: &str,
@@ -166,7 +171,7 @@ type ByName<T> = BTreeMap<String, Listed<T>>;
 struct KindState<K, T> {
     group: Arc<str>,
     prepare: fn(&str, K) -> Vec<T>,
-    /// `None` until the first list is complete. While the watch fails, it stays in force.
+    /// The objects that are in force, also while the watch fails. It is `None` until the first list is complete.
     current: Option<ByName<T>>,
     /// The objects of a list that is still being read. They replace `current` when it is complete.
     listing: ByName<T>,
@@ -179,7 +184,7 @@ where
     K: Resource<DynamicType = ()> + Send + 'static,
     T: Send + Sync + 'static,
 {
-    /// Returns the new state, if it may have changed.
+    /// Handles an event of the watch. Returns all prepared objects of the kind, if they may have changed.
     async fn handle(&mut self, event: watcher::Result<Event<Decoded<K>>>) -> Option<Listed<T>> {
         match event {
             Err(error) => return self.fail(&error),
@@ -237,7 +242,8 @@ where
         }
     }
 
-    /// Handles an error of the watch. Returns a new state only before the first list, because later the last one stays.
+    /// Handles an error of the watch. Returns a new state only before the first list. After that, the objects that
+    /// are already known stay in force.
     fn fail(&mut self, error: &watcher::Error) -> Option<Listed<T>> {
         let why = if let watcher::Error::InitialListFailed(kube::Error::Api(status)) = error {
             // A cluster that does not serve the kind has no such objects.

@@ -147,7 +147,7 @@ impl Diagnoser<'_> {
             let user = sample_user(first);
             let options = Map::new();
             let applies = matches_all(&matchers, &self.request(first, &user, &options), first);
-            // The namespace of the refused request is the first one.
+            // If a request was refused, `select_namespaces` has put its namespace first.
             let still_fails = refused.is_some() && params_by_namespace[0].is_err();
             let refuses = still_fails || (applies && fails_everywhere);
             let why = if is_per_namespace {
@@ -312,8 +312,8 @@ fn impact(refuses: bool) -> Impact {
     }
 }
 
-/// The problem of an expression that fails for the sample. Real objects may have the field that the sample lacks. With
-/// enforcement, real requests show whether they do, so this is reported only without it.
+/// The problem of an expression that fails for the sample, perhaps only because the sample lacks a field that real objects
+/// have. It is reported only in [`Mode::Report`], because in [`Mode::Enforce`] real requests show whether the expression fails.
 fn sample_problem(why: &str) -> Problem {
     (
         Impact::MayRefuse,
@@ -333,7 +333,7 @@ fn matches_all(matchers: &[&Matcher], request: &Request<'_>, namespace: &Namespa
         .all(|matcher| matcher.matches(request, Some(&namespace.labels)).is_some())
 }
 
-/// Whether the conditions can be true for some request of this kind, with one of the parameters.
+/// Whether the match conditions can be true for some object of the request's kind, with one of the parameter objects.
 async fn may_apply(
     request: &Request<'_>,
     conditions: &[Expression],

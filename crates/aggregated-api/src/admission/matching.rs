@@ -1,4 +1,6 @@
 //! Decides which requests an admission policy, its binding or a webhook applies to, by their rules and label selectors.
+//!
+//! A [`Target`] is the operation, resource and namespace of a write. A [`Variant`] has its old and new object in one API version.
 
 use std::collections::BTreeMap;
 
@@ -50,6 +52,7 @@ impl Matcher {
         })
     }
 
+    /// Like [`Self::new`], for a webhook. A webhook without rules matches nothing.
     pub(super) fn of_webhook(group: &str, webhook: &ValidatingWebhook) -> Option<Self> {
         let declared = webhook.rules.clone().filter(|rules| !rules.is_empty())?;
         let rules = declared.into_iter().map(|rule| NamedRuleWithOperations {
@@ -172,6 +175,7 @@ impl Rule {
     }
 }
 
+/// Whether an entry of a rule names `value`, or is the wildcard.
 fn fits(pattern: &str, value: &str) -> bool {
     pattern == "*" || pattern == value
 }

@@ -1,5 +1,6 @@
-//! Rejects new objects in namespaces that do not exist or are being deleted. The namespace controller would not delete
-//! them. This is what the admission plugin `NamespaceLifecycle` does in kube-apiserver.
+//! Rejects new objects in namespaces that do not exist or are being deleted. Such objects would stay for ever,
+//! because the namespace controller would not delete them. This is what the admission plugin `NamespaceLifecycle`
+//! does in kube-apiserver.
 
 use std::{
     collections::HashMap,
@@ -257,6 +258,7 @@ impl NamespaceLifecycle for KubeNamespaces {
 #[derive(Debug, Default)]
 pub struct StaticNamespaces {
     phases: RwLock<HashMap<String, Phase>>,
+    /// Whether namespaces that are not in `phases` exist too.
     all: bool,
 }
 

@@ -39,7 +39,7 @@ pub(super) struct NamespaceObject {
 }
 
 impl NamespaceObject {
-    /// Keeps what kube-apiserver shows to policies.
+    /// Converts a namespace. Its owner references are dropped, because kube-apiserver does not show them to policies.
     fn new(mut namespace: NamespaceJson) -> Arc<Self> {
         namespace.metadata.owner_references = None;
         Arc::new(Self {
@@ -49,6 +49,7 @@ impl NamespaceObject {
         })
     }
 
+    /// The value of the CEL variable `namespaceObject`.
     pub(super) fn value(&self) -> Value {
         from_json(&serde_json::from_str(&self.json).unwrap_or_default())
     }
@@ -72,19 +73,19 @@ impl NamespaceObjects {
         let mut events = watch_decoded(self.api.clone(), &watcher::Config::default(), &[]);
         while let Some(event) = events.next().await {
             match event {
-                // Until they are listed again, requests read their namespace.
+                // A new list begins. A request whose namespace is not listed yet reads it from the API server.
                 Ok(Event::Init) => self.forget(),
                 Ok(Event::InitApply(Ok(namespace)) | Event::Apply(Ok(namespace))) => {
                     let name = namespace.name_any();
                     let object = NamespaceObject::new(namespace);
                     self.known.write().insert(name, object);
                 },
-                // The old labels of an unreadable namespace must not stay in force, so requests read it and fail.
+                // The namespace is deleted or cannot be decoded. In both cases, its old labels must not stay in force.
                 Ok(Event::InitApply(gone) | Event::Apply(gone) | Event::Delete(gone)) => {
                     drop(self.known.write().remove(&name_of(&gone)));
                 },
                 Ok(Event::InitDone) => {},
-                // `KubeNamespaces` has the same watch, and warns.
+                // `KubeNamespaces` has the same watch and logs a warning, so a debug line is enough here.
                 Err(error) => {
                     tracing::debug!(error = %chain(&error), "namespaces cannot be watched");
                 },
@@ -92,6 +93,7 @@ impl NamespaceObjects {
         }
     }
 
+    /// Empties the cache.
     pub(super) fn forget(&self) {
         *self.known.write() = HashMap::new();
     }
@@ -110,7 +112,8 @@ impl NamespaceObjects {
         Ok(readable.map(NamespaceObject::new).collect())
     }
 
-    /// The namespace of this name, which is read if it is not known. It is `None` at cluster scope.
+    /// Returns a namespace from the cache, or else from the API server. Returns `None` for the empty name of a request at
+    /// cluster scope.
     pub(super) async fn get(&self, name: &str) -> Result<Option<Arc<NamespaceObject>>, ApiError> {
         let known = self.known(name);
         if known.is_some() || name.is_empty() {

@@ -44,6 +44,7 @@ struct ListOrStatus {
     message: Option<String>,
 }
 
+/// The `paramKind` of a policy: the kind of its parameter objects.
 pub(super) struct ParamKind {
     kind: GroupVersionKind,
     /// From discovery: the resource, and whether it is namespaced.
@@ -74,6 +75,7 @@ struct Read {
     result: Arc<OnceCell<Found>>,
 }
 
+/// Reads parameters, and shares each read among the requests that arrive within [`MAX_AGE`].
 pub(super) struct Params {
     client: Client,
     clock: Arc<dyn Clock>,
@@ -180,8 +182,8 @@ impl Params {
         Ok(values.collect())
     }
 
-    /// Reads the objects that a binding names. It does not use `Api`, which reads responses of any size, because the
-    /// users of a namespace may be those who write its params.
+    /// Reads the objects that a binding names. The size of the response is limited, which `Api` cannot do, because
+    /// untrusted users of a namespace may write its params.
     async fn objects(
         &self,
         collection: &Request,
@@ -202,7 +204,7 @@ impl Params {
         if code == StatusCode::NOT_FOUND {
             return Ok(Vec::new());
         }
-        // Those users also write managedFields, which may have any bytes and any depth. `RawObject` skips them.
+        // Untrusted users can also write `managedFields`, with any bytes and any depth. `RawObject` skips that field.
         let body = body.to_bytes();
         let body = String::from_utf8_lossy(&body);
         let items = if code.is_success() && name.is_some() {

@@ -20,7 +20,9 @@ use crate::error::ApiError;
 const MAX_MESSAGE_BYTES: usize = 5 << 10;
 const MAX_ANNOTATION_BYTES: usize = 10 << 10;
 
+/// A ValidatingAdmissionPolicy with its compiled expressions.
 pub(super) struct Policy {
+    /// The policy's name, its `failurePolicy` and its recent failures.
     pub(super) check: Check,
     pub(super) matcher: Matcher,
     param_kind: Option<ParamKind>,
@@ -37,6 +39,7 @@ struct Validation {
     reason: Option<String>,
 }
 
+/// A ValidatingAdmissionPolicyBinding, which puts a policy into effect for some requests.
 pub(super) struct Binding {
     name: String,
     /// Its resourceVersion.
@@ -135,7 +138,7 @@ impl Binding {
         })
     }
 
-    /// Whether a failed validation refuses the request. An action that we do not know does.
+    /// Whether a failed validation refuses the request. An unknown action counts as `Deny`.
     pub(super) fn denies(&self) -> bool {
         self.actions
             .iter()
@@ -148,9 +151,10 @@ pub(super) struct Evaluation<'a> {
     pub(super) policy: &'a Policy,
     pub(super) binding: &'a Binding,
     pub(super) request: &'a Request<'a>,
+    /// The objects of the request, in the API version that the policy asks for.
     pub(super) variant: &'a Variant,
     pub(super) namespace: Option<&'a NamespaceObject>,
-    /// `None` for a sample request, which must not appear in the metrics or the log.
+    /// `None` for the made-up request of a diagnosis, which must not appear in the metrics or the log.
     pub(super) reporter: Option<&'a Reporter>,
     /// Gets the first denial. The evaluation continues, because the client gets all warnings.
     pub(super) denial: &'a mut Option<ApiError>,
@@ -188,7 +192,7 @@ impl<'a> Evaluation<'a> {
             Ok(false) => return,
             Err(why) => return self.fail(&why),
         }
-        // Conditions do not see the namespace, so their variables cannot be used again.
+        // Validations need a new scope: the conditions have evaluated their variables without `namespaceObject`.
         let mut scope = Scope::new(self.request, self.variant, &policy.variables);
         scope.params = params;
         scope.namespace = self.namespace.map_or(Value::Null, NamespaceObject::value);

@@ -70,7 +70,8 @@ pub(super) struct AdmissionFailure {
     pub(super) binding_version: String,
 }
 
-/// What has failed. Parameters and connections can be tried again without a request.
+/// What has failed: reading a policy's parameters, connecting to a webhook, or something else. A diagnosis can repeat the
+/// first two without a real request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Cause {
     Params,
@@ -91,6 +92,7 @@ pub(super) struct RefusedRequest {
 }
 
 impl RefusedRequest {
+    /// Whether a write has the same operation, resource and namespace as the refused one.
     fn is_like(&self, target: &Target<'_>) -> bool {
         let has_same_resource =
             self.resource == target.resource && self.subresource == target.subresource;
@@ -100,12 +102,12 @@ impl RefusedRequest {
     }
 }
 
-/// What policies and webhooks have in common.
+/// The name, the `failurePolicy` and the recent failures of one policy or webhook.
 pub(super) struct Check {
     kind: CheckKind,
     pub(super) name: String,
     pub(super) ignores_failures: bool,
-    /// Why it, or a part of it, can never be evaluated.
+    /// Why one of its expressions cannot be compiled.
     pub(super) defect: Option<String>,
     /// Monotonic time and text of the last failure that was logged.
     failure: Mutex<Option<(Duration, String)>>,
@@ -130,6 +132,7 @@ impl Check {
     }
 }
 
+/// Counts the results of checks, and logs and records their failures.
 pub(super) struct Reporter {
     results: IntCounterVec,
     clock: Arc<dyn Clock>,
@@ -176,7 +179,7 @@ impl Reporter {
         }
     }
 
-    /// Records whether a failure of the check has refused a request.
+    /// Records that `failure` has refused a request. Without a failure, it forgets an earlier refusal of a similar request.
     pub(super) fn record(
         &self,
         check: &Check,

@@ -96,8 +96,8 @@ impl Variant {
         })
     }
 
-    /// A copy in which expressions see only the kind and the resource of the request. A condition that is false for it
-    /// is false for all such requests, because the access to anything else is an error.
+    /// A copy in which expressions see only the kind and the resource of the request. Reading any other field is an error,
+    /// so a condition that is false for this copy is false for all requests with that kind and resource.
     pub(super) fn with_kind_only(&self, request: &Request<'_>) -> Self {
         let described = request.describe(self);
         let names = ["kind", "resource", "requestKind", "requestResource"];
@@ -114,6 +114,7 @@ impl Variant {
         }
     }
 
+    /// The group, version and kind of the objects, as an `AdmissionRequest` has them.
     fn kind(&self) -> Value {
         let field = |name: &str| {
             self.object[name]
@@ -127,7 +128,7 @@ impl Variant {
 }
 
 impl Request<'_> {
-    /// The `AdmissionRequest`, without its uid and objects.
+    /// Builds the JSON of an `AdmissionRequest`, without its uid and objects.
     pub(super) fn describe(&self, variant: &Variant) -> Value {
         let Self { target, user, .. } = self;
         let resource = |variant: &Variant| json!({"group": target.group, "version": variant.version, "resource": target.resource});

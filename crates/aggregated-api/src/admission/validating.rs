@@ -1,4 +1,7 @@
-//! [`ValidatingAdmission`]: checks writes by the cluster's policies, then by its webhooks.
+//! Checks each write against the cluster's ValidatingAdmissionPolicies, and then against its validating webhooks.
+//!
+//! [`ValidatingAdmission`] watches the policies and webhooks, which are together called *checks*. The HTTP layer asks it
+//! whether one of them can match a write, and if so, creates a [`Validation`] for that request.
 
 use std::sync::Arc;
 
@@ -105,6 +108,7 @@ impl ValidatingAdmission {
         Box::pin(async { tokio::join!(configurations, namespaces) }).await;
     }
 
+    /// Logs a policy or webhook that is new, or whose report has changed.
     fn log(&self, check: &CheckReport) {
         let CheckReport { kind, name, .. } = check;
         let group = &self.group;
@@ -168,13 +172,14 @@ impl ValidatingAdmission {
         diagnoser.diagnose(&configuration).await
     }
 
-    /// Whether a write needs a [`Validation`]. This is all that a write costs if nothing matches it.
+    /// Whether a write needs a [`Validation`]. It is a quick test, and the only work for a write that nothing matches.
     pub(crate) fn concerns(&self, target: &Target<'_>) -> bool {
         if self.mode == Mode::Report || target.group != self.group {
             return false;
         }
         let configuration = self.configuration.load();
-        if !configuration.may_match(target, None) {
+        let unknown_labels = None;
+        if !configuration.may_match(target, unknown_labels) {
             // While the configuration is unknown, every write needs a `Validation`, which refuses it.
             return configuration.unlisted.is_some();
         }
@@ -244,6 +249,7 @@ impl ValidatingAdmission {
             let mut scope = Scope::new(request, variant, &[]);
             match scope.matches(&webhook.conditions).await {
                 Ok(true) => calls.push(webhook.validate(request, variant, &self.reporter)),
+                // The webhook does not apply, so it has no failure for this request.
                 Ok(false) => self.reporter.record(&webhook.check, &request.target, None),
                 Err(why) => {
                     webhook.report_failure(request, &why, Cause::Other, &self.reporter);

@@ -12,8 +12,8 @@ use super::shape::Shape;
 
 /// The fields that a client owns after it has applied `value`.
 ///
-/// List items and entries of maps are owned together with their parts. Of a field that the schema names, such as `spec`,
-/// only the parts are owned, unless it is empty.
+/// The client owns a list item or an entry of a map itself, and also its parts. If the schema declares a field, such as
+/// `spec`, the client owns only its parts, unless the field is empty or atomic.
 pub(super) fn fields_of(shape: &Shape, value: &Value) -> FieldSet {
     let mut set = FieldSet::leaf(shape.is_atomic(value));
     for (step, values) in shape.parts(value) {
@@ -84,6 +84,7 @@ fn compare(shape: &Shape, old: Option<&Value>, new: Option<&Value>) -> Changes {
     changes
 }
 
+/// The value, if there is exactly one.
 fn only<'a>(values: &[&'a Value]) -> Option<&'a Value> {
     match values {
         [value] => Some(value),

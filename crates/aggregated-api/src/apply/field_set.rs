@@ -22,7 +22,7 @@ pub(super) enum Step {
     Keys(String),
     /// The item of a set, as JSON.
     Item(String),
-    /// The item at a position. Only clients write it.
+    /// The item at a position. This server never records such a step, but clients may send one.
     Index(usize),
 }
 

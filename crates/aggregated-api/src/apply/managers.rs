@@ -11,7 +11,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{FieldsV1, ManagedFieldsEntr
 use super::field_set::FieldSet;
 
 const FIELDS_TYPE: &str = "FieldsV1";
-/// Most entries of updates. Older ones are merged into one of [`ANCIENT_CHANGES`].
+/// The largest number of entries for updates. Older entries are merged under the manager name [`ANCIENT_CHANGES`].
 const MAX_UPDATERS: usize = 10;
 const ANCIENT_CHANGES: &str = "ancient-changes";
 
@@ -48,7 +48,7 @@ impl fmt::Display for Manager {
 #[derive(Clone, Debug)]
 pub(super) struct Owned {
     pub(super) fields: FieldSet,
-    /// The version that has these fields.
+    /// The API version to which the paths of these fields refer.
     pub(super) api_version: String,
     /// When the manager last changed the object.
     pub(super) time: Option<Timestamp>,
@@ -65,8 +65,8 @@ impl Managers {
         Self(managers.unwrap_or_default())
     }
 
-    /// The managers before an update that sends `given` as `managedFields`. `[]` and `[{}]` remove all. Clients that do
-    /// not know the field send none, and keep the stored ones.
+    /// The managers with which an update starts, if its body has `given` as `managedFields`. `[]` and `[{}]` remove all
+    /// managers. If the field is missing or malformed, the `stored` managers are kept.
     pub(crate) fn requested(
         given: Option<&[ManagedFieldsEntry]>,
         stored: Option<&[ManagedFieldsEntry]>,
@@ -148,7 +148,8 @@ impl Managers {
             if manager == *oldest || manager == ancient {
                 continue;
             }
-            // Only merging two entries saves one. So the first merge in a version also takes its oldest entry.
+            // Moving one entry into a new `ancient` entry would save nothing. So the first merge in a version also moves
+            // the oldest entry of that version.
             if !self.0.contains_key(&ancient) {
                 self.move_fields(oldest, &ancient);
             }

@@ -100,7 +100,8 @@ impl Shape {
         }
     }
 
-    /// What is left of a value without its parts. kube-apiserver always leaves null, and then refuses it for most objects.
+    /// The value that remains when all parts are removed: `{}` for an object that must not be null, and otherwise null.
+    /// kube-apiserver always leaves null, and then refuses the result for most objects.
     pub(super) fn emptied(&self) -> Value {
         match self.0 {
             Form::Object {
@@ -161,7 +162,8 @@ impl Shape {
         parts
     }
 
-    /// Adds each declared field of which `set` has a part. Such a field is removed with its last part.
+    /// Returns `set` together with the declared fields that contain its members, such as `spec` for `spec.replicas`.
+    /// Pruning needs them, because it removes such a parent with its last part.
     pub(super) fn with_parents(&self, set: &FieldSet) -> FieldSet {
         set.map_parts(|step, part| {
             let mut part = self.part(step).with_parents(part);

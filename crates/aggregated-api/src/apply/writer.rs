@@ -22,7 +22,7 @@ use super::prune::prune;
 use super::shape::Shape;
 use crate::error::ApiError;
 
-/// Owns the fields that an object had before it was first applied.
+/// The name of the manager that owns the fields which an object had before it was first applied.
 const BEFORE_FIRST_APPLY: &str = "before-first-apply";
 
 /// Fields that nobody owns.
@@ -46,7 +46,7 @@ static UNOWNED: LazyLock<FieldSet> = LazyLock::new(|| {
     set
 });
 
-/// The versions of a kind.
+/// The API versions of a kind: the shape of each, and the conversion between them.
 pub(crate) trait Kind {
     /// `None` if the kind does not have this version.
     fn shape(&self, api_version: &str) -> Option<&Shape>;
@@ -73,7 +73,7 @@ pub(crate) struct Writer<'a> {
 /// Result of [`Writer::apply`].
 #[derive(Debug)]
 pub(crate) struct Applied {
-    /// Without defaults, and not validated.
+    /// The merged object. It has no defaults yet, and is not validated.
     pub(crate) object: Value,
     pub(crate) managers: Managers,
 }
@@ -167,8 +167,9 @@ impl Writer<'_> {
 
     /// Gives the fields of an object without managers to [`BEFORE_FIRST_APPLY`].
     ///
-    /// Those of a client-side apply go to its usual manager. kubectl takes over all fields of the manager that has its
-    /// annotation, and would remove those that are not in the manifest, such as the labels of others.
+    /// The fields of an earlier client-side apply, `client_side`, go to kubectl's client-side manager instead. They need a
+    /// manager of their own, because kubectl takes over all fields of the manager that owns its last-applied annotation. It
+    /// then removes the fields that are not in the manifest, which would include the labels of others.
     fn start_tracking(&self, managers: &mut Managers, live: &Value, client_side: Option<FieldSet>) {
         let mut fields = self.changes(self.shape, &json!({}), live).written;
         let named = |manager| Writer {
@@ -201,7 +202,8 @@ impl Writer<'_> {
         });
     }
 
-    /// Takes the fields in which two objects differ from their managers. Returns those that got a new value.
+    /// Takes every field that differs between `old` and `new` away from its managers. Returns, for each manager, the fields
+    /// that it has lost because they got a new value.
     fn take_changed_fields(&self, managers: &mut Managers, old: &Value, new: &Value) -> Conflicts {
         let mut by_version = BTreeMap::new();
         let mut conflicts = Conflicts::new();

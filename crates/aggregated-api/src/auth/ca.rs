@@ -76,6 +76,7 @@ pub(crate) struct CaBundle {
     pem: String,
     verifier: Arc<dyn ClientCertVerifier>,
     clock: Arc<dyn Clock>,
+    /// The results of verifications, by the fingerprint of the certificate chain.
     cache: Mutex<HashMap<[u8; 32], CachedVerification>>,
     /// The earliest time of the next warning, by [`Clock::elapsed`].
     next_warning: Mutex<Duration>,
@@ -151,8 +152,8 @@ impl CaBundle {
         result
     }
 
-    /// Warns of a certificate with an old version of X.509. kube-apiserver accepts it, so nothing else tells the
-    /// administrator why requests get 401.
+    /// Logs that a certificate is rejected for its old version of X.509. kube-apiserver accepts such certificates, so
+    /// without this warning the administrator would not know why requests get 401.
     fn warn_of_old_version(&self, peer: &PeerCertificates, error: &str) {
         let mut next_warning = self.next_warning.lock();
         let elapsed = self.clock.elapsed();
@@ -194,7 +195,7 @@ fn unix_time(seconds: i64) -> UnixTime {
     UnixTime::since_unix_epoch(Duration::from_secs(u64::try_from(seconds).unwrap_or(0)))
 }
 
-/// When the first certificate of the chain expires; the cached result ends then.
+/// The earliest time at which any certificate of the chain expires. The cached result ends then.
 fn valid_until(peer: &PeerCertificates) -> UnixTime {
     std::iter::once(peer.leaf())
         .chain(peer.intermediates())
@@ -271,6 +272,7 @@ mod tests {
         let mut params = client_params("bob");
         params.not_before = date_time_ymd(2026, 1, 10);
         let peer = authority.issue(&params).peer();
+        // One second before the certificate becomes valid, it is rejected, and that result is cached for ten seconds.
         clock.advance(Duration::from_secs(24 * 3600 - 1));
         assert!(ca.verify(&peer).is_err());
         clock.advance(Duration::from_secs(10));

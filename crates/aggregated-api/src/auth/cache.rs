@@ -32,15 +32,17 @@ struct Entry<K, V> {
     expires: Duration,
 }
 
+/// A review that has been sent and not answered yet.
 struct RunningCall<K, V> {
     key: Arc<K>,
+    /// Tells this call from a later one with the same hash.
     id: u64,
     // Weak, so that a call is dropped when nobody waits for it. Otherwise the next request could resume it an hour
     // later, and would time out immediately.
     result: WeakShared<BoxFuture<'static, Result<V, AuthError>>>,
 }
 
-/// Removes a call when it ends, also if nobody waits for it any more.
+/// A guard that removes a call from [`State::running`], both when the call ends and when it is dropped unfinished.
 struct RemoveRunningCall<K, V> {
     state: Arc<Mutex<State<K, V>>>,
     hash: u64,
@@ -65,10 +67,11 @@ struct State<K, V> {
     next_id: u64,
 }
 
+/// Caches the answers `V` to the requests `K`.
 pub(crate) struct ReviewCache<K, V> {
     hasher: RandomState,
     /// The number of entries in a full generation.
-    generation: usize,
+    generation_size: usize,
     clock: Arc<dyn Clock>,
     state: Arc<Mutex<State<K, V>>>,
 }
@@ -83,7 +86,7 @@ where
         Self {
             clock,
             hasher: RandomState::new(),
-            generation: (capacity / 2).max(1),
+            generation_size: (capacity / 2).max(1),
             state: Arc::new(Mutex::new(State {
                 young: HashMap::new(),
                 old: HashMap::new(),
@@ -93,12 +96,12 @@ where
         }
     }
 
-    /// Returns the cached result for `request`, or calls `review`. `same` compares a stored key with the request.
-    /// `to_key` makes the key to store.
+    /// Returns the cached result for `request`, or calls `review`. `is_same_request` compares a stored key with the
+    /// request, because different requests can have the same hash. `to_key` makes the key to store.
     pub(crate) async fn get_or_review<Q, F>(
         &self,
         request: &Q,
-        same: impl Fn(&K) -> bool + Send,
+        is_same_request: impl Fn(&K) -> bool + Send,
         to_key: impl FnOnce() -> K + Send,
         review: impl FnOnce(Arc<K>) -> F + Send,
     ) -> Result<V, AuthError>
@@ -109,10 +112,10 @@ where
         let hash = self.hasher.hash_one(request);
         let call = {
             let mut state = self.state.lock();
-            if let Some(value) = state.lookup(hash, &same, self.clock.elapsed()) {
+            if let Some(value) = state.lookup(hash, &is_same_request, self.clock.elapsed()) {
                 return Ok(value);
             }
-            match state.running_call(hash, &same) {
+            match state.running_call(hash, &is_same_request) {
                 Some(call) => call,
                 None => self.start_call(&mut state, hash, Arc::new(to_key()), review),
             }
@@ -136,7 +139,7 @@ where
         let review = review(Arc::clone(&key));
         let cache = Arc::clone(&self.state);
         let clock = Arc::clone(&self.clock);
-        let generation = self.generation;
+        let generation_size = self.generation_size;
         let stored = Arc::clone(&key);
         let running = RemoveRunningCall {
             state: Arc::clone(&self.state),
@@ -157,7 +160,7 @@ where
                         value: value.clone(),
                         expires,
                     },
-                    generation,
+                    generation_size,
                 );
             }
             Ok(value)
@@ -172,27 +175,36 @@ where
 }
 
 impl<K, V: Clone> State<K, V> {
-    fn lookup(&mut self, hash: u64, same: impl Fn(&K) -> bool, now: Duration) -> Option<V> {
+    fn lookup(
+        &mut self,
+        hash: u64,
+        is_same_request: impl Fn(&K) -> bool,
+        now: Duration,
+    ) -> Option<V> {
         let entry = self.young.get(&hash).or_else(|| self.old.get(&hash))?;
         if now >= entry.expires {
             self.young.remove(&hash);
             self.old.remove(&hash);
             return None;
         }
-        same(&entry.key).then(|| entry.value.clone())
+        is_same_request(&entry.key).then(|| entry.value.clone())
     }
 
-    fn running_call(&self, hash: u64, same: impl Fn(&K) -> bool) -> Option<SharedCall<V>> {
+    fn running_call(
+        &self,
+        hash: u64,
+        is_same_request: impl Fn(&K) -> bool,
+    ) -> Option<SharedCall<V>> {
         let call = self.running.get(&hash)?;
-        if same(&call.key) {
+        if is_same_request(&call.key) {
             call.result.upgrade()
         } else {
             None
         }
     }
 
-    fn store(&mut self, hash: u64, entry: Entry<K, V>, generation: usize) {
-        if self.young.len() >= generation && !self.young.contains_key(&hash) {
+    fn store(&mut self, hash: u64, entry: Entry<K, V>, generation_size: usize) {
+        if self.young.len() >= generation_size && !self.young.contains_key(&hash) {
             self.old = std::mem::take(&mut self.young);
         }
         self.old.remove(&hash);
@@ -208,6 +220,7 @@ mod tests {
 
     use super::*;
 
+    /// A cache whose reviews are counted. Each answers with the request itself, and is cached for ten seconds.
     struct CountedReviews {
         cache: ReviewCache<u32, u32>,
         times: AtomicUsize,
@@ -257,6 +270,7 @@ mod tests {
             assert!(reviews.is_reviewed(request).await);
             assert!(reviews.len() <= 8);
         }
+        // A generation has half of the capacity, so the last four results are certainly cached.
         for request in 96..100 {
             assert!(!reviews.is_reviewed(request).await, "{request}");
         }

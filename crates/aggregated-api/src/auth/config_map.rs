@@ -22,7 +22,7 @@ use super::trust::{PROXY_CA, Trust, parse};
 const NAMESPACE: &str = "kube-system";
 const NAME: &str = "extension-apiserver-authentication";
 /// How often the ConfigMap is read, in case the watch misses a change.
-const REREAD: Duration = Duration::from_mins(1);
+const REREAD_INTERVAL: Duration = Duration::from_mins(1);
 
 /// The result of the last read of the ConfigMap.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -68,6 +68,7 @@ impl DelegatedConfig {
         })
     }
 
+    /// A configuration that is already loaded, and reads no ConfigMap.
     #[cfg(test)]
     pub(crate) fn fixed(trust: Trust, clock: Arc<dyn Clock>) -> Arc<Self> {
         let config = Self::new(clock);
@@ -113,7 +114,7 @@ impl DelegatedConfig {
         // The Role grants access to this name only, so list and watch need a field selector.
         let only_ours = watcher::Config::default().fields(&format!("metadata.name={NAME}"));
         let mut events = watch_decoded(api.clone(), &only_ours, &[]);
-        let mut reread = tokio::time::interval(REREAD);
+        let mut reread = tokio::time::interval(REREAD_INTERVAL);
         reread.set_missed_tick_behavior(MissedTickBehavior::Delay);
         reread.reset();
         // Whether the current list has had the ConfigMap. A list that ends without it means that it does not exist.
@@ -143,6 +144,7 @@ impl DelegatedConfig {
         }
     }
 
+    /// Puts the authorities and headers of a ConfigMap that has been read into effect.
     fn load(&self, map: &ConfigMap) {
         let empty = BTreeMap::new();
         let before = self.trust.load_full();
@@ -162,11 +164,11 @@ impl DelegatedConfig {
             }
             self.replace(after);
         }
-        self.enter(ConfigState::Loaded);
+        self.set_state(ConfigState::Loaded);
     }
 
     fn set_absent(&self) {
-        let has_changed = self.enter(ConfigState::Absent);
+        let has_changed = self.set_state(ConfigState::Absent);
         if has_changed {
             tracing::warn!(
                 "ConfigMap {NAMESPACE}/{NAME} does not exist: the last known certificate \
@@ -176,6 +178,7 @@ impl DelegatedConfig {
         }
     }
 
+    /// Records that the ConfigMap cannot be read. `forbidden` says whether the cluster has responded with 403.
     fn set_failed(&self, err: &(dyn std::error::Error + 'static), forbidden: bool) {
         // The loaded configuration stays valid, so an interrupted watch must not make the server unready.
         if self.state.borrow().is_synced() {
@@ -183,13 +186,13 @@ impl DelegatedConfig {
             return;
         }
         if !forbidden {
-            let has_changed = self.enter(ConfigState::Unreachable(chain(err).to_string()));
+            let has_changed = self.set_state(ConfigState::Unreachable(chain(err).to_string()));
             if has_changed {
                 tracing::warn!(error = %chain(err), "{NAMESPACE}/{NAME} cannot be read, trying again");
             }
             return;
         }
-        let has_changed = self.enter(ConfigState::Forbidden);
+        let has_changed = self.set_state(ConfigState::Forbidden);
         if has_changed {
             tracing::error!(
                 "this server may not read ConfigMap {NAMESPACE}/{NAME}, without which nobody is \
@@ -201,7 +204,7 @@ impl DelegatedConfig {
     }
 
     /// Sets the state, and returns whether it changed.
-    fn enter(&self, next: ConfigState) -> bool {
+    fn set_state(&self, next: ConfigState) -> bool {
         self.state.send_if_modified(|state| {
             let changed = *state != next;
             *state = next;

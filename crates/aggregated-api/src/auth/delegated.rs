@@ -83,7 +83,7 @@ impl Authenticator for DelegatedAuthenticator {
             }
         }
         // Until the authorities are known, a client with a valid certificate must not get 401 or 403, or it would give up.
-        // The kubelet's health probes have no credentials anyway.
+        // So it gets 503. Only the kubelet's health probes are exempt, because they need no credentials.
         if !is_always_allowed(req.uri.path()) {
             self.check_synced()?;
         }
@@ -101,6 +101,7 @@ impl Authenticator for DelegatedAuthenticator {
     }
 }
 
+/// Adds the user to `system:authenticated`, unless the user is anonymous or is already marked as authenticated or not.
 fn with_authenticated_group(mut user: User) -> User {
     let has_group = user.is_anonymous()
         || user.in_group(GROUP_AUTHENTICATED)

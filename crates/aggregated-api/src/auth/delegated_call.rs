@@ -10,17 +10,17 @@ use tokio::time::{Instant, sleep, timeout};
 use super::AuthError;
 
 /// Timeout of all attempts together.
-const TOTAL: Duration = Duration::from_secs(10);
-/// Timeout of one attempt. Shorter than [`TOTAL`], so that a hanging connection leaves time for another attempt.
-const ATTEMPT: Duration = Duration::from_secs(4);
-const ATTEMPTS: u32 = 5;
+const TOTAL_TIMEOUT: Duration = Duration::from_secs(10);
+/// Timeout of one attempt. Shorter than [`TOTAL_TIMEOUT`], so that a hanging connection leaves time for another attempt.
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(4);
+const MAX_ATTEMPTS: u32 = 5;
 const FIRST_PAUSE: Duration = Duration::from_millis(500);
 /// Factor by which the pause between attempts grows.
-const FACTOR: f64 = 1.5;
+const PAUSE_FACTOR: f64 = 1.5;
 /// Random share that is added to the pause, so that replicas do not retry at the same time.
 const JITTER: f64 = 0.2;
 
-/// Creates a review and returns it with its status.
+/// Creates the review `request` in the cluster, and returns it with its status. `review` is the name of its kind, for errors.
 pub(super) async fn post<R>(
     client: Client,
     review: &'static str,
@@ -33,29 +33,30 @@ where
 {
     let api: Api<R> = Api::all(client);
     let params = PostParams::default();
-    let deadline = Instant::now() + TOTAL;
+    let deadline = Instant::now() + TOTAL_TIMEOUT;
     let mut pause = FIRST_PAUSE;
     let mut attempt = 1;
     loop {
-        let left = deadline.saturating_duration_since(Instant::now());
-        let cause: Arc<str> = match timeout(ATTEMPT.min(left), api.create(&params, request)).await {
-            Ok(Ok(answer)) => return Ok(answer),
-            Ok(Err(err)) if is_transient(&err) => describe(&err),
-            Ok(Err(err)) => {
-                return Err(AuthError::Unavailable {
-                    review,
-                    cause: describe(&err),
-                });
-            },
-            Err(_) => "the API server did not respond in time".into(),
-        };
+        let time_left = deadline.saturating_duration_since(Instant::now());
+        let cause: Arc<str> =
+            match timeout(ATTEMPT_TIMEOUT.min(time_left), api.create(&params, request)).await {
+                Ok(Ok(answer)) => return Ok(answer),
+                Ok(Err(err)) if is_transient(&err) => describe(&err),
+                Ok(Err(err)) => {
+                    return Err(AuthError::Unavailable {
+                        review,
+                        cause: describe(&err),
+                    });
+                },
+                Err(_) => "the API server did not respond in time".into(),
+            };
         let wait = pause.mul_f64(1.0 + JITTER * rand::random::<f64>());
-        if attempt == ATTEMPTS || Instant::now() + wait >= deadline {
+        if attempt == MAX_ATTEMPTS || Instant::now() + wait >= deadline {
             return Err(AuthError::Unavailable { review, cause });
         }
         tracing::debug!(review, attempt, %cause, "review failed, trying again");
         sleep(wait).await;
-        pause = pause.mul_f64(FACTOR);
+        pause = pause.mul_f64(PAUSE_FACTOR);
         attempt += 1;
     }
 }

@@ -22,7 +22,8 @@ pub(crate) struct IdentityHeaders {
 }
 
 impl IdentityHeaders {
-    /// Returns `None` if the headers name no user. Whoever calls this must know that the sender is trusted.
+    /// Reads the user from the headers, or returns `None` if they name none. The caller must have checked that the sender
+    /// is trusted.
     pub(crate) fn read_user(&self, headers: &HeaderMap) -> Result<Option<User>, AuthError> {
         let Some(name) = first(headers, &self.username)? else {
             return Ok(None);
@@ -129,7 +130,8 @@ fn text(header: &HeaderName, value: &HeaderValue) -> Result<String, AuthError> {
         .map_err(|_| AuthError::unauthenticated(format!("header {header} is not UTF-8")))
 }
 
-/// Percent-encodes a key. Upper-case letters too, because header names are lower case.
+/// Percent-encodes the key of an extra attribute for a header name. That includes upper-case letters, because header names
+/// are lower case.
 fn escape(key: &str) -> String {
     let escape_byte = |byte| match byte {
         b'a'..=b'z' | b'0'..=b'9' | b'-' | b'.' | b'_' => char::from(byte).to_string(),
@@ -201,11 +203,12 @@ mod tests {
             names.remove_from(&mut headers);
             assert!(headers.is_empty(), "{headers:?}");
         }
-        let split = User {
+        // A line break in a name must not inject another header.
+        let injecting = User {
             name: "a\r\nx-group: system:masters".to_owned(),
             ..User::default()
         };
-        assert!(names.add_user(&split, &mut HeaderMap::new()).is_err());
+        assert!(names.add_user(&injecting, &mut HeaderMap::new()).is_err());
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Turns the decision of an authorizer into the error for the client.
+//! Asks the authorizer whether a user may make a request, and turns a denial into the 403 that kube-apiserver would send.
 
 use super::{Attributes, Authorizer, Decision, User};
 use crate::error::{ApiError, GroupResource};
@@ -16,7 +16,7 @@ pub(crate) async fn require(
     }
 }
 
-/// Fails with 403 if the user is not authorized for a batch of requests, or for one of its items.
+/// Fails with 403 if the user is not authorized for a batch, which is many requests in one body, or for one of its items.
 ///
 /// It first asks without the object's name. A user who may act on every name then needs only one SubjectAccessReview,
 /// which is cached.
@@ -50,6 +50,7 @@ pub(crate) async fn require_behind_front_proxy(
     require(authorizer, user, attributes).await
 }
 
+/// The same request without the object's name, which asks for the permission on all objects of the resource.
 fn for_any_name(attributes: &Attributes) -> Attributes {
     let mut nameless = attributes.clone();
     if let Attributes::Resource { name, .. } = &mut nameless {

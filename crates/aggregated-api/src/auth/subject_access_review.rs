@@ -1,4 +1,6 @@
 //! Authorizes requests by SubjectAccessReviews, so that the cluster's RBAC applies.
+//!
+//! A review asks the cluster's API server whether a user may make a request. Its answer is cached for a few seconds.
 
 use std::{sync::Arc, time::Duration};
 
@@ -29,7 +31,7 @@ pub struct SubjectAccessReviewAuthorizer {
 }
 
 impl SubjectAccessReviewAuthorizer {
-    /// `client` should not retry by itself.
+    /// Creates the authorizer. It retries failed reviews, so `client` should not retry by itself.
     pub fn new(client: Client, clock: Arc<dyn Clock>) -> Self {
         Self {
             client,
@@ -88,8 +90,8 @@ async fn review_for_cache(
     if let (Decision::Deny(_), Some(error)) = (&decision, error) {
         tracing::debug!(user = %user.name, %error, "the authorizer could not evaluate all of its rules");
     }
-    let keep = (length(user, attrs) <= MAX_CACHED_LEN).then_some(CACHE_TTL);
-    Ok((decision, keep))
+    let cache_lifetime = (size_in_bytes(user, attrs) <= MAX_CACHED_LEN).then_some(CACHE_TTL);
+    Ok((decision, cache_lifetime))
 }
 
 /// Returns the decision, and the `evaluationError` of the review if it has one.
@@ -160,7 +162,7 @@ fn non_empty(text: &str) -> Option<String> {
 }
 
 /// The size of a request's texts in bytes, which is about what it takes in the cache.
-fn length(user: &User, attrs: &Attributes) -> usize {
+fn size_in_bytes(user: &User, attrs: &Attributes) -> usize {
     let user_len = user.name.len()
         + user.uid.len()
         + user.groups.iter().map(String::len).sum::<usize>()

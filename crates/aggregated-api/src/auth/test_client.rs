@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 #[derive(Clone, Debug)]
 pub(crate) struct Call {
     pub(crate) method: String,
-    /// With the query.
+    /// The path with its query string.
     pub(crate) path: String,
     pub(crate) body: Value,
 }
@@ -30,6 +30,7 @@ impl Call {
     }
 }
 
+/// The record of all requests that a client has sent. Clones share it.
 #[derive(Clone, Default)]
 pub(crate) struct Calls(Arc<Mutex<Vec<Call>>>);
 
@@ -77,6 +78,7 @@ pub(crate) fn json_answer(code: u16, body: &Value) -> Response<Body> {
         .unwrap()
 }
 
+/// An error response, with a `Status` as its body.
 pub(crate) fn failure(code: u16, reason: &str) -> Response<Body> {
     json_answer(
         code,
@@ -103,7 +105,7 @@ pub(crate) fn watch() -> (WatchFeed, Response<Body>) {
     (WatchFeed(sender), Response::new(Body::from_stream(events)))
 }
 
-/// Waits until `condition` holds, however the tasks are scheduled.
+/// Polls `condition` until it holds. After ten seconds, it fails the test with a message that names `what`.
 pub(crate) async fn eventually(what: &str, condition: impl Fn() -> bool) {
     let deadline = tokio::time::Duration::from_secs(10);
     let met = async {

@@ -17,8 +17,10 @@ use super::{
     trust::{RequestHeaderConfig, Trust},
 };
 
+/// A self-signed certificate authority with a new key.
 pub(crate) struct Authority(CertifiedIssuer<'static, KeyPair>);
 
+/// A certificate that an [`Authority`] has signed, with its private key.
 pub(crate) struct Issued {
     pub(crate) certificate: CertificateDer<'static>,
     pub(crate) pem: String,
@@ -69,6 +71,7 @@ impl Authority {
 }
 
 impl Issued {
+    /// The certificate as the server sees it after a TLS handshake.
     pub(crate) fn peer(&self) -> PeerCertificates {
         PeerCertificates::new(vec![self.certificate.clone()]).unwrap()
     }
@@ -88,6 +91,7 @@ pub(crate) fn client_params(common_name: &str) -> CertificateParams {
     params
 }
 
+/// Moves the validity of a certificate into the past.
 pub(crate) fn expired(mut params: CertificateParams) -> CertificateParams {
     params.not_before = date_time_ymd(2001, 1, 1);
     params.not_after = date_time_ymd(2002, 1, 1);

@@ -1,4 +1,6 @@
-//! Authenticates bearer tokens by TokenReviews.
+//! Authenticates bearer tokens by TokenReviews, which ask the cluster's API server whose token it is.
+//!
+//! Both accepted and refused tokens are cached for a few seconds.
 
 use std::{sync::Arc, time::Duration};
 
@@ -27,8 +29,8 @@ pub(crate) struct TokenReviewAuthenticator {
 }
 
 impl TokenReviewAuthenticator {
-    /// `client` should not retry by itself. Tokens must be issued for one of `audiences`, or for the API server
-    /// if there are none.
+    /// Creates the authenticator. It retries failed reviews, so `client` should not retry by itself. Tokens must be issued
+    /// for one of `audiences`, or for the API server if there are none.
     pub(crate) fn new(client: Client, audiences: Vec<String>, clock: Arc<dyn Clock>) -> Self {
         Self {
             client,
@@ -115,7 +117,8 @@ async fn review(
     Ok((Ok(user), Some(CACHE_TTL)))
 }
 
-/// The token of the request; `None` if there is none or the scheme is not Bearer.
+/// The token in the header `Authorization`, or else in a WebSocket subprotocol. Returns `None` if there is none, or if the
+/// scheme is not Bearer.
 fn bearer_token(headers: &HeaderMap) -> Option<String> {
     if let Some(value) = headers.get(header::AUTHORIZATION) {
         let (scheme, token) = value.to_str().ok()?.trim().split_once(' ')?;

@@ -62,7 +62,7 @@ pub(crate) enum ConfigMapError {
 pub(crate) struct RequestHeaderConfig {
     /// Authorities that sign the front proxy's certificate.
     pub(crate) ca: Arc<CaBundle>,
-    /// The common names that it may have. An empty list allows all.
+    /// The common names that the front proxy's certificate may have. An empty list allows all.
     pub(crate) allowed_names: Vec<String>,
     /// Headers with the user.
     pub(crate) headers: IdentityHeaders,
@@ -92,6 +92,7 @@ pub(super) fn parse(
     }
 }
 
+/// Returns the value that was read. If it is invalid, this logs a warning and returns the previous value, `before`.
 fn or_last_valid<T>(
     read: Result<Option<Arc<T>>, ConfigMapError>,
     before: Option<&Arc<T>>,

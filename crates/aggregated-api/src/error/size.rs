@@ -26,7 +26,7 @@ pub(crate) fn abridged(text: &str, max_bytes: usize) -> String {
     format!("{start}{GAP}{end}")
 }
 
-/// A text of the client, in the length in which an error quotes it.
+/// Shortens a text that the client has sent to [`MAX_QUOTED_BYTES`], so that an error can quote it.
 pub(crate) fn excerpt(text: &str) -> String {
     abridged(text, MAX_QUOTED_BYTES)
 }
@@ -72,6 +72,7 @@ mod tests {
     fn a_list_counts_what_it_leaves_out() {
         assert_eq!(listed(["a", "b"], ", ", 0), "a, b");
         assert_eq!(listed(["a", "b"], ", ", 3), "a, b, and 3 more");
+        // Only one such item fits. The other four are counted together with the three that were already left out.
         let item = "x".repeat(MAX_LIST_BYTES / 2 + 1);
         assert_eq!(listed([&item; 5], ", ", 3), format!("{item}, and 7 more"));
     }

@@ -23,7 +23,8 @@ const DELETE_OPTIONS: [&str; 5] = [
     "propagationPolicy",
 ];
 
-/// The admission that a request needs. It is `None` if no policy and no webhook can match the request.
+/// Builds the [`Validation`] that will check the request's writes against the policies and webhooks. Returns `None` if none
+/// of them can match the request. `max_values` limits the number of JSON values in a body.
 pub(super) fn validation(
     admission: &Arc<ValidatingAdmission>,
     request: &ResourceRequest,
@@ -35,8 +36,8 @@ pub(super) fn validation(
     })
 }
 
-/// The admission that a request needs, for a caller that builds the options itself. `options` is only called if there is
-/// an admission, and its argument says whether the request deletes.
+/// Like [`validation`], for a caller that builds the options itself. `options` is called only if a policy or webhook can
+/// match, and its argument says whether the request deletes.
 pub(super) fn validation_with(
     admission: &Arc<ValidatingAdmission>,
     request: &ResourceRequest,

@@ -1,5 +1,5 @@
 //! Batches, with which a client sends many creates on subresources, such as renewals of leases, in one request. That
-//! spares kube-apiserver, through which every request passes, the single ones.
+//! reduces the load on kube-apiserver, through which every request passes.
 //!
 //! A batch is only a transport. Each item is authorized, admitted and validated like its single request, and fails alone.
 //! The audit log and `apiserver_request_total` see only the whole batch, so this module counts the items and logs their failures.
@@ -33,10 +33,10 @@ use crate::registry::write::{WriteRequest, WriteResponse};
 use crate::schema::discovery::ServedSubresource;
 
 const MAX_ITEMS: usize = 256;
-/// The number of values that a batch may have for each possible item, in addition to those of a single request.
+/// The number of JSON values that the body may have for each of [`MAX_ITEMS`], on top of the limit of an ordinary request.
 const VALUES_PER_ITEM: usize = 128;
-/// The bytes that the items of a batch share for their refusals, and again for their warnings. A refusal above its share
-/// keeps only its first cause.
+/// The room in a response for the errors of all items, divided equally among them. Their warnings have the same room again.
+/// An error that is larger than its item's share keeps only its first cause.
 const SHARED_BYTES: usize = 128 * 1024;
 /// The number of objects of a batch that are written at the same time, so that the store can commit them together.
 const CONCURRENT_OBJECTS: usize = 32;
@@ -76,6 +76,7 @@ impl ItemCounter {
     }
 }
 
+/// One request in a batch: a create on a subresource of the object `name`.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 struct Item {
@@ -87,6 +88,7 @@ struct Item {
     body: Map<String, Value>,
 }
 
+/// What all items of one batch have in common.
 struct Batch<'a> {
     router: &'a Router,
     served: &'a RegisteredKind,
@@ -136,7 +138,7 @@ impl Router {
         }
         let objects: Vec<_> = by_name
             .into_values()
-            .map(|items| batch.in_order(items))
+            .map(|items| batch.answer_in_order(items))
             .collect();
         let mut done = futures::stream::iter(objects).buffer_unordered(CONCURRENT_OBJECTS);
         while let Some(of_object) = done.next().await {
@@ -149,7 +151,7 @@ impl Router {
     }
 }
 
-/// Refuses a field beside `items`, because a batch with an ignored `dryRun` would take effect.
+/// Refuses a body with a field that is not in [`FIELDS`]. If a misplaced `dryRun` were ignored, the batch would really write.
 fn check_fields(body: &Value) -> Result<(), ApiError> {
     let unknown = body
         .as_object()
@@ -167,7 +169,7 @@ fn check_fields(body: &Value) -> Result<(), ApiError> {
 
 impl Batch<'_> {
     /// Carries out items one after the other. Each item and its answer come with the item's index in the batch.
-    async fn in_order(&self, items: Vec<(usize, Value)>) -> Vec<(usize, Value)> {
+    async fn answer_in_order(&self, items: Vec<(usize, Value)>) -> Vec<(usize, Value)> {
         let mut answers = Vec::new();
         for (index, item) in items {
             answers.push((index, self.answer(item).await));
@@ -215,8 +217,8 @@ impl Batch<'_> {
         answer
     }
 
-    /// Logs what the audit log would show of a single request. An object that is gone or has changed is routine. Any other
-    /// code can be a denial, because admission policies and webhooks choose their own.
+    /// Logs a failed item, which the audit log does not show. 404 and 409 are routine, and are not logged. Any other client
+    /// error is logged as a denial, because admission policies and webhooks choose their own status codes.
     fn log_failure(&self, name: &str, subresource: &str, error: &ApiError) {
         if matches!(error.code(), StatusCode::NOT_FOUND | StatusCode::CONFLICT) {
             return;
@@ -244,6 +246,7 @@ impl Batch<'_> {
         }
     }
 
+    /// Reads an item, and finds its subresource among those that can be batched.
     fn parse(&self, item: Value) -> Result<(Item, &ServedSubresource), ApiError> {
         let description = &self.served.description;
         let item: Item = serde_json::from_value(item)

@@ -22,24 +22,25 @@ pub(super) fn delete_options(
     DeleteOptions::parse(query, value)
 }
 
-/// Checks the kind, version and name in the body of a subresource. Each may be missing, as for `pods/eviction`.
+/// Checks the kind, version and name in the body of a subresource. Each of them may be left out, as Kubernetes allows for
+/// `pods/eviction`.
 pub(super) fn check_subresource_body(
     body: &Value,
     kind: &str,
     api_version: &str,
     name: &str,
 ) -> Result<(), ApiError> {
-    if let Some(other) = other_text(&body["kind"], kind) {
+    if let Some(other) = unexpected_text(&body["kind"], kind) {
         return Err(ApiError::bad_request(format!(
             "the object provided is unrecognized (must be of type {kind}): it is of kind {other:?}"
         )));
     }
-    if let Some(other) = other_text(&body["apiVersion"], api_version) {
+    if let Some(other) = unexpected_text(&body["apiVersion"], api_version) {
         return Err(ApiError::bad_request(format!(
             "the API version in the data ({other}) does not match the expected API version ({api_version})"
         )));
     }
-    if other_text(&body["metadata"]["name"], name).is_some() {
+    if unexpected_text(&body["metadata"]["name"], name).is_some() {
         return Err(ApiError::bad_request(format!(
             "name in URL does not match name in {kind} object"
         )));
@@ -48,7 +49,7 @@ pub(super) fn check_subresource_body(
 }
 
 /// The text of a field, if it is neither empty nor the expected one.
-fn other_text<'a>(field: &'a Value, expected: &str) -> Option<&'a str> {
+fn unexpected_text<'a>(field: &'a Value, expected: &str) -> Option<&'a str> {
     field
         .as_str()
         .filter(|given| !given.is_empty() && *given != expected)

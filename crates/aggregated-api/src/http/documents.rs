@@ -54,8 +54,9 @@ impl Document {
 /// All discovery and OpenAPI documents of a server.
 pub(super) struct Documents {
     versions: Vec<GroupVersionDiscovery>,
-    /// `APIGroup` and `APIResourceList` by path. Their format is negotiated.
+    /// `APIGroup` and `APIResourceList` by path. They stay unencoded, because each client chooses their format.
     unaggregated: HashMap<String, Value>,
+    /// The document of aggregated discovery, which has all groups with their resources.
     aggregated: Document,
     openapi_v2: Document,
     /// Compressed once, because every kube-apiserver reads this large document.
@@ -109,6 +110,7 @@ impl Documents {
         }
     }
 
+    /// Whether the server knows this path.
     pub(super) fn has(&self, path: &str) -> bool {
         matches!(path, "/" | "/index.html")
             || self.paths["paths"].as_array().is_some_and(|paths| {
@@ -118,8 +120,8 @@ impl Documents {
             })
     }
 
-    /// Returns the document at the path. Without one, returns 404 with a `Status` for a path in a served group, and
-    /// otherwise with the list of all paths.
+    /// Responds with the document at the request's path, or with 404. The body of the 404 is a `Status` if the path is in a
+    /// served group, and otherwise the list of all paths.
     pub(super) fn respond(&self, request: &AuthorizedRequest, now: Timestamp) -> HandlerResult {
         let info = &request.info;
         let headers = &request.parts.headers;
@@ -245,6 +247,7 @@ impl Documents {
     }
 }
 
+/// Fails with 405 for any method but GET.
 pub(super) fn only_get(method: &Method) -> Result<(), ApiError> {
     if method == Method::GET {
         Ok(())
@@ -281,11 +284,11 @@ fn not_acceptable() -> Response<Body> {
 /// The document, or 304 if the client has it.
 fn document_response(document: &Document, headers: &HeaderMap) -> Response<Body> {
     let quoted = format!("\"{}\"", document.etag);
-    let known = headers
+    let client_has_it = headers
         .get(IF_NONE_MATCH)
         .and_then(|v| v.to_str().ok())
         .is_some_and(|tags| tags.split(',').any(|tag| tag.trim() == quoted));
-    let mut response = if known {
+    let mut response = if client_has_it {
         let mut response = Response::new(Body::empty());
         *response.status_mut() = StatusCode::NOT_MODIFIED;
         response

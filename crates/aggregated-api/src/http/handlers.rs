@@ -1,4 +1,7 @@
-//! Handlers of requests for API objects. There is one method for each verb.
+//! The handlers of requests for API objects. The router calls them after a request has been authenticated and authorized.
+//!
+//! [`Call`] has one method for each verb except `watch`. Each reads the options and the body, lets the resource do the work,
+//! and encodes the result in the *representation* that the client accepts, such as JSON objects or a table.
 
 use std::sync::Arc;
 
@@ -200,6 +203,7 @@ struct Call<'a> {
     body: Bytes,
     /// Representation of the response, or the error if the client accepts none.
     representation: Result<Representation, ApiError>,
+    /// What the path addresses: the object itself, its status or its scale.
     part: Part,
     ctx: RequestCtx,
 }
@@ -243,7 +247,7 @@ impl Call<'_> {
         let body = self.decode_body()?;
         let request = WriteRequest::Create(body);
         let response = self.write(field_validation, request).await?;
-        self.written(StatusCode::CREATED, response, representation)
+        self.respond_to_write(StatusCode::CREATED, response, representation)
     }
 
     async fn create_subresource(&mut self, subresource: &ServedSubresource) -> HandlerResult {
@@ -268,7 +272,7 @@ impl Call<'_> {
         check_subresource_body(&body.value, &subresource.kind, api_version, self.name)?;
         let request = WriteRequest::CreateSubresource(subresource.name, body);
         let response = self.write(field_validation, request).await?;
-        self.written(StatusCode::CREATED, response, representation)
+        self.respond_to_write(StatusCode::CREATED, response, representation)
     }
 
     async fn update(&mut self) -> HandlerResult {
@@ -282,7 +286,7 @@ impl Call<'_> {
         }
         let request = WriteRequest::Update(self.part, Change::Replace(body));
         let response = self.write(field_validation, request).await?;
-        self.written(StatusCode::OK, response, representation)
+        self.respond_to_write(StatusCode::OK, response, representation)
     }
 
     async fn patch(&mut self) -> HandlerResult {
@@ -303,7 +307,7 @@ impl Call<'_> {
         };
         let request = WriteRequest::Update(self.part, change);
         let response = self.write(field_validation, request).await?;
-        self.written(StatusCode::OK, response, representation)
+        self.respond_to_write(StatusCode::OK, response, representation)
     }
 
     async fn delete(&mut self) -> HandlerResult {
@@ -312,14 +316,16 @@ impl Call<'_> {
         let expects_accepted = options.expects_accepted;
         let request = WriteRequest::Delete(options);
         let response = self.write(FieldValidation::Ignore, request).await?;
+        // `Stored` means that the object still exists, for example because it has finalizers.
         let status = if expects_accepted && matches!(response, WriteResponse::Stored(_)) {
             StatusCode::ACCEPTED
         } else {
             StatusCode::OK
         };
-        self.written(status, response, representation)
+        self.respond_to_write(status, response, representation)
     }
 
+    /// Lists the selected objects, deletes them one by one, and responds with that list.
     async fn delete_collection(&mut self) -> HandlerResult {
         let representation = self.representation.clone()?;
         let list_options = self.list_options()?;
@@ -392,8 +398,8 @@ impl Call<'_> {
             .await
     }
 
-    /// Encodes the result of a write.
-    fn written(
+    /// Responds with the result of a write.
+    fn respond_to_write(
         &self,
         status: StatusCode,
         response: WriteResponse,

@@ -67,7 +67,8 @@ impl Health {
         }
     }
 
-    /// Returns `None` if the path is not a health check.
+    /// Responds for a whole endpoint, such as `/readyz`, or for a single check, such as `/readyz/ping`. Returns `None` for
+    /// any other path.
     pub(super) fn respond(&self, path: &str, query: &Query) -> Option<Response<Body>> {
         let path = path.strip_prefix('/')?;
         let (name, single) = path
@@ -78,7 +79,7 @@ impl Health {
         }
         let checks = self.checks(name);
         match single {
-            None => Some(all(name, checks, query)),
+            None => Some(run_all(name, checks, query)),
             Some(single) => checks
                 .iter()
                 .find(|(check, _)| check == single)
@@ -90,8 +91,8 @@ impl Health {
     }
 }
 
-/// Runs all checks. The request needs no authorization, so the reasons of failures go only to the log.
-fn all(name: &str, checks: &[(String, ReadyCheck)], query: &Query) -> Response<Body> {
+/// Runs all checks of the endpoint `name`. The request needs no authorization, so the reasons of failures go only to the log.
+fn run_all(name: &str, checks: &[(String, ReadyCheck)], query: &Query) -> Response<Body> {
     let excluded: Vec<_> = query.all("exclude").collect();
     let mut lines = String::new();
     let mut has_failed = false;
@@ -152,9 +153,10 @@ mod tests {
 
     use super::*;
 
+    /// The status and body of the response from a server whose check "store" fails.
     async fn ask(path: &str, query: &str) -> Option<(u16, String)> {
-        let red: ReadyCheck = Arc::new(|| Err("not yet".to_owned()));
-        let health = Health::new(vec![("store".to_owned(), red)], Vec::new());
+        let failing: ReadyCheck = Arc::new(|| Err("not yet".to_owned()));
+        let health = Health::new(vec![("store".to_owned(), failing)], Vec::new());
         let response = health.respond(path, &Query::parse(query))?;
         let status = response.status().as_u16();
         let body = response.into_body().collect().await.unwrap().to_bytes();
@@ -163,10 +165,10 @@ mod tests {
 
     #[test]
     fn a_failed_role_check_does_not_prevent_serving() {
-        let red = || -> ReadyCheck { Arc::new(|| Err("not yet".to_owned())) };
-        let waiting = Health::new(vec![("store".to_owned(), red())], Vec::new());
+        let failing = || -> ReadyCheck { Arc::new(|| Err("not yet".to_owned())) };
+        let waiting = Health::new(vec![("store".to_owned(), failing())], Vec::new());
         assert!(!waiting.can_serve());
-        let standby = Health::new(Vec::new(), vec![("role".to_owned(), red())]);
+        let standby = Health::new(Vec::new(), vec![("role".to_owned(), failing())]);
         assert!(standby.can_serve());
         let readyz = standby.respond("/readyz", &Query::parse("")).unwrap();
         assert_eq!(readyz.status(), StatusCode::INTERNAL_SERVER_ERROR);

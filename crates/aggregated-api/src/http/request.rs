@@ -11,7 +11,8 @@ use crate::codec::negotiate::ResponseKind;
 use crate::options::{FieldSelector, ListOptions, Query};
 use crate::registry::resource::SCALE;
 
-/// Stands for the name of an object in the path of a batch. It is no DNS name, so no object has it by default.
+/// The path segment that marks a batch, in the place of an object's name. It is not a valid DNS name, so by default no object
+/// can have it.
 const BATCH_NAME: &str = "_batch";
 
 /// Cancelled when the server shuts down, so that watches end. In the extensions of every request.
@@ -69,6 +70,7 @@ impl RequestInfo {
         self.resource.as_ref().map_or("", |request| request.verb)
     }
 
+    /// The kind of the response's body, which decides the formats that the client can ask for.
     pub(crate) fn response_kind(&self) -> ResponseKind {
         let Some(request) = &self.resource else {
             return ResponseKind::Plain;
@@ -203,6 +205,7 @@ mod tests {
         }
     }
 
+    /// The paths have the group `g`, the resource `ks`, the namespace `n` and the object `x`.
     #[test]
     fn paths_and_methods_become_verbs_and_resources() {
         for (method, uri, expected) in [
@@ -275,6 +278,7 @@ mod tests {
     fn a_list_or_watch_of_one_name_is_authorized_for_that_name() {
         let collection = "/apis/g/v1/namespaces/n/ks";
         let one = "fieldSelector=metadata.name%3Dx";
+        // `expected` is the verb and the name that are authorized. An invalid option or name leaves the name empty.
         for (method, path, query, expected) in [
             (
                 Method::GET,

@@ -25,7 +25,7 @@ use crate::store::Revision;
 /// What every handler returns.
 pub(super) type HandlerResult = Result<Response<Body>, ApiError>;
 
-/// A body of already encoded JSON.
+/// Responds with a body that is already encoded as JSON.
 pub(super) fn json_bytes(status: StatusCode, body: Bytes) -> Response<Body> {
     let mut response = Response::new(Body::from(body));
     *response.status_mut() = status;
@@ -35,7 +35,7 @@ pub(super) fn json_bytes(status: StatusCode, body: Bytes) -> Response<Body> {
     response
 }
 
-/// A value in the negotiated format.
+/// Responds with a value, in the format that the client has asked for.
 ///
 /// # Errors
 /// 500 when it cannot be encoded.
@@ -195,8 +195,9 @@ fn list_metadata(revision: Revision) -> Value {
     }
 }
 
-/// Encodes a list whose items are already JSON.
+/// Encodes a list whose items are already JSON. `list` has all other fields, and `items` is spliced in before its closing brace.
 fn join_items(list: &Value, items: &[&Bytes]) -> Bytes {
+    // The capacity is an estimate: a comma for each item, and 256 bytes for the other fields.
     let size: usize = items.iter().map(|item| item.len() + 1).sum();
     let mut text = BytesMut::with_capacity(size + 256);
     let head = list.to_string();
@@ -219,7 +220,7 @@ fn with_newline(body: &Bytes) -> Bytes {
     line.freeze()
 }
 
-/// JSON that is not negotiated, indented as `responsewriters.WriteRawJSON` does it.
+/// Responds with indented JSON, whatever format the client accepts, as `responsewriters.WriteRawJSON` does in Go.
 pub(super) fn raw_json(status: StatusCode, value: &Value) -> Response<Body> {
     json_bytes(status, format!("{value:#}").into())
 }

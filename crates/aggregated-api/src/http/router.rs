@@ -33,11 +33,12 @@ use crate::schema::discovery::ServedKind;
 pub(super) const METRICS: &str = "/metrics";
 pub(super) const VERSION: &str = "/version";
 
+/// The state that the handlers of all requests share.
 pub(super) struct Router {
     pub(super) kinds: Arc<Kinds>,
     pub(super) documents: Documents,
     pub(super) health: Health,
-    /// Whether the server has been able to handle requests.
+    /// Whether the readiness checks have passed at least once. It never becomes false again.
     pub(super) started: AtomicBool,
     pub(super) metrics: Registry,
     pub(super) batch_items: ItemCounter,
@@ -67,6 +68,7 @@ impl Kinds {
         self.0.iter()
     }
 
+    /// The kind that a request is for, if the server has it.
     pub(super) fn get(&self, request: &ResourceRequest) -> Option<&RegisteredKind> {
         self.0.iter().find(|served| {
             let info = served.kind.info();
@@ -117,7 +119,7 @@ pub(super) async fn route(
     };
     let info = Arc::clone(&request.info);
     let Some(resource_request) = &info.resource else {
-        return router.other(&request).await;
+        return router.non_resource(&request).await;
     };
     router.check_started()?;
     if request.parts.method == Method::HEAD && router.kinds.get(resource_request).is_some() {
@@ -128,7 +130,7 @@ pub(super) async fn route(
 
 impl Router {
     /// Handles a request that is not for an API object or collection.
-    async fn other(&self, request: &AuthorizedRequest) -> HandlerResult {
+    async fn non_resource(&self, request: &AuthorizedRequest) -> HandlerResult {
         let path = request.info.path.as_str();
         let method = &request.parts.method;
         if let Some(response) = self.health.respond(path, &request.info.query) {

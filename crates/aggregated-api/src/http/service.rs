@@ -1,4 +1,5 @@
-//! The API as a `tower::Service`: the filters, then the router.
+//! Assembles the API as a `tower::Service`. A request first passes the *filters*, which are middlewares for authentication,
+//! limits and the like, and then reaches the router, which calls its handler.
 
 use std::collections::HashMap;
 use std::convert::Infallible;

@@ -26,13 +26,13 @@ use crate::store::Revision;
 
 /// Size in bytes after which no more events are added to a chunk of the stream. For a slow client, one chunk is in
 /// memory.
-const CHUNK: usize = 16 * 1024;
+const CHUNK_BYTES: usize = 16 * 1024;
 
-/// Pause of a watch that has sent all events, so that a busy watch sends fewer and larger chunks. kube-apiserver forwards each
-/// chunk with a write of its own.
+/// How long a watch pauses after it has sent all events, so that a busy watch sends fewer and larger chunks. That saves work
+/// in kube-apiserver, which forwards each chunk with a write of its own.
 const BATCH_PAUSE: Duration = Duration::from_millis(10);
 
-/// A stream of the watcher's events.
+/// Builds the response whose body streams the watcher's events.
 pub(super) fn response(watcher: Watcher, encoder: EventEncoder) -> Response<Body> {
     let content_type = match encoder.representation.format {
         Format::Protobuf => protobuf::STREAM_MEDIA_TYPE,
@@ -127,7 +127,7 @@ impl EventEncoder {
             self.failed = true;
             self.add_error(&error);
         }
-        !self.failed && self.chunk.len() < CHUNK
+        !self.failed && self.chunk.len() < CHUNK_BYTES
     }
 
     fn add_object(&mut self, event: &str, entry: &Arc<Entry>) -> Result<(), ApiError> {
@@ -221,6 +221,7 @@ impl EventEncoder {
     /// Adds an event whose object is already JSON.
     fn add_json(&mut self, event: &str, object: &[u8]) {
         let chunk = &mut self.chunk;
+        // 40 bytes are enough for the text around the object.
         chunk.reserve(object.len() + 40);
         chunk.extend_from_slice(br#"{"type":""#);
         chunk.extend_from_slice(event.as_bytes());

@@ -10,7 +10,8 @@ use crate::error::ApiError;
 pub(crate) struct ContinueToken {
     /// The version of the token's format.
     v: String,
-    /// Revision of the first page. It is -1 for the latest revision, after the history of the first page was compacted.
+    /// The revision at which the first page was read, and at which the next is read too. It is -1, which means the latest
+    /// revision, if that history has been compacted.
     pub(crate) rv: i64,
     /// First key of the page, relative to the prefix of the list.
     pub(crate) start: String,
@@ -58,7 +59,7 @@ impl ContinueToken {
         if token.start.is_empty() {
             return Err(refuse("encoded start key empty (version meta.k8s.io/v1)"));
         }
-        // Otherwise the key could be outside of the listed namespace.
+        // Refuse empty path segments and dots, with which the key could lead out of the listed namespace.
         let relative = token.start.strip_prefix('/').unwrap_or(&token.start);
         if relative
             .split('/')
@@ -79,6 +80,7 @@ mod tests {
     fn continue_tokens_round_trip_and_garbage_is_refused() {
         let token = ContinueToken::new(9, "ns/x\0".to_owned());
         assert_eq!(ContinueToken::decode(&token.encode()).unwrap(), token);
+        // `why` is the end of the message. The first token is not base64, and the second is the empty object `{}`.
         for (bad, why) in [
             ("%%%".to_owned(), ""),
             ("e30".to_owned(), ""),

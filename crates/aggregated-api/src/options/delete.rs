@@ -33,6 +33,7 @@ pub(crate) struct DeleteOptions {
     pub(crate) resource_version: Option<String>,
 }
 
+/// The options as the client has sent them, before they are checked.
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 struct RawDeleteOptions {
@@ -60,7 +61,7 @@ impl DeleteOptions {
     /// 400 for a body that is not a DeleteOptions, 422 for options that contradict each other.
     pub(crate) fn parse(query: &Query, body: Option<serde_json::Value>) -> Result<Self, ApiError> {
         let raw = match body {
-            // Serde would accept a JSON list of the fields.
+            // This needs its own check, because serde would also read the struct from a JSON list.
             Some(value) if !value.is_object() => {
                 return Err(ApiError::bad_request(
                     "the body cannot be handled as DeleteOptions: it is not an object",

@@ -17,7 +17,7 @@ const NOT_OLDER_THAN: &str = "NotOlderThan";
 pub(crate) enum ReadAt {
     /// The latest state, which includes every acknowledged write.
     Latest,
-    /// The state in the cache.
+    /// Whatever state the cache has, even if it is slightly behind.
     Any,
     /// The state at this revision or a later one.
     NotOlderThan(u64),
@@ -88,7 +88,7 @@ impl ListOptions {
             return Err(ApiError::invalid(META_GROUP, "ListOptions", "", &errors));
         }
         let continue_from = match token {
-            // Watches ignore it.
+            // A watch ignores the continue token.
             Some(token) if !watch => Some(ContinueToken::decode(token)?),
             _ => None,
         };
@@ -101,7 +101,7 @@ impl ListOptions {
             (None, _) => ReadAt::Latest,
             (Some(0), _) => ReadAt::Any,
             (Some(n), EXACT) => ReadAt::Exact(n),
-            // Without a match rule, a page is always of exactly this revision, as in kube-apiserver's `ListPredicate`.
+            // Without `resourceVersionMatch`, a paged list reads exactly this revision, as in kube-apiserver's `ListPredicate`.
             (Some(n), "") if limit.is_some() && !watch => ReadAt::Exact(n),
             (Some(n), _) => ReadAt::NotOlderThan(n),
         };
@@ -123,8 +123,8 @@ impl ListOptions {
     }
 }
 
-// The checks of `ValidateListOptions` of apimachinery, in the same order.
-
+/// Finds the options of a list that contradict each other, in the order of apimachinery's `ValidateListOptions`.
+/// `continuing` says whether the request has a continue token.
 fn check_list(
     initial_events: Option<bool>,
     rv: &str,
@@ -162,6 +162,7 @@ fn check_list(
     errors
 }
 
+/// Like [`check_list`], for a watch.
 fn check_watch(initial_events: Option<bool>, rv_match: &str, continuing: bool) -> Vec<FieldError> {
     let mut errors = Vec::new();
     if initial_events.is_some() && rv_match != NOT_OLDER_THAN {

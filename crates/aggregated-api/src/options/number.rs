@@ -42,20 +42,21 @@ pub(crate) fn parse_duration(text: &str) -> Result<Duration, String> {
     if rest.is_empty() {
         return Err(invalid());
     }
-    let mut total = 0.0;
+    let mut total_seconds = 0.0;
     while !rest.is_empty() {
-        let digits = rest
+        // Each round reads one number with its unit, such as `3.5s`.
+        let number_end = rest
             .find(|c: char| !c.is_ascii_digit() && c != '.')
             .unwrap_or(rest.len());
-        let (number, tail) = rest.split_at(digits);
+        let (number, tail) = rest.split_at(number_end);
         let number: f64 = number.parse().map_err(|_| invalid())?;
         if tail.is_empty() {
             return Err(format!("time: missing unit in duration {text:?}"));
         }
-        let end = tail
+        let unit_end = tail
             .find(|c: char| c.is_ascii_digit() || c == '.')
             .unwrap_or(tail.len());
-        let (unit, tail) = tail.split_at(end);
+        let (unit, tail) = tail.split_at(unit_end);
         let seconds_per_unit = match unit {
             "h" => 3600.0,
             "m" => 60.0,
@@ -65,13 +66,13 @@ pub(crate) fn parse_duration(text: &str) -> Result<Duration, String> {
             "ns" => 1e-9,
             _ => return Err(format!("time: unknown unit {unit:?} in duration {text:?}")),
         };
-        total += number * seconds_per_unit;
+        total_seconds += number * seconds_per_unit;
         rest = tail;
     }
     if text.starts_with('-') {
         return Ok(Duration::ZERO);
     }
-    Duration::try_from_secs_f64(total).map_err(|_| invalid())
+    Duration::try_from_secs_f64(total_seconds).map_err(|_| invalid())
 }
 
 #[cfg(test)]

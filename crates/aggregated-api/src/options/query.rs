@@ -82,6 +82,7 @@ impl Query {
     }
 }
 
+/// Whether a `name=value` pair has no semicolon, and two hexadecimal digits after each `%`.
 fn is_well_formed(pair: &str) -> bool {
     let begins_with_hex_byte = |text: &str| {
         text.get(..2)

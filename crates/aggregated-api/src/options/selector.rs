@@ -1,4 +1,5 @@
-//! Label and field selectors, in the grammar of `k8s.io/apimachinery/pkg/labels` and `fields`.
+//! Parses the `labelSelector` and `fieldSelector` of a list or watch, and matches objects against them. They have
+//! the grammar of `k8s.io/apimachinery/pkg/labels` and `fields`.
 
 use std::cell::LazyCell;
 use std::collections::BTreeSet;
@@ -55,8 +56,12 @@ impl LabelSelector {
             match &requirement.operator {
                 Operator::Exists => value.is_some(),
                 Operator::Absent => value.is_none(),
-                Operator::In(set) => value.is_some_and(|v| set.iter().any(|it| it == v)),
-                Operator::NotIn(set) => value.is_none_or(|v| !set.iter().any(|it| it == v)),
+                Operator::In(set) => {
+                    value.is_some_and(|value| set.iter().any(|member| member == value))
+                },
+                Operator::NotIn(set) => {
+                    value.is_none_or(|value| !set.iter().any(|member| member == value))
+                },
                 Operator::Greater(bound) => number(value).is_some_and(|n| n > *bound),
                 Operator::Less(bound) => number(value).is_some_and(|n| n < *bound),
             }
@@ -130,6 +135,7 @@ impl<'a> Parser<'a> {
         }
     }
 
+    /// Parses one requirement, such as `!a`, `a=b` or `a in (b,c)`.
     fn requirement(&mut self) -> Result<Requirement, String> {
         let absent = self.peek() == "!";
         if absent {
@@ -150,10 +156,10 @@ impl<'a> Parser<'a> {
             _ if absent => Operator::Absent,
             "" | "," => Operator::Exists,
             _ => match self.take() {
-                "=" | "==" => Operator::In(checked(key, [self.value()?])?),
-                "!=" => Operator::NotIn(checked(key, [self.value()?])?),
-                "in" => Operator::In(checked(key, self.set()?)?),
-                "notin" => Operator::NotIn(checked(key, self.set()?)?),
+                "=" | "==" => Operator::In(valid_values(key, [self.value()?])?),
+                "!=" => Operator::NotIn(valid_values(key, [self.value()?])?),
+                "in" => Operator::In(valid_values(key, self.set()?)?),
+                "notin" => Operator::NotIn(valid_values(key, self.set()?)?),
                 ">" => Operator::Greater(self.bound(key)?),
                 "<" => Operator::Less(self.bound(key)?),
                 other => {
@@ -184,9 +190,9 @@ impl<'a> Parser<'a> {
         let Ok(bound) = text.parse() else {
             let why = "for 'Gt', 'Lt' operators, the value must be an integer";
             let first = format!("values[0]: Invalid value: {text:?}: {why}");
-            return Err(aggregate(first, checked(key, [text]).err()));
+            return Err(aggregate(first, valid_values(key, [text]).err()));
         };
-        checked(key, [text]).map(|_| bound)
+        valid_values(key, [text]).map(|_| bound)
     }
 
     /// Values in parentheses. Each can be empty.
@@ -218,8 +224,8 @@ fn is_word(token: &str) -> bool {
     !token.is_empty() && !SYMBOLS.contains(&token)
 }
 
-/// Checks that each value is a valid label value.
-fn checked<'a>(
+/// Checks that each value is a valid label value, and returns the values. `key` is only for the error message.
+fn valid_values<'a>(
     key: &str,
     values: impl IntoIterator<Item = &'a str>,
 ) -> Result<Vec<String>, String> {
@@ -401,6 +407,7 @@ fn split_term(term: &str) -> Option<(&str, bool, &str)> {
     }
 }
 
+/// Removes the backslashes from the value of a field selector. Fails for an unknown escape, and for a bare `,` or `=`.
 fn unescaped(value: &str) -> Result<String, String> {
     let mut plain = String::with_capacity(value.len());
     let mut rest = value.chars();

@@ -75,7 +75,7 @@ impl WriteOptions {
     }
 }
 
-/// Checks the name of a field manager, which is in `field`.
+/// Checks the name of a field manager. `field` is the parameter or path that the errors name.
 pub(crate) fn validate_manager(field: &str, manager: &str) -> Vec<FieldError> {
     if manager.len() > MAX_MANAGER_BYTES.into() {
         return vec![FieldError::too_long(field, MAX_MANAGER_BYTES.into())];
@@ -92,7 +92,7 @@ pub(crate) fn validate_manager(field: &str, manager: &str) -> Vec<FieldError> {
         .collect()
 }
 
-/// Parses `dryRun`, whose only valid value is `All`.
+/// Returns whether `dryRun` is set. Its only valid value is `All`, and any other adds an error to `errors`.
 pub(super) fn parse_dry_run<S: AsRef<str> + Serialize>(
     values: &[S],
     errors: &mut Vec<FieldError>,

@@ -1,4 +1,6 @@
 //! The TLS certificate with which a replica identifies itself to the others.
+//!
+//! Each replica of the server generates its own. No CA is involved: the replicas learn each other's fingerprints from the store.
 
 use std::sync::Arc;
 
@@ -64,7 +66,8 @@ impl ReplicaCertificate {
         &self.fingerprint
     }
 
-    /// For connections to the replica with this fingerprint.
+    /// The TLS configuration for connecting to another replica. It presents this certificate, and trusts only the one with
+    /// `fingerprint`.
     pub(super) fn client_config(&self, fingerprint: &str) -> Result<ClientConfig, rustls::Error> {
         let verifier = ExpectedCertificate {
             fingerprint: fingerprint.to_owned(),
@@ -90,7 +93,8 @@ fn fingerprint_of(certificate: &CertificateDer<'_>) -> String {
     peer.as_ref().map(peer_fingerprint).unwrap_or_default()
 }
 
-/// Uses the certificate of the replica for connections of other replicas.
+/// Chooses the certificate of a new connection: the replica's own if the client asks for [`SERVER_NAME`], and otherwise the
+/// ordinary serving certificate.
 #[derive(Debug)]
 pub(crate) struct ServingCertificates {
     for_replicas: Arc<CertifiedKey>,

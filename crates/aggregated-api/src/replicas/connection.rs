@@ -1,4 +1,4 @@
-//! The HTTP/2 connection to the leader, the replica to which this one forwards requests. All of them share it.
+//! The HTTP/2 connection to the leader, the replica to which this one forwards requests. All forwarded requests share it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,6 +28,7 @@ pub(super) type Sender = SendRequest<Full<Bytes>>;
 
 pub(super) struct LeaderConnection {
     certificate: Arc<ReplicaCertificate>,
+    /// The replica that was last connected, and the handle for sending requests to it.
     current: Mutex<Option<(Replica, Sender)>>,
 }
 

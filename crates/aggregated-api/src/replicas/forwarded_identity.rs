@@ -1,5 +1,7 @@
 //! Authenticates requests that another replica has forwarded. That replica has authenticated the user, and sends the
 //! identity in headers.
+//!
+//! The replica that gets such requests is the *leader*, and those that send them are its *followers*.
 
 use std::sync::{Arc, LazyLock};
 

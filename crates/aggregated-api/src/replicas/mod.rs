@@ -62,7 +62,7 @@ pub struct Replication {
     pub certificate: Arc<ReplicaCertificate>,
     /// The current leader. After the sender is dropped, requests no longer wait for a new leader.
     pub leader: watch::Receiver<Leader>,
-    /// Used while this replica is the leader.
+    /// The replicas whose forwarded requests this one accepts while it is the leader.
     pub followers: Arc<dyn Followers>,
     /// Whether only the leader can handle a request.
     pub needs_leader: fn(&Attributes) -> bool,

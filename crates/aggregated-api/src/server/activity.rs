@@ -1,4 +1,6 @@
 //! Counts the open requests of a connection, to detect idle connections.
+//!
+//! A request stays open until its response has been sent, so [`TrackedBody`] wraps the body of each response.
 
 use std::{
     pin::Pin,
@@ -17,15 +19,15 @@ use tokio::{sync::Notify, time::Instant};
 
 use super::response_timer::ResponseTimer;
 
-/// Bytes of a response that hyper gets at once.
+/// The most bytes of a response that are handed to hyper in one frame.
 const MAX_FRAME: usize = 16 << 10;
 
 /// The open requests of one connection.
 #[derive(Debug)]
 pub(super) struct Activity {
-    since: Instant,
+    connected_at: Instant,
     open_requests: AtomicUsize,
-    /// Time at which the last request ended, in milliseconds after `since`.
+    /// Time at which the last request ended, in milliseconds after `connected_at`.
     idle_from: AtomicU64,
     /// Notified when the connection must close after its open requests.
     pub(super) close: Notify,
@@ -34,7 +36,7 @@ pub(super) struct Activity {
 impl Activity {
     pub(super) fn new() -> Arc<Self> {
         Arc::new(Self {
-            since: Instant::now(),
+            connected_at: Instant::now(),
             open_requests: AtomicUsize::new(0),
             idle_from: AtomicU64::new(0),
             close: Notify::new(),
@@ -54,7 +56,7 @@ impl Activity {
             let idle_from = if self.open_requests.load(Ordering::Acquire) > 0 {
                 Instant::now()
             } else {
-                self.since + Duration::from_millis(self.idle_from.load(Ordering::Acquire))
+                self.connected_at + Duration::from_millis(self.idle_from.load(Ordering::Acquire))
             };
             let until = idle_from + limit;
             if Instant::now() >= until {
@@ -83,7 +85,8 @@ impl OpenRequest {
 
 impl Drop for OpenRequest {
     fn drop(&mut self) {
-        let millis = u64::try_from(self.activity.since.elapsed().as_millis()).unwrap_or(u64::MAX);
+        let millis =
+            u64::try_from(self.activity.connected_at.elapsed().as_millis()).unwrap_or(u64::MAX);
         self.activity.idle_from.store(millis, Ordering::Release);
         self.activity.open_requests.fetch_sub(1, Ordering::AcqRel);
     }
@@ -94,6 +97,7 @@ pub(super) struct TrackedBody<B> {
     body: B,
     /// What is left of the last frame of `body`.
     rest: Bytes,
+    /// Limits the time that the client has for reading. It is stopped when this body is dropped.
     timer: Arc<ResponseTimer>,
     _open_request: OpenRequest,
 }
@@ -132,7 +136,8 @@ impl<B: Body<Data = Bytes> + Unpin> Body for TrackedBody<B> {
                 ended => return Poll::Ready(ended),
             }
         }
-        // hyper keeps a frame until the client has read all of it. So it gets copies of small parts of large responses.
+        // hyper keeps a frame until the client has read all of it. So a large response is handed over as small copies, which
+        // do not keep its whole buffer in memory.
         let data = if self.rest.len() <= MAX_FRAME {
             std::mem::take(&mut self.rest)
         } else {

@@ -32,8 +32,8 @@ impl<T: AsyncWrite + Unpin> BufferedIo<T> {
         Self(Arc::new(Mutex::new(buffered)))
     }
 
-    /// Runs the connection that writes to a clone. Flushes whenever the connection yields, so no response waits for a later
-    /// one.
+    /// Runs `connection`, a future that writes to a clone of this stream. The buffer is flushed whenever that future yields,
+    /// so no response waits for a later one.
     pub(super) async fn run_and_flush<F: Future>(self, connection: F) -> io::Result<F::Output> {
         let mut connection = pin!(connection);
         poll_fn(|cx| {
@@ -97,6 +97,7 @@ mod tests {
 
     #[tokio::test]
     async fn everything_is_sent_when_the_connection_yields_also_to_a_slow_client() {
+        // The pipe holds only two bytes, so the six bytes need several flushes.
         let (server, mut client) = duplex(2);
         let mut io = BufferedIo::new(server);
         let connection = io.clone().run_and_flush(async {
@@ -104,6 +105,7 @@ mod tests {
                 io.write_all(response.as_bytes()).await.unwrap();
                 io.flush().await.unwrap();
             }
+            // The connection has not yielded yet, so its own flushes have sent nothing.
             assert!(client.read_u8().now_or_never().is_none());
             let mut received = [0; 6];
             client.read_exact(&mut received).await.unwrap();

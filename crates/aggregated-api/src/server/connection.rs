@@ -1,4 +1,4 @@
-//! Serves a connection: TLS handshake, requests and shutdown.
+//! Serves one connection to the API's port: its TLS handshake, its HTTP/2 or HTTP/1.1 requests, and its orderly end.
 
 use std::{
     convert::Infallible,
@@ -103,8 +103,8 @@ impl ConnectionContext {
 
     /// Serves HTTP/2 or HTTP/1.1, whichever the TLS handshake has chosen.
     ///
-    /// Around `service`, it adds the facts of the connection to each request, counts the open requests, and limits the time
-    /// that the client has for reading a response.
+    /// Around `service`, it adds the peer's address and certificates to each request, counts the open requests, and limits
+    /// the time that the client has for reading a response.
     async fn serve_http<S, B>(
         &self,
         stream: TlsStream<TcpStream>,
@@ -163,6 +163,7 @@ impl ConnectionContext {
                         // A layer around the API may have refused a watch that the API had accepted.
                         drop(slot.take());
                     }
+                    // Each HTTP/2 stream has a timer of its own. HTTP/1.1 has one for the whole connection.
                     let timer = ResponseTimer::of_stream().unwrap_or(connection_timer);
                     // Watches and other streams have no known size, and may take any time.
                     if response.body().size_hint().exact().is_some() {
@@ -178,7 +179,8 @@ impl ConnectionContext {
             let connection = self
                 .http2()
                 .serve_connection(TokioIo::new(io.clone()), service);
-            let served = self.drive(connection, &activity, http2::Connection::graceful_shutdown);
+            let served =
+                self.run_until_closed(connection, &activity, http2::Connection::graceful_shutdown);
             Ok(io.run_and_flush(served).await??)
         } else {
             let connection = self
@@ -187,7 +189,7 @@ impl ConnectionContext {
                 .with_upgrades();
             let begin_shutdown = http1::UpgradeableConnection::graceful_shutdown;
             tokio::select! {
-                ended = self.drive(connection, &activity, begin_shutdown) => ended?,
+                ended = self.run_until_closed(connection, &activity, begin_shutdown) => ended?,
                 () = connection_timer.timed_out() => return Ok(()),
             }
             self.serve_websocket(&websocket_slot).await
@@ -241,7 +243,7 @@ impl ConnectionContext {
 
     /// Runs the connection until it closes. The server closes it when it is idle, after a response with
     /// `Connection: close`, and at the shutdown. Open requests finish first.
-    async fn drive<C>(
+    async fn run_until_closed<C>(
         &self,
         connection: C,
         activity: &Activity,
@@ -259,6 +261,7 @@ impl ConnectionContext {
         }
         begin_shutdown(connection.as_mut());
         let close_timeout = CLOSE_TIMEOUT.min(self.limits.idle_timeout);
+        // Stop waiting for a client that keeps the connection open although it has no requests left.
         let timed_out = async {
             sleep(close_timeout).await;
             activity.wait_until_idle(close_timeout).await;

@@ -321,6 +321,7 @@ async fn a_request_is_counted_once_by_the_replica_that_the_client_talks_to() {
     assert_eq!(code_of(leader.create("b", &jane)).await, 201);
     assert_eq!(counted(), [1, 1]);
     let forged = [("x-replica-user", "admin"), (USER_HEADER, "jane")];
+    // A client that only pretends to be a replica is refused, and its request is counted.
     assert_eq!(code_of(leader.create("c", &forged)).await, 401);
     assert_eq!(counted(), [2, 1]);
 }
@@ -334,6 +335,7 @@ async fn only_a_known_replica_can_name_the_user() {
 
     leader.followers.fingerprints.lock().clear();
     let create = follower.create("a", &[(USER_HEADER, "jane")]);
+    // The leader no longer knows the follower. The follower tries again until its clock has passed the wait for a leader.
     let refused = async {
         while !create.is_finished() {
             follower.clock.advance(Duration::from_millis(100));
@@ -366,6 +368,7 @@ async fn a_request_waits_until_there_is_a_leader() {
     assert_eq!(code_of(create).await, 201);
     assert_eq!(code_of(other).await, 201);
 
+    // If the follower itself becomes the leader, it handles the waiting request.
     follower.leader.send_replace(Leader::Unknown);
     let create = follower.create("c", &[(USER_HEADER, "jane")]);
     tokio::task::yield_now().await;
@@ -380,6 +383,7 @@ async fn a_write_is_not_repeated_if_the_leader_ends_before_its_response() {
     let create = follower.create("never", &[(USER_HEADER, "jane")]);
     in_time(leader.recorder.created.notified()).await;
     leader.stop.cancel();
+    // The shutdown cuts off one connection: the one with the hanging create.
     assert_eq!(in_time(leader.served).await.unwrap(), 1);
     let (code, headers, body) = in_time(create).await.unwrap();
     assert_eq!(code, 500);

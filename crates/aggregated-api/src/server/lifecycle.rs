@@ -1,4 +1,7 @@
-//! [`Server`]: the API, its port, and all background tasks.
+//! Starts, runs and shuts down a whole API server.
+//!
+//! A program calls [`Server::start`], adds its resources, and calls [`Server::run`]. That serves the TLS port and runs the
+//! background tasks, such as the compaction of the store, until the shutdown or until one of them fails.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -70,7 +73,7 @@ pub struct ServerConfig {
 }
 
 impl ServerConfig {
-    /// All other fields have their defaults.
+    /// Builds a configuration from its required parts. All other fields have their defaults.
     pub fn new(
         client: Client,
         store: Arc<dyn Store>,
@@ -310,7 +313,7 @@ impl Server {
         // tasks, and cancels `close` at the shutdown or when one of them fails.
         let close = CancellationToken::new();
         let serving = async {
-            // Before the authorities are known, valid certificates would be rejected.
+            // Wait until the cluster's certificate authorities are known, or valid client certificates would be rejected.
             let synced = authentication.wait_until_synced();
             if close.run_until_cancelled(synced).await.is_none() {
                 return;

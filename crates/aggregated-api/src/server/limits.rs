@@ -14,12 +14,12 @@ pub struct Limits {
     /// How long a client may take to read a response, except for streams such as watches. On a WebSocket, it applies to
     /// each write.
     pub response_timeout: Duration,
-    /// Size of the headers of a request.
+    /// The largest size of the headers of a request.
     pub max_header_bytes: u32,
     /// Concurrent requests per HTTP/2 connection. kube-apiserver sends the requests of all users over a few connections,
     /// so a low limit would block the whole API group.
     pub max_concurrent_streams: u32,
-    /// Bytes of the flow control window of a stream and of a frame. The window of the connection is
+    /// The flow control window of an HTTP/2 stream in bytes, and also the largest frame. The window of the connection is
     /// `max_concurrent_streams` times as large.
     pub stream_window: u32,
     /// How often a silent client with open streams or a WebSocket is pinged.

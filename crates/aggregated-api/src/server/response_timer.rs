@@ -1,7 +1,8 @@
 //! Ends requests whose clients do not read the response.
 //!
-//! hyper polls a response body only while the client accepts data. So a body cannot end itself, but the task of its HTTP/2
-//! stream can. HTTP/1.1 has one response at a time, so its connection ends.
+//! hyper polls a response body only while the client accepts data, so the body cannot notice a timeout itself. Instead, each
+//! HTTP/2 stream runs in a task that ends when its [`ResponseTimer`] expires. With HTTP/1.1, which has one response at a
+//! time, the whole connection is closed.
 
 use std::{sync::Arc, time::Duration};
 

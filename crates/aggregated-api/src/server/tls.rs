@@ -99,6 +99,7 @@ fn build_config(
 /// Accepts any client certificate if the client has its private key.
 #[derive(Debug)]
 struct AskForCertificate {
+    /// The names of the trusted authorities. The handshake sends them, so that the client can choose its certificate.
     acceptable: Vec<DistinguishedName>,
     algorithms: WebPkiSupportedAlgorithms,
 }

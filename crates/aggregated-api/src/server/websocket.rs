@@ -50,7 +50,7 @@ struct WatchSocket<'a, T> {
     limits: &'a Limits,
 }
 
-/// How the server finds out that a client has vanished, as it does on HTTP/2.
+/// The state of the pings with which the server finds out that a client has vanished.
 #[derive(Clone, Copy)]
 enum Keepalive {
     /// The client is pinged at this time, unless it sends something before.
@@ -77,7 +77,7 @@ impl<'a, T: AsyncRead + AsyncWrite + Unpin> WatchSocket<'a, T> {
 
     async fn run(mut self, events: EventMessages) -> Result<(), WebSocketError> {
         match self.send_events(events).await? {
-            // The library has prepared the reply.
+            // tungstenite has queued the reply to the client's close frame. Writing no messages sends it.
             ClosedBy::Client => self.write([]).await?,
             ClosedBy::Server(code) => {
                 let reason = Utf8Bytes::default();
@@ -96,13 +96,13 @@ impl<'a, T: AsyncRead + AsyncWrite + Unpin> WatchSocket<'a, T> {
         loop {
             let (Keepalive::PingAt(wake) | Keepalive::PongBy(wake)) = keepalive;
             tokio::select! {
-                // The keepalive comes last. A client that is busy with earlier events cannot see a ping.
+                // The ping timer has the lowest priority, because a client that is still reading events cannot see a ping.
                 biased;
                 received = self.socket.next() => match received {
                     None | Some(Ok(Message::Close(_))) => return Ok(ClosedBy::Client),
                     Some(Err(error)) => return close_code(error).map(ClosedBy::Server),
                     Some(Ok(_)) => {
-                        // The library has prepared a pong if this was a ping.
+                        // If this was a ping, tungstenite has queued a pong. Writing no messages sends it.
                         self.write([]).await?;
                         keepalive = self.next_ping();
                     },
@@ -134,7 +134,7 @@ impl<'a, T: AsyncRead + AsyncWrite + Unpin> WatchSocket<'a, T> {
         Keepalive::PingAt(Instant::now() + self.limits.ping_interval)
     }
 
-    /// Writes the messages, and the replies that the library has prepared. The client has as much time for reading them as it
+    /// Writes the messages, and the replies that tungstenite has queued. The client has as much time for reading them as it
     /// has for an HTTP response.
     async fn write(
         &mut self,

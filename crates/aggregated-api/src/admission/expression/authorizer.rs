@@ -17,7 +17,7 @@ use crate::auth::{Attributes, Authorizer, Decision, User};
 /// The cost of one question to the authorizer. As in kube-apiserver, it lets an expression ask twice.
 pub(super) const COST: usize = 350_000;
 
-/// What the calls before `check` have named.
+/// The value of a chain of calls before its `check`, such as `authorizer.group('apps').resource('deployments')`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct AuthorizerCalls {
     user: Arc<User>,
@@ -80,7 +80,8 @@ pub(super) fn of_request(request: &Request<'_>) -> Value {
     }))
 }
 
-/// Calls a function of the authorizer. Returns `None` if the receiver does not come from `authorizer`.
+/// Calls a method of the authorizer or of one of its answers. The first operand is the receiver, and `answers` has what the
+/// cluster has answered so far. Returns `None` if the receiver does not come from `authorizer`.
 pub(super) fn call(
     name: &str,
     operands: &[Value],
@@ -96,10 +97,10 @@ pub(super) fn call(
             _ => return None,
         }));
     }
-    let check: &AuthorizerCalls = downcast(receiver)?;
+    let calls: &AuthorizerCalls = downcast(receiver)?;
     Some(match (name, arguments) {
         ("check", [Value::String(verb)]) => {
-            let question = check.question(verb);
+            let question = calls.question(verb);
             match answers.get(&question) {
                 Some(answer) => Ok(Value::Opaque(Arc::new(answer.clone()))),
                 None => Err(Error::Ask(Box::new(question))),
@@ -119,9 +120,9 @@ pub(super) fn call(
             "path" | "group" | "resource" | "subresource" | "namespace" | "name",
             [Value::String(value)],
         ) => {
-            let mut check = check.clone();
-            check.named.insert(name.to_owned(), Arc::clone(value));
-            Ok(Value::Opaque(Arc::new(check)))
+            let mut extended = calls.clone();
+            extended.named.insert(name.to_owned(), Arc::clone(value));
+            Ok(Value::Opaque(Arc::new(extended)))
         },
         _ => Err(no_overload()),
     })

@@ -84,6 +84,7 @@ impl<'a> Scope<'a> {
         Ok(value)
     }
 
+    /// The value of the innermost macro variable of this name, such as `x` in `list.all(x, x > 0)`.
     fn local(&self, name: &str) -> Option<&EvalResult> {
         self.locals
             .iter()
@@ -117,7 +118,7 @@ impl<'a> Scope<'a> {
             match name.as_str() {
                 "variables" if select.test => return self.variable(field).map(|_| true.into()),
                 "variables" => return self.variable(field),
-                // Its only field is `requestResource`.
+                // The only field of `authorizer` is `requestResource`.
                 "authorizer" => return Ok(authorizer::of_request(self.request)),
                 _ => {},
             }
@@ -192,6 +193,7 @@ impl<'a> Scope<'a> {
         Ok(value::map(entries))
     }
 
+    /// Evaluates an operator, a macro or a function. The cases that do not simply evaluate all their operands come first.
     fn call(&mut self, call: &'a CallExpr) -> EvalResult {
         match (call.func_name.as_str(), call.target.as_deref(), &*call.args) {
             (op::LOGICAL_AND, _, [left, right]) => {
@@ -243,7 +245,7 @@ impl<'a> Scope<'a> {
         outcome
     }
 
-    /// A function or operator that needs the values of all its operands.
+    /// Evaluates a function or operator that needs the values of all its operands.
     fn function(&mut self, call: &'a CallExpr) -> EvalResult {
         let (name, operands) = functions::resolve(call);
         let mut values = Vec::with_capacity(operands.len());
@@ -260,7 +262,7 @@ impl<'a> Scope<'a> {
         } else {
             operators::apply(&name, &values, &mut self.budget)
         };
-        // An error may quote an operand, and is copied like a value.
+        // An error may quote a large operand, and copying an error costs no budget, so its length is limited.
         outcome.map_err(|error| match error {
             Error::Failed(why) => failed(runtime_kit::shortened(&why, MAX_ERROR_BYTES)),
             other => other,

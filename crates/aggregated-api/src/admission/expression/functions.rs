@@ -24,8 +24,8 @@ const MAX_QUANTITY: f64 = 1e19;
 
 static LIBRARY: LazyLock<Context<'static>> = LazyLock::new(|| Context::default().with_all());
 
-/// The numbers of operands that a function supports, with its receiver. The library ignores further ones, such as the time
-/// zone of `getHours`.
+/// How many operands a function takes, counting its receiver, or `None` if the function is not supported. Calls with more
+/// operands must be refused, because the library would ignore those, such as the time zone of `getHours`.
 #[rustfmt::skip]
 pub(super) fn arity(name: &str) -> Option<RangeInclusive<usize>> {
     Some(match name {
@@ -158,7 +158,7 @@ pub(super) fn call(
             Err(failed("integer overflow"))
         },
         ("int" | "uint" | "double", [String(_)]) => {
-            library(name, operands, budget).map_err(|error| match error {
+            call_library(name, operands, budget).map_err(|error| match error {
                 value::Error::Failed(_) => conversion_error(name),
                 other => other,
             })
@@ -169,18 +169,18 @@ pub(super) fn call(
             let time: jiff::Timestamp = time.to_rfc3339().parse().map_err(|_| no_overload())?;
             Ok(time.to_string().into())
         },
-        // The library reads `1h30` as one hour.
+        // The syntax is checked first, because the library would read the invalid `1h30` as one hour.
         ("duration", [String(text)]) => {
             let syntax = r"^(0|-?((\d+\.?\d*|\.\d+)(ns|us|ms|s|m|h))+)$";
             if !patterns::compile(syntax, budget)?.is_match(text) {
                 return Err(conversion_error("google.protobuf.Duration"));
             }
-            library(name, operands, budget)
+            call_library(name, operands, budget)
         },
         // The library overflows when it compares quantities with very different exponents.
         ("quantity", [String(text)]) => {
-            let quantity = library(name, operands, budget)?;
-            let size = library(
+            let quantity = call_library(name, operands, budget)?;
+            let size = call_library(
                 "asApproximateFloat",
                 std::slice::from_ref(&quantity),
                 budget,
@@ -193,17 +193,17 @@ pub(super) fn call(
             Ok(quantity)
         },
         ("format.named", _) => {
-            let format = library(name, operands, budget)?;
+            let format = call_library(name, operands, budget)?;
             Ok(value::optional(
                 Some(format).filter(|found| *found != Value::Null),
             ))
         },
-        // Hours and days are those of UTC.
-        ("timestamp", _) => match library(name, operands, budget)? {
+        // Convert to UTC, so that `getHours` and similar functions do not depend on the offset in the text.
+        ("timestamp", _) => match call_library(name, operands, budget)? {
             Timestamp(time) => Ok(Timestamp(time.to_utc().fixed_offset())),
             _ => Err(no_overload()),
         },
-        _ => library(name, operands, budget),
+        _ => call_library(name, operands, budget),
     }
 }
 
@@ -222,7 +222,7 @@ fn split_into_characters(text: &str, limit: usize) -> Value {
     value::list(parts.collect())
 }
 
-/// A limit as a number. A negative one is no limit.
+/// The number of results that the `limit` argument of a function allows. A negative limit allows any number.
 fn count(limit: i64) -> usize {
     usize::try_from(limit).unwrap_or(usize::MAX)
 }
@@ -247,13 +247,14 @@ fn extra_cost(name: &str, operands: &[Value], weights: &[usize]) -> usize {
             product(text.matches(&**old).count(), *new)
         },
         ("split", [String(text), String(separator), ..], _) => text.matches(&**separator).count(),
+        // A search can begin at each byte. Each one costs the pattern's weight and a hundredth of the text's.
         ("findAll", [String(text), ..], [weight, pattern, ..]) => {
             product(text.len(), weight / 100 + pattern)
         },
         ("matches" | "find" | "indexOf" | "lastIndexOf", [String(_), ..], [text, part, ..]) => {
             product(*text, *part)
         },
-        // A precision such as that of `%.9999f`.
+        // A precision such as that of `%.9999f` makes the result that many bytes long.
         ("format", [String(text), _], _) => {
             let precisions = text.split("%.").skip(1).map(|rest| {
                 let mut digits = rest.split(|c: char| !c.is_ascii_digit());
@@ -267,7 +268,7 @@ fn extra_cost(name: &str, operands: &[Value], weights: &[usize]) -> usize {
 
 /// Calls a function of `cel` or kube-cel. They offer no direct call, so this builds a small expression whose variables are
 /// the operands, and lets the library evaluate it.
-fn library(name: &str, operands: &[Value], budget: &mut Budget) -> EvalResult {
+fn call_library(name: &str, operands: &[Value], budget: &mut Budget) -> EvalResult {
     let node = |expr| IdedExpr { id: 0, expr };
     let mut context = LIBRARY.new_inner_scope();
     let mut args = Vec::new();

@@ -114,7 +114,7 @@ impl<'a> Scope<'a> {
         *value = new_value;
     }
 
-    /// Adds to the result of the innermost comprehension, without copying that result.
+    /// Evaluates the step `accumulator + item` of the innermost comprehension, without copying the accumulator.
     pub(super) fn accumulate(&mut self, item: &'a IdedExpr) -> EvalResult {
         let item = self.eval(item);
         if matches!(item, Err(Error::Aborted(_) | Error::Ask(_))) {
@@ -125,8 +125,8 @@ impl<'a> Scope<'a> {
         (result + item?).map_err(|_| no_overload())
     }
 
-    /// The body of a macro for one entry; `None` if the filter leaves the entry out.
-    fn body(
+    /// Evaluates the body of a macro for one entry. Returns `None` if the filter leaves the entry out.
+    fn eval_body(
         &mut self,
         call: &Macro<'a>,
         key: &Value,
@@ -156,7 +156,7 @@ impl<'a> Scope<'a> {
             let Some(value) = as_optional(&target).ok_or_else(no_overload)? else {
                 return Ok(target);
             };
-            return Ok(match self.body(call, &Value::Null, value)? {
+            return Ok(match self.eval_body(call, &Value::Null, value)? {
                 Some(optional) if call.name == "optFlatMap" => optional,
                 result => value::optional(result),
             });
@@ -167,7 +167,7 @@ impl<'a> Scope<'a> {
         }
         let mut results = Vec::new();
         for (key, value) in entries {
-            if let Some(result) = self.body(call, &key, &value)? {
+            if let Some(result) = self.eval_body(call, &key, &value)? {
                 results.push(EntryResult { key, value, result });
             }
         }
@@ -184,7 +184,7 @@ impl<'a> Scope<'a> {
     ) -> EvalResult {
         let mut outcome = Ok(Value::Bool(!deciding));
         for (key, value) in entries {
-            match self.body(call, key, value) {
+            match self.eval_body(call, key, value) {
                 Ok(Some(Value::Bool(result))) if result == deciding => return Ok(result.into()),
                 Ok(Some(Value::Bool(_))) => {},
                 Ok(_) => outcome = outcome.and(Err(no_overload())),

@@ -53,6 +53,7 @@ impl Expression {
         }
     }
 
+    /// Compiles the `matchConditions` of a policy or webhook.
     pub(super) fn conditions(conditions: Option<&[MatchCondition]>) -> Vec<Self> {
         conditions
             .unwrap_or_default()
@@ -61,7 +62,7 @@ impl Expression {
             .collect()
     }
 
-    /// Why it can never be evaluated.
+    /// Why the expression can never be evaluated, or `None` if it was compiled.
     pub(super) fn problem(&self) -> Option<String> {
         let why = self.program.as_ref().err()?;
         Some(format!(
@@ -71,12 +72,14 @@ impl Expression {
     }
 }
 
-/// The variables of the expressions of one policy or webhook, for one request.
+/// Evaluates the expressions of one policy or webhook for one request, and holds their variables and their budget.
 pub(super) struct Scope<'a> {
     request: &'a Request<'a>,
+    /// The objects of the request, in the API version that the policy or webhook asks for.
     variant: &'a Variant,
     pub(super) params: Value,
     pub(super) namespace: Value,
+    /// The name and the expression of each of the policy's `variables`.
     variables: &'a [(String, Expression)],
     /// The results of those `variables` that were needed.
     results: HashMap<&'a str, EvalResult>,
@@ -117,7 +120,7 @@ impl<'a> Scope<'a> {
             return Err(expression.problem().unwrap_or_default());
         };
         self.budget.start_expression();
-        // The evaluation cannot wait. It starts again when the authorizer has answered.
+        // `run` is not async. If it needs an answer of the authorizer, it stops, and is run again with that answer.
         let why = loop {
             self.depth = 0;
             self.locals = Vec::new();

@@ -10,6 +10,7 @@ use kube_cel::cel::{ExecutionError, Value};
 
 use super::value::{self, Budget, Error, EvalResult, as_optional, failed, no_overload};
 
+/// The ways to access a field or an element. They differ in their result if it is missing.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Lookup {
     /// `a.b` and `a[b]`.
@@ -99,7 +100,8 @@ pub(super) fn arithmetic(name: &str, left: Value, right: Value) -> EvalResult {
     })
 }
 
-/// Looks up a field of a map or an element of a list. `lookup` says what the result is, above all for a missing one.
+/// Looks up a field of a map or an element of a list. Depending on `lookup`, a missing one is an error, an empty optional,
+/// or `false`.
 pub(super) fn look_up(container: &Value, key: &Value, mut lookup: Lookup) -> EvalResult {
     // After `.?`, all further steps are optional.
     let container = match as_optional(container) {

@@ -69,6 +69,7 @@ async fn work_and_memory_are_limited() {
             .unwrap_err();
         assert!(error.ends_with("cost limit exceeded"), "{error}");
     }
+    // Each step doubles the size of the value, so 30 steps would make it a billion times as large.
     for step in ["X + X", "[X, X]", "{1: X, 2: X}"] {
         let error = evaluate(&chain(30, step), "variables.v30 != null").await;
         assert!(
@@ -78,7 +79,7 @@ async fn work_and_memory_are_limited() {
     }
 }
 
-/// A test has as much stack as a thread of the server, so it would overflow where the server does.
+/// A test has as much stack as a thread of the server, so a limit that is too high for the server also crashes this test.
 #[tokio::test]
 async fn depth_is_limited() {
     let sum = |terms: usize| format!("1{} > 0", " + 1".repeat(terms));
@@ -87,6 +88,7 @@ async fn depth_is_limited() {
     for source in [sum(4000), sum(20_000), nested] {
         assert!(Expression::compile(&source).problem().is_some());
     }
+    // Each variable adds two levels, the macro and its body, so 70 variables pass the limit of 128.
     let error = evaluate(
         &chain(70, "[1].transformList(i, x, X)"),
         "variables.v70 != null",

@@ -24,7 +24,7 @@ const ESCAPED_IN_PATH: &AsciiSet = &CONTROLS
     .add(b'|')
     .add(b'}');
 
-/// The parts of a URL reference, as in appendix B of RFC 3986.
+/// Splits a URL reference, as in appendix B of RFC 3986. Its groups are the scheme, the authority, the path and the query.
 const PARTS: &str = r"^(?:([a-zA-Z][a-zA-Z0-9+.-]*):)?(?://([^/?#]*))?([^?#]*)(?:\?([^#]*))?";
 /// The part between `//` and the path. Its groups are the host with its port, an IPv6 address, a host name, and the port.
 const AUTHORITY: &str = r"^(?:[0-9A-Za-z._:~!$&'()*+,;=%@-]*@)?((?:\[([0-9A-Fa-f:.]+)\]|([0-9A-Za-z._~!$&'()*+,;=[^\x00-\x7f]-]*))(?::([0-9]*))?)$";
@@ -84,6 +84,7 @@ impl Url {
 
     /// The approximate size of the URL, for the cost of an expression.
     pub(super) fn bytes(&self) -> usize {
+        // `hostname` and `port` repeat the text of `host`.
         2 * self.host.len() + self.scheme.len() + self.path.len() + self.query.len()
     }
 

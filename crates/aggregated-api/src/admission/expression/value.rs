@@ -22,7 +22,7 @@ const MAX_VALUE_DEPTH: usize = 128;
 pub(super) enum Error {
     /// An error in the sense of CEL: `&&` and `||` ignore it if the other operand decides.
     Failed(String),
-    /// Ends the evaluation.
+    /// An error that no operator ignores, such as an exhausted budget. It ends the evaluation.
     Aborted(String),
     /// The evaluation needs an answer of the authorizer.
     Ask(Box<AuthorizerQuestion>),
@@ -48,7 +48,7 @@ pub(super) struct Budget {
 }
 
 impl Budget {
-    /// Allows the next expression its own cost, as far as the total allows.
+    /// Lets the next expression spend [`MAX_EXPRESSION_COST`], or what is left of [`MAX_COST`] if that is less.
     pub(super) fn start_expression(&mut self) {
         self.limit = MAX_COST.min(self.spent + MAX_EXPRESSION_COST);
     }
@@ -68,7 +68,7 @@ impl Budget {
         Ok(())
     }
 
-    /// Pays for a visit of all parts of a value, and returns the cost.
+    /// Pays for the size of a value with all its nested parts, and returns the cost.
     pub(super) fn weigh(&mut self, value: &Value) -> Result<usize, Error> {
         let before = self.spent;
         self.visit(value, 0)?;

@@ -1,4 +1,4 @@
-//! The HTTPS connections to a webhook. They carry no credentials of the server.
+//! The HTTPS client that sends AdmissionReviews to one admission webhook. It sends no credentials of this server.
 
 use std::sync::OnceLock;
 use std::time::Duration;
@@ -31,7 +31,7 @@ const DEFAULT_TIMEOUT_SECONDS: u64 = 10;
 const MAX_RESPONSE_BYTES: usize = 1 << 20;
 /// The largest number of times that one AdmissionReview is sent, after redirects or because the webhook asks for it.
 const MAX_ATTEMPTS: usize = 10;
-/// How long [`Endpoint::connect`] waits at most, because a person waits for its result.
+/// How long [`Endpoint::connect`] waits at most. It is short, because a person is waiting for the diagnosis.
 const MAX_CONNECT_SECONDS: u64 = 5;
 
 /// Why a webhook gave no verdict.
@@ -76,7 +76,7 @@ impl Endpoint {
         }
     }
 
-    /// Returns the body of a successful response.
+    /// Posts a review within the webhook's timeout, and returns the body of a successful response.
     pub(super) async fn post(&self, body: String) -> Result<Bytes, CallError> {
         let seconds = self.timeout_seconds;
         let call = async {
@@ -154,7 +154,7 @@ impl Endpoint {
     }
 }
 
-/// Where the response to a request for `from` sends that request, if it is a redirect that keeps the body.
+/// The target of a redirect that keeps the body, or `None` for any other response. `from` is the URL that was requested.
 fn redirect(response: &Response<Incoming>, from: &str) -> Option<Url> {
     let keeps_body = [
         StatusCode::TEMPORARY_REDIRECT,

@@ -23,6 +23,7 @@ const NO_VERSION: &str = "it accepts neither AdmissionReview v1 nor v1beta1";
 const MAX_WARNINGS: usize = 256;
 
 pub(super) struct Webhook {
+    /// The webhook's full name, its `failurePolicy` and its recent failures.
     pub(super) check: Check,
     pub(super) matcher: Matcher,
     pub(super) conditions: Vec<Expression>,
@@ -88,6 +89,7 @@ impl Webhook {
                 return Err(ApiError::internal(&message, "its failurePolicy is Fail"));
             },
         };
+        // The call has worked, so an earlier failure for such a request is over.
         reporter.record(&self.check, &request.target, None);
         response
             .warnings
@@ -142,6 +144,7 @@ impl Webhook {
             .map_err(|why| format!("it cannot be reached: {why}"))
     }
 
+    /// Sends an AdmissionReview with the objects in `variant`, and returns the verified response.
     async fn call(&self, request: &Request<'_>, variant: &Variant) -> Result<Response, CallError> {
         let api_version = self
             .api_version
@@ -166,7 +169,7 @@ impl Webhook {
     }
 }
 
-/// Checks a review that a webhook has sent back, and returns its response. Only v1 has rules for it.
+/// Checks a review that a webhook has sent back, and returns its response. A v1beta1 response is accepted as it is.
 fn verify(review: Review, uid: &str, is_v1: bool) -> Result<Response, String> {
     let response = review.response.ok_or("webhook response was absent")?;
     if !is_v1 {

@@ -31,7 +31,7 @@ pub(super) fn client_config(ca_bundle: &[u8]) -> Result<ClientConfig, String> {
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     let roots = Arc::new(roots);
     let algorithms = provider.signature_verification_algorithms.all;
-    let chains =
+    let standard =
         WebPkiServerVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(&provider))
             .build()
             .map_err(|_| "its caBundle has no valid certificate")?;
@@ -44,7 +44,7 @@ pub(super) fn client_config(ca_bundle: &[u8]) -> Result<ClientConfig, String> {
             bundle,
             roots,
             algorithms,
-            chains,
+            standard,
         }))
         .with_no_client_auth())
 }
@@ -56,7 +56,8 @@ struct Verifier {
     bundle: Vec<CertificateDer<'static>>,
     roots: Arc<RootCertStore>,
     algorithms: &'static [&'static dyn SignatureVerificationAlgorithm],
-    chains: Arc<WebPkiServerVerifier>,
+    /// The standard verifier of rustls. Only the signatures of the handshake are left to it.
+    standard: Arc<WebPkiServerVerifier>,
 }
 
 impl Verifier {
@@ -71,16 +72,16 @@ impl Verifier {
         let copy = without_ca_mark(certificate).unwrap_or_else(|| certificate.clone());
         let original = parse(certificate)?;
         let unmarked = parse(&copy)?;
-        let over_original: Vec<_> = self
+        let signature_checks: Vec<_> = self
             .algorithms
             .iter()
-            .map(|&algorithm| OverOriginal {
+            .map(|&algorithm| OriginalSignatureCheck {
                 algorithm,
                 original: original.tbs_certificate.as_ref(),
                 unmarked: unmarked.tbs_certificate.as_ref(),
             })
             .collect();
-        let algorithms = over_original
+        let algorithms = signature_checks
             .iter()
             .map(|algorithm| -> &dyn SignatureVerificationAlgorithm { algorithm });
         verify_server_cert_signed_by_trust_anchor(
@@ -117,13 +118,15 @@ fn without_ca_mark(certificate: &CertificateDer<'_>) -> Option<CertificateDer<'s
 
 /// A signature algorithm that verifies the original of a certificate when it is asked to verify the unmarked copy.
 #[derive(Debug)]
-struct OverOriginal<'a> {
+struct OriginalSignatureCheck<'a> {
     algorithm: &'a dyn SignatureVerificationAlgorithm,
+    /// The signed part of the certificate, as the server has sent it.
     original: &'a [u8],
+    /// The same part of the copy with `CA:FALSE`.
     unmarked: &'a [u8],
 }
 
-impl SignatureVerificationAlgorithm for OverOriginal<'_> {
+impl SignatureVerificationAlgorithm for OriginalSignatureCheck<'_> {
     fn verify_signature(
         &self,
         public_key: &[u8],
@@ -180,7 +183,7 @@ impl ServerCertVerifier for Verifier {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.chains
+        self.standard
             .verify_tls12_signature(message, certificate, signed)
     }
 
@@ -190,11 +193,11 @@ impl ServerCertVerifier for Verifier {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.chains
+        self.standard
             .verify_tls13_signature(message, certificate, signed)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.chains.supported_verify_schemes()
+        self.standard.supported_verify_schemes()
     }
 }

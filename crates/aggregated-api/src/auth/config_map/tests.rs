@@ -63,6 +63,7 @@ struct Running {
     _stop: tokio_util::sync::DropGuard,
 }
 
+/// Follows the ConfigMap in the background, until the result is dropped.
 fn run(client: Client) -> Running {
     let config = DelegatedConfig::new(clock());
     let stop = CancellationToken::new();
@@ -135,8 +136,8 @@ async fn forbidden_is_told_apart_and_ends_when_the_role_is_bound() {
     let ca = Authority::new("proxy-ca");
     let items = list(&[config_map(&ca, "1")]);
     // Every call is forbidden until the test puts the response to a list here.
-    let bound = Arc::new(Mutex::new(None::<Response<Body>>));
-    let answers = Arc::clone(&bound);
+    let allowed_list = Arc::new(Mutex::new(None::<Response<Body>>));
+    let answers = Arc::clone(&allowed_list);
     let (client, _) = client(move |call: Call| {
         let answer = if call.is_list() {
             answers.lock().take()
@@ -150,7 +151,7 @@ async fn forbidden_is_told_apart_and_ends_when_the_role_is_bound() {
         running.config.state() == ConfigState::Forbidden
     })
     .await;
-    *bound.lock() = Some(items);
+    *allowed_list.lock() = Some(items);
     running.config.wait_until_synced().await;
     assert!(trusts(&running.config, &ca));
 }
@@ -164,7 +165,7 @@ async fn a_missed_change_is_found_within_a_minute() {
     let (client, _) = client(move |call: Call| {
         let answer = if call.is_watch() {
             let (feed, answer) = watch();
-            // A watch without events.
+            // Leaking the feed keeps the watch open without events, so only the periodic read can find the new CA.
             std::mem::forget(feed);
             answer
         } else if call.is_list() {

@@ -1,6 +1,7 @@
 //! Tests of the authentication of requests that kube-apiserver, as the front proxy, passes on to this server.
 //!
-//! It names the user in headers. They count only with a certificate of its CA that has one of the allowed names.
+//! The front proxy names the user in headers. The server believes these headers only if the client certificate is signed by the
+//! front proxy's CA and has an allowed name. `trusting(client_ca, proxy_ca)` allows the one name `front-proxy-client`.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,5 @@
-//! Tests of authorization by SubjectAccessReviews.
+//! Tests of authorization by SubjectAccessReviews: what a review contains, how long its answer is cached, and what happens
+//! when the cluster fails. A closure plays the cluster, and `calls` records the reviews that it gets.
 
 use std::collections::BTreeMap;
 
@@ -135,6 +136,7 @@ async fn decisions_hold_for_ten_seconds_and_for_their_own_question() {
             authorizer.authorize(&user, &attrs).await.unwrap();
         }
         assert_eq!(calls.count(), 1);
+        // Another namespace and another uid each need a review of their own.
         authorizer
             .authorize(&user, &create_in("other"))
             .await
@@ -197,6 +199,7 @@ async fn other_paths_are_asked_about() {
 
 #[tokio::test]
 async fn equal_questions_at_the_same_time_are_asked_once() {
+    // The cluster holds back its answer until the test adds permits to the gate.
     let gate = Arc::new(Semaphore::new(0));
     let held = Arc::clone(&gate);
     let (authorizer, calls, _) = authorizer(move |_| {
@@ -273,6 +276,7 @@ async fn an_oversized_question_is_not_remembered() {
 
 #[tokio::test]
 async fn a_fresh_decision_is_not_cached_and_an_evaluation_error_is_no_denial() {
+    // The cluster allows the namespace "open". It denies "closed" for certain, and "unclear" with an evaluation error.
     let (authorizer, calls, _) = authorizer(|call: Call| async move {
         let namespace = &call.body["spec"]["resourceAttributes"]["namespace"];
         let error = if namespace == "closed" {
@@ -294,5 +298,6 @@ async fn a_fresh_decision_is_not_cached_and_an_evaluation_error_is_no_denial() {
     assert_eq!(afresh("open").await.unwrap(), Decision::Allow);
     assert_eq!(afresh("closed").await.unwrap(), denial);
     assert_eq!(afresh("closed").await.unwrap(), denial);
+    // Each of the five questions has reached the cluster, also the repeated ones.
     assert_eq!(calls.all().len(), 5);
 }

@@ -115,6 +115,7 @@ fn tokens_are_found_where_clients_put_them() {
     let token = |name, value| bearer_token(&request(None, &[(name, value)]).headers);
     assert_eq!(token("Authorization", "Bearer abc").as_deref(), Some("abc"));
     assert_eq!(token("Authorization", "bearer abc").as_deref(), Some("abc"));
+    // A browser sends the token as a WebSocket subprotocol. "YWJj" is "abc" in base64.
     assert_eq!(
         token(
             "Sec-WebSocket-Protocol",

@@ -21,6 +21,7 @@ fn data(client_ca: &str, proxy_ca: &str) -> BTreeMap<String, String> {
     .into()
 }
 
+/// Valid data with all keys, and with two new authorities.
 fn complete() -> BTreeMap<String, String> {
     data(
         &Authority::new("client-ca").pem(),

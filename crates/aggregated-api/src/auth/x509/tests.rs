@@ -31,6 +31,7 @@ async fn the_subject_of_a_client_certificate_is_the_user() {
     assert_eq!(user.name, "kubernetes-admin");
     assert_eq!(user.groups, ["system:masters", "ops"]);
     assert_eq!(user.uid, "a-uid");
+    // The credential ID is a SHA-256 digest, which has 64 hexadecimal digits.
     let id = &user.extra["authentication.kubernetes.io/credential-id"][0];
     assert_eq!(
         id.strip_prefix("X509SHA256=").map(str::len),

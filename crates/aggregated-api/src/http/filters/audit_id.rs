@@ -47,6 +47,7 @@ mod tests {
         let mut huge = get("/");
         let id = HeaderValue::from_str(&"a".repeat(70_000)).unwrap();
         huge.headers_mut().insert(AUDIT_ID, id);
+        // Both get a new UUID, which has 36 characters.
         for request in [get("/"), huge] {
             let (response, _) = run(from_fn(add_audit_id), request).await;
             assert_eq!(response.headers()[&AUDIT_ID].len(), 36);

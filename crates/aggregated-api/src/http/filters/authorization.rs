@@ -17,7 +17,8 @@ use crate::auth::{
 use crate::error::ApiError;
 use crate::http::request::{RequestInfo, ResourceRequest};
 
-/// Rejects a request with 403 if the user is not authorized.
+/// Rejects a request with 403 if the user is not authorized. A batch, which has many requests in its body, is authorized here
+/// as a whole, and its handler authorizes each item again.
 pub(in crate::http) async fn authorize(
     State(authorizer): State<Arc<dyn Authorizer>>,
     Extension(info): Extension<Arc<RequestInfo>>,
@@ -116,7 +117,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_role_with_resource_names_allows_just_these_on_both_ways() {
-        // There are four different questions. Through the front proxy, `get` and `list` are also asked without a name.
+        // The requests need four reviews: `get` and `list`, each for "mine" and "other". Through the front proxy, each of the
+        // two verbs is also reviewed without a name.
         for (origin, reviews) in [(Origin::FrontProxy, 6), (Origin::Direct, 4)] {
             let cluster = Cluster::new(|name| Some(name == "mine"));
             for (rest, status) in [
@@ -137,7 +139,7 @@ mod tests {
         }
     }
 
-    /// Through the front proxy, the cluster's API server refuses that name itself.
+    /// Only a direct request is tested for the name "secret". Through the front proxy, kube-apiserver would refuse it itself.
     #[tokio::test]
     async fn a_name_that_a_webhook_denies_is_refused_directly_although_any_name_is_cached_as_allowed()
      {

@@ -1,5 +1,6 @@
 //! Limits the number of concurrent requests, and the memory of their bodies and responses, as
-//! `k8s.io/apiserver/pkg/server/filters/maxinflight.go`. In addition, each user gets only a share of a limit.
+//! `k8s.io/apiserver/pkg/server/filters/maxinflight.go`. In addition, each user gets only a share of a limit:
+//! nobody may hold more of it than is still free, so one user alone gets half.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -33,7 +34,7 @@ const MAX_BODIES_BYTES: usize = 64 << 20;
 const MAX_BODY_BYTES: usize = 3 << 20;
 /// Bytes of all large responses that clients have not read yet.
 const MAX_RESPONSES_BYTES: usize = 128 << 20;
-/// The size in bytes up to which a response does not count.
+/// The size in bytes up to which a response does not count towards [`MAX_RESPONSES_BYTES`].
 const SMALL_RESPONSE_BYTES: usize = 16 << 10;
 /// Estimated memory of a request without its body, in bytes.
 const REQUEST_BYTES: usize = 8 << 10;
@@ -67,7 +68,8 @@ struct Share {
     amount: usize,
 }
 
-/// Reads the body of a write into memory. Responds with 429 if the limit of the user is reached.
+/// Counts a request towards the limit of reads or of writes while it is handled, and reads the body of a write into memory.
+/// Responds with 429 if the user has used up their share of a limit.
 pub(in crate::http) async fn limit_requests_in_flight(
     State(in_flight): State<Arc<InFlightLimits>>,
     Extension(info): Extension<Arc<RequestInfo>>,
@@ -86,31 +88,32 @@ pub(in crate::http) async fn limit_requests_in_flight(
             (Some(&in_flight.writes), body)
         },
     };
-    let mut place = limit
+    let mut request_share = limit
         .filter(|_| !is_always_allowed(&info.path))
         .map(|limit| limit.share(&user));
-    if let Some(place) = &mut place {
-        let is_admitted = place.grow(1);
+    if let Some(request_share) = &mut request_share {
+        let is_admitted = request_share.grow(1);
         if !is_admitted {
             return Ok(too_many_requests());
         }
     }
     let request = Request::from_parts(parts, Body::from(body));
     let mut response = next.run(request).await;
-    drop((place, body_bytes));
+    drop((request_share, body_bytes));
     if matches!(info.verb(), "get" | "list") {
         response.extensions_mut().insert(Reader(user));
     }
     Ok(response)
 }
 
-/// The user whose request read something. In the extensions of the response.
+/// The user of a get or list. It is put into the extensions of the response, so that [`limit_unread_responses`] knows whom
+/// to charge.
 #[derive(Clone)]
 struct Reader(Arc<User>);
 
 /// Counts the memory of large responses until clients have read them. Responds with 429 if there are too many.
 ///
-/// This is outside of the compression, so that the compressed size counts.
+/// This filter sees a response after it has been compressed, so the compressed size counts.
 pub(in crate::http) async fn limit_unread_responses(
     State(in_flight): State<Arc<InFlightLimits>>,
     request: Request,
@@ -123,6 +126,7 @@ pub(in crate::http) async fn limit_unread_responses(
     }
 }
 
+/// Adds the size of a large response to the share `held`, until the response's body is dropped.
 fn limit_response(response: Response, mut held: Share) -> Result<Response, ApiError> {
     let size = response
         .body()
@@ -283,9 +287,11 @@ mod tests {
         // Sizes are multiples of a small response, and the limit is 10. The first response is exempt from it.
         let large = respond("alice", 20).unwrap();
         assert_eq!(respond("bob", 2).unwrap_err().code(), 429);
+        // A small response does not count.
         respond("bob", 1).unwrap();
         drop(large);
         let held = respond("alice", 5).unwrap();
+        // Only 5 are free now. Alice would hold 7, which is more than that, but Bob would hold only 2.
         assert_eq!(respond("alice", 2).unwrap_err().code(), 429);
         respond("bob", 2).unwrap();
         drop(held);

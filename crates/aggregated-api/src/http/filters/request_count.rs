@@ -17,6 +17,7 @@ use crate::replicas::is_forwarded;
 pub(in crate::http) struct RequestCounter {
     requests: IntCounterVec,
     kinds: Arc<Kinds>,
+    /// Whether the server has other replicas, which may forward requests to this one.
     has_replicas: bool,
 }
 
@@ -54,7 +55,8 @@ pub(in crate::http) async fn count_request(
 ) -> Response {
     let is_forwarded = counter.has_replicas && is_forwarded(request.headers());
     let response = next.run(request).await;
-    // A 401 means that the claim to be forwarded was not accepted, so the request counts like one from a client.
+    // Any client can send the header that marks a request as forwarded. If the sender is not accepted as a replica, the
+    // response is 401, and the request is counted like any other from a client.
     let is_counted = !is_forwarded || response.status() == StatusCode::UNAUTHORIZED;
     if let Some(request) = info.resource.as_ref().filter(|_| is_counted) {
         // Only names that exist become labels, because each new label value needs memory.

@@ -9,7 +9,8 @@ use axum::response::Response;
 use crate::codec::negotiate::Negotiated;
 use crate::http::request::RequestInfo;
 
-/// Adds [`RequestInfo`] and [`Negotiated`] to the extensions.
+/// Adds two values to the request's extensions: [`RequestInfo`] with its verb, resource and query, and [`Negotiated`] with
+/// the response format that the client accepts.
 pub(in crate::http) async fn parse_request(mut request: Request, next: Next) -> Response {
     let info = RequestInfo::parse(request.method(), request.uri());
     let negotiated = Negotiated::new(request.headers(), &info.query, info.response_kind());

@@ -42,13 +42,13 @@ pub(crate) type EventMessages = BoxStream<'static, Vec<io::Result<Message>>>;
 
 /// A watch whose client gets the response 101.
 pub(crate) struct AcceptedWebSocket {
-    /// Gives the connection once that response is sent.
+    /// A future that yields the connection once the response 101 is sent.
     pub(crate) upgrade: OnUpgrade,
     pub(crate) events: EventMessages,
 }
 
-/// The place in which the filter leaves a watch for its connection. It is in the extensions of each request whose connection
-/// can become a WebSocket.
+/// Hands an accepted watch from this filter to the task that serves the connection. That task puts a slot into the extensions
+/// of each request whose connection can become a WebSocket.
 #[derive(Clone, Default)]
 pub(crate) struct WebSocketSlot(Arc<Mutex<Option<AcceptedWebSocket>>>);
 
@@ -231,6 +231,7 @@ mod tests {
     async fn each_event_is_one_message_wherever_the_chunks_end() {
         let json = "{\"a\":\"ä\"}\n{}\n".as_bytes();
         let texts = [Message::text("{\"a\":\"ä\"}\n"), Message::text("{}\n")];
+        // Each protobuf event follows its length, which has four bytes.
         let protobuf = b"\0\0\0\x03a\nb\0\0\0\x01c";
         let binaries = [Message::binary(&b"a\nb"[..]), Message::binary(&b"c"[..])];
         for (media_type, body, expected) in [

@@ -47,9 +47,12 @@ struct Server {
     address: SocketAddr,
     ca: Authority,
     certificate: Arc<ReloadingCertificate>,
+    /// The authorities whose client certificates the server asks for.
     clients: Arc<DelegatedConfig>,
+    /// The folder with the files of the serving certificate.
     folder: tempfile::TempDir,
     stop: CancellationToken,
+    /// The task of the port. It returns the number of connections that the shutdown has cut off.
     done: JoinHandle<usize>,
 }
 
@@ -150,6 +153,7 @@ struct Connected {
 }
 
 impl Server {
+    /// Opens a TLS connection that offers the protocols `alpn`. `identity` is the client certificate, if any.
     async fn connect(&self, alpn: &[&str], identity: Option<&Issued>) -> Connected {
         self.connect_with(alpn, identity, rustls::DEFAULT_VERSIONS)
             .await
@@ -223,6 +227,7 @@ impl Server {
     }
 }
 
+/// The client's side of an HTTP/2 connection.
 struct H2 {
     sender: http2::SendRequest<Empty<Bytes>>,
     connection: JoinHandle<hyper::Result<()>>,
@@ -307,7 +312,7 @@ async fn a_certificate_of_an_unknown_ca_completes_the_handshake_in_either_versio
 }
 
 /// The elements of a DER sequence, with their headers.
-fn elements(der: &[u8]) -> Vec<&[u8]> {
+fn der_elements(der: &[u8]) -> Vec<&[u8]> {
     let mut rest = contents(der);
     let mut found = Vec::new();
     while !rest.is_empty() {
@@ -348,18 +353,19 @@ fn after(der: &[u8]) -> &[u8] {
 fn sequence(elements: &[&[u8]]) -> Vec<u8> {
     let contents = elements.concat();
     let length = u16::try_from(contents.len()).unwrap().to_be_bytes();
+    // 0x30 is the tag of a sequence, and 0x82 announces the two bytes of its length.
     [&[0x30, 0x82], &length[..], &contents].concat()
 }
 
 #[tokio::test]
 async fn a_version_1_certificate_completes_the_handshake() {
     let mut old = Authority::new("client-ca").client("old");
-    let [signed_part, algorithm, signature] = elements(&old.certificate)[..] else {
+    let [signed_part, algorithm, signature] = der_elements(&old.certificate)[..] else {
         panic!("a certificate has three parts");
     };
     // Version 1 lacks the first and the last field, which are the version and the extensions. The signature then no
     // longer fits, but the handshake does not check it.
-    let fields = elements(signed_part);
+    let fields = der_elements(signed_part);
     let version_1_part = sequence(&fields[1..fields.len() - 1]);
     old.certificate = sequence(&[&version_1_part, algorithm, signature]).into();
 
@@ -483,7 +489,7 @@ async fn a_request_that_is_taken_back_at_once_is_not_begun() {
         frame.extend(payload);
         frame
     }
-    /// HEADERS that end a GET of `path`; 0x82 and 0x87 are `:method: GET` and `:scheme: https`.
+    /// HEADERS that end a GET of `path`; 0x82 and 0x87 are `:method: GET` and `:scheme: https`, and 0x04 is `:path`.
     fn get_frame(stream: u32, path: &str) -> Vec<u8> {
         let mut block = vec![0x82, 0x87, 0x04, u8::try_from(path.len()).unwrap()];
         block.extend(path.as_bytes());
@@ -510,6 +516,7 @@ async fn a_request_that_is_taken_back_at_once_is_not_begun() {
         );
     let server = Setup::default().start(app).await;
     let mut connected = server.connect(&["h2"], None).await;
+    // One write has the preface of HTTP/2, ten requests that are each reset at once, and a last request that is not.
     let mut sent = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec();
     sent.extend(frame(SETTINGS, 0, 0, &[]));
     for stream in (1..20).step_by(2) {
@@ -634,7 +641,7 @@ impl Drop for NotifyOnDrop {
     }
 }
 
-/// A server with a large response at `/large`, which ends after 100 ms. The `Notify` tells when its memory is freed.
+/// A server with a large response at `/large`, which a client has 100 ms to read. The `Notify` tells when its memory is freed.
 async fn start_with_large_response() -> (Server, Arc<Notify>) {
     let freed = Arc::new(Notify::new());
     let large = Arc::clone(&freed);
@@ -678,6 +685,7 @@ async fn an_http1_response_that_is_not_read_ends_the_connection() {
     within("the memory to be freed", freed.notified()).await;
 }
 
+/// A body that sends nothing and never ends, like a quiet watch.
 fn endless() -> impl futures::Stream<Item = Result<Bytes, Infallible>> + Send {
     futures::stream::pending()
 }

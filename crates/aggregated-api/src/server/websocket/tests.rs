@@ -25,6 +25,7 @@ const INTERNAL_ERROR: u16 = 1011;
 type Client = WebSocketStream<DuplexStream>;
 type Served = JoinHandle<Result<(), WebSocketError>>;
 
+/// Starts a server that sends `events`. Returns its client, and the server's task.
 async fn connect(events: EventMessages) -> (Client, Served) {
     let (server, client) = duplex(CONNECTION_BYTES);
     let served = tokio::spawn(async move {
@@ -94,6 +95,7 @@ async fn pongs_do_not_pile_up_for_a_client_that_only_writes() {
     let mut sent = 0;
     while client.send(ping.clone()).await.is_ok() {
         sent += ping.len();
+        // The server stops reading, so the pings can fill only both directions of the connection and its read buffer.
         assert!(sent <= 2 * CONNECTION_BYTES + READ_BUFFER_BYTES);
     }
     let ended = served.await.unwrap();

@@ -67,8 +67,9 @@ struct Translator<'a> {
     out: String,
     flags: Flags,
     groups: Vec<OpenGroup>,
+    /// The last operand, as long as a repetition can still follow it.
     operand: Option<Operand>,
-    /// The most `copies` of an operand in the innermost open group, without the last operand.
+    /// The largest [`Operand::copies`] among the earlier operands of the innermost open group.
     copies: u32,
 }
 
@@ -150,6 +151,7 @@ impl<'a> Translator<'a> {
         }
     }
 
+    /// Writes a new operand to the output.
     fn push(&mut self, operand: &str) {
         self.end_operand();
         self.operand = Some(Operand {
@@ -441,7 +443,8 @@ impl<'a> Translator<'a> {
     }
 }
 
-/// A range as an item of a class. Go lets it begin or end with a surrogate, which no text contains.
+/// Writes a range of code points as an item of a class. Go lets it begin or end with a surrogate. No text contains
+/// surrogates, so such an end is moved inward to the nearest valid character.
 fn range(first: u32, last: u32) -> String {
     let first = char::from_u32(first).unwrap_or('\u{e000}');
     let last = char::from_u32(last).unwrap_or('\u{d7ff}');

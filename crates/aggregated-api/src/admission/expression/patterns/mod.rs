@@ -17,8 +17,8 @@ use super::value::{Budget, Error, failed};
 
 /// The most memory that a compiled pattern may take. `\pL{1,253}` needs three quarters of it.
 const MAX_BYTES: usize = 16 << 20;
-/// The size limits with which a request tries to compile a pattern. The crate `regex` does not tell the size of the result,
-/// so each try is paid from the expression's budget by its limit.
+/// The size limits with which a request tries to compile a pattern, one after the other. The crate `regex` does not tell the
+/// size of the result, so each try is charged to the expression's budget as if it had reached its limit.
 const SIZE_LIMITS: [usize; 4] = [32 << 10, 256 << 10, 2 << 20, MAX_BYTES];
 /// The bytes of a size limit for which a compilation costs one unit.
 const COMPILED_BYTES_PER_UNIT: usize = 128;
@@ -26,6 +26,7 @@ const COMPILED_BYTES_PER_UNIT: usize = 128;
 const COST_PER_PATTERN_BYTE: usize = 10;
 /// The most memory that a pattern may use to speed up its searches.
 const MAX_SEARCH_CACHE_BYTES: usize = 2 << 20;
+/// The largest number of patterns in the cache.
 const MAX_CACHED: usize = 256;
 const MAX_CACHED_BYTES: usize = 2 * MAX_BYTES;
 
@@ -74,8 +75,9 @@ pub(super) fn compile(pattern: &str, budget: &mut Budget) -> Result<Arc<Regex>, 
         return Ok(Arc::clone(regex));
     }
     for size_limit in SIZE_LIMITS {
-        budget
-            .spend(size_limit / COMPILED_BYTES_PER_UNIT + COST_PER_PATTERN_BYTE * pattern.len())?;
+        let size_cost = size_limit / COMPILED_BYTES_PER_UNIT;
+        let text_cost = COST_PER_PATTERN_BYTE * pattern.len();
+        budget.spend(size_cost + text_cost)?;
         if let Some(regex) = build(pattern, size_limit).map_err(failed)? {
             CACHE.lock().insert(pattern, Arc::clone(&regex), size_limit);
             return Ok(regex);
