@@ -23,10 +23,10 @@ const EQUALLY_URGENT_WITHIN: SignedDuration = SignedDuration::from_mins(1);
 pub(super) enum Purpose {
     /// The pool has too many members.
     Shrink,
-    /// An update deletes old members whose successors it has created.
+    /// An update replaces its old members.
     Replace,
-    /// An update deletes old members first, because it has no room for their successors.
-    MakeRoom,
+    /// An update deletes old members first, so that a cloud's quota has room for their successors.
+    FreeQuota,
 }
 
 impl Purpose {
@@ -34,7 +34,7 @@ impl Purpose {
     pub(super) fn admits(self, member: &Member) -> bool {
         match self {
             Self::Shrink => !member.is_paused,
-            Self::Replace | Self::MakeRoom => {
+            Self::Replace | Self::FreeQuota => {
                 member.is_leaving() && member.outdated != Some(Outdated::BannedButKept)
             },
         }
@@ -55,10 +55,10 @@ pub(super) struct Choice<'a> {
 struct Rank {
     is_drained: Reverse<bool>,
     readiness: Readiness,
-    /// The update has to delete first, and deleting this member may free quota at its provider.
-    makes_room: Reverse<bool>,
     /// When the member fell due. It is `None` when the pool shrinks.
     due: Option<Timestamp>,
+    /// The update has to free a quota, and this member is at another provider.
+    frees_nothing: bool,
     /// The member is outdated, and its own placement has reached a quota.
     frees_quota: Reverse<bool>,
     /// The member's price if a spread lacks the money for an update, and otherwise 0.
@@ -80,13 +80,15 @@ struct SortKey<'a> {
 /// Chooses the members that leave. Each of these rules decides only among the members that are equal so far:
 ///
 /// 1. Drained members go first, and then those that are not ready.
-/// 2. In a rolling update, the member that has waited longest for its replacement goes first. An
-///    update that has to make room begins at the provider where a deletion can do that.
+/// 2. In a rolling update, the member that has waited longest for its replacement goes first.
 /// 3. In an update or a spread, an outdated member goes first if its own placement has reached a
 ///    quota. When a spread is updated and lacks money, dearer members go first.
 /// 4. Idle members go first, then those in the fullest placement of a spread, and then those with fewer leases.
 /// 5. Outdated members go first, and then those in the least preferred placement.
 /// 6. Members whose paid time ends soonest go first, and then older ones.
+///
+/// An update that has to free a quota stops before the first member whose deletion would free none.
+/// So the choice can have fewer members than `count`.
 pub(super) fn choose(state: &PoolState, purpose: Purpose, count: usize) -> Choice<'_> {
     let leases = &state.lease_counts;
     let mut members: Vec<_> = state
@@ -104,6 +106,8 @@ pub(super) fn choose(state: &PoolState, purpose: Purpose, count: usize) -> Choic
     let is_update = purpose != Purpose::Shrink;
     let quota_counts = is_spread || is_update;
     let money_counts = is_spread && is_update && lacks_money;
+    let frees_nothing =
+        |member: &Member| purpose == Purpose::FreeQuota && !state.may_free_quota(member);
     let rank = |member: &Member| {
         let due = member.due_since.filter(|_| is_update);
         let placement = member.placement.map(|index| &state.placements[index]);
@@ -111,9 +115,9 @@ pub(super) fn choose(state: &PoolState, purpose: Purpose, count: usize) -> Choic
         Rank {
             is_drained: Reverse(member.is_drained),
             readiness: member.readiness,
-            makes_room: Reverse(purpose == Purpose::MakeRoom && state.may_free_quota(member)),
             // All members that fall due until `equally_urgent_until` get that same time.
             due: due.and_then(|at| Some(at).max(equally_urgent_until)),
+            frees_nothing: frees_nothing(member),
             frees_quota: Reverse(quota_counts && member.outdated.is_some() && is_at_quota),
             freed_money: Reverse(if money_counts { member.price } else { 0 }),
         }
@@ -137,7 +141,8 @@ pub(super) fn choose(state: &PoolState, purpose: Purpose, count: usize) -> Choic
         });
         members = ranked.into_iter().map(|(member, _)| member).collect();
     }
-    let kept = members.split_off(count.min(members.len()));
+    let useful = members.iter().take_while(|it| !frees_nothing(it)).count();
+    let kept = members.split_off(count.min(useful));
     let last = members.last();
     Choice {
         depends_on_leases: !kept.is_empty()

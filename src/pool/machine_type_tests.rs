@@ -216,7 +216,7 @@ fn an_update_that_deletes_first_begins_with_the_machine_that_it_can_buy_again() 
     let exhausted = ExhaustedPlacements::default();
     let members = [frees_quota, cannot_be_bought, at_quota, refused];
     let (state, _) = state_with_placements(&pool, &members, &exhausted, 0);
-    let choice = deletion_order::choose(&state, Purpose::MakeRoom, 1);
+    let choice = deletion_order::choose(&state, Purpose::FreeQuota, 1);
     assert_eq!(choice.members[0].name, "running-0");
 }
 

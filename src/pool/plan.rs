@@ -149,12 +149,7 @@ pub(super) fn plan(state: &PoolState) -> Action {
         Step::Create(count) => create(state, count), // row: roll, surge
         Step::Delete(count) => {
             let delete = |members| Action::Delete(DeletionReason::Outdated, members);
-            let purpose = if rollout.delete_first {
-                Purpose::MakeRoom
-            } else {
-                Purpose::Replace
-            };
-            choose(state, purpose, count, delete)
+            choose(state, rollout.purpose, count, delete)
         }, // row: roll, retire
     }
 }
@@ -235,6 +230,9 @@ fn choose(
     action: impl FnOnce(Vec<Member>) -> Action,
 ) -> Action {
     let choice = deletion_order::choose(state, purpose, count.min(state.batch_size()));
+    if choice.members.is_empty() {
+        return Action::Nothing;
+    }
     if choice.depends_on_leases {
         match &state.lease_counts {
             LeaseCounts::NotRead => return Action::CountLeases,

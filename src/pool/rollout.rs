@@ -9,14 +9,15 @@
 //! others. *Successors* are the new members whose health shows whether the update works. A *surge*
 //! creates members beyond `replicas`. If the cloud or a limit has no room for that, the rollout
 //! *deletes first*. `status.deleteFirst` remembers this, because trying again for each member would
-//! cost a refused create and a wait. The rollout surges again when the remaining old members are
-//! at another provider than the quota, because their deletion would make no room.
+//! cost a refused create and a wait. The rollout surges again when the next old member is at
+//! another provider than the quota, because its deletion would make no room.
 
 use std::collections::BTreeSet;
 
 use crawl_api::pool::ProxyPool;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 
+use super::deletion_order::{self, Purpose};
 use super::limits::LimitedBy;
 use super::member::{Member, Outdated, Readiness};
 use super::placement::PlacementState;
@@ -63,6 +64,8 @@ pub(super) struct Rollout {
     pub outdated: usize,
     /// There is no capacity for a surge, so members are deleted before others are created.
     pub delete_first: bool,
+    /// Why old members are deleted, which decides which of them may go.
+    pub purpose: Purpose,
     /// Why new members fail. It is empty unless more than a tenth of them fail, which halts the rollout.
     pub failures: Vec<String>,
     pub step: Step,
@@ -105,9 +108,13 @@ impl Rollout {
         let has_surged = instances > desired;
         let is_limited = room == 0 && !has_surged && !are_all_placements_paused;
         let lacks_quota = state.delete_first || is_surge_refused(state, &new);
-        let deletion_makes_room = old.iter().any(|member| state.may_free_quota(member));
-        let delete_first =
-            in_progress && (is_limited || awaits_successor || (lacks_quota && deletion_makes_room));
+        let frees_quota = lacks_quota && next_deletion_may_free_quota(state);
+        let delete_first = in_progress && (is_limited || awaits_successor || frees_quota);
+        let purpose = if delete_first && !is_limited {
+            Purpose::FreeQuota
+        } else {
+            Purpose::Replace
+        };
         let surge = if delete_first || old.is_empty() {
             0
         } else {
@@ -127,6 +134,7 @@ impl Rollout {
             min_available: desired.saturating_sub(unavailable),
             outdated: old.len(),
             delete_first,
+            purpose,
             failures: halting_failures(state, &successors),
             step: Step::Wait,
         };
@@ -317,6 +325,12 @@ fn is_surge_refused(state: &PoolState, new: &[&Member]) -> bool {
     new.iter()
         .filter(|member| member.lacks_capacity && !member.is_paused)
         .any(|member| has_reached_quota || member.stock_remedy.is_none())
+}
+
+/// Whether the old member that goes next is at the provider that lacks quota.
+fn next_deletion_may_free_quota(state: &PoolState) -> bool {
+    let next = deletion_order::choose(state, Purpose::FreeQuota, 1);
+    !next.members.is_empty()
 }
 
 /// Whether a member is stuck in its placement, and the pool replaces it with one in another placement.

@@ -35,6 +35,16 @@ fn an_update_replaces_the_members_at_a_quota_and_keeps_those_that_another_cloud_
 }
 
 #[test]
+fn an_update_that_has_to_free_a_quota_chooses_no_member_of_another_cloud_in_a_batch() {
+    let mut fleet = at_a_quota_and_sold_out_in_another_cloud();
+    fleet.change_secret();
+    let state = fleet.state();
+    let choice = deletion_order::choose(&state, Purpose::FreeQuota, 3);
+    let leaving: BTreeSet<_> = choice.members.iter().map(|it| it.name.clone()).collect();
+    assert_eq!(leaving, fleet.names_in("a"));
+}
+
+#[test]
 fn a_sold_out_member_that_falls_due_first_does_not_make_room_in_another_cloud() {
     let mut fleet = at_a_quota_and_sold_out_in_another_cloud();
     let sold_out = fleet.names_in("b");
