@@ -30,6 +30,7 @@ const MAX_LEASES: usize = SITES.len();
 /// The lifetime of a lease, which is long enough that none expires.
 const TTL: Duration = Duration::from_hours(24);
 
+/// The policy that gives each worker the exit of its lease.
 pub(crate) struct Leases {
     clock: SteppedClock,
     allocator: Allocator,
@@ -57,6 +58,7 @@ impl Leases {
                 per_pod: WORKERS + 1,
             },
         );
+        // Each proxy is named by the number of its exit, which `choose` reads back.
         for exit in 0..EXITS {
             allocator.observe_proxy(ProxyInfo {
                 exit_ip: Some(exit.to_string().into()),
@@ -91,6 +93,7 @@ impl Leases {
         }
     }
 
+    /// Records the proxy that a waiting lease has got.
     fn set_proxy(&mut self, key: &LeaseKey, slot: Slot) {
         let mut leases = self.by_worker.values_mut();
         if let Some(lease) = leases.find(|lease| lease.uid == key.uid) {
@@ -167,6 +170,8 @@ impl Policy for Leases {
         proxy.name.parse().ok()
     }
 
+    /// Reports the answer to the allocator. The lease ends after a refusal, or after
+    /// [`REQUESTS_PER_LEASE`] successes.
     fn observe(&mut self, worker: Worker, _: Exit, answer: SiteAnswer, now: Duration) {
         self.advance(now);
         let Some(lease) = self.by_worker.get_mut(&worker.number) else {
@@ -203,6 +208,7 @@ impl Policy for Leases {
     }
 }
 
+/// The domain of the site that a worker crawls.
 fn target(worker: Worker) -> Arc<str> {
     format!("{}.example", worker.site).into()
 }

@@ -3,10 +3,10 @@
 //!
 //! ```text
 //! sites       decide which requests to refuse
-//! policies    choose an exit for each request: random rotation, and Scrapoxy's rule
+//! policies    choose an exit for each request: random rotation, and the rule of the proxy manager Scrapoxy
 //! leases      chooses exits by leases of the real allocator
 //! simulation  lets the workers send requests, in simulated time
-//! rate_limits crawls sites that limit the rate instead of banning, with leases that keep pace
+//! rate_limits crawls sites that limit the rate instead of banning, with leases that the server throttles
 //! report      compares the policies, and writes target/bench/crawl.json
 //! ```
 
@@ -91,7 +91,7 @@ fn run(flags: &Flags) -> Result<()> {
     Ok(())
 }
 
-/// `<target>/bench`.
+/// The folder for the results: `bench` in cargo's target folder.
 fn bench_folder() -> std::path::PathBuf {
     let program = Path::new(env!("CARGO_BIN_EXE_lease-apiserver"));
     let target = program.ancestors().nth(2).unwrap_or_else(|| Path::new("."));

@@ -10,6 +10,7 @@ use rand::{RngExt, SeedableRng};
 use crate::simulation::{EXITS, Worker};
 use crate::sites::{Exit, SiteAnswer};
 
+/// A way to choose exits. Its times count from the start of the crawl.
 pub(crate) trait Policy {
     /// The exit for the next request of a worker; `None` if there is none yet.
     fn choose(&mut self, worker: Worker, now: Duration) -> Option<Exit>;
@@ -26,11 +27,12 @@ pub(crate) struct RandomRotation(StdRng);
 pub(crate) struct StopOnRefusal {
     random: StdRng,
     running: Vec<Exit>,
-    /// The stopped exits, each after the time at which it runs again.
+    /// Pairs of the time at which a stopped exit runs again, and that exit. The earliest comes
+    /// first.
     stopped: VecDeque<(Duration, Exit)>,
     /// How long an exit stays stopped.
-    restart: Duration,
-    /// The next new exit, if an exit gets another address when it starts again.
+    restart_time: Duration,
+    /// The address that the next restarted exit gets. It is `None` if exits keep their addresses.
     next_address: Option<Exit>,
 }
 
@@ -60,12 +62,12 @@ impl StopOnRefusal {
         Self::new(seed, Duration::from_mins(2), Some(EXITS))
     }
 
-    fn new(seed: u64, restart: Duration, next_address: Option<Exit>) -> Self {
+    fn new(seed: u64, restart_time: Duration, next_address: Option<Exit>) -> Self {
         Self {
             random: StdRng::seed_from_u64(seed),
             running: (0..EXITS).collect(),
             stopped: VecDeque::new(),
-            restart,
+            restart_time,
             next_address,
         }
     }
@@ -91,6 +93,6 @@ impl Policy for StopOnRefusal {
         self.running.swap_remove(index);
         let next = self.next_address.unwrap_or(exit);
         self.next_address = self.next_address.map(|address| address + 1);
-        self.stopped.push_back((now + self.restart, next));
+        self.stopped.push_back((now + self.restart_time, next));
     }
 }

@@ -100,7 +100,7 @@ impl Report {
         let sites = SITES
             .iter()
             .enumerate()
-            .map(|(at, site)| (site.name, Some(at)));
+            .map(|(index, site)| (site.name, Some(index)));
         for (name, site) in sites.chain([("all sites", None)]) {
             println!(
                 "\n{name:<24}{:>26}{:>26}{:>26}",
@@ -110,7 +110,7 @@ impl Report {
                 let cells = FIGURES.map(|Figure { compute, .. }| {
                     let results = self.results(policy, site, |counts| compute(counts, length));
                     let [min, median, max] = [0, results.len() / 2, results.len() - 1]
-                        .map(|at| number(results.get(at).copied()));
+                        .map(|index| number(results.get(index).copied()));
                     format!("{median} ({min} - {max})")
                 });
                 let [served, bans, refused] = cells;
@@ -135,9 +135,12 @@ pub(crate) fn print_rate_limits(seeds: u64) {
     );
     for rules in &rate_limits::sites::SITES {
         let crawls = (0..seeds).map(|seed| {
-            let first = rate_limits::crawl(rules, 10, 900.0, seed, None);
+            let exits = 10;
+            let first_seconds = 900.0;
+            let second_seconds = 120.0;
+            let first = rate_limits::crawl(rules, exits, first_seconds, seed, None);
             let later = rules.at_later_rate();
-            let second = rate_limits::crawl(&later, 10, 120.0, seed, first.learned);
+            let second = rate_limits::crawl(&later, exits, second_seconds, seed, first.learned);
             (first, second)
         });
         let (first, second): (Vec<_>, Vec<_>) = crawls.unzip();

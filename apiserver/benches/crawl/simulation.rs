@@ -26,7 +26,7 @@ pub(crate) struct Worker {
     pub(crate) site: usize,
 }
 
-/// Number of requests to a site.
+/// The requests to a site, counted by their answers.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Counts {
     pub(crate) served: u32,
@@ -102,6 +102,7 @@ impl Counts {
         self.per_request(self.refused) * 100.0
     }
 
+    /// Returns `number` as a share of all requests.
     fn per_request(self, number: u32) -> f64 {
         f64::from(number) / f64::from((self.served + self.refused).max(1))
     }

@@ -12,6 +12,7 @@ pub(crate) type Exit = usize;
 /// The time without a ban after which an exit's next ban is the shortest one again.
 const FORGIVEN_AFTER: Duration = Duration::from_hours(1);
 
+/// How one site limits and bans exits.
 pub(crate) struct Rules {
     pub(crate) name: &'static str,
     /// Requests that each exit may send in a minute, in the long run.
@@ -100,12 +101,15 @@ impl Site {
         if now < visitor.banned_until {
             return SiteAnswer::Refused;
         }
-        let token = Duration::from_mins(1) / *requests_per_minute;
-        let full_at = visitor.full_at.max(now) + token;
-        if full_at <= now + token * *burst {
+        // The request takes a token, which delays the time at which the bucket is full again. It is
+        // served if the bucket then lacks at most `burst` tokens.
+        let time_per_token = Duration::from_mins(1) / *requests_per_minute;
+        let full_at = visitor.full_at.max(now) + time_per_token;
+        if full_at <= now + time_per_token * *burst {
             visitor.full_at = full_at;
             return SiteAnswer::Served;
         }
+        // The bucket is empty, so a ban begins.
         if visitor.banned_until + FORGIVEN_AFTER <= now {
             visitor.bans = 0;
         }

@@ -76,6 +76,7 @@ pub(crate) struct Plan {
     bench: bool,
 }
 
+/// Parses the value of `--seconds`.
 fn seconds(text: &str) -> Result<Duration, String> {
     let seconds: f64 = text
         .parse()
@@ -116,6 +117,7 @@ impl Plan {
         self.clients.is_empty() || self.clients.contains(&clients)
     }
 
+    /// The number of leases that all proxies together can have.
     pub(crate) fn slots(&self) -> usize {
         self.proxies() * usize::from(self.max_leases())
     }

@@ -100,10 +100,11 @@ pub(crate) async fn serve(flags: InstantFlags) -> Result<()> {
 }
 
 impl Peer {
+    /// Routes a request. A GET of the collection is a watch, or else a list, which is always empty.
     async fn answer(&self, request: Request<Incoming>) -> Response<Body> {
         let path = request.uri().path();
         let group_version = format!("/apis/{GROUP}/{VERSION}");
-        let of_collection = path.ends_with(&format!("/{RESOURCE}"));
+        let is_collection = path.ends_with(&format!("/{RESOURCE}"));
         if path == group_version {
             return json_answer(StatusCode::OK, discovery().into());
         }
@@ -114,7 +115,7 @@ impl Peer {
         if path == ANSWER {
             return self.store_answer(request).await;
         }
-        if !(path.starts_with(&group_version) && of_collection) {
+        if !(path.starts_with(&group_version) && is_collection) {
             return json_answer(StatusCode::NOT_FOUND, failure(404, "NotFound").into());
         }
         if request.method() == Method::POST {
@@ -130,9 +131,9 @@ impl Peer {
             );
         }
         let query = request.uri().query().unwrap_or_default();
-        let has = |wanted: &str| query.split('&').any(|pair| pair == wanted);
-        if has("watch=true") || has("watch=1") {
-            return self.watch(has("sendInitialEvents=true"));
+        let has_parameter = |wanted: &str| query.split('&').any(|pair| pair == wanted);
+        if has_parameter("watch=true") || has_parameter("watch=1") {
+            return self.watch(has_parameter("sendInitialEvents=true"));
         }
         let list = json!({
             "kind": "PartialObjectMetadataList",
@@ -222,6 +223,7 @@ fn added(revision: u64) -> String {
     )
 }
 
+/// The line of a watch that tells its client that all existing objects have been sent.
 fn initial_events_end(revision: u64) -> String {
     let event = json!({
         "type": "BOOKMARK",
@@ -245,6 +247,7 @@ fn too_old() -> String {
     )
 }
 
+/// The body of an error response, which is a Kubernetes `Status`.
 fn failure(code: u16, reason: &str) -> String {
     json!({
         "kind": "Status", "apiVersion": "v1", "status": "Failure", "code": code, "reason": reason,

@@ -4,8 +4,8 @@
 //! ```text
 //! setup, servers    start the control plane and all servers, create a user and proxies
 //! subjects          list what is measured: servers, routes and requests
-//! instant           is a server that stores nothing, and so shows the highest possible rate
-//! rounds, load      measure each subject in each round
+//! instant           is the "instant peer", a server that stores nothing, and so shows the highest possible rate
+//! rounds            measure each subject in each round
 //! memory, sync      measure resident memory and the time of a sync to disk
 //! report            compares the results, and writes target/bench/creates.json
 //! ```
@@ -50,11 +50,11 @@ async fn main() -> ExitCode {
 async fn benchmark(plan: &Plan) -> Result<ExitCode> {
     let clock = SystemClock::shared();
     let progress = Progress::new(&clock);
-    let bench = servers::bench_folder();
-    std::fs::create_dir_all(&bench).context("cannot create the folder of the results")?;
+    let results_folder = servers::bench_folder();
+    std::fs::create_dir_all(&results_folder).context("cannot create the folder of the results")?;
     let mut work = tempfile::Builder::new()
         .prefix("work-")
-        .tempdir_in(&bench)?;
+        .tempdir_in(&results_folder)?;
     work.disable_cleanup(plan.keep);
     machine::require_disk(work.path())?;
     if plan.keep {
@@ -66,11 +66,12 @@ async fn benchmark(plan: &Plan) -> Result<ExitCode> {
         .durable()
         .dir(work.path().join("cluster"));
     let cluster = Cluster::start(options).await?;
-    let (measured, memory) = on_cluster(plan, &cluster, work.path(), &clock, &progress).await?;
+    let (measured, memory) =
+        measure_on_cluster(plan, &cluster, work.path(), &clock, &progress).await?;
     drop(cluster);
 
     let rows = report::rows(&measured, &memory);
-    let file = bench.join("creates.json");
+    let file = results_folder.join("creates.json");
     table::write(&rows, &file)?;
     table::print(&rows);
     report::print(&measured);
@@ -84,7 +85,7 @@ async fn benchmark(plan: &Plan) -> Result<ExitCode> {
 
 /// Starts the servers on the control plane, and measures them. Returns the results of the rounds, and the figures of
 /// memory.
-async fn on_cluster(
+async fn measure_on_cluster(
     plan: &Plan,
     cluster: &Cluster,
     folder: &Path,
@@ -102,18 +103,18 @@ async fn on_cluster(
     setup::create_caller(&client, &groups).await?;
 
     progress.say("starting lease-apiserver, sample-apiserver and the instant peer");
-    let ours = servers::start_lease_apiserver(cluster, folder).await?;
+    let lease_server = servers::start_lease_apiserver(cluster, folder).await?;
     let sample = devcluster::sample_apiserver(cluster).await?;
     // The instant peer is registered last. Once kube-controller-manager watches it, it watches the others too.
     let instant = servers::start_instant_peer(cluster).await?;
-    let mut memory = vec![memory::resident(&ours.process, "idle", clock).await?];
+    let mut memory = vec![memory::resident(&lease_server.process, "idle", clock).await?];
     memory.extend(memory::resident_operator(cluster, folder, "idle", clock).await?);
 
     progress.say(&format!("creating {} proxies", plan.proxies()));
     setup::create_fleet(&client, plan.proxies(), plan.max_leases()).await?;
     setup::wait_for_endpoints(cluster, plan.proxies()).await?;
     let with_fleet = format!("with {} proxies", plan.proxies());
-    memory.push(memory::resident(&ours.process, &with_fleet, clock).await?);
+    memory.push(memory::resident(&lease_server.process, &with_fleet, clock).await?);
 
     let token = cluster
         .service_account_token(setup::NAMESPACE, setup::ACCOUNT)
@@ -123,7 +124,7 @@ async fn on_cluster(
         cluster,
         token: &token,
         account: &account,
-        lease_port: ours.port,
+        lease_port: lease_server.port,
         instant_port: instant.port,
         sample: &sample,
         slots: plan.slots(),
@@ -132,15 +133,17 @@ async fn on_cluster(
 
     let answer = real_answer(&subjects, clock).await?;
     let direct = subject(&subjects, ServerKind::Leases, Route::Direct)?;
-    memory.extend(memory::with_leases(cluster, folder, direct, &ours.process, clock).await?);
+    memory
+        .extend(memory::with_leases(cluster, folder, direct, &lease_server.process, clock).await?);
     progress.say("waiting for kube-controller-manager to watch everything");
     servers::prepare_instant_peer(cluster, &instant, answer).await?;
     if let Some(only) = &plan.only {
         subjects.retain(|subject| subject.label().contains(only.as_str()));
     }
     let measured = rounds::run(plan, cluster, &subjects, folder, clock, progress).await?;
-    memory.push(memory::resident(&ours.process, "after the rounds, leases deleted", clock).await?);
-    for process in [&ours.process, &instant.process, &sample.process] {
+    let state = "after the rounds, leases deleted";
+    memory.push(memory::resident(&lease_server.process, state, clock).await?);
+    for process in [&lease_server.process, &instant.process, &sample.process] {
         process.check_running()?;
     }
     Ok((measured, memory))
@@ -152,7 +155,7 @@ async fn real_answer(subjects: &[Subject], clock: &Arc<dyn Clock>) -> Result<Str
     let direct = subject(subjects, ServerKind::Leases, Route::Direct)?;
     let name = "the-real-answer";
     let mut created = load::create_one(&direct.target, name).await;
-    // kube-apiserver takes a moment to apply a new role.
+    // kube-apiserver takes a moment to apply a new role, so try again for ten seconds.
     for _ in 0..50 {
         if created.is_ok() {
             break;

@@ -14,11 +14,12 @@ use runtime_kit::Clock;
 use crate::servers;
 use crate::subjects::Subject;
 
-/// Leases of the row "with 1,000 leases".
+/// The number of leases that [`with_leases`] creates.
 const LEASES: usize = 1000;
 /// The longest wait for background work to end before a measurement.
-const SETTLING: Duration = Duration::from_secs(3);
+const QUIET_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// The resident memory of one process in one state.
 pub(crate) struct Resident {
     /// The name of the process and its state, for the row of the table.
     pub(crate) of: String,
@@ -32,7 +33,7 @@ pub(crate) async fn resident(
     clock: &Arc<dyn Clock>,
 ) -> Result<Resident> {
     clock.sleep(Duration::from_millis(500)).await;
-    machine::wait_until_quiet(SETTLING, clock).await?;
+    machine::wait_until_quiet(QUIET_TIMEOUT, clock).await?;
     process.check_running()?;
     Ok(Resident {
         of: format!("{} {state}", process.name()),
@@ -59,12 +60,13 @@ pub(crate) async fn resident_operator(
     Ok(Some(figure))
 }
 
-/// Measures both binaries with a thousand leases, and deletes the leases.
+/// Creates a thousand leases with the requests of `subject`, measures lease-apiserver and
+/// proxy-operator, and deletes the leases.
 pub(crate) async fn with_leases(
     cluster: &Cluster,
     folder: &Path,
     subject: &Subject,
-    ours: &Process,
+    lease_server: &Process,
     clock: &Arc<dyn Clock>,
 ) -> Result<Vec<Resident>> {
     let load = Load {
@@ -77,7 +79,7 @@ pub(crate) async fn with_leases(
     let outcome = load::run(&subject.target, &load, clock).await?;
     outcome.sample.context("cannot create leases")?;
     let state = "with the fleet and 1,000 leases";
-    let mut figures = vec![resident(ours, state, clock).await?];
+    let mut figures = vec![resident(lease_server, state, clock).await?];
     figures.extend(resident_operator(cluster, folder, state, clock).await?);
     subject.cleanup.clean(outcome.names).await?;
     Ok(figures)

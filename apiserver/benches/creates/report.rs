@@ -11,7 +11,11 @@ use crate::subjects::{CLIENTS, Route, ServerKind};
 /// The milliseconds by which a create may be slower than at the instant peer, in addition to one
 /// sync to disk.
 const ALLOWANCE: f64 = 0.15;
+/// The number of clients at which the rates have goals.
+const MOST_CLIENTS: usize = 64;
 
+/// Returns all rows: the rates beside each peer, the rate with many users, the latencies, and the
+/// memory.
 pub(crate) fn rows(measured: &Measured, memory: &[Resident]) -> Vec<Row> {
     let mut rows = Vec::new();
     let rate = |cell| measured.median(cell, |sample| sample.rate);
@@ -27,7 +31,7 @@ pub(crate) fn rows(measured: &Measured, memory: &[Resident]) -> Vec<Row> {
             let theirs = (peer, route, clients);
             if was_run(measured, &[ours, theirs]) {
                 let name = format!("creates {}, {}", route.name(), describe_clients(clients));
-                let goal = goal_of(route, peer).filter(|_| clients == 64);
+                let goal = goal_of(route, peer).filter(|_| clients == MOST_CLIENTS);
                 rows.push(Row::new(name, "1/s", rate(ours)).beside(
                     rate(theirs),
                     peer.name(),
@@ -36,13 +40,13 @@ pub(crate) fn rows(measured: &Measured, memory: &[Resident]) -> Vec<Row> {
             }
         }
     }
-    let many = (ServerKind::LeasesManyUsers, Route::Direct, 64);
-    let one = (ServerKind::Leases, Route::Direct, 64);
-    if was_run(measured, &[many, one]) {
+    let many_users = (ServerKind::LeasesManyUsers, Route::Direct, MOST_CLIENTS);
+    let one_user = (ServerKind::Leases, Route::Direct, MOST_CLIENTS);
+    if was_run(measured, &[many_users, one_user]) {
         let name = "creates directly, 64 clients, 1,000 identities".to_owned();
         let peer = "the same with one identity";
         let goal = Some(Goal::AtLeast(0.8));
-        rows.push(Row::new(name, "1/s", rate(many)).beside(rate(one), peer, goal));
+        rows.push(Row::new(name, "1/s", rate(many_users)).beside(rate(one_user), peer, goal));
     }
     rows.extend(latencies(measured));
     rows.extend(memory.iter().map(|resident| {
@@ -62,6 +66,8 @@ fn was_run(measured: &Measured, cells: &[Cell]) -> bool {
     cells.iter().all(was_run)
 }
 
+/// The rows about the time of one create: its percentiles, what we add to the time of the instant
+/// peer, and the time of a sync to disk.
 fn latencies(measured: &Measured) -> Vec<Row> {
     let mut rows = Vec::new();
     let p50 = |cell| measured.median(cell, |sample| sample.p50);
@@ -69,24 +75,24 @@ fn latencies(measured: &Measured) -> Vec<Row> {
     let cells = |route, clients| {
         [ServerKind::Leases, ServerKind::Instant].map(|kind| (kind, route, clients))
     };
-    for clients in [1, 64] {
+    for clients in [1, MOST_CLIENTS] {
         for route in [Route::Aggregator, Route::Direct] {
             let [ours, instant] = cells(route, clients);
             if !was_run(measured, &[ours]) {
                 continue;
             }
-            for (what, time, peer) in [
+            for (percentile, our_time, peer_time) in [
                 ("p50", p50(ours), p50(instant)),
                 ("p99", p99(ours), p99(instant)),
             ] {
                 let name = format!(
-                    "{what} of a create {}, {}",
+                    "{percentile} of a create {}, {}",
                     route.name(),
                     describe_clients(clients)
                 );
-                let row = Row::new(name, "ms", time);
+                let row = Row::new(name, "ms", our_time);
                 rows.push(if was_run(measured, &[instant]) {
-                    row.beside(peer, ServerKind::Instant.name(), None)
+                    row.beside(peer_time, ServerKind::Instant.name(), None)
                 } else {
                     row
                 });

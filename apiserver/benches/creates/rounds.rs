@@ -20,6 +20,7 @@ use crate::sync;
 /// What one measurement is about: the server, the route and the number of clients.
 pub(crate) type Cell = (ServerKind, Route, usize);
 
+/// The results of all rounds.
 #[derive(Default)]
 pub(crate) struct Measured {
     /// One sample per round.
@@ -32,9 +33,10 @@ pub(crate) struct Measured {
 
 /// The longest wait for a quiet machine before a measurement.
 const QUIET_TIMEOUT: Duration = Duration::from_millis(700);
-/// Longest time until every user has sent a request.
+/// The longest time for the warm-up in which each user of a subject sends one request.
 const USER_WARM_UP: Duration = Duration::from_secs(10);
 
+/// Runs all rounds. `disk` is the folder in which each round measures the time of a sync to disk.
 pub(crate) async fn run(
     plan: &Plan,
     cluster: &Cluster,
@@ -84,7 +86,7 @@ async fn measure(
         return Ok(());
     }
     let label = format!("{}, {clients} clients", subject.label());
-    let route = match subject.route {
+    let route_letter = match subject.route {
         Route::Aggregator => "a",
         Route::Direct => "d",
     };
@@ -93,13 +95,14 @@ async fn measure(
         warm_up: plan.warm_up(),
         measured: plan.measured(),
         limit: subject.limit,
-        prefix: format!("r{round}-{route}{clients}"),
+        prefix: format!("r{round}-{route_letter}{clients}"),
     };
-    if let Some(callers) = subject.known_users {
+    // Each user creates one object first, so that the server has all users in its caches.
+    if let Some(users) = subject.known_users {
         let user_warm_up = Load {
             warm_up: Duration::ZERO,
             measured: USER_WARM_UP,
-            limit: callers,
+            limit: users,
             prefix: format!("i{round}"),
             ..load.clone()
         };
@@ -128,13 +131,14 @@ async fn measure(
 }
 
 impl Measured {
-    /// Median over the rounds; `None` if a measurement failed.
-    pub(crate) fn median(&self, cell: Cell, of: impl Fn(&Sample) -> f64) -> Option<f64> {
+    /// The median of one figure over the rounds. It is `None` if the cell has failed or was not
+    /// measured.
+    pub(crate) fn median(&self, cell: Cell, figure: impl Fn(&Sample) -> f64) -> Option<f64> {
         if self.failures.contains_key(&cell) {
             return None;
         }
         let samples = self.samples.get(&cell)?;
-        Some(machine::median(samples.iter().map(of).collect()))
+        Some(machine::median(samples.iter().map(figure).collect()))
     }
 
     /// The median time of a sync to disk, in milliseconds.

@@ -73,8 +73,9 @@ pub(crate) async fn start_instant_peer(cluster: &Cluster) -> Result<Served> {
     Ok(Served { process, port })
 }
 
-/// Sets the response of the instant peer, and waits until kube-controller-manager watches it. Without watches it
-/// would be too fast. APIs that were registered earlier are watched by then.
+/// Sets the response of the instant peer, and waits until kube-controller-manager watches it. The
+/// other servers have to send events to such a watch, so the peer would be unfairly fast without
+/// one. APIs that were registered earlier are watched by then too.
 pub(crate) async fn prepare_instant_peer(
     cluster: &Cluster,
     instant: &Served,
@@ -91,7 +92,7 @@ pub(crate) async fn prepare_instant_peer(
             .ok()
             .and_then(|answer| String::from_utf8_lossy(&answer).parse().ok())
             .unwrap_or(0);
-        // Its garbage collector and its quota controller share one watch.
+        // One watch is enough, because the garbage collector and the quota controller share it.
         Ok((watchers > 0).then_some(()))
     });
     Ok(waited.await?)
@@ -121,6 +122,7 @@ pub(crate) async fn start_operator(cluster: &Cluster, folder: &Path) -> Result<O
     Ok(Some(process))
 }
 
+/// Waits until kube-apiserver shows the API of `process` as available.
 async fn wait_for_api(
     cluster: &Cluster,
     process: &Process,
@@ -128,7 +130,8 @@ async fn wait_for_api(
     version: &str,
 ) -> Result<()> {
     let available = cluster.wait_apiservice_available(group, version).await;
-    // The log of a process that has exited says more than the aggregator.
+    // If the process has exited, report that first, because its log says more than kube-apiserver's
+    // error.
     process.check_running()?;
     Ok(available?)
 }

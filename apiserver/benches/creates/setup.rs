@@ -33,7 +33,7 @@ pub(crate) const POOL: &str = "eu";
 pub(crate) const CRD_GROUP: &str = "crd.bench.example.com";
 
 const TIMEOUT: Duration = Duration::from_mins(1);
-/// Proxies written at once.
+/// The number of proxies that are created at the same time.
 const WRITERS: usize = 16;
 
 /// Creates the namespace and the ServiceAccount of the clients, and lets them create, get and delete objects in these
@@ -78,15 +78,16 @@ pub(crate) async fn create_caller(client: &Client, groups: &[&str]) -> Result<()
 
 /// Installs the project's CRDs, and one for comparison that has the schema of a lease in another group.
 pub(crate) async fn install_definitions(client: &Client) -> Result<()> {
-    let mut peer = ProxyLease::crd();
-    CRD_GROUP.clone_into(&mut peer.spec.group);
-    peer.metadata.name = Some(format!("{}.{CRD_GROUP}", peer.spec.names.plural));
+    let mut comparison_crd = ProxyLease::crd();
+    CRD_GROUP.clone_into(&mut comparison_crd.spec.group);
+    comparison_crd.metadata.name =
+        Some(format!("{}.{CRD_GROUP}", comparison_crd.spec.names.plural));
     // Short names and categories would conflict with those of the lease API.
-    peer.spec.names.short_names = None;
-    peer.spec.names.categories = None;
+    comparison_crd.spec.names.short_names = None;
+    comparison_crd.spec.names.categories = None;
     let definitions = Api::<CustomResourceDefinition>::all(client.clone());
     let mut all = crawl_api::crds::crds();
-    all.push(peer);
+    all.push(comparison_crd);
     for definition in &all {
         let name = definition.name_any();
         apply(&definitions, &name, serde_json::to_value(definition)?).await?;
@@ -99,8 +100,7 @@ pub(crate) async fn install_definitions(client: &Client) -> Result<()> {
                 .status
                 .and_then(|status| status.conditions)
                 .unwrap_or_default();
-            let served = |condition: &_| is_established(condition);
-            Ok(conditions.iter().any(served).then_some(()))
+            Ok(conditions.iter().any(is_established).then_some(()))
         })
         .await?;
     }
@@ -166,6 +166,7 @@ pub(crate) async fn create_fleet(client: &Client, proxies: usize, max_leases: u1
         .await
 }
 
+/// Creates a proxy, and writes the status of a healthy one. `number` decides its exit IP.
 async fn create_proxy(api: Api<Proxy>, object: Value, number: usize) -> Result<()> {
     let created = api
         .create(&PostParams::default(), &serde_json::from_value(object)?)
@@ -237,30 +238,30 @@ pub(crate) async fn account_headers(client: &Client) -> Result<Vec<(&'static str
     ])
 }
 
-/// Waits until lease-apiserver shows every member of the fleet as accepting.
+/// Waits until lease-apiserver shows that every proxy of the pool accepts leases.
 pub(crate) async fn wait_for_endpoints(cluster: &Cluster, proxies: usize) -> Result<()> {
     let api = Api::<crawl_api::proxy_endpoint::ProxyEndpoint>::namespaced(
         cluster.client().await?,
         NAMESPACE,
     );
     // The number of proxies that accept leases, and of those that do not. A timeout shows both.
-    let mut seen = BTreeMap::new();
+    let mut counts = BTreeMap::new();
     let waited = wait_for("lease-apiserver to know the fleet", TIMEOUT, async || {
         cluster.check_running()?;
         let listed = api
             .list(&kube::api::ListParams::default())
             .await
             .map_err(api_error("list proxyendpoints"))?;
-        seen.clear();
+        counts.clear();
         for endpoint in listed {
             let accepting = endpoint.status.is_some_and(|status| status.accepting);
-            *seen.entry(accepting).or_insert(0_usize) += 1;
+            *counts.entry(accepting).or_insert(0_usize) += 1;
         }
-        Ok((seen.get(&true) == Some(&proxies)).then_some(()))
+        Ok((counts.get(&true) == Some(&proxies)).then_some(()))
     });
     waited
         .await
-        .with_context(|| format!("of {proxies}: {seen:?}"))
+        .with_context(|| format!("of {proxies}: {counts:?}"))
 }
 
 fn api_error(action: &'static str) -> impl FnOnce(kube::Error) -> devcluster::Error {
@@ -270,6 +271,7 @@ fn api_error(action: &'static str) -> impl FnOnce(kube::Error) -> devcluster::Er
     }
 }
 
+/// Writes `object` under `name` with server-side apply.
 async fn apply<K>(api: &Api<K>, name: &str, mut object: Value) -> Result<()>
 where
     K: Resource + Clone + DeserializeOwned + Serialize + std::fmt::Debug,

@@ -1,5 +1,6 @@
-//! Lists the *subjects* of the benchmark. Each is a server, a route of requests to it, and a way to delete the
-//! created objects.
+//! Lists the *subjects* of the benchmark. Each is a server, a route of requests to it, and a way to
+//! delete the created objects. A [`Target`] tells the load generator where to send which request,
+//! and as whom.
 
 use anyhow::{Context as _, Result};
 use bench_support::connect::Server;
@@ -19,7 +20,7 @@ const AGGREGATOR_CONNECTIONS: usize = 1;
 pub(crate) const CLIENTS: [usize; 3] = [1, 16, 64];
 /// Users in the run with many users.
 const USERS: usize = 1000;
-/// Version that the sample stores, so that it converts nothing.
+/// The API version in which sample-apiserver stores its objects, so that it has to convert nothing.
 const SAMPLE_VERSION: &str = "v1alpha1";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -114,6 +115,7 @@ impl Cleanup {
     pub(crate) async fn clean(&self, names: Vec<String>) -> Result<()> {
         match self {
             Self::DeleteEach(target) => load::clean(target, names).await,
+            // With an empty name, the request goes to the collection itself.
             Self::DeleteAll(target) => load::clean(target, vec![String::new()]).await,
         }
     }
@@ -122,9 +124,10 @@ impl Cleanup {
 impl Parts<'_> {
     /// All subjects, in the order of the first round.
     pub(crate) fn subjects(&self) -> Result<Vec<Subject>> {
-        let lease = lease_body(crawl_api::lease::LEASE_GROUP);
-        let instant = lease_body(instant::GROUP);
-        let crd = lease_body(CRD_GROUP);
+        let lease_json = lease_body(crawl_api::lease::LEASE_GROUP);
+        let instant_json = lease_body(instant::GROUP);
+        let crd_json = lease_body(CRD_GROUP);
+        // `Flunder` is the example kind of sample-apiserver.
         let flunder = json!({
             "apiVersion": format!("{}/{SAMPLE_VERSION}", devcluster::SAMPLE_GROUP),
             "kind": "Flunder",
@@ -140,13 +143,13 @@ impl Parts<'_> {
         let direct = |port, path: &str, body: &str| self.direct(port, path, body);
         let sample_port = self.sample_port()?;
 
-        let ours = direct(self.lease_port, &lease_path, &lease)?;
-        let mut many = ours.clone();
-        many.headers = headers(&[
+        let one_user = direct(self.lease_port, &lease_path, &lease_json)?;
+        let mut many_users = one_user.clone();
+        many_users.headers = headers(&[
             ("x-remote-group", CRAWLERS),
             ("x-remote-group", "system:authenticated"),
         ])?;
-        many.identities = (0..USERS)
+        many_users.identities = (0..USERS)
             .map(|number| HeaderValue::from_str(&format!("bench:crawler-{number:04}")))
             .collect::<Result<_, _>>()?;
         let lease_cleanup = Cleanup::DeleteEach(self.cleaner(self.lease_port, &lease_path)?);
@@ -166,19 +169,19 @@ impl Parts<'_> {
             subject(
                 ServerKind::Leases,
                 Route::Aggregator,
-                through(&lease_path, &lease)?,
+                through(&lease_path, &lease_json)?,
                 &lease_cleanup,
             ),
             subject(
                 ServerKind::Instant,
                 Route::Aggregator,
-                through(&instant_path, &instant)?,
+                through(&instant_path, &instant_json)?,
                 &delete_all,
             ),
             subject(
                 ServerKind::Crd,
                 Route::Aggregator,
-                through(&crd_path, &crd)?,
+                through(&crd_path, &crd_json)?,
                 &Cleanup::DeleteEach(self.administrator(&crd_path)?),
             ),
             subject(
@@ -187,7 +190,7 @@ impl Parts<'_> {
                 through(&sample_path, &flunder)?,
                 &sample_cleanup,
             ),
-            subject(ServerKind::Leases, Route::Direct, ours, &lease_cleanup),
+            subject(ServerKind::Leases, Route::Direct, one_user, &lease_cleanup),
             Subject {
                 // This subject is measured only with the most clients.
                 clients: &CLIENTS[2..],
@@ -195,14 +198,14 @@ impl Parts<'_> {
                 ..subject(
                     ServerKind::LeasesManyUsers,
                     Route::Direct,
-                    many,
+                    many_users,
                     &lease_cleanup,
                 )
             },
             subject(
                 ServerKind::Instant,
                 Route::Direct,
-                direct(self.instant_port, &instant_path, &instant)?,
+                direct(self.instant_port, &instant_path, &instant_json)?,
                 &delete_all,
             ),
             subject(
@@ -212,6 +215,7 @@ impl Parts<'_> {
                 &sample_cleanup,
             ),
         ];
+        // lease-apiserver can grant only as many leases as there are slots.
         for subject in &mut subjects {
             match subject.server_kind {
                 ServerKind::Leases | ServerKind::LeasesManyUsers => subject.limit = self.slots,
@@ -230,6 +234,7 @@ impl Parts<'_> {
         port.parse().with_context(|| format!("no port in {url}"))
     }
 
+    /// A target that sends `body` to kube-apiserver, with the token of the clients' ServiceAccount.
     fn through_aggregator(&self, path: &str, body: &str) -> Result<Target> {
         let server = Server::new(port_of(self.cluster)?, self.cluster.client_ca().pem(), None)?;
         let bearer = format!("Bearer {}", self.token);
@@ -243,6 +248,8 @@ impl Parts<'_> {
         })
     }
 
+    /// A target that sends `body` directly to the server at `port`, in the name of that
+    /// ServiceAccount.
     fn direct(&self, port: u16, path: &str, body: &str) -> Result<Target> {
         let account: Vec<_> = self
             .account

@@ -24,7 +24,7 @@ pub(crate) const LEASES: &str = "proxyleases";
 const REQUEST_TIMEOUT: Duration = Duration::from_mins(1);
 /// The pause before a request is repeated.
 pub(crate) const PAUSE: Duration = Duration::from_millis(100);
-/// A request that has not succeeded for this time ends the run.
+/// The longest time for which a request is repeated. After it, the soak test fails.
 pub(crate) const PATIENCE: Duration = Duration::from_mins(5);
 
 type Sender = SendRequest<Full<Bytes>>;
@@ -32,6 +32,7 @@ type Sender = SendRequest<Full<Bytes>>;
 pub(crate) struct Api {
     /// Each replica with its open connection.
     replicas: Vec<(Server, tokio::sync::Mutex<Option<Sender>>)>,
+    /// Counts the attempts, to choose the replica for the next one.
     next: AtomicUsize,
     /// How many requests were repeated, by cause.
     pub(crate) repeated: Mutex<BTreeMap<String, u32>>,
@@ -85,12 +86,13 @@ impl Api {
         }
     }
 
-    /// Repeats a request until it succeeds, or is refused with the reason `refusal`. Calls `unanswered` after each attempt
-    /// that may have been carried out. `path` follows that of the namespace.
+    /// Repeats a request until it succeeds, or is refused with `expected_reason`. It calls
+    /// `unanswered` after each failed attempt that the server may nevertheless have carried out.
+    /// `path` is relative to the namespace, such as `proxyleases/NAME`.
     pub(crate) async fn call(
         &self,
         (method, path, body): (Method, &str, Bytes),
-        refusal: &str,
+        expected_reason: &str,
         mut unanswered: impl FnMut(),
     ) -> Result<Response> {
         let give_up = Instant::now() + PATIENCE;
@@ -112,7 +114,7 @@ impl Api {
                         let status: serde_json::Value =
                             serde_json::from_slice(&body).unwrap_or_default();
                         let reason = status["reason"].as_str().unwrap_or("without a reason");
-                        if reason == refusal {
+                        if reason == expected_reason {
                             return Ok(Response::Refused);
                         }
                         format!("{code} {reason}")
@@ -169,7 +171,8 @@ impl Api {
         Ok(sender.insert(server.connect().await?).clone())
     }
 
-    /// All leases at one moment, by name.
+    /// Lists all leases, and returns the grant of each by its name. It is `None` for a lease that
+    /// is not bound.
     pub(crate) async fn list(&self) -> Result<HashMap<String, Option<Grant>>> {
         let items = self.items((Method::GET, LEASES, Bytes::new())).await?;
         let by_name = |lease: &Lease| (lease.metadata.name.clone(), lease.grant());

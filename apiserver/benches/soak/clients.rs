@@ -28,10 +28,11 @@ const TTL: Duration = Duration::from_hours(1);
 pub(crate) struct Clients {
     pub(crate) api: Api,
     pub(crate) ledger: Mutex<Ledger>,
-    /// The leases and when they were asked for, oldest first.
+    /// The leases that the clients hold, oldest first. Each has the totals of its pages, and the
+    /// time of its create.
     held: Mutex<VecDeque<(Totals, Instant)>>,
     /// The number in the name of the next lease.
-    names: AtomicU64,
+    next_lease_number: AtomicU64,
     /// The pages of all leases so far.
     pages: AtomicU64,
 }
@@ -42,21 +43,24 @@ impl Clients {
             api,
             ledger: Mutex::new(Ledger::new(max_leases)),
             held: Mutex::default(),
-            names: AtomicU64::new(0),
+            next_lease_number: AtomicU64::new(0),
             pages: AtomicU64::new(0),
         }
     }
 
     /// Asks for a lease, and returns whether the pool had a slot.
     async fn create(&self) -> Result<bool> {
-        let name = format!("lease-{}", self.names.fetch_add(1, Ordering::Relaxed));
+        let name = format!(
+            "lease-{}",
+            self.next_lease_number.fetch_add(1, Ordering::Relaxed)
+        );
         let body = json!({
             "apiVersion": format!("{LEASE_GROUP}/{LEASE_VERSION}"),
             "kind": "ProxyLease",
             "metadata": {"name": name},
             "spec": {"poolRef": {"name": POOL}, "target": "shop.example.com", "ttlSeconds": TTL.as_secs()},
         });
-        let asked = Instant::now();
+        let asked_at = Instant::now();
         self.ledger.lock().ask(&name);
         let request = (Method::POST, LEASES, body.to_string().into());
         let unanswered = || self.ledger.lock().create_unanswered(&name);
@@ -73,7 +77,7 @@ impl Clients {
             .with_context(|| format!("{name} was created, and is not bound"))?;
         self.ledger.lock().granted(&name, grant.clone());
         let totals = Totals::new(name, grant);
-        self.held.lock().push_back((totals, asked));
+        self.held.lock().push_back((totals, asked_at));
         Ok(true)
     }
 
@@ -91,14 +95,16 @@ impl Clients {
 
     /// Reports the last page of the oldest lease, and deletes that lease.
     async fn release_oldest(&self) -> Result<()> {
-        let Some((mut totals, asked)) = self.held.lock().pop_front() else {
+        let Some((mut totals, asked_at)) = self.held.lock().pop_front() else {
             return Ok(());
         };
         ensure!(
-            asked.elapsed() < TTL / 2,
+            asked_at.elapsed() < TTL / 2,
             "leases would expire at this rate: raise SOAK_RATE, or lower SOAK_PROXIES"
         );
-        reports::send(&self.api, vec![self.count_page(&mut totals, true)]).await?;
+        let is_last = true;
+        let last_report = self.count_page(&mut totals, is_last);
+        reports::send(&self.api, vec![last_report]).await?;
         let name = totals.lease;
         self.ledger.lock().release(&name);
         let existed = self.delete(&name).await?;
@@ -119,7 +125,8 @@ impl Clients {
         totals.report(is_last)
     }
 
-    /// The held leases take turns to report one more page.
+    /// Sends batches of reports until `end`. The held leases take turns, and each reports one more
+    /// page.
     async fn keep_reporting(&self, end: Instant) -> Result<()> {
         let mut next = 0;
         while Instant::now() < end {
@@ -127,7 +134,8 @@ impl Clients {
                 let mut held = self.held.lock();
                 next = if next < held.len() { next } else { 0 };
                 let due = held.iter_mut().skip(next).take(LEASES_IN_BATCH);
-                due.map(|(totals, _)| self.count_page(totals, false))
+                let is_last = false;
+                due.map(|(totals, _)| self.count_page(totals, is_last))
                     .collect()
             };
             next += items.len();
@@ -137,9 +145,11 @@ impl Clients {
         Ok(())
     }
 
-    /// Repeats the last report of each held lease, and compares the usage with the pages of all leases. Returns their number.
+    /// Repeats the last report of each held lease, and checks that the server's usage has exactly
+    /// the pages of all leases. Returns the number of those pages.
     pub(crate) async fn check_usage(&self) -> Result<u64> {
-        let repeat = |(totals, _): &(Totals, _)| (totals.pages > 0).then(|| totals.report(false));
+        let is_last = false;
+        let repeat = |(totals, _): &(Totals, _)| (totals.pages > 0).then(|| totals.report(is_last));
         let items: Vec<_> = self.held.lock().iter().filter_map(repeat).collect();
         for batch in items.chunks(MAX_BATCH_ITEMS) {
             reports::send(&self.api, batch.to_vec()).await?;
@@ -149,13 +159,15 @@ impl Clients {
         Ok(pages)
     }
 
-    /// Takes all slots. Fails if some stay unavailable.
+    /// Creates leases until the clients hold all `slots`. Fails if they get no further lease for
+    /// [`PATIENCE`].
     pub(crate) async fn fill(&self, slots: usize) -> Result<()> {
         let mut most_held = 0;
         let mut last_progress = Instant::now();
         loop {
             let until_refused = async || {
-                // A server that grants too many must not keep this running.
+                // The bound ends the loop even if a faulty server grants more leases than there are
+                // slots.
                 while self.held.lock().len() <= slots {
                     let is_granted = self.create().await?;
                     if !is_granted {
@@ -183,8 +195,9 @@ impl Clients {
         }
     }
 
-    /// Replaces the oldest lease `rate` times a second until `end`, and catches up after an outage. One more client asks
-    /// without releasing, so a server that has forgotten a lease gives its slot away.
+    /// Replaces the oldest lease `rate` times a second until `end`, and catches up after an outage.
+    /// One more client keeps asking for leases without releasing any. If the server has forgotten a
+    /// lease, this client gets that slot, and the ledger notices.
     pub(crate) async fn run(&self, rate: u32, end: Instant) -> Result<()> {
         let ticks = tokio::sync::Mutex::new(interval(Duration::from_secs(1) / rate));
         let replace = async || {

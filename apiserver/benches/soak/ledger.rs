@@ -17,6 +17,7 @@ pub(crate) struct Grant {
     pub(crate) token: i64,
 }
 
+/// What the clients know about one lease.
 #[derive(Debug, Default)]
 struct Lease {
     /// When its client sent the first create.
@@ -31,12 +32,14 @@ struct Lease {
     may_come_late: bool,
 }
 
+/// What the clients know about one proxy.
 #[derive(Debug, Default)]
 struct Proxy {
     /// The number of its leases that clients hold.
     held: usize,
+    /// The tokens of all its grants so far.
     tokens: HashSet<i64>,
-    /// The highest token after each grant.
+    /// The step of each grant, with the highest token that clients had seen by then.
     highest: Vec<(Step, i64)>,
 }
 
@@ -62,15 +65,18 @@ impl Ledger {
         }
     }
 
+    /// Returns a step that is later than all earlier_grants ones.
     pub(crate) fn next_step(&mut self) -> Step {
         self.step += 1;
         self.step
     }
 
+    /// The number of leases that clients hold.
     pub(crate) fn held(&self) -> usize {
         self.proxies.values().map(|proxy| proxy.held).sum()
     }
 
+    /// The record of a lease, which is created if the name is new.
     fn lease(&mut self, name: &str) -> &mut Lease {
         self.leases.entry(name.to_owned()).or_default()
     }
@@ -97,12 +103,12 @@ impl Ledger {
                 .push(format!("{name} is lease {held} of its proxy: {grant:?}"));
         }
         // The token must be above all that clients had seen before this lease was asked for.
-        let earlier = proxy.highest.partition_point(|(step, _)| *step < asked);
-        let floor = proxy.highest[..earlier]
+        let earlier_grants = proxy.highest.partition_point(|(step, _)| *step < asked);
+        let highest_before_ask = proxy.highest[..earlier_grants]
             .last()
             .map_or(0, |(_, token)| *token);
         let is_new_token = proxy.tokens.insert(grant.token);
-        if !is_new_token || grant.token <= floor {
+        if !is_new_token || grant.token <= highest_before_ask {
             self.doubled
                 .push(format!("{name} has a used or outdated token: {grant:?}"));
         }
@@ -147,15 +153,19 @@ impl Ledger {
                 .filter(|(step, _)| *step < begun)
                 .map(|(_, grant)| grant);
             let bound = found.and_then(Option::as_ref);
-            if granted.is_some() && !lease.is_released && bound != granted {
+            // A lease that was granted before the list, and is still held, must be listed with that grant.
+            let must_be_listed = granted.is_some() && !lease.is_released;
+            if must_be_listed && bound != granted {
                 self.lost
                     .push(format!("{name} was {granted:?}, and is {found:?}"));
             }
-            if found.is_some() && lease.ended.is_some_and(|ended| ended < begun) {
-                let is_same = granted
+            // A name that had ended before the list may be listed only as a new lease from a late create.
+            let had_ended = lease.ended.is_some_and(|ended| ended < begun);
+            if found.is_some() && had_ended {
+                let is_same_lease = granted
                     .zip(bound)
                     .is_some_and(|(old, new)| old.uid == new.uid);
-                if lease.may_come_late && !is_same {
+                if lease.may_come_late && !is_same_lease {
                     late.push(name.clone());
                 } else {
                     self.doubled

@@ -45,7 +45,7 @@ use crate::replicas::Replicas;
 /// The number of times that memory, store and load are sampled during a run.
 const SAMPLES: u32 = 100;
 /// The growth of memory or of the store that does not yet count as a leak.
-const FLAT: Goal = Goal::AtMost(1.1);
+const MAX_GROWTH: Goal = Goal::AtMost(1.1);
 /// The longest time between the kill of a replica and its next start.
 const MAX_DOWNTIME: Duration = Duration::from_secs(2);
 
@@ -66,6 +66,7 @@ async fn main() -> ExitCode {
     .await
 }
 
+/// Runs the test with one kind of store on a new control plane, and prints and writes its results.
 async fn soak(plan: &Plan, store: StoreKind) -> Result<()> {
     let progress = Progress::new(&SystemClock::shared());
     let results = Path::new(env!("CARGO_TARGET_TMPDIR")).with_file_name("bench");
@@ -110,6 +111,7 @@ async fn soak(plan: &Plan, store: StoreKind) -> Result<()> {
     table::write(&rows, &results.join(format!("soak-{}.json", store.name())))
 }
 
+/// One run of the test.
 struct Soak<'a> {
     plan: &'a Plan,
     progress: &'a Progress,
@@ -120,6 +122,8 @@ struct Soak<'a> {
     exits: Cell<u32>,
 }
 
+/// The memory of the largest replica, the size of the store and the machine's load average at one
+/// moment.
 struct Sample {
     resident_mib: f64,
     store_mib: f64,
@@ -127,20 +131,22 @@ struct Sample {
 }
 
 impl Soak<'_> {
+    /// Fills the pool, and replaces leases while replicas are killed. It then restarts all
+    /// replicas, checks the slots and the usage, and returns the rows of the results.
     async fn run(&self) -> Result<Vec<Row>> {
         let Self { plan, clients, .. } = self;
         self.progress
             .say(&format!("creating {} leases", plan.slots()));
         clients.fill(plan.slots()).await?;
         let begin = Instant::now();
-        let before = clients.ledger.lock().grants;
+        let grants_before = clients.ledger.lock().grants;
         let mut random = StdRng::seed_from_u64(plan.seed);
         let ((), (), samples) = tokio::try_join!(
             clients.run(plan.rate, begin + plan.duration),
-            self.disturb(&mut random, begin),
+            self.kill_and_audit(&mut random, begin),
             self.sample(begin),
         )?;
-        let creates = f64::from(clients.ledger.lock().grants - before);
+        let creates = f64::from(clients.ledger.lock().grants - grants_before);
         let rate = creates / begin.elapsed().as_secs_f64();
 
         self.progress
@@ -156,13 +162,14 @@ impl Soak<'_> {
         let median_of = |samples: &[Sample], figure: fn(&Sample) -> f64| {
             median(samples.iter().map(figure).collect())
         };
-        // Compares the last tenth of the samples with the eighth tenth. No replica is killed during either.
+        // A leak shows as growth from the samples at 70 to 80 % of the run to those of its last 10
+        // %. No replica is killed during either.
         let growth = |name, figure| {
             let earlier = Some(median_of(&samples[70..80], figure));
             row(name, "MiB", median_of(&samples[90..], figure)).beside(
                 earlier,
                 "in the eighth tenth",
-                Some(FLAT),
+                Some(MAX_GROWTH),
             )
         };
         Ok(vec![
@@ -192,18 +199,18 @@ impl Soak<'_> {
 
     /// Kills replicas at random times, and compares a list of the leases with the ledger after each kill. In the second
     /// half of the run it only compares, because a process that keeps starting again would show no leak.
-    async fn disturb(&self, random: &mut StdRng, begin: Instant) -> Result<()> {
-        let mut after = Duration::ZERO;
+    async fn kill_and_audit(&self, random: &mut StdRng, begin: Instant) -> Result<()> {
+        let mut since_begin = Duration::ZERO;
         loop {
-            after += self
+            since_begin += self
                 .plan
                 .kill_interval
                 .mul_f64(random.random_range(0.5..1.5));
-            if after >= self.plan.duration {
+            if since_begin >= self.plan.duration {
                 return Ok(());
             }
-            sleep_until(begin + after).await;
-            if after < self.plan.duration / 2 {
+            sleep_until(begin + since_begin).await;
+            if since_begin < self.plan.duration / 2 {
                 let number = random.random_range(0..self.replicas.count());
                 self.replicas.kill(number)?;
                 self.kills.set(self.kills.get() + 1);
@@ -214,6 +221,7 @@ impl Soak<'_> {
         }
     }
 
+    /// Takes [`SAMPLES`] samples at even intervals, and prints every fifth.
     async fn sample(&self, begin: Instant) -> Result<Vec<Sample>> {
         let mut samples = Vec::new();
         for number in 1..=SAMPLES {

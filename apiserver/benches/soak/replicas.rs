@@ -37,7 +37,7 @@ impl<'a> Replicas<'a> {
             .serving(&["localhost"])?
             .write(cluster.dir(), "lease-apiserver")?;
         let kubeconfig = cluster.user_kubeconfig("lease-apiserver", &["system:masters"])?;
-        let (count, database, flags) = match store {
+        let (count, database, store_flags) = match store {
             StoreKind::Embedded => {
                 let file = cluster.dir().join("leases.redb");
                 let flag = format!("--store=redb://{}", file.display());
@@ -66,7 +66,11 @@ impl<'a> Replicas<'a> {
             members.push(Replica {
                 name,
                 port,
-                arguments: arguments.iter().chain(&flags).map(Into::into).collect(),
+                arguments: arguments
+                    .iter()
+                    .chain(&store_flags)
+                    .map(Into::into)
+                    .collect(),
                 process: Mutex::default(),
             });
         }
@@ -84,6 +88,8 @@ impl<'a> Replicas<'a> {
         self.members.len()
     }
 
+    /// Describes how to connect to each replica directly, with the client certificate of
+    /// kube-apiserver.
     pub(crate) fn servers(&self) -> Result<Vec<Server>> {
         let ca = self.cluster.client_ca().pem();
         let client = self.cluster.front_proxy_client();
@@ -138,6 +144,7 @@ impl<'a> Replicas<'a> {
     pub(crate) fn store_mib(&self) -> f64 {
         use std::os::unix::fs::MetadataExt as _;
         let blocks = std::fs::metadata(&self.database).map_or(0, |metadata| metadata.blocks());
-        f64::from(u32::try_from(blocks).unwrap_or(u32::MAX)) / 2048.0
+        let blocks_per_mib = 2048.0;
+        f64::from(u32::try_from(blocks).unwrap_or(u32::MAX)) / blocks_per_mib
     }
 }

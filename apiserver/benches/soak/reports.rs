@@ -54,7 +54,8 @@ pub(crate) async fn send(api: &Api, mut items: Vec<Value>) -> Result<()> {
         let body = json!({"items": items}).to_string().into();
         let answers: Vec<Value> = api.items((Method::POST, &path, body)).await?;
         ensure!(answers.len() == items.len(), "a batch lacks answers");
-        // Another client may have deleted the lease meanwhile, after it had sent higher totals.
+        // 404 is no failure: another client may have deleted the lease meanwhile, after it had sent
+        // higher totals.
         let is_done = |answer: &Value| answer["code"] == 201 || answer["code"] == 404;
         items = items
             .into_iter()
@@ -62,7 +63,7 @@ pub(crate) async fn send(api: &Api, mut items: Vec<Value>) -> Result<()> {
             .filter(|(_, answer)| !is_done(answer))
             .map(|(item, _)| item)
             .collect();
-        if let Some(answer) = answers.iter().find(|it| !is_done(it)) {
+        if let Some(answer) = answers.iter().find(|answer| !is_done(answer)) {
             let cause = format!("{} for an item of a batch", answer["code"]);
             api.pause_before_repeat(cause, give_up).await?;
         }

@@ -63,6 +63,7 @@ pub(crate) enum Part {
 pub(crate) struct Server {
     service: ApiService,
     context: ControllerContext,
+    /// The task of each request. Removing one cancels that request.
     requests: BTreeMap<RequestId, AbortOnDropHandle<()>>,
     /// What the responses have sent since the last call of [`Server::take_parts`].
     parts: Arc<Mutex<Vec<(RequestId, Part)>>>,
@@ -138,6 +139,7 @@ impl Server {
         std::mem::take(&mut self.parts.lock())
     }
 
+    /// Serves a request in a task of its own, which collects the parts of its response.
     fn start_request(&mut self, id: RequestId, request: Request<Full<Bytes>>) {
         let service = self.service.clone();
         let parts = Arc::clone(&self.parts);

@@ -26,17 +26,22 @@ struct State {
 }
 
 impl State {
-    fn holds(&self, compare: &Compare) -> bool {
+    /// Whether a condition of a transaction is true. A missing key has revision 0 and version 0.
+    fn satisfies(&self, compare: &Compare) -> bool {
         match compare {
             Compare::ModRevision(key, expected) => {
-                self.records.get(key).map_or(0, |it| it.mod_revision) == *expected
+                self.records
+                    .get(key)
+                    .map_or(0, |record| record.mod_revision)
+                    == *expected
             },
             Compare::Version(key, expected) => {
-                self.records.get(key).map_or(0, |it| it.version) == *expected
+                self.records.get(key).map_or(0, |record| record.version) == *expected
             },
         }
     }
 
+    /// Carries out one write, and returns its event. Deleting a missing key causes none.
     fn apply(&mut self, op: Op) -> Option<Event> {
         let revision = self.revision;
         let (key, current, previous) = match op {
@@ -45,9 +50,9 @@ impl State {
                 let record = Record {
                     key: Arc::clone(&key),
                     value,
-                    create_revision: old.map_or(revision, |it| it.create_revision),
+                    create_revision: old.map_or(revision, |record| record.create_revision),
                     mod_revision: revision,
-                    version: old.map_or(0, |it| it.version) + 1,
+                    version: old.map_or(0, |record| record.version) + 1,
                 };
                 let previous = self.records.insert(Arc::clone(&key), record.clone());
                 (key, Some(record), previous)
@@ -65,6 +70,7 @@ impl State {
         })
     }
 
+    /// Sends the events to the watches that want them, and forgets the watches that have ended.
     fn publish(&mut self, events: &[Event]) {
         let revision = self.revision;
         self.watches.retain(|(prefix, watch)| {
@@ -103,7 +109,7 @@ impl Store for MemoryStore {
         let mut found = state
             .records
             .values()
-            .filter(|it| it.key.starts_with(prefix) && *it.key >= *first);
+            .filter(|record| record.key.starts_with(prefix) && *record.key >= *first);
         let page = found.by_ref().take(limit.unwrap_or(usize::MAX));
         Ok(Listing {
             records: page.cloned().collect(),
@@ -114,7 +120,7 @@ impl Store for MemoryStore {
 
     async fn txn(&self, compares: Vec<Compare>, ops: Vec<Op>) -> Result<Outcome, Error> {
         let mut state = self.0.lock();
-        if !compares.iter().all(|compare| state.holds(compare)) {
+        if !compares.iter().all(|compare| state.satisfies(compare)) {
             return Ok(Outcome::Conflict);
         }
         state.revision += 1;

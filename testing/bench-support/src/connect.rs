@@ -1,4 +1,5 @@
-//! HTTP/2 over TLS to a server on loopback, as client-go and kube-rs speak it.
+//! Connects the benchmarks to a server on loopback, with HTTP/2 over TLS, as client-go and kube-rs
+//! do.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -30,7 +31,8 @@ pub struct Server {
 }
 
 impl Server {
-    /// Describes a server whose certificate `ca` has signed, in PEM. With `client`, connections show that certificate.
+    /// Describes a server whose certificate was signed by `ca`, a certificate in PEM. If `client`
+    /// is given, connections present it as their client certificate.
     pub fn new(port: u16, ca: &str, client: Option<&CertPair>) -> Result<Self> {
         let mut roots = RootCertStore::empty();
         roots.add(CertificateDer::from_pem_slice(ca.as_bytes()).context("cannot read a CA")?)?;
@@ -72,18 +74,19 @@ impl Server {
     }
 }
 
-/// Sends a request and reads the answer; a status that is not `good` is an error.
+/// Sends a request, and returns the body of the response. It fails unless the status is one of
+/// `accepted`.
 pub async fn send(
     sender: &mut SendRequest<Full<Bytes>>,
     request: Request<Full<Bytes>>,
-    good: &[StatusCode],
+    accepted: &[StatusCode],
 ) -> Result<Bytes> {
     let answered = async {
         sender.ready().await?;
         let response = sender.send_request(request).await?;
         let status = response.status();
         let body = response.into_body().collect().await?.to_bytes();
-        if !good.contains(&status) {
+        if !accepted.contains(&status) {
             let text = String::from_utf8_lossy(&body);
             bail!(
                 "answered {status}: {}",

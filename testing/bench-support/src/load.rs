@@ -1,8 +1,9 @@
-//! The load generator: clients in a closed loop, each sending its next create when the last is answered.
+//! The load generator of the benchmarks, which measures how fast an API server creates objects.
+//! Each of its clients sends its next create as soon as the last one is answered.
 //!
 //! Connections are HTTP/2 over TLS, kept open, as client-go and kube-rs have them. The clients of one
 //! [`Target`] either have a connection each, like separate crawlers, or share a few, like the requests that
-//! the aggregator forwards. A measurement in which any request failed has no figure.
+//! kube-apiserver forwards. A measurement in which any request failed has no figure.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -21,6 +22,10 @@ use crate::machine::percentile;
 
 /// The number of clients that delete objects at the same time.
 const CLEANERS: usize = 32;
+/// The number of connections that those clients share, if the target asks for one for each client.
+const CLEANER_CONNECTIONS: usize = 4;
+/// The fewest counted creates that make a valid measurement.
+const MIN_CREATES: usize = 20;
 
 /// How many connections the clients have.
 #[derive(Debug, Clone, Copy)]
@@ -77,7 +82,7 @@ pub struct Sample {
     pub p99: f64,
 }
 
-/// A measurement, and what it left behind.
+/// The result of a measurement, with the names of the objects that the caller has to delete.
 pub struct Measurement {
     /// The figure, or why there is none.
     pub sample: Result<Sample>,
@@ -127,6 +132,7 @@ impl Client {
         })
     }
 
+    /// Creates the object `name`. `number` chooses the user, if the target has several identities.
     async fn create(&mut self, name: &str, number: usize) -> Result<Bytes> {
         let Self {
             sender,
@@ -175,7 +181,7 @@ pub async fn create_one(target: &Target, name: &str) -> Result<Bytes> {
     Client::new(sender, &target)?.create(name, 0).await
 }
 
-/// Measures one target.
+/// Lets the clients of `load` create objects at `target`, and measures their rate and latency.
 pub async fn run(target: &Target, load: &Load, clock: &Arc<dyn Clock>) -> Result<Measurement> {
     let target = Arc::new(target.clone());
     let connections = match target.connections {
@@ -186,7 +192,7 @@ pub async fn run(target: &Target, load: &Load, clock: &Arc<dyn Clock>) -> Result
     let begin = clock.elapsed();
     let counted_from = begin + load.warm_up;
     let end = counted_from + load.measured;
-    let budget = Arc::new(AtomicUsize::new(load.limit));
+    let remaining_creates = Arc::new(AtomicUsize::new(load.limit));
     let clients = senders
         .iter()
         .cycle()
@@ -195,12 +201,21 @@ pub async fn run(target: &Target, load: &Load, clock: &Arc<dyn Clock>) -> Result
         .map(|(index, sender)| {
             let client = Client::new(sender.clone(), &target);
             let clock = Arc::clone(clock);
-            let budget = Arc::clone(&budget);
+            let remaining_creates = Arc::clone(&remaining_creates);
             let load = load.clone();
             async move {
                 let client = client?;
                 let running = tokio::spawn(async move {
-                    one_client(client, index, &load, counted_from, end, &clock, &budget).await
+                    run_client(
+                        client,
+                        index,
+                        &load,
+                        counted_from,
+                        end,
+                        &clock,
+                        &remaining_creates,
+                    )
+                    .await
                 });
                 running.await.context("a client panicked")
             }
@@ -223,15 +238,15 @@ fn name_of(prefix: &str, client: usize, number: usize) -> String {
     format!("{prefix}-{client}-{number}")
 }
 
-/// Creates objects one after the other, until `end` or until the clients have used up `budget`.
-async fn one_client(
+/// Creates objects one after the other, until `end` or until the clients have used up `remaining_creates`.
+async fn run_client(
     mut client: Client,
     index: usize,
     load: &Load,
     counted_from: Duration,
     end: Duration,
     clock: &Arc<dyn Clock>,
-    budget: &AtomicUsize,
+    remaining_creates: &AtomicUsize,
 ) -> Tally {
     let mut tally = Tally::default();
     loop {
@@ -240,7 +255,7 @@ async fn one_client(
             return tally;
         }
         let one_less = |left: usize| left.checked_sub(1);
-        let taken = budget.fetch_update(Ordering::Relaxed, Ordering::Relaxed, one_less);
+        let taken = remaining_creates.fetch_update(Ordering::Relaxed, Ordering::Relaxed, one_less);
         if taken.is_err() {
             return tally;
         }
@@ -278,7 +293,7 @@ fn sample_of(tallies: Vec<Tally>, counted_from: Duration) -> Result<Sample> {
         answered.extend(tally.answered);
     }
     ensure!(
-        answered.len() >= 20,
+        answered.len() >= MIN_CREATES,
         "only {} creates were counted",
         answered.len()
     );
@@ -304,14 +319,14 @@ fn sample_of(tallies: Vec<Tally>, counted_from: Duration) -> Result<Sample> {
     })
 }
 
-/// Deletes `names` from the collection `target.path` with the credentials of `target`; what is not there
-/// is fine.
+/// Deletes `names` from the collection `target.path`, with the credentials of `target`. A missing
+/// object is no error.
 pub async fn clean(target: &Target, names: Vec<String>) -> Result<()> {
     if names.is_empty() {
         return Ok(());
     }
     let connections = match target.connections {
-        Connections::PerClient => 4,
+        Connections::PerClient => CLEANER_CONNECTIONS,
         Connections::Shared(number) => number,
     };
     let senders = try_join_all((0..connections).map(|_| target.server.connect())).await?;

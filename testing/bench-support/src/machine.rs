@@ -1,5 +1,5 @@
-//! The machine under a benchmark: how much memory a process has, whether others are busy, and whether a
-//! folder is on a disk.
+//! Reads the state of the machine that a benchmark runs on: the memory of a process, the load of
+//! the processors, and whether a folder is on a disk. It also computes medians and percentiles.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -9,6 +9,7 @@ use anyhow::{Context as _, Result, ensure};
 use nix::sys::statfs::{TMPFS_MAGIC, statfs};
 use runtime_kit::Clock;
 
+/// The time over which [`wait_until_quiet`] measures how busy the processors are.
 const QUIET_INTERVAL: Duration = Duration::from_millis(100);
 /// The share of the processors that may be busy on a machine that counts as idle.
 const QUIET_SHARE: f64 = 0.25;
@@ -39,7 +40,7 @@ pub fn resident_mib(pid: i32) -> Result<f64> {
     status_mib(pid, "VmRSS:")
 }
 
-/// A line of `/proc/<pid>/status` that counts kibibytes, in MiB.
+/// Reads the line of `/proc/<pid>/status` that begins with `name`, and converts its KiB to MiB.
 pub fn status_mib(pid: i32, name: &str) -> Result<f64> {
     let status = std::fs::read_to_string(format!("/proc/{pid}/status"))?;
     let kib = status
@@ -100,7 +101,8 @@ fn processor_times() -> Result<ProcessorTimes> {
         .skip(1)
         .filter_map(|field| field.parse().ok())
         .collect();
-    // user nice system idle iowait …; the guest times at the end are part of user and nice.
+    // The first eight fields are user, nice, system, idle, iowait, irq, softirq and steal. The
+    // guest times after them are already part of user and nice. Both idle and iowait count as idle.
     let all = ticks.iter().take(8).sum();
     let idle = ticks.iter().skip(3).take(2).sum();
     Ok(ProcessorTimes { all, idle })

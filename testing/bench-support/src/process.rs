@@ -7,7 +7,9 @@ use anyhow::{Context as _, Result};
 
 use crate::machine;
 
-/// One of our programs: in the folder `BENCH_PROGRAMS`, or else beside `built`, a program that cargo built with the benchmark.
+/// Returns the path of our program `name`. It is in the folder that the variable `BENCH_PROGRAMS`
+/// names, or else beside `built`, which is the path of a program that cargo has built with the
+/// benchmark.
 pub fn program(name: &str, built: &str) -> PathBuf {
     match std::env::var_os("BENCH_PROGRAMS") {
         Some(folder) => Path::new(&folder).join(name),
@@ -20,9 +22,9 @@ pub fn peak_mib(pid: i32) -> Result<f64> {
     machine::status_mib(pid, "VmHWM:")
 }
 
-/// Lets [`peak_mib`] begin anew.
+/// Resets the peak that [`peak_mib`] returns.
 pub fn forget_peak(pid: i32) -> Result<()> {
-    // 5: "reset the peak resident set size", proc_pid_clear_refs(5).
+    // The value 5 means "reset the peak resident set size", see proc_pid_clear_refs(5).
     std::fs::write(format!("/proc/{pid}/clear_refs"), "5")
         .context("cannot reset the peak of memory")
 }
@@ -30,7 +32,8 @@ pub fn forget_peak(pid: i32) -> Result<()> {
 /// Processor time that a process has used, user and system.
 pub fn processor_time(pid: i32) -> Result<Duration> {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat"))?;
-    // The name, in parentheses, may have blanks; utime and stime are fields 14 and 15.
+    // The second field is the name in parentheses, which may contain blanks, so counting begins
+    // after it, at field 3. The user time and the system time are fields 14 and 15.
     let (_, fields) = stat.rsplit_once(')').context("no name in /proc stat")?;
     let ticks: u64 = fields
         .split_whitespace()
@@ -38,6 +41,6 @@ pub fn processor_time(pid: i32) -> Result<Duration> {
         .take(2)
         .filter_map(|field| field.parse::<u64>().ok())
         .sum();
-    // USER_HZ is 100 wherever Linux runs on these processors.
+    // A tick is 10 ms, because Linux has a USER_HZ of 100 on x86 and ARM.
     Ok(Duration::from_millis(ticks * 10))
 }

@@ -1,4 +1,4 @@
-//! The exit status of a benchmark.
+//! Runs a benchmark from its `main` function, and turns its result or a Ctrl-C into an exit status.
 
 use std::process::{ExitCode, Termination};
 
@@ -10,7 +10,8 @@ use crate::progress;
 pub async fn run<T: Termination>(benchmark: impl Future<Output = Result<T>>) -> ExitCode {
     let outcome = tokio::select! {
         outcome = benchmark => outcome,
-        // Returns, so that processes are stopped and data is deleted.
+        // Ctrl-C drops the benchmark, whose destructors then stop its processes and delete its
+        // data.
         _ = tokio::signal::ctrl_c() => Err(anyhow!("interrupted")),
     };
     match outcome {

@@ -1,4 +1,5 @@
-//! How every benchmark tells its results: a table for people, and the same rows as a file.
+//! Prints the results of a benchmark as a table, and writes the same rows to a JSON file. A row can
+//! compare our figure with that of a *peer*: another program, or a reference value.
 
 use std::path::Path;
 

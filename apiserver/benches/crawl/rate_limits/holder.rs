@@ -20,13 +20,16 @@ pub(super) struct Request {
 /// How many requests a holder sends at a time while its exit works.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Overlap {
+    /// The number while the server has given the holder no rate.
     pub(super) without_rate: u16,
+    /// The number once the holder has a rate.
     pub(super) with_rate: u16,
 }
 
 #[derive(Clone, Default)]
 pub(super) struct Holder {
     overlap: Overlap,
+    /// The requests that are on their way.
     pub(super) requests: Vec<Request>,
     pub(super) paused_until: f64,
     pace: Option<Pace>,
@@ -35,12 +38,13 @@ pub(super) struct Holder {
     /// When its last request has ended.
     free_since: f64,
     /// Whether that request got its page.
-    has_worked: bool,
+    last_request_worked: bool,
     /// When the last pause has begun. Requests that were already on their way then say nothing new.
     refused_at: f64,
     refusals_in_a_row: u32,
-    /// A refusal that may be the fault of its page, and when the retry of that page will have come.
-    unjudged: Option<(Refusal, f64)>,
+    /// A refusal that may be the fault of its page and not of the exit, with the time at which the
+    /// retry of that page ends. The holder reports the refusal only then.
+    doubtful_refusal: Option<(Refusal, f64)>,
     /// The refusal for the next report.
     refusal: Option<Refusal>,
     /// The successes for the next report.
@@ -56,6 +60,7 @@ pub(super) struct Holder {
 }
 
 impl Holder {
+    /// Creates the holder of a lease that is granted at the time `granted`.
     pub(super) fn new(overlap: Overlap, granted: f64) -> Self {
         Self {
             overlap,
@@ -67,6 +72,7 @@ impl Holder {
         }
     }
 
+    /// The requests a second that the server allows, if it has set a rate.
     fn rate(&self) -> Option<f64> {
         Some(self.pace.as_ref()?.requests_per_second?.0)
     }
@@ -74,29 +80,32 @@ impl Holder {
     /// When its next request may start. That is never while too many are on their way.
     pub(super) fn next_start(&self) -> f64 {
         let most_at_a_time = match self.rate() {
-            _ if !self.has_worked => 1,
+            _ if !self.last_request_worked => 1,
             Some(_) => self.overlap.with_rate,
             None => self.overlap.without_rate,
         };
-        let spaced = self.last_start + self.rate().map_or(0.0, f64::recip);
+        let allowed_by_rate = self.last_start + self.rate().map_or(0.0, f64::recip);
         if self.requests.len() < usize::from(most_at_a_time) {
-            spaced.max(self.paused_until)
+            allowed_by_rate.max(self.paused_until)
         } else {
             f64::INFINITY
         }
     }
 
-    /// When a response comes, or a refusal is judged.
+    /// The time of the next response, or the end of the wait for a doubtful refusal if that is
+    /// earlier.
     pub(super) fn next_result(&self) -> f64 {
         let ends = self.requests.iter().map(|request| request.ends);
-        ends.chain(self.unjudged.map(|(_, at)| at))
+        ends.chain(self.doubtful_refusal.map(|(_, at)| at))
             .fold(f64::INFINITY, f64::min)
     }
 
+    /// When the next report is due. It is infinite if none is planned.
     pub(super) fn report_time(&self) -> f64 {
         self.report_at.unwrap_or(f64::INFINITY)
     }
 
+    /// Records that a request has started.
     pub(super) fn start(&mut self, request: Request) {
         self.held_back |= request.started > self.free_since;
         self.last_start = request.started;
@@ -105,10 +114,14 @@ impl Holder {
 
     /// Handles what is due at [`Self::next_result`].
     pub(super) fn finish(&mut self, now: f64) {
-        if let Some((refusal, _)) = self.unjudged.take_if(|(_, at)| *at <= now) {
-            return self.refuse(refusal, self.has_worked, now);
+        if let Some((refusal, _)) = self.doubtful_refusal.take_if(|(_, at)| *at <= now) {
+            return self.refuse(refusal, self.last_request_worked, now);
         }
-        let Some(request) = self.requests.extract_if(.., |it| it.ends <= now).next() else {
+        let Some(request) = self
+            .requests
+            .extract_if(.., |request| request.ends <= now)
+            .next()
+        else {
             return;
         };
         self.free_since = now;
@@ -116,7 +129,7 @@ impl Holder {
             None if request.started < self.refused_at => self.late_successes += 1,
             None => {
                 self.successes += 1 + std::mem::take(&mut self.late_successes);
-                self.has_worked = true;
+                self.last_request_worked = true;
                 if self.refusals_in_a_row > 0 {
                     self.refusals_in_a_row = 0;
                     self.report_at = Some(now);
@@ -125,15 +138,18 @@ impl Holder {
             // This request was already on its way when the pause began.
             Some(_) if request.started < self.refused_at => {},
             Some(refusal) => {
-                let is_unexplained = refusal.evidence.is_some_and(|it| it.unexplained);
-                let had_worked = std::mem::take(&mut self.has_worked);
+                let is_unexplained = refusal
+                    .evidence
+                    .is_some_and(|evidence| evidence.unexplained);
+                let had_worked = std::mem::take(&mut self.last_request_worked);
                 if had_worked && is_unexplained {
                     // The page itself may be forbidden, so the holder waits for the result of a
                     // retry.
                     let retry_takes = PAGE_SECONDS + self.rate().map_or(0.0, f64::recip) / 2.0;
-                    self.unjudged.get_or_insert((refusal, now + retry_takes));
+                    self.doubtful_refusal
+                        .get_or_insert((refusal, now + retry_takes));
                 } else {
-                    self.unjudged = None;
+                    self.doubtful_refusal = None;
                     self.refuse(refusal, false, now);
                 }
             },
@@ -144,7 +160,8 @@ impl Holder {
     /// which means that the exit has got a page again since the refusal.
     fn refuse(&mut self, mut refusal: Refusal, has_passed: bool, now: f64) {
         let evidence: &mut Evidence = refusal.evidence.get_or_insert_default();
-        // The other exits of a site with a rate limit work from time to time.
+        // The simulation assumes that another exit has worked since this one's previous refusal, as
+        // is usual at a site with a rate limit.
         evidence.other_exit_worked = self.refusals_in_a_row > 0;
         evidence.has_passed = has_passed;
         if !has_passed {
@@ -181,12 +198,12 @@ impl Holder {
     pub(super) fn take_report(&mut self, now: f64) -> (PaceReport, Option<Refusal>) {
         let mut report = PaceReport::default();
         report.serial = self.pace.as_ref().map(|pace| pace.serial);
-        report.requests_per_second = self.pace.as_ref().and_then(|it| it.requests_per_second);
+        report.requests_per_second = self.pace.as_ref().and_then(|pace| pace.requests_per_second);
         report.successes = std::mem::take(&mut self.successes);
         let time = Duration::from_secs_f64(now - self.last_report);
         report.milliseconds = time.as_millis().max(1).try_into().unwrap_or(u64::MAX);
-        let waits = self.next_start().is_finite() && self.next_start() > now;
-        report.held_back = self.held_back || waits;
+        let is_waiting = self.next_start().is_finite() && self.next_start() > now;
+        report.held_back = self.held_back || is_waiting;
         self.held_back = false;
         self.last_report = now;
         self.report_at = None;

@@ -41,7 +41,9 @@ pub(crate) struct CrawlResult {
     pub(crate) pages: f64,
     /// The share of requests that were refused.
     pub(crate) refused: f64,
+    /// The number of cooldowns that the server has started.
     pub(crate) cooldowns: u32,
+    /// What the server has learned about the site's rate by the end.
     pub(crate) learned: Option<Learned>,
 }
 
@@ -55,7 +57,7 @@ enum Message {
 
 struct Lease {
     holder: Holder,
-    /// The message that is on its way, after the time of its arrival.
+    /// The arrival time of the message that is on its way, and that message.
     message: Option<(f64, Message)>,
 }
 
@@ -77,7 +79,7 @@ fn earliest(leases: &mut [Lease]) -> Option<(usize, &mut Lease)> {
     leases
         .iter_mut()
         .enumerate()
-        .min_by(|(_, a), (_, b)| a.next_event().total_cmp(&b.next_event()))
+        .min_by(|(_, left), (_, right)| left.next_event().total_cmp(&right.next_event()))
 }
 
 /// What a holder learns from a refusal of a site that would accept a request after `wait` seconds.
@@ -91,16 +93,16 @@ fn refusal(rules: &Rules, wait: f64) -> Refusal {
     }
 }
 
-/// Crawls a site for `seconds`. `known` is what an earlier crawl has learned, which the server restores at its start.
+/// Crawls a site for `seconds`. `learned_before` is what an earlier crawl has learned, which the server restores at its start.
 pub(crate) fn crawl(
     rules: &Rules,
     exits: u32,
     seconds: f64,
     seed: u64,
-    known: Option<Learned>,
+    learned_before: Option<Learned>,
 ) -> CrawlResult {
     let mut random = StdRng::seed_from_u64(seed);
-    let mut server = Server::new(exits, known);
+    let mut server = Server::new(exits, learned_before);
     let workers_per_exit = |most: u16| {
         u16::try_from(WORKERS / exits)
             .unwrap_or(most)
@@ -144,13 +146,19 @@ pub(crate) fn crawl(
             },
             None if lease.holder.next_result() <= now => lease.holder.finish(now),
             None if lease.holder.next_start() <= now => {
+                // A request starts. A site that counts all addresses together sees only one
+                // visitor.
                 let visitor = &mut visitors[if rules.counts_all_addresses { 0 } else { exit }];
                 let arrival = clock_offset + now + random.random_range(0.0..JITTER_SECONDS);
                 let takes = PAGE_SECONDS * random.random_range(0.8..1.2);
                 // Some sites change their rate after a third of the crawl.
-                let is_later = now > seconds / 3.0;
-                let times = (arrival, arrival + takes - JITTER_SECONDS);
-                let wait = visitor.answer(rules, is_later, times, &mut random).err();
+                let has_rate_changed = now > seconds / 3.0;
+                let page_ends = arrival + takes - JITTER_SECONDS;
+                let times = (arrival, page_ends);
+                // If the site refuses, `wait` has the seconds until it would accept a request.
+                let wait = visitor
+                    .answer(rules, has_rate_changed, times, &mut random)
+                    .err();
                 if wait.is_some() {
                     refused += 1.0;
                 } else {
@@ -169,10 +177,12 @@ pub(crate) fn crawl(
             },
         }
     }
+    // Compare the served pages with those that the site allows, or, if it has no limit, with those
+    // that the workers could fetch.
     let counted_addresses = if rules.counts_all_addresses { 1 } else { exits };
     let allowed = rules
         .allowed(seconds)
-        .map(|it| it * f64::from(counted_addresses));
+        .map(|pages| pages * f64::from(counted_addresses));
     let without_limit = f64::from(exits) * f64::from(overlap.without_rate) * seconds / PAGE_SECONDS;
     CrawlResult {
         pages: served / allowed.unwrap_or(without_limit),

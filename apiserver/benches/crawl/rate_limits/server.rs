@@ -26,9 +26,9 @@ pub(super) struct Server {
 }
 
 impl Server {
-    /// Creates a server with `exits` proxies of one slot each. `known` is what an earlier crawl has
+    /// Creates a server with `exits` proxies of one slot each. `learned_before` is what an earlier crawl has
     /// learned about the site.
-    pub(super) fn new(exits: u32, known: Option<Learned>) -> Self {
+    pub(super) fn new(exits: u32, learned_before: Option<Learned>) -> Self {
         let clock = SteppedClock::default();
         let limits = LeaseLimits {
             per_namespace: usize::MAX,
@@ -39,7 +39,7 @@ impl Server {
             namespace: testing::pool().namespace,
             domain: SITE.into(),
         };
-        let host = known.map(|learned| HostState {
+        let host = learned_before.map(|learned| HostState {
             name: SITE.into(),
             learned,
             ..HostState::default()
@@ -55,6 +55,7 @@ impl Server {
         Self { clock, allocator }
     }
 
+    /// Moves the allocator's clock forward to `now`.
     fn advance(&self, now: f64) {
         let now = Duration::from_secs_f64(now);
         self.clock.advance(now.saturating_sub(self.clock.elapsed()));
@@ -91,6 +92,7 @@ impl Server {
         let Some(Ok(GrantOutcome::Granted(slot, extras))) = outcome else {
             return None;
         };
+        // Tell the allocator that its transaction was stored, at revision 1.
         extras.on_commit?.committed(1);
         slot.pace
     }

@@ -1,4 +1,6 @@
-//! Sites that limit the rate of requests in the usual ways. Times are seconds since the start of the crawl.
+//! The simulated sites on which the server learns rate limits. [`SITES`] lists their rules, which
+//! imitate common rate limiters, and a [`Visitor`] applies a site's rule to each request. Times are
+//! seconds since the start of the crawl.
 
 use std::collections::VecDeque;
 
@@ -17,8 +19,9 @@ pub(crate) enum Limit {
     SlidingWindow(usize, f64),
     /// The most requests in each period of the clock, and the seconds of that period.
     FixedWindow(usize, f64),
-    /// The most requests in a period, and its seconds. They are counted as HAProxy does it: with the refused ones, and with a
-    /// falling part of the period before.
+    /// The most requests in a period, and the seconds of that period. Requests are counted as in
+    /// HAProxy: refused ones count too, and those of the previous period count less and less as the
+    /// present one passes.
     CountingWindow(f64, f64),
     /// The most requests at a time.
     Concurrent(usize),
@@ -26,7 +29,7 @@ pub(crate) enum Limit {
     Random(f64),
 }
 
-/// What a refusal tells.
+/// What a site's refusal tells the client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Says {
     /// 429 with `Retry-After`.
@@ -45,8 +48,9 @@ pub(crate) struct Rules {
     pub(crate) says: Says,
     /// The seconds after a refusal in which all requests are refused.
     pub(crate) penalty: f64,
+    /// Whether the limit is for all addresses together, and not for each one.
     pub(crate) counts_all_addresses: bool,
-    /// The goals are lower for a hard site.
+    /// Whether the limit is hard to learn. The tests accept fewer pages from such a site.
     pub(crate) is_hard: bool,
 }
 
@@ -157,10 +161,12 @@ impl Rules {
         Self { limit, ..*self }
     }
 
-    /// The pages that the site would give to one address, or to all together, if it refused nothing.
+    /// The pages that the limit allows in a crawl of `seconds`, for one address or for all
+    /// together. It is `None` for a site that refuses at random.
     pub(crate) fn allowed(&self, seconds: f64) -> Option<f64> {
         let number = |requests| f64::from(u32::try_from(requests).unwrap_or(u32::MAX));
         match self.limit {
+            // The first rate applies for a third of the time, and the later one for two thirds.
             Limit::Bucket { rate, later, .. } => Some(seconds * (rate + 2.0 * later) / 3.0),
             Limit::SlidingWindow(requests, window) | Limit::FixedWindow(requests, window) => {
                 Some(seconds * number(requests) / window)
@@ -187,12 +193,13 @@ pub(crate) struct Visitor {
 }
 
 impl Visitor {
-    /// Answers a request that arrives at `now`, and whose page would be complete at `ends`. `is_later` says whether a
-    /// changing rate has changed. The error is a refusal, with the seconds after which a request would be accepted.
+    /// Answers a request that arrives at `now`, and whose page would be complete at `ends`.
+    /// `has_rate_changed` says whether a bucket's `later` rate applies. The error is a refusal,
+    /// with the seconds after which a request would be accepted.
     pub(crate) fn answer(
         &mut self,
         rules: &Rules,
-        is_later: bool,
+        has_rate_changed: bool,
         (now, ends): (f64, f64),
         random: &mut StdRng,
     ) -> Result<(), f64> {
@@ -201,9 +208,10 @@ impl Visitor {
         }
         let wait = match rules.limit {
             Limit::Bucket { rate, later, burst } => {
-                let token = 1.0 / if is_later { later } else { rate };
-                let full_at = self.full_at.max(now) + token;
-                let wait = full_at - now - token * burst;
+                let seconds_per_token = 1.0 / if has_rate_changed { later } else { rate };
+                let full_at = self.full_at.max(now) + seconds_per_token;
+                let wait = full_at - now - seconds_per_token * burst;
+                // The bucket has a token for this request. The small margin allows for rounding.
                 if wait <= 1e-9 {
                     self.full_at = full_at;
                     return Ok(());
@@ -212,10 +220,12 @@ impl Visitor {
             },
             Limit::SlidingWindow(most, seconds) => self.count(most, now + seconds, now),
             Limit::FixedWindow(most, seconds) => {
-                self.count(most, ((now / seconds).floor() + 1.0) * seconds, now)
+                let period_ends = ((now / seconds).floor() + 1.0) * seconds;
+                self.count(most, period_ends, now)
             },
             Limit::CountingWindow(most, seconds) => {
                 let period = (now / seconds).floor();
+                // Periods are whole numbers in floats, so their difference is compared with halves.
                 self.requests_in_period_before = match period - self.period {
                     // It is still the same period.
                     ..0.5 => self.requests_in_period_before,
