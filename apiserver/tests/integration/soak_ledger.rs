@@ -48,6 +48,7 @@ fn assert_lost_and_doubled(ledger: &Ledger, lost: usize, doubled: usize) {
 
 #[test]
 fn a_lease_that_is_missing_or_has_another_grant_is_lost() {
+    // The list either lacks the lease `a`, or shows it with the token 6 instead of 5.
     for listed in [&[][..], &[("a", 6)]] {
         let mut ledger = ledger();
         list(&mut ledger, listed);
@@ -57,6 +58,7 @@ fn a_lease_that_is_missing_or_has_another_grant_is_lost() {
 
 #[test]
 fn a_used_token_an_older_one_and_one_lease_too_many_are_doubled() {
+    // `a` already has the token 5, 4 is lower, and 6 and 7 make three leases on two slots.
     for tokens in [&[5][..], &[4], &[6, 7]] {
         let mut ledger = ledger();
         for token in tokens {
@@ -68,6 +70,8 @@ fn a_used_token_an_older_one_and_one_lease_too_many_are_doubled() {
 
 #[test]
 fn a_deleted_lease_may_come_back_only_as_a_new_one_from_a_late_create() {
+    // The deleted lease `a` is listed again. With the token 5 it is the old lease, and with 6 a new
+    // one.
     for (is_unanswered, token, is_late) in [(true, 6, true), (true, 5, false), (false, 6, false)] {
         let mut ledger = ledger();
         if is_unanswered {
@@ -89,9 +93,11 @@ fn requests_that_overlap_may_be_answered_in_any_order() {
     let begun = ledger.next_step();
     ledger.release("a");
     ledger.ended("a");
+    // `b` is asked for before `c` and answered after it, so it may have the lower token.
     ledger.ask("b");
     create(&mut ledger, "c", 7);
     ledger.granted("b", grant(6));
+    // A list that was requested before all this may show `a` or not, and may lack `b` and `c`.
     ledger.compare(begun, &HashMap::new());
     ledger.compare(begun, &HashMap::from([("a".to_owned(), Some(grant(5)))]));
     assert_lost_and_doubled(&ledger, 0, 0);

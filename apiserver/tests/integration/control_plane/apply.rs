@@ -13,8 +13,8 @@ use super::TestCluster;
 /// of one exit for a site holds across namespaces.
 const EXIT: &str = "203.0.113.70";
 
-/// The manifest of a cooldown that ends when `year` begins. The server stores its target and its time in another
-/// spelling.
+/// The manifest of a cooldown that ends when `year` begins. The server normalises its target and
+/// its time, so the stored object differs from the manifest.
 fn cooldown(year: &str) -> Value {
     json!({
         "apiVersion": "leases.crawl.example.com/v1alpha1", "kind": "ProxyCooldown",
@@ -31,8 +31,9 @@ fn expect_success(output: Output) -> String {
 }
 
 impl TestCluster {
-    /// Runs kubectl in the namespace. The words of `command` have no spaces.
-    fn run(&self, command: &str) -> Output {
+    /// Runs kubectl in the test's namespace. `command` is split at spaces, so no argument may
+    /// contain one.
+    fn run_kubectl(&self, command: &str) -> Output {
         let words = ["-n", &self.namespace]
             .into_iter()
             .chain(command.split(' '));
@@ -40,19 +41,19 @@ impl TestCluster {
     }
 
     /// Runs a command of kubectl on a file that holds `object`.
-    fn run_with(&self, command: &str, object: &Value) -> Output {
-        self.run(&format!("{command} -f {}", self.file(object).display()))
+    fn run_kubectl_on(&self, command: &str, object: &Value) -> Output {
+        self.run_kubectl(&format!("{command} -f {}", self.file(object).display()))
     }
 
     fn stored_cooldown(&self) -> Value {
-        let json = expect_success(self.run("get pxc shop -o json --show-managed-fields"));
+        let json = expect_success(self.run_kubectl("get pxc shop -o json --show-managed-fields"));
         serde_json::from_str(&json).unwrap()
     }
 
     /// Whether a lease for the site of [`cooldown`] would be denied.
     fn is_in_cooldown(&self) -> bool {
         let lease = self.lease_file("probe", &json!({"target": "shop.example"}));
-        let output = self.run(&format!("create --dry-run=server -f {}", lease.display()));
+        let output = self.run_kubectl(&format!("create --dry-run=server -f {}", lease.display()));
         let errors = String::from_utf8_lossy(&output.stderr);
         assert!(
             output.status.success() || errors.contains("InCooldown"),
@@ -67,13 +68,13 @@ async fn kubectl_applies_compares_and_forces() {
     let cluster = TestCluster::shared().await;
     let first = cooldown("2100");
     let second = cooldown("2101");
-    let diff = |object| cluster.run_with("diff --server-side", object);
+    let diff = |object| cluster.run_kubectl_on("diff --server-side", object);
     // `kubectl diff` exits with 1 if it finds a difference.
     assert_eq!(diff(&first).status.code(), Some(1));
-    expect_success(cluster.run_with("apply --server-side", &first));
+    expect_success(cluster.run_kubectl_on("apply --server-side", &first));
     let stored = cluster.stored_cooldown();
     assert_eq!(expect_success(diff(&first)), "");
-    expect_success(cluster.run_with("apply --server-side", &first));
+    expect_success(cluster.run_kubectl_on("apply --server-side", &first));
     let changes = String::from_utf8(diff(&second).stdout).unwrap();
     assert!(
         changes.contains("+  until: \"2101-01-01T00:00:00Z\""),
@@ -81,14 +82,15 @@ async fn kubectl_applies_compares_and_forces() {
     );
     assert_eq!(cluster.stored_cooldown(), stored);
 
-    expect_success(
-        cluster.run(r#"patch pxc shop --type=merge -p {"spec":{"until":"2200-01-01T00:00:00Z"}}"#),
-    );
-    let refused =
-        String::from_utf8(cluster.run_with("apply --server-side", &second).stderr).unwrap();
+    // A patch takes over `spec.until`, so the next apply has a conflict unless it is forced.
+    expect_success(cluster.run_kubectl(
+        r#"patch pxc shop --type=merge -p {"spec":{"until":"2200-01-01T00:00:00Z"}}"#,
+    ));
+    let unforced = cluster.run_kubectl_on("apply --server-side", &second);
+    let refused = String::from_utf8(unforced.stderr).unwrap();
     let conflict = r#"1 conflict: conflict with "kubectl-patch" using leases.crawl.example.com/v1alpha1: .spec.until"#;
     assert!(refused.contains(conflict), "{refused}");
-    expect_success(cluster.run_with("apply --server-side --force-conflicts", &second));
+    expect_success(cluster.run_kubectl_on("apply --server-side --force-conflicts", &second));
     assert_eq!(
         cluster.stored_cooldown()["spec"]["until"],
         "2101-01-01T00:00:00Z"
@@ -101,14 +103,16 @@ async fn kubectl_moves_from_client_side_to_server_side_and_keeps_the_labels_of_o
     let cluster = TestCluster::shared().await;
     let mut manifest = cooldown("2100");
     manifest["metadata"]["labels"]["dropped"] = json!("soon");
-    expect_success(cluster.run_with("apply", &manifest));
-    expect_success(cluster.run("label pxc shop team=a"));
+    expect_success(cluster.run_kubectl_on("apply", &manifest));
+    expect_success(cluster.run_kubectl("label pxc shop team=a"));
     assert_eq!(
         cluster.stored_cooldown()["metadata"]["managedFields"],
         Value::Null
     );
 
-    let output = cluster.run_with("apply --server-side", &cooldown("2101"));
+    // The new manifest lacks the label `dropped`, so that goes. `team` came from `kubectl label`,
+    // and stays.
+    let output = cluster.run_kubectl_on("apply --server-side", &cooldown("2101"));
     assert_eq!(String::from_utf8_lossy(&output.stderr), "");
     let stored = cluster.stored_cooldown();
     assert_eq!(stored["spec"]["until"], "2101-01-01T00:00:00Z");
@@ -123,8 +127,10 @@ async fn an_apply_creates_a_lease_only_for_those_who_may_create() {
     let cluster = TestCluster::shared().await;
     cluster.proxy("a", 9, "203.0.113.71", &json!({}));
     cluster.accepting("a").await;
-    expect_success(cluster.run("create role patcher --verb=get,patch --resource=proxyleases"));
-    expect_success(cluster.run("create rolebinding patcher --role=patcher --user=patcher"));
+    expect_success(
+        cluster.run_kubectl("create role patcher --verb=get,patch --resource=proxyleases"),
+    );
+    expect_success(cluster.run_kubectl("create rolebinding patcher --role=patcher --user=patcher"));
     let patcher = cluster
         .control_plane
         .user_kubeconfig("patcher", &[])
@@ -137,8 +143,9 @@ async fn an_apply_creates_a_lease_only_for_those_who_may_create() {
         "{refused}"
     );
 
+    // The crawler may create leases already. Once it may also patch them, its apply succeeds.
     let account = format!("--serviceaccount={}:crawler", cluster.namespace);
-    expect_success(cluster.run(&format!(
+    expect_success(cluster.run_kubectl(&format!(
         "create rolebinding patching --role=patcher {account}"
     )));
     let crawler = cluster.crawler().await;
@@ -155,7 +162,8 @@ async fn client_go_applies_as_a_fleet_owner() {
     let cluster = TestCluster::shared().await;
     cluster.apply_file("config/rbac/users.yaml");
     expect_success(
-        cluster.run("create rolebinding owner --clusterrole=crawl-fleet-owner --user=owner"),
+        cluster
+            .run_kubectl("create rolebinding owner --clusterrole=crawl-fleet-owner --user=owner"),
     );
     let owner = cluster.control_plane.user_kubeconfig("owner", &[]).unwrap();
     let namespace = &*cluster.namespace;
@@ -232,6 +240,6 @@ async fn helm_installs_upgrades_and_uninstalls_a_cooldown() {
         ["helm", "Apply"]
     );
     helm("uninstall rests");
-    assert_eq!(expect_success(cluster.run("get pxc -o name")), "");
+    assert_eq!(expect_success(cluster.run_kubectl("get pxc -o name")), "");
     assert!(!cluster.is_in_cooldown());
 }

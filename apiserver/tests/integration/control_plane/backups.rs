@@ -12,6 +12,7 @@ use super::TestCluster;
 use crate::lease;
 
 const LEASES: &str = "/apis/leases.crawl.example.com/v1alpha1/namespaces/crawlers/proxyleases";
+/// The configuration with which the server encrypts its store.
 const ENCRYPTION: &str = "apiVersion: apiserver.config.k8s.io/v1\nkind: EncryptionConfiguration\n\
     resources: [{resources: ['*.*'], providers: [{aesgcm: {keys: [{name: k, secret: MDEyMzQ1Njc4OWFiY2RlZg==}]}}]}]\n";
 
@@ -55,12 +56,12 @@ fn number(value: &Value) -> u64 {
 
 /// The highest token and the highest resourceVersion that a client has seen.
 #[derive(Default)]
-struct Seen {
+struct HighestSeen {
     token: u64,
     resource_version: u64,
 }
 
-impl Seen {
+impl HighestSeen {
     /// Creates a lease, and checks that its token and resourceVersion are above all earlier ones.
     fn create(&mut self, cluster: &TestCluster, name: &str, spec: &Value) -> Value {
         let file = cluster.file(&lease(name, spec));
@@ -95,6 +96,7 @@ impl Seen {
 }
 
 impl TestCluster {
+    /// Starts the stopped server with changed flags, and waits until it serves leases.
     async fn restart_with(&mut self, flags: &[&str]) {
         self.serve_with(flags);
         let is_ready = || self.ready().filter(|(is_ready, _)| *is_ready);
@@ -128,7 +130,7 @@ async fn an_encrypted_store_is_backed_up_in_use_restored_twice_and_moved_to_etcd
     cluster.restart_with(&[&keys]).await;
     cluster.proxy("a", 20, "203.0.113.1", &json!({}));
     cluster.accepting("a").await;
-    let mut seen = Seen::default();
+    let mut seen = HighestSeen::default();
     let spec = json!({"target": "shop.example", "session": "swordfish", "ttlSeconds": 3600});
     let kept = seen.create(&cluster, "kept", &spec);
     let assert_kept = |cluster: &TestCluster| {
@@ -142,6 +144,7 @@ async fn an_encrypted_store_is_backed_up_in_use_restored_twice_and_moved_to_etcd
     // This backup has to read the store's journal, because the lease is not yet in the database.
     let backup = succeeds(&["backup", &embedded], b"").stdout;
     assert!(!String::from_utf8_lossy(&backup).contains("swordfish"));
+    // A restore is refused while the server runs, and also without the encryption keys.
     let restore = ["restore", "--replace", &embedded, &keys];
     fails(&restore, &backup, "--maintenance");
     let restore_without_keys = &restore[..3];
@@ -150,6 +153,7 @@ async fn an_encrypted_store_is_backed_up_in_use_restored_twice_and_moved_to_etcd
         &backup,
         "--encryption-provider-config must have the keys",
     );
+    // The lease `later` is not in the backup, so each restore removes it.
     seen.create(&cluster, "later", &json!({}));
     for _ in 0..2 {
         cluster.kill();
@@ -160,8 +164,8 @@ async fn an_encrypted_store_is_backed_up_in_use_restored_twice_and_moved_to_etcd
         seen.check_watches(&cluster, "later");
     }
 
-    // The server stores these 700 bytes of usage when it stops, unless its periodic write happens
-    // to come first.
+    // A renewal reports 700 bytes of usage, which must still be there at the end of the test. The
+    // server stores them when it stops, unless its periodic write happens to come first.
     let file =
         cluster.file(&json!({"kind": "LeaseRenewal", "metadata": {}, "spec": {"bytes": 700}}));
     cluster.kubectl(&[
@@ -172,6 +176,7 @@ async fn an_encrypted_store_is_backed_up_in_use_restored_twice_and_moved_to_etcd
         file.to_str().unwrap(),
     ]);
     cluster.stop().await;
+    // The data moves to etcd while the server is in maintenance mode.
     let maintenance = cluster.spawn_with("maintenance", &["--maintenance"]);
     let (is_ready, why) = cluster.until("/readyz", || cluster.ready()).await;
     assert!(is_ready, "{why}");

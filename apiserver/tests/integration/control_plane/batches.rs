@@ -41,7 +41,7 @@ async fn each_item_of_a_batch_is_authorized_and_admitted_by_itself() {
             .as_array()
             .unwrap()
             .iter()
-            .map(|it| it["code"].as_u64().unwrap())
+            .map(|item| item["code"].as_u64().unwrap())
             .collect::<Vec<_>>()
     };
     assert_eq!(codes(), [201; 4]);

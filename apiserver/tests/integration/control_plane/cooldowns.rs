@@ -77,6 +77,7 @@ async fn a_banned_exit_rests_for_the_site_until_it_is_forgiven() {
     });
     let answers = join_all(reports).await;
     assert_eq!(answers.iter().filter(|answer| answer.counted).count(), 1);
+    // `rest_until` is the end of the cooldown.
     assert!(answers.iter().all(|answer| answer.rest_until.is_some()));
     leases.delete("x", &DeleteParams::default()).await.unwrap();
 
@@ -114,6 +115,7 @@ async fn a_banned_exit_rests_for_the_site_until_it_is_forgiven() {
     cluster.kubectl(&["-n", "crawlers", "delete", "pxc", &name]);
     assert_eq!(denial_for(&leases, "example.com").await, None);
 
+    // The owner can also start a cooldown by creating its object.
     cluster.apply(&json!({
         "apiVersion": "leases.crawl.example.com/v1alpha1", "kind": "ProxyCooldown",
         "metadata": {"name": "not-for-the-shop", "namespace": "crawlers"},

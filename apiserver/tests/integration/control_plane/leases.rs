@@ -15,7 +15,7 @@ async fn a_lease_is_created_shown_watched_renewed_and_deleted_with_kubectl() {
     cluster.proxy("a", 1, "203.0.113.1", &json!({"geo": "eu"}));
     cluster.accepting("a").await;
 
-    // Discovery and OpenAPI.
+    // kubectl finds the resources in discovery, and their fields in the OpenAPI document.
     let resources = cluster.kubectl(&[
         "api-resources",
         "--api-group",
@@ -86,7 +86,7 @@ async fn a_lease_is_created_shown_watched_renewed_and_deleted_with_kubectl() {
         "{denied}"
     );
 
-    // Renew.
+    // A renewal gives the lease its full 300 seconds again.
     let renewal =
         json!({"apiVersion": "leases.crawl.example.com/v1alpha1", "kind": "LeaseRenewal"});
     let renewal = cluster.file(&renewal);
@@ -137,7 +137,7 @@ async fn a_lease_is_created_shown_watched_renewed_and_deleted_with_kubectl() {
     );
     assert!(metrics.contains(r#"lease_apiserver_denials_total{reason="AtCapacity"} 1"#));
 
-    // A user without rights.
+    // A ServiceAccount without a role may not lease.
     cluster.kubectl(&["-n", "crawlers", "create", "serviceaccount", "stranger"]);
     let stranger = cluster
         .control_plane
@@ -220,6 +220,7 @@ async fn the_endpoint_shows_when_a_holder_last_reported_a_success() {
     let arguments = arguments_to_post("mine", "report", &unknown);
     let refused = cluster.kubectl_fails(&crawler, &arguments.each_ref().map(String::as_str));
     assert!(refused.contains("supported values"), "{refused}");
+    // A renewal that counts only errors is no success.
     let failed = body_of("LeaseRenewal", json!({"errors": 2}));
     let arguments = arguments_to_post("mine", "renew", &failed);
     cluster.kubectl_as(&crawler, &arguments.each_ref().map(String::as_str));
@@ -272,6 +273,7 @@ async fn leases_end_with_their_pod_and_their_namespace() {
         .await
         .unwrap();
 
+    // A lease is refused if its owner does not exist. No proxy has this uid.
     let mut owned = lease("owned", &json!({}));
     owned["metadata"]["namespace"] = json!(cluster.namespace);
     owned["metadata"]["ownerReferences"] = json!([{
@@ -283,24 +285,37 @@ async fn leases_end_with_their_pod_and_their_namespace() {
 
     let file = cluster.lease_file("mine", &json!({"ttlSeconds": 7200}));
     cluster.kubectl_as(&first, &["create", "-f", file.to_str().unwrap()]);
-    let mine = cluster.lease("mine").unwrap();
-    assert_eq!(mine["metadata"]["ownerReferences"][0]["kind"], "Pod");
-    assert_eq!(mine["metadata"]["ownerReferences"][0]["name"], "worker-0");
-    assert_eq!(mine["status"]["holder"]["podName"], "worker-0");
-
-    // A restarted pod takes the lease over.
-    cluster.kubectl_as(&second, &["create", "-f", file.to_str().unwrap()]);
-    let taken = cluster.lease("mine").unwrap();
-    assert_eq!(taken["metadata"]["uid"], mine["metadata"]["uid"]);
-    assert_eq!(taken["metadata"]["ownerReferences"][0]["name"], "worker-1");
+    let before_takeover = cluster.lease("mine").unwrap();
     assert_eq!(
-        taken["metadata"]["ownerReferences"]
+        before_takeover["metadata"]["ownerReferences"][0]["kind"],
+        "Pod"
+    );
+    assert_eq!(
+        before_takeover["metadata"]["ownerReferences"][0]["name"],
+        "worker-0"
+    );
+    assert_eq!(before_takeover["status"]["holder"]["podName"], "worker-0");
+
+    // Another pod of the same ServiceAccount repeats the create, and so takes the lease over. From
+    // then on, only the deletion of that pod ends the lease.
+    cluster.kubectl_as(&second, &["create", "-f", file.to_str().unwrap()]);
+    let after_takeover = cluster.lease("mine").unwrap();
+    assert_eq!(
+        after_takeover["metadata"]["uid"],
+        before_takeover["metadata"]["uid"]
+    );
+    assert_eq!(
+        after_takeover["metadata"]["ownerReferences"][0]["name"],
+        "worker-1"
+    );
+    assert_eq!(
+        after_takeover["metadata"]["ownerReferences"]
             .as_array()
             .unwrap()
             .len(),
         1
     );
-    assert_eq!(taken["status"]["holder"]["podName"], "worker-1");
+    assert_eq!(after_takeover["status"]["holder"]["podName"], "worker-1");
 
     cluster.kubectl(&[
         "-n",
@@ -327,7 +342,7 @@ async fn leases_end_with_their_pod_and_their_namespace() {
         })
         .await;
 
-    // This ttl requires a token that is bound to a pod.
+    // The crawler's token is not bound to a pod, so it may not ask for a ttl of two hours.
     let crawler = cluster.crawler().await;
     let refused = cluster.kubectl_fails(&crawler, &["create", "-f", file.to_str().unwrap()]);
     assert!(
@@ -370,6 +385,7 @@ async fn leases_survive_kill_9_and_a_repeated_create_takes_one_slot() {
     }
     assert_eq!(after, before);
     cluster.kubectl_as(&crawler, &["create", "-f", file]);
+    // The repeated create has taken no second slot, so exactly one more lease fits.
     let active = [
         "-n",
         "crawlers",
@@ -585,6 +601,7 @@ async fn a_pool_of_another_namespace_must_be_open_or_needs_the_verb_lease() {
         "{refused}"
     );
 
+    // Once the pool allows the test's namespace, the lease fails only because the pool is empty.
     cluster.apply(&pool(
         json!({"selector": {"matchLabels": {"kubernetes.io/metadata.name": cluster.namespace}}}),
     ));
@@ -600,6 +617,7 @@ async fn a_pool_of_another_namespace_must_be_open_or_needs_the_verb_lease() {
 #[ignore = "group: own-control-plane"]
 async fn the_process_waits_for_the_api_server_and_readiness_says_so() {
     let mut cluster = TestCluster::without_crds().await;
+    // This kubeconfig names a port on which no kube-apiserver listens.
     let down = cluster.file(&json!({
         "kind": "Config", "apiVersion": "v1", "current-context": "c",
         "clusters": [{"name": "c", "cluster": {"server": "https://127.0.0.1:1"}}],

@@ -201,6 +201,7 @@ impl TestCluster {
         .await;
     }
 
+    /// The log of the server's present process.
     pub fn log(&self) -> String {
         self.server
             .as_ref()
@@ -243,14 +244,17 @@ impl TestCluster {
 
 /// Runs kubectl.
 impl TestCluster {
+    /// Runs a command as the administrator. It may fail.
     pub fn try_kubectl(&self, arguments: &[&str]) -> Output {
         self.control_plane.kubectl(arguments).unwrap()
     }
 
+    /// Runs a command as the administrator. It must succeed, and its stdout is returned.
     pub fn kubectl(&self, arguments: &[&str]) -> String {
         self.expect_success(self.try_kubectl(arguments), arguments)
     }
 
+    /// Like [`Self::kubectl`], but as the user of `kubeconfig`.
     pub fn kubectl_as(&self, kubeconfig: &Path, arguments: &[&str]) -> String {
         self.expect_success(
             self.control_plane
@@ -284,6 +288,7 @@ impl TestCluster {
         String::from_utf8(output.stdout).unwrap()
     }
 
+    /// Applies a file or a folder. `path` is relative to the root of the repository.
     pub fn apply_file(&self, path: &str) {
         let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
         let path = root.join(path);
@@ -335,6 +340,7 @@ impl TestCluster {
         self.set_health(name, exit_ip, true);
     }
 
+    /// Writes the status of a proxy, as the operator would after a probe.
     pub fn set_health(&self, name: &str, exit_ip: &str, healthy: bool) {
         let status = json!({"status": {
             "phase": "Ready",

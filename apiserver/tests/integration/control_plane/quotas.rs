@@ -40,8 +40,8 @@ async fn concurrent_creates_never_exceed_a_resource_quota() {
     cluster.kubectl(&[&quota[..], &[&hard]].concat());
     // The server learns of quotas in the order of their creation. So it knows the first one once
     // this second one refuses a lease.
-    let none = format!("--hard={COUNT}=0");
-    cluster.kubectl(&["-n", &cluster.namespace, "create", "quota", "none", &none]);
+    let zero = format!("--hard={COUNT}=0");
+    cluster.kubectl(&["-n", &cluster.namespace, "create", "quota", "none", &zero]);
     let refused = devcluster::wait_for("the quotas", super::DEADLINE, async || {
         Ok(dry_run().await.err())
     })
@@ -54,6 +54,7 @@ async fn concurrent_creates_never_exceed_a_resource_quota() {
     });
     accepted.await.unwrap();
 
+    // Only the quota of five is left, and 32 creates compete for it.
     let names: Vec<_> = (0..32).map(|number| format!("l{number}")).collect();
     let answers = join_all(names.iter().map(|name| create(name))).await;
     let created: Vec<_> = answers.iter().flatten().collect();
@@ -64,11 +65,13 @@ async fn concurrent_creates_never_exceed_a_resource_quota() {
     );
     assert!(refused.unwrap().ends_with(&expected), "{refused:?}");
 
+    // Deleting a lease (`pxl`) makes room for exactly one more.
     cluster.kubectl(&["-n", &cluster.namespace, "delete", "pxl", created[0]]);
     create("another").await.unwrap();
     create("one-too-many").await.unwrap_err();
 
-    // kube-controller-manager writes the status of quotas. It counts again when a quota changes.
+    // kube-controller-manager writes the status of quotas, and counts again when a quota changes.
+    // So the test keeps raising the limit until the status shows the five leases.
     let client = cluster.control_plane.client().await.unwrap();
     let quotas: Api<ResourceQuota> = Api::namespaced(client, &cluster.namespace);
     let mut limit = 100;
@@ -83,7 +86,7 @@ async fn concurrent_creates_never_exceed_a_resource_quota() {
             .status
             .and_then(|status| status.used)
             .and_then(|used| used.get(COUNT).cloned());
-        Ok(used.filter(|used| used.0 == "5"))
+        Ok(used.filter(|quantity| quantity.0 == "5"))
     });
     counted.await.unwrap();
 }

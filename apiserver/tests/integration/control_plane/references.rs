@@ -1,5 +1,5 @@
-//! Tests the names of other objects, the selectors and the times that users type into a request. An
-//! invalid one gets status 422 with the name of its field.
+//! Tests the validation of three things that users type into a request: names of other objects,
+//! selectors and times. An invalid one gets status 422 with the name of its field.
 
 use http::Request;
 use kube::Client;
@@ -8,7 +8,8 @@ use serde_json::{Value, json};
 
 use super::TestCluster;
 
-/// Texts that no object can be named. In a URL, some of them would stand for the pool `eu`.
+/// Texts that are not valid as the name of an object. If the server put them into a URL unchecked,
+/// some of them would lead to the pool `eu`.
 const INVALID_NAMES: [&str; 7] = ["a\nb", "a b", "eu?x", "eu#x", "eu/status", "..", "e%75"];
 
 /// Posts `body` to a path in the namespace, and returns the error with which the server must
@@ -89,10 +90,12 @@ async fn an_invalid_reference_or_time_is_refused_with_the_name_of_its_field() {
         assert_eq!(named_field, Some(field), "{path} {body}: {status:?}");
         assert!(!status.message.contains('\n'), "{status:?}");
     }
+    // The error for a pool that is written as NAMESPACE/NAME says how to write it.
     let with_slash = with_spec(json!({"poolRef": {"name": "fleet/eu"}}));
     let status = post_invalid(&client, &cluster.namespace, "proxyleases", &with_slash).await;
     let remedy = r#"write "eu" here, and "fleet" in spec.poolRef.namespace"#;
     assert!(status.message.contains(remedy), "{status:?}");
+    // A namespace with an invalid name is simply not found.
     let status = post_invalid(&client, "a%20b", "proxyleases", &with_spec(json!({}))).await;
     assert_eq!(status.code, 404, "{status:?}");
 

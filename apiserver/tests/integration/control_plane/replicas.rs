@@ -170,7 +170,7 @@ impl Replicas {
 }
 
 /// Asserts that kubectl has succeeded, and returns the object that it has printed.
-fn object(output: &Output) -> Value {
+fn expect_object(output: &Output) -> Value {
     assert!(output.status.success(), "{output:?}");
     serde_json::from_slice(&output.stdout).unwrap()
 }
@@ -187,8 +187,9 @@ async fn every_replica_is_ready_and_handles_writes_also_after_the_leader_has_end
         cluster.lease_file(&format!("x{n}"), &spec)
     });
     let body = cluster.file(&json!({"kind": "LeaseRenewal", "metadata": {}}));
+    // Each replica creates one lease, which the next replica reads and the third one renews.
     for (replica, file) in files[..3].iter().enumerate() {
-        let created = object(&replicas.create(replica, LEASES, file));
+        let created = expect_object(&replicas.create(replica, LEASES, file));
         let status = &created["status"];
         assert_eq!(status["lastToken"], replica + 1);
         assert_eq!(
@@ -198,7 +199,7 @@ async fn every_replica_is_ready_and_handles_writes_also_after_the_leader_has_end
         // The replicas read from one store.
         let path = format!("{LEASES}/x{replica}");
         let read = replicas.kubectl((replica + 1) % 3, &["get", "--raw", &path]);
-        assert_eq!(object(&read)["metadata"], created["metadata"]);
+        assert_eq!(expect_object(&read)["metadata"], created["metadata"]);
         let renewed = replicas.create((replica + 2) % 3, &format!("{path}/renew"), &body);
         assert!(renewed.status.success(), "{renewed:?}");
     }
@@ -208,23 +209,25 @@ async fn every_replica_is_ready_and_handles_writes_also_after_the_leader_has_end
         let denied = String::from_utf8(denied.stderr).unwrap();
         assert!(denied.contains("1 AtCapacity"), "{denied}");
         replicas.delete(replica, &format!("x{replica}"));
-        let created = object(&replicas.create(replica, LEASES, file));
+        let created = expect_object(&replicas.create(replica, LEASES, file));
         assert_eq!(created["status"]["lastToken"], replica + 4);
     }
     for replica in &replicas.members {
         refuses_forged_identities(cluster, replica).await;
     }
-    // Only the leader can compute these objects.
+    // Only the leader can compute the demand for leases, but every replica must answer a request
+    // for it.
     for replica in 0..3 {
         let demands = LEASES.replace("proxyleases", "leasedemands");
-        let demands = object(&replicas.kubectl(replica, &["get", "--raw", &demands]));
+        let demands = expect_object(&replicas.kubectl(replica, &["get", "--raw", &demands]));
         assert_eq!(demands["kind"], "LeaseDemandList");
     }
 
+    // Replica 2 goes on alone. Six leases were granted so far, so the next token is 7.
     replicas.members[0].kill();
     replicas.members[1].kill();
     replicas.delete(2, "x0");
-    let created = object(&replicas.create(2, LEASES, &files[3]));
+    let created = expect_object(&replicas.create(2, LEASES, &files[3]));
     assert_eq!(created["status"]["lastToken"], 7);
     for replica in [0, 1] {
         replicas.members[replica].start(&replicas.cluster);
@@ -233,7 +236,7 @@ async fn every_replica_is_ready_and_handles_writes_also_after_the_leader_has_end
     // Replica 2 is the leader, because it was alone for a while. Requests wait until another replica has taken over.
     replicas.members[2].kill();
     replicas.delete(0, "x1");
-    let created = object(&replicas.create(1, LEASES, &files[4]));
+    let created = expect_object(&replicas.create(1, LEASES, &files[4]));
     assert_eq!(created["status"]["lastToken"], 8);
     replicas.members[2].start(&replicas.cluster);
     replicas.all_ready().await;
@@ -241,7 +244,7 @@ async fn every_replica_is_ready_and_handles_writes_also_after_the_leader_has_end
     replicas.terminate(0).await;
     replicas.terminate(1).await;
     replicas.delete(2, "x2");
-    let created = object(&replicas.create(2, LEASES, &files[0]));
+    let created = expect_object(&replicas.create(2, LEASES, &files[0]));
     assert_eq!(created["status"]["lastToken"], 9);
 }
 
@@ -252,24 +255,25 @@ async fn every_replica_shows_the_usage_and_a_rollout_loses_none() {
     let cluster = &replicas.cluster;
     cluster.proxy("a", 1, "203.0.113.1", &json!({}));
     cluster.accepting("a").await;
-    object(&replicas.create(0, LEASES, &cluster.lease_file("x", &json!({}))));
+    expect_object(&replicas.create(0, LEASES, &cluster.lease_file("x", &json!({}))));
     let body =
         cluster.file(&json!({"kind": "LeaseRenewal", "metadata": {}, "spec": {"bytes": 700}}));
+    // Each replica in turn takes a renewal with 700 bytes, and is then restarted.
     for replica in [0, 1] {
-        object(&replicas.create(replica, &format!("{LEASES}/x/renew"), &body));
+        expect_object(&replicas.create(replica, &format!("{LEASES}/x/renew"), &body));
         replicas.terminate(replica).await;
         replicas.members[replica].start(&replicas.cluster);
         replicas.all_ready().await;
     }
     let path = LEASES.replace("proxyleases", "proxyusages");
     for replica in [0, 1] {
-        let days = object(&replicas.kubectl(replica, &["get", "--raw", &path]));
+        let days = expect_object(&replicas.kubectl(replica, &["get", "--raw", &path]));
         let bytes = days["items"]
             .as_array()
             .unwrap()
             .iter()
             .map(|day| day["status"]["total"]["bytes"].as_u64().unwrap());
-        assert_eq!(bytes.sum::<u64>(), 1400);
+        assert_eq!(bytes.sum::<u64>(), 2 * 700);
     }
 }
 
@@ -286,6 +290,7 @@ async fn refuses_forged_identities(cluster: &TestCluster, replica: &Replica) {
         .join("front-proxy-client");
     let [cert, key] = [".crt", ".key"].map(|end| format!("{}{end}", front_proxy.display()));
     let with_certificate = ["--cert", &*cert, "--key", &*key];
+    // The caller has a crawler's token, kube-apiserver's certificate, or no credentials at all.
     for credentials in [&["-H", &*token][..], &with_certificate, &[]] {
         let output = Command::new("curl")
             .args(["-sk", "-o", "/dev/null", "-w", "%{http_code}", &url])
@@ -312,7 +317,7 @@ async fn a_create_whose_response_was_lost_can_be_repeated() {
     cluster.kubectl_as(&replicas.crawler, &["get", "proxyleases"]);
 
     replicas.balancer.lose_responses();
-    let mut lost = Command::new(cluster.control_plane.kubectl_path().unwrap())
+    let mut unanswered_create = Command::new(cluster.control_plane.kubectl_path().unwrap())
         .arg("--kubeconfig")
         .arg(&replicas.crawler)
         .args(["create", "--validate=false", "--raw", LEASES])
@@ -327,8 +332,8 @@ async fn a_create_whose_response_was_lost_can_be_repeated() {
         serde_json::from_slice::<Value>(&output.stdout).ok()
     };
     let granted = cluster.until("the lease to be granted", granted).await;
-    lost.kill().unwrap();
-    lost.wait().unwrap();
+    unanswered_create.kill().unwrap();
+    unanswered_create.wait().unwrap();
     replicas.balancer.break_connections();
 
     cluster.available().await;

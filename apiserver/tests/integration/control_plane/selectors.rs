@@ -48,6 +48,7 @@ async fn a_flat_selector_selects_in_leases_and_reviews() {
     let cluster = TestCluster::shared().await;
     add_proxies(&cluster).await;
     let labels = json!({"geo": "us", "tier": "gold"});
+    // Each row has the name of a lease, and the commands that send it one after the other.
     for (name, commands) in [
         ("strict", &["create --validate=strict"][..]),
         ("ignored", &["create --validate=ignore"]),
@@ -152,7 +153,11 @@ async fn an_admission_policy_sees_match_labels() {
         let lease = lease_with_selector(geo, &json!({"geo": geo}));
         send(&cluster, "create --dry-run=server", &lease)
     };
-    let is_denied = || create("us").err().filter(|it| it.contains("only Europe"));
+    let is_denied = || {
+        create("us")
+            .err()
+            .filter(|error| error.contains("only Europe"))
+    };
     cluster.until("the policy", is_denied).await;
     create("eu").unwrap();
 }

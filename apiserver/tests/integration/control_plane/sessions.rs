@@ -28,6 +28,7 @@ async fn a_session_keeps_its_exit_when_the_server_is_killed_and_says_when_it_mov
         cluster.proxy(name, 3, &format!("203.0.113.{number}"), &json!({}));
         cluster.accepting(name).await;
     }
+    // Each account is a session, and gets an exit of its own.
     let accounts = ["account-1", "account-2", "account-3"];
     let mut exits = Vec::new();
     for account in accounts {
@@ -46,6 +47,7 @@ async fn a_session_keeps_its_exit_when_the_server_is_killed_and_says_when_it_mov
         assert_eq!(visit(&cluster, account).await["exitIP"], **exit);
     }
 
+    // When the proxy of the first session is deleted, that session has to move.
     let status = visit(&cluster, accounts[0]).await;
     let proxy = status["proxy"]["name"].as_str().unwrap();
     cluster.kubectl(&["-n", "crawlers", "delete", "proxy", proxy]);

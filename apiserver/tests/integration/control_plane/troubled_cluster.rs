@@ -21,6 +21,7 @@ async fn a_lease_does_not_expire_while_nobody_can_renew_it() {
     let first_end = cluster.kubectl(&["create", "-f", file.to_str().unwrap(), expires_at]);
     let first_end: Timestamp = first_end.parse().unwrap();
 
+    // kube-apiserver is frozen until two seconds after the lease should have expired.
     let kube_apiserver = cluster.control_plane.process("kube-apiserver").unwrap();
     kube_apiserver.signal(Signal::SIGSTOP).unwrap();
     let resumed_at = first_end + Duration::from_secs(2);
@@ -30,6 +31,7 @@ async fn a_lease_does_not_expire_while_nobody_can_renew_it() {
         .await;
     kube_apiserver.signal(Signal::SIGCONT).unwrap();
 
+    // The lease must get most of its 15 seconds again, so that its holder has time to renew it.
     let ended = || {
         let status = cluster.lease("x")?["status"].clone();
         (status["phase"] == "Expired").then_some(status)
@@ -82,6 +84,7 @@ async fn a_pool_with_an_unreadable_template_is_leased_and_a_missing_permission_i
     cluster.serve();
     cluster.available().await;
 
+    // The create succeeds only if the server has read that the pool allows this namespace.
     let spec = json!({"poolRef": {"name": "eu", "namespace": "fleet"}, "waitSeconds": 60});
     let lease = cluster.lease_file("x", &spec);
     let crawler = cluster.crawler().await;

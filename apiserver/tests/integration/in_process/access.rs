@@ -76,17 +76,17 @@ impl Authorizer for Permissions {
 
 impl Server {
     /// Replaces the rule that decides on all permissions.
-    fn permit(&self, rule: impl Fn(&User, &Request<'_>) -> Option<bool> + Send + 'static) {
+    fn set_rule(&self, rule: impl Fn(&User, &Request<'_>) -> Option<bool> + Send + 'static) {
         *self.permissions.rule.lock() = Some(Box::new(rule));
     }
 
     pub(super) fn allow_all(&self) {
-        self.permit(|_, _| Some(true));
+        self.set_rule(|_, _| Some(true));
     }
 
     /// Denies this verb to everybody, and allows all others.
     pub(super) fn deny(&self, verb: &'static str) {
-        self.permit(move |_, request| Some(request.verb != verb));
+        self.set_rule(move |_, request| Some(request.verb != verb));
     }
 
     /// Lets time pass. Every five seconds, the server checks the holders' permissions, as its controller
@@ -121,16 +121,20 @@ impl Server {
             .as_array()
             .unwrap()
             .iter()
-            .find(|it| it["type"] == "Bound")
+            .find(|condition| condition["type"] == "Bound")
             .unwrap();
         assert_eq!(bound["reason"], "AccessLost");
         assert!(bound["message"].as_str().unwrap().contains(why), "{bound}");
     }
 
+    /// The keys of the holders' identities in the store.
     async fn stored_holders(&self) -> Vec<String> {
         let listed = self.context.store.list(HOLDERS, None, None, None).await;
         let records = listed.unwrap().records;
-        records.iter().map(|it| it.key.to_string()).collect()
+        records
+            .iter()
+            .map(|record| record.key.to_string())
+            .collect()
     }
 }
 
@@ -143,7 +147,8 @@ fn of_pool(name: &str, more: &Value) -> Value {
     lease(name, &spec)
 }
 
-/// A server with the pool `owner/eu`, which only the verb `lease` opens.
+/// Starts a server with the pool `owner/eu`. It allows no other namespace, so a holder needs the
+/// verb `lease`.
 async fn with_pool(exits: usize) -> Server {
     let server = Server::start().await;
     add_pool(&server, "eu", exits, json!({}));
@@ -188,6 +193,7 @@ async fn a_suspended_lease_gets_nothing_more_and_ends_after_thirty_seconds() {
         .await;
     assert_eq!(answers["items"][0]["code"], 403, "{answers}");
 
+    // Neither an offer nor a refusal moves the suspended lease to another exit.
     let offer = json!({"result": "OK", "rotation": {}});
     assert_eq!(
         server.report_status("a", &offer).await["rotation"]["outcome"],
@@ -197,6 +203,7 @@ async fn a_suspended_lease_gets_nothing_more_and_ends_after_thirty_seconds() {
         json!({"result": "RateLimited", "retryAfterSeconds": 3600, "pace": {"mayMove": true}});
     assert_eq!(server.report_status("a", &refusal).await["phase"], "Bound");
 
+    // Nothing changes for 25 seconds, and after five more the lease is revoked.
     server.pass_seconds(25).await;
     let after = server.lease_status("a").await;
     for field in ["phase", "proxy", "lastToken", "expiresAt"] {
@@ -255,7 +262,7 @@ async fn the_controller_ends_the_leases_of_a_silent_holder_within_a_minute_with_
         "two for each holder"
     );
 
-    server.permit(|user, request| Some(user.name == "other" || request.verb != "lease"));
+    server.set_rule(|user, request| Some(user.name == "other" || request.verb != "lease"));
     server.pass_seconds(55).await;
     for number in 0..20 {
         server
@@ -263,6 +270,7 @@ async fn the_controller_ends_the_leases_of_a_silent_holder_within_a_minute_with_
             .await;
     }
     server.assert_phase("b", "Bound").await;
+    // The server reviews each holder, and not each of the 21 leases.
     assert!(server.permissions.reviews.lock().len() < 30);
     server.pass_seconds(5).await;
     assert_eq!(server.stored_holders().await.len(), 1);
@@ -281,6 +289,8 @@ async fn the_controller_ends_the_leases_of_a_silent_holder_within_a_minute_with_
 async fn a_permission_that_returns_within_thirty_seconds_costs_no_lease() {
     let server = with_pool(1).await;
     server.lease_from_pool(&CRAWLER, "a", &Value::Null).await;
+    // In each round, the server notices the denial after 20 seconds. The permission returns 29
+    // seconds later, just before the lease would be revoked.
     for _ in 0..3 {
         server.deny("lease");
         server.clock.advance(Duration::from_secs(20));
@@ -297,16 +307,18 @@ async fn a_permission_that_returns_within_thirty_seconds_costs_no_lease() {
 async fn a_failed_check_neither_ends_a_lease_nor_lifts_its_suspension() {
     let server = with_pool(1).await;
     server.lease_from_pool(&CRAWLER, "a", &Value::Null).await;
-    server.permit(|_, _| None);
+    // The rule `None` makes every check fail, as if the authorizer were down.
+    server.set_rule(|_, _| None);
     server.pass_seconds(120).await;
     assert_eq!(server.renew(&CRAWLER, "a").await.0, 201);
 
     server.deny("lease");
     server.pass_seconds(20).await;
-    server.permit(|_, _| None);
+    server.set_rule(|_, _| None);
     server.pass_seconds(120).await;
     assert_suspended(server.renew(&CRAWLER, "a").await, 403);
-    server.permit(|_, request| (request.verb == "lease").then_some(true));
+    // The suspension ends once the denied verb is allowed, although the other checks still fail.
+    server.set_rule(|_, request| (request.verb == "lease").then_some(true));
     server.pass_seconds(10).await;
     assert_eq!(server.renew(&CRAWLER, "a").await.0, 201);
 }
@@ -387,10 +399,12 @@ async fn every_lease_needs_the_permission_to_create_it_but_none_to_renew_it() {
         .await;
     assert_eq!(code, 201, "{made}");
 
-    server.permit(|_, request| Some(request.subresource.is_empty()));
+    // Losing the subresources, such as `renew`, ends no lease.
+    server.set_rule(|_, request| Some(request.subresource.is_empty()));
     server.pass_seconds(60).await;
     assert_eq!(server.active(), 4);
-    server.permit(|_, request| Some(request.verb == "lease" || request.name == "applied"));
+    // Then the holder may create only the lease named `applied`.
+    server.set_rule(|_, request| Some(request.verb == "lease" || request.name == "applied"));
     server.pass_seconds(55).await;
     for (name, _) in &specs {
         server
@@ -415,7 +429,7 @@ async fn the_whole_identity_of_the_holder_counts_and_outlasts_a_restart_unseen()
 
     let server = server.restarted(Duration::from_secs(1)).await;
     add_pool(&server, "eu", 1, json!({}));
-    server.permit(only_members);
+    server.set_rule(only_members);
     assert_eq!(server.renew(&MANAGER, "a").await.0, 201);
     assert_eq!(server.credentials(&CRAWLER, "b?dryRun=All").await.0, 201);
     // The holder's next token lacks the group.
@@ -425,6 +439,8 @@ async fn the_whole_identity_of_the_holder_counts_and_outlasts_a_restart_unseen()
     server.assert_phase("a", "Bound").await;
     server.assert_phase("b", "Bound").await;
     server.assert_revoked("c", "may not create").await;
+    // The reviews are about the holders, with their uid and their pod's name and uid, and never
+    // about the manager. The group is not visible in the leases.
     let reviews = server.permissions.reviews.lock().clone();
     assert!(reviews.iter().all(|user| user.name != "manager"));
     assert!(
@@ -439,6 +455,7 @@ async fn the_whole_identity_of_the_holder_counts_and_outlasts_a_restart_unseen()
 async fn a_lease_from_an_older_store_waits_for_the_next_request_of_its_holder() {
     let server = with_pool(1).await;
     server.lease_from_pool(&CRAWLER, "a", &Value::Null).await;
+    // A store of an earlier release has no identities of holders.
     let stored = server.stored_holders().await;
     let deletes = stored.into_iter().map(|key| Op::Delete(key.into()));
     server
@@ -454,6 +471,7 @@ async fn a_lease_from_an_older_store_waits_for_the_next_request_of_its_holder() 
     server.pass_seconds(120).await;
     assert_eq!(server.renew(&MANAGER, "a").await.0, 201);
     assert!(server.permissions.reviews.lock().is_empty());
+    // The holder's own request tells the server who to check.
     let label = json!({"metadata": {"labels": {"a": "b"}}});
     assert_eq!(server.patch(&CRAWLER, "a", &label).await.0, 200);
     server.pass_seconds(5).await;
@@ -486,14 +504,14 @@ async fn a_suspended_lease_that_waits_leaves_the_slot_to_others_and_keeps_its_pl
         server.until(to, is_bound).await;
     };
     let only_other = |user: &User, _: &Request<'_>| Some(user.name == "other");
-    server.permit(only_other);
+    server.set_rule(only_other);
     hand_over("first", "second").await;
     server.assert_phase("a", "Pending").await;
 
     server.allow_all();
     server.pass_seconds(10).await;
     hand_over("second", "a").await;
-    server.permit(only_other);
+    server.set_rule(only_other);
     server.pass_seconds(55).await;
     server.assert_revoked("b", "may not create").await;
     assert_eq!(server.lease_status("b").await["proxy"], Value::Null);
@@ -517,9 +535,10 @@ async fn a_lease_does_not_move_into_a_fallback_pool_that_its_holder_has_lost() {
         json!(["dear"])
     );
     server.deny("lease");
-    let falls_back = json!({"result": "OK", "fallbackWorked": true, "then": "Replace"});
+    // Sixteen such reports would normally close the pool `cheap`, and move the lease to `dear`.
+    let fallback_worked = json!({"result": "OK", "fallbackWorked": true, "then": "Replace"});
     for _ in 0..20 {
-        server.report_status("a", &falls_back).await;
+        server.report_status("a", &fallback_worked).await;
         let pool = async || {
             server.lease_status("a").await["pool"]
                 .as_str()

@@ -89,6 +89,7 @@ fn code_and_field((code, status): &(u16, Value)) -> (u16, &str) {
 async fn an_applied_lease_is_granted_denied_or_waits_like_a_created_one() {
     let server = with_proxy().await;
     let manifest = lease("x", &json!({}));
+    // Of eight concurrent applies, one creates the lease, and the others find it.
     let responses = join_all((0..8).map(|_| server.apply(&CRAWLER, &manifest))).await;
     let mut codes: Vec<_> = responses.iter().map(|(code, _)| *code).collect();
     codes.sort_unstable();
@@ -112,6 +113,7 @@ async fn an_applied_lease_is_granted_denied_or_waits_like_a_created_one() {
     let is_bound = async || (server.get("y").await?["status"]["phase"] == "Bound").then_some(());
     server.until("the waiting lease", is_bound).await;
 
+    // The ttl of the existing lease `y` cannot change, and that of the new lease `z` is too short.
     for (name, ttl) in [("y", 60), ("z", 1)] {
         let manifest = lease(name, &json!({"ttlSeconds": ttl, "waitSeconds": 60}));
         assert_eq!(
@@ -137,7 +139,7 @@ async fn applies_keep_what_the_server_has_added_to_a_lease() {
         .as_array()
         .unwrap()
         .iter()
-        .map(|e| json!([e["manager"], e["subresource"]]))
+        .map(|entry| json!([entry["manager"], entry["subresource"]]))
         .collect();
     assert_eq!(
         json!(managers),
@@ -158,6 +160,8 @@ async fn applies_keep_what_the_server_has_added_to_a_lease() {
 async fn a_lease_has_managed_fields_from_its_first_apply_on_and_they_have_their_own_limit() {
     let server = with_proxy().await;
     let mut manifest = lease("x", &json!({"target": "shop.example"}));
+    // Each manager lists all these labels in `managedFields`. Two such lists fit, but a third does
+    // not.
     let labels = (0..1200).map(|n| (format!("l{n}"), json!("")));
     manifest["metadata"]["labels"] = Value::Object(labels.collect());
     assert_eq!(server.create(&CRAWLER, &manifest).await.0, 201);
@@ -184,6 +188,7 @@ async fn a_lease_has_managed_fields_from_its_first_apply_on_and_they_have_their_
 #[tokio::test]
 async fn the_allocator_follows_the_end_of_a_cooldown_also_after_a_restart() {
     let server = with_proxy().await;
+    // The first apply creates the cooldown, and the others move its end.
     for (minutes, code) in [(10, 201), (30, 200), (20, 200)] {
         assert_eq!(
             server
@@ -220,12 +225,23 @@ async fn the_allocator_has_the_stored_end_after_failed_and_concurrent_writes() {
     let server = Server::start_on(Arc::<FaultyStore>::clone(&store), SteppedClock::default()).await;
     server.proxy_with_exit("a", 1, EXIT);
     server.apply(&CRAWLER, &server.cooldown_for(30)).await;
-    let manifests: Vec<_> = (11..30).rev().map(|m| server.cooldown_for(m)).collect();
-    join_all(manifests.iter().map(|m| server.apply(&CRAWLER, m))).await;
+    // Any of these concurrent applies may be the last. The allocator must end up with the stored
+    // one.
+    let manifests: Vec<_> = (11..30)
+        .rev()
+        .map(|minutes| server.cooldown_for(minutes))
+        .collect();
+    join_all(
+        manifests
+            .iter()
+            .map(|manifest| server.apply(&CRAWLER, manifest)),
+    )
+    .await;
     let until = server.cooldowns().await[0]["spec"]["until"].clone();
     let minutes = (11..30).find(|minutes| until == server.in_minutes(*minutes));
     server.wait_for_minutes_left(minutes.unwrap().into()).await;
 
+    // This write is stored, although its client gets an error.
     store.set_loses_responses(true);
     assert_eq!(server.apply(&CRAWLER, &server.cooldown_for(5)).await.0, 500);
     store.set_loses_responses(false);
@@ -256,6 +272,7 @@ async fn an_applied_cooldown_ends_but_its_object_stays() {
     assert_eq!(server.minutes_left().await, 0);
     assert_eq!(server.apply(&CRAWLER, &manifest).await, (200, applied));
 
+    // A new end in the future starts the cooldown again.
     assert_eq!(server.apply(&CRAWLER, &server.cooldown_for(5)).await.0, 200);
     assert_eq!(server.minutes_left().await, 5);
     server.clock.advance(MINUTE * 6);
@@ -308,5 +325,6 @@ async fn a_ban_counts_again_after_its_cooldown_was_shortened() {
         server.report(&CRAWLER, "x", &ban).await.1["status"]["counted"],
         true
     );
+    // The level is the number of bans in a row.
     assert_eq!(server.cooldowns().await[0]["status"]["level"], 2);
 }

@@ -21,19 +21,20 @@ use crate::lease;
 const BASE: &str = "/apis/leases.crawl.example.com/v1alpha1/namespaces/crawlers";
 
 /// A lease's name and one of its bindings.
-struct Held {
+struct BoundLease {
     name: &'static str,
     binding: Value,
 }
 
-impl Held {
+impl BoundLease {
     fn of(name: &'static str, status: &Value) -> Self {
         let binding = json!({"proxyUID": status["proxy"]["uid"], "token": status["lastToken"]});
         Self { name, binding }
     }
 
-    /// A report for a batch, whose totals are `pages` pages of 1,000 bytes each. The fields of
-    /// `more` are added to its spec.
+    /// A report for a batch, with this sequence number. Its totals are `pages` pages of 1,000 bytes
+    /// each, and the fields of `more` are added to its spec. `inTraffic` says that the report
+    /// itself adds no request to them.
     fn item(&self, sequence: u32, pages: u32, more: &Value) -> Value {
         let totals = json!({"ok": pages, "bytes": pages * 1000});
         let sender = json!({"id": "me", "sequence": sequence, "totals": totals});
@@ -65,12 +66,12 @@ impl Held {
 
 impl Server {
     /// Creates a lease that may exchange its exit, and returns it with its first binding.
-    async fn held(&self, name: &'static str) -> Held {
+    async fn create_bound(&self, name: &'static str) -> BoundLease {
         let spec =
             json!({"target": SITE, "keepsPace": true, "ttlSeconds": 3600, "crawl": {"id": name}});
         let (code, made) = self.create(&CRAWLER, &lease(name, &spec)).await;
         assert_eq!(code, 201, "{made}");
-        Held::of(name, &made["status"])
+        BoundLease::of(name, &made["status"])
     }
 
     async fn batch(&self, caller: &Caller, items: &[Value]) -> (u16, Value) {
@@ -89,7 +90,7 @@ impl Server {
 
     /// The pages that the daily usage has counted. It also checks that each of them came with 1,000
     /// bytes.
-    async fn pages(&self) -> u64 {
+    async fn counted_pages(&self) -> u64 {
         let days = self.read(&format!("{BASE}/proxyusages")).await.unwrap();
         let totals = days["items"]
             .as_array()
@@ -105,14 +106,15 @@ impl Server {
             .sum()
     }
 
-    /// Replaces this server with a new one on the same store, as after a kill: the old one has had
-    /// no time to save its usage.
+    /// Replaces this server with a new one on the same store, and gives it `exits` proxies. As
+    /// after a kill, the old one has had no time to save its usage.
     async fn killed(self, exits: usize) -> Self {
         let next = self.restarted(Duration::from_secs(5)).await;
         next.exits(exits);
         next
     }
 
+    /// Asserts the value of a counter for one subresource and status code.
     #[track_caller]
     fn assert_counted(&self, metric: &str, subresource: &str, code: &str, count: u32) {
         let labels = [("subresource", subresource), ("code", code)];
@@ -124,7 +126,7 @@ impl Server {
     }
 
     /// The number of keys with this prefix in the store.
-    async fn keys(&self, prefix: &str) -> usize {
+    async fn count_keys(&self, prefix: &str) -> usize {
         let listed = self.context.store.list(prefix, None, None, None).await;
         listed.unwrap().records.len()
     }
@@ -134,7 +136,7 @@ impl Server {
 async fn each_item_is_answered_like_its_single_request_and_fails_alone() {
     let server = Server::start().await;
     server.exits(2);
-    let own = server.held("own").await;
+    let own = server.create_bound("own").await;
     let stranger = Caller::named("stranger");
     let (_, foreign) = server
         .create(&stranger, &lease("foreign", &json!({})))
@@ -143,23 +145,28 @@ async fn each_item_is_answered_like_its_single_request_and_fails_alone() {
     let mut dry_run = own.counts(9, 900);
     dry_run["dryRun"] = true.into();
     let items = [
+        // These three succeed.
         own.counts(1, 3),
         item("own", "renew"),
         dry_run,
-        Held::of("foreign", &foreign["status"]).counts(1, 50),
+        // These are about a lease of another user (403), or about a missing one (404).
+        BoundLease::of("foreign", &foreign["status"]).counts(1, 50),
         item("foreign", "renew"),
         item("missing", "renew"),
+        // These have an invalid spec (422).
         own.item(2, 4, &json!({"result": "Fine"})),
         own.item(2, 4, &json!({"binding": null})),
+        // These are no valid items of a batch (400).
         item("own", "credentials"),
         item("../own", "renew"),
         json!("text"),
+        // The failures before it do not affect the last item.
         own.counts(2, 5),
     ];
     let (code, answer) = server.batch(&CRAWLER, &items).await;
     assert_eq!(code, 201, "{answer}");
     let answers = answer["items"].as_array().unwrap();
-    let codes: Vec<_> = answers.iter().map(|it| &it["code"]).collect();
+    let codes: Vec<_> = answers.iter().map(|answer| &answer["code"]).collect();
     assert_eq!(
         json!(codes),
         json!([201, 201, 201, 403, 403, 404, 422, 422, 400, 400, 400, 201])
@@ -167,7 +174,7 @@ async fn each_item_is_answered_like_its_single_request_and_fails_alone() {
     assert_eq!(answers[1]["body"]["status"]["remainingSeconds"], 3600);
     assert_eq!(answers[11]["body"]["status"]["sequence"], 2);
     assert_eq!(answers[11]["body"]["status"]["binding"], own.binding);
-    assert_eq!(server.pages().await, 5);
+    assert_eq!(server.counted_pages().await, 5);
     for (subresource, code, count) in [
         ("report", "201", 3),
         ("renew", "201", 1),
@@ -182,6 +189,7 @@ async fn each_item_is_answered_like_its_single_request_and_fails_alone() {
     server.assert_counted("apiserver_request_total", "report", "201", 1);
     server.assert_counted("apiserver_request_total", "renew", "403", 0);
 
+    // A batch may have at most 256 items.
     let too_many = vec![item("own", "renew"); 257];
     assert_eq!(server.batch(&CRAWLER, &too_many).await.0, 400);
 }
@@ -190,7 +198,7 @@ async fn each_item_is_answered_like_its_single_request_and_fails_alone() {
 async fn a_dry_run_beside_the_items_is_refused_and_one_in_the_url_changes_nothing() {
     let server = Server::start().await;
     server.exits(1);
-    let item = server.held("a").await.counts(1, 3);
+    let item = server.create_bound("a").await.counts(1, 3);
     let post = async |query: &str, body: Value| {
         let path = format!("{BASE}/proxyleases/_batch/report{query}");
         let sent = server.call(&CRAWLER, "POST", &path, "application/json", Some(&body));
@@ -203,26 +211,28 @@ async fn a_dry_run_beside_the_items_is_refused_and_one_in_the_url_changes_nothin
     let typed = json!({"apiVersion": "v1", "kind": "List", "metadata": {}, "items": [item]});
     let (_, answer) = post("?dryRun=All", typed).await;
     assert_eq!(answer["items"][0]["code"], 201, "{answer}");
-    assert_eq!(server.pages().await, 0);
+    assert_eq!(server.counted_pages().await, 0);
 }
 
 #[tokio::test]
 async fn only_the_growth_of_each_senders_totals_counts_and_causes_no_write() {
     let server = Server::start().await;
     server.exits(1);
-    let held = server.held("a").await;
+    let bound = server.create_bound("a").await;
     let version = async || server.get("a").await.unwrap()["metadata"]["resourceVersion"].clone();
     let before = version().await;
+    // The reports are repeated and out of order. Only their highest total of 11 pages counts, and
+    // the increments beside the totals are ignored.
     for (sequence, pages) in [(1, 3), (1, 3), (3, 10), (2, 7), (3, 11)] {
         let increments = json!({"traffic": {"ok": 99}, "pace": {"successes": 1}});
-        server.send(held.item(sequence, pages, &increments)).await;
+        server.send(bound.item(sequence, pages, &increments)).await;
     }
-    let mut of_another_process = held.counts(1, 2);
+    let mut of_another_process = bound.counts(1, 2);
     of_another_process["body"]["spec"]["sender"]["id"] = "other".into();
     server.send(of_another_process).await;
-    assert_eq!(server.pages().await, 13);
+    assert_eq!(server.counted_pages().await, 11 + 2);
     assert_eq!(version().await, before);
-    assert_eq!(server.keys("/internal/usage").await, 0);
+    assert_eq!(server.count_keys("/internal/usage").await, 0);
 }
 
 #[tokio::test]
@@ -231,21 +241,23 @@ async fn a_repeated_refusal_counts_once_even_if_its_cooldown_could_not_be_stored
     let server = Server::start_on(Arc::<FaultyStore>::clone(&store), SteppedClock::default()).await;
     server.exits(2);
     let log = Log::of(&server);
-    let held = server.held("a").await;
-    let refusal = held.item(1, 0, &json!({"result": "RateLimited", "pace": {}}));
+    let bound = server.create_bound("a").await;
+    // The same refusal arrives three times, and its pause does not grow beyond the first second.
+    let refusal = bound.item(1, 0, &json!({"result": "RateLimited", "pace": {}}));
     for _ in 0..3 {
         let pace = &server.send(refusal.clone()).await["pace"];
         assert!(pace["pauseMilliseconds"].as_u64() <= Some(1000), "{pace}");
         server.clock.advance(Duration::from_secs(2));
     }
-    let ban = held.item(2, 0, &json!({"result": "Banned", "then": "Release"}));
+    // The store's response to the ban is lost, so the client repeats that report too.
+    let ban = bound.item(2, 0, &json!({"result": "Banned", "then": "Release"}));
     store.set_loses_responses(true);
     let (_, failed) = server.batch(&CRAWLER, std::slice::from_ref(&ban)).await;
     assert!(failed["items"][0]["code"].as_u64() >= Some(500), "{failed}");
     let code = failed["items"][0]["code"].to_string();
     server.assert_counted("apiserver_batch_items_total", "report", &code, 1);
     store.set_loses_responses(false);
-    server.send(held.counts(3, 0)).await;
+    server.send(bound.counts(3, 0)).await;
     for _ in 0..2 {
         let status = server.send(ban.clone()).await;
         assert!(status["restUntil"].is_string(), "{status}");
@@ -261,7 +273,7 @@ async fn a_repeated_refusal_counts_once_even_if_its_cooldown_could_not_be_stored
         .as_array()
         .unwrap()
         .iter()
-        .filter_map(|it| it["status"]["total"]["banned"].as_u64());
+        .filter_map(|proxy| proxy["status"]["total"]["banned"].as_u64());
     assert_eq!(bans.sum::<u64>(), 1);
 }
 
@@ -269,40 +281,48 @@ async fn a_repeated_refusal_counts_once_even_if_its_cooldown_could_not_be_stored
 async fn a_repeated_offer_exchanges_once_and_learns_of_the_new_exit_also_after_a_kill() {
     let server = Server::start().await;
     server.exits(3);
-    let held = server.held("a").await;
-    let (first, second) =
-        tokio::join!(server.send(held.offer(1, 4)), server.send(held.offer(1, 4)));
+    let bound = server.create_bound("a").await;
+    let (first, second) = tokio::join!(
+        server.send(bound.offer(1, 4)),
+        server.send(bound.offer(1, 4))
+    );
     assert_eq!(first["rotation"]["outcome"], "Exchanged");
-    assert_ne!(first["binding"], held.binding);
+    assert_ne!(first["binding"], bound.binding);
     assert_eq!(second["rotation"]["lease"], first["rotation"]["lease"]);
 
-    assert!(server.send(held.offer(2, 4)).await["rotation"].is_null());
+    assert!(server.send(bound.offer(2, 4)).await["rotation"].is_null());
 
+    // After a kill, a repeat of the first offer still learns the new binding, and exchanges
+    // nothing.
     let server = server.killed(3).await;
-    let third = server.send(held.offer(1, 4)).await;
+    let third = server.send(bound.offer(1, 4)).await;
     assert_eq!(third["binding"], first["binding"]);
     assert!(third["rotation"].is_null(), "{third}");
-    assert_eq!(server.pages().await, 4);
+    assert_eq!(server.counted_pages().await, 4);
 }
 
 #[tokio::test]
 async fn a_late_copy_of_an_offer_that_was_declined_exchanges_nothing() {
     let server = Server::start().await;
     server.exits(1);
-    let held = server.held("a").await;
+    let bound = server.create_bound("a").await;
     assert_eq!(
-        server.send(held.offer(1, 0)).await["rotation"]["outcome"],
+        server.send(bound.offer(1, 0)).await["rotation"]["outcome"],
         "Kept"
     );
+    // Another exit is free from here on, but only an offer with a new sequence number gets it.
     server.exits(2);
     assert_eq!(
-        server.send(held.offer(1, 0)).await["rotation"]["outcome"],
+        server.send(bound.offer(1, 0)).await["rotation"]["outcome"],
         "Kept"
     );
-    server.send(held.counts(2, 0)).await;
-    assert_eq!(server.send(held.offer(1, 0)).await["binding"], held.binding);
+    server.send(bound.counts(2, 0)).await;
     assert_eq!(
-        server.send(held.offer(3, 0)).await["rotation"]["outcome"],
+        server.send(bound.offer(1, 0)).await["binding"],
+        bound.binding
+    );
+    assert_eq!(
+        server.send(bound.offer(3, 0)).await["rotation"]["outcome"],
         "Exchanged"
     );
 }
@@ -311,16 +331,16 @@ async fn a_late_copy_of_an_offer_that_was_declined_exchanges_nothing() {
 async fn kills_neither_lose_nor_double_the_totals_of_open_and_ended_bindings() {
     let server = Server::start().await;
     server.exits(5);
-    let open = server.held("a").await;
-    let rotating = server.held("b").await;
-    let released = server.held("c").await;
-    for held in [&open, &rotating, &released] {
-        server.send(held.counts(1, 1)).await;
+    let open = server.create_bound("a").await;
+    let rotating = server.create_bound("b").await;
+    let released = server.create_bound("c").await;
+    for bound in [&open, &rotating, &released] {
+        server.send(bound.counts(1, 1)).await;
     }
     server.context.usage.save_at_stop().await;
     server.send(open.counts(2, 10)).await;
     let next = server.send(rotating.offer(2, 200)).await;
-    let next = Held::of("b", &next["rotation"]["lease"]);
+    let next = BoundLease::of("b", &next["rotation"]["lease"]);
     server
         .send(next.item(1, 3000, &json!({"then": "Release"})))
         .await;
@@ -334,9 +354,12 @@ async fn kills_neither_lose_nor_double_the_totals_of_open_and_ended_bindings() {
         server.send(open.counts(2, 10)).await;
         server.send(next.counts(2, 3000)).await;
         server.delete(&CRAWLER, "c").await;
-        assert_eq!(server.pages().await, 43_210);
+        assert_eq!(server.counted_pages().await, 43_210);
         server.clock.advance(Duration::from_secs(4));
-        let is_tidy = async || (server.keys("/internal/usage-ends/").await == 0).then_some(());
+        // An end record has the last totals of a binding that has ended. The server deletes it
+        // later.
+        let is_tidy =
+            async || (server.count_keys("/internal/usage-ends/").await == 0).then_some(());
         server.until("the end records to go", is_tidy).await;
     }
 }
@@ -346,9 +369,9 @@ async fn the_log_says_if_the_last_totals_have_not_come() {
     let server = Server::start().await;
     server.exits(5);
     let log = Log::of(&server);
-    let whole = server.held("whole").await;
-    let cut = server.held("cut").await;
-    let rotated = server.held("rotated").await;
+    let whole = server.create_bound("whole").await;
+    let cut = server.create_bound("cut").await;
+    let rotated = server.create_bound("rotated").await;
     let mut silent = lease("silent", &json!({}));
     silent["metadata"]["labels"] = json!({"crawl.example.com/client": "me"});
     server.create(&CRAWLER, &silent).await;
@@ -361,7 +384,7 @@ async fn the_log_says_if_the_last_totals_have_not_come() {
     let lines: Vec<_> = log
         .lines()
         .into_iter()
-        .map(|it| json!([it["lease"], it["ok"], it["counts_incomplete"]]))
+        .map(|line| json!([line["lease"], line["ok"], line["counts_incomplete"]]))
         .collect();
     let expected = json!([
         ["rotated", 4, false],
@@ -376,10 +399,12 @@ async fn the_log_says_if_the_last_totals_have_not_come() {
 async fn error_pages_stay_pages_and_count_once_also_after_a_kill() {
     let mut server = Server::start().await;
     server.exits(1);
-    let held = server.held("a").await;
+    let bound = server.create_bound("a").await;
+    // Each server gets two reports and a repeat, and is then killed. 40 of every 100 pages are
+    // error pages. 1970-01-02 is the day on which the test's clock starts.
     for sequences in [[1, 2, 2], [3, 4, 4]] {
         for sequence in sequences {
-            let mut item = held.counts(sequence, 100 * sequence);
+            let mut item = bound.counts(sequence, 100 * sequence);
             let totals = &mut item["body"]["spec"]["sender"]["totals"];
             totals["errorPages"] = json!(40 * sequence);
             totals["errorStatus"] = json!(418);
@@ -392,7 +417,7 @@ async fn error_pages_stay_pages_and_count_once_also_after_a_kill() {
         let pages = found["pagesPerSecond"].as_f64().unwrap();
         assert!((errors / pages - 0.4).abs() < 0.01, "{found}");
         assert_eq!(found["errorStatuses"], json!(["418"]));
-        assert_eq!(server.pages().await, u64::from(100 * sequences[2]));
+        assert_eq!(server.counted_pages().await, u64::from(100 * sequences[2]));
         server = server.killed(1).await;
     }
 }
@@ -413,12 +438,13 @@ async fn the_present_rate_of_a_site_is_right_while_its_lease_rotates() {
         let (_, state) = &states[0];
         state.present_rate
     };
-    let mut held = server.held("a").await;
+    let mut bound = server.create_bound("a").await;
+    // Twenty pages in five seconds are four a second.
     let offer = json!({"rotation": {}, "pace": {"successes": 20, "milliseconds": 5000}});
     for _ in 0..15 {
         server.clock.advance(Duration::from_secs(5));
-        let answer = server.send(held.item(1, 20, &offer)).await;
-        held = Held::of("a", &answer["rotation"]["lease"]);
+        let answer = server.send(bound.item(1, 20, &offer)).await;
+        bound = BoundLease::of("a", &answer["rotation"]["lease"]);
         let rate = present_rate();
         assert!((rate - 4.0).abs() < 0.01, "{rate}");
     }

@@ -91,6 +91,7 @@ async fn a_line_says_who_used_which_exit_when_and_for_what() {
     server.clock.advance(Duration::from_secs(90));
     server.delete(&Caller::named("manager"), "shop").await;
 
+    // The counts are those of the two renewals and the two real reports. The dry run adds nothing.
     let end = start + Duration::from_secs(90);
     let expected = json!({
         "timestamp": end, "level": "INFO", "message": "binding ended", "target": "lease_apiserver::binding_log",
@@ -151,6 +152,7 @@ async fn every_way_to_end_is_logged_once_with_its_cause() {
     assert_eq!(server.delete(&ALICE, "gives-up").await.0, 200);
     log.expect(&server, &[]).await;
 
+    // From here on, each bound lease ends in a different way.
     server.context.delete_leases_of_pod("uid-pod").await;
     for _ in 0..2 {
         server.report(&ALICE, "released", &release).await;
@@ -164,6 +166,7 @@ async fn every_way_to_end_is_logged_once_with_its_cause() {
         reason: "Preempted",
     };
     allocator.observe_proxy(preempted);
+    // The drain has a deadline of 15 minutes. 2 is the proxy's new resource version.
     server.drain("drained", 2);
     let knows_deadline = async || {
         let uid = server.get("drained").await?["metadata"]["uid"].take();
@@ -246,6 +249,8 @@ async fn the_store_decides_whether_a_failed_write_has_ended_a_binding() {
     let ((first, _), (second, _), ()) = tokio::join!(delete(), delete(), end_stall);
     assert_eq!((first.min(second), first.max(second)), (200, 404));
 
+    // Both of these deletes fail for their client. The store never gets the first, but carries out
+    // the second.
     store.set_down(true);
     assert_eq!(server.delete(&ALICE, "refused").await.0, 500);
     store.set_down(false);

@@ -78,6 +78,7 @@ async fn sixteen_reports_of_a_ban_count_once_and_rest_the_exit_for_the_site() {
     assert_eq!(server.delete(&CRAWLER, "x").await.0, 200);
     let (reasons, retry) = denial_for(&server, "www.example.com").await.unwrap();
     assert_eq!(reasons, ["InCooldown"]);
+    // The cooldown after a first ban lasts 10 to 20 minutes.
     assert!((600..=1200).contains(&retry), "{retry}");
     assert_eq!(denial_for(&server, "other.example").await, None);
 
@@ -85,10 +86,10 @@ async fn sixteen_reports_of_a_ban_count_once_and_rest_the_exit_for_the_site() {
     // passed.
     let server = server.restarted(Duration::from_mins(1)).await;
     server.proxy_with_exit("b", 9, EXIT);
-    let (_, left) = denial_for(&server, "example.com").await.unwrap();
+    let (_, seconds_left) = denial_for(&server, "example.com").await.unwrap();
     assert!(
-        (retry - 62..=retry - 59).contains(&left),
-        "{left} of {retry}"
+        (retry - 62..=retry - 59).contains(&seconds_left),
+        "{seconds_left} of {retry}"
     );
     server.clock.advance(Duration::from_secs(left));
     assert_eq!(denial_for(&server, "example.com").await, None);
@@ -111,6 +112,7 @@ async fn a_cooldown_without_an_exit_ip_names_a_proxy_of_its_namespace() {
     assert_eq!(server.report(&CRAWLER, "x", &ban).await.0, 201);
     assert_eq!(server.cooldowns().await[0]["status"]["proxyName"], "a");
 
+    // The proxy `b` is in another namespace, so a cooldown must not reveal its name.
     for (uid, name) in [("uid-a", Some("a")), ("uid-b", None)] {
         let spec = json!({"proxyUID": uid, "until": "2100-01-01T00:00:00Z"});
         let (code, made) = server.create_cooldown(&OWNER, &spec).await;
@@ -191,6 +193,7 @@ async fn sixteen_reports_replace_the_proxy_of_a_lease_once() {
     let one_slot = async || (server.active() == 1).then_some(());
     server.until("one active lease", one_slot).await;
 
+    // A replacement without a ban moves the lease to the third exit, and starts no cooldown.
     let rotate = json!({"result": "OK", "then": "Replace"});
     let (code, answer) = server.report(&CRAWLER, "x", &rotate).await;
     assert_eq!((code, &answer["status"]["phase"]), (201, &json!("Pending")));
@@ -206,6 +209,8 @@ async fn reports_about_a_deleted_lease_count_for_ten_minutes() {
     assert_eq!(server.delete(&CRAWLER, "x").await.0, 200);
     server.clock.advance(Duration::from_mins(9));
     let spec = json!({"target": "shop.example.com"});
+    // A new lease has the same name. The ban names the old binding, so it counts, but does not
+    // release the new lease.
     let (_, next) = server.create(&CRAWLER, &lease("x", &spec)).await;
     let binding = json!({
         "proxyUID": made["status"]["proxy"]["uid"], "token": made["status"]["lastToken"],
@@ -218,6 +223,7 @@ async fn reports_about_a_deleted_lease_count_for_ten_minutes() {
 
     assert_eq!(next["status"]["phase"], "Bound");
     assert_eq!(server.delete(&CRAWLER, "x").await.0, 200);
+    // While no lease has the name, only the former holder may report, and only for ten minutes.
     let stranger = Caller::named("stranger");
     let limited = json!({"result": "RateLimited", "target": "other.example"});
     assert_eq!(server.report(&stranger, "x", &limited).await.0, 403);
@@ -233,6 +239,7 @@ async fn reports_about_a_deleted_lease_count_for_ten_minutes() {
 #[tokio::test]
 async fn a_report_is_about_the_binding_that_it_names() {
     let (server, _) = server_with_lease().await;
+    // The lease has never had this token.
     let other = json!({"proxyUID": "uid-a", "token": 77});
     let ban = json!({"result": "Banned", "binding": other, "then": "Release"});
     let (code, answer) = server.report(&CRAWLER, "x", &ban).await;
@@ -271,11 +278,14 @@ async fn a_repeated_report_with_a_longer_retry_after_extends_the_rest_once() {
     assert_eq!(status["level"], 1);
     assert_eq!(server.delete(&CRAWLER, "x").await.0, 200);
     let (_, retry) = denial_for(&server, "example.com").await.unwrap();
+    // The hour began with the second report, one second ago.
     assert_eq!(retry, 3599);
 }
 
 #[tokio::test]
 async fn a_success_after_the_rest_keeps_the_next_rest_short() {
+    // Each row has the result that is reported between two rate limits, and the level of the second
+    // cooldown.
     for (between, level) in [("OK", 1), ("Error", 2)] {
         let (server, _) = server_with_lease().await;
         let report = async |result| {

@@ -67,27 +67,29 @@ async fn the_demand_of_a_pool_counts_each_lease_that_somebody_wants_once() {
     waiting["spec"]["waitSeconds"] = json!(600);
     assert_eq!(server.create(&CRAWLER, &waiting).await.0, 201);
 
-    let other_pod = CRAWLER.in_pod("p", "uid-p");
+    let in_other_pod = CRAWLER.in_pod("p", "uid-p");
     server.pod("p", "uid-p");
     let with_random_id = |mut lease: Value| {
         lease["metadata"]["annotations"] = json!({"crawl.example.com/random-id": "true"});
         lease
     };
+    // The same creates are denied three times. They stand for five wanted leases: three with a name
+    // or a requestID, and one without for each of the two callers.
     for round in 0..3 {
         let id = format!("random-{round}");
         let with_request_id = generated(&json!({"target": "shop.example", "requestID": id}));
         for (caller, denied) in [
-            // One pod that lacks three proxies.
+            // Each name and each requestID counts once.
             (&CRAWLER, wanted("x", "shop.example")),
             (&CRAWLER, wanted("y", "shop.example")),
             (&CRAWLER, generated(&json!({"requestID": "r"}))),
-            // Without a name or requestID: once for each holder and target.
+            // Creates with neither count once for each holder and site.
             (&CRAWLER, generated(&json!({"target": "shop.example"}))),
             (&CRAWLER, generated(&json!({"target": "www.shop.example"}))),
-            // A random name or requestID counts as none.
+            // A name or requestID that is marked as random counts as if it were missing.
             (&CRAWLER, with_random_id(wanted(&id, "shop.example"))),
             (&CRAWLER, with_random_id(with_request_id)),
-            (&other_pod, generated(&json!({"target": "shop.example"}))),
+            (&in_other_pod, generated(&json!({"target": "shop.example"}))),
         ] {
             let (code, refused) = server.create(caller, &denied).await;
             assert_eq!(
@@ -128,7 +130,7 @@ async fn the_demand_of_a_pool_counts_each_lease_that_somebody_wants_once() {
     assert_eq!(demand["active"], 4);
     assert_eq!(demand["denied"], 4);
 
-    // The others give up.
+    // Denials that are not repeated are forgotten.
     server.clock.advance(Duration::from_mins(6));
     assert_eq!(server.demand().await["denied"], 0);
 }
@@ -257,6 +259,7 @@ async fn a_served_session_ends_its_denials_for_the_site_whatever_their_names() {
     assert_eq!(server.demand().await["denied"], 4);
     server.pool_member("a", 1);
     assert_eq!(attempt("third", "ann", "shop.example").await, 201);
+    // Ann's two denials for the shop have ended. Those for the other site and for Bob remain.
     assert_eq!(server.demand().await["denied"], 2);
 }
 
@@ -288,6 +291,7 @@ async fn a_pool_that_grows_for_cooldowns_tells_clients_to_try_again_soon() {
     };
     let cooldown = retry_after("Preferred").await;
     assert!(cooldown > 60, "{cooldown}");
+    // If the pool adds proxies for cooldowns, the client should try again after five seconds.
     let grows = PoolInfo {
         grows_for_cooldowns: true,
         ..PoolInfo::DEFAULT
@@ -361,11 +365,13 @@ async fn leases_that_wait_for_a_cooldown_count_for_scaling_like_those_denied_for
         "waiting": 0, "denied": 0, "deniedInCooldown": 10, "largestTargetWanted": 0, "largestTargetWantedWithCooldown": 10,
     });
     assert_eq!(demand["forScaling"], for_scaling);
+    // The pool needs an exit for each of the ten leases, besides the two in cooldown.
     assert_eq!(demand["proxiesWantedWithCooldown"], 12);
 }
 
 #[tokio::test]
 async fn proxies_in_cooldown_do_not_count_as_usable() {
+    // Of ten proxies, four are in cooldown. Ten leases for one site need ten others.
     let demand = demand_of_ten(10, 5, 4, json!({"target": "shop.example"})).await;
     assert_eq!(demand["largestTargetWanted"], 10);
     assert_eq!(demand["proxiesWantedWithCooldown"], 14);
@@ -374,6 +380,8 @@ async fn proxies_in_cooldown_do_not_count_as_usable() {
         grown["proxiesWantedWithCooldown"], 14,
         "the pool does not shrink again"
     );
+    // Leases without a site can share proxies: five with two slots each, besides the three in
+    // cooldown.
     let without_target = demand_of_ten(5, 2, 3, json!({})).await;
     assert_eq!(without_target["proxiesWantedWithCooldown"], 8);
 }
@@ -386,6 +394,7 @@ async fn the_leases_of_a_session_want_one_exit() {
         assert_eq!(demand["largestTargetWanted"], 1);
     }
     spec["sessionPolicy"] = json!("Required");
+    // The session's only proxy has four slots.
     let demand = demand_of_ten(1, 4, 0, spec).await;
     assert_eq!(demand["active"], 4);
     assert_eq!(demand["waiting"], 6);
@@ -405,6 +414,7 @@ async fn the_leases_of_a_gateway_want_no_exits_of_their_own() {
             name: "eu".into(),
         });
         server.context.allocator.observe_proxy(gateway);
+        // Three leases fill the gateway's slots, two wait, and the last is denied.
         for wait in [0, 0, 0, 60, 60, 0] {
             let spec = json!({"target": "shop.example", "waitSeconds": wait});
             server.create(&CRAWLER, &generated(&spec)).await;
@@ -446,6 +456,7 @@ async fn leases_that_fit_no_proxy_of_the_pool_do_not_count_for_scaling() {
     let server = Server::start().await;
     server.pool("eu");
     server.pool_member("a", 5);
+    // The proxy has no SOCKS5, so two leases wait, and the third is denied.
     for wait in [60, 60, 0] {
         let spec = json!({"target": "shop.example", "schemes": ["socks5"], "waitSeconds": wait});
         server.create(&CRAWLER, &generated(&spec)).await;

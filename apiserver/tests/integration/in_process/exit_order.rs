@@ -21,6 +21,7 @@ fn single_lease() -> Value {
     json!({"target": SITE, "ttlSeconds": 3600, "waitSeconds": 60})
 }
 
+/// The spec of a lease that belongs to a crawl.
 fn of_crawl() -> Value {
     let mut spec = single_lease();
     spec["keepsPace"] = true.into();
@@ -49,7 +50,7 @@ fn exit_number(status: &Value) -> u32 {
 
 impl Server {
     /// Adds proxies that are named by numbers. The higher the number, the higher the latency.
-    fn ever_slower_exits(&self, exits: u32) {
+    fn add_numbered_exits(&self, exits: u32) {
         for exit in 0..exits {
             let mut proxy = Self::proxy_info(&exit.to_string(), 9);
             proxy.latency_bucket = exit + 1;
@@ -85,7 +86,7 @@ impl Server {
             let bound = async || {
                 self.get("a")
                     .await
-                    .filter(|it| it["status"]["phase"] == "Bound")
+                    .filter(|lease| lease["status"]["phase"] == "Bound")
             };
             exits.push(exit_number(&self.until("an exit", bound).await["status"]));
         }
@@ -123,7 +124,8 @@ impl Server {
 #[tokio::test]
 async fn banned_exits_come_last_after_their_cooldowns_and_after_a_restart() {
     let server = Server::start().await;
-    server.ever_slower_exits(4);
+    server.add_numbered_exits(4);
+    // Exits 0 to 2 were banned, so exit 3 comes first, but only for this site.
     server.crawl_yesterday(3).await;
     for spec in [single_lease(), of_crawl()] {
         assert_eq!(server.next_exit("crawlers", &spec).await, 3);
@@ -132,28 +134,33 @@ async fn banned_exits_come_last_after_their_cooldowns_and_after_a_restart() {
     assert_eq!(server.next_exit("crawlers", &other_site).await, 0);
     server.wait_for_stored_bans(3).await;
 
+    // The bans outlast a restart.
     let server = server.restarted(MINUTE * 60 * 24).await;
-    server.ever_slower_exits(4);
+    server.add_numbered_exits(4);
     assert_eq!(server.take_exit("a", &of_crawl()).await, 3);
     assert_eq!(server.exits_after(&[offer(&["canRetry"])]).await, [3]);
+    // Exit 3 is taken, so `b` gets a banned exit. Its success there makes the server forget that
+    // ban.
     let banned = server.take_exit("b", &single_lease()).await;
     server.report_status("b", &json!({"result": "OK"})).await;
     server.wait_for_stored_bans(2).await;
     server.delete(&CRAWLER, "b").await;
     assert_eq!(server.next_exit("crawlers", &single_lease()).await, banned);
 
+    // After eight days, all bans are forgotten.
     let server = server.restarted(MINUTE * 60 * 24 * 8).await;
-    server.ever_slower_exits(4);
+    server.add_numbered_exits(4);
     assert_eq!(server.next_exit("crawlers", &single_lease()).await, 0);
     server.wait_for_stored_bans(0).await;
 }
 
 #[tokio::test]
 async fn a_refusal_that_no_cooldown_has_followed_is_remembered_unless_it_looks_like_a_rate_limit() {
-    // A refusal after some pages looks like a rate limit, so exit 0 still comes first.
+    // Each row has the pages that exit 0 got before its refusal, and the exit of the next lease. A
+    // refusal after some pages looks like a rate limit, so exit 0 then still comes first.
     for (earlier_pages, next) in [(0, 1), (5, 0)] {
         let server = Server::start().await;
-        server.ever_slower_exits(2);
+        server.add_numbered_exits(2);
         server.take_exit("a", &of_crawl()).await;
         let mut refusal = paced("RateLimited", &Value::Null, earlier_pages);
         refusal["httpStatus"] = 403.into();
@@ -177,7 +184,8 @@ async fn a_refusal_that_no_cooldown_has_followed_is_remembered_unless_it_looks_l
 #[tokio::test]
 async fn deleting_the_cooldown_or_the_site_forgets_a_ban() {
     let server = Server::start().await;
-    server.ever_slower_exits(4);
+    server.add_numbered_exits(4);
+    // Exit 0 was banned yesterday, and exit 1 is banned today.
     server.crawl_yesterday(1).await;
     assert_eq!(server.take_exit("a", &single_lease()).await, 1);
     server
@@ -188,6 +196,7 @@ async fn deleting_the_cooldown_or_the_site_forgets_a_ban() {
         .delete_cooldown(&CRAWLER, name.as_str().unwrap())
         .await;
     assert_eq!(server.next_exit("crawlers", &single_lease()).await, 1);
+    // Deleting the cooldown has cleared only exit 1. Deleting the `ProxySite` clears exit 0 too.
     server.create_site("crawlers", SITE, &json!({})).await;
     server.delete_site("crawlers").await;
     assert_eq!(server.next_exit("crawlers", &single_lease()).await, 0);
@@ -207,6 +216,7 @@ async fn the_results_of_one_namespace_do_not_change_the_order_for_another() {
     server.delete(&CRAWLER, "b").await;
     assert_eq!(server.take_exit("c", &spec).await, 2);
     server.delete(&CRAWLER, "c").await;
+    // After its cooldown, exit 0 is bad only for the namespace that has reported the ban.
     server.clock.advance(MINUTE * 21);
     assert_eq!(server.next_exit("crawlers", &spec).await, 1);
     assert_eq!(server.next_exit("fleet", &spec).await, 0);
@@ -218,7 +228,7 @@ async fn a_lease_returns_to_a_replaced_exit_only_after_it_has_had_all_others() {
     for report in [replace, proxy_failure()] {
         for session in [Value::Null, "account".into()] {
             let server = Server::start().await;
-            server.ever_slower_exits(3);
+            server.add_numbered_exits(3);
             let mut spec = single_lease();
             spec["session"] = session;
             assert_eq!(server.take_exit("a", &spec).await, 0);
@@ -231,25 +241,39 @@ async fn a_lease_returns_to_a_replaced_exit_only_after_it_has_had_all_others() {
 #[tokio::test]
 async fn a_slow_exit_is_tried_once_a_minute_by_a_crawl_that_can_retry() {
     let server = Server::start().await;
-    server.ever_slower_exits(4);
+    server.add_numbered_exits(4);
     server.take_exit("a", &of_crawl()).await;
     let slow = offer(&["slow"]);
     let quick = offer(&[]);
-    let trying = offer(&["canRetry"]);
-    let reports = [slow.clone(), slow.clone(), trying.clone(), trying.clone()];
+    let can_retry = offer(&["canRetry"]);
+    // Exits 0 and 1 are slow, so the lease alternates between 2 and 3.
+    let reports = [
+        slow.clone(),
+        slow.clone(),
+        can_retry.clone(),
+        can_retry.clone(),
+    ];
     assert_eq!(server.exits_after(&reports).await, [1, 2, 3, 2]);
 
     server.clock.advance(MINUTE);
+    // A minute later, an offer with `canRetry` gets exit 0 on trial. It is still slow.
     let page = json!({"result": "OK"});
-    let reports = [quick.clone(), trying.clone(), page, slow, trying.clone()];
+    let reports = [
+        quick.clone(),
+        can_retry.clone(),
+        page,
+        slow,
+        can_retry.clone(),
+    ];
     assert_eq!(server.exits_after(&reports).await, [3, 0, 0, 2, 3]);
 
-    // After a good visit, the next trial follows at once.
+    // After another minute, exit 1 is on trial and turns out to be quick. So the trial of exit 0
+    // follows at once, and then all four exits take turns.
     server.clock.advance(MINUTE);
     let reports = [
-        trying.clone(),
+        can_retry.clone(),
         quick.clone(),
-        trying,
+        can_retry,
         quick.clone(),
         quick.clone(),
         quick,
@@ -260,13 +284,14 @@ async fn a_slow_exit_is_tried_once_a_minute_by_a_crawl_that_can_retry() {
 #[tokio::test]
 async fn a_crawl_that_cannot_retry_keeps_its_exit_if_only_bad_ones_are_free() {
     let server = Server::start().await;
-    server.ever_slower_exits(2);
+    server.add_numbered_exits(2);
     server.take_exit("a", &of_crawl()).await;
     assert_eq!(
         server.exits_after(&[proxy_failure(), offer(&[])]).await,
         [1, 1]
     );
     server.clock.advance(MINUTE);
+    // Exit 0 has failed. Even a minute later, only an offer with `canRetry` gets it.
     let offers = [offer(&[]), offer(&["canRetry"])];
     assert_eq!(server.exits_after(&offers).await, [1, 0]);
 }
@@ -274,16 +299,18 @@ async fn a_crawl_that_cannot_retry_keeps_its_exit_if_only_bad_ones_are_free() {
 #[tokio::test]
 async fn a_lease_shows_that_its_exit_is_on_trial_and_can_leave_it_unused() {
     let server = Server::start().await;
-    server.ever_slower_exits(3);
+    server.add_numbered_exits(3);
     server.take_exit("a", &of_crawl()).await;
     server.exits_after(&[proxy_failure()]).await;
-    let trying = offer(&["canRetry"]);
+    let can_retry = offer(&["canRetry"]);
     let unused = json!({"result": "OK", "rotation": {}});
+    // Exit 0 has failed, and a minute passes after each report. The offer `unused` has no traffic,
+    // so exit 0 stays bad, and is on trial again later.
     for (report, is_trial) in [
-        (&trying, false),
-        (&trying, true),
+        (&can_retry, false),
+        (&can_retry, true),
         (&unused, false),
-        (&trying, true),
+        (&can_retry, true),
     ] {
         let next = &server.report_status("a", report).await["rotation"]["lease"];
         assert_eq!(exit_number(next) == 0, is_trial, "{next}");
@@ -295,7 +322,8 @@ async fn a_lease_shows_that_its_exit_is_on_trial_and_can_leave_it_unused() {
 #[tokio::test]
 async fn a_crawl_that_waits_for_a_rate_uses_slow_exits() {
     let server = Server::start().await;
-    server.ever_slower_exits(3);
+    server.add_numbered_exits(3);
+    // Each exit may send one request every eight seconds.
     let ceiling = json!({"maxRequestsPerSecondPerExit": 0.125});
     server.take_exit("a", &of_crawl()).await;
     server.create_site("crawlers", SITE, &ceiling).await;
@@ -317,12 +345,14 @@ async fn a_crawl_that_waits_for_a_rate_uses_slow_exits() {
 #[tokio::test]
 async fn an_outage_of_the_vendor_does_not_make_all_its_exits_bad() {
     let server = Server::start().await;
-    server.ever_slower_exits(5);
+    server.add_numbered_exits(5);
     server.take_exit("a", &of_crawl()).await;
     assert_eq!(
         server.exits_after(&vec![proxy_failure(); 4]).await,
         [1, 2, 3, 4]
     );
+    // Exits 0 to 3 have failed without a page between them. That looks like an outage, so a minute later
+    // the lease uses exits 1 to 3 again, and avoids only the first one that failed.
     server.clock.advance(MINUTE);
     assert_eq!(
         server.exits_after(&vec![offer(&[]); 5]).await,
@@ -333,8 +363,10 @@ async fn an_outage_of_the_vendor_does_not_make_all_its_exits_bad() {
 #[tokio::test]
 async fn after_three_bad_exits_in_a_row_a_crawl_returns_to_one_that_has_worked() {
     let server = Server::start().await;
-    server.ever_slower_exits(9);
+    server.add_numbered_exits(9);
     server.take_exit("a", &of_crawl()).await;
+    // Exit 0 fails, exit 1 works, and exits 2 to 4 fail. The lease then returns to 1 instead of
+    // trying 5.
     let mut reports = vec![proxy_failure(); 5];
     reports[1] = offer(&[]);
     assert_eq!(server.exits_after(&reports).await, [1, 2, 3, 4, 1]);
@@ -343,9 +375,10 @@ async fn after_three_bad_exits_in_a_row_a_crawl_returns_to_one_that_has_worked()
 #[tokio::test]
 async fn only_a_crawl_that_names_its_sender_gets_a_replaced_exit_again_at_once() {
     let server = Server::start().await;
-    server.ever_slower_exits(1);
+    server.add_numbered_exits(1);
     server.take_exit("a", &of_crawl()).await;
     let status = server.get("a").await.unwrap()["status"].take();
+    // A report's `sender` names the process that sends it, which makes the report safe to repeat.
     let without_sender = json!({"result": "OK", "inTraffic": true, "then": "Replace"});
     let mut with_sender = without_sender.clone();
     with_sender["binding"] =
@@ -353,6 +386,7 @@ async fn only_a_crawl_that_names_its_sender_gets_a_replaced_exit_again_at_once()
     with_sender["sender"] = json!({"id": "me", "sequence": 1});
     assert_eq!(server.exits_after(&[with_sender]).await, [0]);
 
+    // Without a sender, the only exit is unavailable for a short time.
     server.report_status("a", &without_sender).await;
     assert_eq!(server.delete(&CRAWLER, "a").await.0, 200);
     let next = lease("b", &json!({"target": SITE}));

@@ -118,6 +118,8 @@ pub(super) async fn with_closed_pool() -> Server {
     server
 }
 
+/// The report of a refusal with this HTTP status, from a lease that is willing to move to another
+/// exit.
 fn refusal(status: u16) -> Value {
     json!({"result": "RateLimited", "httpStatus": status, "pace": {"mayMove": true, "evidence": {"unexplained": status != 429}}})
 }
@@ -126,7 +128,7 @@ fn refusal(status: u16) -> Value {
 async fn renew(server: &Server, name: &str) -> String {
     let counts = json!({"spec": {"ok": 9}});
     let (code, answer) = server.renew_with(&CRAWLER, name, &counts).await;
-    assert_eq!(code / 100, 2, "{answer}");
+    assert!((200..300).contains(&code), "{answer}");
     pool_of(server, name).await
 }
 
@@ -162,8 +164,8 @@ async fn a_pool_is_closed_only_for_one_site_one_namespace_and_those_who_may_leas
 async fn a_closed_pool_outlasts_a_restart_and_opens_when_its_site_is_deleted() {
     let server = with_closed_pool().await;
     server
-        .site_with("crawlers", |it| {
-            it["closedPools"][0]["cause"] == "Refused" && it["leases"] == 1
+        .site_with("crawlers", |status| {
+            status["closedPools"][0]["cause"] == "Refused" && status["leases"] == 1
         })
         .await;
     let server = with_pools(server.restarted(Duration::from_mins(1)).await, 4);
@@ -176,7 +178,8 @@ async fn a_closed_pool_outlasts_a_restart_and_opens_when_its_site_is_deleted() {
 async fn a_crawl_is_back_within_twenty_minutes_after_a_closed_hour_and_trials_start_no_cooldown() {
     for refused in [refusal(403), json!({"result": "Banned", "then": "Replace"})] {
         let server = with_closed_pool().await;
-        // The site refuses `cheap` during the first hour, and then accepts it again.
+        // The site refuses `cheap` during the first hour, and then accepts it again. In that hour,
+        // there is one trial every ten minutes.
         let mut trials = 0;
         for minute in (2..=100).step_by(2) {
             server.clock.advance(Duration::from_mins(2));
@@ -217,6 +220,8 @@ async fn a_pool_stays_open_while_it_works_for_another_crawler() {
     start_crawl(&server, "b").await;
     fall_back(&server, "a", 1).await;
     renew(&server, "b").await;
+    // `b` has just had successes in `cheap`, so even 20 refusals of `a` do not close it. Two
+    // minutes later, one more does.
     assert_eq!(fall_back(&server, "a", 20).await, "cheap");
     server.clock.advance(Duration::from_mins(2));
     assert_eq!(fall_back(&server, "a", 1).await, "dear");
@@ -226,6 +231,8 @@ async fn a_pool_stays_open_while_it_works_for_another_crawler() {
 
 #[tokio::test]
 async fn the_ban_of_the_last_exit_moves_waiting_leases_but_a_rate_limit_does_not() {
+    // Each row has the result that the second of two exits reports, and the pool that a new lease
+    // then gets.
     for (last, next) in [("Banned", json!("dear")), ("RateLimited", Value::Null)] {
         let server = with_pools(Server::start().await, 2);
         for name in ["a", "b", "waits"] {
@@ -283,6 +290,8 @@ async fn a_lease_leaves_a_pool_that_is_no_fallback_pool_any_more() {
 
 #[tokio::test]
 async fn bans_close_a_large_pool_only_if_no_pages_come_between_them() {
+    // Each ban comes with this number of successful requests. One is too few to keep the pool open,
+    // and five are enough.
     for (tunnels, pool) in [(1, "dear"), (5, "cheap")] {
         let server = with_pools(Server::start().await, 100);
         start_crawl(&server, "a").await;
@@ -299,7 +308,7 @@ async fn bans_close_a_large_pool_only_if_no_pages_come_between_them() {
 async fn renew_with_tunnels(server: &Server, name: &str) -> String {
     let counts = json!({"spec": {"ok": 9}, "tunnels": 9});
     let (code, answer) = server.renew_with(&CRAWLER, name, &counts).await;
-    assert_eq!(code / 100, 2, "{answer}");
+    assert!((200..300).contains(&code), "{answer}");
     pool_of(server, name).await
 }
 
@@ -309,7 +318,7 @@ fn plain_ban(tunnels: u32) -> Value {
     json!({"result": "Banned", "then": "Replace", "onlyBans": true, "traffic": traffic})
 }
 
-/// Sends tunnels in each kind of report but a rotation, and in a renewal.
+/// Reports successful tunnels in three kinds of report, and in a renewal.
 async fn send_tunnels(server: &Server, name: &str) {
     let traffic = json!({"ok": 9, "tunnels": 9});
     for report in [
@@ -333,6 +342,7 @@ async fn tunnels_neither_outweigh_reported_refusals_nor_open_a_pool_and_they_fol
     let rotate =
         async || server.report_status("rotates", &offer).await["rotation"]["outcome"].clone();
     for _ in 0..REFUSALS_TO_CLOSE {
+        // The refusals of `a` close the pool, although the two other leases keep reporting tunnels.
         assert_eq!(rotate().await, "Kept");
         send_tunnels(&server, "curl").await;
         fall_back(&server, "a", 1).await;
@@ -344,6 +354,7 @@ async fn tunnels_neither_outweigh_reported_refusals_nor_open_a_pool_and_they_fol
     assert_eq!(pool_of(&server, "curl").await, "dear");
 
     server.clock.advance(TIME_UNTIL_TRIAL);
+    // Tunnels do not open a pool that is on trial, so a single refusal closes it again.
     assert_eq!(renew_with_tunnels(&server, "curl").await, "cheap");
     send_tunnels(&server, "curl").await;
     assert_eq!(renew(&server, "a").await, "cheap");
@@ -355,6 +366,8 @@ async fn a_seen_success_among_tunnels_opens_a_pool() {
     let server = with_closed_pool().await;
     server.clock.advance(TIME_UNTIL_TRIAL);
     assert_eq!(renew(&server, "a").await, "cheap");
+    // One of the nine successes was no tunnel. It opens the pool, so one refusal does not close it
+    // again.
     let counts = json!({"spec": {"ok": 9}, "tunnels": 8});
     server.renew_with(&CRAWLER, "a", &counts).await;
     assert_eq!(fall_back(&server, "a", 1).await, "cheap");
@@ -364,6 +377,8 @@ async fn a_seen_success_among_tunnels_opens_a_pool() {
 #[ignore = "group: slow"]
 async fn tunnels_outweigh_only_the_scattered_bans_of_a_plain_client() {
     let reported_ban = json!({"result": "Banned", "then": "Replace"});
+    // Each row has the ban that is repeated, whether a renewal with tunnels comes before each one,
+    // and the lease's pool in the end.
     for (ban, renews, pool) in [
         (plain_ban(1), false, "dear"),
         (plain_ban(5), false, "cheap"),
@@ -394,6 +409,8 @@ async fn a_plain_ban_ends_a_trial_unless_tunnels_without_a_ban_have_come_before(
     server.clock.advance(TIME_UNTIL_TRIAL);
     assert_eq!(renew_with_tunnels(&server, "a").await, "cheap");
     renew_with_tunnels(&server, "a").await;
+    // This time, tunnels have come first. So the ban only starts a cooldown (`restUntil`), and the
+    // pool stays open.
     let status = server.report_status("a", &plain_ban(1)).await;
     assert!(status["restUntil"].is_string(), "{status}");
     assert_eq!(pool_of(&server, "a").await, "cheap");

@@ -83,6 +83,8 @@ async fn the_limit_on_foreign_bans_is_rebuilt_from_cooldowns_alone() {
 
 #[tokio::test]
 async fn foreign_bans_count_for_an_hour_across_a_restart() {
+    // The first two bans use up the limit. 22 minutes later it is still used up, so two further
+    // bans cause no shared cooldown. After 61 minutes they do.
     for (downtime_minutes, shared) in [(1, 0), (40, 2)] {
         let server = Server::start().await;
         server.foreign_pool(0..10);
@@ -93,7 +95,8 @@ async fn foreign_bans_count_for_an_hour_across_a_restart() {
         let server = server
             .restarted(Duration::from_mins(downtime_minutes))
             .await;
-        // Other exits, because one that counts already may be banned again.
+        // These are new exits, because an exit that already counts against the limit may be banned
+        // again.
         server.foreign_pool(10..20);
         assert_eq!(server.ban_foreign_exits(2).await, shared);
     }
@@ -102,6 +105,7 @@ async fn foreign_bans_count_for_an_hour_across_a_restart() {
 #[tokio::test]
 async fn a_proxy_is_not_blocked_by_a_ban_that_its_owner_cannot_see() {
     let server = Server::start().await;
+    // The namespace `crawlers` has its own proxy with the same exit IP as the pool's only member.
     server.foreign_pool(7..8);
     server.proxy_with_exit("own", 9, "203.0.113.7");
     assert_eq!(server.ban_foreign_exits(1).await, 1);

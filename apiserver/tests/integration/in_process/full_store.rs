@@ -20,6 +20,7 @@ use crate::lease;
 
 const ALICE: Caller = Caller::named("alice");
 const TIMEOUT: Duration = Duration::from_mins(2);
+const MIB: u32 = 1 << 20;
 
 /// An etcd of this test alone, with a quota in bytes.
 struct Etcd {
@@ -141,7 +142,7 @@ async fn leases_on_a_full_store_can_be_deleted_and_expire_and_free_their_slots()
 }
 
 async fn fill_and_empty() {
-    let mut etcd = Etcd::start(4 << 20).await;
+    let mut etcd = Etcd::start(4 * MIB).await;
     let clock = SteppedClock::default();
     let server = Server::start_on(Arc::new(etcd.store("/leases").await), clock).await;
     let log = Log::of(&server);
@@ -186,9 +187,10 @@ async fn fill_and_empty() {
     let (code, dry) = server.create_at(&ALICE, &wanted, "?dryRun=All").await;
     assert_eq!(code, 507, "{dry}");
 
-    etcd.serve(64 << 20).await;
+    // With a larger quota, all four slots can be leased again.
+    etcd.serve(64 * MIB).await;
     etcd.disarm();
-    // Creates look for space once a second.
+    // The server checks at most once a second whether the store has space again.
     server.clock.advance(Duration::from_secs(1));
     for n in 0..4 {
         let (code, body) = server

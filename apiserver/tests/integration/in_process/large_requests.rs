@@ -33,7 +33,8 @@ impl<'a> Generator<'a> {
         let reference = schema["$ref"]
             .as_str()
             .or_else(|| schema["allOf"][0]["$ref"].as_str());
-        reference.map_or(schema, |it| self.document.pointer(&it[1..]).unwrap())
+        // A reference is `#` followed by a JSON pointer.
+        reference.map_or(schema, |path| self.document.pointer(&path[1..]).unwrap())
     }
 
     /// A value that has only what the schema requires.
@@ -82,6 +83,7 @@ impl<'a> Generator<'a> {
     /// A value of the schema's type, with many invalid parts or with a long text.
     fn large(&mut self, schema: &'a Value) -> Value {
         let letter = *["!", "\"", "\u{1}", "é"].choose(&mut self.random).unwrap();
+        // The value has too_large short parts, some long ones, or a single huge one.
         let (count, length) = *[(400, 1), (40, 1000), (1, 70_000)]
             .choose(&mut self.random)
             .unwrap();
@@ -137,6 +139,7 @@ fn assert_small(request: &str, code: u16, status: &Value) {
     assert_eq!(status["kind"], "Status", "{request}");
     assert_eq!(status["code"], code, "{request}");
     let causes = status["details"]["causes"].as_array().map_or(0, Vec::len);
+    // There are at most 100 causes, and one that counts the rest.
     assert!(causes <= 101, "{request}: {causes} causes");
 }
 
@@ -176,7 +179,7 @@ fn ways_to_change(stored: &Value, body: &Value) -> [(&'static str, &'static str,
 /// Makes up to `per_route` fields of each kind and subresource large, one after the other.
 async fn check_fields(per_route: usize) {
     let seed =
-        std::env::var_os("REFUSALS_SEED").map_or(1, |it| it.to_str().unwrap().parse().unwrap());
+        std::env::var_os("REFUSALS_SEED").map_or(1, |seed| seed.to_str().unwrap().parse().unwrap());
     let server = Server::start().await;
     let objects = server.writable_objects().await;
     let document = "/openapi/v3/apis/leases.crawl.example.com/v1alpha1";
@@ -197,6 +200,8 @@ async fn check_fields(per_route: usize) {
         let mut variants = generator.variants(schema);
         variants.shuffle(&mut generator.random);
         for (index, mut body) in variants.into_iter().take(per_route).enumerate() {
+            // Each body is posted. If an object of its kind exists, the body is also sent as a
+            // change to it.
             let mut requests = Vec::new();
             if let Some(stored) = objects.get(route) {
                 let name = stored["metadata"]["name"].as_str().unwrap();
@@ -299,8 +304,8 @@ async fn a_field_that_is_too_large_is_not_checked_further() {
 async fn no_verb_decodes_or_builds_too_many_values() {
     let server = Server::start().await;
     server.writable_objects().await;
-    let many = lease_with_invalid_values(MAX_VALUES);
-    let one = format!("{LEASES}/a?fieldManager=test");
+    let too_large = lease_with_invalid_values(MAX_VALUES);
+    let lease_path = format!("{LEASES}/a?fieldManager=test");
     // Each copy of this patch doubles the list, so a small request would build a huge object.
     let mut copies = vec![json!({"op": "add", "path": "/a", "value": [0]})];
     copies.extend(vec![
@@ -308,31 +313,31 @@ async fn no_verb_decodes_or_builds_too_many_values() {
         18
     ]);
     for (method, path, media_type, body) in [
-        ("POST", LEASES, JSON, &many),
-        ("POST", &format!("{LEASES}/a/renew"), JSON, &many),
+        ("POST", LEASES, JSON, &too_large),
+        ("POST", &format!("{LEASES}/a/renew"), JSON, &too_large),
         (
             "POST",
             &format!("{LEASES}/_batch/report"),
             JSON,
-            &json!({"items": [many, many, many, many]}),
+            &json!({"items": [too_large, too_large, too_large, too_large]}),
         ),
-        ("PUT", &one, JSON, &many),
-        ("PATCH", &one, MERGE_PATCH, &many),
-        ("PATCH", &one, APPLY, &many),
+        ("PUT", &lease_path, JSON, &too_large),
+        ("PATCH", &lease_path, MERGE_PATCH, &too_large),
+        ("PATCH", &lease_path, APPLY, &too_large),
         (
             "PATCH",
-            &one,
+            &lease_path,
             JSON_PATCH,
-            &json!([{"op": "add", "path": "/a", "value": many}]),
+            &json!([{"op": "add", "path": "/a", "value": too_large}]),
         ),
-        ("PATCH", &one, JSON_PATCH, &json!(copies)),
+        ("PATCH", &lease_path, JSON_PATCH, &json!(copies)),
         (
             "PATCH",
-            &one,
+            &lease_path,
             MERGE_PATCH,
             &json!({"a": vec![0; MAX_VALUES - 2]}),
         ),
-        ("DELETE", &one, JSON, &many),
+        ("DELETE", &lease_path, JSON, &too_large),
     ] {
         let (code, status) = server
             .call(&MANAGER, method, path, media_type, Some(body))
@@ -380,6 +385,8 @@ async fn a_selector_in_a_query_gets_a_small_refusal() {
 async fn the_items_of_a_batch_share_the_room_for_refusals_and_warnings() {
     let server = Server::start().await;
     server.writable_objects().await;
+    // Each item has eight unknown fields with long names, and six known fields with long invalid
+    // values.
     let mut spec: Value = (0..8)
         .map(|n| (format!("{n}{}", "x".repeat(300)), 0))
         .collect();

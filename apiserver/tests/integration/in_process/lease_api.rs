@@ -160,11 +160,11 @@ async fn a_client_that_repeats_a_create_after_a_timeout_gets_the_first_lease() {
             () = submitted => {},
         }
         let repeat = server.create(&CRAWLER, body);
-        let go_on = async {
+        let end_stall = async {
             tokio::task::yield_now().await;
             drop(stall);
         };
-        let ((code, repeated), ()) = tokio::join!(repeat, go_on);
+        let ((code, repeated), ()) = tokio::join!(repeat, end_stall);
         assert_eq!(code, 201, "{repeated}");
         let leases = server.list().await;
         assert_eq!(leases.len(), earlier_leases + 1, "{leases:?}");
@@ -302,6 +302,8 @@ async fn nothing_is_granted_after_the_endpoint_shows_that_a_proxy_does_not_accep
             tokio::task::yield_now().await;
         }
         server.drain("a", 7);
+        // The second argument of `drain` is the proxy's new resource version, which the endpoint
+        // must show.
         let refusing = server
             .until("the endpoint to show the drain", async || {
                 let endpoint = server.endpoint("a").await?;
@@ -309,15 +311,15 @@ async fn nothing_is_granted_after_the_endpoint_shows_that_a_proxy_does_not_accep
             })
             .await;
         assert_eq!(refusing["status"]["observedProxyResourceVersion"], "7");
-        let published: u64 = revision(&refusing);
+        let drain_revision: u64 = revision(&refusing);
         is_published.store(true, Ordering::SeqCst);
         for client in clients {
             client.await.unwrap();
         }
         for (created, name) in server.created().await {
             assert!(
-                created < published,
-                "{name} was granted at {created}, after {published}"
+                created < drain_revision,
+                "{name} was granted at {created}, after {drain_revision}"
             );
         }
         server
@@ -342,7 +344,7 @@ fn revision(object: &Value) -> u64 {
 async fn the_endpoint_counts_the_first_lease_at_once_and_the_next_within_five_seconds() {
     let server = Server::start().await;
     server.proxy("a", 10);
-    let shows = async |active: u32| {
+    let wait_for_count = async |active: u32| {
         server
             .until("the endpoint to count the leases", async || {
                 let endpoint = server.endpoint("a").await?;
@@ -350,22 +352,22 @@ async fn the_endpoint_counts_the_first_lease_at_once_and_the_next_within_five_se
             })
             .await;
     };
-    shows(0).await;
+    wait_for_count(0).await;
     server.clock.advance(Duration::from_secs(5));
     // The clock does not move, so this does not wait for the interval.
     server.create(&CRAWLER, &lease("first", &json!({}))).await;
-    shows(1).await;
+    wait_for_count(1).await;
     for name in ["second", "third"] {
         server.create(&CRAWLER, &lease(name, &json!({}))).await;
     }
     server.clock.advance(Duration::from_secs(5));
-    shows(3).await;
+    wait_for_count(3).await;
 }
 
 #[tokio::test]
 async fn leases_expire_after_the_disk_stalled_for_longer_than_a_ttl() {
     let (server, store) = start_on_a_faulty_store().await;
-    let expired = async |name: &str| {
+    let wait_until_expired = async |name: &str| {
         let what = format!("{name} to expire");
         server
             .until(&what, async || {
@@ -377,7 +379,7 @@ async fn leases_expire_after_the_disk_stalled_for_longer_than_a_ttl() {
     let spec = json!({"ttlSeconds": 10});
     let stall = store.stall().await;
     let first = lease("first", &spec);
-    let outlast = async {
+    let stall_beyond_ttl = async {
         server
             .until("the grant", async || (server.active() == 1).then_some(()))
             .await;
@@ -388,14 +390,14 @@ async fn leases_expire_after_the_disk_stalled_for_longer_than_a_ttl() {
         }
         drop(stall);
     };
-    let ((code, made), ()) = tokio::join!(server.create(&CRAWLER, &first), outlast);
+    let ((code, made), ()) = tokio::join!(server.create(&CRAWLER, &first), stall_beyond_ttl);
     assert_eq!(code, 201, "{made}");
-    expired("first").await;
+    wait_until_expired("first").await;
 
     let (code, made) = server.create(&CRAWLER, &lease("second", &spec)).await;
     assert_eq!(code, 201, "{made}");
     server.clock.advance(Duration::from_secs(10));
-    expired("second").await;
+    wait_until_expired("second").await;
 }
 
 #[tokio::test]
@@ -488,7 +490,7 @@ async fn a_reported_success_is_shown_by_the_endpoint() {
 async fn reports_every_second_cause_one_write_every_fifteen_seconds() {
     let server = Server::start().await;
     server.proxy("a", 1);
-    let counts = async |active: u32| {
+    let wait_for_count = async |active: u32| {
         server
             .until("the endpoint to count the leases", async || {
                 (server.endpoint("a").await?["status"]["active"] == active).then_some(())
@@ -496,9 +498,9 @@ async fn reports_every_second_cause_one_write_every_fifteen_seconds() {
             .await;
         server.clock.advance(Duration::from_secs(5));
     };
-    counts(0).await;
+    wait_for_count(0).await;
     server.create(&CRAWLER, &lease("x", &json!({}))).await;
-    counts(1).await;
+    wait_for_count(1).await;
     let before = server.endpoint_writes("a").await;
     let begun = server.clock.now();
     for second in 0..60_u64 {
@@ -616,6 +618,7 @@ async fn only_the_holder_of_a_bound_lease_can_report_and_only_known_results() {
         ["1", "1"]
     );
 
+    // A report still counts shortly after its lease has expired.
     server.clock.advance(Duration::from_secs(40));
     server
         .until("the lease to expire", async || {
@@ -632,7 +635,7 @@ fn condition(lease: &Value, type_: &str) -> Value {
     let conditions = lease["status"]["conditions"].as_array().unwrap();
     conditions
         .iter()
-        .find(|c| c["type"] == type_)
+        .find(|condition| condition["type"] == type_)
         .cloned()
         .unwrap_or_default()
 }
@@ -814,6 +817,7 @@ async fn a_pod_owns_its_lease_and_a_restarted_pod_takes_it_over() {
     assert_eq!(taken["metadata"]["ownerReferences"][0]["uid"], "uid-1");
     assert_eq!(server.active(), 1);
 
+    // The token of a pod that does not exist gets no lease.
     let gone = CRAWLER.in_pod("worker-9", "uid-9");
     let (code, refused) = server.create(&gone, &lease("y", &json!({}))).await;
     assert_eq!(code, 403, "{refused}");
@@ -893,7 +897,7 @@ async fn after_a_restart_expires_at_has_the_new_end() {
     let token = server.get("bare").await.unwrap()["status"]["lastToken"].clone();
 
     let server = server.restarted(Duration::from_mins(10)).await;
-    let ends = async |name: &str, seconds: i64| {
+    let wait_for_end = async |name: &str, seconds: i64| {
         let end = server.clock.now() + jiff::SignedDuration::from_secs(seconds);
         server
             .until("the lease to show its end", async || {
@@ -902,15 +906,17 @@ async fn after_a_restart_expires_at_has_the_new_end() {
             })
             .await
     };
-    let bare = ends("bare", 300).await;
+    // Each lease gets its full ttl again. The default is 300 seconds.
+    let bare = wait_for_end("bare", 300).await;
     assert_eq!(bare["status"]["phase"], "Bound");
     assert_eq!(bare["status"]["lastToken"], token);
-    ends("renewed", 3600).await;
-    ends("drained", 3600).await;
-    // A drain ends it earlier, but not earlier than the deadline.
+    wait_for_end("renewed", 3600).await;
+    wait_for_end("drained", 3600).await;
+    // A drain shortens the long lease to its deadline of 15 minutes. The short lease keeps its
+    // earlier end.
     server.drain("a", 7);
-    ends("drained", 900).await;
-    ends("bare", 300).await;
+    wait_for_end("drained", 900).await;
+    wait_for_end("bare", 300).await;
 }
 
 #[tokio::test]

@@ -18,6 +18,9 @@ const URL: &str = "http://me:p%40ss@a:3128";
 /// The URL of that proxy without its login, as the stored lease has it.
 const STORED_URL: &str = "http://a:3128";
 
+/// Starts a server with the proxy `a`, which needs a password. `secret` takes the hosts that may
+/// use the password, and the password. `protected_proxy` takes a name and the version of that
+/// Secret.
 async fn server_with_protected_proxy() -> Server {
     let server = Server::start().await;
     server.secret("a", "p@ss");
@@ -55,12 +58,14 @@ async fn only_the_response_to_a_create_has_the_password() {
     assert_eq!((code, url(&patched)), (200, STORED_URL));
 }
 
-/// The condition `Bound` of the stored lease `shop`, as soon as that has this proxy.
+/// Waits until the stored lease `shop` has this proxy, and returns its condition `Bound`.
 async fn bound_condition(server: &Server, proxy: &str) -> Value {
     let read = async || {
         let status = server.get("shop").await?["status"].take();
         let conditions = status["conditions"].as_array()?;
-        let bound = conditions.iter().find(|it| it["type"] == "Bound");
+        let bound = conditions
+            .iter()
+            .find(|condition| condition["type"] == "Bound");
         bound.filter(|_| status["proxy"]["name"] == proxy).cloned()
     };
     server.until("the lease to have the proxy", read).await
@@ -84,6 +89,7 @@ async fn a_lease_says_where_the_password_of_its_present_proxy_is() {
     let first = bound_condition(&server, "a").await;
     assert!(says_where_the_password_is(&first), "{first}");
 
+    // Bans move the lease to a proxy without a password, and then to another one that has one.
     let ban = json!({"result": "Banned", "then": "Replace"});
     server.proxy("open", 5);
     assert_eq!(server.report(&CRAWLER, "shop", &ban).await.0, 201);
@@ -164,6 +170,7 @@ async fn each_lease_on_a_gateway_has_a_session_of_its_own_and_keeps_it() {
 #[tokio::test]
 async fn the_session_may_be_in_the_password() {
     let server = Server::start().await;
+    // The password itself looks like a placeholder, which must not be filled in.
     server.secret("a", "p{{session}}");
     let session = json!({"passwordTemplate": "{{password}}_session-{{session}}"});
     let session = serde_json::from_value(session).unwrap();
@@ -235,7 +242,8 @@ async fn a_proxy_whose_secret_cannot_be_read_is_not_leased() {
     assert!(message.ends_with(command), "{message}");
     assert_eq!(server.active(), 0);
 
-    // Whoever may create proxies cannot read other Secrets through a lease.
+    // This Secret allows only another host. Otherwise, whoever may create proxies could read any
+    // Secret through a lease.
     server.secret("other.example", "p@ss");
     let retry = async || {
         server.clock.advance(Duration::from_secs(6));

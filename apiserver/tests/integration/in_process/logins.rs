@@ -114,8 +114,8 @@ async fn an_exchange_ends_the_binding_on_the_old_proxy() {
     assert_eq!(new["proxyURL"], url_of(new));
 
     server.bindings_with(proxy_name(new), &[token(new)]).await;
-    let left = server.bindings_with(proxy_name(old), &[]).await;
-    assert!(!left.admits(token(old)));
+    let old_bindings = server.bindings_with(proxy_name(old), &[]).await;
+    assert!(!old_bindings.admits(token(old)));
 }
 
 #[tokio::test]
@@ -131,6 +131,8 @@ async fn a_restart_keeps_the_logins_and_a_lost_store_ends_them() {
     let (_, credentials) = restarted.credentials(&CRAWLER, "shop").await;
     assert_eq!(credentials["status"]["proxyURL"], old["proxyURL"]);
 
+    // A server with an empty store admits no old login, and its new tokens are higher than the old
+    // ones.
     let store = Arc::new(RedbStore::in_memory(Options::default()).unwrap());
     let empty = Server::start_on(store, SteppedClock::new(restarted.clock.now())).await;
     empty.proxy_with_key("a", KEY).await;

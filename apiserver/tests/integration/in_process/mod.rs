@@ -308,6 +308,7 @@ impl Server {
         self.context.cluster.set_proxies_watch(WatchState::Starting);
     }
 
+    /// Adds a healthy proxy that belongs to no pool.
     pub fn proxy(&self, name: &str, max_leases: usize) {
         let proxy = Self::proxy_info(name, max_leases);
         self.context.allocator.observe_proxy(proxy);
@@ -350,7 +351,8 @@ impl Server {
         tokio::time::timeout(DEADLINE, read).await.unwrap();
     }
 
-    /// Writes the Secret `vendor`, and lets the server read it.
+    /// Writes the Secret `vendor`, and lets the server read it. Its user is `me`, and only proxies
+    /// on `allowed_hosts` may use it.
     pub fn secret(&self, allowed_hosts: &str, password: &str) {
         let secret = json!({
             "metadata": {"annotations": {"crawl.example.com/allowed-hosts": allowed_hosts}},
@@ -375,6 +377,7 @@ impl Server {
         self.context.allocator.observe_proxy(proxy);
     }
 
+    /// Adds a running pod in the namespace `crawlers`.
     pub fn pod(&self, name: &str, uid: &str) {
         let pod = Pod {
             namespace: "crawlers".to_owned(),
@@ -420,6 +423,7 @@ impl Server {
         self.create_at(caller, lease, "").await
     }
 
+    /// Creates a lease, with a `query` such as `?dryRun=All`.
     pub async fn create_at(&self, caller: &Caller, lease: &Value, query: &str) -> (u16, Value) {
         let path = format!("{LEASES}{query}");
         self.call(caller, "POST", &path, "application/json", Some(lease))
@@ -493,6 +497,7 @@ impl Server {
         .await
     }
 
+    /// Gets the object or the list at `path`. Returns `None` unless the status is 200.
     async fn read(&self, path: &str) -> Option<Value> {
         let reader = Caller::named("reader");
         let (code, body) = self
@@ -501,14 +506,17 @@ impl Server {
         (code == 200).then_some(body)
     }
 
+    /// Reads a lease.
     pub async fn get(&self, name: &str) -> Option<Value> {
         self.read(&format!("{LEASES}/{name}")).await
     }
 
+    /// Reads the `ProxyEndpoint` of a proxy, in which the server shows what it knows of that proxy.
     pub async fn endpoint(&self, name: &str) -> Option<Value> {
         self.read(&format!("{ENDPOINTS}/{name}")).await
     }
 
+    /// Lists the leases.
     pub async fn list(&self) -> Vec<Value> {
         let list = self.read(LEASES).await.unwrap();
         list["items"].as_array().unwrap().clone()
@@ -561,11 +569,12 @@ impl Server {
         metric.map_or(0.0, |metric| metric.get_counter().get_value())
     }
 
+    /// The first series of the metric `name` that has all these labels.
     pub fn metric(&self, name: &str, labels: &[(&str, &str)]) -> Option<Metric> {
         let families = self.registry.gather();
         let family = families.iter().find(|family| family.name() == name);
         let metrics = family.map(MetricFamily::get_metric).unwrap_or_default();
-        let is_meant = |metric: &&Metric| {
+        let has_labels = |metric: &&Metric| {
             labels.iter().all(|(label, value)| {
                 metric
                     .get_label()
@@ -573,7 +582,7 @@ impl Server {
                     .any(|pair| pair.name() == *label && pair.value() == *value)
             })
         };
-        metrics.iter().find(is_meant).cloned()
+        metrics.iter().find(has_labels).cloned()
     }
 
     /// Repeats `probe` until it returns something.

@@ -22,8 +22,8 @@ const SHOP: &str = "shop.example";
 const ADDRESS: &str = "203.0.113.7";
 const SECONDS_PER_DAY: u32 = 86_400;
 
-fn path(namespace: &str, rest: &str) -> String {
-    format!("/apis/leases.crawl.example.com/v1alpha1/namespaces/{namespace}/{rest}")
+fn path(namespace: &str, resource_path: &str) -> String {
+    format!("/apis/leases.crawl.example.com/v1alpha1/namespaces/{namespace}/{resource_path}")
 }
 
 /// A server with the pool `fleet/eu`, which the namespaces [`TENANT`] and [`STRANGER`] may use too.
@@ -77,6 +77,7 @@ impl Pool {
         self.server.context.allocator.observe_proxy(proxy);
     }
 
+    /// Sends a request, and returns the body of its response as a success or an error.
     async fn send(&self, method: &str, path: &str, body: Option<&Value>) -> Result<Value, Value> {
         let sent = self
             .server
@@ -85,12 +86,18 @@ impl Pool {
         if code < 300 { Ok(body) } else { Err(body) }
     }
 
-    async fn post(&self, namespace: &str, rest: &str, body: Value) -> Result<Value, Value> {
-        self.send("POST", &path(namespace, rest), Some(&body)).await
+    async fn post(
+        &self,
+        namespace: &str,
+        resource_path: &str,
+        body: Value,
+    ) -> Result<Value, Value> {
+        self.send("POST", &path(namespace, resource_path), Some(&body))
+            .await
     }
 
-    async fn delete(&self, namespace: &str, rest: &str) {
-        let path = path(namespace, rest);
+    async fn delete(&self, namespace: &str, resource_path: &str) {
+        let path = path(namespace, resource_path);
         self.send("DELETE", &path, None).await.unwrap();
     }
 
@@ -113,9 +120,9 @@ impl Pool {
     }
 
     async fn report(&self, namespace: &str, name: &str, spec: Value) {
-        let rest = format!("proxyleases/{name}/report");
+        let resource_path = format!("proxyleases/{name}/report");
         let body = json!({"spec": spec});
-        self.post(namespace, &rest, body).await.unwrap();
+        self.post(namespace, &resource_path, body).await.unwrap();
     }
 
     /// Lets a crawler in this namespace lease an exit for the shop, report a ban, and delete its lease.
@@ -160,8 +167,8 @@ impl Pool {
     /// Asserts that exactly one ban is listed, and that it lasts as long as the first ban of an exit does: 10
     /// to 20 minutes.
     async fn assert_first_ban(&self) {
-        let left = self.only_ban().await["secondsLeft"].as_u64().unwrap();
-        assert!((590..=1201).contains(&left), "{left}");
+        let seconds_left = self.only_ban().await["secondsLeft"].as_u64().unwrap();
+        assert!((590..=1201).contains(&seconds_left), "{seconds_left}");
     }
 
     async fn cooldowns(&self) -> Vec<Value> {
@@ -179,8 +186,9 @@ impl Pool {
         self.server.until("the end of the cooldowns", ended).await;
     }
 
-    /// Which members a lease for the shop could get.
-    async fn usable(&self) -> Vec<String> {
+    /// Leases exits for the shop until none is left, and deletes those leases. Returns the exit
+    /// IPs, sorted.
+    async fn usable_exits(&self) -> Vec<String> {
         let mut addresses = Vec::new();
         while let Some(address) = self
             .lease_shop(OWNER, &format!("l{}", addresses.len()))
@@ -211,6 +219,7 @@ async fn a_ban_of_the_owner_outlasts_a_restart_and_passes_to_the_next_proxy_with
     let [old, new] = pool.bans().await.try_into().unwrap();
     assert_eq!(old["site"], SHOP);
     assert_eq!(old["refusedAtOnce"], true);
+    // A member inherits a ban that was reported for another proxy with the same address.
     assert_eq!(old["inherited"], Value::Null);
     assert_eq!(new["inherited"], true);
 }
@@ -235,6 +244,7 @@ async fn another_namespace_can_neither_report_nor_prolong_nor_hide_a_ban() {
         TENANT
     );
     pool.assert_first_ban().await;
+    // The owner's ban has ended, although the tenant's report keeps the cooldown going.
     pool.server.clock.advance(Duration::from_mins(21));
     assert!(pool.bans().await.is_empty());
     assert_eq!(pool.cooldowns().await.len(), 1);
@@ -289,6 +299,7 @@ async fn sessions_and_leases_for_other_sites_keep_a_member() {
     let session = json!({"target": SHOP, "session": "account-7"});
     pool.lease(OWNER, "own", session).await.unwrap();
     pool.report(OWNER, "own", json!({"result": "Banned"})).await;
+    // `keptFor` says why the operator must not replace the banned member yet.
     assert_eq!(pool.only_ban().await["keptFor"], "Session");
     let leaves = json!({"result": "Banned", "then": "Replace"});
     pool.report(OWNER, "own", leaves).await;
@@ -321,6 +332,9 @@ async fn a_block_or_a_cooldown_of_the_owner_keeps_a_member() {
 
 #[tokio::test]
 async fn only_a_success_of_the_owner_or_a_longer_use_shows_that_an_address_has_worked() {
+    // Each row has the namespace that reports a success, the minutes until the ban, and the
+    // expected `refusedAtOnce`. That is true for a ban within five minutes of the first lease,
+    // unless a trusted success came first.
     for (namespace, minutes, at_once) in [(TENANT, 0, true), (OWNER, 0, false), (TENANT, 6, false)]
     {
         let pool = Pool::replacing().await;
@@ -431,12 +445,16 @@ async fn a_trusted_tenant_replaces_nothing_with_a_rate_limit_and_its_success_cou
 
 #[tokio::test]
 async fn trust_does_not_lift_the_limit_of_a_tenant_and_shows_none_of_its_private_bans() {
-    let addresses: Vec<_> = (1..=10).map(|it| format!("203.0.113.{it}")).collect();
+    let addresses: Vec<_> = (1..=10)
+        .map(|number| format!("203.0.113.{number}"))
+        .collect();
     let addresses: Vec<_> = addresses.iter().map(String::as_str).collect();
     let pool = Pool::on(Server::start().await, trusting_tenant(), &addresses);
     for _ in 0..4 {
         pool.ban(TENANT).await;
     }
+    // In a pool of ten exits, only two of a tenant's bans an hour apply to others. The rest stay
+    // private.
     assert_eq!(pool.cooldowns().await.len(), 2);
     pool.assert_listed_and_ignored(2, 0).await;
     pool.set_spec(json!({"replaceBanned": {}}));
@@ -454,14 +472,16 @@ fn by_network() -> Value {
 async fn the_limit_of_leases_for_a_site_follows_the_prefix_length() {
     let addresses = [SAME_NETWORK[0], SAME_NETWORK[1], OTHER_NETWORK, ADDRESS];
     let pool = Pool::on(Server::start().await, json!({}), &addresses);
+    // Each exit serves one lease for the site. With /64, the first two addresses are one exit.
     for (spec, exits) in [(by_network(), 3), (json!({"ipv6PrefixLength": 128}), 4)] {
         pool.set_spec(spec);
-        assert_eq!(pool.usable().await.len(), exits);
+        assert_eq!(pool.usable_exits().await.len(), exits);
     }
 }
 
 #[tokio::test]
 async fn a_cooldown_keeps_its_meaning_when_the_prefix_length_changes() {
+    // A cooldown for one address does not grow to its network when the pool changes to /64.
     let pool = Pool::on(Server::start().await, json!({}), &SAME_NETWORK[..1]);
     pool.ban(OWNER).await;
     let pool = Pool::on(
@@ -469,23 +489,24 @@ async fn a_cooldown_keeps_its_meaning_when_the_prefix_length_changes() {
         by_network(),
         &SAME_NETWORK,
     );
-    assert_eq!(pool.usable().await, [SAME_NETWORK[1]]);
+    assert_eq!(pool.usable_exits().await, [SAME_NETWORK[1]]);
     pool.wait_for_end_of_cooldowns().await;
 
     pool.ban(OWNER).await;
+    // A cooldown for a network still covers all of it after the pool has changed back.
     let [cooldown] = pool.cooldowns().await.try_into().unwrap();
     assert_eq!(cooldown["spec"]["exitIP"], "2001:db8::");
     assert_eq!(cooldown["spec"]["prefixLength"], 64);
-    assert!(pool.usable().await.is_empty());
+    assert!(pool.usable_exits().await.is_empty());
     let pool = Pool::on(
         pool.server.restarted(Duration::ZERO).await,
         json!({}),
         &SAME_NETWORK,
     );
     pool.add_member("other", OTHER_NETWORK);
-    assert_eq!(pool.usable().await, [OTHER_NETWORK]);
+    assert_eq!(pool.usable_exits().await, [OTHER_NETWORK]);
     pool.wait_for_end_of_cooldowns().await;
-    assert_eq!(pool.usable().await.len(), 3);
+    assert_eq!(pool.usable_exits().await.len(), 3);
 }
 
 #[tokio::test]
@@ -513,6 +534,7 @@ async fn a_rate_limit_pauses_the_whole_network() {
     let first = pool.lease(OWNER, "a", paced.clone()).await.unwrap();
     assert_ne!(pool.lease(OWNER, "b", paced).await.unwrap(), first);
     let pace = json!({"successes": 10, "milliseconds": 1000});
+    // Reports a rate limit of 30 seconds for `a`, and returns whether `b` has to pause too.
     let pauses_other = async || {
         let limited = json!({"result": "RateLimited", "retryAfterSeconds": 30, "pace": pace});
         pool.report(OWNER, "a", limited).await;

@@ -56,6 +56,7 @@ async fn a_create_above_a_quota_is_forbidden_in_the_words_of_kubernetes() {
         let labels = [("reason", "QuotaExceeded")];
         server.counted("lease_apiserver_denials_total", &labels)
     };
+    // Fourteen of the sixteen creates were denied.
     let denials = count_denials();
     assert!((denials - 14.0).abs() < f64::EPSILON, "{denials}");
 
@@ -65,13 +66,15 @@ async fn a_create_above_a_quota_is_forbidden_in_the_words_of_kubernetes() {
     let again = server.create(&CRAWLER, &lease(first, &json!({}))).await;
     assert_eq!(again.0, 201, "{again:?}");
 
-    // A lease that waits counts, too. A dry run is refused like a create, but counts nothing.
+    // The quota also refuses a lease that is willing to wait. A dry run is refused like a create,
+    // but does not count as a denial.
     let patient = lease("patient", &json!({"waitSeconds": 60}));
     assert_eq!(server.create(&CRAWLER, &patient).await.0, 403);
     let dry_run = server.create_at(&CRAWLER, &patient, "?dryRun=All").await;
     assert_eq!(dry_run.0, 403);
     let with_dry_run = count_denials();
     assert!((with_dry_run - 15.0).abs() < f64::EPSILON, "{with_dry_run}");
+    // With room for one more lease, any number of dry runs succeed, because they use none of it.
     quota(&server, "leases", Some(3));
     for _ in 0..3 {
         let dry_run = server.create_at(&CRAWLER, &patient, "?dryRun=All").await;
@@ -204,6 +207,9 @@ async fn ended_leases_with_finalizers_count_at_once() {
     };
     let server = Server::start_with_limits(store, SteppedClock::default(), limits).await;
     server.proxy("a", 1);
+    // Three leases end. The first has a finalizer from the start, and the second gets one
+    // afterwards. These two use up the limit, so neither a new lease nor a third finalizer is
+    // accepted.
     let finalizers = json!(["example.com/audit"]);
     for name in ["from-the-start", "later", "too-late"] {
         let mut lease = lease(name, &json!({}));
@@ -224,6 +230,7 @@ async fn ended_leases_with_finalizers_count_at_once() {
     assert_eq!(server.create(&CRAWLER, &next).await.0, 403);
     assert_eq!(server.patch(&CRAWLER, "too-late", &add).await.0, 403);
 
+    // They still count after a restart, until a finalizer is removed.
     let store = Arc::clone(&server.context.store);
     let server = Server::start_with_limits(store, SteppedClock::default(), limits).await;
     server.proxy("a", 1);

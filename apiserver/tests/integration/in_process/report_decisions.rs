@@ -25,7 +25,8 @@ const TABLE: &str = concat!(
 );
 const COOLDOWNS: &str = "/apis/leases.crawl.example.com/v1alpha1/namespaces/owner/proxycooldowns";
 const USAGES: &str = "/apis/leases.crawl.example.com/v1alpha1/namespaces/crawlers/proxyusages";
-/// Every first cooldown has ended after this time. The session and the memory of a bad exit have not.
+/// A time after which the cooldown of a first ban has ended. The server then still remembers the
+/// session, and that the exit was bad.
 const AFTER_COOLDOWNS: Duration = Duration::from_mins(25);
 const SESSION_TTL: Duration = Duration::from_mins(30);
 
@@ -53,6 +54,7 @@ impl Case<'_> {
         format!("{}.example", self.name)
     }
 
+    /// The spec of a lease for the case's pool and site, without a session or a crawl.
     fn plain_spec(self) -> Value {
         let pool = json!({"namespace": "owner", "name": self.name});
         json!({"poolRef": pool, "target": self.site(), "ttlSeconds": 3600, "waitSeconds": 60})
@@ -208,6 +210,8 @@ async fn send_report(server: &Server, case: Case<'_>, granted: &Value) -> (u16, 
     server.report(&CRAWLER, case.name, &spec).await
 }
 
+/// The table's words for a response: the code of an error, or else the lease's phase, the outcome
+/// of an offer, and `uncounted` if the server has not counted the report.
 fn describe_response(code: u16, body: &Value) -> String {
     if code >= 300 {
         return code.to_string();
@@ -226,6 +230,7 @@ fn proxy_number(status: &Value) -> &str {
     name.rsplit('-').next().unwrap()
 }
 
+/// The table's words for a lease: its proxy, its phase if it has none, or `-` if it was deleted.
 fn describe_lease(status: &Value) -> String {
     match status["phase"].as_str() {
         Some("Bound") => format!("proxy {}", proxy_number(status)),
@@ -248,10 +253,9 @@ async fn marks_of_exit(server: &Server, site: &str, lease_uid: &str) -> Vec<&'st
     let today = format!("{USAGES}/{}", day_of(server.clock.now()));
     let usage = server.read(&today).await.unwrap_or_default();
     let sites = usage["status"]["activity"].as_array();
-    let is_failing = sites
-        .into_iter()
-        .flatten()
-        .any(|it| it["site"] == site && it["workingProxies"] != it["proxies"]);
+    let is_failing = sites.into_iter().flatten().any(|activity| {
+        activity["site"] == site && activity["workingProxies"] != activity["proxies"]
+    });
     if is_failing {
         marks.push("failing");
     }
@@ -295,6 +299,7 @@ async fn run(server: &Server, case: Case<'_>) -> String {
     let granted = &made["status"];
     assert_eq!(proxy_number(granted), "0", "{case:?}");
 
+    // Send the report, and note its immediate effects.
     let (code, body) = send_report(server, case, granted).await;
     let response = describe_response(code, &body);
     let status = if case.state == "waiting" {
@@ -305,13 +310,15 @@ async fn run(server: &Server, case: Case<'_>) -> String {
     let lease_uid = made["metadata"]["uid"].as_str().unwrap();
     let mut marks = marks_of_exit(server, &case.site(), lease_uid).await;
 
+    // Find out what the session's next lease gets once the cooldowns have ended.
     server.delete(&CRAWLER, case.name).await;
     server.clock.advance(AFTER_COOLDOWNS);
     let have_ended = async || (server.read(COOLDOWNS).await?["items"] == json!([])).then_some(());
     server.until("the end of the cooldowns", have_ended).await;
     let session = describe_session(server, case, granted).await;
 
-    // Other leases avoid the exit of a session, so the session has to end first.
+    // The exit is marked `last` if a new lease prefers another one. Leases also avoid the exit of a
+    // session, so the session has to end first.
     server.clock.advance(SESSION_TTL);
     drop(server.context.allocator.take_session_writes());
     if next_grant(server, &case.plain_spec()).await["proxy"] != granted["proxy"] {

@@ -35,6 +35,8 @@ async fn a_proxy_whose_version_went_back_is_leased_with_and_without_a_restart() 
     server.proxy_at_version(300);
     assert_eq!(server.token_of_new_lease("y").await, 2);
 
+    // This time the version falls from 400 to 200 while the server runs. The lower one still ends
+    // the drain.
     server.drain("a", 400);
     server.proxy_at_version(200);
     assert_eq!(server.token_of_new_lease("z").await, 3);

@@ -15,6 +15,7 @@ use super::Server;
 use super::sites::{CRAWLER, SITE, paced, rate};
 use crate::lease;
 
+/// The spec of a lease of the crawl `id`.
 fn of_crawl(id: &str) -> Value {
     json!({"target": SITE, "keepsPace": true, "waitSeconds": 60, "crawl": {"id": id}})
 }
@@ -37,6 +38,7 @@ async fn an_exchange_is_stored_at_once_and_a_late_ban_still_hits_the_old_exit() 
 
     let binding = json!({"proxyUID": old["proxy"]["uid"], "token": old["lastToken"]});
     let ban = json!({"result": "Banned", "binding": binding});
+    // The ban puts the old exit into a cooldown, so the next offer finds no other exit.
     assert_eq!(server.report_status("a", &ban).await["counted"], true);
     assert_eq!(
         server.report_status("a", &offer(0)).await["rotation"]["outcome"],
@@ -71,6 +73,8 @@ async fn pause_after_late_refusal(retry_after_seconds: u32) -> Value {
 
 #[tokio::test]
 async fn an_exit_with_an_unknown_address_is_fixed_and_pauses_unless_it_is_a_gateway() {
+    // `fixedExit` tells the client that a proxy is no gateway, although its exit IP is unknown.
+    // `pauses` says whether the exit must wait for the seven seconds of a `Retry-After`.
     for (mode, address, fixed_exit, pauses) in [
         (ExitMode::Static, None, Some(true), true),
         (ExitMode::Static, Some("192.0.2.1"), None, true),
@@ -114,6 +118,8 @@ async fn the_next_crawler_gets_the_exit_and_waits_for_the_rest_of_its_interval()
             &json!({"maxRequestsPerSecondPerExit": 0.125}),
         )
         .await;
+    // `a` gets the only exit. `a-2` waits longer than `b`, but `b` comes next, because its crawl
+    // has no exit.
     for (name, crawl) in [("a", "first"), ("a-2", "first"), ("b", "second")] {
         assert_eq!(
             server
@@ -132,7 +138,7 @@ async fn the_next_crawler_gets_the_exit_and_waits_for_the_rest_of_its_interval()
         server
             .get("b")
             .await
-            .filter(|it| it["status"]["phase"] == "Bound")
+            .filter(|lease| lease["status"]["phase"] == "Bound")
     };
     let pace = &server.until("the exit", bound).await["status"]["pace"];
     // The ceiling allows a request every eight seconds, and the last one was three seconds ago.
@@ -178,12 +184,16 @@ async fn after_a_restart_a_dead_crawler_keeps_only_the_share_that_it_had() {
     assert!(rate(&pace) < 0.02, "{pace}");
     let server = server.restarted(Duration::from_secs(1)).await;
     server.exits(3);
+    // A new lease gets all of the ceiling except the small share of `dead`.
     let next = server.paced_lease("next").await;
     assert!((1.98..=2.0 - rate(&pace)).contains(&rate(&next)), "{next}");
 }
 
 #[tokio::test]
 async fn a_silent_holder_is_named_and_loses_its_share_only_if_the_site_asks_for_that() {
+    // The lease `dead` has the whole ceiling, and is silent for a minute. Without
+    // `shareTimeoutSeconds`, the next lease gets the rate 0, and `heldBy` names `dead`. With it,
+    // the next lease gets the ceiling.
     for (timeout, expected_rate, held_by) in
         [(None, 0.0, json!("dead")), (Some(30), 2.0, Value::Null)]
     {

@@ -30,6 +30,7 @@ fn add_proxies(server: &Server) {
     }
 }
 
+/// The spec of a lease of this session.
 fn spec(session: &str) -> Value {
     json!({"target": "shop.example.com", "session": session})
 }
@@ -95,6 +96,7 @@ async fn a_session_that_has_moved_says_so_and_one_that_may_not_is_refused_with_a
     let owner = Caller::named("owner");
     assert_eq!(server.create_cooldown(&owner, &cooldown).await.0, 201);
 
+    // The session's exit is in a cooldown. With the policy `Required`, a lease is denied or waits.
     let mut required = spec("account-1");
     required["sessionPolicy"] = json!("Required");
     let (code, refused) = server.create(&CRAWLER, &lease("x", &required)).await;
@@ -111,11 +113,13 @@ async fn a_session_that_has_moved_says_so_and_one_that_may_not_is_refused_with_a
     let waiting = create(&server, "waiting", &required).await;
     assert_eq!(waiting["status"]["phase"], "Pending");
 
+    // With the default policy, a lease gets another exit for the time being.
     let substitute = create(&server, "x", &spec("account-1")).await;
     assert_eq!(reason_of_move(&substitute), Some("ExitUnavailable"));
     assert_ne!(substitute["status"]["exitIP"], exit);
     delete(&server, "x").await;
 
+    // When the cooldown is deleted, leases of both kinds get the session's own exit.
     let cooldowns = server.cooldowns().await;
     let name = cooldowns[0]["metadata"]["name"].as_str().unwrap();
     assert_eq!(server.delete_cooldown(&owner, name).await.0, 200);

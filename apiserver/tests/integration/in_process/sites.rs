@@ -21,7 +21,7 @@ pub(super) const CRAWLER: Caller = Caller::named("crawler");
 pub(super) const SITE: &str = "shop.example";
 
 /// The path of the `ProxySite` objects of a namespace.
-fn sites(namespace: &str) -> String {
+fn sites_path(namespace: &str) -> String {
     format!("/apis/leases.crawl.example.com/v1alpha1/namespaces/{namespace}/proxysites")
 }
 
@@ -29,7 +29,9 @@ pub(super) fn rate(pace: &Value) -> f64 {
     pace["requestsPerSecond"].as_f64().unwrap()
 }
 
-/// The report of a holder that keeps `pace`, and would send more if it could.
+/// The report of a holder that has had `successes` pages in the last second at `pace`, and would
+/// send more if it could. `pace` is the last one that the server has given it, or null if it has
+/// none.
 pub(super) fn paced(result: &str, pace: &Value, successes: u32) -> Value {
     let mut report = json!({"successes": successes, "milliseconds": 1000, "heldBack": true});
     for field in ["serial", "requestsPerSecond"] {
@@ -55,20 +57,20 @@ impl Server {
         spec: &Value,
     ) -> (u16, Value) {
         let body = json!({"metadata": {"name": name}, "spec": spec});
-        let path = sites(namespace);
+        let path = sites_path(namespace);
         self.call(&CRAWLER, "POST", &path, "application/json", Some(&body))
             .await
     }
 
     pub(super) async fn delete_site(&self, namespace: &str) {
-        let path = format!("{}/{SITE}", sites(namespace));
+        let path = format!("{}/{SITE}", sites_path(namespace));
         let deleted = self.call(&CRAWLER, "DELETE", &path, "application/json", None);
         assert_eq!(deleted.await.0, 200);
     }
 
     /// Lets time pass until the status of the site has what `check` wants.
     pub(super) async fn site_with(&self, namespace: &str, check: impl Fn(&Value) -> bool) -> Value {
-        let path = format!("{}/{SITE}", sites(namespace));
+        let path = format!("{}/{SITE}", sites_path(namespace));
         let probe = async || {
             self.clock.advance(Duration::from_millis(100));
             let site = self.read(&path).await?;
@@ -119,7 +121,7 @@ async fn a_refusal_pauses_the_exit_and_the_learned_rate_survives_a_restart() {
         assert_eq!(server.paced_lease(name).await, Value::Null);
     }
     assert_eq!(
-        server.read(&sites("crawlers")).await.unwrap()["items"],
+        server.read(&sites_path("crawlers")).await.unwrap()["items"],
         json!([])
     );
 
@@ -140,6 +142,7 @@ async fn a_refusal_pauses_the_exit_and_the_learned_rate_survives_a_restart() {
     assert!((rate(&later) - rate(&pace)).abs() < 0.01, "{later}");
 
     server.delete_site("crawlers").await;
+    // The learned rate is forgotten with its `ProxySite`.
     let status = server.report_status("c", &paced("OK", &later, 4)).await;
     assert_eq!(status["pace"], Value::Null);
 }
@@ -155,7 +158,7 @@ async fn a_site_is_forgotten_a_week_after_its_last_refusal() {
     let has_rate = |status: &Value| status["learnedFor"] == "EachExit";
     server.site_with("crawlers", has_rate).await;
     let server = server.restarted(Duration::from_hours(8 * 24)).await;
-    let path = format!("{}/{SITE}", sites("crawlers"));
+    let path = format!("{}/{SITE}", sites_path("crawlers"));
     let is_gone = async || server.read(&path).await.is_none().then_some(());
     server.until("the end of the site", is_gone).await;
 }
@@ -223,16 +226,18 @@ async fn a_403_that_outlasts_the_pauses_is_a_ban_like_a_reported_one() {
     server.clock.advance(Duration::from_mins(2));
     let status = server.report_status("a", &forbidden()).await;
     assert_eq!(status["phase"], "Pending");
+    // `restUntil` is the end of the cooldown, which lasts 10 to 20 minutes after a first ban.
     let until: jiff::Timestamp = status["restUntil"].as_str().unwrap().parse().unwrap();
     let minutes = until.duration_since(server.clock.now()).as_mins();
     assert!((9..=20).contains(&minutes), "{minutes}");
-    let path = sites("crawlers").replace("proxysites", "proxycooldowns");
+    let path = sites_path("crawlers").replace("proxysites", "proxycooldowns");
     let cooldown = server.read(&path).await.unwrap()["items"][0].clone();
     assert!(cooldown["status"]["ownerBan"].is_object(), "{cooldown}");
 }
 
 #[tokio::test]
 async fn a_lease_that_is_refused_again_takes_a_free_exit_unless_it_has_a_session() {
+    // `moves` says whether the second refusal moves the lease to another exit.
     for (exits, session, moves) in [(2, None, true), (1, None, false), (2, Some("me"), false)] {
         let server = Server::start().await;
         server.exits(exits);
@@ -249,7 +254,7 @@ async fn a_lease_that_is_refused_again_takes_a_free_exit_unless_it_has_a_session
             server
                 .get("a")
                 .await
-                .filter(|it| it["status"]["phase"] == "Bound")
+                .filter(|lease| lease["status"]["phase"] == "Bound")
         };
         let bound = server.until("an exit", bound).await;
         assert_eq!(bound["status"]["proxy"] != made["status"]["proxy"], moves);
@@ -338,6 +343,8 @@ async fn a_block_revokes_leases_and_covers_later_exits_until_it_is_deleted() {
 #[tokio::test]
 async fn the_owner_binds_a_tenant_but_a_tenant_slows_down_only_itself() {
     let server = Server::start().await;
+    // The namespace `fleet` owns the pool, and `crawlers` is its tenant. The owner's ceiling
+    // applies to the tenant, and the block of an unrelated namespace does not.
     server.foreign_pool(0..3);
     let ceiling = json!({"maxRequestsPerSecondPerExit": 8});
     assert_eq!(server.create_site("fleet", SITE, &ceiling).await.0, 201);
@@ -360,9 +367,10 @@ async fn the_owner_binds_a_tenant_but_a_tenant_slows_down_only_itself() {
         .await;
     assert_eq!(of_owner["status"]["learnedFor"], Value::Null);
 
+    // The rate that the tenant has learned does not slow down the owner's own lease.
     let mut own = lease("c", &spec);
     own["metadata"]["namespace"] = "fleet".into();
-    let path = sites("fleet").replace("proxysites", "proxyleases");
+    let path = sites_path("fleet").replace("proxysites", "proxyleases");
     let created = server.call(&CRAWLER, "POST", &path, "application/json", Some(&own));
     let (_, made) = created.await;
     assert_eq!(made["status"]["pace"]["requestsPerSecond"], 8.0, "{made}");
@@ -370,6 +378,8 @@ async fn the_owner_binds_a_tenant_but_a_tenant_slows_down_only_itself() {
 
 #[tokio::test]
 async fn a_ceiling_is_no_reason_for_more_proxies_but_a_limit_for_each_exit_is() {
+    // Four leases want three exits. Each row has the field of the ceiling, the waiting leases that
+    // count for scaling, and those that more exits would not help.
     for (field, waiting, at_limit) in [
         ("maxRequestsPerSecond", 0, json!(1)),
         ("maxRequestsPerSecondPerExit", 1, Value::Null),
@@ -388,7 +398,7 @@ async fn a_ceiling_is_no_reason_for_more_proxies_but_a_limit_for_each_exit_is() 
         // The first holder gives up two thirds of a ceiling, and the others have not fetched their shares yet.
         let report = paced("OK", &first["status"]["pace"], 2);
         server.report_status("a", &report).await;
-        let path = sites("crawlers").replace("proxysites", "leasedemands/eu");
+        let path = sites_path("crawlers").replace("proxysites", "leasedemands/eu");
         let demand = server.read(&path).await.unwrap()["status"].clone();
         assert_eq!(demand["waiting"], 1);
         assert_eq!(demand["forScaling"]["waiting"], waiting, "{demand}");
@@ -445,7 +455,8 @@ async fn the_rates_that_holders_keep_never_add_up_to_more_than_the_ceiling() {
         let mut holders: BTreeMap<String, Holder> = BTreeMap::new();
         for step in 0..250 {
             let name = format!("lease-{}", random.random_range(0..8));
-            // The draw decides what happens to this holder.
+            // The draw decides what happens to a holder: 0 kills it, 1 may restart the server, and
+            // 2 deletes its lease. Otherwise, a living holder sends a report.
             let draw = random.random_range(0..20);
             match holders.get_mut(&name) {
                 None => {

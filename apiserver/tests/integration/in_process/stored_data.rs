@@ -136,6 +136,7 @@ impl Fixture {
         panic!("there are only 25 slots");
     }
 
+    /// Like [`Self::assert_whole_on`], for this copy's own database.
     async fn assert_whole(&self) -> Server {
         self.assert_whole_on(Arc::new(self.open().unwrap())).await
     }
@@ -158,6 +159,7 @@ impl Fixture {
         assert_contains(&json!(collections.sites.list()), &json!(sites), "ProxySite");
         let usages = &server.read(USAGES).await.unwrap()["items"];
         assert_contains(usages, &json!(self.served("ProxyUsage")), "ProxyUsage");
+        // There are five proxies, and 20 of their 25 slots are taken.
         assert_eq!(collections.endpoints.list().len(), 5);
         assert_eq!(server.active(), 20);
         assert_eq!(self.fill(&server).await, 5);
@@ -212,7 +214,8 @@ async fn the_stores_of_earlier_releases_open_whole() {
         println!("{}", path.display());
         let fixture = Fixture::unpack(&path);
         let server = fixture.assert_whole().await;
-        // This version had no journal, which cannot be told from a lost one.
+        // A store that may have lost writes skips far ahead in its revisions. Commit 70909f5 wrote
+        // no journal, so its killed store looks as if the journal had been lost.
         let has_skipped = server.context.store.revision() >= REVISION_SKIP;
         assert_eq!(has_skipped, path.ends_with("70909f5/killed"));
     }
@@ -328,6 +331,8 @@ async fn closed_pools_and_spent_budgets_of_earlier_releases_still_apply() {
             let spec = json!({"poolRef": pool, "target": format!("{site}.example")});
             server.create(&CRAWLER, &lease(site, &spec)).await.1
         };
+        // The store says that `cheap` is closed for `closed.example`, and that `dear` has cost 12
+        // today. So a lease for that site is denied until the budget is above 12.
         assert_eq!(create("open").await["status"]["pool"], "cheap", "{name}");
         let denied = create("closed").await;
         let cause = &denied["details"]["causes"][0]["reason"];
@@ -342,6 +347,7 @@ async fn years_later_only_the_cooldowns_that_have_not_ended_apply() {
     let fixture = Fixture::unpack("dbb9e31/killed");
     let server = fixture.start().await;
     server.clock.advance(Duration::from_hours(10 * 365 * 24));
+    // Four cooldowns last until 2100. They keep `news.example` off all exits but the fifth.
     let ended = async || {
         let is_over = server.active() == 0 && server.cooldowns().await.len() == 4;
         is_over.then_some(())
@@ -431,9 +437,10 @@ async fn an_object_that_cannot_be_decoded_stops_the_start_and_is_named() {
         let key = format!("/registry/leases.crawl.example.com/{resource}/crawlers/odd");
         let mut object = lease("odd", &json!({}));
         object["status"] = json!(7);
+        // The stored object is invalid, because its status is a number.
         let put = Op::Put(key.as_str().into(), object.to_string().into());
         context.store.txn(Vec::new(), vec![put]).await.unwrap();
-        // Waits for the cache.
+        // This read returns only when the server's cache has caught up with the write.
         context.collections.leases.get_latest("", "").await.unwrap();
         let error = context.restore().await.unwrap_err().to_string();
         assert!(error.contains(&key), "{error}");

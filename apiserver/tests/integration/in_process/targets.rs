@@ -119,6 +119,8 @@ async fn a_lease_that_waits_through_a_restart_keeps_its_host() {
 async fn a_repeated_create_does_not_return_a_proxy_that_denies_its_host() {
     let server = Server::start().await;
     server.proxy_with_lists("a", &[], &["shop.example.com"]);
+    // All three hosts belong to one site, so the second create repeats the first. The third would
+    // too, but the proxy denies its host.
     for (host, code) in [("www", 201), ("news", 201), ("shop", 409)] {
         let spec = json!({"target": format!("{host}.example.com")});
         assert_eq!(
@@ -180,6 +182,7 @@ async fn targets_are_read_as_people_type_them() {
 async fn a_create_warns_of_entries_that_match_nothing() {
     let server = Server::start().await;
     server.proxy_with_lists("a", &[], &["a.example,b.example", "192.0.2.9"]);
+    // The valid entry still applies, also if the address is written as IPv6.
     assert!(!server.grants("::ffff:192.0.2.9").await);
     let warnings = server
         .warnings_of_create(&json!({"target": "a.example"}))
@@ -198,6 +201,8 @@ async fn a_report_about_one_site_too_many_gets_a_warning() {
         server.create(&CRAWLER, &lease("x", &json!({}))).await.0,
         201
     );
+    // Reports can put an exit into cooldown for at most 100 sites, so the 101st gets a warning
+    // instead.
     for site in 0..=100 {
         let body = json!({"spec": {"result": "Banned", "target": format!("site-{site}.example")}});
         let request = Request::post(format!("{LEASES}/x/report"))

@@ -40,6 +40,7 @@ impl Fleet {
         fleet
     }
 
+    /// Sets the pool's price for a GB, and its budget for a day.
     fn set_pool(&self, price: &str, budget: &str) {
         let spec = json!({"replicas": 1, "template": {"spec": {"mode": "External"}}, "pricePerGB": price, "budgetPerDay": budget});
         let pool = json!({"metadata": {"name": "eu", "namespace": "fleet"}, "spec": spec});
@@ -77,6 +78,7 @@ impl Fleet {
         code == 201
     }
 
+    /// Posts to a subresource of a lease, such as `shop/renew`. The request must succeed.
     async fn send(&self, namespace: &str, subresource: &str, body: Value) {
         let (code, answer) = self
             .post(&format!("{namespace}/proxyleases/{subresource}"), body)
@@ -128,7 +130,7 @@ impl Fleet {
             .await;
     }
 
-    /// How often each record was written.
+    /// How often each usage record in the store was written.
     async fn writes(&self) -> Vec<u64> {
         let stored = self
             .server
@@ -152,6 +154,7 @@ impl Fleet {
             .await;
     }
 
+    /// The share of today's budget that a namespace has spent, as the metric shows it.
     fn spent_ratio(&self, namespace: &str) -> Option<f64> {
         let ratio = self.server.metric(
             "lease_apiserver_budget_spent_ratio",
@@ -198,6 +201,8 @@ async fn each_request_counts_once_in_the_usage_the_metrics_and_the_log() {
     ] {
         fleet.send("a", &format!("shop/{subresource}"), body).await;
     }
+    // Dry runs add nothing, and a report with `inTraffic` adds only its `traffic`. So there are 10 + 1 + 2
+    // pages, 8 + 1 + 1 + 3 refusals, and 1,000 + 500 bytes.
     let total =
         json!({"pages": 13, "refusals": 13, "errors": 1, "bytes": 1500, "cost": "0.000006"});
     let row = json!({"namespace": "a", "poolNamespace": "fleet", "pool": "eu", "site": "shop.example", "total": total});
@@ -254,6 +259,7 @@ async fn bytes_have_the_price_of_the_moment_and_each_team_has_its_own_rows() {
     fleet.spend("a", "shop", GB).await;
     fleet.set_pool("0.5", "10");
     fleet.spend("a", "shop", 1).await;
+    // After the pool is deleted, its last price still applies.
     fleet.server.context.cluster.remove_pool(&testing::pool());
     fleet.spend("b", "news", GB).await;
     let rows = [
@@ -277,6 +283,7 @@ async fn many_renewals_are_one_write_that_survives_a_kill_for_35_days() {
     fleet.server.clock.advance(Duration::from_secs(10));
     fleet.until_written(&[1]).await;
 
+    // The server is killed, and starts again on the last day on which the first record is kept.
     let fleet = Fleet::on(fleet.server.restarted(DAY * 34).await);
     fleet.spend("a", "shop", GB / 4).await;
     let rows = ["1970-01-02 a shop.example 4", "1970-02-05 a shop.example 1"];
@@ -327,11 +334,14 @@ async fn a_failing_store_neither_loses_nor_doubles_usage() {
 async fn a_spent_budget_stops_one_namespace_until_it_is_raised() {
     let fleet = Fleet::on(Server::start().await);
     assert!(fleet.lease("a", "shop").await);
+    // 2 GB cost 8 of the budget of 10.
     fleet.spend("a", "shop", 2 * GB).await;
     assert_eq!(fleet.spent_ratio("a"), Some(0.8));
     assert!(fleet.lease("a", "idle").await);
     assert!(fleet.has_phase("shop", "Bound").await);
 
+    // This spends the rest. The leases of `a` lose their proxies, while `b` has a budget of its
+    // own.
     fleet.spend("a", "shop", GB / 2).await;
     assert!(!fleet.lease("a", "new").await);
     fleet.send("a", "idle/renew", json!({})).await;
@@ -352,6 +362,7 @@ async fn a_spent_budget_stops_one_namespace_until_it_is_raised() {
 async fn a_spent_budget_outlasts_a_restart_and_ends_at_midnight() {
     let minute = Duration::from_mins(1);
     let server = Server::start().await;
+    // One minute before midnight, 3 GB cost 12, which is more than the budget.
     server.clock.advance(DAY.saturating_sub(minute));
     let fleet = Fleet::on(server);
     assert!(fleet.lease("a", "shop").await);

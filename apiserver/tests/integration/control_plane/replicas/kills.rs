@@ -35,7 +35,7 @@ const PAUSE: Duration = Duration::from_millis(100);
 
 /// What the clients know from responses.
 #[derive(Default)]
-struct Granted {
+struct Ledger {
     /// Uid of the lease of each grant, by proxy and token.
     grants: HashMap<(String, i64), String>,
     /// Uids of the leases of each proxy that have been granted and are not being deleted.
@@ -46,7 +46,7 @@ struct Crawler {
     number: usize,
     /// A client for each replica.
     apis: Vec<Api<ProxyLease>>,
-    granted: Arc<Mutex<Granted>>,
+    ledger: Arc<Mutex<Ledger>>,
 }
 
 /// What a failed request means for its client.
@@ -74,9 +74,11 @@ impl Crawler {
                 return;
             };
             self.renew(&name).await;
+            // The repeated create must return the same lease, so the end of the test does not
+            // cancel it.
             let repeated = self.create(&name, &CancellationToken::new()).await;
             assert_eq!(repeated, Some((proxy.clone(), uid.clone())));
-            self.granted
+            self.ledger
                 .lock()
                 .held
                 .get_mut(&proxy)
@@ -111,11 +113,11 @@ impl Crawler {
         let status = lease.status.as_ref().unwrap();
         let proxy = status.proxy.as_ref().unwrap().uid.clone();
         let uid = lease.uid().unwrap();
-        let mut granted = self.granted.lock();
+        let mut ledger = self.ledger.lock();
         let grant = (proxy.clone(), status.last_token.unwrap());
-        let first = granted.grants.entry(grant).or_insert_with(|| uid.clone());
+        let first = ledger.grants.entry(grant).or_insert_with(|| uid.clone());
         assert_eq!(*first, uid, "two leases have the same grant");
-        let held = granted.held.entry(proxy.clone()).or_default();
+        let held = ledger.held.entry(proxy.clone()).or_default();
         held.insert(uid.clone());
         assert!(held.len() <= MAX_LEASES, "proxy {proxy} has {held:?}");
         (proxy, uid)
@@ -143,6 +145,7 @@ impl Crawler {
             let deleted = self.api(attempt).delete(name, &parameters).await;
             match deleted.map_err(classify) {
                 Ok(_) => return,
+                // An earlier attempt has deleted the lease, but its response was lost.
                 Err(FailedRequest::NotFound) if attempt > 0 => return,
                 Err(FailedRequest::Repeat) => tokio::time::sleep(PAUSE).await,
                 Err(FailedRequest::NotFound | FailedRequest::NoProxyAvailable) => {
@@ -209,20 +212,20 @@ async fn lease_while_replicas_are_killed(mut replicas: Replicas) {
     for replica in 0..replicas.members.len() {
         clients.push(replicas.client(replica).await);
     }
-    let granted = Arc::new(Mutex::new(Granted::default()));
+    let ledger = Arc::new(Mutex::new(Ledger::default()));
     let end = CancellationToken::new();
     let crawlers = (0..CLIENTS).map(|number| {
         let api = |client: &Client| Api::namespaced(client.clone(), "crawlers");
         let crawler = Crawler {
             number,
             apis: clients.iter().map(api).collect(),
-            granted: Arc::clone(&granted),
+            ledger: Arc::clone(&ledger),
         };
         tokio::spawn(crawler.lease_until(end.clone()))
     });
     let crawlers: Vec<_> = crawlers.collect();
 
-    let grants = || granted.lock().grants.len();
+    let grants = || ledger.lock().grants.len();
     let first = rand::random_range(0..replicas.members.len());
     for kill in 0..KILLS {
         let wanted = grants() + GRANTS_PER_KILL;
@@ -233,6 +236,7 @@ async fn lease_while_replicas_are_killed(mut replicas: Replicas) {
             for replica in members.iter_mut() {
                 replica.restart_if_replaced(cluster);
             }
+            // A crawler ends this early only if one of its assertions has failed.
             let failed = crawlers.iter().any(tokio::task::JoinHandle::is_finished);
             (failed || grants() >= wanted).then_some(())
         };
@@ -247,17 +251,18 @@ async fn lease_while_replicas_are_killed(mut replicas: Replicas) {
         crawler.unwrap();
     }
 
+    // The crawlers have deleted all their leases, so none may be bound and no slot in use.
     let leases: Api<ProxyLease> = Api::namespaced(clients[0].clone(), "crawlers");
     let endpoints: Api<ProxyEndpoint> = Api::namespaced(clients[0].clone(), "crawlers");
     replicas.all_ready().await;
-    let left = leases.list(&ListParams::default()).await.unwrap();
+    let remaining = leases.list(&ListParams::default()).await.unwrap();
     let is_bound = |lease: &&ProxyLease| {
         lease
             .status
             .as_ref()
             .is_some_and(|status| status.phase == LeasePhase::Bound)
     };
-    assert_eq!(left.iter().find(is_bound), None);
+    assert_eq!(remaining.iter().find(is_bound), None);
     let no_slots_in_use = async || {
         let endpoints = endpoints.list(&ListParams::default()).await.ok();
         let active = endpoints.map(|list| {

@@ -15,13 +15,13 @@ use super::{BASE, Server, wanted};
 /// Selects the usage of the day on which the clock of a test server starts.
 const TODAY: &str = "fieldSelector=metadata.name%3D1970-01-02";
 
-async fn items(server: &Server, path: &str) -> Value {
+async fn list_items(server: &Server, path: &str) -> Value {
     server.read(&format!("{BASE}/{path}")).await.unwrap()["items"].clone()
 }
 
 /// Today's activity at the first site.
 async fn activity(server: &Server) -> Value {
-    items(server, &format!("proxyusages?{TODAY}")).await[0]["status"]["activity"][0].clone()
+    list_items(server, &format!("proxyusages?{TODAY}")).await[0]["status"]["activity"][0].clone()
 }
 
 #[tokio::test]
@@ -78,6 +78,7 @@ async fn a_dead_host_is_not_the_failure_of_a_crawl_that_goes_on_at_another() {
     let failure = json!({"owner": "Host", "host": format!("dead.{SITE}"), "answer": "status 502"});
     let report = json!({"result": "OK", "inTraffic": true, "failure": failure});
     server.report_status("dead", &report).await;
+    // The other host keeps working. The failure is still shown after 20 seconds, but not after 40.
     for has_failure in [true, false] {
         server.clock.advance(Duration::from_secs(20));
         server.report_status("www", &json!({"result": "OK"})).await;
@@ -106,15 +107,16 @@ async fn a_site_without_a_page_or_a_proxy_is_shown_only_to_its_own_namespace() {
         409
     );
     create(&server, &of_crawl("waiting", "b.example")).await;
-    let found = items(&server, &format!("namespaces/crawlers/proxyusages?{TODAY}")).await;
+    let found = list_items(&server, &format!("namespaces/crawlers/proxyusages?{TODAY}")).await;
     let sites = found[0]["status"]["activity"].as_array().unwrap().iter();
     let fields = ["site", "pool", "waitReason", "proxies", "workingProxies"];
     let sites: Vec<_> = sites.map(|site| fields.map(|name| &site[name])).collect();
     let expected = ["a.example", "b.example"].map(|site| json!([site, "eu", "Unhealthy", 1, 0]));
     assert_eq!(json!(sites), json!(expected));
+    // Another namespace, the pool's usage and a list of all days show nothing.
     let others = format!("namespaces/others/proxyusages?{TODAY}");
     for path in [&others, &format!("poolusages?{TODAY}"), "proxyusages"] {
-        assert_eq!(items(&server, path).await, json!([]), "{path}");
+        assert_eq!(list_items(&server, path).await, json!([]), "{path}");
     }
 }
 
@@ -124,16 +126,18 @@ async fn a_refusal_has_its_status_and_a_replacement_is_no_ban() {
     for name in ["a", "b", "c"] {
         create(&server, &of_crawl(name, SITE)).await;
     }
+    // The lease `a` gets a 403.
     let mut refusal = paced("RateLimited", &Value::Null, 0);
     refusal["httpStatus"] = json!(403);
     refusal["pace"]["evidence"] = json!({"unexplained": true});
     server.report_status("a", &refusal).await;
-    let metrics = items(&server, "proxymetrics").await;
+    let metrics = list_items(&server, "proxymetrics").await;
     let site = &metrics[0]["status"]["sites"][0];
     assert_eq!(site["requests"]["rateLimited"], 1);
     assert_eq!(site["requests"]["refusals"], 1);
     assert_eq!(site["refusalStatus"], 403);
 
+    // `b` reports a ban, and `c` only asks for another exit. So only `a` and `b` count as banned.
     server
         .report_status("b", &json!({"result": "Banned", "then": "Release"}))
         .await;
@@ -143,13 +147,16 @@ async fn a_refusal_has_its_status_and_a_replacement_is_no_ban() {
     let found = activity(&server).await;
     assert_eq!(found["bannedProxies"], 2);
     assert_eq!(found["refusedWith"], json!(["403"]));
+    // A review shows the exits of `b` and `c` in cooldown, but marks one as only just replaced.
     let reviewed = review(&server, "crawlers", SITE).await;
     let in_cooldown = reviewed["proxies"]
         .as_array()
         .unwrap()
         .iter()
-        .filter(|it| it["reason"] == "InCooldown");
-    let mut replaced: Vec<_> = in_cooldown.map(|it| it["justReplaced"] == true).collect();
+        .filter(|proxy| proxy["reason"] == "InCooldown");
+    let mut replaced: Vec<_> = in_cooldown
+        .map(|proxy| proxy["justReplaced"] == true)
+        .collect();
     replaced.sort_unstable();
     assert_eq!(replaced, [false, true]);
 

@@ -1,6 +1,8 @@
 //! Tests reports that name a block page, such as `aws-waf`. The server shows that name in the
 //! metrics of the proxy and in a `LeaseReview`, which says what a new lease could expect. It bans
-//! an exit only if the same page came through another one.
+//! an exit only if the blocked page has then loaded through another exit.
+//!
+//! `crawled_pool` starts a server with two exits, which the leases `a` and `b` have. A third lease waits.
 
 use std::time::Duration;
 
@@ -47,6 +49,8 @@ async fn a_name_outlasts_its_lease_and_is_neither_a_request_nor_a_success() {
     let status = review(&server, "crawlers", SITE).await;
     assert_eq!(status["blocks"], json!({"aws-waf": 1}));
     assert_eq!(status["hostHasWorked"], Value::Null);
+    // Neither another namespace nor another host sees the name, and it is forgotten after ten
+    // minutes.
     for (namespace, host) in [("others", SITE), ("crawlers", "api.shop.example")] {
         assert_eq!(
             review(&server, namespace, host).await["blocks"],
@@ -94,6 +98,7 @@ async fn a_host_that_blocks_every_exit_causes_no_cooldown_and_no_demand() {
     server.report_status("a", &json!({"result": "OK"})).await;
     server.report_status("a", &every_exit_is_blocked()).await;
     for _ in 0..5 {
+        // Only one of the three leases counts for an autoscaler while the host fails.
         assert_eq!(leases_for_scaling(&server).await, 1);
         for name in ["a", "b"] {
             server.report_status(name, &challenge(false)).await;
@@ -110,6 +115,7 @@ async fn the_last_counts_of_a_crawl_do_not_hide_that_every_exit_is_blocked() {
     let server = crawled_pool().await;
     server.report_status("a", &every_exit_is_blocked()).await;
     let counts = json!({"result": "OK", "inTraffic": true, "traffic": {"ok": 60, "refusals": 9}});
+    // Successes that are reported right after the failure do not end it. A minute later they do.
     for shown in [json!("aws-waf"), Value::Null] {
         server.report_status("b", &counts).await;
         let status = review(&server, "crawlers", SITE).await;

@@ -17,8 +17,8 @@ use crate::lease;
 
 const HOST: &str = "www.shop.example";
 
-/// The report of a failure. `owner` is who is at fault, `Proxy` or `Host`, and `answer` is what
-/// that has answered.
+/// The report of a failure. `owner` is who is at fault, `Proxy` or `Host`, and `answer` is the
+/// response that the client got.
 fn failure(owner: &str, answer: &str) -> Value {
     let failure = json!({"owner": owner, "host": HOST, "answer": answer});
     json!({"result": "OK", "inTraffic": true, "failure": failure})
@@ -93,6 +93,8 @@ async fn further_leases_of_a_crawl_count_for_scaling_only_while_its_host_works()
     // Until its host is known to work, a crawl needs only one lease, so the second one is extra.
     assert_eq!(demand["extra"], 1);
     assert_eq!(demand["forScaling"]["waiting"], 0);
+    // After each report, either one lease or all three count for scaling. All count once the host
+    // has worked, until the host itself fails.
     for (report, counted) in [
         (failure("Proxy", "402 Payment Required"), 1),
         (json!({"result": "OK"}), 3),
@@ -110,6 +112,7 @@ async fn a_host_that_refuses_every_exit_makes_no_pool_grow() {
     let server = crawled_pool().await;
     server.report_status("a", &json!({"result": "OK"})).await;
     let refusal = paced("RateLimited", &Value::Null, 0);
+    // All three leases still count after the first refusal, and only one after the second.
     for counted in [3, 1] {
         server.clock.advance(Duration::from_secs(10));
         server.report_status("a", &refusal).await;
@@ -239,6 +242,7 @@ async fn after_a_failure_a_lease_gets_another_exit_or_the_same_one_at_once() {
             let mut before = create(&server, &lease("a", &spec)).await;
             for _ in 0..3 {
                 let after = replace_after_failure(&server, "a").await;
+                // The lease gets the same proxy again only if there is no other.
                 assert_eq!(after["proxy"] == before["proxy"], exits == 1, "{spec}");
                 before = after;
             }
@@ -269,6 +273,8 @@ async fn a_failure_is_no_success_of_the_proxy_or_the_host() {
 #[tokio::test]
 async fn a_wrong_failure_is_refused_with_its_field() {
     let server = crawled_pool().await;
+    // Each row has a field of the report, a wrong value for it, and words that the error must
+    // contain.
     for (pointer, value, words) in [
         ("/result", "Banned", "needs the result OK"),
         ("/failure/host", "no host", "spec.failure.host"),
@@ -288,6 +294,8 @@ async fn a_wrong_failure_is_refused_with_its_field() {
 #[tokio::test]
 async fn a_lease_has_the_probe_target_of_its_present_proxy_if_the_target_lists_permit_it() {
     let probed = "echo.probe.example:8443";
+    // Each row has the proxy's allowed target, its denied target, and the `probeTarget` that the
+    // lease shows.
     for (allowed, denied, shown) in [
         (None, None, json!(probed)),
         (Some("example"), None, json!(probed)),

@@ -12,7 +12,9 @@ use crate::in_process::LEASES;
 
 const RELEASED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/released");
 
-/// Starts a server in one of the states that the files of queries describe.
+/// Starts a server in one of the states that the files of queries describe. In `banned`, the only
+/// proxy is in a cooldown, and in all others it is `full`. In addition, a lease has reported
+/// traffic in a renewal (`spent`) or as running totals (`totals`), or has sent a `batch`.
 async fn start_in(state: &str) -> Server {
     let server = Server::start().await;
     let price = json!({"pricePerGB": "4", "budgetPerDay": "10"});

@@ -59,8 +59,9 @@ async fn leases_beyond_the_need_of_a_crawl_do_not_count_for_scaling() {
 
 #[tokio::test]
 async fn waiting_leases_count_for_scaling_only_if_no_extra_lease_makes_room_for_them() {
-    // `counted` has the waiting leases that count for scaling after each of four further leases for
-    // the site.
+    // Each row has the slots of a proxy, and the site for which four more leases are created.
+    // `counted` has the number of waiting leases that count for scaling after each create. The
+    // crawl has two extra leases, which make room for two of them.
     for (slots, site, counted) in [
         (5, SITE, [0, 0, 1, 2]),
         (1, "other.example", [0, 0, 1, 2]),
@@ -81,6 +82,7 @@ async fn a_waiting_lease_of_a_crawl_with_exits_is_spare_and_counts_for_scaling()
     let newcomer = json!({"target": SITE, "waitSeconds": 600, "crawl": {"id": "second"}});
     assert_eq!(server.create(&CRAWLER, &generated(&newcomer)).await.0, 201);
     let demand = server.demand().await;
+    // Both crawls have a waiting lease, but only the first crawl has exits already.
     assert_eq!(demand["spare"], 1);
     assert_eq!(demand["forScaling"]["waiting"], 2);
     assert_eq!(
@@ -96,6 +98,7 @@ async fn an_empty_pool_names_a_block_and_does_not_grow_for_it() {
     assert_eq!(add_lease(&server, SITE).await["forScaling"]["waiting"], 1);
     let block = json!({"blocked": true});
     assert_eq!(server.create_site("crawlers", SITE, &block).await.0, 201);
+    // Once the site is blocked by its `ProxySite`, no proxy could serve the waiting lease.
     let is_blocked = async || (server.demand().await["fitNoProxy"] == 1).then_some(());
     server.until("the block", is_blocked).await;
 

@@ -93,10 +93,10 @@ async fn the_backups_that_earlier_releases_made_are_restored_whole() {
 async fn etcd_is_not_used_after_an_interrupted_restore_until_that_is_repeated() {
     let cluster = TestCluster::shared().await;
     let store = connect(&cluster, "/interrupted").await;
-    // The second value exceeds the limit of a transaction.
+    // The second value is too large for a transaction of etcd, so this restore fails halfway.
     let values = vec![
         ("/a".into(), "1".into()),
-        ("/b".into(), vec![0; 2 << 20].into()),
+        ("/b".into(), vec![0; 2 * 1024 * 1024].into()),
     ];
     let snapshot = Snapshot {
         revision: 1,
@@ -117,6 +117,7 @@ async fn etcd_is_not_used_after_an_interrupted_restore_until_that_is_repeated() 
     let backup = Fixture::unpack("dc3ed24/closed").backup();
     succeeds(&restore, &backup);
     assert_eq!(store.get("/a").await.unwrap(), None);
+    // Once the restore is complete, another one must not overwrite it.
     fails(&restore, &backup, "etcdctl del --prefix /interrupted/");
 }
 
@@ -129,10 +130,12 @@ async fn a_refused_restore_changes_nothing_and_names_the_remedy() {
     let mut damaged = backup.clone();
     damaged[backup.len() / 2] ^= 1;
     let replace = ["restore", "--replace", &fixture.flag()];
+    // Each row has an input that is no valid backup, and words that the error must contain.
     for (file, remedy) in [
         (&damaged[..], "is damaged: copy it again"),
         (&backup[..backup.len() - 1], "is cut off"),
         (&database, "a database, not a backup"),
+        // These are the first bytes of a gzip file.
         (b"\x1f\x8b\x08", "gunzip"),
         (b"leases", "not a backup"),
         (b"", "kubectl exec needs -i"),
@@ -150,6 +153,7 @@ async fn a_refused_restore_changes_nothing_and_names_the_remedy() {
         .await
         .unwrap();
     fails(&replace, &newer.backup(), "run the version that wrote it");
+    // These commands name the wrong store or file.
     fails(&["restore", &fixture.flag()], &backup, "add --replace");
     fails(&["restore", "--store=memory"], &backup, "or etcd");
     let missing = store_flag(&fixture.folder.path().join("missing"));
@@ -160,6 +164,7 @@ async fn a_refused_restore_changes_nothing_and_names_the_remedy() {
     fails(&["restore", &nowhere], &backup, "folder does not exist");
     assert!(fixture.files() == before);
 
+    // A restore does not overwrite a backup that is mistaken for a store, or a store that is open.
     let kept = newer.folder.path().join("backup");
     std::fs::write(&kept, &backup).unwrap();
     let onto_backup = ["restore", "--replace", &store_flag(&kept)];

@@ -1,6 +1,7 @@
-//! Tests that the server still understands what release 0.6.0 first stored: a ban that a *tenant* has reported,
-//! which is another namespace than the pool's, the name of a proxy in a cooldown, and a selector that was written
-//! without `matchLabels`.
+//! Tests that the server still understands three things that release 0.6.0 first stored: the ban of
+//! a tenant, the name of a proxy in a cooldown, and a *flat* selector, which is written without
+//! `matchLabels`. A *tenant* is a namespace that leases from the pool of another namespace. A
+//! [`Fixture`] is a copy of a store that the release wrote.
 
 use lease_apiserver::allocator::testing;
 use serde_json::json;
@@ -32,6 +33,7 @@ async fn a_tenants_ban_of_an_earlier_release_counts_while_the_pool_trusts_that_t
         let allocator = &server.context.allocator;
         allocator.observe_proxy(proxy);
 
+        // The pool's demand ignores the ban at first, and lists it once the pool trusts the tenant.
         let path = format!("{FLEET}/leasedemands/trusting");
         let demand = server.read(&path).await.unwrap();
         assert_eq!(demand["status"]["ignoredBans"], 1, "{name}: {demand}");
@@ -51,6 +53,8 @@ async fn a_lease_that_waited_with_a_flat_selector_gets_only_a_proxy_with_its_lab
     for name in STORES {
         let fixture = Fixture::unpack(name);
         let server = fixture.start().await;
+        // The stored lease `flat` waits for a proxy with this label, although others have free
+        // slots.
         let mut proxy = Server::proxy_info("far", 5);
         proxy.labels.insert("geo".to_owned(), "far".to_owned());
         server.context.allocator.observe_proxy(proxy);

@@ -64,6 +64,7 @@ async fn exits_that_were_banned_under_an_earlier_release_come_last_after_their_c
 
         let server = fixture.start().await;
         server.clock.advance(Duration::from_hours(7 * 24));
+        // After a week, only the four cooldowns that last until 2100 are left.
         let ended = async || {
             let is_over = server.active() == 0 && server.cooldowns().await.len() == 4;
             is_over.then_some(())
