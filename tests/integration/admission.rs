@@ -180,7 +180,8 @@ async fn the_example_policy_holds_when_it_is_enforced() {
     let other_site = json!({"target": "example.net"});
     let allowed = json!({"target": "https://Shop.Example.com/a", "ttlSeconds": 600});
 
-    // An upgrade refuses nothing, with the old roles and with the new ones.
+    // Without `--enforce-admission`, as after an upgrade, no lease is refused, with the old roles
+    // or with the new ones.
     let server = setup
         .serve_with_old_roles("reporting", &["--store=memory"])
         .await;
@@ -277,7 +278,8 @@ async fn the_example_policy_holds_when_it_is_enforced() {
     unreadable_times_do_not_switch_admission_off(&setup).await;
 }
 
-/// kube-apiserver stores times that our types cannot hold.
+/// Checks that a namespace, a policy and a binding still take effect if they contain a time that
+/// kube-apiserver stores, but that our types cannot hold.
 async fn unreadable_times_do_not_switch_admission_off(setup: &Setup) {
     let too_late = "9999-12-31T23:59:59Z";
     let patch = |object: &str, path: &str, value: Value| {
@@ -335,8 +337,9 @@ async fn doctor_says_when_admission_refuses_leases() {
     let unsupported =
         json!([{"expression": "timestamp('2026-01-01T00:00:00Z').getHours('Europe/Berlin') < 24"}]);
     let limits = json!({"apiVersion": "v1", "kind": "LimitRange"});
-    // This one is like the policies that Gatekeeper generates. It is not about leases and only warns, but its parameter is
-    // read before that matters.
+    // The test applies four policies and a webhook that each fail in another way. `for-pods` is
+    // like the policies that Gatekeeper generates: it is not about leases and only warns. It fails
+    // all the same, because its parameter is read first, and the server may not read LimitRanges.
     setup.apply_policy(
         "for-pods",
         &json!({"paramKind": limits, "matchConditions": only_pods, "validations": unsupported}),
@@ -428,15 +431,17 @@ async fn doctor_says_when_admission_refuses_leases() {
         .wait_for_findings(&[("warn", "enforced"), unused, elsewhere, refuses])
         .await;
     lease(10).unwrap();
-    let past = (
+    let failed_earlier = (
         "warn",
         "replicas fails, and has the failurePolicy Fail: at ",
     );
     setup
-        .wait_for_findings(&[enforced, unused, elsewhere, past])
+        .wait_for_findings(&[enforced, unused, elsewhere, failed_earlier])
         .await;
 }
 
+/// Applies the policy `seen`, whose warning shows the lease as a policy sees it. Its second
+/// expression always fails, which the caller expects doctor to report.
 async fn policies_see_defaults_and_the_holder_but_no_proxy(setup: &Setup) {
     let seen = "'ttl %d, holder %s, proxy %s'.format([object.spec.ttlSeconds, \
                 object.status.holder.username == request.userInfo.username, has(object.status.proxyURL)])";

@@ -39,7 +39,8 @@ fn object(kind: &str, name: &str, spec: &Value) -> DynamicObject {
     serde_json::from_value(value).unwrap()
 }
 
-/// Changes a valid spec. A key is the path of a field; null removes it.
+/// Returns the spec with these changes. Each key of `changes` is the JSON pointer of a field, and
+/// the value null removes that field.
 fn changed(spec: &Value, changes: &Value) -> Value {
     let mut spec = spec.clone();
     for (path, value) in changes.as_object().unwrap() {
@@ -91,7 +92,8 @@ fn auto_scaler() -> Value {
     })
 }
 
-/// The form in which the API was first written down: numbers as steps, and `behavior` inside the metric.
+/// An AutoScaler in the earliest form of the API, which must stay valid: its steps are plain
+/// numbers, and `behavior` is inside the metric.
 const FIRST_MANIFEST: &str = r#"
 apiVersion: autoscale.example.com/v1alpha1
 kind: AutoScaler
@@ -275,7 +277,7 @@ async fn auto_scalers_are_refused_with_what_to_change() {
             json!({"/boost": {"minReplicas": 2, "until": "2026-12-24T10:00:00.1234567891Z"}}),
             "Too long",
         ),
-        // The API server would need minutes for this.
+        // The API server would need minutes to parse this quantity.
         (
             json!({"/metrics/0/targetPerReplica": "1e99999999"}),
             "Too long",

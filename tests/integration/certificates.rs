@@ -1,4 +1,5 @@
-//! Tests that programs name the remedy for certificates of X.509 version 1, and that it works.
+//! Tests that lease-apiserver and the kubectl plugin say what is wrong with a client certificate of
+//! X.509 version 1, and that the remedy in docs/operate/troubleshooting.md works.
 
 use std::path::Path;
 use std::process::Command;
@@ -35,6 +36,7 @@ async fn a_version_1_certificate_is_refused_with_a_remedy_that_works() {
     );
     assert!(created.contains("Version: 1 "), "{created}");
 
+    // lease-apiserver refuses the certificate, and logs why.
     let service = crawl_api::names::LEASES_API_SERVICE;
     let port = kubectl(
         cluster,
@@ -63,6 +65,7 @@ async fn a_version_1_certificate_is_refused_with_a_remedy_that_works() {
     })
     .await;
 
+    // The plugin refuses it too, until the command from the docs has replaced it.
     let lease = format!(
         "'{}' x --kubeconfig '{}' --client-certificate client.crt --client-key client.key",
         program("kubectl-create-lease").await.display(),

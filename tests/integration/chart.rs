@@ -169,7 +169,7 @@ fn render(values: &[&str]) -> String {
     printed(&mut template(&chart(), values))
 }
 
-/// Returns one of the rendered objects.
+/// Returns the object with this kind and name from `all`, which is the output of `helm template`.
 fn find(all: &str, kind: &str, name: &str) -> Value {
     all.split("\n---\n")
         .map(|document| serde_saphyr::from_str::<Value>(document).unwrap())
@@ -215,9 +215,9 @@ fn every_value_of_the_chart_changes_the_output() {
     });
     assert!(paths.is_empty(), "add these values to the test: {paths:?}");
 
-    let mut unchanged = BTreeMap::new();
+    let mut baselines = BTreeMap::new();
     for (path, value, needed) in VALUES {
-        let before = unchanged.entry(needed).or_insert_with(|| render(needed));
+        let before = baselines.entry(needed).or_insert_with(|| render(needed));
         let change = format!("{path}={value}");
         let after = render(&[needed, &[change.as_str()][..]].concat());
         assert_ne!(*before, after, "{path} has no effect");

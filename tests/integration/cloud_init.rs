@@ -20,6 +20,8 @@ type Credentials<'a> = Option<(&'a str, &'a str)>;
 const CREDENTIALS: Credentials<'_> = Some(("user", "p"));
 const WRONG_PASSWORD: Credentials<'_> = Some(("user", "other"));
 
+/// The settings of a proxy server: the login that it requires, and the networks of the clients that
+/// it serves.
 fn setup<'a>(credentials: Credentials<'a>, allowed_cidrs: &'a [&'a str]) -> Setup<'a> {
     Setup {
         credentials,
@@ -204,7 +206,8 @@ const PRIVATE: [Ipv4Addr; 4] = [
     Ipv4Addr::new(100, 64, 0, 1),
 ];
 
-/// Runs a test in a network without a route out. It gets one web server that proxies may reach, and some that they may not.
+/// Runs `test` in a network without a route out. Its arguments are the address of a web server that
+/// proxies may reach, and the addresses of those that they may not.
 fn with_forbidden_targets(test: impl FnOnce(SocketAddr, &[SocketAddr])) {
     with_more_addresses(&[], test);
 }

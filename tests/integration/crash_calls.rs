@@ -28,6 +28,7 @@ use crate::support::{Environment, Operator, create, deleted, wait_until};
 /// Number of concurrent operators.
 const OPERATORS: usize = 8;
 
+/// One of the concurrent operators, with its own namespace, cloud and relays.
 struct CrashTest<C> {
     env: Environment,
     relays: Arc<Relays>,
@@ -109,6 +110,7 @@ impl<C: Cloud> CrashTest<C> {
                 target.proxy.clone()
             },
         };
+        // The total includes deleted instances.
         let (expected_total, expected_running) = match stage {
             Stage::Create => (1..=1, 1),
             Stage::Replace => (2..=2, 1),
@@ -202,29 +204,31 @@ impl<C: Cloud> CrashTest<C> {
 async fn kill_at_every_call<C: Cloud>() -> Arc<Coverage> {
     let coverage = Arc::<Coverage>::default();
     let namespaces = (1..=OPERATORS).map(|number| format!("{}-{number}", C::NAME));
-    let all = namespaces.map(|namespace| CrashTest::<C>::new(namespace, &coverage));
-    let mut all = join_all(all).await;
+    let tests = namespaces.map(|namespace| CrashTest::<C>::new(namespace, &coverage));
+    let mut tests = join_all(tests).await;
     let lifecycle: &[Stage] = &[Stage::Create, Stage::Replace, Stage::Delete];
     let sequences = [lifecycle, &[Stage::CreateAndDelete]];
     let runs = (0..C::FAULTS).flat_map(|fault| sequences.map(|stages| (fault, stages)));
     let plan: Vec<_> = runs.map(|run| (run, Cell::new(false))).collect();
-    let run_stages = async |each: &mut CrashTest<C>| {
+    let run_stages = async |test: &mut CrashTest<C>| {
         for ((fault, stages), is_complete) in &plan {
             while !is_complete.get() {
-                let killed = each.run_stages(stages, *fault).await;
+                let killed = test.run_stages(stages, *fault).await;
                 // A run without a kill has met no new call, so all operators are done with these stages.
                 if !killed {
                     is_complete.set(true);
                 }
             }
         }
-        each.cloud.check().await;
+        test.cloud.check().await;
     };
-    join_all(all.iter_mut().map(run_stages)).await;
+    join_all(tests.iter_mut().map(run_stages)).await;
     coverage
 }
 
-/// Checks calls that each stage needs. If one is missing, the relays do not recognise it.
+/// Asserts that an operator was killed around the calls that each stage must make. If one is
+/// missing, the relays have failed to recognise it. `insert` is the description of the cloud's call
+/// that creates an instance.
 fn assert_covered(coverage: &Coverage, insert: &str) {
     for (stage, call) in [
         (Stage::Create, "kubernetes PATCH proxies 1 finalizers"),

@@ -118,6 +118,7 @@ fn count_at(provider: &str, members: &[Proxy]) -> usize {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "group: crashes"]
 async fn a_pool_on_two_clouds_neither_doubles_nor_leaks_instances_while_the_operator_is_killed() {
+    // The argument is the seed for the moments of the kills.
     run_pool(40).await;
 }
 

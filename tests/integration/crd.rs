@@ -9,6 +9,8 @@ use serde_json::{Value, json};
 
 use crate::support::{cluster, create, kubectl, namespace, try_kubectl, wait_for};
 
+/// The API of Proxies or ProxyPools as plain JSON, so that our Rust types add no defaults and
+/// refuse nothing.
 async fn untyped(namespace: &str, kind: &str) -> Api<DynamicObject> {
     let client = cluster().await.client().await.unwrap();
     let plural = if kind == "Proxy" {
@@ -121,10 +123,12 @@ async fn zero_max_leases_survives_a_read_modify_write_by_a_typed_client() {
     assert_eq!(after.metadata.generation, Some(1));
 }
 
+/// The smallest spec of a managed Proxy, with the fields of `extra` added.
 fn managed(extra: Value) -> Value {
     merged(json!({"provider": "local"}), extra)
 }
 
+/// The smallest spec of an external Proxy, with the fields of `extra` added.
 fn external(extra: Value) -> Value {
     let base = json!({"mode": "External", "endpoint": {"host": "203.0.113.7", "port": 3128}});
     merged(base, extra)
@@ -371,7 +375,8 @@ async fn each_validation_rule_accepts_and_refuses_with_a_message() {
     assert!(refused.contains("at most 57 characters"), "{refused}");
 }
 
-/// A pool with a list of endpoints. `template` is added to the spec of the template.
+/// The spec of a pool whose members come from a list in a Secret. `template` is added to the spec
+/// of the template, and `extra` to that of the pool.
 fn listed(template: Value, extra: Value) -> Value {
     let template = merged(json!({"mode": "External"}), template);
     let spec = json!({

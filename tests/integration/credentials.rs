@@ -64,7 +64,7 @@ async fn generated_credentials_are_rotated_with_the_instance() {
         .await;
     let old = secrets.get("p-proxy-auth").await.unwrap();
 
-    // Make the credentials look a day old.
+    // Make the credentials look older than the day after which they are rotated.
     let long_ago = json!({"metadata": {"annotations": {
         names::ANNOTATION_ROTATED_AT: "2001-01-01T00:00:00Z"}}});
     patch(&secrets, "p-proxy-auth", long_ago).await;
@@ -81,7 +81,8 @@ async fn generated_credentials_are_rotated_with_the_instance() {
     );
 }
 
-/// All proxies with the Secret share a disruption budget.
+/// All proxies with the Secret share a disruption budget, so the second replacement begins only
+/// after the first has its new instance.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_changed_secret_replaces_instances_one_by_one() {
     let env = env("shared").await;
@@ -133,6 +134,7 @@ async fn a_changed_secret_of_an_external_proxy_applies_at_once() {
     let managed = env
         .create_ready_proxy("managed", with_generated_credentials())
         .await;
+    // The external proxy points at the managed proxy's machine, at first with a wrong password.
     let right = secrets.get("managed-proxy-auth").await.unwrap().data;
 
     let wrong = json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "vendor"},
@@ -258,7 +260,8 @@ async fn a_refused_proxy_is_tried_again_when_the_clouds_credentials_change() {
     assert_eq!(fake.created().await.len(), 1);
 }
 
-/// Checks all log levels, and errors of clouds that quote the request.
+/// The operator logs at the level `trace`, and each cloud refuses its first two creates with an
+/// error that quotes the password.
 #[tokio::test(flavor = "multi_thread")]
 async fn secrets_are_not_in_logs_status_events_or_responses() {
     const PASSWORD: &str = "correct-horse-battery";

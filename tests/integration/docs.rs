@@ -121,7 +121,8 @@ const TESTED_PAGES: &[&str] = &[
     "docs/start/your-list.md",
 ];
 
-/// The tests find only code blocks in `bash`.
+/// The tests run only shell blocks that are marked as `bash`, so a command in any other form would
+/// go untested.
 #[test]
 fn commands_are_written_so_that_tests_find_them() {
     for path in TESTED_PAGES {

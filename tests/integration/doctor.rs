@@ -14,6 +14,8 @@ use crate::support::{
 const REMEDY: &str = "kubectl create rolebinding lease-apiserver-secrets -n fleet \
     --clusterrole=lease-apiserver-secrets --serviceaccount=proxy-operator:lease-apiserver";
 
+/// Runs `kubectl px` against the test's cluster. In its methods, `line` is the arguments, separated
+/// by spaces.
 struct Plugin {
     env: Environment,
     path: PathBuf,
@@ -175,6 +177,7 @@ async fn a_full_pool_is_not_broken_and_dry_runs_leave_no_trace(px: &Plugin) {
         file.to_str().unwrap(),
     ];
     kubectl(px.env.cluster, &create);
+    // This prints the numbers of active, waiting and denied leases.
     let demand = || {
         px.kubectl("get leasedemand eu -n fleet -o jsonpath={.status.active},{.status.waiting},{.status.denied}")
     };

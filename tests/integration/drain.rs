@@ -29,6 +29,7 @@ struct Leases {
     active: i32,
 }
 
+// An open proxy accepts new leases, and one that is in use has an active lease.
 const OPEN_AND_IN_USE: Leases = Leases {
     accepting: true,
     active: 1,
@@ -95,12 +96,12 @@ async fn an_instance_is_deleted_when_the_lease_api_confirms_the_drain() {
     write_endpoint(&endpoints, &found, &before, OPEN_AND_IN_USE).await;
 
     proxies.delete("p", &DeleteParams::default()).await.unwrap();
-    let marked = wait_until(&proxies, "p", "the drain", draining).await;
-    assert_eq!(marked.phase(), Phase::Draining);
-    let drain_version = read_drain_version(&marked);
+    let draining_proxy = wait_until(&proxies, "p", "the drain", draining).await;
+    assert_eq!(draining_proxy.phase(), Phase::Draining);
+    let drain_version = read_drain_version(&draining_proxy);
     assert!(drain_version.parse::<u64>().unwrap() > before.parse().unwrap());
     assert!(
-        marked.endpoint().is_some(),
+        draining_proxy.endpoint().is_some(),
         "leases keep working while it drains"
     );
 
@@ -130,11 +131,14 @@ async fn an_instance_is_deleted_when_the_lease_api_confirms_the_drain() {
     let before = found.resource_version().unwrap();
     write_endpoint(&endpoints, &found, &before, OPEN_AND_IN_USE).await;
     env.patch("r", json!({"spec": {"port": 3131}})).await;
-    let marked = wait_until(&proxies, "r", "the drain", draining).await;
-    assert_eq!(marked.phase(), Phase::Replacing);
-    assert_eq!(reason(&marked, conditions::PROVISIONED), "Replacing");
-    assert!(marked.accepts_leases().is_err());
-    let drain_version = read_drain_version(&marked);
+    let draining_proxy = wait_until(&proxies, "r", "the drain", draining).await;
+    assert_eq!(draining_proxy.phase(), Phase::Replacing);
+    assert_eq!(
+        reason(&draining_proxy, conditions::PROVISIONED),
+        "Replacing"
+    );
+    assert!(draining_proxy.accepts_leases().is_err());
+    let drain_version = read_drain_version(&draining_proxy);
     write_endpoint(&endpoints, &found, &drain_version, CLOSED_AND_UNUSED).await;
     let second = wait_until(&proxies, "r", "another instance", replaced(&found)).await;
     assert!(second.condition(conditions::DRAINED).is_none());

@@ -24,7 +24,9 @@ use crate::support::{
     kubectl, pool_spec, program, provider_id, repository, wait_until,
 };
 
+/// The time limit for a command or a wait, which may include the replacement of the whole pool.
 const PATIENCE: Duration = Duration::from_mins(10);
+/// The size of the pool `vms` in docs/fleet/replace.md.
 const REPLICAS: usize = 12;
 
 /// Fetches pages until its standard input is closed, and prints how many it got. A lost page ends it with an error.
@@ -62,7 +64,7 @@ impl Shell {
             program("kubectl-px").await,
             env.cluster.kubectl_path().unwrap().to_owned(),
         ];
-        let folders = programs.iter().map(|it| it.parent().unwrap());
+        let folders = programs.iter().map(|program| program.parent().unwrap());
         let path =
             std::env::join_paths(folders.chain(["/usr/bin", "/bin"].map(Path::new))).unwrap();
         let shell = Self {
@@ -126,8 +128,8 @@ fn count_by_zone(members: &[Proxy]) -> Value {
     json!(counts)
 }
 
-/// Runs commands that replace some members, and kills the operator when the first of these goes. Returns the output and the
-/// members afterwards.
+/// Runs commands that replace `replaced` members, and restarts the operator when the first old
+/// member is being deleted. Returns the output and the members afterwards.
 async fn replace_with_a_crash(
     env: &Environment,
     operator: &mut Operator,
@@ -135,13 +137,13 @@ async fn replace_with_a_crash(
     replaced: usize,
 ) -> (String, Vec<Proxy>) {
     let before = members(env).await;
-    let is_old = |proxy: &Proxy| before.iter().any(|it| it.uid() == proxy.uid());
+    let is_old = |proxy: &Proxy| before.iter().any(|old| old.uid() == proxy.uid());
     let kill = async {
         wait_for("an old member to go", async || {
             let now = members(env).await;
             let staying = now
                 .iter()
-                .filter(|it| is_old(it) && it.metadata.deletion_timestamp.is_none());
+                .filter(|member| is_old(member) && member.metadata.deletion_timestamp.is_none());
             (staying.count() < REPLICAS).then_some(())
         })
         .await;
@@ -151,7 +153,7 @@ async fn replace_with_a_crash(
     let (output, ()) = tokio::join!(commands, kill);
     let after = wait_for("the end of the rolling update", async || {
         let now = members(env).await;
-        let kept = now.iter().filter(|it| is_old(it)).count();
+        let kept = now.iter().filter(|member| is_old(member)).count();
         let is_complete = now.len() == REPLICAS && now.iter().all(is_serving);
         (is_complete && kept == REPLICAS - replaced).then_some(now)
     })
@@ -232,6 +234,7 @@ async fn the_owner_changes_a_secret_leaves_a_cloud_and_renews_all_addresses_unde
     let fewest = record_fewest_serving(env.proxies()).await;
     let mut crawler = start_crawler(&env).await;
 
+    // A change of the cloud-init Secret replaces all machines.
     shell
         .run("echo '# A comment.' >>squid-per-lease.yaml")
         .await;
@@ -239,6 +242,7 @@ async fn the_owner_changes_a_secret_leaves_a_cloud_and_renews_all_addresses_unde
     let (_, after) = replace_with_a_crash(&env, &mut operator, shell.run(&change), REPLICAS).await;
     assert_eq!(count_by_zone(&after), even);
 
+    // The pool leaves EC2, so its four machines there move to DigitalOcean.
     shell.run(&page.take("kubectl patch")).await;
     let is_outside = |pool: Option<&ProxyPool>| pool?.condition(c::PLACEMENTS_MET).map(drop);
     wait_until(
@@ -266,6 +270,7 @@ async fn the_owner_changes_a_secret_leaves_a_cloud_and_renews_all_addresses_unde
     );
     assert_eq!(count_by_zone(&after), json!({"fra1": 6, "ams3": 6}));
 
+    // All machines are replaced again, to get new addresses.
     let renew = page.take("kubectl px replace --pool vms --wait");
     let (_, after) = replace_with_a_crash(&env, &mut operator, shell.run(&renew), REPLICAS).await;
     assert_eq!(count_by_zone(&after), json!({"fra1": 6, "ams3": 6}));
@@ -282,7 +287,10 @@ async fn the_owner_changes_a_secret_leaves_a_cloud_and_renews_all_addresses_unde
         .unwrap();
     assert!(pages > 0);
     let instances = [ec2.instances().await, ocean.instances().await].concat();
-    let running = instances.iter().filter(|it| it.deleted.is_none()).count();
+    let running = instances
+        .iter()
+        .filter(|instance| instance.deleted.is_none())
+        .count();
     assert_eq!(running, REPLICAS);
     // The first machines were all replaced twice, and the four at EC2 once more.
     assert_eq!(instances.len(), 3 * REPLICAS + 4);

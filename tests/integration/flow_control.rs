@@ -16,9 +16,10 @@ use tokio::task::JoinHandle;
 
 use crate::support::{kubectl, start_cluster_with, start_lease_apiserver_with, wait_for};
 
-/// Half of all seats of kube-apiserver.
+/// The value of each of kube-apiserver's two limits on requests in flight. Their sum is its number
+/// of seats.
 const SEATS: usize = 10;
-/// More requests than kube-apiserver has seats, and fewer than its queues hold.
+/// The size of a burst: more requests than kube-apiserver has seats, and fewer than its queues hold.
 const BURST: usize = 100;
 const LEASES: &str = "/apis/leases.crawl.example.com/v1alpha1/namespaces/shop/proxyleases";
 const PODS: &str = "/api/v1/namespaces/shop/pods";
@@ -28,7 +29,7 @@ async fn get(client: &Client, path: &str) -> Response<Body> {
     client.send(request).await.unwrap()
 }
 
-/// `account` is a namespace, a colon and a name.
+/// A client with the identity of a ServiceAccount. `account` has the form `NAMESPACE:NAME`.
 async fn service_account(cluster: &Cluster, account: &str) -> Client {
     let user = format!("system:serviceaccount:{account}");
     let client = cluster.user_client(&user, &["system:serviceaccounts"]);
@@ -94,7 +95,7 @@ async fn a_burst_of_lease_requests_stalls_only_without_the_flow_schemas() {
     })
     .await;
 
-    // The reviews find no seat, because the requests that wait for them have all of them.
+    // Without the FlowSchemas, the lease requests occupy all seats, so their reviews get none.
     let mut requests = fill_level(cluster, &server, &crawler, "workload-low").await;
     server.signal(Signal::SIGCONT).unwrap();
     // 404 is the regular answer here, so any other status shows the stall.

@@ -85,6 +85,8 @@ async fn run_commands_of_page(fleet: &Fleet) {
     assert!(output.status.success(), "{output:?}");
     let stdout = String::from_utf8(output.stdout).unwrap();
     let lines: Vec<_> = stdout.lines().filter(|line| !line.is_empty()).collect();
+    // The script prints an exit, the response to its ban, the next exit, the response to its
+    // rotation, and the exit of a held lease.
     let [first, report, second, rotation, held] = lines[..] else {
         panic!("{stdout}");
     };
@@ -248,7 +250,7 @@ async fn a_session_that_got_its_proxy_after_a_denial_is_no_longer_demand() {
     let forwarder = fleet.forwarder(&[]).await;
     let shop = site(1).await;
     drop(forwarder.open("first", shop).await);
-    // It is denied, until the idle lease has been released.
+    // The second session is denied until the forwarder has released the idle lease of the first.
     let _second = forwarder.open("second", shop).await;
     let denied = ["get", "leasedemand", "eu", "-o=jsonpath={.status.denied}"];
     assert_eq!(fleet.kubectl(&denied), "0");

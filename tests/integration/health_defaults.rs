@@ -1,5 +1,5 @@
-//! Tests an upgrade with other defaults for health checks. It has its own control plane, because it
-//! changes the CRD.
+//! Tests that an upgrade which changes the CRD's defaults for health checks leaves existing proxies
+//! alone. The test has its own control plane, because it changes the CRD.
 
 use crawl_api::proxy::Proxy;
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;

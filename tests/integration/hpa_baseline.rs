@@ -20,7 +20,9 @@ use crate::support::{create, external_metrics, record_replicas, wait_for};
 
 const MIN: u32 = 2;
 const MAX: u32 = 20;
+/// The load that one replica should serve.
 const TARGET: f64 = 100.0;
+/// The stabilization window of both HPAs for scaling down.
 const WINDOW: SignedDuration = SignedDuration::from_secs(5);
 
 /// The metric that the real HPA reads.
@@ -32,7 +34,8 @@ struct ServedMetric {
     reads: u32,
 }
 
-/// Adds the counts that the simulated HPA goes through while the metric has this value.
+/// Runs the simulated HPA for 30 seconds in which the metric has this value, and appends each new
+/// number of replicas to `counts`. `second` is the simulation's clock.
 fn simulate(hpa: &mut Hpa, second: &mut i64, value: Option<u32>, counts: &mut Vec<u32>) {
     let sample: Sample = value.map_or(Err(MetricFailure::Empty), |value| {
         Measurement::Total(f64::from(value)).reading()

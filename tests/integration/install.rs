@@ -350,7 +350,7 @@ async fn no_container_has_been_restarted(cluster: &Cluster) {
 }
 
 fn the_audit_log_has_leases_but_no_routine_requests(cluster: &Cluster, folder: &Path) {
-    // The administrator needs no review, but this crawler does.
+    // Act as a crawler, because lease-apiserver sends no SubjectAccessReview for an administrator.
     run(
         cluster,
         "flags='-n crawlers --as=system:serviceaccount:crawlers:default'
@@ -373,6 +373,8 @@ fn the_audit_log_has_leases_but_no_routine_requests(cluster: &Cluster, folder: &
             format!("{user} {verb} {resource} {subresource}").replace('"', "")
         })
         .collect();
+    // A request reads `USER VERB RESOURCE SUBRESOURCE`, with `null` for no subresource. Each row is
+    // a part of that text.
     for (request, is_logged) in [
         ("create proxyleases null", true),
         ("delete proxyleases null", true),

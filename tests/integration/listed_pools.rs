@@ -134,11 +134,13 @@ async fn a_removed_line_drains_its_proxy_and_a_returned_one_keeps_it() {
             .await;
         lines.push(proxy.endpoint().unwrap().to_string());
     }
-    let [a, b] = &lines[..] else { panic!() };
-    let secrets = create_pool(&env, &format!("# two\n{a}\n{b}\n")).await;
+    let [line_a, line_b] = &lines[..] else {
+        panic!()
+    };
+    let secrets = create_pool(&env, &format!("# two\n{line_a}\n{line_b}\n")).await;
     wait_until(&pools, "vendor", "both proxies", has_ready_members(2)).await;
 
-    let leased = member_at(&env, a).await.unwrap();
+    let leased = member_at(&env, line_a).await.unwrap();
     let leases: Api<ProxyLease> = Api::namespaced(env.client.clone(), env.namespace);
     let spec = ProxyLeaseSpec {
         pool_ref: Some(PoolRef {
@@ -147,7 +149,7 @@ async fn a_removed_line_drains_its_proxy_and_a_returned_one_keeps_it() {
         }),
         ..ProxyLeaseSpec::default()
     };
-    // Each member gets one of them.
+    // Take two leases, so that each member has one.
     for name in ["first", "second"] {
         wait_for("a lease", async || {
             let lease = ProxyLease::new(name, spec.clone());
@@ -162,7 +164,8 @@ async fn a_removed_line_drains_its_proxy_and_a_returned_one_keeps_it() {
             .contains("1 lease has not ended")
             .then_some(())
     };
-    write_list(&secrets, b).await;
+    // Removing the first line drains its member, and revokes no lease.
+    write_list(&secrets, line_b).await;
     let name = leased.name_any();
     wait_until(&proxies, &name, "its lease to be waited for", draining).await;
     wait_until(&pools, "vendor", "the other proxy", has_ready_members(1)).await;
@@ -172,12 +175,14 @@ async fn a_removed_line_drains_its_proxy_and_a_returned_one_keeps_it() {
         assert_eq!(lease.status.unwrap().phase, LeasePhase::Bound);
     }
 
-    write_list(&secrets, &format!("{a}\n{b}")).await;
+    // The line returns during the drain, so the same Proxy serves again.
+    write_list(&secrets, &format!("{line_a}\n{line_b}")).await;
     let back = wait_until(&proxies, &name, "the proxy to be ready", ready).await;
     assert_eq!(back.uid(), leased.uid());
     assert_eq!(back.accepts_leases(), Ok(()));
 
-    write_list(&secrets, b).await;
+    // The line is removed again, and its member is deleted when the leases end.
+    write_list(&secrets, line_b).await;
     wait_until(&proxies, &name, "its lease to be waited for", draining).await;
     for name in ["first", "second"] {
         leases.delete(name, &DeleteParams::default()).await.unwrap();

@@ -1,4 +1,5 @@
-//! Writes the tables of docs/reference/metrics.md from what the installed servers answer at `/metrics`.
+//! Checks or writes the tables of docs/reference/metrics.md from what the installed servers answer
+//! at `/metrics`. The installation test in install.rs calls [`check`] with those answers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -104,7 +105,8 @@ fn add_names(folder: &Path, names: &mut BTreeSet<String>) {
     }
 }
 
-/// A metric with labels is at `/metrics` only after it got a value. The installation test must cause one.
+/// A metric with labels appears at `/metrics`, and so on the page, only after it got a value. If
+/// this test fails for a new metric, make the installation test give it a value.
 #[test]
 fn all_metrics_in_the_code_are_documented() {
     let mut names = BTreeSet::new();

@@ -320,6 +320,7 @@ async fn a_pool_creates_and_deletes_members() {
         .created_instances(&Labels::new())
         .await
         .unwrap();
+    // The pool has had four members, and one replacement.
     assert_eq!(instances.len(), 5);
     assert!(
         instances

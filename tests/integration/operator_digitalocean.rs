@@ -47,6 +47,8 @@ async fn a_kill_during_a_create_with_lagging_tags_doubles_and_leaks_nothing() {
     entry["callsPerHour"] = json!(100_000_000);
     entry["digitalocean"]["consistencyDelaySeconds"] = json!(1);
     use_provider(&mut env, &entry);
+    // `set_team` configures the fake's account. Tags show only after an hour, and the reply to the
+    // create is lost.
     fake.set_team(json!({"tagsLagMilliseconds": 3_600_000}))
         .await;
     fake.run_script("lost-reply").await;

@@ -9,6 +9,7 @@ use serde_json::json;
 use crate::support::fake_gce::FakeGce;
 use crate::support::{Environment, create, provider_id, proxy, reason, wait_for, wait_until};
 
+/// An image without cloud-init.
 const DEBIAN: &str = "projects/debian-cloud/global/images/family/debian-12";
 
 #[tokio::test(flavor = "multi_thread")]
@@ -39,6 +40,7 @@ async fn the_default_image_runs_cloud_init_and_other_defaults_replace_no_instanc
     with_cloud_init.cloud_init.get_or_insert_default().inline =
         Some("#cloud-config\npackages: [squid]\n".into());
 
+    // The first operator is configured for Debian, and the second has the default image.
     let operator = start_operator(Some(DEBIAN));
     let old = env
         .create_ready_proxy("old", ProxySpec::managed("gcp"))
@@ -48,6 +50,7 @@ async fn the_default_image_runs_cloud_init_and_other_defaults_replace_no_instanc
     let _operator = start_operator(None);
     env.create_ready_proxy("new", with_cloud_init.clone()).await;
 
+    // On Debian, nothing runs the cloud-init, so the Proxy gets a warning and never works.
     with_cloud_init.placement.get_or_insert_default().image = Some(DEBIAN.into());
     with_cloud_init.provisioning_timeout_seconds = 5;
     create(&env.proxies(), &proxy("debian", with_cloud_init)).await;
@@ -67,7 +70,7 @@ async fn the_default_image_runs_cloud_init_and_other_defaults_replace_no_instanc
     assert_eq!(fake.violations().await, json!([]));
 }
 
-/// As in `make gcp-smoke`, the operator runs on a workstation, where it finds both logins through its environment.
+/// As in `make gcp-smoke`, the operator runs on a workstation, where environment variables lead it to the credentials for Google and for Kubernetes.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_operator_works_with_the_login_of_gcloud_and_a_missing_file_in_kubeconfig() {
     let env = Environment::new("gcp-login").await;

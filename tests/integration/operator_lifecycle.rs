@@ -129,6 +129,8 @@ async fn a_reissued_address_is_replaced_once_and_then_used() {
     let mut spec = ProxySpec::managed("local");
     spec.unhealthy_timeout_seconds = 1;
     let first = env.create_ready_proxy("p", spec).await;
+    // The next two instances get the address of the broken one. The operator rejects the first and
+    // keeps the second.
     let ip = address_of(&first).parse().unwrap();
     add_create_faults(&env, 2, Fault::GiveAddress { ip }).await;
     break_proxy(&env, &first).await;
@@ -392,6 +394,7 @@ async fn only_orphaned_instances_are_deleted() {
     let orphans = r#"proxy_operator_gc_orphans{provider="local"}"#;
     assert!((dry.metric(orphans).await - 1.0).abs() < 0.1);
     dry.process.kill9().unwrap();
+    // The cloud has seen the four creates, and no delete.
     assert_eq!(env.cloud.client.calls().await.unwrap().len(), 4);
 
     let operator = env.operator_with(&flags(&[]));

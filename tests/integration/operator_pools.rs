@@ -338,7 +338,8 @@ async fn other_changes_of_the_template_are_made_in_place() {
     assert_eq!(instances.len(), 2, "no instance was replaced");
 }
 
-/// For example, a resource quota or a webhook can refuse it.
+/// The API server refuses a new member, here because of an invalid label. A resource quota or a
+/// webhook could do the same.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_refused_create_is_retried_with_backoff_and_reported_once() {
     let env = env("refused").await;

@@ -10,7 +10,8 @@ use mock_cloud::model::{CreateInstance, Labels};
 
 use crate::support::{Environment, Operator, cluster_with_lease_apiserver, program, wait_for};
 
-/// The doctor's findings about orphans, which are its last.
+/// Runs `kubectl px doctor`, and returns its output from the findings about orphans to the end, as
+/// one line.
 async fn doctor(env: &Environment, operator: &Operator) -> String {
     wait_for("the operator to be ready", async || {
         let (code, _) = operator.get("/readyz").await;
@@ -23,7 +24,9 @@ async fn doctor(env: &Environment, operator: &Operator) -> String {
         .arg(format!("--operator-url=http://{}", operator.admin))
         .output();
     let text = String::from_utf8(output.unwrap().stdout).unwrap();
-    let words = text.split_whitespace().skip_while(|it| *it != "orphans");
+    let words = text
+        .split_whitespace()
+        .skip_while(|word| *word != "orphans");
     words.collect::<Vec<_>>().join(" ")
 }
 
@@ -67,6 +70,7 @@ async fn the_doctor_names_new_orphans_and_says_whether_they_will_be_deleted() {
         env.operator_with(&["--no-leader-elect", "--gc-allow-namespaced", "--gc-dry-run"]);
     assert_says(&dry_run, &[kept, "--gc-dry-run"]).await;
     drop(dry_run);
+    // Two orphans are too large a share of all instances for the operator to delete them.
     create_orphan(&env, "left-2").await;
     assert_says(&operator, &["left-1", "left-2", kept, "a tenth"]).await;
 

@@ -44,8 +44,10 @@ async fn in_a_foreground_deletion_the_pool_and_the_password_last_as_long_as_the_
         .delete("eu", &DeleteParams::foreground())
         .await
         .unwrap();
+    // The garbage collector deletes the member's Secret at once, so the operator has to write it
+    // again.
     let after = wait_until(&secrets, &name, "a new copy of the password", |copy| {
-        copy.filter(|it| it.uid() != before.uid()).cloned()
+        copy.filter(|secret| secret.uid() != before.uid()).cloned()
     })
     .await;
     assert_eq!(after.data, before.data);
@@ -110,6 +112,7 @@ async fn a_mistyped_request_replaces_nothing_and_a_lone_token_replaces_all() {
     let env = Environment::new("mistyped-request").await;
     let _operator = env.operator();
     let member = create_ready_pool(&env).await;
+    // The first request has `proxy` in place of `proxies`, and the second misspells its zone.
     for (request, reason) in [
         (
             json!({"token": "1", "proxy": member.name_any()}),
@@ -129,7 +132,7 @@ async fn a_mistyped_request_replaces_nothing_and_a_lone_token_replaces_all() {
         let status = wait_until(&env.pools(), "eu", reason, |pool| {
             let pool = pool?;
             pool.condition(c::REQUESTS_VALID)
-                .filter(|it| it.reason == reason)?;
+                .filter(|condition| condition.reason == reason)?;
             pool.status.clone()
         })
         .await;

@@ -1,4 +1,5 @@
-//! Tests of schemes, exit countries and failed probes.
+//! Tests the operator's probes: with each scheme of a proxy, with the country of its exit, and when
+//! they fail.
 
 use std::path::Path;
 
@@ -56,7 +57,8 @@ fn replace(file: &Path, content: &[u8]) {
     std::fs::rename(&next, file).unwrap();
 }
 
-/// Creates a lease with this label selector. Returns the error message if it is refused.
+/// Creates a lease with this label selector. Returns the name of its proxy, or the error message if
+/// it is refused.
 async fn lease(env: &Environment, name: &str, expression: Value) -> Result<String, String> {
     let leases: Api<ProxyLease> = Api::namespaced(env.client.clone(), env.namespace);
     let spec = json!({"selector": {"matchExpressions": [expression]}});

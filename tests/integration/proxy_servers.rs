@@ -1,5 +1,6 @@
-//! Tests that the health engine and curl can use common proxy servers with passwords: squid,
-//! tinyproxy, dante and microsocks.
+//! Tests that the operator's health engine and curl can use common proxy servers with passwords:
+//! squid, tinyproxy, dante and microsocks. Both send their requests to an *echo server*, which
+//! answers with the address that it sees.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
@@ -28,6 +29,7 @@ use crate::support::proxy_server::{DEADLINE, ProxyServer, Setup, dante, squid, t
 const USER: &str = "crawler";
 const PASSWORD: &str = "p@ss w/rd:%41'\"";
 
+/// Tells the health engine that no crawler has reported a success, so that only its probes count.
 struct NoReports;
 
 #[async_trait]
@@ -156,6 +158,8 @@ fn setup(password: &'static str, exit_ip: [u8; 4]) -> Setup<'static> {
     }
 }
 
+/// Checks that probes and curl get through the server with the right password and have its exit IP,
+/// and are refused without that password.
 async fn probe_and_use(server: ProxyServer, scheme: Scheme, setup: Setup<'_>) {
     let mut harness = Harness::new().await;
     let endpoint = Endpoint {

@@ -143,7 +143,7 @@ fn assert_round_trip(tuned: &str, flags: &[&str]) {
     }
 }
 
-/// A file with a value for each minute.
+/// Writes a trace with the value of `load` for each minute, and returns its path.
 fn write_load(dir: &TempDir, minutes: u32, load: impl Fn(u32) -> u32) -> String {
     let rows =
         (0..=minutes).map(|minute| format!("{},request-rate,{}\n", minute * 60, load(minute)));
@@ -193,6 +193,7 @@ fn a_forecast_beats_the_tuned_hpa_on_daily_jobs_and_replays_to_the_printed_figur
     let (ok, text) = replay(&[&flags[..], &["--autoscaler", "autoscaler.yaml", "--tune"]].concat());
     assert!(ok, "{text}");
     assert!(text.contains("lookAheadSeconds: 330"), "{text}");
+    // The row "Together" has the total missing capacity on the load that the search did not see.
     let missing = row(&text, "Together");
     assert!(
         missing[TUNED_AUTOSCALER] < missing[TUNED_HPA] / 2.0,

@@ -71,6 +71,7 @@ async fn a_proxy_with_successful_reports_stays_healthy_while_its_target_fails() 
     let lease = leases.get("mine").await.unwrap();
     assert_eq!(lease.status.unwrap().phase, LeasePhase::Bound);
 
+    // The reports have stopped, so the failed probes decide again.
     let dead = healthy("False", conditions::REASON_CONNECTION_REFUSED);
     wait_until(&proxies, "p", "the probes to count", dead).await;
 }

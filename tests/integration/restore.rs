@@ -17,6 +17,7 @@ use crate::support::{
 };
 
 const KINDS: &str = "proxypools,proxies,secrets";
+/// The annotation that marks a generated Secret with the UID of its Proxy.
 const GENERATED_FOR: &str = "crawl.example.com/generated-for";
 
 fn run(env: &Environment, args: &[&str]) -> String {
@@ -88,7 +89,8 @@ impl Backup {
         Self(objects)
     }
 
-    /// Overwrites objects that exist, which is harder on the operator than skipping them.
+    /// Restores the objects of one kind. It overwrites those that exist, which is harder on the
+    /// operator than skipping them.
     fn restore(&self, env: &Environment, kind: &str) {
         let items: Vec<_> = self.0.iter().filter(|item| item["kind"] == kind).collect();
         let list = json!({"apiVersion": "v1", "kind": "List", "items": items});
@@ -130,6 +132,8 @@ async fn wait_for_fleet(env: &Environment) -> BTreeSet<String> {
         let pools = proxies
             .iter()
             .map(|proxy| proxy.pool().map_or("", |pool| &pool.name));
+        // The list is sorted by name. The empty text stands for the Proxy `single`, which has no
+        // pool.
         if !pools.eq(["eu", "eu", "", "vendor", "vendor"]) {
             return None;
         }
@@ -189,6 +193,7 @@ async fn a_new_cluster_gets_the_same_members_and_deletes_old_instances_only_when
 
     let sweeps = r#"proxy_operator_gc_sweeps_total{result="done"}"#;
     operator.wait_for_increase(sweeps, 2.0).await;
+    // Both clusters use the same cloud, which has the three instances of each.
     wait_for_instances(&old, 6).await;
     operator.process.kill9().unwrap();
     let namespaces: Api<Namespace> = Api::all(old.client.clone());

@@ -80,6 +80,7 @@ async fn wait_for_halt(env: &Environment, old: &[Proxy]) {
         all.difference(&names_of(old)).next().cloned()
     })
     .await;
+    // Make the new member count as failed within seconds.
     let impatient =
         json!({"provisioningTimeoutSeconds": 5, "healthCheck": {"failureThreshold": 3}});
     env.patch(&new, json!({"spec": impatient})).await;
@@ -132,12 +133,12 @@ async fn crawl_until_replaced(env: &Environment, old: &[Proxy]) -> Vec<Proxy> {
     let old_names = names_of(old);
     let mut new = Vec::new();
     // Each step has its own timeout.
-    for left in (0..REPLICAS).rev() {
-        wait_for(&format!("at most {left} old members"), async || {
+    for remaining in (0..REPLICAS).rev() {
+        wait_for(&format!("at most {remaining} old members"), async || {
             use_leases(env, 1).await;
             let all = env.proxies().list(&ListParams::default()).await.unwrap();
             new = all.items;
-            (names_of(&new).intersection(&old_names).count() <= left).then_some(())
+            (names_of(&new).intersection(&old_names).count() <= remaining).then_some(())
         })
         .await;
     }
@@ -163,8 +164,8 @@ async fn check_instances(env: &Environment) {
         let existing = created.filter(|other| other.deleted_at.is_none_or(|end| end > time));
         assert!(existing.count() <= REPLICAS + 1, "{all:?}");
     }
-    let left = all.iter().filter(|instance| instance.deleted_at.is_none());
-    assert_eq!(left.count(), REPLICAS, "{all:?}");
+    let existing = all.iter().filter(|instance| instance.deleted_at.is_none());
+    assert_eq!(existing.count(), REPLICAS, "{all:?}");
 }
 
 async fn wait_for_good_probes(operator: &Operator, members: &[Proxy]) {
@@ -293,7 +294,7 @@ async fn after_restarts_leases_and_probes_use_the_password_that_each_instance_ac
     let server = start_lease_apiserver_with(cluster, "first", "memory").await;
     let env = Environment::on(cluster, "secret-password").await;
     env.allow_secrets();
-    // At first, lease-apiserver may read only this Secret, and none of the copies.
+    // At first, lease-apiserver may read only this Secret, and not the copies in which the operator keeps each instance's password.
     for command in [
         "create role login --verb=get --resource=secrets --resource-name=login",
         "create rolebinding login --role=login --serviceaccount=proxy-operator:lease-apiserver",

@@ -24,8 +24,9 @@ use crate::support::{
     fake_ec2, patch,
 };
 
-/// After how many seconds the three proxies of a pool listen.
+/// The seconds after which each of the pool's three proxies listens, as in a real cloud.
 const REAL_DELAYS: [u64; 3] = [45, 200, 450];
+/// The same for the tests that have to be quick.
 const SHORT_DELAYS: [u64; 3] = [2, 4, 8];
 
 /// An operator with the pool `eu`, whose three instances are booting.
@@ -91,7 +92,10 @@ impl Boot {
             let lease =
                 ProxyLease::new(&format!("l{ready}"), serde_json::from_value(spec).unwrap());
             self.wait_for("a lease", delay, async |pool| {
-                if pool.status.is_none_or(|it| it.ready_replicas < ready) {
+                if pool
+                    .status
+                    .is_none_or(|status| status.ready_replicas < ready)
+                {
                     return false;
                 }
                 leases.create(&PostParams::default(), &lease).await.is_ok()
@@ -105,6 +109,7 @@ impl Boot {
         }
         let status = self.env.pools().get("eu").await.unwrap().status.unwrap();
         assert!(c::is_true(&status.conditions, c::READY));
+        // Three machines cost 0.0042 each.
         assert_eq!(status.price_per_hour.as_deref(), Some("0.0126"));
         leases
             .delete_collection(&kube::api::DeleteParams::default(), &ListParams::default())
@@ -139,12 +144,17 @@ async fn boot_on_fake(cloud: &'static str, delays: [u64; 3]) {
     let env = Environment::on(cluster_with_lease_apiserver().await, namespace).await;
     let fake = FakeCloud::start(cloud, &["--proxy-port", "3128"]).await;
     // The instances after the first three, which the rolling update creates, listen after two seconds.
-    let listen: Vec<_> = delays.iter().chain(&[2]).map(|it| it * 1000).collect();
+    let listen: Vec<_> = delays
+        .iter()
+        .chain(&[2])
+        .map(|seconds| seconds * 1000)
+        .collect();
     let settings = json!({"listenMilliseconds": listen, "stopMilliseconds": delays[0] * 500});
     fake.apply(json!({"settings": settings})).await;
     let dir = tempfile::tempdir().unwrap();
     let url = &fake.url;
     let key = dir.path().join("key");
+    // `delete` is the name under which the fake counts the calls that delete an instance.
     let (account, delete) = match cloud {
         "ec2" => (
             fake_ec2::account("cloud", url, dir.path()),
@@ -179,7 +189,8 @@ async fn boot_on_fake(cloud: &'static str, delays: [u64; 3]) {
         print_wait(cloud, instance.created, delay, leased);
     }
 
-    // The check of an account tries its permission to delete.
+    // The operator's check of the account may call delete to try its permission. Wait for that
+    // check, so that its calls are not counted below.
     boot.operator
         .process
         .wait_for_log("the account", TIMEOUT)
@@ -194,7 +205,7 @@ async fn boot_on_fake(cloud: &'static str, delays: [u64; 3]) {
         members
             .unwrap()
             .iter()
-            .all(|it| it.spec.cloud_init.is_some())
+            .all(|member| member.spec.cloud_init.is_some())
     })
     .await;
     assert_eq!(fake.instances().await.len(), 6);

@@ -16,6 +16,7 @@ struct Namespaces {
     team: &'static str,
 }
 
+/// The shell of one user. It replaces the page's namespaces `fleet` and `shop-team` in each script.
 struct Shell {
     namespaces: Namespaces,
     path: std::ffi::OsString,
@@ -90,6 +91,7 @@ async fn follow_the_page(namespaces: Namespaces, until: Until) {
         "spec": {"replicas": 1, "template": {"spec": {"provider": "local", "maxLeases": 4}}},
     });
     create(&env.pools(), &serde_json::from_value(us).unwrap()).await;
+    // This creates the pool `eu`, and a crawler in the namespace of the pools.
     let insider = Crawler::start(&env).await;
     let system = ["/usr/bin", "/bin"].map(PathBuf::from);
     let shell = |kubeconfig| Shell {

@@ -19,7 +19,7 @@ const NAMESPACE: &str = "odd";
 const TOO_LATE: &str = "9999-12-31T23:59:59Z";
 const SWEEPS: &str = r#"proxy_operator_gc_sweeps_total{result="done"}"#;
 
-/// Runs kubectl. No argument has a space.
+/// Runs kubectl in the test's namespace. `command` is split at its spaces.
 fn run(env: &Environment, command: &str) -> String {
     let args: Vec<_> = ["-n", NAMESPACE]
         .into_iter()
@@ -142,6 +142,8 @@ fn set_condition_time(env: &Environment, proxy: &str, time: &str) {
     );
 }
 
+/// Waits until the pool `eu` names this member in its condition Withheld, which says why the
+/// operator does not act.
 async fn wait_until_withheld(pools: &Api<ProxyPool>, member: &str) {
     wait_until(pools, "eu", "the pool to name its member", |pool| {
         let generation = pool?.metadata.generation;
@@ -226,7 +228,8 @@ async fn odd_objects_stop_nothing_and_are_not_taken_for_deleted() {
     }
     wait_for_field(&env, "proxyendpoint/late", "status.reason", "Cordoned").await;
 
-    // After a restart, nobody remembers a readable state.
+    // After a restart, neither server has a readable earlier state of these objects, and both must
+    // still keep them.
     operator.process.kill9().unwrap();
     server.kill9().unwrap();
     let server = start_lease_apiserver(cluster, "second-lease-apiserver").await;

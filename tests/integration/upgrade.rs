@@ -21,6 +21,7 @@ use crate::support::{
 
 const ZONE: &str = "europe-west1-b";
 
+/// The content of a `fleet.json`.
 #[derive(Deserialize)]
 struct Fleet {
     pools: Vec<ProxyPool>,
@@ -28,8 +29,9 @@ struct Fleet {
     secrets: Vec<Secret>,
 }
 
-/// Gives an object the UID that its owner has now.
-fn link(metadata: &mut ObjectMeta, owners: &[impl ResourceExt]) {
+/// Replaces the recorded UID of an object's owner with the UID that the owner got when it was
+/// created again.
+fn update_owner_uids(metadata: &mut ObjectMeta, owners: &[impl ResourceExt]) {
     for reference in metadata.owner_references.iter_mut().flatten() {
         let mut owners = owners.iter();
         let owner = owners.find(|owner| owner.name_any() == reference.name);
@@ -51,11 +53,11 @@ async fn restore_fleet(env: &Environment, gce: &FakeGce, release: &str) -> Vec<P
         *pool = create(&env.pools(), pool).await;
     }
     for proxy in &mut fleet.proxies {
-        link(&mut proxy.metadata, &fleet.pools);
+        update_owner_uids(&mut proxy.metadata, &fleet.pools);
         proxy.metadata = create(&env.proxies(), proxy).await.metadata;
     }
     for secret in &mut fleet.secrets {
-        link(&mut secret.metadata, &fleet.proxies);
+        update_owner_uids(&mut secret.metadata, &fleet.proxies);
         *secret = create(&secrets, secret).await;
     }
     let namespaces: Api<Namespace> = Api::all(env.client.clone());
@@ -207,6 +209,7 @@ async fn upgrade_from(release: &str, namespace: &'static str) {
     let secrets: Api<Secret> = Api::namespaced(env.client.clone(), env.namespace);
     for proxy in &before {
         let name = proxy.name_any();
+        // Today's operator keeps a copy of the password that each instance was started with.
         let copy = format!("{name}-instance-auth");
         wait_until(&secrets, &copy, "the copy", |copy| copy.map(drop)).await;
         let probes = format!(

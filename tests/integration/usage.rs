@@ -38,6 +38,7 @@ async fn a_team_sees_its_own_cost_and_the_owner_sees_that_of_all() {
     };
     let lease = |site: &str| json!({"metadata": {"name": site}, "spec": {"poolRef": {"namespace": "costs", "name": "eu"}, "target": site}});
     namespace(&env.client, "costs-team").await;
+    // Each team takes a lease, and reports its pages and bytes with a renewal.
     for (team, site, ok, bytes) in [
         ("costs-team", "shop.example", 25_000, 2_500_000_000_u64),
         ("costs", "closed.example", 0, 8000),
@@ -82,6 +83,7 @@ async fn a_team_sees_its_own_cost_and_the_owner_sees_that_of_all() {
     };
     let week = |flags: &str| top(&format!("--since 7d --by site,pool,namespace {flags}"));
     let header = "SITE POOL NAMESPACE PAGES REFUSALS ERRORS BYTES COST COST/1000";
+    // 2.5 GB at 4.00 cost 10.00, which is 0.40 for each 1,000 of the 25,000 pages.
     let shop = "shop.example costs/eu costs-team 25000 8 0 2.50GB 10.00 0.40";
     let closed = "closed.example costs/eu costs 0 8 0 8.00kB 0.000032";
     for (flags, rows) in [
@@ -149,7 +151,8 @@ async fn a_team_sees_its_own_cost_and_the_owner_sees_that_of_all() {
     );
     assert!(run("get proxyusages -n costs-team").contains("25000"));
 
-    // The renewals spend the budget again if a new day has just begun.
+    // The team has spent 10.00 today, so a budget of 10 denies its new leases. Each attempt reports
+    // that usage again, in case a new day has just begun.
     let set_budget = |budget: u32| {
         run(&format!(
             r#"patch proxypool eu -n costs --type merge -p {{"spec":{{"budgetPerDay":"{budget}"}}}}"#

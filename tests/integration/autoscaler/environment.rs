@@ -1,4 +1,5 @@
-//! A namespace with a workload, a metric and an operator that runs only the autoscaler.
+//! The setup of the AutoScaler tests: a namespace with the Deployment `shop`, a fake Prometheus
+//! that reports its load, and an operator that runs only the autoscaler.
 
 use std::net::SocketAddr;
 use std::process::Command;
@@ -192,7 +193,8 @@ impl Environment {
         deployment.spec.unwrap().replicas.unwrap()
     }
 
-    /// Waits until the status of an AutoScaler has a value.
+    /// Waits until `check` returns a value for the status of the AutoScaler `name`. `what` names
+    /// that value in the message of a timeout.
     pub(super) async fn wait_for_status<T>(
         &self,
         name: &str,

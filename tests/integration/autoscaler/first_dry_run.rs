@@ -1,4 +1,5 @@
-//! Runs the commands of docs/scale/autoscaler.md.
+//! Runs the commands of docs/scale/autoscaler.md, and checks that `kubectl px autoscaler why`
+//! prints what that page shows.
 
 use std::path::Path;
 use std::process::Command;
@@ -40,7 +41,7 @@ async fn the_first_dry_run_works_as_the_docs_say() {
     }
 
     assert!(!explanation.contains("ATTENTION"), "{explanation}");
-    // No kubelet runs here.
+    // No kubelet runs here, so the output has a remark about unready pods that the page lacks.
     let printed = explanation.replace("; none is ready yet", "");
     let shown = blocks.iter().find(|(language, _)| language == "text");
     let (_, shown) = shown.unwrap();

@@ -31,6 +31,7 @@ fn learn() -> Forecaster {
     forecaster
 }
 
+/// Waits until the forecast in the AutoScaler's status has this state, and returns its message.
 async fn wait_for_forecast(environment: &Environment, state: &str) -> String {
     let message = environment.wait_for_status("shop", state, |status| {
         let metric = status.last_decision.as_ref()?.metrics.first()?;
@@ -65,6 +66,7 @@ async fn replicas_are_added_before_the_daily_peak_also_after_a_restart() {
     scalers.patch_status("shop", &params, &patch).await.unwrap();
 
     let operator = environment.operator().await;
+    // The peak of 850 begins within the look-ahead of 30 minutes, and needs 9 replicas of 100 each.
     environment.wait_for_replicas(9).await;
     let message = wait_for_forecast(&environment, "On").await;
     assert!(
@@ -73,9 +75,15 @@ async fn replicas_are_added_before_the_daily_peak_also_after_a_restart() {
     );
     environment.prometheus.set(QueryAnswer::Empty);
     wait_for_forecast(&environment, "NoValue").await;
+    // The operator saves what it has learned in the status, and the next operator continues with
+    // it.
     assert!(operator.process.terminate().await.unwrap().success());
     let status = scalers.get("shop").await.unwrap().status.unwrap();
-    assert!(status.forecast_history.is_some_and(|now| now != learned));
+    assert!(
+        status
+            .forecast_history
+            .is_some_and(|saved| saved != learned)
+    );
 
     environment.prometheus.set(QueryAnswer::number(300.0));
     let _operator = environment.operator().await;

@@ -15,6 +15,7 @@ async fn a_lowered_maximum_waits_for_the_metrics_and_then_applies_at_once() {
     let environment =
         Environment::new(cluster().await, "scale-bounds", 40, QueryAnswer::Empty).await;
     let _operator = environment.operator().await;
+    // The Deployment has 40 replicas, which is above the maximum, and Prometheus has no value yet.
     let with_defaults = json!({"behavior": {}, "maxReplicas": 10});
     environment.create_scaler("shop", with_defaults).await;
     environment
@@ -36,6 +37,8 @@ async fn an_invalid_floor_is_skipped_and_each_change_tells_its_value_and_reason(
     )
     .await;
     let operator = environment.operator().await;
+    // The time zone is misspelled, so the floor of 15 does not apply, and the load of 900 gets 9
+    // replicas.
     let floor = json!({"minReplicas": 15, "schedule": "* * * * *", "durationSeconds": 3600, "timeZone": "Europe/Berln"});
     environment
         .create_scaler("shop", json!({"floors": [floor]}))

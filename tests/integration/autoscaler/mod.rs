@@ -129,6 +129,7 @@ async fn dry_runs_and_paused_autoscalers_write_no_replicas() {
     let (recommended, desired) = environment
         .wait_for_status("shop", "a decision", decision)
         .await;
+    // The load needs 9 replicas, but one poll adds at most 4 to the present 2.
     assert_eq!(recommended, 9);
     assert_eq!(desired, 6);
     wait_for_queries(&environment, 2).await;
@@ -149,7 +150,7 @@ async fn dry_runs_and_paused_autoscalers_write_no_replicas() {
     environment
         .wait_for_condition("shop", "Paused", "True", "Requested")
         .await;
-    // A paused one keeps the workload for itself.
+    // Unlike a dry run, a paused AutoScaler reserves the workload with a binding.
     wait_until(
         &environment.bindings(),
         "deployment.apps-shop",
@@ -220,7 +221,8 @@ async fn a_workload_has_one_autoscaler() {
         .await;
     assert!(message.contains("AutoScaler first"), "{message}");
 
-    // Kubernetes' garbage collector would delete the binding. Without it, the operator does.
+    // With `Orphan`, Kubernetes' garbage collector leaves the binding of `first`, so the operator
+    // has to delete it.
     let orphan = DeleteParams {
         propagation_policy: Some(PropagationPolicy::Orphan),
         ..DeleteParams::default()
@@ -458,6 +460,8 @@ async fn an_increase_is_counted_although_the_operator_crashed_before_it_said_so(
     )
     .await;
     let operator = environment.operator().await;
+    // The load needs 20 replicas, but only 3 may be added in an hour. The next operator must not
+    // add 3 more.
     let limit = json!({"behavior": {"scaleUpMaxPerWindow": 3, "scaleUpWindowSeconds": 3600}});
     environment.create_scaler("shop", limit).await;
     environment.wait_for_replicas(5).await;

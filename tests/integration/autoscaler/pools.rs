@@ -16,6 +16,7 @@ use crate::support::{
     wait_for, wait_until,
 };
 
+/// The pool `eu`, its AutoScaler of the same name, and the operator that runs both.
 struct Fleet {
     env: Environment,
     scalers: Api<AutoScaler>,
@@ -24,7 +25,7 @@ struct Fleet {
 }
 
 impl Fleet {
-    /// Starts the pool `eu`, which has `proxies` ready members with two leases each, and may grow to 8.
+    /// Starts the pool `eu`, which has `proxies` ready members with two slots each, and may grow to 8.
     async fn start(namespace: &'static str, proxies: i32, target_per_replica: u32) -> Self {
         let mut env = Environment::on(cluster_with_lease_apiserver().await, namespace).await;
         env.set_flag("--controllers", "proxies,autoscalers");
@@ -90,7 +91,8 @@ impl Fleet {
         self.env.pools().get("eu").await.unwrap().spec.replicas
     }
 
-    /// Waits until crawlers wait for this reason. Returns what `why` prints then.
+    /// Waits until the AutoScaler's condition `LeasesServed` is false for this reason. Returns what
+    /// `kubectl px autoscaler why` prints then.
     async fn wait_for_cause(&self, reason: &str) -> String {
         wait_until(&self.scalers, "eu", reason, |scaler| {
             let served = conditions::find(&scaler?.status.as_ref()?.conditions, "LeasesServed")?;
@@ -117,6 +119,7 @@ async fn a_pool_grows_to_the_needed_size_without_a_poll_and_says_when_it_cannot(
     fleet.start_crawlers(0..14).await;
     assert_eq!(fleet.wait_until_served().await, 7);
 
+    // Twenty leases would need 10 proxies, and the maximum is 8.
     fleet.start_crawlers(14..20).await;
     let why = fleet.wait_for_cause("TooManyReplicas").await;
     assert!(
@@ -125,7 +128,7 @@ async fn a_pool_grows_to_the_needed_size_without_a_poll_and_says_when_it_cannot(
     );
     assert!(!why.contains("keeps this number"), "{why}");
 
-    // The AutoScaler of the crawlers knows only their queue.
+    // A second AutoScaler scales the crawlers by their queue. `why` names the full pool for it too.
     let workers = json!({
         "targetRef": {"name": "workers"},
         "minReplicas": 1,
@@ -155,6 +158,7 @@ async fn a_pool_makes_up_for_a_cordoned_proxy() {
         .env
         .patch(&name, json!({"spec": {"cordoned": true}}))
         .await;
+    // Six leases need three usable proxies, and the cordoned one is the fourth.
     fleet.start_crawlers(0..6).await;
     assert_eq!(fleet.wait_until_served().await, 4);
 }

@@ -31,7 +31,7 @@ pub(super) enum QueryAnswer {
     },
     /// No answer.
     Hang,
-    /// No answer until another one is set.
+    /// The query waits until the test sets another answer, and then gets that answer.
     Wait,
 }
 

@@ -35,6 +35,7 @@ use crate::support::{
 
 const RECIPE: &str = "examples/redis-workers.yaml";
 const NAMESPACE: &str = "redis-workers";
+/// The operator's metric that counts its queries to Prometheus.
 const QUERIES: &str = r#"proxy_operator_metric_query_seconds_count{source="main"}"#;
 const QUERIES_PER_POLL: f64 = 5.0;
 
@@ -130,12 +131,15 @@ async fn run_recipe(scenario: Scenario) {
     let refusals = site.refusals.load(Ordering::Relaxed);
     println!("pages by worker: {pages:?}, exits: {exits}, refusals: {refusals}");
     assert_eq!(pages.iter().sum::<usize>(), scenario.pages);
-    let working = pages.iter().filter(|it| **it >= scenario.pages_per_worker);
+    let working = pages
+        .iter()
+        .filter(|count| **count >= scenario.pages_per_worker);
     assert!(working.count() >= usize::from(scenario.workers));
     assert!(exits >= scenario.exits);
 }
 
-/// The URL of a blocked site ends in the list of failures, and buys no proxy.
+/// Queues a URL of a blocked site. Checks that it ends in the list of failures, and that the pool
+/// starts no proxy for it.
 async fn crawl_blocked_site(recipe: &Recipe, port: u16) {
     let host = "127.0.0.2";
     let block = serde_json::from_value(json!({"blocked": true})).unwrap();
@@ -203,7 +207,8 @@ async fn crawl(recipe: &Recipe, site: &Site, scenario: Scenario) {
 
 /// Waits for a condition, with a long time limit.
 ///
-/// A failed scrape delays a decrease by a range and a window, and the scrapes of a busy machine can fail several times.
+/// A failed scrape delays scaling down by the range of `rate()` plus the stabilization window, and
+/// the scrapes of a busy machine can fail several times.
 async fn wait(what: &str, mut check: impl AsyncFnMut() -> bool) {
     let deadline = TIMEOUT * 20;
     let waited = devcluster::wait_for(what, deadline, async || {
@@ -446,7 +451,9 @@ impl Kubelet {
 
     fn pages_by_worker(&self) -> Vec<usize> {
         let paths = self.logs.lock().clone();
-        let logs = paths.iter().map(|it| std::fs::read_to_string(it).unwrap());
+        let logs = paths
+            .iter()
+            .map(|path| std::fs::read_to_string(path).unwrap());
         logs.map(|log| log.matches("fetched https://").count())
             .collect()
     }

@@ -172,11 +172,13 @@ async fn a_leader_that_was_suspended_writes_nothing_after_another_one_took_over(
     leader.process.signal(Signal::SIGSTOP).unwrap();
     wait_until_leading(&standby).await;
 
-    // The suspended leader has this answer, too. With it, it would add replicas.
+    // The suspended leader's open query gets this load too, so it would add replicas when it wakes.
     environment.prometheus.set(QueryAnswer::number(600.0));
     environment.wait_for_replicas(6).await;
     environment.prometheus.set(QueryAnswer::number(200.0));
     environment.wait_for_replicas(2).await;
+    // `status.memory` is the state that a leader saves for its successor. The old leader must not
+    // overwrite it.
     let memory = async |what: &str| {
         let memory = environment.wait_for_status("shop", what, |status| {
             let is_applied = status.applied_replicas == Some(2);

@@ -38,7 +38,7 @@ async fn release(env: &Environment, name: &str) {
     leases(env).delete(name, &params).await.unwrap();
 }
 
-/// Waits until the pool has two members, and a third that waits for a lease. Returns the name of the third.
+/// Waits until the pool has two members, and a third that waits for its lease to end. Returns the name of the third.
 async fn wait_for_surplus(env: &Environment) -> String {
     wait_until(&env.pools(), "eu", "a surplus member", |pool| {
         let pool = pool?;
@@ -64,16 +64,17 @@ async fn a_pool_that_shrinks_revokes_no_lease_before_its_own_deadline() {
     spec.template.spec.health_check.failure_threshold = 100;
     create(&env.pools(), &ProxyPool::new("eu", spec)).await;
     // Fill all six slots. Then keep one lease on each proxy, by the proxy's name, and release the spare ones.
-    let mut held = std::collections::BTreeMap::new();
+    let mut kept_leases = std::collections::BTreeMap::new();
     let mut spare = Vec::new();
     for name in ["a", "b", "c", "d", "e", "f"] {
         let proxy = take_lease(&env, name).await;
-        let earlier_lease = held.insert(proxy, name);
+        let earlier_lease = kept_leases.insert(proxy, name);
         spare.extend(earlier_lease);
     }
     for name in &spare {
         release(&env, name).await;
     }
+    // The three remaining leases need only two proxies, so one member becomes surplus.
     let scaler = json!({
         "targetRef": {"apiVersion": "crawl.example.com/v1alpha1", "kind": "ProxyPool", "name": "eu"},
         "minReplicas": 2,
@@ -103,12 +104,12 @@ async fn a_pool_that_shrinks_revokes_no_lease_before_its_own_deadline() {
         release(&env, name).await;
     }
     let surplus = wait_for_surplus(&env).await;
-    for name in held.values() {
+    for name in kept_leases.values() {
         let status = leases(&env).get(name).await.unwrap().status.unwrap();
         assert_eq!(status.phase, LeasePhase::Bound);
         assert!(conditions::find(&status.conditions, "Draining").is_none());
     }
-    release(&env, held.remove(&surplus).unwrap()).await;
+    release(&env, kept_leases.remove(&surplus).unwrap()).await;
     wait_until(&env.proxies(), &surplus, "its deletion", deleted).await;
 
     // Now the pool is scaled to zero by hand, and its deadline for surplus members is much shorter than that of a drain.
@@ -118,13 +119,15 @@ async fn a_pool_that_shrinks_revokes_no_lease_before_its_own_deadline() {
     patch(&env.pools(), "eu", slow_drains).await;
     wait_for("the new template", async || {
         let members = env.proxies().list(&ListParams::default()).await.unwrap();
-        let mut timeouts = members.iter().map(|it| it.spec.drain_timeout_seconds);
+        let mut timeouts = members
+            .iter()
+            .map(|member| member.spec.drain_timeout_seconds);
         timeouts.all(|seconds| seconds == 3600).then_some(())
     })
     .await;
     let to_zero = json!({"spec": {"replicas": 0, "surplusTimeoutSeconds": 1}});
     patch(&env.pools(), "eu", to_zero).await;
-    for (proxy, name) in held {
+    for (proxy, name) in kept_leases {
         wait_until(&env.proxies(), &proxy, "its deletion", deleted).await;
         let lease = leases(&env).get(name).await.unwrap();
         let phase = lease.status.as_ref().unwrap().phase;

@@ -52,7 +52,8 @@ fn apply(environment: &Environment, objects: &[Value]) {
     );
 }
 
-/// A kind that wants at most 12 replicas in `spec.size.wanted`. Its scale subresource has no selector.
+/// The CRD of a kind that keeps its replicas in `spec.size.wanted`, and allows at most 12. Its
+/// scale subresource has no selector.
 fn definition(kind: &str, scope: &str, has_scale: bool) -> Value {
     let open = |properties| json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true, "properties": properties});
     let size = open(json!({"wanted": {"type": "integer", "maximum": 12}}));
@@ -250,6 +251,7 @@ async fn replicas_of_a_custom_kind_that_are_not_ready_do_not_multiply_an_average
         &["get", "update"],
     );
     let api_version = format!("{GROUP}/v1");
+    // Each swarm has a name, whether its AutoScaler is a dry run, and a status.
     let swarms = [
         ("reporting", false, json!({"readyReplicas": 4})),
         ("silent", false, json!({})),
@@ -283,6 +285,7 @@ async fn replicas_of_a_custom_kind_that_are_not_ready_do_not_multiply_an_average
     };
 
     let operator = environment.operator_with(&flags).await;
+    // Four replicas with an average of 150 need six replicas of 100.
     assert_all_want(6).await;
     // Another autoscaler does what the dry run proposes.
     let six = json!({"spec": {"size": {"wanted": 6}}});
@@ -300,7 +303,7 @@ async fn replicas_of_a_custom_kind_that_are_not_ready_do_not_multiply_an_average
     environment.prometheus.set(QueryAnswer::number(200.0));
     assert_all_want(8).await;
 
-    // The next leader continues the wait.
+    // A new operator also waits for the replicas that are not ready, and adds no more.
     assert!(operator.process.terminate().await.unwrap().success());
     let _operator = environment.operator_with(&flags).await;
     wait_for_queries(&environment, 3 * swarms.len()).await;
@@ -331,7 +334,7 @@ async fn wait_until_refused(environment: &Environment, command: &str, words: &st
     .await;
 }
 
-/// A policy that refuses updates of this resource in the namespace of the test.
+/// Applies a policy that refuses updates of this resource in the namespace of the test.
 fn refuse(environment: &Environment, group: &str, resource: &str) {
     let api_version = "admissionregistration.k8s.io/v1";
     let name = environment.namespace;
@@ -426,7 +429,7 @@ async fn quotas_policies_and_webhooks_that_stop_an_autoscaler_are_named() {
     let message = limited.await;
     assert!(message.contains("quota"), "{message}");
 
-    // Without its status, an event is all that the operator has.
+    // If the operator may not write the status, it can report that only in an event.
     refuse(&environment, "autoscale.example.com", "autoscalers/status");
     let write =
         r#"patch autoscaler shop --subresource=status --type=merge -p={"status":{"memory":""}}"#;

@@ -55,6 +55,8 @@ async fn partial_failed_and_old_responses_remove_nothing_and_a_hint_does_not_cou
         .await;
     let operator = environment.operator().await;
     environment.create_scaler("shop", json!({})).await;
+    // Each of these responses shows no load or a load of 100, so an operator that trusted it would
+    // remove replicas. The arguments are the status, the load and its age in seconds.
     let failed_store = json!({"warnings": ["receive series from store-1: unavailable"]});
     for (answer, problem) in [
         (response(200, None, 0, &failed_store), "store-1"),
@@ -87,6 +89,7 @@ async fn partial_failed_and_old_responses_remove_nothing_and_a_hint_does_not_cou
         "{queries:?}"
     );
 
+    // A warning that is only a hint about the query does not make the value unusable.
     let hint = json!({"warnings": ["PromQL info: metric might not be a counter"]});
     environment
         .prometheus
@@ -171,7 +174,9 @@ async fn a_source_gets_its_headers_and_parameters_and_no_parameter_that_it_refus
     );
 }
 
-/// <https://github.com/kubernetes/kubernetes/issues/130130>. No kubelet runs here, so no pod is ready.
+/// Three replicas with an average of 200 become six. No kubelet runs here, so no pod is ready, and
+/// the average must not change the replicas again. Compare
+/// <https://github.com/kubernetes/kubernetes/issues/130130>.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_average_adds_replicas_once_while_none_is_ready_and_removes_none() {
     let environment = Environment::new(

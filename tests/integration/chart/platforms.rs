@@ -7,6 +7,7 @@ use super::{ETCD, chart, find, printed, render, template};
 use crate::docs::code_blocks;
 use crate::support::{cluster, kubectl};
 
+/// The pod template of the Deployment `name` in `all`, which is the output of `helm template`.
 fn pod(all: &str, name: &str) -> Value {
     find(all, "Deployment", name)["spec"]["template"].take()
 }
@@ -67,6 +68,8 @@ fn lease_apiserver_leaves_a_dead_node_soon_unless_the_user_tolerates_that_taint(
         json!({"key": key, "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": seconds})
     };
     let both = vec![toleration("not-ready", 30), toleration("unreachable", 30)];
+    // Each case has the user's toleration, and the tolerations that the chart adds for
+    // lease-apiserver.
     for (own, added) in [
         (json!({"key": "spot", "operator": "Exists"}), &both[..]),
         (json!({"operator": "Exists", "effect": "NoSchedule"}), &both),

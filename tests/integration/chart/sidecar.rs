@@ -20,6 +20,8 @@ const PROXY: &str = "http://127.0.0.1:3129";
 const DIRECT: &str = "localhost,127.0.0.1,::1,.svc,.cluster.local,kubernetes.default,10.96.0.1,\
     169.254.169.254,169.254.170.2,169.254.170.23,fd00:ec2::254,fd00:ec2::23,metadata.google.internal";
 
+/// The pods of one namespace. Its methods create a pod as a dry run, to see what admission makes of
+/// it.
 struct Pods(Api<Pod>);
 
 impl Pods {
@@ -100,6 +102,7 @@ fn names(list: &Value) -> Vec<&str> {
     items.map(|item| item["name"].as_str().unwrap()).collect()
 }
 
+/// Renders one template of the chart with these values, and applies it.
 fn apply(cluster: &Cluster, template_file: &str, values: &[&str]) {
     let file = cluster.dir().join("policy.yaml");
     let only = format!("--show-only=templates/{template_file}");
@@ -151,6 +154,8 @@ async fn pods_with_the_label_get_the_sidecar_or_are_refused() {
     check_values(&cluster, &pods).await;
 }
 
+/// Checks that the sidecar comes first, that the other containers get the proxy variables, and that
+/// annotations configure it.
 async fn check_containers(pods: &Pods) {
     let several = labelled(json!({
         "automountServiceAccountToken": false,
@@ -208,6 +213,8 @@ async fn check_containers(pods: &Pods) {
     );
 }
 
+/// Checks that a container keeps the proxy variables that it sets itself, and that its `NO_PROXY`
+/// is extended.
 async fn check_own_variables(pods: &Pods) {
     let source = json!({"configMapKeyRef": {"name": "a", "key": "b"}});
     let own = "http://account-7:x@127.0.0.1:3128";
@@ -335,6 +342,7 @@ async fn check_existing_pod(pods: &Pods) {
     assert!(error.contains("set it in the pod template"), "{error}");
 }
 
+/// Checks that the sidecar meets the Pod Security Standard `restricted`.
 async fn check_restricted(cluster: &Cluster, pods: &Pods) {
     let enforce = "pod-security.kubernetes.io/enforce";
     kubectl(
@@ -361,6 +369,8 @@ async fn check_restricted(cluster: &Cluster, pods: &Pods) {
     );
 }
 
+/// Checks that the chart's values reach the sidecar. They limit the injection to the namespace
+/// `default`, so the pods in `elsewhere` are refused.
 async fn check_values(cluster: &Cluster, elsewhere: &Pods) {
     kubectl(
         cluster,

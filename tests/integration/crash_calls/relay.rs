@@ -52,8 +52,9 @@ struct Kills {
 }
 
 impl Coverage {
-    /// Records a call, and decides whether to kill the operator. After a crash, it is killed only
-    /// at calls that occur after a crash, so that the recovery can end.
+    /// Records a call, and decides whether to kill the operator. `is_recovery` means that an
+    /// operator was already killed in this stage. Its successor is killed only at calls that are
+    /// not part of a regular run, so that the recovery can end.
     fn record(&self, scenario: Scenario, call: &str, is_recovery: bool) -> Option<When> {
         let mut scenarios = self.0.lock().unwrap();
         let calls = scenarios.entry(scenario).or_default();
@@ -105,6 +106,8 @@ impl Relays {
         }
     }
 
+    /// Sets the scenario in which the following calls are recorded. With `None`, the operator is
+    /// not killed.
     pub(crate) fn begin(&self, scenario: Option<Scenario>) {
         let mut state = self.state.lock().unwrap();
         state.scenario = scenario;
@@ -131,8 +134,8 @@ impl Relays {
         format!("killed at {:?}", self.state.lock().unwrap().kills)
     }
 
-    /// Remembers a written status, and returns whether that write is a step. It is none if only
-    /// fields from probes have changed, because those come at random times.
+    /// Remembers a written status, and returns whether the operator may be killed at that write. It
+    /// may not if only the results of probes have changed, because probes come at random times.
     fn record_status(&self, path: &str, body: &[u8]) -> bool {
         let body: Value = serde_json::from_slice(body).unwrap_or_default();
         let status = &body["status"];

@@ -57,7 +57,7 @@ async fn a_ban_closes_the_tunnels_to_its_site_and_rests_one_exit_however_often_i
     assert!(retry_after.unwrap().parse::<u32>().unwrap() > 60, "{head}");
 }
 
-/// Otherwise a client's retry would go into a tunnel that is about to close.
+/// If the forwarder answered first, a client's retry could go into a tunnel that is about to close.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_tunnels_are_closed_before_a_report_or_a_rotation_is_answered() {
     let fleet = Fleet::start("forwarder-closes-first", |_| {}).await;

@@ -16,6 +16,7 @@ use crate::support::{
 };
 
 impl Fleet {
+    /// Tells the mock cloud how the proxy with this exit behaves from now on.
     async fn set_behaviour(&self, exit: &str, behaviour: Behaviour) {
         let (zone, id) = zone_and_id(&self.proxy_with(exit).await);
         self.env
@@ -121,6 +122,7 @@ async fn without_the_api_it_serves_until_the_lease_expires_and_then_recovers() {
     let cluster = Box::leak(Box::new(start_cluster().await));
     let server = start_lease_apiserver_with(cluster, "first", "memory").await;
     let fleet = Fleet::on(cluster, "forwarder-outage", |pool| pool.replicas = 1).await;
+    // The lease of `short` expires during the outage, and that of `long` outlasts it.
     let short = fleet.forwarder(&["--ttl=10s", "--wait=0"]).await;
     let long = fleet.forwarder(&["--release-after=3s"]).await;
     let shop = site(1).await;
@@ -138,7 +140,8 @@ async fn without_the_api_it_serves_until_the_lease_expires_and_then_recovers() {
     short
         .assert_refuses("account-1", shop, "LeaseAPIUnavailable")
         .await;
-    // It has been idle for longer than --release-after.
+    // The lease of `long` has been idle for longer than --release-after, but still serves while the
+    // API is down.
     let mut later = long.open("account-2", shop).await;
     assert!(later.works().await);
 
@@ -221,7 +224,7 @@ async fn a_rolling_replacement_of_the_whole_pool_under_load_fails_no_request() {
             json!({"spec": {"template": {"spec": {"port": 3131}}}}),
         )
         .await;
-        for left in (0..before.len()).rev() {
+        for remaining in (0..before.len()).rev() {
             wait_for("the replacement of a proxy", async || {
                 let names: BTreeSet<_> = fleet
                     .proxies()
@@ -229,7 +232,7 @@ async fn a_rolling_replacement_of_the_whole_pool_under_load_fails_no_request() {
                     .iter()
                     .map(ResourceExt::name_any)
                     .collect();
-                (names.intersection(&before).count() <= left).then_some(())
+                (names.intersection(&before).count() <= remaining).then_some(())
             })
             .await;
         }

@@ -67,8 +67,8 @@ impl<'a> Client<'a> {
     }
 }
 
-/// Waits until each client has completed two further requests to the shop, the last one on none of these exits.
-async fn wait_for_all(clients: &[Client<'_>], left: &[&str]) {
+/// Waits until each client has completed two further requests to the shop, the last one on none of the `lost` exits.
+async fn wait_for_all(clients: &[Client<'_>], lost: &[&str]) {
     let before: Vec<_> = clients
         .iter()
         .map(|client| client.shop_exits.lock().len())
@@ -76,7 +76,7 @@ async fn wait_for_all(clients: &[Client<'_>], left: &[&str]) {
     let waited = devcluster::wait_for("further requests of each client", PATIENCE, async || {
         let has_gone_on = |(client, before): (&Client<'_>, &usize)| {
             let requests = client.shop_exits.lock().len();
-            requests >= before + 2 && !left.contains(&client.last_exit().as_str())
+            requests >= before + 2 && !lost.contains(&client.last_exit().as_str())
         };
         Ok(clients.iter().zip(&before).all(has_gone_on).then_some(()))
     });
@@ -123,9 +123,11 @@ async fn accounts_a_crawl_and_a_second_forwarder_share_the_sample_pool_through_a
     let crawling = join_all(clients.iter().map(|client| client.crawl(&is_done)));
     let (_, lost) = tokio::join!(crawling, disturb);
 
+    // An account may leave only a lost exit, must be told of each move, and must never return to an
+    // exit.
     for account in accounts {
         let exits = account.exits.lock();
-        let mut left = Vec::new();
+        let mut former_exits = Vec::new();
         for ((earlier, _), (exit, announced)) in exits.iter().zip(&exits[1..]) {
             if earlier != exit {
                 assert!(
@@ -134,10 +136,10 @@ async fn accounts_a_crawl_and_a_second_forwarder_share_the_sample_pool_through_a
                     account.user
                 );
                 assert_eq!(announced.as_ref(), Some(earlier), "{}", account.user);
-                left.push(earlier);
+                former_exits.push(earlier);
             }
             assert!(
-                !left.contains(&exit),
+                !former_exits.contains(&exit),
                 "{} has returned to {exit}",
                 account.user
             );

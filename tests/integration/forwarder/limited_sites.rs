@@ -83,6 +83,8 @@ async fn under_a_ceiling_a_session_keeps_its_exit_with_one_slot_and_its_tunnels_
         let to_shop = forwarder.open(user, shop).await;
         assert_eq!(to_shop.exit, exit);
         assert_eq!(forwarder.open(user, other).await.exit, exit);
+        // The ProxySite's status must show the session's lease, which cannot throttle requests
+        // inside its tunnels, and its traffic.
         let unpaced = fleet.site_status(shop, "unpacedLeases");
         let rate = fleet.site_status(shop, "requestsPerSecond");
         (unpaced == Some(1.0) && rate > Some(0.0)).then_some(())
@@ -138,7 +140,7 @@ async fn a_new_ceiling_reaches_a_running_crawl_before_its_renewal() {
     wait_for("its first report", async || {
         fleet
             .site_status(shop, "unpacedLeases")
-            .filter(|it| *it > 0.0)
+            .filter(|leases| *leases > 0.0)
     })
     .await;
 }

@@ -29,9 +29,10 @@ impl Fleet {
     async fn ban_replacement(&self) -> (String, String) {
         let pool = self.env.pools().get("eu").await.unwrap();
         let condition = pool.condition(c::BAN_REPLACEMENT).cloned();
-        condition.map_or_else(Default::default, |it| (it.reason, it.message))
+        condition.map_or_else(Default::default, |found| (found.reason, found.message))
     }
 
+    /// Waits until the condition BanReplacement has this reason, and returns its message.
     async fn wait_for_reason(&self, reason: &str) -> String {
         wait_for(reason, async || {
             let (found, message) = self.ban_replacement().await;
@@ -76,6 +77,8 @@ async fn banned_members_are_replaced_until_the_site_refuses_new_addresses_and_af
     let mut fleet = start_replacing("replace-banned", 1).await;
     let forwarder = fleet.forwarder(&[]).await;
     let shop = site(1).await;
+    // Ban each new member, until the pool concludes that the site refuses all new addresses and
+    // stops replacing.
     let mut banned = Vec::new();
     for _ in 0..6 {
         let member = fleet.ban_through(&forwarder, ANONYMOUS, shop).await;
@@ -188,6 +191,7 @@ async fn a_needed_member_stays_and_one_that_gets_a_banned_address_is_replaced_to
     fleet.kubectl(&["delete", "proxylease", "news"]);
     fleet.wait_until_gone(&first).await;
 
+    // The cloud gives the next instance the address of the first member, which is still banned.
     let ip = address.parse().unwrap();
     let reissues = env
         .cloud

@@ -25,7 +25,7 @@ struct LimitedSite {
     address: SocketAddr,
     /// The requests that it has accepted since its last refusal. It is `None` before the first refusal.
     /// The site has to count this, because the forwarder hides most refusals from its client.
-    in_a_row: Arc<Mutex<Option<usize>>>,
+    accepted_in_a_row: Arc<Mutex<Option<usize>>>,
 }
 
 /// Starts a web server that allows each address [`ALLOWED_RATE`] requests a second, with a burst of the same size.
@@ -36,8 +36,8 @@ async fn limited_site(number: u8) -> LimitedSite {
     let address = listener.local_addr().unwrap();
     let clock = SystemClock::shared();
     let buckets = Arc::new(Mutex::new(HashMap::<IpAddr, (f64, f64)>::new()));
-    let in_a_row = Arc::new(Mutex::new(None::<usize>));
-    let counted = Arc::clone(&in_a_row);
+    let accepted_in_a_row = Arc::new(Mutex::new(None::<usize>));
+    let counted = Arc::clone(&accepted_in_a_row);
     let respond = async move |ConnectInfo(client): ConnectInfo<SocketAddr>| {
         let now = clock.elapsed().as_secs_f64();
         let mut buckets = buckets.lock();
@@ -50,17 +50,20 @@ async fn limited_site(number: u8) -> LimitedSite {
             return (StatusCode::TOO_MANY_REQUESTS, [("Retry-After", "1")]).into_response();
         }
         *tokens -= 1.0;
-        *counted = counted.map(|it| it + 1);
+        *counted = counted.map(|accepted| accepted + 1);
         StatusCode::OK.into_response()
     };
     let router = axum::Router::new().fallback(respond);
     let service = router.into_make_service_with_connect_info::<SocketAddr>();
     tokio::spawn(async move { axum::serve(listener, service).await });
-    LimitedSite { address, in_a_row }
+    LimitedSite {
+        address,
+        accepted_in_a_row,
+    }
 }
 
-/// Crawls with six requests at a time until the site has refused some, and then accepts 40 in a row, and until the crawl
-/// has had the given number of exits.
+/// Crawls with six requests at a time, until two things hold: the site has accepted 40 requests in
+/// a row after a refusal, and the crawl has used `wanted_exits` exits.
 async fn crawl_until_it_fits(
     forwarder: &Forwarder,
     user: &str,
@@ -69,7 +72,11 @@ async fn crawl_until_it_fits(
 ) {
     let exits = Mutex::new(HashSet::new());
     let work = async || {
-        let fits = || site.in_a_row.lock().is_some_and(|it| it >= 40);
+        let fits = || {
+            site.accepted_in_a_row
+                .lock()
+                .is_some_and(|accepted| accepted >= 40)
+        };
         while !fits() || exits.lock().len() < wanted_exits {
             let head = forwarder.get(user, site.address).await;
             assert!(
@@ -135,6 +142,7 @@ async fn a_report_about_a_tunnel_pauses_its_exit_and_teaches_no_rate() {
 #[tokio::test(flavor = "multi_thread")]
 async fn without_pace_or_without_a_site_a_report_starts_a_cooldown() {
     let fleet = Fleet::start("forwarder-no-pace", |_| {}).await;
+    // Each case has the number of its site, the forwarder's flags and the user name.
     let cases = [
         (1, &["--no-pace"][..], "site=127.0.9.1"),
         (2, &[], "account-7"),

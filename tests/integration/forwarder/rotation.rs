@@ -25,11 +25,13 @@ async fn a_crawl_visits_the_pool_while_a_tunnel_and_a_session_stay_and_a_late_re
         .await;
     let session = forwarder.open("account-7", other).await.exit;
     let mut open = forwarder.open(ANONYMOUS, shop).await;
-    let early = forwarder
+    let second_exit = forwarder
         .wait_for_other_exit(ANONYMOUS, shop, &open.exit)
         .await
         .exit;
-    let mut exits = BTreeSet::from([open.exit.clone(), early.clone()]);
+    let mut exits = BTreeSet::from([open.exit.clone(), second_exit.clone()]);
+    // `exits` are those that the rotating crawl has visited, and `kept` those of the forwarder with
+    // --keep-exits.
     let mut kept = BTreeSet::new();
     let crawl = async {
         while exits.len() < 4 {
@@ -50,12 +52,13 @@ async fn a_crawl_visits_the_pool_while_a_tunnel_and_a_session_stay_and_a_late_re
     timeout(2 * TIMEOUT, crawl).await.unwrap();
     assert_eq!(kept.len(), 2);
 
-    let report = format!("/report?target={}&exit={early}", shop.ip());
+    // Report the exit that the crawl has left in the meantime: first a rate limit, and then a ban.
+    let report = format!("/report?target={}&exit={second_exit}", shop.ip());
     let rate_limit = format!("{report}&result=RateLimited");
     forwarder.post(ANONYMOUS, &rate_limit).await.unwrap();
     assert_eq!(fleet.cooldowns(), "", "an exit that was left only pauses");
     forwarder.post(ANONYMOUS, &report).await.unwrap();
-    assert_eq!(fleet.cooldowns(), format!("{early};"));
+    assert_eq!(fleet.cooldowns(), format!("{second_exit};"));
     assert!(open.works().await);
 }
 

@@ -103,7 +103,8 @@ async fn a_held_lease_follows_bans_drains_and_its_end_and_nothing_is_left_behind
     assert!(!repeated_report.counted);
     assert_eq!(lease.proxy().await.unwrap(), second);
 
-    // No exit is left for the site. The wait is given up.
+    // No exit is left for the site, so a second lease waits. Dropping its future must delete that
+    // lease.
     tokio::select! {
         held = client.hold(spec) => panic!("{held:?}"),
         () = fleet.wait_for_leases(2) => {},
@@ -186,6 +187,8 @@ async fn a_program_that_keeps_no_time_gets_a_cooldown_and_another_exit() {
     let seen = Arc::clone(&notices);
     let client = LeaseClient::new(fleet.env.client.clone(), fleet.env.namespace)
         .on_notice(move |notice| seen.lock().push(notice));
+    // The first lease turns throttling off. The second counts requests for which it took no turns,
+    // and only that causes a warning.
     let turned_off = ProxyLeaseSpec {
         keeps_pace: Some(false),
         ..spec_for("a.example")

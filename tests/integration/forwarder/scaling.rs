@@ -61,6 +61,7 @@ async fn after_a_ban_a_connection_waits_for_the_proxy_that_an_autoscaler_adds() 
     let banned = forwarder.open(&user, shop).await;
     forwarder.post(&user, "/report").await.unwrap();
     assert_ne!(forwarder.open(&user, shop).await.exit, banned.exit);
+    // No lease may still count as denied or waiting, or the AutoScaler would add further proxies.
     let unserved = "-o=jsonpath={.status.denied} {.status.deniedInCooldown} {.status.waiting}";
     let demand = fleet.kubectl(&["get", "leasedemand", "eu", unserved]);
     assert_eq!(demand, "0 0 0");

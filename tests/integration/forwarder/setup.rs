@@ -39,6 +39,8 @@ pub(super) struct Fleet {
 }
 
 impl Fleet {
+    /// Starts a fleet on the shared control plane. `change` edits the spec of the pool before it is
+    /// created.
     pub(super) async fn start(
         namespace: &'static str,
         change: impl FnOnce(&mut ProxyPoolSpec),
@@ -54,7 +56,9 @@ impl Fleet {
         Self::in_environment(Environment::on(cluster, namespace).await, change).await
     }
 
-    /// The pool `eu` has three proxies with passwords. It takes 100 failed probes to make one unhealthy.
+    /// Creates the pool `eu` and the ServiceAccount `crawler`, and waits until the proxies accept
+    /// leases. Unless `change` says otherwise, the pool has three proxies with passwords, and it
+    /// takes 100 failed probes to make one unhealthy.
     pub(super) async fn in_environment(
         env: Environment,
         change: impl FnOnce(&mut ProxyPoolSpec),
@@ -112,6 +116,7 @@ impl Fleet {
         }
     }
 
+    /// Starts `kubectl px connect` with these flags on a free port.
     pub(super) async fn forwarder(&self, flags: &[&str]) -> Forwarder {
         let cluster = self.env.cluster;
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, cluster.free_port().unwrap()));
@@ -166,6 +171,7 @@ impl Fleet {
         self.kubectl(&["get", "proxycooldowns", exits])
     }
 
+    /// Creates a ProxySite with this spec, such as a ceiling or a block.
     pub(super) async fn limit_site(&self, name: &str, spec: serde_json::Value) {
         let sites = Api::namespaced(self.env.client.clone(), self.env.namespace);
         let site = ProxySite::new(name, serde_json::from_value(spec).unwrap());
@@ -176,6 +182,8 @@ impl Fleet {
         self.site_status(site, "learnedRequestsPerSecond")
     }
 
+    /// A number from the status of the site's ProxySite, or `None` if the object or the field does
+    /// not exist.
     pub(super) fn site_status(&self, site: SocketAddr, field: &str) -> Option<f64> {
         let name = site.ip().to_string();
         let path = format!("-o=jsonpath={{.status.{field}}}");
@@ -359,6 +367,8 @@ impl Forwarder {
         serde_json::from_str(&stream.lines().next_line().await.unwrap().unwrap()).unwrap()
     }
 
+    /// Posts to one of the forwarder's own paths, such as `/report`. The error is the head of a
+    /// response other than 200.
     pub(super) async fn post(&self, user: &str, path: &str) -> Result<(), String> {
         self.send(user, &format!("POST http://px.invalid{path}"))
             .await

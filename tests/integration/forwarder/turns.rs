@@ -72,17 +72,25 @@ async fn a_forbidden_page_blames_no_exit_and_a_page_that_comes_elsewhere_does() 
     let forwarder = fleet.forwarder(&[]).await;
     let shop = site(1).await;
     let other = site(2).await;
-    // The session knows what the crawl has learned about the host.
+    // The site forbids each page on all exits. The first page takes three attempts and later ones
+    // only two, also for the session, which shares what the crawl has learned about the host.
     for (user, attempts) in [(ANONYMOUS, 3), (ANONYMOUS, 2), ("account-7", 2)] {
         let forbids = |action: &str, _: &str| if action == "Control" { 200 } else { 403 };
         let requests = fetch(&forwarder, user, shop, forbids).await;
         assert_eq!(
-            requests.iter().filter(|it| it.status == 403).count(),
+            requests
+                .iter()
+                .filter(|request| request.status == 403)
+                .count(),
             attempts,
             "{requests:?}"
         );
         if user != ANONYMOUS {
-            assert!(requests.iter().all(|it| it.exit == requests[0].exit));
+            assert!(
+                requests
+                    .iter()
+                    .all(|request| request.exit == requests[0].exit)
+            );
         }
     }
     let banned = fetch(&forwarder, ANONYMOUS, other, |_, _| 200)
@@ -93,14 +101,17 @@ async fn a_forbidden_page_blames_no_exit_and_a_page_that_comes_elsewhere_does() 
         let bans = |_: &str, exit: &str| if exit == banned { 403 } else { 200 };
         let requests = fetch(&forwarder, ANONYMOUS, other, bans).await;
         assert_eq!(requests.last().unwrap().status, 200);
-        fleet.site_status(other, "refusals").filter(|it| *it > 0.0)
+        fleet
+            .site_status(other, "refusals")
+            .filter(|count| *count > 0.0)
     })
     .await;
     assert_eq!(fleet.site_status(shop, "refusals"), None);
     assert_eq!(fleet.cooldowns(), "");
 }
 
-/// `Forwarder::turn` would fail long before a wait of two minutes has ended.
+/// One exit is told to wait for an hour. If a page waited for that exit, `Forwarder::turn` would
+/// time out and fail the test.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_long_retry_after_of_one_exit_holds_up_no_page() {
     let fleet = Fleet::start("forwarder-turns-hour", |_| {}).await;
@@ -149,7 +160,7 @@ async fn reports_about_tunnels_teach_a_rate_and_no_page_is_lost() {
         };
         while fleet.learned_rate(shop).is_none() {
             for requests in join_all((0..12).map(|_| fetch(&forwarder, user, shop, limits))).await {
-                let page = requests.iter().rfind(|it| it.action != "Control");
+                let page = requests.iter().rfind(|request| request.action != "Control");
                 assert_eq!(page.unwrap().status, 200, "{requests:?}");
             }
         }
@@ -158,6 +169,8 @@ async fn reports_about_tunnels_teach_a_rate_and_no_page_is_lost() {
             assert_eq!(next_allowed.lock().len(), 1, "a session keeps its exit");
         }
     };
+    // Each case has the number of its site, the user name, and the status with which the site
+    // refuses.
     let cases = [
         (1, ANONYMOUS, 429),
         (2, ANONYMOUS, 503),
@@ -239,11 +252,11 @@ async fn a_second_crawl_gets_half_of_the_exits() {
             for lease in fleet.leases().await {
                 let status = lease
                     .status
-                    .filter(|it| it.phase == crawl_api::lease::LeasePhase::Bound);
+                    .filter(|status| status.phase == crawl_api::lease::LeasePhase::Bound);
                 shares
                     .entry(lease.spec.crawl)
                     .or_default()
-                    .extend(status.map(|it| it.exit_ip));
+                    .extend(status.map(|status| status.exit_ip));
             }
             shares
                 .values()

@@ -59,7 +59,8 @@ impl User {
             &self.file(list),
         ]);
         let output = command.args(arguments.split(' ')).output().unwrap();
-        let [out, errors] = [output.stdout, output.stderr].map(|it| String::from_utf8(it).unwrap());
+        let [out, errors] =
+            [output.stdout, output.stderr].map(|bytes| String::from_utf8(bytes).unwrap());
         assert!(!out.contains("hunter2"), "{out}");
         assert!(!errors.contains("hunter2"), "{errors}");
         (output.status.success(), out, errors)
@@ -70,7 +71,7 @@ impl User {
         let (has_succeeded, out, errors) = self.run(list, arguments);
         let has_all = phrases
             .iter()
-            .all(|it| out.contains(it) || errors.contains(it));
+            .all(|phrase| out.contains(phrase) || errors.contains(phrase));
         assert_eq!(
             has_succeeded,
             ending == Succeeds,
@@ -161,6 +162,7 @@ async fn bad_input_and_foreign_objects_are_refused_before_anything_changes() {
     user.kubectl("apply -f config/samples/proxypool_list.yaml");
     let before = user.objects();
     let invalid = format!("{DEAD_PROXY}\nhttp://me:hunter2@127.0.0.1:99999");
+    // Two MiB are more than a Secret can hold.
     let large = "#".repeat(2 << 20);
     for (list, arguments, phrase) in [
         (invalid.as_str(), "new", "line 2: its port"),

@@ -12,6 +12,7 @@ use tokio::sync::watch;
 use super::{Server, create_pool_with_keys, has_ready_members, list_valid, member_at};
 use crate::support::{Environment, deleted, kubectl, wait_until};
 
+/// The vendor's API key, which is a part of the list's URL. No log, event or status may show it.
 const KEY: &str = "the-api-key";
 
 /// Starts a vendor that serves this list, and creates a pool that downloads it. The sender changes the response.
@@ -45,17 +46,19 @@ async fn a_list_is_refreshed_from_its_url_and_a_bad_download_removes_nothing() {
             .await;
         lines.push(proxy.endpoint().unwrap().to_string().replace("http://", ""));
     }
-    let [a, b] = &lines[..] else { panic!() };
-    let respond = create_pool_with_url(&env, a.clone()).await;
+    let [line_a, line_b] = &lines[..] else {
+        panic!()
+    };
+    let respond = create_pool_with_url(&env, line_a.clone()).await;
     wait_until(&pools, "vendor", "the first proxy", has_ready_members(1)).await;
-    let member = member_at(&env, &format!("http://{a}")).await.unwrap();
+    let member = member_at(&env, &format!("http://{line_a}")).await.unwrap();
 
     for (status, body, cause) in [
-        (StatusCode::BAD_GATEWAY, b.clone(), "502 Bad Gateway"),
+        (StatusCode::BAD_GATEWAY, line_b.clone(), "502 Bad Gateway"),
         (StatusCode::OK, String::new(), "is empty"),
         (
             StatusCode::OK,
-            format!("{KEY} is unknown at\n{b}"),
+            format!("{KEY} is unknown at\n{line_b}"),
             "line 1",
         ),
     ] {
@@ -80,7 +83,7 @@ async fn a_list_is_refreshed_from_its_url_and_a_bad_download_removes_nothing() {
         ],
     );
 
-    respond.send_replace((StatusCode::OK, format!("{a}\r\n{b}")));
+    respond.send_replace((StatusCode::OK, format!("{line_a}\r\n{line_b}")));
     wait_until(&pools, "vendor", "both proxies", has_ready_members(2)).await;
     for text in [objects, operator.process.log()] {
         assert_eq!(text.lines().find(|line| line.contains(KEY)), None);
@@ -96,22 +99,24 @@ async fn working_members_stay_until_their_successors_pass_a_probe() {
     let proxies = env.proxies();
     let pools = env.pools();
     let start = |name| Server::start(&env, name);
-    let (a, b, c, d) = tokio::join!(start("a"), start("b"), start("c"), start("d"));
-    let respond = create_pool_with_url(&env, format!("{}\n{}", a.line(), b.line())).await;
+    let (old_a, old_b, new_a, new_b) = tokio::join!(start("a"), start("b"), start("c"), start("d"));
+    let respond = create_pool_with_url(&env, format!("{}\n{}", old_a.line(), old_b.line())).await;
     wait_until(&pools, "vendor", "both proxies", has_ready_members(2)).await;
     let mut members = Vec::new();
-    for server in [&a, &b] {
+    for server in [&old_a, &old_b] {
         members.push(member_at(&env, &server.endpoint).await.unwrap());
     }
 
     // The vendor's error has a URL in it, which could be taken for a proxy.
     let billing = env.cluster.free_port().unwrap();
     let error = json!({"message": "key expired", "url": format!("https://127.0.0.1:{billing}")});
-    let masked = [&a, &b].map(|server| server.line_with("xxxx")).join("\n");
+    let masked = [&old_a, &old_b]
+        .map(|server| server.line_with("xxxx"))
+        .join("\n");
     for (body, cause) in [
         (error.to_string(), "no proxy of the list has passed a probe"),
         (masked, "new password"),
-        (a.line(), "the list has become shorter"),
+        (old_a.line(), "the list has become shorter"),
     ] {
         respond.send_replace((StatusCode::OK, body));
         wait_until(&pools, "vendor", cause, |pool| {
@@ -129,9 +134,15 @@ async fn working_members_stay_until_their_successors_pass_a_probe() {
         .get(&members[1].credentials_secret().unwrap())
         .await
         .unwrap();
-    assert_eq!(secret.data.unwrap()["password"].0, b.password.as_bytes());
+    assert_eq!(
+        secret.data.unwrap()["password"].0,
+        old_b.password.as_bytes()
+    );
 
-    respond.send_replace((StatusCode::OK, format!("{}\n{}", c.line(), d.line())));
+    respond.send_replace((
+        StatusCode::OK,
+        format!("{}\n{}", new_a.line(), new_b.line()),
+    ));
     for member in &members {
         let name = member.name_any();
         wait_until(&proxies, &name, "an old member to be deleted", deleted).await;

@@ -14,7 +14,10 @@ use crate::support::{
 
 /// The admission policy that checks whether the author of a pool may read its list.
 const POLICY: &str = "proxy-operator-list-secrets";
+/// The label that lets any pool use a Secret as its list.
 const LABEL: &str = "crawl.example.com/proxy-list=true";
+/// The annotation with which a pool passes the policy, but may then use only a Secret with
+/// [`LABEL`].
 const ANNOTATION: &str = "crawl.example.com/require-list-label";
 /// This user has only the role `crawl-fleet-owner`.
 const AS_OWNER: &str = "--as=owner";
@@ -150,6 +153,7 @@ async fn the_password_of_a_line_goes_to_no_other_endpoint() {
     wait_until(&env.pools(), "vendor", "its member", has_ready_members(1)).await;
     let member = member_at(&env, &server.endpoint).await.unwrap();
     let name = member.name_any();
+    // Take the member out of its pool, so that its endpoint can be edited.
     let detach = json!({"ownerReferences": null, "labels": null});
     env.patch(&name, json!({"metadata": detach})).await;
 

@@ -1,5 +1,7 @@
 # Cases for `promtool test rules`. Each lists all alerts that fire, so it also shows that the others do not.
-# A value is one minute. real_prometheus.rs checks that the servers export these series with these labels.
+# Each value of a series stands for one minute. `1x4` is a 1 and four more, `0+2x4` counts from 0 in
+# four steps of 2, `_` is a missing sample, and `stale` ends the series.
+# real_prometheus.rs checks that the servers export these series with these labels.
 rule_files: [../../../charts/proxy-operator/monitoring/alerts.yaml]
 evaluation_interval: 1m
 tests:

@@ -25,6 +25,7 @@ use crate::support::{
 };
 
 const NAMESPACE: &str = "on-call";
+/// The operator's flag that leaves out the series of single proxies.
 const POOLS_ONLY: &str = "--no-per-proxy-metrics";
 
 struct Prometheus {
@@ -147,6 +148,7 @@ async fn alerts_dashboard_and_manual_show_three_incidents() {
 
     let replacements = format!("proxy_operator_replacements_total{{{pool}, cause='Preempted'}}");
     prometheus.series(&format!("{replacements} == 0")).await;
+    // A server is switched off, which counts as one replacement.
     let server = cloud.created().await[0]["name"].take();
     cloud.switch_off(server.as_str().unwrap()).await;
     wait_for("another server", async || {
@@ -180,16 +182,19 @@ async fn alerts_dashboard_and_manual_show_three_incidents() {
     cloud.accept_tokens(json!({"other": "readWrite"})).await;
     let refused = "CloudCredentialsRefused";
     prometheus.alert(refused, "provider='local'").await;
-    let name = env.proxies().list(&ListParams::default()).await.unwrap();
+    let members = env.proxies().list(&ListParams::default()).await.unwrap();
     let is_rejected = |proxy: Option<&Proxy>| {
         (proxy?.condition("Provisioned")?.reason == "CredentialsRejected").then_some(())
     };
-    let name = name.items[0].name_any();
+    let name = members.items[0].name_any();
     wait_until(&env.proxies(), &name, "the reason", is_rejected).await;
     let shown = run(&env, &manual.take("kubectl get proxies")).await;
     // The operator of this test retries so fast that a proxy may have used up its share of calls by now.
     let reasons = ["CredentialsRejected", "RateLimited"];
-    assert!(reasons.iter().any(|it| shown.contains(it)), "{shown}");
+    assert!(
+        reasons.iter().any(|reason| shown.contains(reason)),
+        "{shown}"
+    );
     manual.assert_empty();
 
     let about_servers = "ALERTS{alertname=~'.*Down|LeaseStoreFull|.*Certificate.*'}";
@@ -208,7 +213,12 @@ async fn probes_count_once_with_and_without_the_series_of_single_proxies() {
         with.operator(),
         without.operator_with(&["--no-leader-elect", POOLS_ONLY]),
     ];
-    let prometheus = Prometheus::start(&with, operators.each_ref().map(|it| it.admin.to_string()));
+    let prometheus = Prometheus::start(
+        &with,
+        operators
+            .each_ref()
+            .map(|operator| operator.admin.to_string()),
+    );
     let refusing = ProxySpec::external(start_proxy_that_refuses_all_logins().await);
     for env in [&with, &without] {
         create(&env.pools(), &ProxyPool::new("eu", pool_spec(1))).await;
@@ -218,11 +228,11 @@ async fn probes_count_once_with_and_without_the_series_of_single_proxies() {
     }
 
     let find = |all: Vec<Value>, key: &str, name: &str| {
-        all.into_iter().find(|it| it[key] == name).unwrap()
+        all.into_iter().find(|item| item[key] == name).unwrap()
     };
     let alert = find(rules(), "alert", "ProxyCredentialsRefused");
     let panels = || items(&dashboard()["panels"]).cloned().collect();
-    let panels = ["Probes by result", "Probe latency"].map(|it| find(panels(), "title", it));
+    let panels = ["Probes by result", "Probe latency"].map(|title| find(panels(), "title", title));
     for namespace in [with.namespace, without.namespace] {
         let refused = alert["expr"].as_str().unwrap();
         let here = format!("proxy_operator_proxies{{namespace='{namespace}'}}");
@@ -284,6 +294,7 @@ async fn start_proxy_that_refuses_all_logins() -> Endpoint {
     }
 }
 
+/// The command with which a lease reports a ban and ends.
 fn ban(lease: &str) -> String {
     format!("kubectl px lease report {lease} -n NAMESPACE --result Banned --then Release")
 }
@@ -343,7 +354,8 @@ async fn an_abuse_report_is_answered(env: &Environment, manual: &mut Commands) {
     assert!(after.is_empty(), "{after:?}");
 }
 
-/// The cases of promtool make each alert fire with their series. So these must have the labels of the real ones.
+/// Checks that the made-up series in the cases of promtool have the same labels as the real ones,
+/// and that the alerts use no other metrics. Otherwise an alert could pass its case and never fire.
 async fn the_alerts_use_series_that_exist(prometheus: &Prometheus) {
     let cases: Value = serde_saphyr::from_str(&read(CASES)).unwrap();
     let inputs = items(&cases["tests"]).flat_map(|case| items(&case["input_series"]));

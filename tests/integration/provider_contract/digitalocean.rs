@@ -25,7 +25,7 @@ pub(crate) struct DigitalOceanFixture {
     provider: Arc<dyn Provider>,
 }
 
-/// Builds a provider for the API at `url`. `keys` replace those of its block.
+/// Builds a provider for the API at `url`. `keys` override settings in the `digitalocean` block of its providers file.
 pub(super) async fn build_for(url: &str, dir: &TempDir, keys: &Value) -> Arc<dyn Provider> {
     let mut entry = account("under-test", url, dir.path());
     // Tests poll faster than the real API allows.
@@ -189,12 +189,15 @@ async fn unsupported_fields_are_refused_without_a_call() {
 #[tokio::test]
 async fn the_message_of_a_422_decides_its_class() {
     let fixture = DigitalOceanFixture::start().await;
+    // A droplet that still boots cannot be deleted yet.
     let slow = json!({"settings": {"bootMilliseconds": 3_600_000}});
     fixture.fake.apply(slow).await;
     let id = fixture.create("a").await.id;
     let pending = fixture.provider.delete(&id).await.unwrap_err();
     assert_eq!(pending.class(), ErrorClass::Transient);
     fixture.fake.set_team(json!({"dropletLimit": 1})).await;
+    // These creates are refused for the account's limit, for a size that the region lacks, and for
+    // sizes or images that cannot be used. `zone` is the zone that the error names as exhausted.
     for (size, image, class, zone) in [
         ("s-1vcpu-1gb", "debian-13-x64", ErrorClass::Quota, None),
         (

@@ -36,7 +36,7 @@ pub(super) async fn build_entry(mut entry: Value) -> Arc<dyn Provider> {
 }
 
 impl Ec2Fixture {
-    /// Builds a provider with other values for these keys of the block.
+    /// Builds a provider with other values for these keys of the `ec2` block in its providers file.
     async fn provider_with(&self, keys: Value) -> Arc<dyn Provider> {
         let mut entry = self.entry.clone();
         for (key, value) in keys.as_object().unwrap() {
@@ -63,6 +63,7 @@ impl Ec2Fixture {
     }
 }
 
+/// Provider settings with a single zone, which has this security group and this subnet.
 fn one_region(group: &str, subnet: &str) -> Value {
     let zones = json!([{"name": ZONES[0], "subnet": subnet}]);
     json!({"regions": [{"name": "eu-west-1", "securityGroups": [group], "zones": zones}]})
@@ -341,6 +342,7 @@ async fn the_check_names_the_remedy_for_each_mistake() {
 #[tokio::test]
 async fn a_closed_port_and_an_open_relay_get_a_warning() {
     let fixture = Ec2Fixture::start().await;
+    // `wanted` is a part of the expected warning, or `None` for no warning.
     for (group, port, has_password, wanted) in [
         (GROUP, 3128, false, None),
         (GROUP, 80, true, Some("opens port 80")),
@@ -389,7 +391,13 @@ async fn a_delete_is_forbidden_only_if_the_instance_exists() {
     let fixture = Ec2Fixture::start().await;
     let provider = fixture.provider();
     let instance = fixture.create("a").await;
-    let state = async || provider.get(&instance.id).await.unwrap().map(|it| it.state);
+    let state = async || {
+        provider
+            .get(&instance.id)
+            .await
+            .unwrap()
+            .map(|found| found.state)
+    };
     fixture.cause("stop", &instance).await;
     assert_eq!(state().await, Some(InstanceState::Stopped));
     fixture.deny("TerminateInstances").await;
@@ -399,7 +407,8 @@ async fn a_delete_is_forbidden_only_if_the_instance_exists() {
     provider.delete(&instance.id).await.unwrap();
     wait_until_deleted(provider, &instance.id).await;
     assert_eq!(state().await, Some(InstanceState::Gone(GoneCause::Other)));
-    // Now it has no tags, so the policy does not apply to it.
+    // An instance that EC2 has forgotten has no tags, so the IAM policy does not allow its
+    // deletion. The provider must take that refusal for success.
     fixture.cause("forget", &instance).await;
     assert_eq!(state().await, None);
     provider.delete(&instance.id).await.unwrap();

@@ -22,7 +22,9 @@ pub(crate) fn documented_actions() -> Vec<String> {
     let policy: Value = serde_json::from_str(&text).unwrap();
     let statements = policy["Statement"].as_array().unwrap().iter();
     let actions = statements.flat_map(|statement| statement["Action"].as_array().unwrap());
-    actions.map(|each| each.as_str().unwrap().into()).collect()
+    actions
+        .map(|action| action.as_str().unwrap().into())
+        .collect()
 }
 
 /// The process of moto. It ends when this is dropped.
@@ -72,6 +74,7 @@ interfaces.random_public_ip = lambda: read()[next(numbers) % len(read())]
 moto.server.main()
 ";
 
+/// Starts moto with three Debian images, and returns its process and its URL.
 pub(crate) async fn start_moto(dir: &Path) -> (Moto, String) {
     let image = |id: &str, name: &str, architecture: &str| {
         json!({
@@ -162,7 +165,7 @@ async fn moto_accepts_the_requests_and_the_provider_reads_its_responses() {
         assert_eq!(running.ip.as_deref(), Some("127.8.0.1"));
         let listed = patiently(|| provider.list(&request.tags)).await.unwrap();
         assert!(listed.contains(&running), "{listed:?}");
-        assert!(listed.iter().all(|each| each.name == request.name));
+        assert!(listed.iter().all(|instance| instance.name == request.name));
         assert!(patiently(|| provider.console(&id)).await.unwrap().is_some());
         assert!(
             patiently(|| provider.operation_error(&id))
@@ -192,7 +195,7 @@ async fn moto_accepts_the_requests_and_the_provider_reads_its_responses() {
     let listed = patiently(async || provider.list(&cluster_tag()).await)
         .await
         .unwrap();
-    assert!(listed.iter().all(|each| !ids.contains(&each.id)));
+    assert!(listed.iter().all(|instance| !ids.contains(&instance.id)));
     let unknown = "ec2://eu-west-1/eu-west-1a/i-00000000000000001";
     assert_eq!(patiently(|| provider.get(unknown)).await.unwrap(), None);
     patiently(|| provider.delete(unknown)).await.unwrap();

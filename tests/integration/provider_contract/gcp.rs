@@ -185,12 +185,16 @@ async fn a_failing_zone_is_reported_and_does_not_hide_others() {
             .list_all_zones(&cluster_tag())
             .await
             .unwrap();
-        let names: Vec<_> = listing.instances.iter().map(|i| i.name.as_str()).collect();
+        let names: Vec<_> = listing
+            .instances
+            .iter()
+            .map(|instance| instance.name.as_str())
+            .collect();
         assert_eq!(names, ["a"], "{script}");
         let unreadable_zones: Vec<_> = listing
             .unreadable_zones
             .iter()
-            .map(|u| u.zone.as_str())
+            .map(|unreadable| unreadable.zone.as_str())
             .collect();
         assert_eq!(unreadable_zones, ["europe-west1-c"], "{script}");
         assert_eq!(
@@ -298,6 +302,7 @@ async fn the_end_of_a_console_is_read() {
     let text = format!("{}the end\n", "boot\n".repeat(100_000));
     fixture.fake.write_console("p-1", &zone, &name, &text).await;
     let tail = read().await.unwrap();
+    // The provider reads only the last 256 KiB.
     assert_eq!(tail, text[text.len() - 256 * 1024..]);
     fixture.provider.delete(&id).await.unwrap();
     wait_until_deleted(fixture.provider(), &id).await;
@@ -328,6 +333,7 @@ async fn a_refused_token_request_is_repeated_and_a_rejected_token_is_replaced() 
     for _ in 0..2 {
         provider.check().await.unwrap_err();
     }
+    // The first check used the kept token, and the second fetched a new one.
     assert_eq!(fake.calls("token").await, tokens + 1);
 }
 

@@ -29,7 +29,8 @@ pub(crate) struct HetznerFixture {
 }
 
 impl HetznerFixture {
-    /// `keys` are more lines of the provider's configuration.
+    /// Starts the fake with `flags`, and builds a provider for it. `keys` are more lines of the
+    /// provider's configuration.
     async fn with(flags: &[&str], keys: &str) -> Self {
         let fake = FakeHetzner::start(flags).await;
         let dir = tempfile::tempdir().unwrap();
@@ -338,6 +339,7 @@ async fn a_name_belongs_to_one_server_in_all_locations() {
 async fn every_page_of_a_list_is_read_once() {
     let fixture = HetznerFixture::start().await;
     suite::a_list_is_read_to_its_last_page(&fixture).await;
+    // The list has five servers, and a page has two.
     assert_eq!(fixture.fake.calls("list_servers").await, 3);
     fixture.finish().await;
 }

@@ -53,6 +53,7 @@ def describe() -> dict[str, Any]:
             (instance,) = reservation["Instances"]
             user_data = ec2.describe_instance_attribute(InstanceId=instance["InstanceId"], Attribute="userData")
             tags = {tag["Key"]: tag["Value"] for tag in instance["Tags"]}
+            # ec2_moto.rs compares these values in this order.
             found[tags["Name"]] = [
                 instance["ImageId"],
                 instance["InstanceType"],

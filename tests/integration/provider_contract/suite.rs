@@ -592,7 +592,8 @@ pub(crate) async fn concurrent_creates_create_one_instance<F: FakeFixture>(fixtu
     assert_eq!(fixture.count_created().await, 1);
 }
 
-/// The operator relies on the cloud, or else on its own wait for the `consistency_delay`.
+/// Either the cloud recognises the repeated create, or the operator has to wait for the provider's
+/// `consistency_delay` first.
 pub(crate) async fn the_instance_of_a_lost_reply_is_found_although_reads_lag<F: FakeFixture>(
     fixture: &F,
 ) {
@@ -619,7 +620,8 @@ pub(crate) async fn the_instance_of_a_lost_reply_is_found_although_reads_lag<F: 
     assert_eq!(fixture.count_created().await, 1);
 }
 
-/// After any other class, the operator would not look for the instance.
+/// Only after an error of the class `Transient` does the operator look for an instance that the
+/// create may have made.
 pub(crate) async fn a_create_that_may_have_succeeded_is_transient<F: FakeFixture>(fixture: &F) {
     for fault in [
         json!({"type": "drop"}),

@@ -1,4 +1,4 @@
-//! Reports bans as a crawler.
+//! Lets a test report a ban as a crawler would, so that a pool's member gets a cooldown for a site.
 
 use crawl_api::lease::ProxyLease;
 use crawl_api::lease_report::{AfterReport, LeaseReport, ReportResult};

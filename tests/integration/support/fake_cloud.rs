@@ -1,4 +1,6 @@
-//! Runs a fake cloud as a process.
+//! Runs one of the fake clouds of `testing/fake-clouds` as a process. A fake serves the API of a
+//! real cloud to the provider under test. Below `/fake/`, a test can inject faults and read what
+//! the fake has received.
 
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader};
@@ -118,6 +120,8 @@ impl FakeCloud {
         self.call(Method::PUT, "script", text).await;
     }
 
+    /// Returns the fake's record of each instance that was created, as JSON. It includes deleted
+    /// ones.
     pub(crate) async fn created(&self) -> Vec<Value> {
         let created = self.call(Method::GET, "created", String::new()).await;
         created.as_array().unwrap().clone()
@@ -128,7 +132,7 @@ impl FakeCloud {
         serde_json::from_value(self.created().await.into()).unwrap()
     }
 
-    /// Counts the calls of a method.
+    /// Counts the calls of one method of the cloud's API, such as `RunInstances`.
     pub(crate) async fn calls(&self, method: &str) -> u64 {
         let calls = self.call(Method::GET, "calls", String::new()).await;
         calls[method].as_u64().unwrap_or_default()

@@ -1,4 +1,5 @@
-//! Runs the fake DigitalOcean.
+//! Runs the fake DigitalOcean, and adds the controls that only this fake has to those of
+//! [`FakeCloud`]. DigitalOcean calls an instance a *droplet*, and an account a *team*.
 
 use std::ops::Deref;
 use std::path::Path;

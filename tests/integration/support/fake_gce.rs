@@ -1,4 +1,5 @@
-//! Runs the fake Compute Engine.
+//! Runs the fake Compute Engine, and adds the controls that only this fake has to those of
+//! [`FakeCloud`]. It also builds the credentials files that the provider `gcp` needs.
 
 use std::collections::BTreeMap;
 use std::ops::Deref;
@@ -46,6 +47,7 @@ impl FakeGce {
         file.to_string()
     }
 
+    /// Sets the HTTP status with which the fake answers requests for an access token.
     pub(crate) async fn set_token_status(&self, status: u16) {
         self.call(Method::PUT, "token-status", status.to_string())
             .await;

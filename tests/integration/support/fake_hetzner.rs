@@ -1,4 +1,5 @@
-//! Runs the fake Hetzner Cloud.
+//! Runs the fake Hetzner Cloud, and adds the controls that only this fake has to those of
+//! [`FakeCloud`]. Hetzner calls an instance a *server*.
 
 use std::ops::Deref;
 

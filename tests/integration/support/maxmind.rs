@@ -64,7 +64,8 @@ fn encode(value: &Value<'_>, out: &mut Vec<u8>) {
     }
 }
 
-/// Writes an IPv4 database with one network. `nodes` is the length of its prefix.
+/// Returns an IPv4 database in which one network has this record. `nodes` is the length of the
+/// network's prefix, and so the number of nodes in the search tree.
 pub(crate) fn database(
     kind: &str,
     (network, nodes): ([u8; 4], u32),

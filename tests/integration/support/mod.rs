@@ -60,7 +60,8 @@ pub(crate) fn repository() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
 }
 
-/// The shared control plane. Never dropped; its reaper stops it when this process ends.
+/// The control plane that most tests share. It is never dropped. A helper process of devcluster
+/// stops it when this process ends.
 pub(crate) async fn cluster() -> &'static Cluster {
     static CLUSTER: OnceCell<Cluster> = OnceCell::const_new();
     CLUSTER.get_or_init(start_cluster).await

@@ -51,6 +51,8 @@ pub(crate) fn start(ip: IpAddr, records: Records) {
     });
 }
 
+/// Builds the response to a query with one question. It has the name's address if `records` has one
+/// of the requested type.
 fn respond(query: &[u8], records: Records, transport: Transport) -> Vec<u8> {
     let mut labels = Vec::new();
     let mut position = HEADER_LENGTH;
@@ -78,6 +80,8 @@ fn respond(query: &[u8], records: Records, transport: Transport) -> Vec<u8> {
         RESPONSE
     };
 
+    // The header has the query's ID, the flags, and the numbers of questions, answers, authority
+    // and additional records.
     let mut response = query[..2].to_vec();
     let section_counts = [1, u16::from(address.is_some()), 0, 0];
     response.extend(flags.to_be_bytes());

@@ -1,4 +1,6 @@
-//! Builds Proxies and pools, and checks their status.
+//! Builds Proxies and pools for tests, and reads their status. `ready`, `replaced` and `deleted`
+//! are checks for `wait_until`: each gets the object, or `None` if it does not exist, and returns
+//! `Some` when the wait is over.
 
 use crawl_api::names;
 use crawl_api::pool::{ProxyPoolSpec, ProxyTemplate, TemplateMetadata};

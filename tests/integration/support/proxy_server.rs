@@ -1,4 +1,4 @@
-//! Runs real proxy servers.
+//! Runs real proxy servers for the tests of the cloud-init templates and of the probes.
 //!
 //! The scripts in the shipped cloud-init templates configure squid, tinyproxy and dante. A temporary
 //! directory replaces /etc.
@@ -273,6 +273,7 @@ fn program(name: &str) -> PathBuf {
     found.unwrap_or_else(|| name.into())
 }
 
+/// A shipped cloud-init template, and what a test needs to run its script outside an instance.
 struct Template {
     /// File name in config/cloud-init, without `.yaml`.
     name: &'static str,
@@ -325,6 +326,7 @@ fn start(
 }
 
 #[derive(Deserialize)]
+/// The parts of a cloud-init file that the tests read.
 pub(crate) struct CloudConfig {
     pub(crate) packages: Vec<String>,
     write_files: Vec<WrittenFile>,

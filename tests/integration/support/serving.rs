@@ -31,7 +31,11 @@ pub(crate) async fn record_fewest_serving(proxies: Api<Proxy>) -> Arc<Mutex<usiz
                 event,
                 Ok(watcher::Event::Apply(_) | watcher::Event::Delete(_))
             ) {
-                let serving = seen.state().iter().filter(|it| is_serving(it)).count();
+                let serving = seen
+                    .state()
+                    .iter()
+                    .filter(|proxy| is_serving(proxy))
+                    .count();
                 let mut recorded = recorded.lock();
                 *recorded = serving.min(*recorded);
             }

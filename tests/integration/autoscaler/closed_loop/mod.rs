@@ -48,10 +48,12 @@ async fn start_systems(timing: Timing) -> Vec<System> {
     join_all(backends.map(|backend| System::start(cluster, backend, timing))).await
 }
 
-/// Raises the load of some workloads, lets the server lose its data, and then lowers the load.
+/// Raises the load of some workloads, lets the server lose its data, and then lowers the load. The
+/// `incomplete` workloads, in which half of the pods lack the metric, must lose no replica.
 ///
-/// A stall of the machine is a real outage of the scrapes, which rightly delays a descent. So this only waits for the end of each
-/// phase. The faults exist from the start, so no stall can make the metric of an incomplete workload look complete.
+/// If the test machine stalls, scrapes really fail, and the autoscaler is right to scale down
+/// later. So the test checks no times. The faults exist from the start, so no stall can make the
+/// metric of an incomplete workload look complete.
 async fn rise_and_descend(system: &System) {
     let rising = [Fault::None, Fault::OneFails].map(async |fault| {
         let workload = system.add(Scaler::FirstExample, fault, LOW).await;
@@ -127,6 +129,8 @@ async fn with_the_documented_times_beside_a_real_hpa() {
     reason = "the figures are the result of this run"
 )]
 async fn measure_all(system: &System) {
+    // Each case has what scales the workload, the fault of its metric, and the load before and
+    // after.
     let cases = [
         (Scaler::FirstExample, Fault::None, LOW, HIGH),
         (Scaler::Hpa, Fault::None, LOW, HIGH),

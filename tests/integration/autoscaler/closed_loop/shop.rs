@@ -162,6 +162,8 @@ impl State {
     }
 }
 
+/// The task that runs an exporter for each pod, lists the exporters as scrape targets, and marks
+/// the pods as ready.
 struct Kubelet {
     pods: Api<Pod>,
     app: String,
@@ -182,7 +184,8 @@ impl Kubelet {
         let mut events = pin!(reflector(writer, events));
         let mut listed = Vec::new();
         loop {
-            // Pods also change as time passes, and the watch repeats what fails.
+            // Wake at least once a second, because pods become ready as time passes. Errors are
+            // ignored, because the watch retries by itself.
             drop(timeout(Duration::from_secs(1), events.next()).await);
             let pods = store.state();
             let running = pods

@@ -39,7 +39,8 @@ pub(super) const MEDIUM: Load = Load {
     per_second: 950.0,
     replicas: 10,
 };
-/// More than the maximum serves, so that no tolerance ends a rise early.
+/// A load that is more than the maximum of 20 replicas can serve, so that the autoscaler's
+/// tolerance cannot end a rise early.
 pub(super) const HIGH: Load = Load {
     per_second: 2200.0,
     replicas: 20,
@@ -68,6 +69,7 @@ pub(super) enum Scaler {
     Hpa,
 }
 
+/// A metric server, and an operator that reads from it, in a namespace of their own.
 pub(super) struct System {
     pub(super) environment: Environment,
     pub(super) server: Arc<MetricsServer>,
@@ -75,6 +77,7 @@ pub(super) struct System {
     _operator: Operator,
 }
 
+/// A Deployment with simulated pods, and the AutoScaler or HPA that scales it.
 pub(super) struct Workload<'a> {
     system: &'a System,
     pub(super) name: String,
@@ -137,6 +140,7 @@ impl System {
         workload
     }
 
+    /// Fits the manifests to the workload `name` and to the system's timing.
     fn adapt(&self, mut manifests: Manifests, name: &str) -> Manifests {
         manifests.apply_to(self.environment.namespace, name);
         if self.timing == Timing::Shortened {
@@ -243,7 +247,8 @@ impl Workload<'_> {
         self.counts.lock().clone()
     }
 
-    /// Checks only once a second, because many workloads wait for minutes.
+    /// Waits until `check` returns `Some`. It checks only once a second, because many workloads
+    /// wait for minutes.
     async fn wait_for(&self, what: &str, check: impl AsyncFn() -> Option<()>) {
         let limit = match self.system.timing {
             Timing::Documented => Duration::from_mins(40),

@@ -14,7 +14,7 @@ use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsAcceptor;
 
-/// An address gets one page in this time.
+/// The shortest time between two pages for the same client address.
 const INTERVAL: Duration = Duration::from_secs(2);
 
 pub(super) struct Site {
@@ -97,7 +97,7 @@ impl Site {
         };
         let head = format!("HTTP/1.1 {status}\r\nConnection: close\r\n\r\n");
         stream.write_all(head.as_bytes()).await?;
-        // A page that keeps growing runs into no timeout.
+        // Send a byte every second, so that the worker's read does not time out.
         while !is_open() {
             stream.write_all(b".").await?;
             stream.flush().await?;
