@@ -29,8 +29,8 @@ use super::status_writer::StatusWriter;
 use super::target::{Target, Written};
 use crate::post_params;
 
-/// The longest time from a decision to its write. After a longer one, the process may have been stopped in between, and
-/// another replica may lead.
+/// The longest time from a decision to its write. An older decision is dropped, because the process may have been suspended, and
+/// another replica of the operator may have become the leader.
 const WRITE_WITHIN: Duration = Duration::from_secs(10);
 
 /// The pause after an early evaluation that changed nothing, as in a pool at its maximum. Until it ends, leases that begin
@@ -110,6 +110,7 @@ async fn evaluate(
     let scaler = state.scaler;
     let started = ctx.clock.elapsed();
     let poll_interval = Duration::from_secs(scaler.spec.poll_interval_seconds.into());
+    // Finds out whether a poll or an early evaluation is due.
     let is_poll = memory.is_due(started);
     if is_poll {
         if let Some(due) = memory.next_evaluation {
@@ -121,6 +122,7 @@ async fn evaluate(
     }
     memory.early_evaluation.take_if(|early| *early <= started);
 
+    // Reads the metrics. An early evaluation reuses the values of Prometheus from the last poll.
     let subject = Subject {
         scaler,
         policy,
@@ -152,7 +154,7 @@ async fn evaluate(
         uid: &target.uid,
         replicas: target.replicas,
     };
-    // The load of a workload that is switched off says nothing about other days.
+    // The forecast must not learn from a workload that was scaled to 0 by hand, because its load is not typical.
     let is_switched_off = target.replicas == 0 && policy.min_replicas > 0;
     let forecasts = if is_switched_off {
         Vec::new()
@@ -169,12 +171,13 @@ async fn evaluate(
         &now,
     );
     if !is_poll {
-        // Only a poll has new values of all metrics.
+        // An early evaluation removes no replicas, because only a poll has new values of all metrics.
         decision.desired = decision.desired.max(target.replicas);
     }
     if state.is_contested {
         decision.desired = limit_removals(decision.desired, target.replicas, policy.max_replicas);
     }
+    // Records the decision, and writes the replicas if they change.
     let evaluation = Evaluation {
         values,
         forecasts,
@@ -200,7 +203,8 @@ async fn evaluate(
         return Ok(None);
     }
     if !is_poll {
-        // The next poll comes too soon for another step.
+        // Only one step is allowed within a poll interval, so the next poll comes too soon for another. This evaluates again
+        // as soon as a step is allowed.
         memory.evaluate_early(started + poll_interval);
     }
 
@@ -247,8 +251,8 @@ async fn write_replicas(
     } = change;
     let engine_before = memory.engine.clone();
     memory.engine.record_write(&now, target.replicas, desired);
-    // The API server refuses this if the AutoScaler has changed, for example because it was paused. And a successor
-    // counts the change, even if this process does not survive it.
+    // The status is written first, for two reasons. The write fails if the AutoScaler has just changed, for example because it
+    // was paused. And if this process crashes after scaling, the next leader still knows of the change.
     if let Err(error) = status.write_changes(&memory.engine).await {
         memory.engine = engine_before;
         return Err(error);

@@ -57,6 +57,7 @@ impl Case {
         }
     }
 
+    /// Interprets the answers as the controller does, and returns the replicas that the engine recommends.
     fn evaluate(&self) -> Result<Recommendation, MetricFailure> {
         let answer = |number: Option<f64>| {
             let number = number.ok_or_else(|| QueryError::new(MetricFailure::Empty, "empty"))?;
@@ -108,6 +109,7 @@ impl Case {
     }
 }
 
+/// A case in which nothing waits or arrives, and `in_flight` items are in progress.
 fn busy(replicas: u32, in_flight: u32) -> Case {
     Case {
         in_flight: Some(in_flight.into()),
@@ -136,6 +138,7 @@ fn busy_workers_are_kept_and_none_are_added_for_them_whatever_the_headroom_is() 
             // Without the busy ones, the load would need almost nothing.
             case.profile["clearSeconds"] = json!(86_400);
             let (Exactly(recommended) | AtLeast(recommended)) = case.evaluate().unwrap();
+            // A headroom of 2 asks for 3 replicas even for a tiny load.
             let expected = in_flight.min(replicas)..=replicas.max(3);
             assert!(
                 expected.contains(&recommended),
@@ -147,6 +150,7 @@ fn busy_workers_are_kept_and_none_are_added_for_them_whatever_the_headroom_is() 
 
 #[test]
 fn a_queue_wakes_workers_whose_own_metrics_are_gone() {
+    // 12 items in 300 s are 0.04 per second, and a worker finishes 0.02. So two workers are needed.
     let mut asleep = Case {
         waiting: Some(12.0),
         in_flight: None,

@@ -1,6 +1,6 @@
 //! Computes the conditions of an AutoScaler from what one reconcile has found, and from the latest decision about its replicas.
 //!
-//! Most conditions have a function of their own name. The *target* is the workload that is scaled, and a *floor* is a higher
+//! Most conditions are built by the function with the same name. The *target* is the workload that is scaled, and a *floor* is a higher
 //! minimum for certain times.
 
 use crawl_api::autoscale::auto_scaler::MetricType;
@@ -53,6 +53,7 @@ pub(super) fn build_conditions(
         type_: c::READY,
         ..first_unmet.unwrap_or(&able).clone()
     };
+    // Builds a condition that only repeats a switch of the spec.
     let requested = |type_, is_requested, message: &str| {
         let (reason, message) = if is_requested {
             (c::REASON_REQUESTED, message)
@@ -93,8 +94,9 @@ pub(super) fn build_conditions(
     conditions
 }
 
-/// Decides from the other conditions whether the AutoScaler works as specified, for GitOps tools. A missing workload and a conflict
-/// do not stall it, because the same commit may add or remove the other object.
+/// Sums up the other conditions for GitOps tools: the AutoScaler is done, still reconciling, or stalled until someone acts.
+///
+/// A missing workload and a competing autoscaler count as reconciling, because the same commit may add or remove that object.
 pub(super) fn compute_progress(conditions: &[Condition], is_evaluated: bool) -> Progress {
     const NEEDS_ACTION: [&str; 5] = [
         c::REASON_INVALID_SPEC,
@@ -170,11 +172,13 @@ fn leases_served(
 ) -> Option<ConditionUpdate> {
     let decision = &evaluation.decision;
     let target = state.target()?;
-    let is_limited = decision.desired < decision.recommended
-        || target.capacity_limit.is_some()
-        || decision
-            .reasons()
-            .any(|reason| reason == Reason::SwitchedOff);
+    let gets_fewer_than_needed = decision.desired < decision.recommended;
+    let is_switched_off = decision
+        .reasons()
+        .any(|reason| reason == Reason::SwitchedOff);
+    let is_limited = gets_fewer_than_needed || target.capacity_limit.is_some() || is_switched_off;
+    // A contested workload cannot shrink, but it still grows.
+    let cannot_add = able.status != Some(true) && able.reason != c::REASON_REPLICAS_CONTESTED;
     let growth = if is_limited {
         Growth::Blocked(&limited.reason, &limited.message)
     } else if decision.desired <= target.replicas {
@@ -184,7 +188,7 @@ fn leases_served(
             c::REASON_NOT_SCALING,
             "this is a dry run, so no proxies are added",
         )
-    } else if able.status != Some(true) && able.reason != c::REASON_REPLICAS_CONTESTED {
+    } else if cannot_add {
         Growth::Blocked(c::REASON_NOT_SCALING, &able.message)
     } else {
         Growth::Adding
@@ -297,6 +301,7 @@ fn able_to_scale(state: &State<'_>) -> ConditionUpdate {
     }
 }
 
+/// Says whether all metrics have complete values, and lists the problems of those that do not.
 fn metrics_available(state: &State<'_>, evaluation: &Evaluation) -> ConditionUpdate {
     let describe = |text: fn(&MetricValue) -> &Option<String>| {
         state

@@ -73,6 +73,7 @@ pub fn error_policy(scaler: Arc<AutoScaler>, error: &Error, ctx: Arc<Context>) -
     Next::requeue(ctx.states.next_backoff(&*scaler))
 }
 
+/// The steps of one pass. Returns when the next pass should run.
 async fn run_pass(ctx: &Context, scaler: &AutoScaler) -> Result<Next, Error> {
     if scaler.metadata.deletion_timestamp.is_some() {
         return Ok(Next::await_change());
@@ -84,6 +85,7 @@ async fn run_pass(ctx: &Context, scaler: &AutoScaler) -> Result<Next, Error> {
     let mut memory = shared.lock().await;
     memory.observe_spec(scaler);
 
+    // Reads the workload, and records what has changed since the last pass.
     let read_result = ctx
         .targets
         .read(scaler, &mut memory.cached_target)
@@ -104,6 +106,7 @@ async fn run_pass(ctx: &Context, scaler: &AutoScaler) -> Result<Next, Error> {
     if has_new_waiting_lease {
         memory.evaluate_early(elapsed);
     }
+    // Chooses an action, and carries it out.
     let mut state = build_state(ctx, scaler, &lookup, &memory);
     let action = plan::plan(&state);
     tracing::debug!(?action, "decided");
@@ -122,6 +125,7 @@ async fn run_pass(ctx: &Context, scaler: &AutoScaler) -> Result<Next, Error> {
         },
         Err(error) => (None, Some(error)),
     };
+    // Writes the status, with the error of this pass or else of the last failed change of the replicas.
     let failed_write = memory.failed_write.as_ref();
     state.failure = match &error {
         Some(error) => Some(error.to_obstacle()),
@@ -180,7 +184,7 @@ fn compute_delay(
             Some(next) => next.saturating_sub(now),
             None => CACHE_RETRY,
         },
-        // Nothing tells when the workload is created, or when a permission is granted.
+        // No watch reports that the workload was created or that a permission was granted, so the pass is repeated.
         Action::Nothing => Duration::from_secs(scaler.spec.poll_interval_seconds.into()),
     }
 }

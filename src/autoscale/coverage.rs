@@ -62,7 +62,8 @@ struct Gap {
     note: Option<String>,
 }
 
-/// How far back the load lies that a value describes. A rate ends with the last sample, which VictoriaMetrics delays.
+/// How far into the past the data of a value reach: the range of its query plus the age of the last sample, which matters because
+/// VictoriaMetrics delays its samples. For a query without a range, it is the maximum age.
 fn measured_period(value: &MetricValue) -> Duration {
     if value.range.is_zero() {
         return value.max_age;
@@ -103,9 +104,11 @@ impl CoverageHistory {
         let mut load = self.correct(reading.load, factor, &coverage, metric);
         let replicas = metric.subject.target.replicas;
         let capacity = |replicas| metric.policy.capacity(replicas);
-        // Traffic that nobody serves is in no total, so it would look like less load. A queue keeps its work.
+        // Overloaded replicas do not count the traffic that they cannot serve, so a total may be too low, and no replica is
+        // removed. That does not apply to a queue, in which unserved work stays visible.
         let is_overloaded = coverage.kind == MetricKind::Total && reading.load > capacity(ready);
-        if is_overloaded && ready < replicas && load <= capacity(replicas - 1) {
+        let would_remove_replicas = || load <= capacity(replicas - 1);
+        if is_overloaded && ready < replicas && would_remove_replicas() {
             load = capacity(replicas);
             value.note = Some(format!(
                 "only {ready} of {replicas} replicas are ready, and the load needs more than these, so none is removed"
@@ -123,7 +126,7 @@ impl CoverageHistory {
         self.polls.retain(|poll| now <= poll.time + settling);
         let target = metric.subject.target;
         let ready = match target.ready.unwrap_or(target.existing) {
-            // Expecting none would excuse every gap.
+            // If no replica were expected in the value, no gap could be noticed.
             0 => target.replicas,
             ready => ready,
         };
@@ -135,7 +138,7 @@ impl CoverageHistory {
         ready
     }
 
-    /// The lowest and the highest number of all recent polls.
+    /// The lowest and the highest value that `number` takes over the recent polls.
     fn extremes(&self, number: fn(&Poll) -> f64) -> (f64, f64) {
         self.polls
             .iter()
@@ -149,7 +152,8 @@ impl CoverageHistory {
     fn judge_targets(&self, coverage: &Coverage) -> Option<Result<Gap, String>> {
         let Covered { found, minimum } =
             coverage.targets.filter(|targets| targets.minimum > 0.0)?;
-        // The scrapes of pods that start or leave fail. The exporter of a queue has no such excuse.
+        // Scrapes of pods that are starting or leaving fail, so only the share of pods that were there in all recent polls is
+        // expected to work. A queue's metric comes from an exporter, whose scrapes must work whatever the replicas do.
         let stable_share =
             |(fewest, most): (f64, f64)| if most > 0.0 { fewest / most } else { 1.0 };
         let expected = match coverage.kind {
@@ -179,13 +183,13 @@ impl CoverageHistory {
         now: Duration,
     ) -> Option<Result<Gap, String>> {
         let Covered { found, minimum } = coverage.pods?;
-        let limit = if coverage.is_derived {
+        let most_expected = if coverage.is_derived {
             self.confirmed
         } else {
             f64::INFINITY
         };
         let (fewest_ready, _) = self.extremes(|poll| poll.ready);
-        let expected = fewest_ready.min(limit);
+        let expected = fewest_ready.min(most_expected);
         let counts = format!("only {found} of {expected} replicas are in the value");
         // While the value was measured, the load may have been spread over more replicas than now.
         let most_ready = self
@@ -194,8 +198,9 @@ impl CoverageHistory {
             .filter(|poll| now <= poll.time + measured_period)
             .map(|poll| poll.ready)
             .fold(0.0, f64::max)
-            .min(limit);
-        // Removed pods stay in the count for a while, and could hide how large a gap of three or more pods is.
+            .min(most_expected);
+        // Removed pods stay in the count for a while, which makes a gap look smaller. So a gap of three or more pods is measured
+        // against the most replicas that were ready.
         let lacks_three_or_more = found + 2.0 < expected;
         let reference = if lacks_three_or_more {
             most_ready

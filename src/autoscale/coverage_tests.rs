@@ -36,6 +36,7 @@ fn with_fraction(kind: &str, query: &str, minimum: f64) -> PolledMetric {
     polled_metric(&profile, &json!({}))
 }
 
+/// Fresh answers to all queries: the value, the number of pods in it, and the fraction of the scrapes that work.
 fn responses(load: f64, pods: f64, fraction: f64) -> Responses {
     Responses {
         asked: 0.0,
@@ -77,6 +78,7 @@ fn first_load(mut metric: PolledMetric, replicas: u32, answers: Responses) -> Op
 
 #[test]
 fn a_small_gap_keeps_its_share_and_a_large_one_keeps_everything() {
+    // `pods` of the `replicas` are in the value. `expected` is the corrected load, or None if no replica may be removed.
     for (replicas, load, pods, expected) in [
         (20, 190.0, 19.0, Some(200.0)),
         (3, 100.0, 2.0, Some(150.0)),
@@ -117,6 +119,7 @@ fn the_status_says_how_many_replicas_are_missing() {
 
 #[test]
 fn no_replica_is_removed_while_the_ready_ones_are_overloaded() {
+    // In the first row, 330 is more than the 3 ready replicas serve, so the load is raised to the 800 that keeps all 8.
     for (replicas, ready, load, expected) in [
         (8, 3, 330.0, "800"),
         // Pods that cannot be scheduled do not keep a workload with little load from shrinking.
@@ -140,6 +143,7 @@ fn an_average_needs_no_correction_but_enough_replicas() {
 #[test]
 fn new_replicas_are_missing_only_after_they_had_time_to_be_scraped() {
     let mut metric = counting("Total");
+    // The workload grows from 2 to 6, but only 2 pods are ever in the value. New pods get 180 s: the range and the maximum age.
     for (second, replicas, load, expected) in [
         (0, 2, 600.0, Some(600.0)),
         (15, 6, 300.0, Some(600.0)),
@@ -154,6 +158,7 @@ fn new_replicas_are_missing_only_after_they_had_time_to_be_scraped() {
 #[test]
 fn a_removed_replica_that_is_still_in_the_value_does_not_come_back() {
     let mut metric = counting("Total");
+    // The workload shrinks from 3 to 2, and 3 pods stay in the value. For 180 s, the load is lowered towards what 2 serve.
     for (second, replicas, load, expected) in [
         (0, 3, 190.0, Some(190.0)),
         (90, 2, 250.0, Some(200.0)),
@@ -178,6 +183,7 @@ fn a_gap_never_removes_the_last_replica() {
 
 #[test]
 fn failed_scrapes_of_removed_pods_are_no_outage() {
+    // After 2 of 20 pods are removed, a tenth of the scrapes may fail for 180 s. A queue's exporter gets no such allowance.
     for (kind, after_removal) in [("Total", Some(200.0)), ("Backlog", None)] {
         let mut metric = with_fraction(kind, "avg(up)", 1.0);
         for (second, replicas, fraction, load, expected) in [

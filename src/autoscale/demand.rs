@@ -16,14 +16,14 @@ use runtime_kit::shell;
 
 use super::metrics::Metric;
 
-/// The names of the reasons that this event ends.
+/// The names of those reasons for a proxy not being leasable that end with this event, such as a repair.
 fn reasons_ended_by(event: EndedBy) -> impl Iterator<Item = &'static str> {
     Reason::ALL
         .iter()
         .filter_map(move |reason| (reason.ended_by() == event).then_some(reason.name()))
 }
 
-/// The demand of a pool, and what a metric makes of it.
+/// The counts of a pool's leases, with the settings that turn them into a load.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Demand {
     /// The pool, as `NAMESPACE/NAME`.
@@ -80,7 +80,7 @@ impl Demand {
         }
     }
 
-    /// The value of the metric: the needed proxies, in leases.
+    /// The value of the metric: the number of proxies that the pool needs, times `targetPerReplica`.
     pub(super) fn load(&self) -> f64 {
         let usable = self.usable_proxies_needed();
         let substitutes = if usable > 0.0 {
@@ -104,7 +104,8 @@ impl Demand {
         };
         let for_busiest_site =
             f64::from(largest_target) / f64::from(status.max_leases_per_target.max(1));
-        // Leases do not move. So one can wait although the sums fit: the free slots are on exits that its site has already.
+        // A lease can wait although the pool has enough slots, because all free slots are on exits that its site already uses.
+        // Leases are never moved to make room, so only one more proxy helps.
         let has_other_cause =
             status.duplicate_exits.is_some() || status.proxies_wanted_with_cooldown.is_some();
         let needs_another = scaling.waiting > 0 && self.can_grow() && !has_other_cause;
@@ -159,13 +160,15 @@ impl Demand {
             })
     }
 
-    /// Whether more replicas are more proxies that accept leases.
+    /// Whether raising the replicas adds proxies that accept leases.
     fn can_grow(&self) -> bool {
         self.leases_per_member.is_some_and(|leases| leases > 0)
     }
 
-    /// The members for which others are added: they have worked and accept no leases now. Those that have never worked are
-    /// not among them: if the template is broken, each would cause another. Nor are surplus ones, or the pool would never shrink.
+    /// The number of members that have worked before but accept no leases now. The pool gets a substitute for each.
+    ///
+    /// Members that have never worked do not count, because with a broken template each substitute would need another. Surplus
+    /// members do not count either, or the pool would never shrink.
     fn members_to_make_up_for(&self) -> i32 {
         if !self.can_grow() {
             return 0;
@@ -181,7 +184,7 @@ impl Demand {
         self.status.not_leasable.get(reason).copied().unwrap_or(0)
     }
 
-    /// Says whether crawlers wait, and why.
+    /// Builds the condition `LeasesServed`, which says whether crawlers wait, and why.
     pub(super) fn leases_served(&self, growth: Growth<'_>) -> ConditionUpdate {
         let cause = self.find_cause(growth);
         let mut parts: Vec<_> = cause.iter().map(|(_, message)| message.clone()).collect();

@@ -32,29 +32,36 @@ fn proxies(demand: &Demand) -> String {
 #[test]
 fn a_pool_has_enough_usable_proxies_for_all_leases_and_for_the_busiest_site() {
     for (fields, expected) in [
+        // 30 leases, at two for each proxy.
         (json!({"active": 20, "waiting": 5, "denied": 5}), "15"),
+        // A site may have only one lease on each proxy.
         (json!({"active": 8, "largestTargetWanted": 8}), "8"),
+        // Members that are out of service are made up for, unless no lease needs a proxy.
         (json!({"active": 6, "notLeasable": {"Cordoned": 1}}), "4"),
         (
             json!({"active": 6, "notLeasable": {"Unhealthy": 2, "Draining": 1}}),
             "6",
         ),
         (json!({"notLeasable": {"Cordoned": 1}}), "0"),
+        // Members that are leaving, are starting or lack their credentials are not made up for.
         (json!({"active": 4, "notLeasable": {"Surplus": 2}}), "2"),
         (
             json!({"waiting": 6, "notLeasable": {"Starting": 3, "Deleting": 9, "CredentialsUnavailable": 1}}),
             "3",
         ),
+        // A lease waits although two proxies should be enough. One is added, unless duplicate exits explain the wait.
         (json!({"active": 3, "waiting": 1, "leasable": 2}), "3"),
         (
             json!({"active": 3, "waiting": 1, "leasable": 2, "duplicateExits": 1}),
             "2",
         ),
+        // Extra leases, which crawlers took beyond their need, do not count.
         (json!({"active": 40, "extra": 24, "leasable": 40}), "8"),
         (
             json!({"active": 2, "waiting": 1, "spare": 1, "leasable": 2}),
             "3",
         ),
+        // More proxies would not help these leases.
         (json!({"needOwnExit": 9, "fitNoProxy": 9}), "0"),
     ] {
         assert_eq!(proxies(&demand(&fields)), expected, "{fields}");
@@ -111,6 +118,7 @@ fn the_limit_of_one_site_does_not_keep_the_pool_from_growing_for_another() {
 
 #[test]
 fn a_proxy_counts_for_no_more_leases_than_it_accepts() {
+    // 20 leases need 4 proxies with 5 slots each, and one more makes up for the cordoned member.
     let mut demand = demand(&json!({"active": 5, "waiting": 15, "notLeasable": {"Cordoned": 1}}));
     demand.target_per_replica = 10.0;
     assert_eq!(proxies(&demand), "5");

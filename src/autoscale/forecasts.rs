@@ -14,18 +14,18 @@ use kube::ResourceExt;
 use scaling::Sample;
 use scaling::forecast::{Basis, Forecast, Forecaster};
 
-/// The interval in which the status gets what was learned. A crash loses what came later.
+/// How often the forecasters are stored in the status. A crash loses what they have learned since.
 const STORE_INTERVAL: Duration = Duration::from_mins(30);
 
 /// What has been learned about each metric.
 #[derive(Debug, Default)]
 pub(super) struct Forecasters {
     by_metric: BTreeMap<String, Forecaster>,
-    /// When they were stored last, or when this process first could have.
+    /// When the forecasters were last stored in the status. Until then, it is the time of the first call of `is_due`.
     stored: Option<Duration>,
 }
 
-/// Identifies what a metric measures. Other changes of the spec keep its history.
+/// The key of a metric's forecaster: the metric's name, type and source. If one of these changes, the forecast learns anew.
 fn key(metric: &ScalingMetric) -> String {
     let pool = metric.pool_ref.as_ref().map(|pool| &pool.name);
     let source = metric
@@ -85,7 +85,7 @@ impl Forecasters {
         serde_json::to_string(&self.by_metric).ok()
     }
 
-    /// Whether it is time to store them. The first call starts the interval.
+    /// Whether it is time to store the forecasters in the status. The first call starts the interval.
     pub(super) fn is_due(&mut self, now: Duration) -> bool {
         let stored = *self.stored.get_or_insert(now);
         now.saturating_sub(stored) >= STORE_INTERVAL
@@ -165,6 +165,7 @@ mod tests {
         for minute in 0..40 {
             observe(&mut first, &scaler, minute);
         }
+        // After 40 minutes of learning, the spec is edited and another process takes over.
         scaler.status.get_or_insert_default().forecast_history = first.serialize();
         scaler.spec.max_replicas += 1;
         let mut second = Forecasters::restore(&scaler);
@@ -172,10 +173,12 @@ mod tests {
             observe(&mut second, &scaler, 41).message,
             "400 in 60 s, mostly from the trend; 400 with the margin for its recent error of 0 %"
         );
+        // With another MetricProfile, the old history is dropped.
         scaler.spec.metrics[0].metric_profile_ref = Some("another".to_owned());
         assert_eq!(observe(&mut second, &scaler, 42).state, "Learning");
         assert_eq!(second.by_metric.len(), 1);
 
+        // An invalid history is ignored.
         scaler.status.get_or_insert_default().forecast_history = Some("{".to_owned());
         assert_eq!(Forecasters::restore(&scaler).serialize(), None);
     }

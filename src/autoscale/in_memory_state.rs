@@ -39,7 +39,7 @@ pub(super) struct InMemoryState {
     pub(super) evaluation: Option<Evaluation>,
     /// When the metrics are read next. None: now.
     pub(super) next_evaluation: Option<Duration>,
-    /// When the demand for leases is read before that.
+    /// When an early evaluation is due, if one was asked for. It reads only the demand for leases.
     pub(super) early_evaluation: Option<Duration>,
     /// No early evaluation begins before this.
     pub(super) quiet_until: Duration,
@@ -79,7 +79,7 @@ pub(super) struct Increase {
 #[derive(Clone, Debug)]
 pub(super) struct Evaluation {
     pub(super) values: Vec<MetricValue>,
-    /// One for each metric, or none.
+    /// One for each metric. Empty if no forecast was made.
     pub(super) forecasts: Vec<Forecast>,
     pub(super) decision: Decision,
 }
@@ -109,7 +109,7 @@ impl InMemoryState {
         }
     }
 
-    /// Notes the present spec. If it has changed, an evaluation is due at once, and earlier conflicts are forgotten.
+    /// Records the present spec. If it has changed, an evaluation is due at once, and earlier conflicts are forgotten.
     pub(super) fn observe_spec(&mut self, scaler: &AutoScaler) {
         self.start_up = assumed_start_up(scaler);
         if self.generation != scaler.metadata.generation {
@@ -255,6 +255,7 @@ mod tests {
         ] {
             let mut memory = InMemoryState::default();
             memory.observe_spec(&scaler(&spec));
+            // The workload grows from 4 to 6 at second 1. `replicas` are assumed to be ready, which is 6 only `seconds` later.
             for (second, wanted, replicas) in
                 [(0, 4, 4), (1, 6, 4), (seconds, 6, 4), (seconds + 1, 6, 6)]
             {
@@ -292,6 +293,7 @@ mod tests {
                 rest.lines().next().unwrap().parse::<u32>().unwrap()
             })
         };
+        // The increase from 2 to 4 replicas began at second 10. Each time is recorded only once.
         assert_eq!(observe(2, 20), [0, 0]);
         assert_eq!(observe(3, 30), [20, 0]);
         assert_eq!(observe(3, 40), [20, 0]);

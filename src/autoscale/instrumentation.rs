@@ -13,6 +13,7 @@ use super::scaler_series::ScalerSeries;
 pub(super) struct Metrics {
     series: ScalerSeries,
     query_seconds: HistogramVec,
+    /// How late evaluations begin.
     lag: Histogram,
     scale_up_seconds: HistogramVec,
 }
@@ -62,7 +63,7 @@ impl Metrics {
         registry.register(Box::new(metrics.query_seconds.clone()))?;
         registry.register(Box::new(metrics.lag.clone()))?;
         registry.register(Box::new(metrics.scale_up_seconds.clone()))?;
-        // Shown from the start, also without an increase.
+        // Creates the series now, so that they are exported before any workload has been scaled up.
         for stage in [WRITTEN, FIRST_READY, ALL_READY] {
             metrics.scale_up_seconds.with_label_values(&[stage]);
         }
@@ -72,7 +73,7 @@ impl Metrics {
     pub(super) fn set_status(&self, scaler: &AutoScaler, status: &AutoScalerStatus) {
         self.series.update(scaler, |figures| {
             figures.set_status(status);
-            // Shown from the start, so that `increase()` notices the first one.
+            // The counters start at 0, so that PromQL's `increase()` notices the first conflict.
             for kind in [OVERWRITTEN, WORKLOAD_CHANGED] {
                 figures.conflicts.entry(kind).or_default();
             }
@@ -90,6 +91,7 @@ impl Metrics {
         });
     }
 
+    /// Records the age of each metric's data, the metrics that had a problem, and the reasons that changed the decision.
     pub(super) fn count_evaluation(&self, scaler: &AutoScaler, evaluation: &Evaluation) {
         let ages = scaler
             .spec

@@ -39,7 +39,7 @@ const LEASE_DEMAND_TIMEOUT: Duration = Duration::from_secs(10);
 pub(super) struct MetricValue {
     /// The load that the decision is made for, or why there is none.
     pub(super) sample: Sample,
-    /// The load that a MetricProfile has measured. That of `sample` can be higher, in order to keep replicas.
+    /// The load that a MetricProfile has measured. The load in `sample` can be higher, in order to keep replicas.
     pub(super) measured: Option<f64>,
     /// Why there is no value, or why it must not remove replicas.
     pub(super) problem: Option<String>,
@@ -152,14 +152,17 @@ pub(super) struct Metric<'a> {
     pub(super) policy: &'a MetricPolicy,
 }
 
+/// Reads metrics from the Prometheus servers and from the lease API. All AutoScalers share one.
 pub(super) struct MetricReader {
     pub(super) client: Client,
     pub(super) clock: Arc<dyn Clock>,
     pub(super) profiles: Store<MetricProfile>,
     pub(super) unreadable_profiles: UnreadableObjects<MetricProfile>,
     pub(super) namespaces: Store<PartialObjectMeta<Namespace>>,
+    /// The Prometheus servers, by the name that a MetricProfile has in `source`.
     pub(super) sources: BTreeMap<String, Prometheus>,
     pub(super) budgets: QueryBudgets,
+    /// The operator's own metrics, which record how long queries take.
     pub(super) metrics: Metrics,
 }
 
@@ -317,7 +320,7 @@ fn unavailable(message: String) -> QueryError {
     QueryError::new(MetricFailure::Unavailable, message)
 }
 
-/// Counts the queries of each profile and namespace within a minute.
+/// Counts the queries of the current minute, to enforce `maxQueriesPerMinute`. The key is the profile's UID and the namespace.
 #[derive(Default)]
 pub(super) struct QueryBudgets(Mutex<HashMap<(String, String), Budget>>);
 

@@ -42,6 +42,7 @@ fn profile(fields: &serde_json::Value) -> MetricProfile {
     MetricProfile::new("p", serde_json::from_value(spec).unwrap())
 }
 
+/// A successful answer with this number, evaluated at second 1000.
 #[expect(clippy::unnecessary_wraps, reason = "the answers have results")]
 fn value(number: f64) -> QueryResult {
     Ok(Value {
@@ -58,6 +59,7 @@ fn empty() -> QueryResult {
     ))
 }
 
+/// The responses for a profile that has only its main query.
 fn answers(main: QueryResult) -> Responses {
     Responses {
         asked: 1000.0,
@@ -75,6 +77,7 @@ fn interpret(answers: Responses, profile: &MetricProfile) -> Sample {
     interpret_for(answers, profile, &target(10, 8), &json!({}))
 }
 
+/// What the answers mean for this workload, with this `behavior` in the AutoScaler's spec.
 fn interpret_for(
     answers: Responses,
     profile: &MetricProfile,
@@ -128,7 +131,8 @@ fn unusable_numbers_are_failures() {
 
 #[test]
 fn replicas_that_are_not_ready_neither_add_nor_remove_replicas() {
-    // 8 of 10 replicas are ready.
+    // 8 of 10 replicas are ready, so the load lies between 8 and 10 times the average. Within that range, the load that is closest
+    // to the capacity of 1000 counts.
     let average = profile(&json!({"kind": "PerReplicaAverage"}));
     let load = |average_value: f64| interpret(answers(value(average_value)), &average);
     assert_eq!(load(150.0), Ok(complete(1200.0)));
@@ -149,7 +153,7 @@ fn a_forecast_learns_no_load_from_replicas_that_are_not_ready() {
             pods: Some(value(4.0)),
             ..answers(value(number))
         };
-        // 4 of 8 replicas are ready.
+        // 4 of 8 replicas are ready, and have a load of 600. The decision gets 800, which keeps all 8.
         let value = polled.poll(0, 8, 4, responses);
         let for_decision = value.sample.unwrap().load;
         assert_eq!(for_decision.to_string(), "800", "{fields}");
@@ -249,7 +253,8 @@ fn a_value_that_lacks_scrapes_or_has_warnings_removes_no_replicas() {
 #[test]
 fn the_additional_replicas_of_a_rollout_neither_add_nor_remove_replicas() {
     let profile = profile(&json!({"kind": "PerReplicaAverage"}));
-    // 5 replicas are ready, and the spec has 4.
+    // 5 replicas are ready, and the spec has 4. So the load lies between 4 and 5 times the average, and the load closest to the
+    // capacity counts. The capacity is 400, or 300 with one replica of headroom.
     let load = |average: f64, behavior| {
         interpret_for(answers(value(average)), &profile, &target(4, 5), &behavior)
     };
@@ -261,6 +266,7 @@ fn the_additional_replicas_of_a_rollout_neither_add_nor_remove_replicas() {
 
 #[test]
 fn a_response_from_a_cache_is_old_whatever_the_profile_checks() {
+    // The metric allows an age of 45 s. A time of 0 is no real date, and is not checked.
     let asked = 1_800_000_000.0;
     for (evaluated, expected) in [
         (asked - 45.0, Ok(complete(9.0))),
@@ -303,6 +309,7 @@ fn a_profile_limits_the_queries_of_each_namespace_within_a_minute() {
             .take(&profile, namespace.into(), count, elapsed)
             .is_ok()
     };
+    // The arguments are the namespace, the number of queries, and the second. A new minute begins at second 60.
     assert!(take("a", 2, 0));
     assert!(!take("a", 2, 30));
     assert!(take("b", 2, 30));

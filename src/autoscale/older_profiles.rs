@@ -16,15 +16,17 @@ pub(super) fn leave_out_ended_series(freshness: &str) -> String {
     }
 }
 
-/// Derives a count of the pods in the value, if the load is a sum and `coverage` asks for the scrapes of the workload. `up` alone
-/// knows neither pods that are not scraped nor pods that lack the metric.
+/// Builds a `replicaCoverage` query, which counts the pods that contribute to the value, for a profile that has none.
+///
+/// That works if the profile's query is a `sum()` and its `coverage` reads the `up` series of the workload. The count is needed
+/// because `up` shows neither pods that are not scraped nor pods that lack the metric.
 pub(super) fn derive_replica_coverage(spec: &MetricProfileSpec) -> Option<ReplicaCoverage> {
     let targets = &spec.coverage.as_ref()?.query;
     let asks_for_workload = targets.contains("up{") && targets.contains("{{name}}");
     // Idle pods may lack a metric whose empty answer means zero.
     let is_in_all_pods =
         spec.kind == MetricKind::Total && spec.empty_means == EmptyMeaning::Failure;
-    // A limit for the queries was chosen without this one.
+    // A further query could exceed a `maxQueriesPerMinute` that was chosen for the existing ones.
     let may_add_query = spec.replica_coverage.is_none() && spec.max_queries_per_minute.is_none();
     if !(asks_for_workload && is_in_all_pods && may_add_query) {
         return None;
@@ -72,6 +74,7 @@ mod tests {
             derive("unit", json!("requests/s")).unwrap().query,
             r#"count(sum by (instance) (rate(a{app="{{name}}"}[1m])))"#
         );
+        // Each of these changes alone prevents the derived query.
         let ingress = json!({"query": r#"avg(up{job="ingress"})"#, "minimum": 1});
         for (field, value) in [
             ("coverage", ingress),

@@ -1,7 +1,8 @@
-//! Notices when somebody else keeps changing the replicas back.
+//! Notices when somebody else, such as a GitOps tool, keeps overwriting the replicas that the operator has set. That is a
+//! *conflict*, after which the operator stops removing replicas for a while.
 //!
-//! Only HorizontalPodAutoscalers, through which KEDA scales too, are recognised by their kind. Every further kind would
-//! need its own permissions and fields to read.
+//! `ownership` finds HorizontalPodAutoscalers, through which KEDA scales too, by watching them. Other writers are noticed only
+//! here, by their effect, because watching each further kind would need its own permissions and code.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -19,6 +20,7 @@ const PAUSE: Duration = Duration::from_hours(1);
 pub(super) struct OtherWriters {
     /// The replicas that the operator has written, until somebody changes them.
     written: Option<u32>,
+    /// The times at which others have recently changed the replicas.
     changes: VecDeque<Duration>,
     paused_until: Option<Duration>,
 }
@@ -56,8 +58,8 @@ impl OtherWriters {
     }
 }
 
-/// The replicas to write during a conflict. Only those above the maximum are removed, because the other writer would start the rest
-/// again. Increases go on, because the load needs its replicas whoever has taken them away.
+/// The replicas to write during a conflict. Only replicas above `max_replicas` are removed, because the other writer would start
+/// the rest again. Increases are not limited, because the load needs its replicas.
 pub(super) fn limit_removals(desired: u32, current: u32, max_replicas: u32) -> u32 {
     desired.max(current.min(max_replicas))
 }
@@ -75,6 +77,7 @@ mod tests {
         let mut writers = OtherWriters::default();
         for minute in 0..3 {
             assert!(!writers.is_contested(minutes(minute)));
+            // The operator writes 9 and sees it stored. Then somebody changes it to 4.
             writers.record_write(9);
             writers.observe(9, minutes(minute));
             writers.observe(4, minutes(minute));

@@ -1,7 +1,7 @@
 //! Decides which AutoScaler may change the replicas of a workload.
 //!
-//! A ScaleBinding reserves a workload for one AutoScaler. Its name follows from the workload, so the API server accepts
-//! only one.
+//! A ScaleBinding reserves a workload for one AutoScaler. Its name is derived from the workload's kind and name, so the API
+//! server refuses a second ScaleBinding for the same workload.
 
 use std::sync::Arc;
 
@@ -33,7 +33,7 @@ pub(super) enum Ownership {
     Hpa(String),
 }
 
-/// The objects that decide about ownership.
+/// The caches of all objects that can claim a workload.
 pub(super) struct Owners {
     pub(super) scalers: Store<AutoScaler>,
     pub(super) bindings: Store<ScaleBinding>,
@@ -41,6 +41,7 @@ pub(super) struct Owners {
 }
 
 impl Owners {
+    /// Finds out who may scale this AutoScaler's workload. A HorizontalPodAutoscaler wins over any ScaleBinding.
     pub(super) fn find(&self, scaler: &AutoScaler) -> Ownership {
         let namespace = scaler.namespace().unwrap_or_default();
         let target = &scaler.spec.target_ref;

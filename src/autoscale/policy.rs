@@ -22,11 +22,11 @@ pub(super) enum InvalidSpec {
     TooManyReplicas { found: u32, limit: u32 },
 }
 
-/// With this annotation, a workload above `maxReplicas` is reduced although metrics fail. The value is the generation
-/// for which this holds.
+/// The annotation that lets a workload above `maxReplicas` be reduced although metrics fail. It applies only while its value
+/// equals the AutoScaler's `metadata.generation`.
 const CONVERGE_NOW: &str = "autoscale.example.com/converge-now";
 
-/// Builds the policy that applies now. It skips the floors of [`find_invalid_floors`].
+/// Builds the policy that applies now. Invalid floors are skipped, and [`find_invalid_floors`] reports them.
 pub(super) fn build(
     scaler: &AutoScaler,
     max_replicas_limit: u32,
@@ -93,6 +93,7 @@ mod tests {
             let policy = build(&scaler, 1000, time.parse().unwrap()).unwrap();
             assert_eq!(policy.floor, floor, "{time}");
         }
+        // An invalid floor is reported, and the other floor still applies.
         scaler.spec.floors[0].schedule = "* * * *".into();
         let policy = build(&scaler, 1000, "2026-01-01T08:55:00Z".parse().unwrap());
         assert_eq!(policy.unwrap().floor, Some(7));
@@ -101,6 +102,7 @@ mod tests {
             problem.starts_with("floors[0] is skipped: the schedule"),
             "{problem}"
         );
+        // The operator's limit of 19 is below the `maxReplicas` of 20.
         let error = build(&scaler, 19, Timestamp::UNIX_EPOCH).unwrap_err();
         assert!(
             error.to_string().contains("--max-replicas-limit"),

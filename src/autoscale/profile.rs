@@ -23,8 +23,8 @@ use super::response::{QueryError, Value};
 /// Prometheus write times such as 0.
 const FIRST_DATE: f64 = 1e9;
 
-/// The longest time for which missing data keep replicas from being removed. They are only a small part of a longer range,
-/// and a query with an offset of days must not keep replicas for days.
+/// The longest time for which missing data keep replicas from being removed. In a query with a longer range, a gap has little
+/// effect, and a query with an offset of days must not keep replicas for days.
 const LONGEST_CHECKED_RANGE: Duration = Duration::from_mins(10);
 
 /// The queries of a profile for one workload.
@@ -34,6 +34,7 @@ pub(super) struct Queries {
     pub(super) in_flight: Option<String>,
     pub(super) freshness: Option<String>,
     pub(super) coverage: Option<String>,
+    /// The query of `replicaCoverage`, which counts the pods that are in the value.
     pub(super) pods: Option<String>,
 }
 
@@ -113,7 +114,7 @@ fn escape(value: &str) -> String {
         .replace('\n', r"\n")
 }
 
-/// A kind of wrong value that a profile cannot notice.
+/// A safeguard against wrong values that a metric lacks, as the reason and the message of the condition `MetricsChecked`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct MissingCheck {
     pub(super) reason: &'static str,
@@ -230,11 +231,12 @@ impl Responses {
                 }
             },
         };
+        // Any problem keeps the value from removing replicas. A stale value usually may not add any either.
         let load_problem = load.problem.or_else(|| check_in_flight(profile, metric));
-        let stale = self.check_freshness(profile, metric);
-        let is_usable = stale.is_none() || profile.spec.stale_may_scale_up || wakes_workload;
+        let staleness = self.check_freshness(profile, metric);
+        let is_usable = staleness.is_none() || profile.spec.stale_may_scale_up || wakes_workload;
         let coverage = self.read_coverage(profile);
-        let problem = stale
+        let problem = staleness
             .or_else(|| coverage.as_ref().err().cloned())
             .or_else(|| self.values().find_map(|value| value.warning.clone()))
             .or(load_problem);
@@ -294,7 +296,7 @@ impl Responses {
         Some(time.evaluated - time.number).filter(|age| age.is_finite())
     }
 
-    /// Returns why the value counts as old.
+    /// Returns why the value counts as stale, or None if it is fresh.
     fn check_freshness(&self, profile: &MetricProfile, metric: Metric<'_>) -> Option<String> {
         let seconds = max_age(profile, metric);
         let limit = f64::from(seconds);
@@ -397,8 +399,9 @@ impl Load {
 
 /// Computes the load of all replicas from their average.
 ///
-/// It is unknown whether the average includes replicas that are not ready, or the additional ones of a rollout. So these neither
-/// add replicas nor remove any: of the loads that are possible, the one counts that is closest to the present capacity.
+/// It is unknown whether the average includes replicas that are not ready, or the additional ones of a rollout. So the true load
+/// lies between the average times the ready replicas and the average times the wanted ones. Within that range, this takes the
+/// load that is closest to what the wanted replicas can serve, so that the doubt neither adds nor removes replicas.
 fn total_of_average(average: f64, metric: Metric<'_>) -> Result<Load, QueryError> {
     let wanted = metric.subject.target.replicas;
     let total = |replicas| load_of(Measurement::PerReplicaAverage { average, replicas });

@@ -1,4 +1,4 @@
-//! Queries of a Prometheus server. A query has exactly one value, or it fails.
+//! The HTTP client with which the autoscaler queries a Prometheus server. A query returns exactly one value, or it fails.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -29,8 +29,9 @@ pub(super) struct Prometheus {
     params: Vec<(String, String)>,
     /// Whether queries have [`PARTIAL_RESPONSE`]`=false`.
     forbids_partial_responses: AtomicBool,
-    /// The header `Authorization`.
+    /// The value of the header `Authorization`, which is built again when its token or password file changes.
     authorization: Option<Arc<ReloadingFile<HeaderValue, CredentialsError>>>,
+    /// Limits the queries that run at once to `maxConcurrentQueries`.
     slots: Semaphore,
 }
 
@@ -135,6 +136,7 @@ impl Prometheus {
         })
     }
 
+    /// Sends one request, and returns the status and the body of its response.
     async fn send(
         &self,
         query: &str,
@@ -159,7 +161,7 @@ impl Prometheus {
             request = request.header(AUTHORIZATION, HeaderValue::clone(&file.current()));
         }
         let unreachable = |error: reqwest::Error| {
-            // The URL is for administrators only.
+            // The message appears in the AutoScaler's status, whose readers should not see the server's URL.
             let error = error.without_url();
             QueryError::unavailable(runtime_kit::chain(&error).to_string())
         };
@@ -168,6 +170,7 @@ impl Prometheus {
         let mut body = Vec::new();
         while let Some(chunk) = response.chunk().await.map_err(unreachable)? {
             if body.len() + chunk.len() > MAX_RESPONSE_BYTES {
+                // Of a long error page, the beginning is enough.
                 if status != StatusCode::OK {
                     break;
                 }
@@ -184,6 +187,7 @@ impl Prometheus {
 
 type Credentials = Arc<ReloadingFile<HeaderValue, CredentialsError>>;
 
+/// Reads the source's token or password file into an `Authorization` header. None if the source has neither.
 fn open_credentials(config: &SourceConfig) -> Result<Option<Credentials>, CredentialsError> {
     let (path, username) = match (&config.bearer_token_file, &config.basic_auth) {
         (Some(path), _) => (path.clone(), None),

@@ -1,7 +1,7 @@
 //! Tells how many replicas of a workload are ready, or can be assumed to be.
 //!
 //! A metric that is an average per replica is multiplied by this number to get the whole load. An average stays high until new
-//! replicas are ready. If it were multiplied by these too, every evaluation would add more.
+//! replicas are ready, so counting replicas that are still starting would make every evaluation add more.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -36,7 +36,7 @@ pub(super) enum Readiness {
 #[derive(Debug, Default)]
 pub(super) struct ReplicaHistory {
     target_uid: String,
-    /// The replicas that the workload had when none of them was ready any more.
+    /// The fewest replicas that the workload has had since none of them is ready. None while some are ready, or if that is unknown.
     when_none_ready: Option<u32>,
     /// The replicas that existed when the workload was last observed.
     present: Option<u32>,
@@ -65,8 +65,10 @@ impl ReplicaHistory {
         self.earlier.retain(|(_, until)| now < *until + start_up);
     }
 
-    /// Says how many replicas of the last observed workload are ready. This history is lost when the operator's leader changes, so
-    /// `before_changes` adds the fewest replicas that the workload had before any of the operator's changes within `start_up`.
+    /// Says how many replicas of the last observed workload are ready.
+    ///
+    /// `before_changes` is the fewest replicas that the workload had before any of the operator's changes within `start_up`. It
+    /// is needed because this history is lost when the operator's leader changes.
     pub(super) fn judge(
         &self,
         target: &Target,

@@ -9,7 +9,7 @@ use std::time::Duration;
 use super::coverage::CoverageHistory;
 use super::metrics::{Metric, MetricValue, Subject};
 
-/// The time after which the problems of a metric are an outage. It is less than the default poll interval, so that the
+/// How long a metric must keep failing before that counts as an outage. It is less than the default poll interval, so that the
 /// second failed poll counts even if the first one was late.
 const SHORTEST_OUTAGE: Duration = Duration::from_secs(10);
 
@@ -28,8 +28,8 @@ struct Recovery {
     incomplete_until: Duration,
     /// The load of the last poll without a problem.
     last_load: f64,
-    /// The load before each short failure, and until when it counts. The failure may have been a restart that lost all data. It does
-    /// not count as an outage, because a source that fails now and then would prevent scaling down for ever.
+    /// The load before each recent failure, and the time until which it is a lower limit for later loads. Even a short failure may
+    /// have been a restart that lost all data. Treating it as an outage would let a flaky source prevent scaling down for ever.
     kept_loads: Vec<(f64, Duration)>,
 }
 
@@ -52,6 +52,7 @@ impl MetricHistories {
     }
 }
 
+/// The load that the workload's present replicas can serve.
 fn capacity(metric: Metric<'_>) -> f64 {
     metric.policy.capacity(metric.subject.target.replicas)
 }
@@ -90,8 +91,10 @@ mod tests {
 
     use super::*;
 
-    /// The query reads a minute, and the replicas can serve a load of 8. A digit is a load, `x` a failed poll and `e` an empty
-    /// answer. In the result, `-` may remove no replicas.
+    /// Runs one poll for each character of `polls`, `interval` seconds apart: a digit is a load, `x` a failed poll and `e` an empty
+    /// answer. The query's range is a minute, and the replicas can serve a load of 8.
+    ///
+    /// The result has a character for each poll: the corrected load, or `-` if the value may remove no replicas.
     fn observe(polls: &str, interval: usize) -> String {
         let mut recovery = Recovery::default();
         let mut results = String::new();

@@ -39,6 +39,7 @@ impl QueryError {
     }
 }
 
+/// Returns the single number in a response, or an error that tells the user why it has none.
 pub(super) fn read(status: StatusCode, body: &[u8]) -> Result<Value, QueryError> {
     let problem = match serde_json::from_slice(body) {
         _ if status.is_redirection() => {
@@ -111,7 +112,7 @@ struct Data {
 
 #[derive(Deserialize)]
 struct Series {
-    /// Absent for native histograms.
+    /// The time of the evaluation, and the number as text. Absent for native histograms.
     value: Option<(f64, String)>,
 }
 
@@ -133,7 +134,7 @@ fn read_data(data: Data, warning: Option<String>) -> Option<Result<Value, QueryE
                 return Some(Err(QueryError::new(MetricFailure::SeveralValues, message)));
             }
             let Some(series) = series.pop() else {
-                // With a warning it is not `Empty`, which a profile may take for 0.
+                // A MetricProfile may take `Empty` for 0. With a warning, data may be missing, so the failure is `Unavailable`.
                 return Some(Err(match warning {
                     Some(warning) => {
                         QueryError::unavailable(format!("the answer has no value, and {warning}"))

@@ -1,4 +1,7 @@
-//! The Prometheus series of each AutoScaler. They are built for each scrape, so none outlives its reason, stage or AutoScaler.
+//! Exports the Prometheus series that describe each AutoScaler: its replicas, its conditions, and the *stages* of its last
+//! decision, each of which may limit the replicas.
+//!
+//! The series are built anew for each scrape, so a series disappears as soon as its reason, stage or AutoScaler is gone.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -36,8 +39,11 @@ pub(super) struct Figures {
     conditions: Vec<Condition>,
     /// The name of each metric, and the age of its data in seconds.
     pub(super) sample_ages: Vec<(String, f64)>,
+    /// How often a metric had no value, or a stale or incomplete one.
     pub(super) failures: u64,
+    /// How often somebody else changed the workload, by the value of the label `kind`.
     pub(super) conflicts: BTreeMap<&'static str, u64>,
+    /// How often each reason changed the result of an evaluation.
     pub(super) limits: BTreeMap<Reason, u64>,
 }
 

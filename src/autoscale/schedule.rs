@@ -47,7 +47,7 @@ pub(super) fn is_active(floor: &ScheduledFloor, now: Timestamp) -> Result<bool, 
     Ok(false)
 }
 
-/// The minutes, hours and days of a cron expression, one bit each.
+/// A parsed cron expression. Each field is a bit set, in which bit `n` is set if the value `n` matches.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Schedule {
     minutes: u64,
@@ -56,7 +56,7 @@ pub(super) struct Schedule {
     months: u64,
     /// Sunday is 0.
     weekdays: u64,
-    /// If both kinds of days are restricted, one of them is enough, as in cron.
+    /// Whether it is enough that `days` or `weekdays` matches. As in cron, that is so if the expression restricts both.
     either_day: bool,
 }
 
@@ -84,27 +84,28 @@ impl Schedule {
     }
 
     fn matches_minute(&self, time: &Zoned) -> bool {
-        has(self.minutes, time.minute())
+        has_bit(self.minutes, time.minute())
     }
 
     /// Whether the hour, the day and the month match.
     fn matches_hour(&self, time: &Zoned) -> bool {
-        let day = has(self.days, time.day());
-        let weekday = has(self.weekdays, time.weekday().to_sunday_zero_offset());
+        let day = has_bit(self.days, time.day());
+        let weekday = has_bit(self.weekdays, time.weekday().to_sunday_zero_offset());
         let is_day = if self.either_day {
             day || weekday
         } else {
             day && weekday
         };
-        has(self.hours, time.hour()) && has(self.months, time.month()) && is_day
+        has_bit(self.hours, time.hour()) && has_bit(self.months, time.month()) && is_day
     }
 }
 
-fn has(bits: u64, value: i8) -> bool {
+fn has_bit(bits: u64, value: i8) -> bool {
     bits >> value & 1 == 1
 }
 
-/// Parses a list of values, ranges and steps, such as `0,30` or `1-5` or `*/15`. `names` stand for values from `first`.
+/// Parses one field of a cron expression, such as `0,30` or `1-5` or `*/15`, into a bit set. Values must lie between `first`
+/// and `last`. `names` are words for the values, beginning with `first`, such as `jan` for 1.
 fn parse_field(text: &str, first: u32, last: u32, names: &[&str]) -> Option<u64> {
     let value = |text: &str| {
         let name = names

@@ -17,7 +17,7 @@ use super::testing::{PolledMetric, answer, empty_answer};
 
 /// The length of one step of the simulation.
 const TICK: u32 = 5;
-/// The time between two polls.
+/// The time between two polls, in each of which the AutoScaler reads the metric and decides.
 const POLL: u32 = 15;
 /// The range of the `rate()` in the query.
 const RANGE: u32 = 120;
@@ -25,7 +25,7 @@ const RANGE: u32 = 120;
 const VICTORIA_DELAY: u32 = 30;
 const MINUTE: u32 = 60;
 
-/// What a replica of the sample serves.
+/// The `targetPerReplica` of the sample AutoScaler.
 const LOAD_PER_REPLICA: f64 = 100.0;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -59,7 +59,7 @@ enum Fault {
 
 struct Pod {
     ready_at: u32,
-    /// Where in the scrape interval its scrapes are.
+    /// The offset of its scrapes, so that pods are not all scraped in the same tick.
     phase: u32,
     is_removed: bool,
     requests: f64,
@@ -87,6 +87,7 @@ impl Pod {
         };
         let last = within(start, end).next_back();
         if setup.server == Server::VictoriaMetrics {
+            // VictoriaMetrics also uses the last sample before the range, if that is at most about one scrape interval older.
             let previous = within(start - interval * 1.125, start).next_back();
             let first = previous.or_else(|| within(start, end).next())?;
             let Some(last) = last else { return Some(0.0) };
@@ -101,13 +102,15 @@ impl Pod {
         let step = (steps > 0.0).then(|| sampled / steps)?;
         // Prometheus extrapolates to an end of the range if that is about one step away, and else by half a step.
         let extend = |time: f64| if time < step * 1.1 { time } else { step / 2.0 };
-        // A counter was never below zero. Without an increase, `min` ignores the quotient.
+        // The extrapolation stops where the counter would have been zero. Without an increase, the quotient is infinite or NaN,
+        // and `min` ignores it.
         let to_start = (first.time - start).min(sampled * first.requests / increase);
         let extrapolated = sampled + extend(to_start) + extend(end - last.time);
         Some(increase * extrapolated / sampled / range)
     }
 }
 
+/// A workload, the server that scrapes it, and its AutoScaler.
 struct Simulation {
     setup: Setup,
     metric: PolledMetric,
@@ -116,6 +119,7 @@ struct Simulation {
     now: u32,
     /// The oldest first. Removed pods stay while the server has their samples.
     pods: Vec<Pod>,
+    /// The number of pods that were ever created.
     created: u32,
     replicas: u32,
     /// The true load of each tick.
@@ -155,6 +159,7 @@ impl Simulation {
         simulation
     }
 
+    /// Lets `seconds` pass with this load and fault, polling regularly.
     fn run(&mut self, seconds: u32, load: f64, fault: Fault) {
         if fault == Fault::EmptyRestart {
             for pod in &mut self.pods {
@@ -181,6 +186,7 @@ impl Simulation {
             .sum()
     }
 
+    /// Advances by one tick: creates and removes pods, shares the load among the ready ones, and scrapes those that are due.
     fn tick(&mut self, load: f64, fault: Fault) {
         self.now += TICK;
         self.loads.push(load);
@@ -249,6 +255,7 @@ impl Simulation {
         }
     }
 
+    /// What the server would answer now to the queries of the sample's MetricProfile.
     fn query(&self) -> Responses {
         let now = f64::from(self.now);
         let end = match self.setup.server {
@@ -269,7 +276,7 @@ impl Simulation {
             value: result(rates.clone().reduce(sum)),
             arrival: None,
             in_flight: None,
-            // Answers are dated 0.
+            // `answer` dates each response at second 0, so the time of the last scrape is given relative to now.
             freshness: Some(result(times.reduce(f64::max).map(|time| time - now))),
             coverage: None,
             pods: Some(result(rates.map(|_| 1.0).reduce(sum))),
@@ -358,6 +365,7 @@ fn setups_with_and_without_preset() -> Vec<Setup> {
 fn twenty_replicas_become_two_in_the_documented_time() {
     for setup in setups() {
         for fault in [Fault::None, Fault::Flaky, Fault::Missing(1)] {
+            // The load falls from what 20 replicas serve to `load`. Shrinking to 2 replicas may take `minutes`.
             for (load, minutes) in [(50.0, 19), (150.0, 25), (195.0, 25)] {
                 let mut simulation = Simulation::new(setup, 20, 1950.0);
                 simulation.run(6 * MINUTE, 1950.0, fault);
@@ -429,7 +437,8 @@ fn nothing_is_removed_when_pods_are_missing_or_the_server_loses_its_data() {
 #[test]
 fn a_descent_with_missing_pods_stops_where_the_true_load_needs_it() {
     for setup in setups_with_and_without_preset() {
-        // In the last case, the pods go missing just when the descent begins.
+        // The load falls from 1950 to `load`, and the server loses its data. `before` seconds later, `missing` pods drop out of
+        // the metric. In the last case, that is just when the descent begins.
         for (load, missing, before) in [
             (330.0, 2, 0),
             (640.0, 4, 0),
@@ -490,7 +499,7 @@ proptest! {
         // A forecast adds a margin for its recent errors. A new one is off while it learns.
         simulation.forecasters = Forecasters::default();
         simulation.run(15 * MINUTE, last_load, last_fault);
-        // A pod that comes and goes may keep its own share once more.
+        // The load of a flaky pod may be counted twice, once measured and once estimated, which keeps one more replica.
         let spare = if last_fault == Fault::Flaky { 1.0 } else { 0.0 };
         let tolerance = simulation.metric.policy.metrics[0].behavior.down.tolerance;
         let enough = (last_load / LOAD_PER_REPLICA / (1.0 - tolerance)).ceil().max(2.0) + spare;

@@ -46,6 +46,7 @@ pub(super) struct BasicAuth {
     pub(super) password_file: PathBuf,
 }
 
+/// HTTP headers whose names and values were checked when the file was parsed.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(try_from = "BTreeMap<String, String>")]
 pub(super) struct Headers(pub(super) HeaderMap);
@@ -139,6 +140,7 @@ pub(super) fn read(path: &Path) -> Result<Vec<SourceConfig>, Error> {
     })
 }
 
+/// Parses the YAML and checks each source. The error tells the administrator what to change.
 fn parse(text: &str) -> Result<Vec<SourceConfig>, String> {
     #[derive(Deserialize)]
     #[serde(deny_unknown_fields)]
@@ -179,9 +181,8 @@ fn parse(text: &str) -> Result<Vec<SourceConfig>, String> {
                 "{name} has bearerTokenFile and basicAuth: remove one of them"
             ));
         }
-        if source.headers.0.contains_key(AUTHORIZATION)
-            && (bearer_token_file.is_some() || basic_auth.is_some())
-        {
+        let has_credentials = bearer_token_file.is_some() || basic_auth.is_some();
+        if source.headers.0.contains_key(AUTHORIZATION) && has_credentials {
             return Err(format!(
                 "{name} has the header Authorization, and bearerTokenFile or basicAuth: remove one of them"
             ));
@@ -209,6 +210,7 @@ mod tests {
     #[test]
     fn invalid_files_are_refused_with_what_to_change() {
         let source = |fields: &str| format!("sources:\n- {{name: main, {fields}}}\n");
+        // `problem` is a part of the expected error, or None for a valid file.
         for (text, problem) in [
             (source("url: 'http://p:9090'"), None),
             (

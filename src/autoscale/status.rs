@@ -71,8 +71,8 @@ pub(super) fn compute_status(
     }
 }
 
-/// Builds `status.hold`, which says why the replicas are held where they are, and until when. That is the last stage that
-/// changed the result, except for a forecast, which holds nothing back.
+/// Builds `status.hold`, which says why the replicas are held where they are, and until when. The reason comes from the last
+/// stage that changed the result. The forecast's stage is skipped, because it holds nothing back.
 fn describe_hold(
     decision: &Decision,
     before: Option<&ScalingHold>,

@@ -19,6 +19,7 @@ fn after(seconds: i64) -> Timestamp {
     START + SignedDuration::from_secs(seconds)
 }
 
+/// A workload that exists, and whose replicas are all ready.
 fn found(replicas: u32) -> Lookup {
     Lookup::Found(target(replicas, replicas))
 }
@@ -27,6 +28,7 @@ fn obstacle(reason: &'static str) -> Obstacle {
     Obstacle::new(reason, "no".into())
 }
 
+/// The state of an AutoScaler that has reserved its workload, and that nothing keeps from scaling.
 fn state<'a>(scaler: &'a AutoScaler, lookup: &'a Lookup) -> State<'a> {
     State {
         scaler,
@@ -139,9 +141,11 @@ fn the_end_of_a_wait_does_not_change_with_rounding() {
     let compute = |before: &AutoScalerStatus, evaluation: &Evaluation, now| {
         compute_status(before, &state, Some(evaluation), None, now)
     };
+    // The first wait ends at 60 s.
     let first = compute(&AutoScalerStatus::default(), &waiting(60_000), START);
     let until = |status: &AutoScalerStatus| status.hold.clone().unwrap().until;
     assert_eq!(until(&first), Some(api_time(after(60))));
+    // An end at 60.9 s is within a second of that, so the status keeps its time. An end at 70 s is a real change.
     let second = compute(&first, &waiting(50_900), after(10));
     assert_eq!(until(&second), until(&first));
     let longer = compute(&second, &waiting(60_000), after(10));

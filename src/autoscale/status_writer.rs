@@ -40,14 +40,15 @@ impl<'a> StatusWriter<'a> {
         Self { ctx, stored }
     }
 
-    /// Stores the changes of the replicas. Fails if the AutoScaler has changed since it was read.
+    /// Stores the engine's record of its changes of the replicas in `status.memory`. Fails if the AutoScaler has changed since it was read.
     pub(super) async fn write_changes(&mut self, memory: &Memory) -> Result<(), Error> {
         let mut status = self.stored.status.clone().unwrap_or_default();
         status.memory = serialize_changes(memory);
         self.replace(status).await
     }
 
-    /// Computes the status, and writes it if it has changed.
+    /// Computes the status, writes it if it has changed, and publishes events for changed conditions. `written` is the result of
+    /// changing the replicas, if this reconcile has tried that.
     pub(super) async fn write(
         &mut self,
         state: &State<'_>,
@@ -73,7 +74,9 @@ impl<'a> StatusWriter<'a> {
         let was_written_recently = memory
             .status_written
             .is_some_and(|written| elapsed.saturating_sub(written) < DETAILS_INTERVAL);
-        let can_wait = was_written_recently && !replaces_predecessor && is_detail(&before, &status);
+        let can_wait = was_written_recently
+            && !replaces_predecessor
+            && differs_only_in_details(&before, &status);
         if can_wait || before == status {
             return Ok(());
         }
@@ -112,7 +115,8 @@ impl<'a> StatusWriter<'a> {
     }
 }
 
-/// Stores all that the engine and the forecasts remember, whatever else has changed in the AutoScaler.
+/// Stores all that the engine and the forecasts remember, for the operator's next leader. It uses a merge patch, which succeeds
+/// even if the AutoScaler has changed since it was read.
 pub(super) async fn hand_over(
     ctx: &Context,
     scaler: &AutoScaler,
@@ -135,8 +139,8 @@ fn serialize_changes(memory: &Memory) -> Option<String> {
     serde_json::to_string(&memory).ok()
 }
 
-/// Whether only details differ. Users must see other changes soon.
-fn is_detail(before: &AutoScalerStatus, after: &AutoScalerStatus) -> bool {
+/// Whether two statuses differ only in details, whose write may wait for [`DETAILS_INTERVAL`].
+fn differs_only_in_details(before: &AutoScalerStatus, after: &AutoScalerStatus) -> bool {
     let without_details = |status: &AutoScalerStatus| {
         let mut status = status.clone();
         status.ready_replicas = None;
@@ -150,7 +154,8 @@ fn is_detail(before: &AutoScalerStatus, after: &AutoScalerStatus) -> bool {
     without_details(before) == without_details(after)
 }
 
-/// The conditions that have events. The first success of a new AutoScaler has none.
+/// Selects the conditions whose changes are published as events. A condition that is not in `before` is selected only if it is
+/// False, so that a new AutoScaler that works publishes none.
 fn with_events(conditions: &[Condition], before: &[Condition]) -> Vec<Condition> {
     let types = [
         c::TARGET_AVAILABLE,

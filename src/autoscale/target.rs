@@ -47,7 +47,7 @@ impl FromStr for ScalableKind {
     }
 }
 
-/// A client of the workloads.
+/// Reads and scales workloads through the API server.
 pub(super) struct Targets {
     client: Client,
     scalable: Vec<ScalableKind>,
@@ -57,8 +57,8 @@ pub(super) struct Targets {
     read_slots: HashMap<String, Semaphore>,
 }
 
-/// A workload with its details, and the scale subresource that it had just before. That has the workload's resourceVersion, so the
-/// details are current for as long as it stays the same.
+/// The result of the last read of a whole workload, with the scale subresource that was read just before. The subresource
+/// contains the workload's resourceVersion, so `target` is up to date for as long as the subresource stays the same.
 #[derive(Debug)]
 pub(super) struct CachedTarget {
     scale: Scale,
@@ -127,7 +127,8 @@ impl Targets {
         }
     }
 
-    /// Reads a workload. After an error, another attempt may succeed soon.
+    /// Reads the workload of an AutoScaler, and updates `cached`. An error is a failed request that may succeed if it is repeated.
+    /// A lasting problem, such as a missing workload, is returned as `Lookup::Unavailable`.
     pub(super) async fn read(
         &self,
         scaler: &AutoScaler,
@@ -180,7 +181,7 @@ impl Targets {
         Ok(Lookup::Found(found))
     }
 
-    /// Sets the replicas, if the workload has still this UID and these replicas.
+    /// Sets the replicas, but only if the workload still has the UID and the replicas of `evaluated`, for which the decision was made.
     pub(super) async fn write(
         &self,
         namespace: &str,
@@ -235,8 +236,8 @@ impl Targets {
             ));
         }
         let api = |resource| Api::namespaced_with(self.client.clone(), namespace, resource);
-        let known = self.resources.lock().get(&gvk).cloned();
-        if let Some(resource) = &known {
+        let discovered = self.resources.lock().get(&gvk).cloned();
+        if let Some(resource) = &discovered {
             return Ok(Ok(api(resource)));
         }
         let (resource, capabilities) = match discovery::pinned_kind(&self.client, &gvk).await {
@@ -283,6 +284,7 @@ fn check_stored(before: u32, sent: u32, stored: u32) -> Written {
     }
 }
 
+/// Tells from the error of a write whether the replicas are certainly unchanged, and which reason the status shows.
 fn classify_write_error(error: &kube::Error) -> Written {
     let message = describe(error);
     // Webhooks and policies choose their own status codes, so only the words of the API server identify them.
@@ -358,7 +360,9 @@ mod tests {
             (2, "Refused ScaleRefused"),
             (4, "Unknown ScaleFailed"),
         ] {
-            assert_eq!(summarize(&check_stored(2, 6, stored)), expected);
+            let before = 2;
+            let sent = 6;
+            assert_eq!(summarize(&check_stored(before, sent, stored)), expected);
         }
     }
 }

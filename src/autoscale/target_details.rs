@@ -23,7 +23,7 @@ pub(super) fn is_known(target: &ScaleTargetRef) -> bool {
     )
 }
 
-/// Completes a workload of a known kind that was read from its scale subresource.
+/// Fills in the optional fields of `target` from the whole object, for a kind that [`is_known`] accepts.
 pub(super) fn add_details(target: &mut Target, object: &DynamicObject) {
     // A Deployment without ready replicas has a status without the field.
     let has_status = object.data.pointer("/status/observedGeneration").is_some();
@@ -33,7 +33,8 @@ pub(super) fn add_details(target: &mut Target, object: &DynamicObject) {
     target.leases_per_member = count_leases_per_member(object);
 }
 
-/// Completes a workload of another kind, as far as it has the fields of a Deployment. `status` is that of its AutoScaler.
+/// Fills in the optional fields of `target` for any other kind, as far as it has the usual fields of a Deployment. `status` is
+/// the status of the workload's AutoScaler.
 pub(super) fn add_usual_details(
     target: &mut Target,
     object: &DynamicObject,
@@ -44,7 +45,7 @@ pub(super) fn add_usual_details(
     if replicas.is_some_and(|replicas| replicas != target.replicas) {
         return;
     }
-    // Many kinds leave the field out while it is 0, so only its past tells whether a kind has it.
+    // Many kinds leave `readyReplicas` out while it is 0. So a missing field means 0 only if this workload has reported it before.
     let had_field = status.is_some_and(|status| {
         status.target_uid.as_ref() == Some(&target.uid) && status.ready_replicas.is_some()
     });
@@ -56,6 +57,7 @@ fn count_ready(object: &DynamicObject) -> Option<u32> {
     to_count(object.data.pointer("/status/readyReplicas")?)
 }
 
+/// The message of the condition that says why the workload cannot create all of its replicas, if it has one.
 fn find_capacity_limit(object: &DynamicObject) -> Option<String> {
     let conditions = object.data.pointer("/status/conditions")?.as_array()?;
     let limit = conditions.iter().find(|condition| {
@@ -120,6 +122,8 @@ mod tests {
         let four = json!({"readyReplicas": 4});
         let without = json!({"observedGeneration": 1});
         let reported_by = |uid: &str| json!({"targetUID": uid, "readyReplicas": 4});
+        // The scale subresource says 6 replicas, and the workload's UID is `t`. A row has the workload's spec and status, the
+        // AutoScaler's earlier status, and the expected ready replicas.
         for (spec, status, earlier, expected) in [
             (json!({"replicas": 6}), &four, json!({}), Some(4)),
             (json!({"size": 6}), &four, json!({}), Some(4)),

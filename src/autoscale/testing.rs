@@ -31,6 +31,7 @@ pub(super) fn scaler(changes: &Value) -> AutoScaler {
     scaler
 }
 
+/// A workload with the UID `t`, whose `replicas` all exist and of which `ready` are ready.
 pub(super) fn target(replicas: u32, ready: u32) -> Target {
     Target {
         uid: "t".into(),
@@ -43,7 +44,7 @@ pub(super) fn target(replicas: u32, ready: u32) -> Target {
     }
 }
 
-/// An answer that is dated 0.
+/// A successful answer of Prometheus with this number, evaluated at second 0.
 #[expect(clippy::unnecessary_wraps, reason = "the responses have results")]
 pub(super) fn answer(number: f64) -> QueryResult {
     Ok(response::Value {
@@ -53,6 +54,7 @@ pub(super) fn answer(number: f64) -> QueryResult {
     })
 }
 
+/// The answer to a query that matches no series.
 pub(super) fn empty_answer() -> QueryResult {
     let failure = MetricFailure::Empty;
     Err(QueryError::new(failure, failure.to_string()))

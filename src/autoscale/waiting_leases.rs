@@ -20,11 +20,12 @@ use runtime_kit::tasks::Spawner;
 use super::context::Context;
 use crate::watch::SharedWatch;
 
-/// The time within which leases that begin to wait cause one evaluation. Crawlers come in groups.
+/// How long leases that begin to wait are collected into one group, which causes one evaluation. Crawlers often start together.
 const GROUP_TIME: Duration = Duration::from_millis(250);
 /// The number of leases with which a group ends early.
 const GROUP_SIZE: usize = 1024;
 
+/// What the watch of Pending leases needs to start, and which AutoScalers it has woken.
 pub(super) struct WaitingLeases {
     namespaces: Vec<String>,
     tasks: Spawner,
@@ -47,8 +48,10 @@ impl WaitingLeases {
     }
 }
 
-/// The AutoScalers for whose pool leases begin to wait. The watch starts with the first one that follows a pool, because a cluster
-/// may have no lease API. While it fails, the polls remain.
+/// Yields an AutoScaler whenever leases begin to wait for its pool.
+///
+/// The watch of leases starts only when some AutoScaler has a metric with a `poolRef`, because a cluster may have no lease API.
+/// While the watch fails, the regular polls still notice waiting leases.
 pub(crate) fn scalers_of_waiting_leases(
     scalers: &SharedWatch<AutoScaler>,
     ctx: &Arc<Context>,

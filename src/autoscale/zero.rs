@@ -15,8 +15,8 @@ use super::response::QueryError;
 
 /// Returns why the workload keeps one replica although `minReplicas` is 0.
 ///
-/// A metric must show work while no replica runs, and every profile must be able to tell "no work" from "no data". Advisory
-/// metrics do not count, because their failure would not prevent the removal.
+/// The last replica may go only if some metric can show work while no replica runs, and every profile can tell "no work" from
+/// "no data". Advisory metrics, which can only add replicas, do not count, because their failure would not prevent the removal.
 pub(super) fn find_obstacle(
     scaler: &AutoScaler,
     find_profile: impl Fn(&ScalingMetric) -> Result<Arc<MetricProfile>, QueryError>,
@@ -40,7 +40,7 @@ pub(super) fn find_obstacle(
                 Ok(profile) => {
                     let is_queue = profile.spec.kind == MetricKind::Backlog;
                     can_wake_workload |= is_queue;
-                    // A count of the workers says nothing about the exporter of the queue.
+                    // A queue needs `coverage`, because `replicaCoverage` counts workers and cannot notice that the queue's exporter fails.
                     let checks_scrapes = profile
                         .spec
                         .coverage
@@ -76,7 +76,7 @@ mod tests {
     use super::*;
     use crate::autoscale::testing::scaler;
 
-    /// The name of a profile is its kind, followed by the checks that it has.
+    /// Builds a profile from its name, which is its kind, a space, and the checks that it has. A name without a space is not found.
     fn find_profile(metric: &ScalingMetric) -> Result<Arc<MetricProfile>, QueryError> {
         let name = metric.metric_profile_ref.as_deref().unwrap_or_default();
         let (kind, checks) = name
@@ -103,6 +103,7 @@ mod tests {
         let queue = metric("Backlog freshness coverage");
         let requests = metric("Total freshness coverage");
         let leases = json!({"name": "leases", "type": "LeaseDemand", "poolRef": {"name": "eu"}, "targetPerReplica": 1});
+        // `reason` says why the last replica stays. With None, it may be removed.
         for (kind, metrics, reason) in [
             ("Deployment", json!([queue]), None),
             ("Deployment", json!([queue, requests]), None),

@@ -1,6 +1,9 @@
 //! The result of an evaluation: how many replicas the target workload should have. The number
 //! passes through several [`Stage`]s, each of which may change it, and the decision records them
 //! all.
+//!
+//! A *floor* is a temporary minimum of replicas, and a *boost* is a floor that applies once. A
+//! *window* is the time for which the metrics must agree before the replicas change.
 
 use std::fmt;
 
@@ -19,7 +22,7 @@ pub struct Decision {
     pub recommended: u32,
     /// The result after all limits.
     pub desired: u32,
-    /// Whether a metric that counts is missing or incomplete.
+    /// Whether a metric that is not advisory is missing or incomplete.
     pub degraded: bool,
 }
 
@@ -50,9 +53,9 @@ pub enum Stage {
     Largest,
     /// Delays an increase until a full window recommends it.
     ScaleUpStabilization,
-    /// Decides what the others may do while a metric fails.
+    /// Prevents a decrease while a metric is missing or incomplete.
     Failures,
-    /// Raises to the floors for long failures, for a recurring time, and of a boost.
+    /// Raises to the floor of a schedule, of a boost, or for a long failure of the metrics.
     Floors,
     /// Applies `minReplicas` and `maxReplicas`.
     Bounds,

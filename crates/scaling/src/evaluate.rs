@@ -12,7 +12,7 @@ use crate::stages;
 /// The workload that is scaled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Target<'a> {
-    /// Another object of the same name has another UID.
+    /// Its UID, which shows when the workload was replaced by another object of the same name.
     pub uid: &'a str,
     /// The replicas in its spec.
     pub replicas: u32,
@@ -49,9 +49,12 @@ pub fn evaluate_with_forecasts(
     }
     let for_forecasts = stages::recommend_ahead(policy, samples, forecasts, current);
     let metrics = recommend(policy, samples, &for_forecasts, current, memory, now);
-    let failed = metrics.iter().any(|m| !m.advisory && m.sample.is_err());
+    let failed = metrics
+        .iter()
+        .any(|metric| !metric.advisory && metric.sample.is_err());
     let failing_for = memory.record_failure(failed, now);
 
+    // The first stages combine the metrics and their forecasts into one number. The later ones limit that number.
     let largest = stages::choose_largest(&metrics, current);
     let forecast = stages::raise_to_forecast(largest.replicas, &for_forecasts);
     let wanted = stages::with_forecasts(&metrics, &for_forecasts);
@@ -149,8 +152,8 @@ fn recommend(
     decisions
 }
 
-/// The decision for a target that somebody has set to 0 replicas. Its load says nothing, so it is
-/// not remembered.
+/// The decision for a target that somebody has set to 0 replicas. Its load is not typical, so
+/// the recommendations are forgotten.
 fn switched_off(memory: &mut Memory) -> Decision {
     memory.forget_observations();
     let result = StageResult::changed(0, Reason::SwitchedOff);

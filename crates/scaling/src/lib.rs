@@ -26,6 +26,6 @@ pub use self::memory::{Memory, Now};
 pub use self::policy::{
     Amount, Behavior, Direction, DirectionBehavior, FailureFloor, MetricPolicy, Policy, Rate,
 };
-/// The released name of [`MetricFailure`].
+/// Another name for [`MetricFailure`], which is kept because it has been released.
 pub use self::sample::MetricFailure as Failure;
 pub use self::sample::{Measurement, MetricFailure, Reading, Sample};

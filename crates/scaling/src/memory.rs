@@ -30,6 +30,7 @@ pub struct Now {
 /// has been observed again.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
 pub struct Memory {
+    /// The time of the last evaluation.
     evaluated: Option<Now>,
     target_uid: String,
     policy_revision: u64,
@@ -61,7 +62,8 @@ impl Memory {
         self.writes.push_back(Write { at, from, to });
     }
 
-    /// Forgets what does not hold for this target, policy and process.
+    /// Begins an evaluation. Another target clears the whole memory, another policy clears the recommendations, and another
+    /// process has the times converted to its clock.
     pub(crate) fn prepare(&mut self, policy: &Policy, target_uid: &str, now: &Now) {
         if self.target_uid != target_uid {
             *self = Self {
@@ -109,7 +111,7 @@ impl Memory {
         since.map(|since| now.monotonic - since)
     }
 
-    /// Whether another process would continue the windows of this one.
+    /// Whether it has records of the metrics, from which another process could continue the stabilization windows.
     pub fn has_observations(&self) -> bool {
         !self.metrics.is_empty()
     }
@@ -176,7 +178,7 @@ mod tests {
     use super::*;
     use crate::stages::tests::{at, observed, policy};
 
-    /// The same moment, `seconds` after [`at`] of 300 s, in another process. Its monotonic clock started elsewhere.
+    /// The moment `seconds` after second 300, as another process sees it: the wall clock is the same, the monotonic one is not.
     fn elsewhere(seconds: i64) -> Now {
         Now {
             monotonic: SignedDuration::from_secs(7 + seconds),
@@ -194,6 +196,7 @@ mod tests {
         let policy = policy();
         let mut before = observed(&policy, (0..=300).step_by(15), |_| 4);
         before.record_write(&at(280), 9, 8);
+        // The first process observed for 300 s, and decreased at 280 s. `observed` and `since_decrease` are the expected seconds.
         for (case, now, observed, since_decrease) in [
             ("stopped cleanly", elsewhere(15), 315, 35),
             ("two polls later", elsewhere(30), 330, 50),

@@ -8,14 +8,15 @@ use serde::{Deserialize, Serialize};
 use crate::policy::{MetricPolicy, Policy};
 use crate::window::Window;
 
-/// The gap between two values that never restarts a window, however often the metrics are polled. For a short window,
-/// it is an eighth of the window.
+/// A gap between two complete values up to this length never restarts the observation of a window, however often the metrics
+/// are polled. If an eighth of the window is less, that applies instead.
 const TOLERATED_GAP: SignedDuration = SignedDuration::from_secs(35);
 
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
 pub(crate) struct MetricMemory {
     /// When the metric began to have complete values without a longer gap.
     observed_since: Option<SignedDuration>,
+    /// When the metric last had a complete value.
     observed_last: SignedDuration,
     /// The highest recommendations within the window for scaling down.
     highest: Window,
@@ -41,8 +42,8 @@ impl MetricMemory {
         if up.stabilization.is_positive() {
             self.lowest.record(now, up.stabilization, current, u32::min);
         }
-        // A decrease waits for a full window of every other metric anyway, but not for an advisory
-        // one.
+        // A decrease waits until a normal metric has been observed for a full window. It does not wait
+        // for an advisory metric, which can only add replicas, so that window must begin filled.
         if metric.advisory && down.stabilization.is_positive() {
             self.record_highest(current, metric, now);
         }
@@ -88,8 +89,8 @@ impl MetricMemory {
         }
     }
 
-    /// Records an evaluation without a value. The load may have stayed as it was, so the first one repeats the last
-    /// recommendation.
+    /// Records an evaluation without a value. The load may have stayed as it was, so the first such evaluation
+    /// repeats the last recommendation.
     pub(crate) fn record_missing(&mut self, metric: &MetricPolicy, now: SignedDuration) {
         match self.last {
             Some(last) if self.missed == 0 => self.record_highest(last, metric, now),

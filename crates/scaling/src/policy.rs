@@ -1,4 +1,7 @@
 //! The settings of an AutoScaler, with all defaults filled in.
+//!
+//! The *target* is the workload that is scaled. A *floor* is a temporary minimum of replicas, and a *boost* is a floor that
+//! applies once, until a given time.
 
 use jiff::SignedDuration;
 
@@ -33,7 +36,7 @@ pub struct Policy {
 pub struct MetricPolicy {
     /// The load that one replica can serve. Finite and above 0.
     pub target_per_replica: f64,
-    /// Whether the metric can only raise the result. If it fails, nothing is held.
+    /// Whether the metric can only raise the result. Unlike other metrics, it does not prevent a decrease when it fails.
     pub advisory: bool,
     /// How the replicas follow this metric.
     pub behavior: Behavior,
@@ -128,12 +131,12 @@ impl Amount {
         }
     }
 
-    /// This amount of `base`, as a fraction.
+    /// The larger of `replicas` and `percent` of `base`, not rounded.
     pub fn of(self, base: f64) -> f64 {
         f64::from(self.replicas).max(base * f64::from(self.percent) / 100.0)
     }
 
-    /// This amount of `base`, rounded up. It is at least 1, so that every step makes progress.
+    /// The larger of `replicas` and `percent` of `base`, rounded up. It is at least 1, so that every step makes progress.
     pub fn step(self, base: u32) -> u32 {
         let share = u64::from(base) * u64::from(self.percent);
         let share = u32::try_from(share.div_ceil(100)).unwrap_or(u32::MAX);

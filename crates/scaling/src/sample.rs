@@ -8,7 +8,7 @@ use jiff::SignedDuration;
 /// The answer of a metric source: the load, or why there is none.
 pub type Sample = Result<Reading, MetricFailure>;
 
-/// The load of the whole target.
+/// The load of all replicas of a workload together.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Reading {
     /// In the unit of `target_per_replica`. Finite and not negative.
@@ -64,7 +64,7 @@ pub enum Measurement {
 }
 
 impl Measurement {
-    /// The load of the whole target.
+    /// Converts the measurement to the load of all replicas together. Fails if a number is negative or not finite.
     pub fn reading(self) -> Sample {
         let load = match self {
             Self::Total(total) => check(total)?,

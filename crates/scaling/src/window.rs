@@ -80,6 +80,7 @@ mod tests {
             }
             assert!(window.buckets.len() <= 14, "{}", window.buckets.len());
         }
+        // The last 9 came at second 100, and the window lasts for 300 s.
         assert!((400..=430).contains(&last_seen), "{last_seen}");
     }
 

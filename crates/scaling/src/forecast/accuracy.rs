@@ -25,9 +25,9 @@ pub(super) struct Accuracy {
     pub(super) error: f64,
     /// The recent error of assuming that the load stays as it is.
     pub(super) error_without_forecast: f64,
-    /// The load during those errors.
+    /// The average load over the same time as the recent errors.
     pub(super) load: f64,
-    /// The lasting error of each method.
+    /// The error of each method, averaged over [`LASTING_SECONDS`].
     pub(super) of_methods: [f64; METHODS],
     /// Predictions whose time has not come, the oldest first.
     #[serde(skip)]
@@ -54,7 +54,7 @@ impl Accuracy {
         }
     }
 
-    /// Checks the predictions whose time has come, unless that was long ago.
+    /// Compares the predictions whose time has come with `load`. Those that are overdue by more than [`LONGEST_GAP`] are dropped.
     pub(super) fn check(&mut self, now: Timestamp, load: f64) {
         // The clock may have been set back.
         while self.pending.back().is_some_and(|last| last.made > now) {

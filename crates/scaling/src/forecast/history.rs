@@ -41,6 +41,7 @@ impl History {
             self.newest = slot(now);
             self.seconds = 0.0;
         }
+        // Shifts the slots, so that the first one is that of `now`.
         for _ in 0..slots_passed.unsigned_abs().min(MOST_SLOTS.into()) {
             if slots_passed > 0 {
                 self.slots.push_front(None);
@@ -50,6 +51,7 @@ impl History {
             }
         }
         self.slots.resize(MOST_SLOTS.into(), None);
+        // Adds the load to the average of that slot, weighted by its seconds.
         let before = self.slots[0].map_or(load, f64::from);
         self.seconds += seconds;
         let share = seconds / self.seconds.max(1.0);
@@ -66,6 +68,7 @@ impl History {
         }
         let loads = &mut loads[..count];
         loads.sort_unstable_by(f64::total_cmp);
+        // With an odd count, both middle values are the same one.
         let lower = loads.get(count.checked_sub(1)? / 2)?;
         Some(f64::midpoint(*lower, loads[count / 2]))
     }
@@ -139,6 +142,7 @@ mod tests {
     #[test]
     fn it_keeps_a_week_and_one_unusual_day_does_not_count() {
         let mut history = History::default();
+        // On each of nine days, the first slot gets two values whose weighted average is `load`. The median of the last seven is 13.
         for (days, load) in (0..).zip([5.0, 5.0, 10.0, 11.0, 900.0, 12.0, 13.0, 14.0, 15.0]) {
             history.record(day(days, 0), load - 1.0, 45.0);
             history.record(day(days, 1), load + 3.0, 15.0);

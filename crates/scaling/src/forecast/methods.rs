@@ -61,7 +61,7 @@ impl Smoothed {
     }
 }
 
-/// Divides, with 1 for 0 / 0.
+/// Returns `a / b`, except that 0 / 0 is 1.
 pub(super) fn ratio(a: f64, b: f64) -> f64 {
     if a > 0.0 || b > 0.0 { a / b } else { 1.0 }
 }
@@ -77,7 +77,8 @@ pub(super) struct Methods {
 /// What the methods say about a time.
 pub(super) struct MethodResults {
     pub(super) predictions: Predictions,
-    /// The highest of the present load, and that of earlier days and of a week ago at that time.
+    /// The load of which errors are taken as a fraction. It is the highest of three: the present load, and the loads at the
+    /// predicted time on earlier days and a week ago.
     pub(super) magnitude: f64,
 }
 
@@ -106,7 +107,8 @@ impl Methods {
         let slope = (quick - slow) / (SMOOTHING[SLOW] - SMOOTHING[QUICK]);
         let trend = quick + slope * (SMOOTHING[QUICK] + look_ahead.as_secs_f64());
 
-        // The order is that of `BASES`. The trend stays at index 3.
+        // The order is that of `BASES`: three unchanged loads, the trend, three daily predictions and three weekly ones. The array
+        // starts filled with the trend, and the other nine are overwritten.
         let mut predictions = [Some(trend); METHODS];
         predictions[..3].copy_from_slice(&today.0.map(Some));
         predictions[4..7].copy_from_slice(&today.with_change(self.daily, daily));

@@ -20,7 +20,7 @@ use self::history::History;
 use self::methods::{MethodResults, Methods, combine, ratio};
 use crate::sample::Sample;
 
-/// The longest time without a value that the trend survives.
+/// After a longer time without a value, the smoothed loads and the trend start again.
 const LONGEST_GAP: SignedDuration = SignedDuration::from_mins(5);
 /// The time for which predictions are checked before they are used, in seconds.
 const LEARNING_SECONDS: f64 = 1800.0;
@@ -28,9 +28,9 @@ const LEARNING_SECONDS: f64 = 1800.0;
 const HIGHEST_LOAD: f64 = 1e30;
 /// The recent error, as a fraction of the load, above which the forecast is switched off.
 const HIGH_ERROR: f64 = 0.5;
-/// The error, as a fraction of the load, above which the forecast is also off if it does `MUCH_WORSE`.
+/// Above this error, as a fraction of the load, the forecast is also switched off if it is much worse than no forecast.
 const NOTABLE_ERROR: f64 = 0.1;
-/// The ratio of the forecast's error to that of assuming that the load stays, above which it does much worse.
+/// The forecast is much worse than none if its error is over this many times the error of assuming a constant load.
 const MUCH_WORSE: f64 = 1.5;
 /// The factor by which a forecast must exceed the load. Otherwise load that exactly fills its replicas would get one more.
 const LEAST_RISE: f64 = 1.005;
@@ -45,11 +45,11 @@ pub struct ForecastSettings {
 }
 
 impl ForecastSettings {
-    /// With longer poll intervals, the history would have gaps.
+    /// The longest poll interval that allows a forecast. With a longer one, the history would have gaps.
     pub const LONGEST_POLL_INTERVAL: SignedDuration = SignedDuration::from_mins(2);
     /// The shortest `look_ahead` that an AutoScaler accepts.
     pub const SHORTEST: SignedDuration = SignedDuration::from_secs(10);
-    /// The longest one.
+    /// The longest `look_ahead` that an AutoScaler accepts.
     pub const LONGEST: SignedDuration = SignedDuration::from_mins(30);
 }
 
@@ -123,6 +123,7 @@ impl Forecaster {
             Ok(reading) if reading.may_decrease && reading.load <= HIGHEST_LOAD => reading.load,
             Ok(_) | Err(_) => return Forecast::NoValue,
         };
+        // Learns from the load, and checks the earlier predictions against it.
         let previous = self.observed;
         self.observed = Some(now);
         let passed = previous
@@ -135,6 +136,7 @@ impl Forecaster {
         self.history.record(now, load, seconds);
         self.accuracy.check(now, load);
 
+        // Predicts, and keeps the prediction for a later check.
         let look_ahead = settings.look_ahead;
         let MethodResults {
             predictions,
@@ -151,6 +153,7 @@ impl Forecaster {
             of_methods: predictions,
         });
 
+        // The prediction is used only if the recent ones were accurate enough.
         let accuracy = &self.accuracy;
         if accuracy.checked < LEARNING_SECONDS {
             return Forecast::Learning;

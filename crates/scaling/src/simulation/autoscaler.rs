@@ -18,7 +18,7 @@ pub trait Autoscaler {
     fn decide(&mut self, now: SignedDuration, samples: &[Sample], replicas: u32) -> u32;
 }
 
-/// Calls the engine as the controller does. Every decision becomes a write.
+/// Calls the engine as the operator's controller does, and assumes that every change of the replicas succeeds.
 ///
 /// Tests change the fields between decisions, to simulate restarts and steps of the clock.
 #[derive(Clone, Debug)]
@@ -56,6 +56,7 @@ impl Engine {
         }
     }
 
+    /// Makes one decision with these forecasts, records it, and returns the replicas.
     pub(super) fn decide_with(
         &mut self,
         now: SignedDuration,

@@ -1,5 +1,5 @@
-//! Tunes an AutoScaler and an HPA with the same search, and compares them on load that the search
-//! did not see.
+//! Tunes an AutoScaler and a HorizontalPodAutoscaler (HPA) with the same search, and compares them
+//! on load that the search did not see.
 //!
 //! The load is divided into quarters. A *split* searches on the first one, two or three of them,
 //! and measures the result on the next. Autoscalers are compared by the capacity that they *miss*,
@@ -26,8 +26,8 @@ const NEGLIGIBLE: f64 = 0.005;
 /// The result of tuning both sides.
 #[derive(Clone, Debug)]
 pub struct Contest {
-    /// For the second, third and fourth quarter of the load: what the settings miss that the search found on the
-    /// quarters before.
+    /// The missing capacity in the second, third and fourth quarter of the load. Each is measured with the settings that the
+    /// search found on the quarters before it.
     pub splits: Vec<Missing>,
     /// The AutoScaler of the last split. In the load that its search saw, it costs about as much as the present one.
     pub tuned: ForecastingEngine,
@@ -116,19 +116,20 @@ impl Contest {
             });
         }
         let tuned = Contender::AutoScaler(autoscaler.choice);
-        // The settings of the last split must also hold where those of earlier splits were measured.
+        // The settings of the last split are the ones that are recommended, so they are measured in the earlier splits' quarters too.
         let missed_by_last: Vec<_> = (1..PARTS)
             .map(|part| search.fit(tuned, &only(part), autoscaler.margin).missing)
             .collect();
-        // Margins are whole percents, so the printed settings do not have exactly the cost that was compared.
-        let printed = search
+        // The comparisons above interpolate between margins, but the recommended settings have a whole percentage. With that margin,
+        // they must still miss less than the present ones over the whole load.
+        let missed_by_tuned = search
             .score(tuned, autoscaler.margin, &(0..PARTS))
             .missing_replica_hours;
-        let present = search
+        let missed_by_present = search
             .score(Contender::Present, 0, &(0..PARTS))
             .missing_replica_hours;
         let verdict = match judge(&splits, &missed_by_last) {
-            Verdict::Better if printed >= present => Verdict::NoGain,
+            Verdict::Better if missed_by_tuned >= missed_by_present => Verdict::NoGain,
             verdict @ (Verdict::Better | Verdict::NoGain | Verdict::Loses(_)) => verdict,
         };
         Self {
@@ -275,6 +276,7 @@ mod tests {
             tuned,
         };
         let good = split(10.0, 8.0, 2.0);
+        // The first split is always good. `second` is the second split, which is measured in quarter 3.
         for (second, missed_by_last, verdict) in [
             (good, 2.0, Verdict::Better),
             (split(10.0, 8.0, 9.0), 2.0, Verdict::Loses(3)),

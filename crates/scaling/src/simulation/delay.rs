@@ -51,7 +51,7 @@ impl MetricDelay {
     }
 }
 
-/// The average load between two times. The cursor is at the first one.
+/// The average load between two times. The cursor must have been advanced to `from`.
 fn average(mut cursor: Cursor<'_>, from: SignedDuration, to: SignedDuration) -> f64 {
     // Each change counts for the share of the time that is left after it. In this form, a constant
     // load comes out exactly.

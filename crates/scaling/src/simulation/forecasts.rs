@@ -8,13 +8,14 @@ use super::trace::{Point, Trace};
 use crate::forecast::{Basis, Forecast, ForecastSettings, Forecaster};
 use crate::sample::{Measurement, Sample};
 
+/// The forecasts of all polls of a recorded load.
 #[derive(Debug)]
 pub(super) struct Forecasts {
     /// For each metric, the forecast of each poll.
     by_metric: Vec<Vec<StoredForecast>>,
 }
 
-/// The expected load and its error. Both are 0 while the forecast is off.
+/// The expected load, and the load that an error margin of 1 adds to it. Both are 0 while the forecast is off.
 #[derive(Clone, Copy, Debug, Default)]
 struct StoredForecast {
     expected: f64,
@@ -72,7 +73,9 @@ struct WithForecasts<'a> {
     engine: Engine,
     error_margin: f64,
     all: &'a Forecasts,
+    /// The index of the next poll.
     poll: usize,
+    /// The forecast of each metric for the present poll. The vector is reused.
     present: Vec<Forecast>,
 }
 
@@ -80,7 +83,7 @@ impl Autoscaler for WithForecasts<'_> {
     fn decide(&mut self, now: SignedDuration, samples: &[Sample], replicas: u32) -> u32 {
         let forecasts = self.all.by_metric.iter().map(|polls| {
             let StoredForecast { expected, error } = polls[self.poll];
-            // Decisions depend only on the load with the margin.
+            // Decisions depend only on `with_margin`, so `error` and `basis` are placeholders.
             Forecast::On {
                 expected,
                 with_margin: expected + self.error_margin * error,
@@ -104,6 +107,7 @@ mod tests {
 
     #[test]
     fn stored_forecasts_lead_to_the_same_decisions_as_fresh_ones() {
+        // A load that rises for four hours and then drops, with some noise.
         let points = (0..2000).map(|minute| Point {
             at: SignedDuration::from_mins(minute.into()),
             value: Ok(f64::from(300 + minute % 240 * 5 + minute * minute % 7 * 13)),

@@ -1,8 +1,8 @@
-//! The algorithm of the HorizontalPodAutoscaler, as the baseline of a replay.
+//! The algorithm of the HorizontalPodAutoscaler (HPA), with which a replay compares our own.
 //!
 //! It follows <https://kubernetes.io/docs/concepts/workloads/autoscaling/horizontal-pod-autoscale/> for external metrics
 //! with `averageValue`. Without `behavior`, the replicas are at most doubled per decision (or raised to 4), and they
-//! shrink to the largest recommendation of the last five minutes. Failed metrics can only raise.
+//! shrink to the largest recommendation of the last five minutes. While a metric fails, the others can only add replicas.
 
 use std::collections::VecDeque;
 
@@ -35,8 +35,8 @@ pub struct HpaSettings {
 }
 
 impl HpaSettings {
-    /// Kubernetes' defaults, with the bounds and targets of a policy. Targets are multiplied by `target_factor`: below 1
-    /// there is headroom.
+    /// Kubernetes' defaults, with the bounds and targets of a policy. Targets are multiplied by `target_factor`, so a factor
+    /// below 1 gives spare replicas.
     pub fn of(policy: &Policy, target_factor: f64) -> Self {
         let targets = policy
             .metrics
@@ -57,7 +57,9 @@ impl HpaSettings {
 pub struct Hpa {
     settings: HpaSettings,
     behavior: Option<HpaBehavior>,
+    /// The highest recommendation within the window for scaling down.
     highest: Extreme,
+    /// The lowest recommendation within the window for scaling up.
     lowest: Extreme,
     events: ScaleEvents,
     has_started: bool,
@@ -87,6 +89,7 @@ impl Extreme {
         {
             candidates.pop_front();
         }
+        // An earlier recommendation that is no more extreme than the new one can never be the extreme again.
         while let Some((_, earlier)) = candidates.back()
             && choose(*earlier, value) == value
         {
@@ -172,6 +175,7 @@ impl Hpa {
         replicas.max(lowest).min(highest)
     }
 
+    /// Makes one decision. A workload that is switched off stays so, and one outside the bounds returns to them at once.
     fn desired(&mut self, now: SignedDuration, samples: &[Sample], replicas: u32) -> u32 {
         let HpaSettings {
             min_replicas,

@@ -154,6 +154,7 @@ impl ScaleEvents {
         current: u32,
         desired: u32,
     ) -> u32 {
+        // `sign` is 1 for an increase and -1 for a decrease, so that one formula serves both directions.
         let (rules, sign) = match desired.cmp(&current) {
             std::cmp::Ordering::Equal => return current,
             std::cmp::Ordering::Greater => (&behavior.scale_up, 1.0),
@@ -222,6 +223,7 @@ mod tests {
     fn policies_limit_the_change_of_a_period() {
         let mut behavior = behavior();
         behavior.scale_down.stabilization_window_seconds = 0;
+        // The first policy counts pods. The second one already has 10 %, and both have a period of a minute.
         behavior.scale_down.policies[0].value = 4;
         for (select_policy, expected) in [
             (HpaSelectPolicy::Max, [72, 72, 72, 72, 64]),
@@ -245,8 +247,10 @@ mod tests {
         behavior.scale_up.stabilization_window_seconds = 20;
         behavior.scale_down.tolerance = 0.25;
         behavior.scale_down.stabilization_window_seconds = 40;
+        // 1010 is within the tolerance. An increase goes to the lowest recommendation of the last two decisions.
         let up = counts(behavior.clone(), 10, &[1010, 1010, 1030, 1200, 1200]);
         assert_eq!(up, [10, 10, 10, 11, 12]);
+        // 800 is within the tolerance. A decrease needs three decisions in a row, and its step is one replica.
         let down = counts(behavior, 10, &[800, 800, 800, 800, 700, 700, 700]);
         assert_eq!(down, [10, 10, 10, 10, 10, 10, 9]);
     }

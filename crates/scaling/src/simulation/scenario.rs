@@ -13,10 +13,10 @@ use crate::forecast::ForecastSettings;
 /// The range of the factor for the targets that [`Scenario::at_cost`] searches.
 const LOWEST_TARGET_FACTOR: f64 = 0.05;
 const HIGHEST_TARGET_FACTOR: f64 = 4.0;
-/// The number of replays with which it searches.
+/// The number of replays that [`Scenario::at_cost`] runs.
 const BISECTION_STEPS: u32 = 14;
 
-/// The load, the workload, and the late answers of the metrics.
+/// A recorded load, the workload that serves it, and the delayed values of the metrics that an autoscaler gets to see.
 #[derive(Debug)]
 pub struct Scenario<'a> {
     pub(super) trace: &'a Trace,
@@ -44,7 +44,7 @@ impl<'a> Scenario<'a> {
 
     /// Keeps a search from trying a window for scaling down that is shorter than this, or than the window of `rate()`.
     pub fn with_shortest_window(mut self, window: SignedDuration) -> Self {
-        // A manifest has whole seconds.
+        // Rounds up, because a manifest has whole seconds.
         let seconds = window
             .as_secs()
             .saturating_add((window.subsec_nanos() > 0).into());
@@ -55,6 +55,7 @@ impl<'a> Scenario<'a> {
     /// How far a forecast has to look ahead: from the load that an answer describes until a new replica is ready. None
     /// if an AutoScaler with this poll interval cannot have a forecast.
     pub(super) fn look_ahead(&self) -> Option<SignedDuration> {
+        // On average, an answer describes the load of half a window ago, or of half a scrape interval ago.
         let delay = self.delay.rate_window.max(self.delay.scrape_interval) / 2;
         let seconds = self.workload.ready_after.saturating_add(delay).as_secs();
         let time = SignedDuration::from_secs(seconds);

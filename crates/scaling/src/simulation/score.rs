@@ -56,12 +56,12 @@ impl Sum for Score {
 }
 
 impl Score {
-    /// The replica hours, and for each change of the replicas the time `change_cost` of one replica.
+    /// The total cost in replica hours. Each change of the replicas adds as much as one replica that runs for `change_cost`.
     pub fn cost(&self, change_cost: SignedDuration) -> f64 {
         self.replica_hours + f64::from(self.changes) * change_cost.as_secs_f64() / 3600.0
     }
 
-    /// Adds a time without changes. `needed` is the exact need, such as 2.4 replicas.
+    /// Adds a period of `seconds` in which neither the load nor the replicas change. `needed` is the exact need, such as 2.4 replicas.
     pub(super) fn add(&mut self, seconds: f64, needed: f64, replicas: u32, ready: u32) {
         let hours = seconds / 3600.0;
         self.hours += hours;

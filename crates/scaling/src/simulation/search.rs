@@ -1,7 +1,8 @@
 //! Searches for the settings of an autoscaler that miss the least capacity for a given cost.
 //!
-//! More replicas always miss less, so settings can be compared only at the same cost, which is that
-//! of a *baseline*. Each *contender* is therefore *fitted*: its *margin*, a percentage of
+//! More replicas always miss less, so settings can be compared only at the same cost. A *contender*
+//! is an autoscaler with certain settings, and the *baseline* is the contender whose cost the others
+//! must match. Each contender is therefore *fitted*: its *margin*, a percentage of
 //! additional replicas, is changed until it costs as much. The recorded load is divided into
 //! *parts*, so that the search can use some and leave others for validation.
 
@@ -72,11 +73,14 @@ struct Trial {
 ///
 /// A replay runs only as far as it is needed, and continues when a search on more parts needs it again.
 pub(super) struct Search<'a> {
+    /// The AutoScaler as it is, before any tuning.
     present: &'a ForecastingEngine,
     scenario: &'a Scenario<'a>,
     /// The contender whose cost the others may have.
     baseline: Contender,
+    /// Each change of the replicas costs as much as one replica for this time.
     change_cost: SignedDuration,
+    /// The smallest margin that is tried.
     pub(super) least_margin: Margin,
     /// How far a forecast looks ahead, and the stored forecasts. Without them, no forecast is
     /// tried.
@@ -182,12 +186,13 @@ impl<'a> Search<'a> {
         fits
     }
 
-    /// Finds the margin with which a contender costs as much as the baseline.
+    /// Finds the margin with which a contender costs as much as the baseline. The search begins at `guess`.
     pub(super) fn fit(&mut self, contender: Contender, parts: &Range<usize>, guess: Margin) -> Fit {
         let budget = self.budget(parts);
         self.fit_to(budget, contender, parts, guess)
     }
 
+    /// What the baseline costs in these parts.
     fn budget(&mut self, parts: &Range<usize>) -> f64 {
         self.score(self.baseline, 0, parts).cost(self.change_cost)
     }
@@ -203,8 +208,8 @@ impl<'a> Search<'a> {
         // Both margins begin just outside of the range that is tried.
         let mut affordable = self.least_margin - 1;
         let mut too_expensive = MARGINS.end() + 1;
-        let mut below = None;
-        let mut above = None;
+        let mut affordable_trial = None;
+        let mut expensive_trial = None;
         let mut margin = guess;
         let mut least_step = 1;
         while too_expensive - affordable > 1 {
@@ -223,17 +228,18 @@ impl<'a> Search<'a> {
             least_step = (least_step * 2).min(LARGEST_MARGIN_STEP);
             if cost <= budget {
                 affordable = margin;
-                below = Some(trial);
+                affordable_trial = Some(trial);
                 margin += step.min((too_expensive - affordable) / 2);
             } else {
                 too_expensive = margin;
-                above = Some(trial);
+                expensive_trial = Some(trial);
                 margin -= step.min((too_expensive - affordable) / 2);
             }
         }
+        // Interpolates the missing capacity at the budget between the two neighbouring margins.
         let margin = affordable.max(self.least_margin);
         let mut closest_margin = margin;
-        let (missing, excess) = match (below, above) {
+        let (missing, excess) = match (affordable_trial, expensive_trial) {
             (Some(cheaper), Some(dearer)) => {
                 // Where the budget lies between the two costs, from 0 to 1.
                 let position = (budget - cheaper.cost) / (dearer.cost - cheaper.cost);
@@ -274,13 +280,14 @@ impl<'a> Search<'a> {
                     Replay::new(scenario, Hpa::new(hpa_settings(policy, margin)))
                 },
                 Contender::AutoScaler(choice) => {
-                    let own = choice.engine(policy, margin, self.forecasts.map(|(ahead, _)| ahead));
-                    match own.forecast.zip(self.forecasts) {
+                    let tuned =
+                        choice.engine(policy, margin, self.forecasts.map(|(ahead, _)| ahead));
+                    match tuned.forecast.zip(self.forecasts) {
                         Some((settings, (_, forecasts))) => Replay::new(
                             scenario,
-                            forecasts.for_engine(own.engine, settings.error_margin),
+                            forecasts.for_engine(tuned.engine, settings.error_margin),
                         ),
-                        None => Replay::new(scenario, own.engine),
+                        None => Replay::new(scenario, tuned.engine),
                     }
                 },
                 Contender::Hpa(choice) => Replay::new(scenario, choice.hpa(policy, margin)),

@@ -15,7 +15,7 @@ use crate::policy::{Amount, Behavior, Policy};
 const UP_TOLERANCES: [f64; 4] = [0.0, 0.02, 0.05, 0.1];
 /// The windows for scaling up, in seconds.
 const UP_WINDOWS: [i64; 2] = [0, 30];
-/// The steps for scaling up. `None` keeps the present step, and the other one hardly limits.
+/// The steps for scaling up. `None` keeps the present step, and 1000 % is practically no limit.
 const UP_STEPS: [Option<Amount>; 2] = [None, Some(Amount::percent(1000))];
 const DOWN_TOLERANCES: [f64; 4] = [0.0, 0.05, 0.1, 0.2];
 /// The windows for scaling down, in seconds. With a shorter one, a single wrong value could remove
@@ -73,7 +73,8 @@ impl Choice {
         })
     }
 
-    /// The settings in the order in which they are changed. The forecast is the last, so it has to beat tuned settings.
+    /// The places in `indexes`, in the order in which the search varies them. The forecast comes last, so that it is chosen only
+    /// if it improves on settings that are already tuned.
     pub(super) fn settings(has_forecast: bool) -> impl Iterator<Item = usize> {
         (1..SIZES.len()).chain(has_forecast.then_some(FORECAST_SETTING))
     }
@@ -88,8 +89,8 @@ impl Choice {
         })
     }
 
-    /// The behavior with these values. A margin above 0 becomes headroom, so that the targets keep
-    /// saying what a replica can serve.
+    /// The behavior with these values. `present` is the policy that is being tuned. A margin above 0
+    /// becomes headroom, so that `target_per_replica` keeps saying what a replica can serve.
     pub(super) fn behavior(self, present: &Policy, margin: Margin) -> Behavior {
         let [
             _forecast,
@@ -141,12 +142,14 @@ impl Choice {
         ForecastingEngine::new(policy, forecast)
     }
 
+    /// The HPA with these values. An HPA has no headroom, so the whole margin goes into its targets.
     pub(super) fn hpa(self, present: &Policy, margin: Margin) -> Hpa {
         let behavior = HpaBehavior::like(&self.behavior(present, 0), present.poll_interval);
         Hpa::with_behavior(hpa_settings(present, margin), behavior)
     }
 }
 
+/// The default settings of an HPA, with the bounds of `present` and its targets changed by `margin`.
 pub(super) fn hpa_settings(present: &Policy, margin: Margin) -> HpaSettings {
     HpaSettings::of(&with_margin(present, margin), 1.0)
 }

@@ -20,7 +20,7 @@ pub struct Workload {
     pub ready_after: SignedDuration,
     /// The time between two decisions.
     pub poll_interval: SignedDuration,
-    /// The least and the most replicas at the start. Within them, the start has what the first load needs.
+    /// The fewest and the most replicas with which a simulation may start. Within them, it starts with what the first load needs.
     pub bounds: (u32, u32),
 }
 
@@ -48,10 +48,11 @@ pub struct Simulation<'a, A> {
     /// The sums so far.
     pub score: Score,
     workload: &'a Workload,
-    /// The load.
+    /// The true load of each metric, by which the score is computed.
     metrics: Vec<Cursor<'a>>,
-    /// What the autoscaler sees of it.
+    /// The values of each metric as the autoscaler sees them, which may be delayed.
     answers: Vec<Cursor<'a>>,
+    /// The values of `answers` at the present decision. The vector is reused.
     samples: Vec<Sample>,
     now: SignedDuration,
     end: SignedDuration,
@@ -82,6 +83,7 @@ impl<'a, A: Autoscaler> Simulation<'a, A> {
         Self::with_answers(autoscaler, trace, trace, workload)
     }
 
+    /// Starts a simulation in which the true load is `trace`, and the autoscaler sees `answers`.
     pub(super) fn with_answers(
         autoscaler: A,
         trace: &'a Trace,
@@ -186,6 +188,7 @@ impl<'a, A: Autoscaler> Simulation<'a, A> {
             })
     }
 
+    /// Starts or removes replicas, and counts the change in the score.
     fn set_replicas(&mut self, desired: u32) {
         let direction = match desired.cmp(&self.replicas) {
             std::cmp::Ordering::Equal => return,
@@ -237,6 +240,7 @@ mod tests {
         }
     }
 
+    /// Replays `values`, each a second and a load, with the replicas that `replicas` returns for each second.
     fn score(values: &[(i64, f64)], replicas: fn(i64) -> u32) -> Score {
         let points = values.iter().map(|(second, value)| Point {
             at: SignedDuration::from_secs(*second),

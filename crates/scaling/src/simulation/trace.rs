@@ -63,7 +63,8 @@ impl Trace {
     }
 }
 
-/// The point, and those between it and the next one.
+/// Yields `point`, followed by a point every `step` on the straight line to `next`. If `next` is None or either of the two is a
+/// failure, it yields only `point`.
 fn interpolate_between(
     point: Point,
     next: Option<Point>,
@@ -87,7 +88,7 @@ pub(super) struct Cursor<'a> {
     points: &'a [Point],
     /// The value that holds now.
     pub(super) sample: Sample,
-    /// The load, which continues while the metric fails.
+    /// The true load. While the metric fails, it stays at the last valid value.
     pub(super) load: f64,
 }
 
@@ -101,6 +102,7 @@ impl<'a> Cursor<'a> {
         }
     }
 
+    /// Moves on to the value that holds at the time `to`.
     pub(super) fn advance(&mut self, to: SignedDuration) {
         while let Some((point, rest)) = self.points.split_first()
             && point.at <= to

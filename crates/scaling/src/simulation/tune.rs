@@ -1,4 +1,7 @@
-//! Searches for the behavior that misses the least capacity for the same cost as a default HPA.
+//! Searches for the scaling behavior that leaves the least capacity missing, at the same cost as a HorizontalPodAutoscaler
+//! (HPA) with default settings.
+//!
+//! To reach that cost, each candidate gets a *margin*, which is a percentage of additional replicas.
 
 use jiff::SignedDuration;
 
@@ -18,7 +21,7 @@ pub struct Tuning {
     pub hpa: Score,
     /// The settings that miss the least at its cost.
     pub best: Candidate,
-    /// All settings for which none is both cheaper and better, the cheapest first.
+    /// The settings that no other settings beat in both cost and missing capacity, the cheapest first.
     pub frontier: Vec<Candidate>,
 }
 
@@ -28,12 +31,14 @@ pub struct Tuning {
 pub struct Candidate {
     /// The settings of all metrics.
     pub behavior: Behavior,
-    /// Their replay.
+    /// What a replay with these settings has cost and missed.
     pub score: Score,
 }
 
-/// Searches on a whole trace, with the targets as they are, no forecast, metrics without delay, and changes that cost nothing. Replay
-/// the result on another trace: on the same one it looks better than it is.
+/// Searches for the best behavior on a whole trace.
+///
+/// It keeps each `target_per_replica`, uses no forecast, and assumes that metrics have no delay and that changes of the replicas
+/// cost nothing. Check the result on another trace, because on the same one it looks better than it is.
 ///
 /// [`Contest`](super::Contest) also tunes the HPA, and validates the results.
 pub fn tune(policy: &Policy, trace: &Trace, workload: &Workload) -> Tuning {
@@ -41,13 +46,14 @@ pub fn tune(policy: &Policy, trace: &Trace, workload: &Workload) -> Tuning {
     let baseline = Contender::DefaultHpa;
     let present = ForecastingEngine::new(policy.clone(), None);
     let mut search = Search::new(&present, &scenario, baseline, SignedDuration::ZERO);
+    // A negative margin would change the targets.
     search.least_margin = 0;
-    let all = 0..PARTS;
-    let (best, fit) = search.best(Contender::AutoScaler, &all);
+    let all_parts = 0..PARTS;
+    let (best, fit) = search.best(Contender::AutoScaler, &all_parts);
     let tried: Vec<_> = search.replays.keys().copied().collect();
-    let hpa = search.score(baseline, 0, &all);
+    let hpa = search.score(baseline, 0, &all_parts);
     let mut candidate = |choice, margin| Candidate {
-        score: search.score(Contender::AutoScaler(choice), margin, &all),
+        score: search.score(Contender::AutoScaler(choice), margin, &all_parts),
         behavior: choice.behavior(policy, margin),
     };
     let best = candidate(best, fit.margin);

@@ -9,8 +9,8 @@ use jiff::SignedDuration;
 use crate::decision::{Reason, StageResult};
 use crate::policy::{Direction, Policy};
 
-/// Raises to the floor that applies now, and to the one for failures if a metric has failed for long enough.
-/// `failing_for` is None if none fails.
+/// Raises the replicas to the floor of a schedule or boost, and to the floor for failures if a metric has failed for long enough.
+/// `failing_for` is None while no metric fails.
 pub fn raise_to_floor(
     replicas: u32,
     policy: &Policy,
@@ -31,7 +31,7 @@ pub fn raise_to_floor(
 }
 
 /// Applies `minReplicas` and `maxReplicas`. While metrics are missing (`degraded`), a target above `maxReplicas` is not
-/// reduced, unless the policy asks for it.
+/// reduced, unless the policy has `converge`.
 pub fn limit_to_bounds(
     replicas: u32,
     policy: &Policy,
@@ -139,9 +139,10 @@ mod tests {
     #[test]
     fn a_target_above_the_maximum_is_reduced_without_metrics_only_on_request() {
         let mut policy = policy();
-        assert_eq!(limit_to_bounds(30, &policy, 30, true).replicas, 30);
+        let degraded = true;
+        assert_eq!(limit_to_bounds(30, &policy, 30, degraded).replicas, 30);
         policy.converge = true;
-        assert_eq!(limit_to_bounds(30, &policy, 30, true).replicas, 20);
+        assert_eq!(limit_to_bounds(30, &policy, 30, degraded).replicas, 20);
     }
 
     #[test]

@@ -77,7 +77,9 @@ mod tests {
         let low = |_| 4;
         let higher_at_first = |second| if second < 100 { 7 } else { 4 };
         let polls = |from: i64, to: i64| (from..=to).step_by(15);
+        // The polls of the first 300 s, without those between `from` and `to`.
         let missing = |from: i64, to: i64| polls(0, 300).filter(move |s| *s < from || *s > to);
+        // The workload has 10 replicas, the metric recommends 4, and the window lasts for 300 s.
         for (case, memory, seconds, result, reason) in [
             (
                 "too short",
@@ -125,6 +127,7 @@ mod tests {
     fn frequent_polls_do_not_make_a_short_gap_restart_the_window() {
         let mut policy = policy();
         policy.poll_interval = SignedDuration::from_secs(5);
+        // The values pause after second 150. A gap of up to 35 s is tolerated, and a longer one restarts the window.
         for (next_value, result) in [(180, 4), (195, 10)] {
             let polls = (0..=150).step_by(5).chain((next_value..=300).step_by(5));
             let memory = observed(&policy, polls, |_| 4);
@@ -146,6 +149,7 @@ mod tests {
     fn decreases_keep_their_minimum_interval() {
         let policy = policy();
         let mut memory = Memory::default();
+        // The last decrease is at second 100, so the default interval of 60 s allows the next one at second 160.
         memory.record_write(&at(100), 8, 7);
         memory.record_write(&at(115), 7, 9);
         for (replicas, seconds, result) in [(4, 159, 9), (4, 160, 4), (12, 101, 12)] {

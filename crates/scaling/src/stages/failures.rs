@@ -52,6 +52,7 @@ mod tests {
         }
     }
 
+    /// A metric whose value is stale, so that it may add replicas but not remove any.
     fn old(recommended: u32) -> MetricDecision {
         MetricDecision {
             sample: Ok(Reading {

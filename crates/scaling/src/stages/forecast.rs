@@ -9,7 +9,8 @@ use crate::policy::Policy;
 use crate::sample::Sample;
 use crate::stages::recommend;
 
-/// The replicas for each forecast. 0 if it is off, if it expects no more load, or if the metric has no complete value.
+/// The replicas that each metric's forecast needs. An entry is 0 if the forecast is off or expects no rise of the load, or if
+/// the metric has no complete value.
 pub fn recommend_ahead(
     policy: &Policy,
     samples: &[Sample],

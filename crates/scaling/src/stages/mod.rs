@@ -1,6 +1,8 @@
-//! The stages of a decision, in their order. Each is a function that says how many replicas there should be.
+//! The stages of a decision. Each is a function that says how many replicas there should be, and
+//! [`evaluate`](crate::evaluate()) runs them in a fixed order.
 //!
-//! `current` is always the number of replicas in the target's spec.
+//! In their arguments, `replicas` is the result of the previous stage, and `current` is the number of replicas in the spec of
+//! the *target*, the workload that is scaled.
 
 mod bounds;
 mod decrease;
@@ -50,6 +52,7 @@ pub(crate) mod tests {
         }
     }
 
+    /// The time at this second of a test.
     pub(crate) fn at(seconds: i64) -> Now {
         let monotonic = SignedDuration::from_secs(seconds);
         Now {
@@ -71,7 +74,7 @@ pub(crate) mod tests {
         }
     }
 
-    /// The memory of a target `uid` after recommendations at these seconds.
+    /// The engine's memory after each metric has recommended `recommended(second)` at each of these seconds. The UID is `uid`.
     pub(crate) fn observed(
         policy: &Policy,
         seconds: impl IntoIterator<Item = i64>,

@@ -5,11 +5,12 @@ use crate::decision::{MetricDecision, Reason, StageResult};
 use crate::memory::Memory;
 use crate::policy::MetricPolicy;
 
-/// The share of a result that is not rounded up, because dividing floats can give
+/// The fraction that is subtracted from a result before it is rounded up, because dividing floats can give
 /// 3.0000000000000004 in place of 3.
 const ROUNDING_ERROR: f64 = 1e-9;
 
-/// The replicas for this load, headroom included. Within the tolerance it is the current number.
+/// The replicas that this load needs, including the headroom of spare replicas. If that is within the tolerance of `current`,
+/// it returns `current`.
 pub fn recommend(metric: &MetricPolicy, load: f64, current: u32) -> u32 {
     let behavior = &metric.behavior;
     let needed = needed(metric, load);
@@ -28,7 +29,7 @@ pub(crate) fn needed(metric: &MetricPolicy, load: f64) -> f64 {
     for_load + metric.behavior.headroom.of(for_load)
 }
 
-/// Converts a number without a fraction. What is too large becomes the largest value that Kubernetes accepts.
+/// Converts a float to a number of replicas, between 0 and the largest number that Kubernetes accepts. A fraction is cut off.
 #[expect(
     clippy::as_conversions,
     clippy::cast_possible_truncation,

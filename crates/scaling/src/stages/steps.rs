@@ -8,7 +8,8 @@ use crate::memory::{Memory, Now};
 use crate::policy::{Direction, MetricPolicy, Policy};
 use crate::stages::needed;
 
-/// Limits the change. The strictest metric counts: of those that ask for more replicas, or of all for fewer.
+/// Limits the change from `current` to `replicas`. Each metric has its own limits, and the strictest one applies. For an
+/// increase, only the metrics that need more replicas count. For a decrease, all do.
 ///
 /// All changes within a poll interval count as one step, because an event may cause an early evaluation.
 pub fn limit_step(
@@ -41,6 +42,7 @@ pub fn limit_step(
 
     let mut change = replicas.abs_diff(current);
     let mut reason = None;
+    // Shrinks the change to what a limit allows, and keeps the reason of the strictest limit.
     let mut limit = |allowed: u32, limit_reason: Reason| {
         if allowed < change {
             change = allowed;
@@ -139,6 +141,7 @@ mod tests {
         policy.metrics[0].behavior.up.max_rate = Some(rate);
         policy.metrics[0].behavior.down.max_rate = Some(rate);
         let mut memory = Memory::default();
+        // 3 replicas were added at second 0. So 2 more may be added to the 8 until second 60, and 5 from then on.
         memory.record_write(&at(0), 6, 9);
         memory.record_write(&at(20), 9, 8);
         for (wanted, seconds, result, reason) in [

@@ -17,7 +17,7 @@ enum Fault {
     None,
     /// There is no value.
     Failed(MetricFailure),
-    /// The value has only this part of the load, and says so.
+    /// The value has only this fraction of the load, and is marked as incomplete.
     Partial(f64),
     /// The process is killed before this poll.
     Crash,
@@ -82,7 +82,7 @@ proptest! {
         ..ProptestConfig::default()
     })]
 
-    /// Windows of up to 11 polls are exact. Longer ones may last a twelfth longer, which differs between the twins.
+    /// The window has at most 11 polls. A longer one forgets values in groups, which could differ between the two autoscalers.
     #[test]
     #[ignore = "group: slow"]
     fn faults_never_remove_replicas_that_the_true_load_would_have_kept(
@@ -92,7 +92,7 @@ proptest! {
     ) {
         let mut twin = Engine::new(with_window(window));
         let mut faulty = twin.clone();
-        let mut of_twin = 20;
+        let mut twin_replicas = 20;
         let mut replicas = 20;
         for ((load, fault), poll) in loads.into_iter().zip(faults).zip(0..) {
             match fault {
@@ -101,14 +101,15 @@ proptest! {
                 Fault::None | Fault::Failed(_) | Fault::Partial(_) => {},
             }
             let now = SignedDuration::from_secs(poll * POLL_SECONDS);
-            of_twin = twin.decide(now, &[sample(load, Fault::None)], of_twin);
+            twin_replicas = twin.decide(now, &[sample(load, Fault::None)], twin_replicas);
             let before = replicas;
             replicas = faulty.decide(now, &[sample(load, fault)], before);
-            prop_assert!(replicas >= of_twin.min(before), "poll {poll}: {before} to {replicas}, not {of_twin}");
+            prop_assert!(replicas >= twin_replicas.min(before), "poll {poll}: {before} to {replicas}, not {twin_replicas}");
         }
     }
 
-    /// Real polls are a little late, and one whose query times out delays the next one.
+    /// There is no load, and one poll in `every` fails. The replicas must still fall to the minimum of 2 soon after the window.
+    /// As in reality, polls are a little late, and a query that times out may delay the next poll.
     #[test]
     fn single_failures_do_not_keep_replicas_for_ever(
         window in 1..240_i64,

@@ -17,6 +17,7 @@ const SETTINGS: ForecastSettings = ForecastSettings {
     error_margin: 1.0,
 };
 
+/// The time of a minute, counted from an arbitrary midnight.
 fn time(minute: i32) -> Timestamp {
     Timestamp::UNIX_EPOCH + SignedDuration::from_mins(i64::from(20_000 * DAY + minute))
 }
@@ -41,6 +42,7 @@ fn forecast_at(last: i32, load: impl Fn(i32) -> f64) -> Forecast {
     forecast
 }
 
+/// Asserts that the forecast is on, expects `load` within 3 %, and is mostly based on `from`.
 #[track_caller]
 fn assert_expects(forecast: Forecast, load: f64, from: Basis) {
     let Forecast::On {
@@ -53,13 +55,14 @@ fn assert_expects(forecast: Forecast, load: f64, from: Basis) {
     assert_eq!(basis, from);
 }
 
-/// A job from 9:00 to 10:00.
+/// The load at a minute: 900 while a daily job runs from 9:00 to 10:00, and otherwise 300.
 fn job(minute: i32) -> f64 {
     if minute % DAY / 60 == 9 { 900.0 } else { 300.0 }
 }
 
 #[test]
 fn a_trend_is_continued() {
+    // The load rises by 10 each minute up to 2000, and the forecast looks five minutes ahead.
     let (_, forecast) = learn(200, |minute| f64::from(minute * 10));
     assert_expects(forecast, 2050.0, Basis::Trend);
     assert!(forecast.above(2030.0).is_some(), "{forecast:?}");
@@ -79,6 +82,7 @@ fn a_daily_job_is_expected_as_early_as_the_settings_say() {
 #[test]
 fn jobs_on_one_day_of_the_week_are_expected() {
     let load = |minute: i32| {
+        // Jobs run in each odd hour of days 2, 9, 16 and so on. The test looks ahead to 7:00 on day 9.
         let is_job = minute / DAY % 7 == 2 && minute / 60 % 2 == 1;
         if is_job { 900.0 } else { 300.0 }
     };
@@ -99,6 +103,7 @@ fn constant_load_gets_nothing_more() {
 
 #[test]
 fn it_is_off_while_it_is_wrong_and_comes_back() {
+    // From minute 100 to 199, the load jumps to ten times its level in two minutes out of seven.
     let erratic = |minute: i32| match minute {
         100..200 if minute * minute % 7 == 1 => 3000.0,
         _ => 300.0,
@@ -174,6 +179,7 @@ proptest! {
         };
         let mut memory = Memory::default();
         let mut replicas = 5;
+        // Each poll is evaluated with and without a forecast. A negative load is a failed metric.
         for (poll, (load, expected, may_decrease)) in (0..).zip(polls) {
             let monotonic = policy.poll_interval * poll;
             let now = Now { monotonic, clock_id: 1, wall: time(0) + monotonic };

@@ -61,8 +61,8 @@ impl History {
     }
 }
 
-/// Replays a load that has a value every 15 s, and compares the changes with the file. `event` runs before each
-/// decision.
+/// Replays `load`, a function of the second, with a decision every 15 s, and compares the changes with the golden file `name`.
+/// `event` runs before each decision, and may change the engine, for example to simulate a restart.
 fn replay(
     name: &str,
     seconds: i64,
@@ -110,6 +110,7 @@ fn replay(
     History { steps }
 }
 
+/// Asserts that the golden file `name` has this text.
 fn compare(name: &str, text: &str) {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/goldens");
     let path = folder.join(name).with_extension("txt");
@@ -142,6 +143,7 @@ fn a_step_is_followed_up_at_once_and_down_after_the_window() {
         })
     };
     let history = replay("step", 3600, load, no_event);
+    // The first step adds at most 4 replicas to the 2, and the next one reaches the 10 that the load needs.
     assert_eq!([history.at(600), history.at(615)], [6, 10]);
     // The last high value is at 1785 s. It counts for five minutes, and at most a twelfth longer.
     let first = history.first_decrease().unwrap();
@@ -159,6 +161,7 @@ fn a_short_spike_keeps_its_replicas_for_the_window() {
         })
     };
     let history = replay("spike", 3600, load, no_event);
+    // The last high value is at 645 s, and the window lasts for 300 s.
     assert_eq!(history.at(945), 15);
     assert!(history.first_decrease().unwrap() >= 945);
 }
@@ -238,7 +241,7 @@ fn a_burst_of_nan_changes_nothing() {
 
 /// The default window for scaling down.
 const WINDOW_SECONDS: i64 = 300;
-/// The time of an event. It lies within the window that begins when [`falling`] falls.
+/// The time of an event such as a restart. It lies within the window that begins at 900 s, when the load of [`falling`] drops.
 const EVENT_SECOND: i64 = 1080;
 
 /// A load that is high until 900 s, then low. Without an event, the first decrease is at the end of the window.

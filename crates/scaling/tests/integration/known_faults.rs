@@ -1,4 +1,7 @@
 //! Faults that users of other autoscalers have reported. Each test states what this engine does instead.
+//!
+//! Unless a test changes the policy, the workload has 2 to 20 replicas that serve a load of 100 each. It may grow by 4 replicas
+//! or 100 % in a poll, and shrinks only after a window of five minutes. An *advisory* metric can only add replicas.
 
 use jiff::{SignedDuration, Timestamp};
 use scaling::{
@@ -64,7 +67,7 @@ impl Workload {
         decision
     }
 
-    /// Evaluates with the same samples for this time, and returns the replicas at its end.
+    /// Evaluates with the same samples for `seconds`, and returns the replicas afterwards.
     fn run(&mut self, seconds: i64, samples: [Sample; 2]) -> u32 {
         for _ in 0..seconds / 15 {
             self.evaluate(samples);
@@ -156,7 +159,7 @@ fn a_pool_that_the_autoscaler_has_emptied_is_not_switched_off() {
     assert_eq!(target.run(60, [load(0.0); 2]), 2);
 }
 
-/// When the target is switched on again, its load of the time without replicas does not count.
+/// The hour in which the target had no replicas does not count towards the window for scaling down.
 #[test]
 fn a_target_that_was_switched_off_is_observed_for_a_full_window() {
     let mut target = Workload::new(0);
@@ -247,6 +250,7 @@ fn the_window_of_an_advisory_metric_holds_after_an_edit() {
     target.policy.metrics[1].behavior.down.stabilization = SignedDuration::from_secs(900);
     target.run(600, [load(200.0), load(1800.0)]);
     target.policy.revision += 1;
+    // The edit has cleared what was observed, so the advisory metric keeps the present replicas for its 900 s.
     assert_eq!(target.run(900, [load(200.0); 2]), 18);
     assert!(target.run(120, [load(200.0); 2]) < 18);
 }

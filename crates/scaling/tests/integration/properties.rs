@@ -8,7 +8,7 @@ use scaling::{
     Target, evaluate,
 };
 
-/// One evaluation, and the write after it.
+/// One evaluation in the log: its time and samples, and the replicas before and after it.
 #[derive(Clone, Debug)]
 struct Entry {
     second: i64,
@@ -73,7 +73,7 @@ fn policy() -> impl Strategy<Value = Policy> {
     })
 }
 
-/// Load that stays for a while, then changes. Some of it fails.
+/// The samples of many polls, one for each metric and poll. Each value lasts for up to 49 polls, and a fifth are failures.
 fn samples(metrics: usize) -> impl Strategy<Value = Vec<Sample>> {
     let value = prop_oneof![
         8 => (0.0..600.0).prop_map(|load| Measurement::Total(load).reading()),
@@ -146,7 +146,7 @@ fn log(policy: &Policy, samples: &[Sample], start: u32) -> Vec<Entry> {
     log
 }
 
-/// The replicas that the load needs, without tolerance.
+/// The replicas that the highest load of an evaluation needs, without tolerance. A replica serves 10.
 fn needed(entry: &Entry) -> u32 {
     let valid = entry.samples.iter().flatten();
     let needed = valid
@@ -157,7 +157,8 @@ fn needed(entry: &Entry) -> u32 {
         .unwrap()
 }
 
-/// The log without the changes that only bring the replicas back within the bounds, which wait for nothing.
+/// Makes each change that only brought the replicas back within the bounds look like no change. Windows and rates do not apply
+/// to those changes.
 fn without_returns_to_bounds(mut log: Vec<Entry>, policy: &Policy) -> Vec<Entry> {
     for entry in &mut log {
         if entry.after == entry.before.clamp(policy.min_replicas, policy.max_replicas) {
@@ -216,10 +217,11 @@ proptest! {
     ) {
         let log = without_returns_to_bounds(log(&policy, &samples, start), &policy);
         // The shortest window of the metrics holds for all of them.
-        let windows = policy.metrics.iter().map(|m| m.behavior.down.stabilization.as_secs());
+        let windows = policy.metrics.iter().map(|metric| metric.behavior.down.stabilization.as_secs());
         let shortest = windows.min().unwrap();
         for entry in log.iter().filter(|entry| entry.after < entry.before) {
             prop_assert!(entry.second >= shortest, "{entry:?}");
+            // Within the window, no two polls in a row have failed, and no complete poll has needed more replicas.
             let mut failures = 0;
             for earlier in window(&log, entry, shortest) {
                 failures = if has_failure(&earlier) { failures + 1 } else { 0 };
@@ -274,7 +276,7 @@ proptest! {
         let samples = vec![Measurement::Total(load).reading(); policy.metrics.len()];
         let mut memory = Memory::default();
         let mut replicas = 1;
-        // The longest window is ten minutes, and each allows at least one replica.
+        // A rate limit allows at least one replica in 600 s, so 60 such windows are enough for any load.
         for poll in 0..60 * 600 / POLL_SECONDS {
             replicas = decide(&policy, &mut memory, &samples, replicas, poll * POLL_SECONDS);
         }
