@@ -30,6 +30,7 @@ pub(crate) async fn handshake(
     proxy.flush().await.map_err(closed)?;
     buffer.clear();
 
+    // The length of the heads at the start of `buffer` that have been parsed.
     let mut consumed = 0;
     loop {
         let old_length = buffer.len();
@@ -41,7 +42,7 @@ pub(crate) async fn handshake(
         if read.map_err(closed)? == 0 {
             return Err(closed(io::ErrorKind::UnexpectedEof.into()));
         }
-        // A head that arrives byte by byte is parsed once for each line.
+        // After the first read, parsing waits for a line break. So a head that arrives byte by byte is not parsed for every byte.
         if old_length > 0 && !buffer[old_length..].contains(&b'\n') {
             continue;
         }
@@ -55,7 +56,7 @@ pub(crate) async fn handshake(
 }
 
 fn build_request(target: &Target, credentials: Option<&Credentials>) -> Result<Vec<u8>, Error> {
-    // The buffer is used again for the response, and most fit.
+    // `handshake` reuses this buffer for the response, and most responses fit into it.
     let mut request = Vec::with_capacity(512);
     io::Write::write_fmt(
         &mut request,
@@ -85,6 +86,7 @@ fn parse_head(
             let status =
                 StatusCode::from_u16(response.code.unwrap_or_default()).map_err(|_| NOT_HTTP)?;
             match status.as_u16() {
+                // An interim response or a success. 101 would switch protocols, and counts as a refusal.
                 100 | 102..=299 => Ok(Some((status, length))),
                 _ => Err(refusal(status, &response, credentials)),
             }

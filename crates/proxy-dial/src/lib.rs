@@ -26,7 +26,7 @@ use tokio_rustls::TlsConnector;
 
 pub use self::answer::quote_answer;
 pub use self::connection::{Connection, Transport};
-/// The released name of [`TunnelRefusal`].
+/// Another name for [`TunnelRefusal`], which is kept because it has been released.
 pub use self::error::TunnelRefusal as Refusal;
 pub use self::error::{Error, Fault, TunnelRefusal};
 pub use self::http_connect::{MAX_HEAD_BYTES, basic_auth};
@@ -65,7 +65,7 @@ impl Dialer {
 }
 
 /// Opens a TCP connection with `TCP_NODELAY`. `host` is a name, or an address without brackets. Its
-/// addresses are tried in turn, as far as they are allowed.
+/// addresses are tried in turn, except those that `is_allowed` refuses.
 pub async fn connect_tcp(
     host: &str,
     port: u16,

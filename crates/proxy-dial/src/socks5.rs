@@ -10,11 +10,14 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use crate::{Error, Host, Target, TunnelRefusal};
 
 const VERSION: u8 = 5;
+// The methods of authentication.
 const NO_AUTH: u8 = 0;
 const PASSWORD: u8 = 2;
 /// The version of the exchange of the password.
 const PASSWORD_VERSION: u8 = 1;
+/// The command that opens a TCP connection.
 const CONNECT: u8 = 1;
+// The types of addresses.
 const IPV4: u8 = 1;
 const DOMAIN: u8 = 3;
 const IPV6: u8 = 4;
@@ -24,6 +27,7 @@ pub(crate) const GREETING_WITH_PASSWORD: [u8; 4] = [VERSION, 2, NO_AUTH, PASSWOR
 
 const NOT_SOCKS5: Error = Error::InvalidResponse("it is not SOCKS5");
 
+/// Agrees on a method of authentication, logs in if the proxy asks for it, and has the proxy connect to `target`.
 pub(crate) async fn handshake(
     proxy: &mut (impl AsyncRead + AsyncWrite + Unpin),
     target: &Target,
@@ -34,6 +38,7 @@ pub(crate) async fn handshake(
         None => &[VERSION, 1, NO_AUTH],
     };
     write(proxy, greeting).await?;
+    // The proxy answers with the method that it has chosen. In its later replies, a status of 0 means success.
     match (read_array(proxy).await?, credentials) {
         ([VERSION, NO_AUTH], _) => {},
         ([VERSION, PASSWORD], Some(credentials)) => {
@@ -61,6 +66,7 @@ pub(crate) async fn handshake(
         DOMAIN => usize::from(read_array::<1>(proxy).await?[0]),
         _ => return Err(NOT_SOCKS5),
     };
+    // An address has at most 255 bytes, and a port has 2.
     let mut rest = [0; 255 + 2];
     let read = proxy.read_exact(&mut rest[..address_length + 2]).await;
     read.map(drop).map_err(closed)
@@ -83,6 +89,7 @@ fn build_password_request(credentials: &Credentials) -> Result<Vec<u8>, Error> {
 
 fn build_connect_request(target: &Target) -> Vec<u8> {
     let mut request = Vec::with_capacity(64);
+    // The third byte is reserved.
     request.extend_from_slice(&[VERSION, CONNECT, 0]);
     match target.host() {
         Host::Address(IpAddr::V4(ip)) => {

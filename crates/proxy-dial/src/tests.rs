@@ -42,7 +42,8 @@ fn aladdin() -> Credentials {
     }
 }
 
-/// What can be read from the tunnel if the proxy sends `response` in pieces of `piece` bytes.
+/// Opens a tunnel through an in-memory proxy that sends `response` in pieces of `piece` bytes. Returns the bytes that follow the
+/// handshake, or the error of the handshake.
 #[expect(clippy::unwrap_in_result, reason = "only the handshake may fail")]
 fn read_tunnel(scheme: Scheme, response: &[u8], piece: usize) -> Result<Vec<u8>, Error> {
     let (ours, mut theirs) = duplex(piece);
@@ -108,6 +109,7 @@ async fn a_half_closed_tunnel_still_receives() {
 
 #[test]
 fn errors_tell_what_is_to_blame() {
+    // These interim responses add up to more than `MAX_HEAD_BYTES`.
     let endless = "HTTP/1.1 100 Continue\r\n\r\n".repeat(3000) + "HTTP/1.1 200 OK\r\n\r\n";
     for (scheme, response, fault) in [
         (Scheme::Http, &b""[..], Fault::Proxy),
@@ -188,6 +190,7 @@ fn a_quotation_has_no_form_of_the_password() {
             Some(&credentials),
         )
     };
+    // `echo` is the password as a proxy might repeat it: plain, URL-encoded, in Base64 with or without the user name, or escaped.
     for (password, echo) in [
         ("open sesame", "open sesame"),
         ("open sesame", "open+sesame"),
@@ -201,7 +204,7 @@ fn a_quotation_has_no_form_of_the_password() {
         assert_eq!(quote(password, &format!("bad {echo}!")), "403 bad ***!");
     }
     assert_eq!(quote("", "no password"), "403 no password");
-    // The cut must not leave the start of a password behind.
+    // Shortening the text to 160 characters must not leave the start of the password, `o`, behind.
     for length in 140..170 {
         let text = quote(
             "open sesame",

@@ -32,7 +32,7 @@ pub(crate) struct Input {
     pub(crate) workload: Workload,
     /// The names of the metrics, in the order of the policy.
     pub(crate) metrics: Vec<String>,
-    /// The names and units of the metrics.
+    /// The names and units of the metrics, as text for the legend of the plot.
     pub(crate) load: String,
     /// What was read, and warnings about it. Each line ends with a line break.
     pub(crate) summary: String,
@@ -45,6 +45,7 @@ pub(crate) struct Input {
 }
 
 impl Input {
+    /// Reads the files that the command line names.
     pub(crate) fn read(args: &Args) -> anyhow::Result<Self> {
         let path = args.autoscaler.display();
         let unusable = || format!("{path} has no valid AutoScaler");

@@ -104,20 +104,21 @@ impl Input {
         )
     }
 
+    /// Replays the AutoScaler, an HPA with default settings, and an HPA that has the AutoScaler's behavior and cost.
     fn compare(&self, delay: MetricDelay) -> Comparison {
         let Self { name, policy, .. } = self;
         let scenario = Scenario::new(&self.trace, &self.workload, delay);
         let mut decisions = String::from("t,needed,ready,replicas,recommended,reasons\n");
-        let mut engine = scenario.simulate(self.engine());
+        let mut simulation = scenario.simulate(self.engine());
         let mut intervals = Vec::new();
-        while let Some(interval) = engine.step() {
-            decisions.push_str(&describe(&interval, &engine.autoscaler.engine));
+        while let Some(interval) = simulation.step() {
+            decisions.push_str(&describe_decision(&interval, &simulation.autoscaler.engine));
             intervals.push(interval);
         }
         let autoscaler = Panel {
             name: format!("AutoScaler {name}"),
             intervals,
-            score: engine.score,
+            score: simulation.score,
         };
         let hpa = replay(
             "Default HPA",
@@ -139,7 +140,7 @@ impl Input {
         Comparison {
             text: format!(
                 "{scores}\nThe HPA at the same cost has the tolerances, windows and steps of the AutoScaler.\n{}",
-                describe_reasons(&engine.autoscaler.engine)
+                describe_reasons(&simulation.autoscaler.engine)
             ),
             panels: vec![autoscaler, hpa],
             decisions,
@@ -147,6 +148,7 @@ impl Input {
     }
 }
 
+/// Runs an autoscaler through the whole scenario, and keeps what the plot needs.
 fn replay(name: &str, autoscaler: impl Autoscaler, scenario: &Scenario<'_>) -> Panel {
     let mut simulation = scenario.simulate(autoscaler);
     let intervals = std::iter::from_fn(|| simulation.step()).collect();
@@ -158,7 +160,7 @@ fn replay(name: &str, autoscaler: impl Autoscaler, scenario: &Scenario<'_>) -> P
 }
 
 /// A line of the file with all decisions.
-fn describe(interval: &Interval, engine: &Engine) -> String {
+fn describe_decision(interval: &Interval, engine: &Engine) -> String {
     let decision = engine.decision.as_ref();
     let recommended = decision.map(|decision| decision.recommended);
     let reasons: Vec<_> = decision
@@ -177,7 +179,7 @@ fn describe(interval: &Interval, engine: &Engine) -> String {
     )
 }
 
-/// How often each stage changed a decision.
+/// A table of the reasons for which decisions were changed, such as a limit on steps, with the share of decisions for each.
 fn describe_reasons(engine: &Engine) -> String {
     if engine.reasons.is_empty() {
         return String::new();

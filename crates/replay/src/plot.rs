@@ -1,4 +1,6 @@
 //! Draws replays as an SVG: the load and the replicas, and below them a strip with the missing capacity.
+//!
+//! An *interval* is the time from one scaling decision to the next. A *column* is one pixel of the time axis.
 
 use jiff::Timestamp;
 use scaling::simulation::{Interval, Score};
@@ -34,7 +36,8 @@ font-size:13px;fill:#4b5563}\
 .grid{stroke:#e5e7eb}.load{fill:#cbd5e1;fill-opacity:.8}.missing{fill:#dc2626}.strip{fill:#fef2f2}\
 .ready{fill:none;stroke:#1d4ed8;stroke-width:1.3}.desired{fill:none;stroke:#0f766e;stroke-dasharray:3 3}";
 
-/// Draws one panel below the other. All have the same axes. `start` is the date of the first value.
+/// Draws one panel below the other. All have the same axes. `load` names the metrics in the legend, and `start` is the
+/// date of the first value.
 pub(super) fn draw(title: &str, load: &str, start: Option<Timestamp>, panels: &[Panel]) -> String {
     let hours = panels
         .iter()
@@ -88,6 +91,7 @@ struct Scale {
     most_missing: f64,
 }
 
+/// The replicas that the load needed beyond those that were ready.
 fn missing(interval: &Interval) -> f64 {
     (interval.needed - f64::from(interval.ready)).max(0.0)
 }
@@ -178,6 +182,7 @@ fn draw_panel(svg: &mut Svg, panel: &Panel, top: u16, scale: &Scale) {
     let end = WIDTH - RIGHT;
     svg.text(end, top - 10, "text-anchor=\"end\"", &summary);
 
+    // The grid, with about five labelled lines for the replicas.
     let step = nice_step(scale.most / 5.0);
     let mut replicas = 0.0;
     while replicas <= scale.most {
@@ -198,8 +203,11 @@ fn draw_panel(svg: &mut Svg, panel: &Panel, top: u16, scale: &Scale) {
 
     let columns = columns(&panel.intervals, scale);
     draw_strip(svg, &columns, bottom + STRIP_GAP, scale);
+    // The load as a filled area, and the desired and the ready replicas as lines.
     let line = |value: fn(&Interval) -> f64| {
-        let points = columns.iter().map(|(x, i)| (*x, scale.y(value(i), bottom)));
+        let points = columns
+            .iter()
+            .map(|(x, interval)| (*x, scale.y(value(interval), bottom)));
         step_line(points)
     };
     let needed = line(|interval| interval.needed);
@@ -239,7 +247,8 @@ fn draw_strip(svg: &mut Svg, columns: &[(u16, &Interval)], top: u16, scale: &Sca
     svg.add(format_args!("<path class=\"missing\" d=\"{bars}\"/>"));
 }
 
-/// The interval that each column shows. If there are several, it is the one with the least spare capacity.
+/// The x coordinate of each column, with the interval that it shows. Of several intervals that begin in a column, that is the
+/// one with the least spare capacity. A column in which none begins repeats the previous column.
 fn columns<'a>(intervals: &'a [Interval], scale: &Scale) -> Vec<(u16, &'a Interval)> {
     let spare = |interval: &Interval| f64::from(interval.ready) - interval.needed;
     let mut columns: Vec<(u16, &Interval)> = Vec::new();

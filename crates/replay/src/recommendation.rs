@@ -12,6 +12,7 @@ use super::input::Input;
 pub(super) fn autoscaler(input: &Input, tuned: &ForecastingEngine) -> anyhow::Result<String> {
     let forecast = tuned.forecast;
     let tuned = &tuned.engine.policy;
+    // The search gives all metrics the same behavior.
     let first = tuned.metrics.first().map(|metric| metric.behavior);
     let behavior = build_scaling_behavior(&first.unwrap_or_default());
     let yaml = if behavior == ScalingBehavior::default() {
@@ -62,6 +63,7 @@ fn targets(policy: &Policy) -> Vec<f64> {
         .collect()
 }
 
+/// A line of YAML for each metric, which sets `field` to the metric's target.
 fn describe_targets(input: &Input, field: &str, targets: &[f64]) -> String {
     let line = |(name, target): (&String, &f64)| {
         format!(
@@ -72,7 +74,8 @@ fn describe_targets(input: &Input, field: &str, targets: &[f64]) -> String {
     input.metrics.iter().zip(targets).map(line).collect()
 }
 
-/// A number in Kubernetes' notation. With four digits it has at most the 8 characters that `targetPerReplica` allows.
+/// Writes a number as a Kubernetes quantity. `targetPerReplica` allows 8 characters, so a longer number gets an exponent. That
+/// is short enough because tuned targets have four significant digits.
 fn quantity(value: f64) -> String {
     let plain = value.to_string();
     if plain.len() <= 8 {

@@ -2,7 +2,7 @@
 
 use scaling::simulation::Score;
 
-/// A row: what it shows, and the cell of a replay.
+/// A row of the table: its title, and the function that formats its cell from the score of a replay.
 type Row = (&'static str, fn(&Score) -> String);
 
 const ROWS: [Row; 7] = [
@@ -27,7 +27,7 @@ const ROWS: [Row; 7] = [
     }),
 ];
 
-/// One column for each replay.
+/// Builds the table of results, with a column for each replay's name and score.
 pub(super) fn scores(columns: &[(String, Score)]) -> String {
     let header = columns.iter().map(|(name, _)| name.clone());
     let mut rows = vec![(String::new(), header.collect::<Vec<_>>())];

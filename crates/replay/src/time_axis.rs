@@ -27,11 +27,15 @@ const STEPS: [i32; 16] = [
 ];
 const MOST_LABELS: i32 = 12;
 
-/// The labels with their seconds since the start, and the title of the axis. They are round times in UTC if the load has
-/// a `start`, and otherwise the time since its first value.
+/// Returns the labels of an axis that is `seconds` long, each with its seconds since the start, and the title of the axis.
+///
+/// If the load has a `start` date, the labels are round times in UTC. Otherwise they show the time since its first value.
 pub(super) fn ticks(start: Option<Timestamp>, seconds: f64) -> (Vec<(f64, String)>, String) {
-    let is_wide = |step: &i32| f64::from(*step) * f64::from(MOST_LABELS) >= seconds;
-    let step = STEPS.into_iter().find(is_wide).unwrap_or(i32::MAX);
+    let gives_few_enough_labels = |step: &i32| f64::from(*step) * f64::from(MOST_LABELS) >= seconds;
+    let step = STEPS
+        .into_iter()
+        .find(gives_few_enough_labels)
+        .unwrap_or(i32::MAX);
     // The seconds from the start to the first multiple of the step.
     let first = start.map_or(0, |start| (-start.as_second()).rem_euclid(step.into()));
     let ticks = (0..=MOST_LABELS)
@@ -54,6 +58,7 @@ pub(super) fn ticks(start: Option<Timestamp>, seconds: f64) -> (Vec<(f64, String
     };
     let label = |time: SignedDuration| {
         let date = start.checked_add(time).ok()?;
+        // Midnight shows the day. Other labels show the time, with seconds only if the step is below a minute.
         let format = match step {
             _ if date.as_second() % i64::from(DAY) == 0 => "%a %-d %b",
             MINUTE.. => "%H:%M",

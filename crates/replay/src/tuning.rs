@@ -1,4 +1,7 @@
-//! `proxy-operator replay --tune`: tunes the AutoScaler and an HPA, and says which settings to use.
+//! `proxy-operator replay --tune`: tunes the AutoScaler and a HorizontalPodAutoscaler (HPA), and says which settings to use.
+//!
+//! The search is `scaling::simulation::Contest`. It divides the load into quarters, and measures in each how much capacity was
+//! missing with settings that were tuned on the quarters before. This file turns its results into text and plots.
 
 use anyhow::ensure;
 use jiff::SignedDuration;
@@ -13,7 +16,7 @@ use super::{recommendation, replay, table};
 const SHORTEST_LOAD: SignedDuration = SignedDuration::from_hours(2);
 /// The fewest recorded values that can be tuned, so that each quarter has some.
 const FEWEST_VALUES: f64 = 48.0;
-/// The shortest load that gets no warning. With less, a quarter does not have each time of the day.
+/// The shortest load that gets no warning. With less, a quarter does not cover a whole day.
 const GOOD_LOAD: SignedDuration = SignedDuration::from_hours(4 * 24);
 
 const COLUMNS: [&str; 4] = ["default HPA", "tuned HPA", "present", "tuned"];
@@ -120,7 +123,7 @@ fn splits(contest: &Contest) -> String {
     table::align(&rows)
 }
 
-/// Compares with the better one of the two HPAs.
+/// The sentence that compares the tuned AutoScaler with the better one of the two HPAs.
 fn compare_with_hpa(total: &Missing) -> String {
     let own = total.tuned;
     let (name, hpa) = if total.default_hpa <= total.tuned_hpa {
@@ -128,18 +131,19 @@ fn compare_with_hpa(total: &Missing) -> String {
     } else {
         ("tuned HPA", total.tuned_hpa)
     };
-    let less = |a: f64, b: f64| (1.0 - a / b) * 100.0;
+    let percent_less = |smaller: f64, larger: f64| (1.0 - smaller / larger) * 100.0;
     if Missing::is_clearly_less(own, hpa) {
-        let less = less(own, hpa);
+        let less = percent_less(own, hpa);
         format!("The tuned AutoScaler misses {less:.0} % less than the {name}.\n")
     } else if Missing::is_clearly_less(hpa, own) {
-        let less = less(hpa, own);
+        let less = percent_less(hpa, own);
         format!("The {name} is better: it misses {less:.0} % less than the tuned AutoScaler.\n")
     } else {
         format!("The {name} is as good as the tuned AutoScaler.\n")
     }
 }
 
+/// The sentence above the settings of the tuned HPA. It advises against them if they lose to the default in any quarter.
 fn introduce_hpa(contest: &Contest) -> String {
     let loses = |split: &Missing| Missing::is_more(split.tuned_hpa, split.default_hpa);
     let advice = if contest.splits.iter().any(loses) {

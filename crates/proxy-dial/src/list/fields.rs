@@ -1,4 +1,5 @@
-//! Checks the parts of a proxy, whichever format they come from.
+//! Checks the scheme, host, port and login of a proxy in a vendor's list, for all formats of lists. An error is an [`Unused`],
+//! which says why the line cannot be used.
 
 use std::net::{IpAddr, Ipv6Addr};
 
@@ -12,7 +13,8 @@ pub(super) fn trim(text: &str) -> &str {
     text.trim_matches(|c: char| c.is_whitespace() || "\u{feff}\u{200b}\u{1a}".contains(c))
 }
 
-/// Removes the spaces around a user name. Those around a password may belong to it, unless the user name is padded too.
+/// Trims the user name and the password if the user name has spaces around it. Otherwise the file does not pad its values, so
+/// spaces around the password are kept as a part of it.
 pub(super) fn trim_login<'a>(username: &'a str, password: &'a str) -> (&'a str, &'a str) {
     if trim(username) == username {
         (username, password)
@@ -87,8 +89,11 @@ pub(super) fn credentials(username: &str, password: &str) -> Result<Credentials,
 /// How certain it is that a text is a host and not a user name, from least to most.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum HostKind {
+    /// Anything else, such as `squid`.
     Word,
+    /// A name with a domain, or `localhost`.
     Domain,
+    /// An IP address.
     Address,
 }
 

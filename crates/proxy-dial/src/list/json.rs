@@ -1,4 +1,4 @@
-//! Finds the proxies in JSON: an array, an API response around one, or JSON Lines.
+//! Finds the proxies in a vendor's JSON file, which is an array, an API response that contains an array, or JSON Lines.
 
 use crawl_api::endpoint::Scheme;
 use serde_json::{Deserializer, Map, Value};
@@ -10,7 +10,7 @@ use super::{Parsed, Position, Unused, fields, line};
 /// The names of the fields in which API responses have the list.
 const ENVELOPES: [&str; 6] = ["proxies", "list", "results", "result", "items", "data"];
 
-/// The text with its comment lines and code fences emptied, if it is JSON.
+/// Returns the text with its comment lines and code fences emptied, or `None` if it does not look like JSON.
 pub(super) fn extract(text: &str) -> Option<String> {
     let is_comment = |line: &str| line.trim_start().starts_with(['#', '/', '`']);
     let lines = text
@@ -61,6 +61,7 @@ fn unwrap_list(mut document: Value, pages: &mut Pages) -> Result<Vec<Value>, Unu
     let Some(object) = document.as_object_mut() else {
         return Ok(vec![document]);
     };
+    // An API response has the list in exactly one of the fields `ENVELOPES`, possibly nested.
     let mut inner = None;
     for (name, value) in &mut *object {
         let name = record::normalize(name);
@@ -108,7 +109,8 @@ fn parse_entry(entry: &Value, scheme: Scheme) -> Parsed {
         .into_iter()
         .map(|(name, value)| (record::normalize(name), value))
         .collect();
-    // An error often has a link, which looks like a proxy. Lists from proxy checkers have errors too, but also a port.
+    // A vendor's error message often has a link, which would be taken for a proxy. An entry with both an error and a port comes
+    // from a proxy checker, and is a real proxy.
     let has_error = fields
         .iter()
         .any(|(name, value)| name == "error" && (value.is_object() || is_set(value)));

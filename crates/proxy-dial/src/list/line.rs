@@ -15,7 +15,7 @@ use regex::Regex;
 use super::fields::{self, HostKind};
 use super::{ListedEndpoint, Parsed, Unused, table};
 
-/// The proxies of a line, which may end with a comment.
+/// Parses a line, which may have several proxies and may end with a comment. `scheme` is for proxies that name none.
 pub(super) fn parse(line: &str, scheme: Scheme) -> Vec<Parsed> {
     let line = without_comment(line, scheme);
     let parts: Vec<_> = line
@@ -72,6 +72,7 @@ fn without_comment(line: &str, scheme: Scheme) -> &str {
 pub(super) fn mentions_proxy(text: &str) -> bool {
     #[expect(clippy::expect_used, reason = "the pattern is constant")]
     static PROXY: LazyLock<Regex> = LazyLock::new(|| {
+        // A scheme, or else an IPv4 address, a domain or the end of an IPv6 address that two digits of a port follow.
         let pattern = r"(?i-u)(https?|socks5h?)://|(\d(\.\d+){3}|\w\.[a-z]{2,}|:[\da-f]+\]):\d\d";
         Regex::new(pattern).expect("a valid pattern")
     });
@@ -86,13 +87,14 @@ pub(super) fn parse_proxy(text: &str, default: Scheme) -> Parsed {
         Some((scheme, rest)) => (Some(fields::parse_scheme(scheme)?), rest),
         None => (None, text),
     };
-    // The readings with a valid host and port, each as the kind of its host, its endpoint and its login.
+    // `fitting` collects the readings with a valid host and port, each as the kind of its host, its endpoint and its login.
     let mut fitting = Vec::new();
     let mut error = None;
     for Reading { host, port, login } in readings(rest) {
         match fields::endpoint(scheme.unwrap_or(default), host, port) {
             Ok(endpoint) => fitting.push((HostKind::of(&endpoint.host), endpoint, login)),
-            // Another reading would take the login for the address, and publish it.
+            // An IP address with an invalid port is an error. Otherwise a later reading could take the login for
+            // the address, which is not kept secret.
             Err(reason) if HostKind::of(host) == HostKind::Address && fitting.is_empty() => {
                 error = Some(reason);
                 break;
@@ -114,6 +116,7 @@ pub(super) fn parse_proxy(text: &str, default: Scheme) -> Parsed {
     } else {
         fitting.retain(|(kind, ..)| Some(*kind) == best);
     }
+    // Exactly one reading must be left. Otherwise the error names the most likely cause.
     match &fitting[..] {
         [] | [(HostKind::Word, ..), ..] if !is_url && has_bare_ipv6(rest) => Err(Unused::Brackets),
         [] if scheme.is_some() && is_page(rest) => Err(Unused::PageUrl),
@@ -127,11 +130,12 @@ pub(super) fn parse_proxy(text: &str, default: Scheme) -> Parsed {
     }
 }
 
+/// Removes the quotes around a whole proxy, if it has any.
 fn unquote(text: &str) -> Result<&str, Unused> {
     for (open, close) in [('"', '"'), ('\'', '\''), ('“', '”')] {
         if let Some(rest) = text.strip_prefix(open) {
             let inner = rest.strip_suffix(close).ok_or(Unused::Quotes)?;
-            // CSV and programming languages escape quotes in different ways.
+            // A quote inside is refused, because CSV and programming languages escape it in different ways.
             let is_plain = !inner.contains(close);
             return is_plain.then_some(inner).ok_or(Unused::AmbiguousPassword);
         }
@@ -208,6 +212,7 @@ fn readings(text: &str) -> Vec<Reading<'_>> {
         add(host, port, Login::BeforeAt(login));
     }
     // host:port, host:port:user:password and host:port@user:password
+    // The search for the host's end begins after the brackets of an IPv6 address, which has colons of its own.
     let bracket = text
         .find(']')
         .filter(|_| text.starts_with('['))
@@ -251,7 +256,7 @@ impl Login<'_> {
                 return Err(Unused::AmbiguousPercent);
             }
         }
-        // Nothing marks the ends of such a login, so it may have taken in a note or another column.
+        // Outside a URL, nothing marks where the login begins and ends, so it may include a note or another column by mistake.
         if username.contains([' ', '\t', ',', '|']) || fields::is_protocol(username) {
             return Err(Unused::NoHeader);
         }

@@ -25,7 +25,7 @@ use self::table::Header;
 /// How many proxies a list may have, unless the operator's `--max-list-proxies` allows more.
 pub const DEFAULT_MAX_PROXIES: usize = 10_000;
 
-/// A proxy that the list has.
+/// The address and the login of a proxy in the list.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct ListedEndpoint {
     pub endpoint: Endpoint,
@@ -129,9 +129,10 @@ impl fmt::Display for UnusedLine {
     }
 }
 
+/// The result of parsing one proxy.
 type Parsed = Result<ListedEndpoint, Unused>;
 
-/// Parses a file. `scheme` is for proxies that have none.
+/// Returns the proxies of a file without duplicates, and the lines that cannot be used. `scheme` is for proxies that name none.
 pub fn parse(file: &[u8], scheme: Scheme) -> (Vec<ListedEndpoint>, Vec<UnusedLine>) {
     let text = decode(file);
     let entries = if let Some(kind) = other_file_type(file, &text) {
@@ -160,8 +161,8 @@ pub fn parse(file: &[u8], scheme: Scheme) -> (Vec<ListedEndpoint>, Vec<UnusedLin
     (endpoints, unused)
 }
 
-/// The names of the columns or JSON fields that are ignored, if none of the others is for the login. The login may
-/// then be in one of them.
+/// The ignored columns or JSON fields, which may hide the login under a name that we do not know. The result is empty if the
+/// file has a known column for the login.
 pub fn columns_that_may_have_login(file: &[u8]) -> Vec<String> {
     let is_login = |name: &String| record::is_login(&record::normalize(name));
     if column_names(file).iter().any(is_login) {
@@ -193,7 +194,7 @@ fn column_names(file: &[u8]) -> Vec<String> {
 fn parse_lines(text: &str, scheme: Scheme) -> Vec<(Position, Parsed)> {
     let mut entries: Vec<(Position, Parsed)> = Vec::new();
     let mut header = None;
-    // Whether all lines so far may be a title above a table, which is no mistake.
+    // Whether all lines so far may be a title above a table. If a header follows, their errors are dropped.
     let mut is_title = true;
     for (row, position) in text.lines().zip((1..).map(Position::Line)) {
         let content = fields::trim(row);
@@ -205,8 +206,8 @@ fn parse_lines(text: &str, scheme: Scheme) -> Vec<(Position, Parsed)> {
             is_title = false;
         } else if !is_comment(content) {
             is_title = is_title && !line::mentions_proxy(content);
-            let cells = header.as_ref().and_then(|header| header.read(row, scheme));
-            let parsed = cells.map_or_else(|| line::parse(content, scheme), |row| vec![row]);
+            let table_row = header.as_ref().and_then(|header| header.read(row, scheme));
+            let parsed = table_row.map_or_else(|| line::parse(content, scheme), |row| vec![row]);
             is_title = is_title && parsed.iter().all(Result::is_err);
             entries.extend(parsed.into_iter().map(|parsed| (position, parsed)));
         }

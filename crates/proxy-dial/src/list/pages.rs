@@ -1,11 +1,12 @@
-//! Recognises an API response that has only a part of the list, by the fields around the list.
+//! Recognises when a vendor's JSON has only one page of a longer list of proxies. The fields around the list show that, such as
+//! `next` or `total`.
 
 use serde_json::{Map, Value};
 
 use super::{Unused, record};
 
-/// The objects that describe the pages. All names here are as [`record::normalize`] writes them.
-const DESCRIPTIONS: &[&str] = &[
+/// The names of inner objects that may describe the pages. All names in this file are as [`record::normalize`] writes them.
+const PAGINATION_OBJECTS: &[&str] = &[
     "cursor",
     "cursors",
     "info",
@@ -24,6 +25,7 @@ const DESCRIPTIONS: &[&str] = &[
 /// What the responses in a file say about the whole list. A file may have all pages, one after another.
 #[derive(Default)]
 pub(super) struct Pages {
+    /// The number of responses that have been read completely.
     responses: usize,
     /// The least number of pages that the list has.
     last_page: usize,
@@ -33,11 +35,14 @@ pub(super) struct Pages {
 }
 
 impl Pages {
-    /// Reads an object that contains the list.
+    /// Records what the fields of `envelope`, an object around the list, say about pages and totals.
     pub(super) fn read(&mut self, envelope: &Map<String, Value>) {
         for (name, value) in envelope {
             let name = record::normalize(name);
-            if let Some(inner) = value.as_object().filter(|_| DESCRIPTIONS.contains(&&*name)) {
+            if let Some(inner) = value
+                .as_object()
+                .filter(|_| PAGINATION_OBJECTS.contains(&&*name))
+            {
                 self.read(inner);
             }
             let number: usize = match value.as_str() {
@@ -53,11 +58,11 @@ impl Pages {
                 "links" => {
                     let mut links = value.as_array().into_iter().flatten();
                     self.refers_to_other_page |=
-                        links.any(|it| it["rel"] == "next" && is_set(&it["href"]));
+                        links.any(|link| link["rel"] == "next" && is_set(&link["href"]));
                 },
                 "prev" | "previous" | "prevpage" | "previouspage" | "prevpageurl"
                 | "haspreviouspage" | "offset" => {
-                    // A later response may refer to the one before it in the file.
+                    // Only the first response counts, because a later one may refer to the response before it in the file.
                     self.refers_to_other_page |= self.responses == 0 && is_set(value);
                 },
                 "page" | "currentpage" | "pages" | "lastpage" | "totalpages" | "pagecount" => {
@@ -90,7 +95,7 @@ impl Pages {
     }
 }
 
-/// Whether a value is none of those with which APIs say "no".
+/// Whether a value means "yes" or refers to something, unlike `null`, `false`, 0, an empty text or a list.
 pub(super) fn is_set(value: &Value) -> bool {
     match value {
         Value::Null | Value::Array(_) => false,

@@ -1,4 +1,5 @@
-//! Makes a proxy of named values: a row of a table, or an object in JSON. Values with other names are ignored.
+//! Builds a proxy from a *record* of named values, which is a row of a table or an object in JSON. Vendors use many names for
+//! the same column, which are listed here. Values with unknown names are ignored.
 
 use std::net::Ipv6Addr;
 
@@ -7,10 +8,10 @@ use crawl_api::endpoint::Scheme;
 use super::fields::{self, HostKind};
 use super::{ListedEndpoint, Parsed, Unused, line};
 
-/// The names of a column, as [`normalize`] writes them. If a record has several, the first counts.
+/// The names that one column may have, as [`normalize`] writes them. If a record has several, the earliest in this list counts.
 type Names = &'static [&'static str];
 
-/// The names for the host. Next to a host, `ip` is the exit and not the address to connect to.
+/// The names for the host. `ip` comes late, because in a record that also has a host it is the exit IP.
 const HOST: Names = &[
     "host",
     "hostname",
@@ -35,6 +36,7 @@ const HTTP_PORT: Names = &["httpport", "porthttp"];
 const SOCKS_PORT: Names = &["socks5port", "portsocks5", "socksport", "portsocks"];
 const USERNAME: Names = &["username", "user", "login"];
 const PASSWORD: Names = &["password", "pass", "passwd", "pwd", "pw"];
+/// The names of a column that has `user:password`.
 const LOGIN: Names = &["credentials", "auth", "userpass"];
 const SCHEME: Names = &["scheme", "protocol", "protocols", "proto"];
 /// The name of a column that may have the protocol. Other vendors write "residential" or "IPv4" in it.
@@ -115,7 +117,7 @@ impl Record<'_> {
             if listed
                 .credentials
                 .as_ref()
-                .is_some_and(|known| *known != credentials)
+                .is_some_and(|in_host_column| *in_host_column != credentials)
             {
                 return Err(Unused::Conflict("login"));
             }
@@ -149,14 +151,14 @@ impl Record<'_> {
 
     /// Returns the record's protocol, or the default. If it names several, as in `HTTP/SOCKS5`, the default is preferred.
     fn scheme(&self, default: Scheme) -> Result<Scheme, Unused> {
-        let is_gap = |c: char| !c.is_alphanumeric();
+        let is_separator = |c: char| !c.is_alphanumeric();
         let kind = self
             .get(TYPE)?
-            .filter(|kind| kind.split(is_gap).any(fields::is_protocol));
+            .filter(|kind| kind.split(is_separator).any(fields::is_protocol));
         let Some(text) = self.get(SCHEME)?.or(kind) else {
             return Ok(default);
         };
-        text.split(is_gap)
+        text.split(is_separator)
             .flat_map(fields::parse_scheme)
             .min_by_key(|scheme| *scheme != default)
             .ok_or(Unused::Scheme)

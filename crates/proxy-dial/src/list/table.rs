@@ -1,5 +1,6 @@
-//! Splits the rows of CSV and similar tables. A row is one line, so that a stray quote costs one proxy and not
-//! all that follow.
+//! Reads proxy lists that are CSV files or similar tables: it recognises the header, and splits rows into cells.
+//!
+//! A row is always one line, so that a stray quote makes only one proxy invalid, and not all that follow.
 
 use crawl_api::endpoint::Scheme;
 
@@ -20,7 +21,7 @@ pub(super) struct Header {
 }
 
 impl Header {
-    /// Reads a line as a header, or returns `None` if it is none.
+    /// Reads a line as a header. Returns `None` if the line is something else, such as a comment or a proxy.
     pub(super) fn parse(row: &str) -> Option<Self> {
         let content = fields::trim(row);
         // `#` may also be the name of a column with row numbers.
@@ -37,7 +38,8 @@ impl Header {
             let cells = split(row, delimiter).ok()?;
             let names: Vec<_> = cells.iter().map(|cell| record::normalize(cell)).collect();
             let has = |test: fn(&str) -> bool| names.iter().any(|name| test(name));
-            // In a row, the user may be called "proxy". In a sentence, any word may occur.
+            // A name for the host is not enough. A row of data may have a user called "proxy", but it also has a port number. A
+            // sentence may have the word "host", so a header with colons or spaces must name a port too.
             let has_no_number = !has(|name| name.parse::<u64>().is_ok());
             let is_no_sentence = has(record::is_port) || DELIMITERS.contains(&delimiter);
             let is_header = has(record::is_host) && has_no_number && is_no_sentence;
@@ -61,7 +63,7 @@ impl Header {
         self.titles
     }
 
-    /// Parses a row of this table, or returns `None` if the line is none.
+    /// Parses a row of this table. Returns `None` if the line does not belong to the table, and should be parsed by itself.
     pub(super) fn read(&self, row: &str, scheme: Scheme) -> Option<Parsed> {
         let delimiter = self
             .delimiter
@@ -80,15 +82,16 @@ impl Header {
             read_cells(self.names.iter().map(String::as_str), &cells, scheme)
         });
         // A URL is valid anywhere in a list, and the colons of an IPv6 address are not delimiters.
-        let is_line = || {
+        let is_whole_proxy = || {
             (row.contains("://") || row.starts_with('['))
                 && line::parse_proxy(fields::trim(row), scheme).is_ok()
         };
-        (parsed.is_ok() || !is_line()).then_some(parsed)
+        (parsed.is_ok() || !is_whole_proxy()).then_some(parsed)
     }
 }
 
-/// Reads the columns host and port, or host, port, user and password. `None` if no column has a host.
+/// Reads a row of a table without a header. Its columns must be host and port, or host, port, user and password. Returns `None`
+/// if no cell has a host, so that the line is probably not a row at all.
 pub(super) fn read_without_header(row: &str, scheme: Scheme) -> Option<Parsed> {
     let is_host = |cell: &String| {
         let any_port = "1";
@@ -106,12 +109,13 @@ pub(super) fn read_without_header(row: &str, scheme: Scheme) -> Option<Parsed> {
     let cells = splits.find(|cells| {
         cells.len() > 1 && cells.iter().any(|cell| is_host(cell) || is_address(cell))
     })?;
-    let is_usual = matches!(cells.len(), 2 | 4)
-        && is_host(&cells[0])
-        && !cells[1..]
-            .iter()
-            .any(|cell| fields::is_protocol(cell) || HostKind::of(cell) == HostKind::Address);
-    Some(if is_usual {
+    // A protocol or an IP address after the host shows that the columns mean something else.
+    let has_other_columns = cells[1..]
+        .iter()
+        .any(|cell| fields::is_protocol(cell) || HostKind::of(cell) == HostKind::Address);
+    let has_usual_columns =
+        matches!(cells.len(), 2 | 4) && is_host(&cells[0]) && !has_other_columns;
+    Some(if has_usual_columns {
         read_cells(["host", "port", "username", "password"], &cells, scheme)
     } else {
         Err(Unused::NoHeader)
@@ -132,6 +136,7 @@ fn split(row: &str, delimiter: char) -> Result<Vec<String>, Unused> {
     let mut cells = Vec::new();
     let mut next = Some(row.trim_matches([' ', '\u{feff}']));
     while let Some(text) = next {
+        // If the cell begins with a quote, `quoted` has the text inside the quotes and the rest of the row.
         let opened = text.trim_start_matches(' ').strip_prefix('"');
         let quoted = opened.map(split_at_closing_quote).transpose()?;
         let outside_quotes = match quoted {

@@ -21,6 +21,7 @@ fn read_as(file: impl AsRef<[u8]>, scheme: Scheme) -> Vec<String> {
         .collect()
 }
 
+/// Like [`read_as`], with HTTP as the default scheme.
 fn read(file: impl AsRef<[u8]>) -> Vec<String> {
     read_as(file, Scheme::Http)
 }
@@ -293,6 +294,7 @@ fn one_page_is_never_taken_for_the_whole_list() {
         found: 1,
         total: 10,
     };
+    // Each response has one proxy, and these fields say that the list has more.
     for (fields, reason) in [
         (
             r#""total": 10, "current_page": 1, "last_page": 10"#,

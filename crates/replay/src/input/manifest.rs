@@ -10,7 +10,8 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
-/// The beginning of the rules for fields that are a number or a percentage. Our CEL library has no `type()`.
+/// The prefix of the CEL rules that apply only if a field that may be a percentage holds a number. Our CEL library has no
+/// `type()`, so `check_rules_for_numbers` strips the prefix and evaluates the rest.
 const ONLY_FOR_NUMBERS: &str = "type(self) != int || ";
 
 /// Reads the objects of a kind from a file that may have others, too.
@@ -68,7 +69,7 @@ where
     check_fields(&object["spec"], &schema["properties"]["spec"], "spec")?;
     let parsed: K = serde_path_to_error::deserialize(&object)?;
     check_metadata(&object["metadata"], parsed.meta())?;
-    // With the defaults, which the rules rely on.
+    // The CEL rules rely on default values, so they get the parsed object, in which those are filled in.
     let complete = serde_json::to_value(&parsed)?;
     check_rules(Validator::new().validate(schema, &complete, None))?;
     Ok(parsed)
@@ -100,11 +101,12 @@ fn check_metadata(written: &Value, parsed: &ObjectMeta) -> anyhow::Result<()> {
 
 /// Checks names, ranges, lengths and patterns. Wrong types are found when the value is parsed.
 fn check_fields(value: &Value, schema: &Value, path: &str) -> anyhow::Result<()> {
-    let check_range = |what: &str, found: f64, least: &str, most: &str| {
-        if let Some(least) = schema[least].as_f64().filter(|least| found < *least) {
+    // `least_key` and `most_key` are the keys of the limits in the schema, such as `minimum` and `maximum`.
+    let check_range = |what: &str, found: f64, least_key: &str, most_key: &str| {
+        if let Some(least) = schema[least_key].as_f64().filter(|least| found < *least) {
             bail!("{what} is {found}: it must be at least {least}");
         }
-        if let Some(most) = schema[most].as_f64().filter(|most| found > *most) {
+        if let Some(most) = schema[most_key].as_f64().filter(|most| found > *most) {
             bail!("{what} is {found}: it may be at most {most}");
         }
         Ok(())
@@ -131,6 +133,7 @@ fn check_fields(value: &Value, schema: &Value, path: &str) -> anyhow::Result<()>
             check_length(items.len(), "minItems", "maxItems")?;
             for (index, item) in items.iter().enumerate() {
                 check_fields(item, &schema["items"], &format!("{path}[{index}]"))?;
+                // In a list that has a key field, such as `name`, each value of that field must be unique.
                 if let Some(key) = schema["x-kubernetes-list-map-keys"][0].as_str()
                     && let Some(name) = item.get(key)
                     && items[..index].iter().any(|other| other[key] == *name)

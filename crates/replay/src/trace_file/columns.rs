@@ -12,6 +12,7 @@ use csv::StringRecord;
 
 use super::{Cell, Export, Position, Sample, Series, list, numbers, quoted, times};
 
+/// The names of columns that hold the time, as [`simplify`] writes them.
 const TIME_NAMES: [&str; 13] = [
     "t",
     "ts",
@@ -28,7 +29,7 @@ const TIME_NAMES: [&str; 13] = [
     "zeit",
 ];
 
-/// Columns that tell series apart.
+/// The names of columns that hold labels.
 const LABEL_NAMES: [&str; 18] = [
     "metric",
     "metric name",
@@ -92,6 +93,7 @@ pub(super) fn is_time_name(name: &str) -> bool {
     TIME_NAMES.contains(&simplify(name).as_str())
 }
 
+/// The rows of data, with the names of their columns.
 struct Table<'a> {
     /// Empty without a header.
     names: Vec<&'a str>,
@@ -137,9 +139,10 @@ pub(super) fn read(
 }
 
 impl Table<'_> {
+    /// Decides what each column holds, and then sorts the cells into series.
     fn read(&self) -> anyhow::Result<Export> {
         let mut export = Export::default();
-        // `clock` is a second column with the time of day, if the first has only dates.
+        // `time`, `clock`, `labels` and `values` are indexes of columns. `clock` has the time of day, if `time` has only dates.
         let (time, clock) = match self.find_time() {
             Some(found) => found,
             None => (self.assume_time(&mut export.warnings)?, None),
@@ -181,10 +184,10 @@ impl Table<'_> {
             let cells: Vec<_> = self.cells(*column).collect();
             let (numbers, unit) = numbers::parse_values(&cells, self.uses_points)?;
             let mut title = self.name(*column).into_owned();
-            let has_namesake = values
+            let is_name_repeated = values
                 .iter()
                 .any(|other| other != column && self.name(*other) == title);
-            if has_namesake {
+            if is_name_repeated {
                 title = format!("{title} (column {})", column + 1);
             }
             // The place of each series of this column in `export.series`, by its labels.
@@ -195,7 +198,7 @@ impl Table<'_> {
                     key.push(&title);
                 }
                 let index = match indexes.entry(key) {
-                    Entry::Occupied(known) => *known.get(),
+                    Entry::Occupied(existing) => *existing.get(),
                     Entry::Vacant(new) => {
                         export.series.push(Series {
                             name: new.key().join(" "),
@@ -347,9 +350,10 @@ impl Table<'_> {
     }
 }
 
-/// Refuses a series that has a time twice, because such rows are parts of the load even if their
-/// values are equal. It also refuses seconds that go back, which are a second recording or the
-/// wrong column. Dates may have any order.
+/// Refuses a series that has a time twice, even with equal values, because the rows may be of
+/// several pods and have to be added up. It also refuses plain seconds that go back, which suggest a
+/// second recording or the wrong column, unless the whole series is newest first. Dates may have any
+/// order.
 fn check_order(series: &Series) -> anyhow::Result<()> {
     let mut samples: Vec<_> = series.samples.iter().collect();
     samples.sort_by(|a, b| a.time.total_cmp(&b.time));

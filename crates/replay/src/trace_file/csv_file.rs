@@ -17,6 +17,7 @@ const PROBED_ROWS: usize = 200;
 pub(super) fn parse(text: &str) -> anyhow::Result<Export> {
     let delimiter = find_delimiter(text);
     let rows: Vec<_> = split(text, delimiter).collect::<Result<_, _>>()?;
+    // Finds the first row of data, and the header above it. If no row has a time and a value, one with a time is enough.
     let has_time =
         |row: &Row| filled_cells(row) > 1 && !names_time(row) && row.cells().any(times::is_time);
     let first_data = rows
@@ -46,7 +47,7 @@ pub(super) fn parse(text: &str) -> anyhow::Result<Export> {
     let header = header.map(|header| &rows[header]);
     let mut data: Vec<_> = rows[start..].iter().collect();
     if let Some(header) = header {
-        // Files that were joined have it several times.
+        // Files that were concatenated have the header several times.
         data.retain(|row| !row.cells().eq(header.cells()));
     }
     // A row without any digit below the header has the units.
@@ -75,6 +76,7 @@ pub(super) fn parse(text: &str) -> anyhow::Result<Export> {
     Ok(export)
 }
 
+/// The delimiter that a first line such as `sep=;` names, or else the one that fits best.
 fn find_delimiter(text: &str) -> u8 {
     // Excel reads this line, and Grafana writes it for Excel.
     let first = text.lines().next().unwrap_or_default().trim_matches('"');
@@ -149,7 +151,8 @@ fn is_data(row: &Row) -> bool {
     has_value && !names_time(row)
 }
 
-/// Finds the header among the rows above the first complete row of data. Rows below it are data with a gap or a mistake.
+/// Returns the index of the header among the rows above the first complete row of data. Any rows between the two count as
+/// data with a gap or a mistake. A row that names a column of times is preferred.
 fn find_header(above: &[Row]) -> Option<usize> {
     let has_only_names = |row: &Row| row.record.len() > 1 && !row.cells().any(times::is_time);
     let named = above

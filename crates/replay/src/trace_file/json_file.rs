@@ -17,6 +17,7 @@ const MAX_KEYS: usize = 100;
 /// In JSON, a number such as 1.234 has a decimal point, and no thousands separator.
 const USES_POINTS: bool = true;
 
+/// Reads the series of all JSON documents in the text.
 pub(super) fn parse(text: &str) -> anyhow::Result<Export> {
     let documents: Vec<Value> = serde_json::Deserializer::from_str(text)
         .into_iter()
@@ -25,6 +26,7 @@ pub(super) fn parse(text: &str) -> anyhow::Result<Export> {
     let mut export = Export::default();
     let mut rows = Vec::new();
     for document in &documents {
+        // A list of objects or of lists has several documents or rows.
         if document.is_array() && items(document).all(is_nested) {
             items(document).try_for_each(|item| export.add_document(item, &mut rows))?;
         } else {
@@ -55,7 +57,8 @@ pub(super) fn check_cloudwatch_status(status: &str) -> anyhow::Result<Option<Str
 }
 
 impl Export {
-    /// Adds the series of a response. What is a row of a table goes into `rows`.
+    /// Recognises the program that wrote a document, and adds its series. Rows of a table, including any unknown document, are
+    /// collected in `rows` to be read together later.
     fn add_document<'a>(
         &mut self,
         document: &'a Value,
@@ -94,6 +97,7 @@ impl Export {
 
     /// Fails if a response reports an error, and passes on its warnings.
     fn check_response(&mut self, response: &Value) -> anyhow::Result<()> {
+        // The messages under a key, which may hold one text, a list of texts, or CloudWatch's objects with a `Value`.
         let texts = |key: &str| {
             std::iter::once(&response[key])
                 .chain(items(&response[key]))
@@ -155,11 +159,12 @@ impl Export {
     fn add_cloudwatch(&mut self, results: &Value) -> anyhow::Result<()> {
         for result in items(results) {
             self.check_response(result)?;
-            // The AWS CLI joins the pages, of which all but the last are partial.
+            // Only the status of a query's last page counts, because the AWS CLI joins pages of which all others are partial.
             let last_page = items(results).rfind(|other| other["Id"] == result["Id"]);
             if let Some(status) = last_page.and_then(|page| page["StatusCode"].as_str()) {
                 self.warnings.extend(check_cloudwatch_status(status)?);
             }
+            // The series is named by its label, or by its ID if another query has the same label.
             let has_own_label = items(results)
                 .all(|other| other["Id"] == result["Id"] || other["Label"] != result["Label"]);
             let label = result["Label"].as_str().filter(|_| has_own_label);
@@ -233,6 +238,7 @@ impl Export {
         self.add_series(name, items(times).zip(items(values)))
     }
 
+    /// Adds a series from pairs of a time and a value. They are parsed as text, in the same way as the cells of a CSV file.
     fn add_series<'a>(
         &mut self,
         name: &str,

@@ -1,8 +1,8 @@
 //! Reads recorded load as people export it. docs/scale/replay.md#input lists the formats.
 //!
 //! `csv_file` and `json_file` find the series of a file, with the help of `columns`, `times` and `numbers`. `recording`
-//! joins the files into a trace, and `summary` says what was read. What could mean two things is an error.
-//! A wrong guess about `1,234` or `3/4/2026` would give a plausible result that nobody doubts. There are no flags for
+//! joins the files into a trace, and `summary` says what was read. Ambiguous input is an error, because
+//! a wrong guess about `1,234` or `3/4/2026` would give a plausible result that nobody doubts. There are no flags for
 //! formats, because most files need none, and no reader for `.xlsx`, because that is a large dependency.
 
 mod columns;
@@ -71,7 +71,7 @@ impl fmt::Display for Position {
 /// The text of a time or of a value, and where it is.
 type Cell<'a> = (Position, &'a str);
 
-/// Reads a file, whatever its name says.
+/// Reads the series of a file. Its content decides whether it is JSON or CSV.
 pub(crate) fn parse(file: &[u8]) -> anyhow::Result<Export> {
     let text = text_file::decode_or_windows_1252(file);
     if let Some(kind) = text_file::other_file_type(file, &text) {

@@ -1,4 +1,7 @@
 //! Reads a column of numbers as they are displayed: `1200`, `1,200.5`, `1 200,5`, `1.20 K` or `1.2 kB/s`.
+//!
+//! A *mark* is a point or a comma. Either can stand before the decimals or between thousands, so the decimal mark is found for
+//! the whole column before any number is read.
 
 use anyhow::{Context as _, bail};
 use scaling::MetricFailure;
@@ -28,7 +31,7 @@ const FACTORS: [(&str, f64); 13] = [
 /// Units that follow their prefix without a space. In others, such as `msg/s`, the first letter is no prefix.
 const PREFIXED_UNITS: [&str; 8] = ["B", "b", "bit", "Bps", "bps", "p", "req", "ops"];
 
-/// A number in its parts.
+/// The text of a number, split into its parts. `-1,200.5e3 kB/s` has the digits `1,200.5`, the exponent `3` and the suffix `kB/s`.
 struct WrittenNumber<'a> {
     is_negative: bool,
     /// With the marks for decimals and thousands.
@@ -60,6 +63,7 @@ impl<'a> WrittenNumber<'a> {
     fn decimal_mark(&self) -> Option<char> {
         let (before, after) = self.digits.rsplit_once(['.', ','])?;
         let mark = self.digits[before.len()..].chars().next()?;
+        // A mark that occurs twice separates thousands.
         if before.contains(mark) {
             return Some(other_mark(mark));
         }
@@ -84,6 +88,7 @@ impl<'a> WrittenNumber<'a> {
                 return None;
             }
         }
+        // The added zeros keep the text valid if the digits before or after the mark are missing.
         let sign = if self.is_negative { "-" } else { "" };
         format!("{sign}0{}.{fraction}0e{}", groups.concat(), self.exponent)
             .parse()
@@ -173,7 +178,7 @@ pub(super) fn find_decimal_mark(cells: &[Cell<'_>], uses_points: bool) -> anyhow
         }
         return Ok(mark);
     }
-    // No number shows the mark by itself, so all marked ones look like 1,234. Others may tell.
+    // No number shows the decimal mark by itself, so all numbers with a mark look like 1,234. Those without one may decide it.
     let is_marked = |written: &WrittenNumber<'_>| written.digits.contains(['.', ',']);
     let Some(((position, text), doubtful)) = numbers().find(|(_, written)| is_marked(written))
     else {
@@ -184,17 +189,17 @@ pub(super) fn find_decimal_mark(cells: &[Cell<'_>], uses_points: bool) -> anyhow
     } else {
         ','
     };
-    let whole = || numbers().filter(|(_, written)| !is_marked(written));
+    let unmarked = || numbers().filter(|(_, written)| !is_marked(written));
     // If the column also has a number like 1200, it writes thousands without a mark.
-    let has_unmarked_thousands = whole().any(|(_, written)| written.digits.len() > 3);
+    let has_unmarked_thousands = unmarked().any(|(_, written)| written.digits.len() > 3);
     if (uses_points && mark == '.') || has_unmarked_thousands {
         return Ok(mark);
     }
-    // A format that writes 900 without decimals would have written 1,200 as 1,2.
+    // A format that writes 900 without decimals drops trailing zeros. So in 1,200 the comma must separate thousands.
     let ends_with_zero =
         numbers().any(|(_, written)| is_marked(&written) && written.digits.ends_with('0'));
     let omits_zero_decimals =
-        whole().any(|(_, written)| written.digits != "0" && written.suffix == doubtful.suffix);
+        unmarked().any(|(_, written)| written.digits != "0" && written.suffix == doubtful.suffix);
     if ends_with_zero && omits_zero_decimals {
         return Ok(other_mark(mark));
     }

@@ -1,6 +1,7 @@
 //! Builds one trace from the series of all files. Each series is assigned to a metric of the
 //! AutoScaler. A metric may have several *parts*, such as one file for each day, which are joined
-//! in the order of their times.
+//! in the order of their times. The *step* of a series is the usual distance between its values, and
+//! a *gap* is a distance so much longer that values must be missing.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -39,7 +40,7 @@ pub(crate) struct Recording {
     warnings: Vec<String>,
 }
 
-/// A series, in the order of its times.
+/// One series of a file, with its values sorted by time.
 struct Part {
     file: String,
     series: Series,
@@ -54,7 +55,7 @@ pub(crate) struct Load {
     pub(crate) step: SignedDuration,
 }
 
-/// All values of a metric.
+/// The values of a metric from all of its parts. Times are in seconds.
 pub(super) struct Joined<'a> {
     pub(super) metric: &'a Metric,
     pub(super) unit: &'a str,
@@ -151,6 +152,7 @@ impl Recording {
         Ok(())
     }
 
+    /// Joins the parts of each metric, checks the length of the load, and builds the trace.
     pub(crate) fn into_load(mut self, poll_interval: SignedDuration) -> anyhow::Result<Load> {
         for (_, parts) in &mut self.metrics {
             parts.sort_by(|a, b| {
@@ -213,7 +215,7 @@ fn join<'a>(metric: &'a Metric, parts: &'a [Part]) -> anyhow::Result<Joined<'a>>
             );
         }
         let own = Spacing::of(series);
-        // Between two parts, the coarser one counts.
+        // The distance from the previous part to this one is judged by the coarser spacing of the two.
         let mut spacing = if previous.longest > own.longest {
             previous
         } else {
@@ -226,7 +228,7 @@ fn join<'a>(metric: &'a Metric, parts: &'a [Part]) -> anyhow::Result<Joined<'a>>
                     joined.repeated += 1;
                     continue;
                 },
-                // A failure lasts until the next value anyway.
+                // No gap is recorded after a failure, because a failure lasts until the next value anyway.
                 Some((_, last))
                     if last.value.is_ok() && spacing.is_gap(sample.time - last.time) =>
                 {
@@ -309,7 +311,7 @@ impl Joined<'_> {
             })
             .collect();
         if self.metric.empty_is_zero {
-            // Otherwise the load would rise evenly during the gap.
+            // Adds another 0 one step before the end of each gap. Otherwise interpolation would make the load rise throughout the gap.
             let ends = self.gaps.iter().filter(|(from, to)| to - self.step > *from);
             points.extend(ends.map(|(_, to)| Point {
                 at: SignedDuration::from_secs_f64(to - self.step - start),
@@ -353,7 +355,7 @@ impl Spacing {
         let regular = distances
             .iter()
             .filter(|distance| (**distance - step).abs() < step * 0.1);
-        // A file that somebody has written has values only where the load changes.
+        // An irregular series is probably written by hand, with values only where the load changes, so long distances are normal.
         let is_regular = series.has_fixed_step || regular.count() * 2 > distances.len();
         let gap_in_steps = if is_regular {
             GAP_IN_REGULAR_STEPS
@@ -379,7 +381,8 @@ fn check_length(
     poll: f64,
 ) -> anyhow::Result<()> {
     let span = end - start;
-    if SPREADSHEET_DAYS.contains(&start) && step > 0.0 && step < 1.0 {
+    let has_fractional_step = step > 0.0 && step < 1.0;
+    if SPREADSHEET_DAYS.contains(&start) && has_fractional_step {
         let (file, first) = metrics[0].samples[0];
         bail!(
             "{file}, {}: the time {} seems to count days, as spreadsheets do. As seconds, the load or its step is \
@@ -397,6 +400,7 @@ fn check_length(
     }
     let days = span / 86_400.0;
     if days > MAX_DAYS {
+        // A single wrong time may be the cause, so the error names the longest distance between neighbouring values.
         let mut samples: Vec<_> = metrics.iter().flat_map(|metric| &metric.samples).collect();
         samples.sort_by(|(_, a), (_, b)| a.time.total_cmp(&b.time));
         let distance = |pair: &[&(&str, Sample)]| {

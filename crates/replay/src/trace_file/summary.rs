@@ -1,11 +1,14 @@
-//! Says what was read, so that the user sees a wrong unit, column or time range before the results.
+//! Writes the summary that a replay prints about the recorded load, so that the user notices a wrong unit, column or time range
+//! before reading the results.
+//!
+//! A [`Joined`] has the values of one metric from all files, and its *step* is their usual distance in seconds.
 
 use super::recording::Joined;
 use super::times;
 use crate::table::duration;
 use runtime_kit::plural::count;
 
-/// The number of values from which a load that never falls is more likely a counter.
+/// A load with at least this many values that never falls is probably a counter, and gets a warning.
 const COUNTER_VALUES: usize = 30;
 
 /// A line for each metric, and one for each warning. `range` has the first and the last time of all metrics.
@@ -86,7 +89,9 @@ fn warn(joined: &Joined<'_>, (start, end): (f64, f64)) -> Vec<String> {
     }
     let loads: Vec<_> = joined.loads().flatten().collect();
     let rises = loads.windows(2).filter(|pair| pair[0] < pair[1]).count();
-    if loads.len() >= COUNTER_VALUES && loads.is_sorted() && rises * 2 > loads.len() {
+    let never_falls = loads.is_sorted();
+    let mostly_rises = rises * 2 > loads.len();
+    if loads.len() >= COUNTER_VALUES && never_falls && mostly_rises {
         warnings.push(format!(
             "{name} never falls. If it is a counter, export its rate()"
         ));
@@ -99,6 +104,7 @@ fn warn(joined: &Joined<'_>, (start, end): (f64, f64)) -> Vec<String> {
     warnings
 }
 
+/// Writes a time as a date, or as seconds if it counts from the start of a recording.
 fn moment(seconds: f64) -> String {
     match times::to_date(seconds) {
         Some(date) => date.strftime("%Y-%m-%d %H:%M:%S UTC").to_string(),
@@ -106,7 +112,7 @@ fn moment(seconds: f64) -> String {
     }
 }
 
-/// Six significant digits.
+/// Rounds to six significant digits.
 fn rounded(number: f64) -> f64 {
     format!("{number:.5e}").parse().unwrap_or(number)
 }

@@ -76,8 +76,9 @@ static DATE: LazyLock<Regex> = LazyLock::new(|| {
 /// A date whose order of day and month may be unknown.
 struct WrittenDate {
     year: i16,
-    /// Month and day, or day and month.
+    /// Month and day, or day and month, as `is_month_first` says.
     pair: (i8, i8),
+    /// None if the text does not show the order, as in `3/4/2026`.
     is_month_first: Option<bool>,
     time: Option<Time>,
     /// None if the zone is unknown.
@@ -85,6 +86,7 @@ struct WrittenDate {
 }
 
 impl WrittenDate {
+    /// Reads a text as a date, or returns `None` if it has no known form. Whether the day exists is checked later.
     fn split(text: &str) -> Option<Self> {
         // Browsers write a narrow space before AM and PM.
         let text = text.replace(['\u{a0}', '\u{202f}'], " ");
@@ -119,6 +121,7 @@ impl WrittenDate {
             (2, year) if part("mark") != "-" || month(b).is_some() => 2000 + year,
             _ => return None,
         };
+        // The time of day. `half` is AM or PM.
         let hour = match (number("hour"), part("half").to_ascii_lowercase().as_str()) {
             (None, _) => None,
             (Some(hour), "") => Some(hour),
@@ -126,10 +129,12 @@ impl WrittenDate {
             (Some(hour @ 1..=12), _) => Some(hour % 12),
             (Some(_), _) => return None,
         };
+        // Pads or cuts the fraction of a second to nine digits.
         let nanoseconds = format!("{:0<9.9}", part("fraction")).parse().ok()?;
         let minute = number("minute").unwrap_or(0);
         let second = number("second").unwrap_or(0);
         let time = hour.map(|hour| Time::new(hour, minute, second, nanoseconds));
+        // The zone. An offset such as +02:00 wins over a name.
         let zone = ZONES
             .iter()
             .find(|(name, _)| name.eq_ignore_ascii_case(part("zone")));
@@ -172,6 +177,7 @@ impl WrittenDate {
     }
 }
 
+/// The number of the month whose English name begins with `name`.
 fn month(name: &str) -> Option<i8> {
     let name = name.to_ascii_lowercase();
     (1..)
@@ -220,7 +226,7 @@ fn to_seconds(number: f64) -> Option<f64> {
         .find(|seconds| OUR_CENTURY.contains(seconds))
 }
 
-/// The seconds in the unit that the name of a column has, as in `time (ms)`.
+/// The length in seconds of the unit that a column's name mentions, such as 0.001 for `time (ms)`. Without a unit it is 1.
 fn named_unit(name: &str) -> f64 {
     let name = name.to_lowercase();
     let unit = name
@@ -236,6 +242,7 @@ fn named_unit(name: &str) -> f64 {
 }
 
 /// Reads the times of the column `name` as seconds. A date without a zone is in UTC.
+/// `uses_points` says that the decimal mark is a point unless a number shows otherwise.
 pub(super) fn parse(cells: &[Cell<'_>], name: &str, uses_points: bool) -> anyhow::Result<Vec<f64>> {
     if cells.first().is_some_and(|(_, text)| is_date(text)) {
         return parse_dates(cells);
@@ -297,6 +304,7 @@ fn parse_dates(cells: &[Cell<'_>]) -> anyhow::Result<Vec<f64>> {
         (Ok(times), Err(_)) | (Err(_), Ok(times)) => return Ok(times),
         (Err(one), Err(other)) => return Err(not_a_time(&cells[one.max(other)])),
     };
+    // All dates exist in both orders. This finds the first one for which the order matters.
     let Some(index) = month_first
         .iter()
         .zip(&day_first)

@@ -14,11 +14,12 @@ const START: i64 = 1_790_000_040;
 const SECOND_METRIC: &str =
     "  - {name: q, type: Prometheus, metricProfileRef: p, targetPerReplica: 10}\n";
 
+/// Replays the reference AutoScaler on a file with this content. Returns its decisions as CSV, or the error.
 fn replay_load(trace: impl AsRef<[u8]>) -> Result<String, String> {
     replay(AUTOSCALER.as_bytes(), &[trace.as_ref()])
 }
 
-/// Writes a line for each value. `{m}` is its minute, `{t}` its Unix time and `{v}` the value.
+/// Builds a file: `header`, and then `line` for each value of [`LOAD`]. `{m}` is its minute, `{t}` its Unix time and `{v}` the value.
 fn table(header: &str, line: &str) -> String {
     let lines = (0..).zip(LOAD).map(|(index, value)| {
         line.replace("{m}", &(14 + index).to_string())
@@ -46,6 +47,7 @@ fn summary(trace: &str, empty_means: &str) -> String {
     .unwrap()
 }
 
+/// A response of Prometheus to `query_range`, with one series.
 fn prometheus(values: &Value) -> Value {
     json!({"status": "success", "data": {"resultType": "matrix", "result": [{"metric": {}, "values": values}]}})
 }
@@ -129,6 +131,7 @@ fn dates_are_read_in_the_forms_and_zones_that_programs_write() {
         let expected = "Read 6 values of r over 5 min from 2026-09-21 14:14:00 UTC: step 60 s, peak 1200, 0 failures.\n";
         assert!(text.starts_with(expected), "{date}: {text}");
     }
+    // `3/4/2026` may be March 4 or April 3. The date of the next minute shows which.
     for (midnight, day) in [("3/5/2026", "2026-03-04"), ("4/4/2026", "2026-04-03")] {
         let text = summary(&format!("3/4/2026 23:59,1\n{midnight} 0:00,1\n"), "Failure");
         assert!(
@@ -141,6 +144,7 @@ fn dates_are_read_in_the_forms_and_zones_that_programs_write() {
 #[test]
 fn values_may_have_units_and_thousands_separators() {
     let reference = reference();
+    // Each value is followed by `unit`, except that the highest one, 1200, is written as `peak`.
     for (unit, peak) in [
         ("", "1,200"),
         ("", "1.200"),
@@ -209,6 +213,7 @@ fn parts_of_a_recording_are_joined_unless_they_disagree() {
         reference()
     );
     assert_eq!(join(&[&[&first[..], &second].concat()]), reference());
+    // The same times with other values.
     let other = table("", "{t},1{v}");
     assert_refused(
         join(&[&first, other.as_bytes()]),
@@ -389,6 +394,7 @@ fn input_beyond_the_limits_is_refused() {
         replay(often.as_bytes(), &[b"0,1\n30000000,1"]),
         "raise pollIntervalSeconds",
     );
+    // One byte, and then one line, more than the limit.
     assert_refused(
         replay_load(vec![b'0'; (32 << 20) + 1]),
         "larger than 32 MiB",
