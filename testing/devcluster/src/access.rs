@@ -29,6 +29,7 @@ pub async fn client_for(kubeconfig: &Path) -> Result<Client> {
     let mut config = Config::from_custom_kubeconfig(file, &KubeConfigOptions::default()).await?;
     config.default_retry = false;
     let builder = ClientBuilder::try_from(config).map_err(Error::api("make a client"))?;
+    // The retry layer needs a service that can be cloned, which the buffer provides.
     let cloneable = builder.with_layer(&BufferLayer::new(1024));
     let retry = RetryLayer::new(RetryUnavailable::default());
     Ok(cloneable.with_layer(&retry).build())

@@ -110,6 +110,7 @@ impl Binary {
         }
     }
 
+    /// The Go package that `go build` turns into this binary.
     fn package(self) -> &'static str {
         match self {
             Self::Etcd => "go.etcd.io/etcd/server/v3",
@@ -157,8 +158,9 @@ pub struct Binaries {
     paths: BTreeMap<Binary, PathBuf>,
 }
 
-/// The folders with binaries.
+/// The places in which binaries are looked for, and the releases from which they can be downloaded.
 struct Store {
+    /// The user's own folder of binaries, from `KUBEBUILDER_ASSETS`.
     assets: Option<PathBuf>,
     cache: Option<PathBuf>,
     releases: Vec<Release>,
@@ -352,6 +354,7 @@ mod tests {
     #[test]
     fn linker_flags_and_releases_have_the_versions_of_the_modules() {
         let kubernetes = version(&KUBERNETES, "k8s.io/kubernetes");
+        // The module of kubectl 1.32.3 has the version 0.32.3.
         let older_kubectl = version(&OLDER_KUBECTL, "k8s.io/kubectl").replacen('0', "1", 1);
         let helm = version(&HELM, "helm.sh/helm/v4");
         for (module, version) in [
@@ -360,6 +363,7 @@ mod tests {
             (&HELM, helm),
         ] {
             assert!(module.name.ends_with(&format!("-v{version}")));
+            // The variable is called `gitVersion` in Kubernetes, and `version` in Helm.
             assert!(module.ldflags.contains(&format!("ersion=v{version}")));
         }
         for line in download::RELEASES

@@ -47,6 +47,7 @@ pub struct Cluster {
     etcd_url: String,
     kubeconfig: PathBuf,
     processes: Vec<Process>,
+    /// The ports that stay reserved while the cluster lives. The first is that of kube-apiserver.
     ports: Mutex<Vec<ReservedPort>>,
 }
 
@@ -61,6 +62,8 @@ impl Cluster {
         started.map(|()| cluster)
     }
 
+    /// Gets the binaries, and creates the folder, the CAs and the process group. It starts no
+    /// component.
     async fn prepare(options: &Options) -> Result<Self> {
         let binaries = ensure(Binary::OF_CLUSTER.to_vec()).await?;
         let temporary = options.dir.is_none();
@@ -94,6 +97,7 @@ impl Cluster {
         })
     }
 
+    /// Writes the certificates and kubeconfigs, starts the three components, and waits for them.
     async fn start_control_plane(&mut self, options: &Options) -> Result<()> {
         let pki_dir = self.pki_folder();
         let serving = self
@@ -345,7 +349,7 @@ fn report_kept(dir: &Path) {
 pub(crate) async fn ensure(wanted: Vec<Binary>) -> Result<Binaries> {
     match tokio::task::spawn_blocking(move || Binaries::ensure(&wanted)).await {
         Ok(found) => found,
-        Err(gone) => std::panic::resume_unwind(gone.into_panic()),
+        Err(error) => std::panic::resume_unwind(error.into_panic()),
     }
 }
 

@@ -89,7 +89,7 @@ pub(crate) fn require_etcd_certificate(
             flag(&format!("{prefix}client-cert-auth"), "true"),
         ]);
     }
-    // The gateway would be a client without such a certificate.
+    // etcd's JSON gateway is itself a client of etcd, and has no client certificate.
     etcd.arg(flag("enable-grpc-gateway", "false"));
     apiserver.args([
         flag("etcd-cafile", &ca_file),

@@ -1,8 +1,8 @@
-//! The subcommands of `devcluster`, and the background process that owns a cluster.
+//! The subcommands of `devcluster`, and the *owner*, the background process that runs a cluster.
 //!
-//! The owner holds a lock on `DIR/lock`, so that the subcommands know whether it runs. It writes
-//! its process ID to `DIR/pid`, and those of the components to `DIR/pids` when the cluster is
-//! ready.
+//! `DIR` is the folder of the cluster. The owner holds a lock on `DIR/lock`, so that the
+//! subcommands know whether it runs. It writes its process ID to `DIR/pid`, and those of the
+//! components to `DIR/pids` when the cluster is ready.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -93,7 +93,7 @@ pub(crate) async fn run(dir: &Path, protect_data: bool) -> anyhow::Result<()> {
         });
     fs::write(files.pids(), pids).context("cannot write the list of processes")?;
     print_ready(&files, "Ctrl-C");
-    let watch = async {
+    let component_exit = async {
         loop {
             if let Err(error) = cluster.check_running() {
                 return error;
@@ -102,7 +102,7 @@ pub(crate) async fn run(dir: &Path, protect_data: bool) -> anyhow::Result<()> {
         }
     };
     let ended = tokio::select! {
-        error = watch => Err(error.into()),
+        error = component_exit => Err(error.into()),
         _ = interrupt.recv() => Ok(()),
         _ = terminate.recv() => Ok(()),
     };
@@ -161,6 +161,8 @@ pub(crate) async fn up(dir: &Path, protect_data: bool) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Registers an aggregated API server on a local port, and prints the paths of its certificate, its
+/// key and the CA.
 pub(crate) async fn register(
     dir: &Path,
     group: &str,

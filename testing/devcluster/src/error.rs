@@ -108,7 +108,8 @@ pub enum Error {
     AlreadyRunning { path: PathBuf },
 }
 
-/// Tests call `unwrap`, which prints this. So it has the message with its remedy, and all causes.
+/// Writes the message and all its causes instead of the fields, because this is what a test prints
+/// when it calls `unwrap`.
 impl fmt::Debug for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{self}")?;
@@ -122,6 +123,7 @@ impl fmt::Debug for Error {
 }
 
 impl Error {
+    /// Returns a function for `map_err` that makes the error "cannot `action` `path`".
     pub(crate) fn file(
         action: &'static str,
         path: impl Into<PathBuf>,
@@ -145,6 +147,7 @@ impl Error {
         }
     }
 
+    /// Returns a function for `map_err` that makes the error "cannot `action`" of a failed request.
     pub(crate) fn api(action: impl Into<String>) -> impl FnOnce(kube::Error) -> Self {
         let action = action.into();
         move |source| Self::Api {

@@ -1,4 +1,5 @@
-//! Builds kubeconfigs.
+//! Builds the kubeconfigs with which users, ServiceAccounts and components connect to a test
+//! cluster.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;

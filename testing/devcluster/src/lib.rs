@@ -8,8 +8,8 @@
 //! ```
 //!
 //! [`Cluster::start`] gives etcd, kube-apiserver and kube-controller-manager with their own certificates in
-//! about three seconds; the binaries are downloaded or built once ([`binaries`]). Everything ends with
-//! the value, and with the process that owns it ([`process`]).
+//! about three seconds; the binaries are downloaded or built once ([`binaries`]). All components stop when
+//! the [`Cluster`] is dropped, or when the process that owns it ends ([`process`]).
 
 mod access;
 mod aggregation;

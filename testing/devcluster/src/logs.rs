@@ -64,6 +64,7 @@ pub(crate) fn last_lines(text: &str, count: usize) -> String {
     lines[lines.len().saturating_sub(count)..].join("\n")
 }
 
+/// The process groups whose logs the panic hook prints.
 static GROUPS: Mutex<Vec<Weak<Shared>>> = Mutex::new(Vec::new());
 static HOOK: Once = Once::new();
 
@@ -119,6 +120,7 @@ mod tests {
         let log = LogFile::new("x", folder.path());
         let lines: Vec<String> = (0..100).map(|i| format!("line {i}")).collect();
         fs::write(log.path(), lines.join("\n")).unwrap();
+        // The last 40 of the 100 lines are printed.
         let printed = log.take_unprinted();
         assert!(
             printed.starts_with("line 60\n") && printed.ends_with("line 99"),

@@ -35,8 +35,10 @@ impl ReservedPort {
         Ok(port)
     }
 
+    /// Reserves the first free port from `start` on, and continues at [`FIRST`] after [`LAST`].
     fn reserve_from(start: u16) -> Result<Self> {
-        // In the temporary folder, the folder of locks would belong to the first user of the machine.
+        // The locks are in the user's cache. A folder in /tmp would belong to whichever user came
+        // first.
         let folder = settings::cache_folder()?.join("ports");
         fs::create_dir_all(&folder).map_err(Error::file("create", &folder))?;
         for number in (start..=LAST).chain(FIRST..start) {

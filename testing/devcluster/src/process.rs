@@ -37,6 +37,7 @@ pub struct ProcessGroup {
     shared: Arc<Shared>,
 }
 
+/// The state of a [`ProcessGroup`], which its clones and the panic hook share.
 #[derive(Debug)]
 pub(crate) struct Shared {
     id: Pid,

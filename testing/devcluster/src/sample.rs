@@ -1,4 +1,5 @@
-//! Runs the Go sample-apiserver, for benchmarks and conformance tests.
+//! Runs Kubernetes' own example of an aggregated API server, the Go sample-apiserver. Benchmarks
+//! and conformance tests compare our servers with it.
 
 use k8s_openapi::api::rbac::v1::{ClusterRole, ClusterRoleBinding, RoleBinding};
 use kube::api::{Patch, PatchParams};
@@ -87,7 +88,7 @@ pub async fn sample_apiserver(cluster: &Cluster) -> Result<SampleApiserver> {
     })
 }
 
-/// Grants the permission to delegate authentication and authorization, and to read what its
+/// Allows sample-apiserver to delegate authentication and authorization, and to read what its
 /// admission plugins need.
 async fn grant_roles(client: &Client) -> Result<()> {
     let subjects =

@@ -1,4 +1,5 @@
-//! Reads environment variables.
+//! Reads the environment variables that say where `devcluster` finds its binaries, and whether it
+//! keeps the data of a cluster.
 
 use std::path::PathBuf;
 

@@ -72,6 +72,7 @@ mod tests {
 
     #[tokio::test]
     async fn only_refusals_of_the_aggregator_are_repeated() {
+        // Each entry has a response's status and content type, and whether the request is repeated.
         let cases = [
             (503, "text/plain; charset=utf-8", true),
             (503, "application/json", false),

@@ -58,9 +58,9 @@ impl Figures {
         self.metrics.iter().all(|metric| metric.failures.is_empty())
     }
 
-    /// Returns the rows of the table. Each metric has one that compares our server on redb with the
-    /// peer, and another for our server on etcd if that was measured. `bounds` has upper limits by the
-    /// name of their metric, and each adds a row.
+    /// Returns the rows of the table. Each metric has a row that compares our server on redb with
+    /// the peer, and another for our server on etcd if that was measured. `bounds` pairs the name
+    /// of a metric with the upper limit that is its goal, and each of these limits adds a row.
     pub(crate) fn rows(&self, bounds: &[(String, f64)]) -> Vec<Row> {
         let mut rows = Vec::new();
         for metric in &self.metrics {
@@ -119,6 +119,7 @@ impl Figures {
 }
 
 impl Metric {
+    /// The median of a server's rounds, or `None` if it was not measured or a round has failed.
     fn median(&self, kind: ServerKind) -> Option<f64> {
         if self.failures.contains_key(&kind) {
             return None;

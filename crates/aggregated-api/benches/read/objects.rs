@@ -28,11 +28,12 @@ pub(crate) const NAMESPACE: &str = "bench";
 /// before the others, so that a watcher finds it early in an event.
 pub(crate) const WRITTEN: &str = "a.bench.example.com/written";
 
-/// The number of pieces of 27 bytes that make an object as large as a lease, which has 1.7 kB.
+/// The number of entries in the annotation that pads an object. With 27 bytes each, they make the
+/// object as large as a lease, which has 1.7 kB.
 const FILLINGS: u32 = 44;
 /// The number of concurrent transactions on our store.
 const IN_FLIGHT: usize = 256;
-/// The number of objects in one transaction of etcd, which allows index most 128 operations.
+/// The number of objects in one transaction of etcd, which allows at most 128 operations.
 const PUTS_PER_TRANSACTION: u32 = 100;
 
 /// Name of the object with a number.

@@ -19,6 +19,8 @@ use crate::subjects::{Launcher, PAGE, Running, ServerKind};
 
 /// The number of objects in the store.
 pub(crate) const OBJECTS: u32 = 10_000;
+/// Every object in a response has more bytes than this. A shorter response is incomplete.
+const MIN_OBJECT_BYTES: usize = 1000;
 /// Longest wait for an answer.
 const TIMEOUT: Duration = Duration::from_mins(1);
 /// The number of bytes that are kept from the start of a response.
@@ -48,6 +50,7 @@ const MEASUREMENTS: [(Read, usize); 5] = [
     (Read::Paged, 1),
 ];
 
+/// One of the concurrent clients of a measurement.
 struct Client<'a> {
     running: &'a Running,
     sender: SendRequest<Full<bytes::Bytes>>,
@@ -107,6 +110,7 @@ pub(crate) async fn round(
     figures: &mut Figures,
 ) -> Result<()> {
     running.forget_peak()?;
+    let warm_up = time / 4;
     for (read, clients) in MEASUREMENTS {
         let sender = running.server.connect().await?;
         let looping = (0..clients).map(|client| {
@@ -115,7 +119,7 @@ pub(crate) async fn round(
                 sender: sender.clone(),
                 number: u32::try_from(client).unwrap_or_default(),
             };
-            client.repeat(launcher, read, time / 4, time)
+            client.repeat(launcher, read, warm_up, time)
         });
         let before = running.processor_time()?;
         let begin = launcher.clock.elapsed();
@@ -153,8 +157,13 @@ pub(crate) async fn round(
                 kind,
                 percentile(&durations, 99),
             );
-            let thousand = format!("processor time of 1,000 gets, {by}");
-            figures.add(thousand, "ms", kind, processor_milliseconds * 1000.0);
+            let processor_time_name = format!("processor time of 1,000 gets, {by}");
+            figures.add(
+                processor_time_name,
+                "ms",
+                kind,
+                processor_milliseconds * 1000.0,
+            );
         } else {
             figures.add(name.clone(), "ms", kind, percentile(&durations, 50));
             figures.add(
@@ -210,10 +219,10 @@ impl Client<'_> {
                 self.number = (self.number + 7919) % OBJECTS;
                 let path = format!("{path}/{}", objects::name(self.number));
                 let object = self.ask(&path, Encoding::Plain).await?;
-                ensure!(object.bytes > 1000, "a short object");
+                ensure!(object.bytes > MIN_OBJECT_BYTES, "a short object");
             },
             Read::List => {
-                let least = usize::try_from(OBJECTS)? * 1000;
+                let least = usize::try_from(OBJECTS)? * MIN_OBJECT_BYTES;
                 let list = self.ask(&path, Encoding::Plain).await?;
                 ensure!(list.bytes > least, "a short list");
             },
@@ -248,7 +257,7 @@ impl Client<'_> {
         self.sender.ready().await?;
         let response = self.sender.send_request(request).await?;
         let status = response.status();
-        let packed = response.headers().contains_key("content-encoding");
+        let is_compressed = response.headers().contains_key("content-encoding");
         let mut answer = BodySummary {
             bytes: 0,
             head: Vec::new(),
@@ -267,7 +276,10 @@ impl Client<'_> {
         if !status.is_success() {
             bail!("{status}: {}", String::from_utf8_lossy(&answer.head));
         }
-        ensure!(packed == gzip, "compressed, or not, against the wish");
+        ensure!(
+            is_compressed == gzip,
+            "compressed, or not, against the wish"
+        );
         Ok(answer)
     }
 }

@@ -1,5 +1,5 @@
-//! Measures how long a server with many objects needs to start after a kill, and how much memory
-//! each object takes.
+//! Measures, for the benchmark `read`, how long a server with many objects needs to start after a
+//! kill, and how much memory each object takes.
 
 use std::time::Duration;
 
@@ -14,7 +14,8 @@ use crate::subjects::{Data, Launcher, PAGE, Running, ServerKind};
 /// The longest wait for a quiet machine before the memory is read.
 const SETTLING: Duration = Duration::from_secs(4);
 
-/// The name of the figure for the seconds until a server is ready. That figure has a goal.
+/// The name, in the benchmark's table, of the time that a server with `objects` objects needs to
+/// become ready. `main.rs` attaches a goal to the figure with this name.
 pub(crate) fn ready(objects: u32) -> String {
     format!("start with {objects} objects: ready after")
 }
@@ -26,6 +27,7 @@ pub(crate) async fn round(
     objects: u32,
     figures: &mut Figures,
 ) -> Result<()> {
+    // The memory of an empty server is the baseline for the memory per object.
     let idle = launcher.start(kind, Data::Empty).await?;
     let empty_mib = settled_mib(launcher, &idle).await?;
     figures.add(
@@ -61,6 +63,7 @@ pub(crate) async fn round(
         bytes_per_object,
     );
 
+    // Measure the time and the peak memory of one list of all objects.
     running.forget_peak()?;
     let begin = launcher.clock.elapsed();
     list(&running, objects).await?;
@@ -93,7 +96,7 @@ async fn check(running: &Running, objects: u32) -> Result<()> {
 }
 
 /// Lists all objects. It only counts the bytes, because parsing them would take processor time from
-/// the server.
+/// the server. Each object must account for more than 1,000 bytes.
 async fn list(running: &Running, objects: u32) -> Result<()> {
     let mut sender = running.server.connect().await?;
     let request = running.request(&running.collection())?;

@@ -176,11 +176,11 @@ impl<'a> Launcher<'a> {
         self.cluster.etcd_url()
     }
 
-    /// Starts a server and waits until it answers everything.
+    /// Starts a server, and waits until it is ready and answers both lists and watches.
     pub(crate) async fn start(&self, kind: ServerKind, data: Data) -> Result<Running> {
         let mut running = self.spawn(kind, data).await?;
-        // The Go server says that it is ready some time before it believes a front proxy, and answers
-        // 429 to watches and whole lists until its cache is filled.
+        // The Go server says that it is ready some time before it trusts the front proxy's
+        // certificate. It also answers 429 to watches and whole lists until its cache is filled.
         let page = format!("{}?limit={PAGE}", running.collection());
         running.answers_after = self
             .wait(&running, async || running.ask(&page).await)
@@ -351,7 +351,7 @@ impl Running {
         process::peak_mib(self.process.pid())
     }
 
-    /// Lets [`Self::peak`] begin anew.
+    /// Resets the highest resident memory that [`Self::peak`] returns.
     pub(crate) fn forget_peak(&self) -> Result<()> {
         process::forget_peak(self.process.pid())
     }
@@ -362,7 +362,7 @@ impl Running {
     }
 }
 
-/// Makes the namespace, and lets the caller read and write in it.
+/// Creates the namespace, and allows [`USER`] to read and create flunders.
 async fn grant(cluster: &Cluster) -> Result<()> {
     let client = cluster.client().await?;
     let role = json!({

@@ -24,15 +24,15 @@ use crate::subjects::{Data, Launcher, Running, ServerKind};
 /// The number of watchers on one connection. It is below the 1,000 streams that both servers allow.
 const PER_CONNECTION: usize = 500;
 /// The number of watches that are opened at the same time.
-const OPENING: usize = 64;
+const OPENED_AT_ONCE: usize = 64;
 /// Deliveries per second while the rate is fixed.
-const DELIVERIES: usize = 20_000;
+const DELIVERIES_PER_SECOND: usize = 20_000;
 /// How long writes come at the fixed rate.
-const STEADY: Duration = Duration::from_secs(4);
+const STEADY_DURATION: Duration = Duration::from_secs(4);
 /// The number of deliveries in the burst.
-const BURST: usize = 100_000;
+const BURST_DELIVERIES: usize = 100_000;
 /// The time without any delivery after which the missing events count as lost.
-const STALLED: Duration = Duration::from_secs(10);
+const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// The longest wait for a quiet machine before the memory is read.
 const SETTLING: Duration = Duration::from_secs(2);
 
@@ -46,6 +46,7 @@ struct Seen {
     fault: Option<String>,
 }
 
+/// Reads one watch, and checks that its events come in the order of the writes.
 struct Watcher {
     body: Incoming,
     /// The number of events that come at the steady rate.
@@ -68,8 +69,9 @@ pub(crate) async fn round(
     figures: &mut Figures,
 ) -> Result<()> {
     let running = launcher.start(kind, Data::Watched).await?;
-    let steady = steady_writes(watchers, STEADY);
-    let burst = (BURST / watchers).max(1);
+    let steady = steady_writes(watchers, STEADY_DURATION);
+    let burst = (BURST_DELIVERIES / watchers).max(1);
+    // Open the watches, and measure their memory.
     let idle_mib = settled_mib(launcher, &running).await?;
     let begin = launcher.clock.elapsed();
     let bodies = open(&running, watchers).await?;
@@ -98,15 +100,17 @@ pub(crate) async fn round(
         prefix: format!("w{round}-{watchers}"),
         number: 0,
     };
+    // Write at the steady rate.
     let used = running.processor_time()?;
     let begin = launcher.clock.elapsed();
     writer
-        .write(steady, STEADY / u32::try_from(steady)?)
+        .write(steady, STEADY_DURATION / u32::try_from(steady)?)
         .await?;
     let reached = wait(launcher, &delivered, watchers * steady).await;
     let took = launcher.clock.elapsed().saturating_sub(begin);
     let used = running.processor_time()?.saturating_sub(used);
 
+    // Write the burst, without pauses.
     let begin = launcher.clock.elapsed();
     writer.write(burst, Duration::ZERO).await?;
     let burst_reached = wait(launcher, &delivered, watchers * (steady + burst)).await;
@@ -114,6 +118,7 @@ pub(crate) async fn round(
     let peak = running.peak()?;
     stop.cancel();
 
+    // Turn what the watchers have seen into figures.
     let mut lags = Vec::new();
     let mut incomplete_watchers = 0_usize;
     let mut fault = None;
@@ -161,10 +166,10 @@ pub(crate) async fn round(
     Ok(())
 }
 
-/// The number of writes that cause [`DELIVERIES`] deliveries a second during `time`.
+/// The number of writes that cause [`DELIVERIES_PER_SECOND`] deliveries a second during `time`.
 fn steady_writes(watchers: usize, time: Duration) -> usize {
     let seconds = usize::try_from(time.as_secs()).unwrap_or(1);
-    (DELIVERIES * seconds / watchers).max(1)
+    (DELIVERIES_PER_SECOND * seconds / watchers).max(1)
 }
 
 fn describe_failure(
@@ -183,7 +188,7 @@ async fn settled_mib(launcher: &Launcher<'_>, running: &Running) -> Result<f64> 
     running.resident()
 }
 
-/// Waits for a number of deliveries.
+/// Waits until there have been `goal` deliveries. Fails if none comes for [`STALL_TIMEOUT`].
 async fn wait(launcher: &Launcher<'_>, delivered: &AtomicUsize, goal: usize) -> Result<()> {
     let mut count_before = 0;
     let mut last_progress = launcher.clock.elapsed();
@@ -197,7 +202,7 @@ async fn wait(launcher: &Launcher<'_>, delivered: &AtomicUsize, goal: usize) -> 
             last_progress = launcher.clock.elapsed();
         }
         ensure!(
-            launcher.clock.elapsed() < last_progress + STALLED,
+            launcher.clock.elapsed() < last_progress + STALL_TIMEOUT,
             "{count} of {goal} events were delivered"
         );
         launcher.clock.sleep(Duration::from_millis(1)).await;
@@ -217,7 +222,7 @@ async fn open(running: &Running, watchers: usize) -> Result<Vec<Incoming>> {
     }
     stream::iter(senders.iter().cycle().take(watchers).cloned())
         .map(|sender| open_one(running, sender, &path))
-        .buffer_unordered(OPENING)
+        .buffer_unordered(OPENED_AT_ONCE)
         .try_collect()
         .await
 }
@@ -229,7 +234,7 @@ async fn open_one(
 ) -> Result<Incoming> {
     sender.ready().await?;
     let answering = sender.send_request(running.request(path)?);
-    let response = tokio::time::timeout(STALLED, answering)
+    let response = tokio::time::timeout(STALL_TIMEOUT, answering)
         .await
         .context("a watch does not begin")??;
     if !response.status().is_success() {
@@ -240,11 +245,14 @@ async fn open_one(
     Ok(response.into_body())
 }
 
+/// Creates the objects whose events the watchers receive.
 struct Writer<'a> {
     sender: SendRequest<Full<Bytes>>,
     running: &'a Running,
     launcher: &'a Launcher<'a>,
+    /// What the names of its objects begin with.
     prefix: String,
+    /// The number of its next write.
     number: usize,
 }
 
@@ -273,7 +281,7 @@ impl Watcher {
     async fn watch(mut self) -> Seen {
         let mut seen = Seen::default();
         // The beginning of a line whose end has not come.
-        let mut begun: Vec<u8> = Vec::new();
+        let mut partial_line: Vec<u8> = Vec::new();
         while seen.events < self.all && seen.fault.is_none() {
             let frame = tokio::select! {
                 () = self.stop.cancelled() => return seen,
@@ -294,15 +302,15 @@ impl Watcher {
             while let Some(end) = rest.iter().position(|&byte| byte == b'\n') {
                 let (line, next) = rest.split_at(end + 1);
                 rest = next;
-                if begun.is_empty() {
+                if partial_line.is_empty() {
                     self.check_event(line, &mut seen);
                 } else {
-                    begun.extend_from_slice(line);
-                    self.check_event(&begun, &mut seen);
-                    begun.clear();
+                    partial_line.extend_from_slice(line);
+                    self.check_event(&partial_line, &mut seen);
+                    partial_line.clear();
                 }
             }
-            begun.extend_from_slice(rest);
+            partial_line.extend_from_slice(rest);
         }
         // The stream stays open until the end, because closing it would cost the server time during the
         // measurement.

@@ -43,6 +43,7 @@ impl Informers {
         Self { process, answers }
     }
 
+    /// Reads the next line that the program prints.
     async fn answer(&mut self) -> String {
         let line = tokio::time::timeout(ANSWER_TIMEOUT, self.answers.next_line()).await;
         match line.expect("an answer in time").unwrap() {
@@ -51,6 +52,7 @@ impl Informers {
         }
     }
 
+    /// Reads the program's standard error until the program ends.
     async fn log(&mut self) -> String {
         let mut log = String::new();
         let stderr = self.process.stderr.as_mut().unwrap();

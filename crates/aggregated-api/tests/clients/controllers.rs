@@ -20,10 +20,11 @@ const NAMESPACE: &str = "controlled";
 /// The number of flunders that have an owner. They do not fit into one page of client-go.
 const OWNED: usize = 600;
 /// The number of flunders without an owner.
-const FREE: usize = 30;
+const UNOWNED: usize = 30;
+/// The number of creates that are sent at the same time.
 const AT_ONCE: usize = 16;
 /// The name under which a quota counts flunders.
-const COUNTED: &str = "count/flunders.wardle.example.com";
+const QUOTA_RESOURCE: &str = "count/flunders.wardle.example.com";
 
 /// Creates `count` flunders with this metadata, whose names begin with `name`.
 async fn create(flunders: &Api<DynamicObject>, name: &str, count: usize, metadata: &Value) {
@@ -82,16 +83,17 @@ async fn quota_counts(quotas: &Api<ResourceQuota>, count: usize, recount: Recoun
             .and_then(|status| status.used)
             .unwrap_or_default();
         if used
-            .get(COUNTED)
+            .get(QUOTA_RESOURCE)
             .is_some_and(|used| used.0 == count.to_string())
         {
             return Ok(Some(()));
         }
-        // The controller counts when the quota changes. It may have discovered the kind later.
+        // The controller may not have discovered flunders yet when the quota was created. It counts
+        // again whenever the quota changes, so raise the limit at every 50th attempt.
         attempts += 1;
         if recount == Recount::AfterChangeOfQuota && attempts % 50 == 0 {
             hard += 1;
-            let patch = json!({"spec": {"hard": {COUNTED: hard.to_string()}}});
+            let patch = json!({"spec": {"hard": {QUOTA_RESOURCE: hard.to_string()}}});
             let patch = Patch::Merge(patch);
             quotas
                 .patch("q", &PatchParams::default(), &patch)
@@ -133,7 +135,7 @@ fn garbage_collector_quota_and_namespace_controllers_work() {
             &create_owner(&owners, "owner").await,
         )
         .await;
-        create(&flunders, "free", FREE, &json!({})).await;
+        create(&flunders, "free", UNOWNED, &json!({})).await;
 
         // The informers must list again, because their watches end and the history is compacted.
         tokio::join!(write_flunders(&flunders, "write_flunders", 100), async {
@@ -150,14 +152,16 @@ fn garbage_collector_quota_and_namespace_controllers_work() {
             .len();
         let free = all - OWNED;
 
+        // The garbage collector deletes the owned flunders after their owner.
         owners
             .delete("owner", &DeleteParams::background())
             .await
             .unwrap();
         wait_for_count(&flunders, free).await;
 
+        // The quota controller counts the remaining flunders, and notices when five are deleted.
         let quotas: Api<ResourceQuota> = Api::namespaced(cluster.client.clone(), NAMESPACE);
-        let quota = json!({"metadata": {"name": "q"}, "spec": {"hard": {COUNTED: "5000"}}});
+        let quota = json!({"metadata": {"name": "q"}, "spec": {"hard": {QUOTA_RESOURCE: "5000"}}});
         let quota = serde_json::from_value(quota).unwrap();
         quotas.create(&PostParams::default(), &quota).await.unwrap();
         quota_counts(&quotas, free, Recount::AfterChangeOfQuota).await;
@@ -170,6 +174,7 @@ fn garbage_collector_quota_and_namespace_controllers_work() {
         }
         quota_counts(&quotas, free - 5, Recount::AfterWatchEvent).await;
 
+        // The namespace controller deletes the rest together with the namespace.
         let namespaces: Api<Namespace> = Api::all(cluster.client.clone());
         namespaces
             .delete(NAMESPACE, &DeleteParams::default())

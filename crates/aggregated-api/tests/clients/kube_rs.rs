@@ -66,7 +66,8 @@ impl Received {
         }
     }
 
-    /// Errors that a restart of the server can cause are not faults.
+    /// Counts an expired resource version, and records other errors as faults. It ignores those
+    /// that a restart of the server can cause, such as a broken connection.
     fn record_error(&mut self, error: &watcher::Error) {
         match error {
             watcher::Error::WatchError(status) if status.code == 410 => self.expired += 1,
@@ -102,6 +103,7 @@ trait Watcher {
     async fn difference(&self) -> Option<String>;
 }
 
+/// A running watcher with the reflector that it fills, and the `Api` to list the same objects.
 struct ReflectedWatcher<K: Resource<DynamicType = ApiResource> + Clone + 'static> {
     name: String,
     api: Api<K>,
@@ -284,13 +286,14 @@ fn watchers_of_every_mode_survive_restarts_and_list_again_after_compaction() {
         let watchers = start_watchers(&cluster, &enabled);
         all_agree(&watchers).await;
 
-        let (a, b, ()) = tokio::join!(
+        // A restart that keeps the history must not make any watcher list again.
+        let (versions_of_a, versions_of_b, ()) = tokio::join!(
             write_flunders(&api, "a", 150),
             write_flunders(&api, "b", 150),
             cluster.restart(std::future::ready(())),
         );
         all_agree(&watchers).await;
-        let acknowledged: Vec<u64> = a.into_iter().chain(b).collect();
+        let acknowledged: Vec<u64> = versions_of_a.into_iter().chain(versions_of_b).collect();
         assert!(acknowledged.len() > 100, "{}", acknowledged.len());
         for watcher in &watchers {
             let name = watcher.name();

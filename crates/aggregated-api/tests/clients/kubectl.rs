@@ -19,16 +19,16 @@ struct Kubectl {
     namespace: String,
 }
 
-/// How a command of kubectl has ended.
+/// The exit code and the output of a kubectl command.
 #[derive(Debug)]
-struct Finished {
+struct KubectlOutput {
     code: Option<i32>,
     stdout: String,
     stderr: String,
 }
 
 /// A running `kubectl get --watch`.
-struct Watching {
+struct KubectlWatch {
     process: Child,
     lines: Lines<BufReader<ChildStdout>>,
 }
@@ -68,7 +68,7 @@ impl Kubectl {
     }
 
     /// Runs a command with `input` on its standard input, and waits for its end.
-    async fn outcome(&self, args: &[&str], input: &str) -> Finished {
+    async fn outcome(&self, args: &[&str], input: &str) -> KubectlOutput {
         let mut process = self.command(args).spawn().unwrap();
         let mut stdin = process.stdin.take().unwrap();
         stdin.write_all(input.as_bytes()).await.unwrap();
@@ -78,7 +78,7 @@ impl Kubectl {
             .expect("kubectl ends")
             .unwrap();
         let text = |bytes| String::from_utf8_lossy(bytes).into_owned();
-        Finished {
+        KubectlOutput {
             code: output.status.code(),
             stdout: text(&output.stdout),
             stderr: text(&output.stderr),
@@ -90,8 +90,9 @@ impl Kubectl {
         self.run_with(args, "").await
     }
 
+    /// Like [`Self::run`], with `input` on the command's standard input.
     async fn run_with(&self, args: &[&str], input: &str) -> String {
-        let Finished {
+        let KubectlOutput {
             code,
             stdout,
             stderr,
@@ -107,7 +108,7 @@ impl Kubectl {
 
     /// Standard error of a command that has to fail.
     async fn refused(&self, args: &[&str], input: &str) -> String {
-        let Finished {
+        let KubectlOutput {
             code,
             stdout,
             stderr,
@@ -133,14 +134,14 @@ impl Kubectl {
         self.run(&args).await
     }
 
-    fn watch(&self, args: &[&str]) -> Watching {
+    fn watch(&self, args: &[&str]) -> KubectlWatch {
         let mut process = self.command(args).spawn().unwrap();
         let lines = BufReader::new(process.stdout.take().unwrap()).lines();
-        Watching { process, lines }
+        KubectlWatch { process, lines }
     }
 }
 
-impl Watching {
+impl KubectlWatch {
     /// The next line.
     async fn line(&mut self) -> String {
         let line = tokio::time::timeout(TIMEOUT, self.lines.next_line()).await;
@@ -164,6 +165,7 @@ impl Watching {
     }
 }
 
+/// The YAML of a flunder whose `spec.flunderReference` is `reference`.
 fn manifest(name: &str, reference: &str) -> String {
     format!(
         "apiVersion: wardle.example.com/v1beta1\nkind: Flunder\nmetadata: {{name: {name}}}\nspec: {{referenceType: Flunder, flunderReference: {reference}}}\n"
@@ -191,7 +193,7 @@ async fn discovers_and_explains(kubectl: &Kubectl) {
         "--api-version=wardle.example.com/v1beta1",
     ];
     let explained = wait_for("the schema", TIMEOUT, async || {
-        let Finished { code, stdout, .. } = kubectl.outcome(&explain, "").await;
+        let KubectlOutput { code, stdout, .. } = kubectl.outcome(&explain, "").await;
         Ok((code == Some(0)).then_some(stdout))
     });
     let explained = explained.await.unwrap();
@@ -290,6 +292,7 @@ async fn creates_changes_and_deletes(kubectl: &Kubectl) {
         .await;
     assert_eq!(kubectl.reference("a").await, "replaced");
     assert_eq!(labels, "");
+    // The label changes the object after it was read, so a replace with that copy must conflict.
     let stale = kubectl.run(&["get", "flunder", "a", "-o", "yaml"]).await;
     kubectl.run(&["label", "flunder", "a", "app=x"]).await;
     let stale = kubectl.refused(&from_input("replace"), &stale).await;
@@ -344,7 +347,7 @@ async fn applies(kubectl: &Kubectl) {
 }
 
 async fn lists(kubectl: &Kubectl) {
-    let Finished {
+    let KubectlOutput {
         code,
         stdout,
         stderr,
@@ -388,6 +391,7 @@ async fn lists(kubectl: &Kubectl) {
         .await;
     assert_eq!(selected.lines().count(), 2, "{selected}");
     kubectl.run(&["delete", "flunders", "-l", "app=x"]).await;
+    // Two of the seven flunders had the label, so five are left.
     let deleted = kubectl.run(&["delete", "flunders", "--all"]).await;
     assert_eq!(deleted.lines().count(), 5, "{deleted}");
     assert_eq!(kubectl.run(&["get", "flunders", "-o", "name"]).await, "");
@@ -411,6 +415,7 @@ async fn watches_and_waits(kubectl: &Kubectl) {
     table.line_of("ADDED      first ").await;
     yaml.line_of("  name: first").await;
 
+    // `kubectl wait` must notice a creation, a deletion and a changed field.
     let for_value = [
         "wait",
         "--for=jsonpath={.spec.flunderReference}=awaited",

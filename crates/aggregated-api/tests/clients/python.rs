@@ -8,6 +8,8 @@ use tokio::process::Command;
 use crate::test_cluster::{file, run, shared};
 
 const NAMESPACE: &str = "python";
+/// The number of scenarios in `python/client.py`.
+const SCENARIOS: usize = 5;
 
 #[test]
 #[ignore = "group: conformance; needs: pinned-kubernetes"]
@@ -15,7 +17,7 @@ fn the_python_client_writes_lists_watches_and_gets_errors() {
     run(async {
         let cluster = shared().await;
         cluster.namespace(NAMESPACE).await;
-        // This script prints the folder of a Python that has the client.
+        // This script prints the folder of a Python that has Kubernetes' client installed.
         let setup = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../hack/setup/python.sh");
         let setup_output = Command::new(setup).output().await.unwrap();
         let folder = String::from_utf8(setup_output.stdout).unwrap();
@@ -33,7 +35,7 @@ fn the_python_client_writes_lists_watches_and_gets_errors() {
         assert!(output.status.success(), "{stdout}{stderr}");
         assert_eq!(
             stdout.lines().count(),
-            5,
+            SCENARIOS,
             "every scenario was played: {stdout}"
         );
     });

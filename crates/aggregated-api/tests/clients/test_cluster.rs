@@ -39,7 +39,7 @@ static RUNTIME: LazyLock<Runtime> = LazyLock::new(|| {
         .unwrap()
 });
 
-/// Runs a test.
+/// Runs a test on the shared runtime.
 pub(crate) fn run(test: impl Future<Output = ()>) {
     RUNTIME.block_on(test);
 }
@@ -71,7 +71,7 @@ pub(crate) struct TestCluster {
 }
 
 impl TestCluster {
-    /// Starts both and waits until the group is served.
+    /// Starts the control plane and the server, and waits until kube-apiserver forwards to it.
     pub(crate) async fn start(options: Options) -> Self {
         let cluster = Cluster::start(options).await.unwrap();
         let client = cluster.client().await.unwrap();
@@ -166,7 +166,7 @@ pub(crate) fn flunder(value: &Value) -> DynamicObject {
     serde_json::from_value(object).unwrap()
 }
 
-/// A file of this folder.
+/// The path of a file in `tests/clients`.
 pub(crate) fn file(name: &str) -> std::path::PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR"))
         .join("tests/clients")
@@ -184,6 +184,7 @@ async fn compacted_store() -> Arc<dyn Store> {
     Arc::new(store)
 }
 
+/// Starts the sample server on `port`, with the certificate in `serving`.
 async fn serve(
     client: &Client,
     store: &Arc<dyn Store>,

@@ -46,8 +46,10 @@ pub(crate) async fn write_flunders(
     acknowledged
 }
 
-/// Creates the flunder if it does not exist. Otherwise changes its spec and its label `app`, or deletes it. Returns its
-/// new resource version.
+/// Makes one write, and returns the flunder's new resource version if the response has one. A
+/// missing flunder is created. An existing one is deleted at every fifth step, and patched
+/// otherwise. Only some steps set the label `app=x`, so that flunders enter and leave a watch with
+/// that selector.
 async fn write(
     flunders: &Api<DynamicObject>,
     name: &str,

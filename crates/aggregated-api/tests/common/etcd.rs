@@ -13,6 +13,7 @@ use devcluster::{Process, ProcessGroup, Signal, wait_for};
 /// How long anything may take before a test gives up.
 pub(crate) const TIMEOUT: Duration = Duration::from_mins(1);
 
+/// A cluster of etcd on loopback. Its processes and data are removed when it is dropped.
 pub(crate) struct Etcd {
     members: Vec<Member>,
     program: PathBuf,
@@ -25,6 +26,7 @@ pub(crate) struct Etcd {
 struct Member {
     port: ReservedPort,
     peer_port: ReservedPort,
+    /// `None` while the member is stopped.
     process: Option<Process>,
 }
 
@@ -91,6 +93,7 @@ impl Etcd {
         }
     }
 
+    /// Connects a store that keeps its keys under `prefix`.
     pub(crate) async fn connect(&self, prefix: &str) -> EtcdStore {
         EtcdStore::connect(self.options(prefix)).await.unwrap()
     }
@@ -197,6 +200,7 @@ impl Etcd {
     }
 }
 
+/// Whether all threads of a process are in the state `T`, which follows `SIGSTOP`.
 fn has_stopped(pid: i32) -> bool {
     let mut threads = std::fs::read_dir(format!("/proc/{pid}/task")).unwrap();
     threads.all(|thread| {

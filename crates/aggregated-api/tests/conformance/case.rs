@@ -237,9 +237,9 @@ pub(crate) fn load() -> anyhow::Result<Vec<Case>> {
         }
         let name = section.file_name().unwrap_or_default().to_string_lossy();
         for file in sorted(&section)? {
-            let read = || format!("{}", file.display());
-            let text = std::fs::read_to_string(&file).with_context(read)?;
-            let listed: Vec<Case> = serde_saphyr::from_str(&text).with_context(read)?;
+            let file_name = || format!("{}", file.display());
+            let text = std::fs::read_to_string(&file).with_context(file_name)?;
+            let listed: Vec<Case> = serde_saphyr::from_str(&text).with_context(file_name)?;
             for mut case in listed {
                 check(&case).with_context(|| format!("{}: {}", file.display(), case.id))?;
                 ensure!(ids.insert(case.id.clone()), "{}: used twice", case.id);
@@ -251,6 +251,7 @@ pub(crate) fn load() -> anyhow::Result<Vec<Case>> {
     Ok(cases)
 }
 
+/// The paths of a folder's entries, sorted by name.
 fn sorted(folder: &Path) -> anyhow::Result<Vec<PathBuf>> {
     let mut paths = std::fs::read_dir(folder)
         .with_context(|| format!("{}", folder.display()))?
@@ -260,6 +261,7 @@ fn sorted(folder: &Path) -> anyhow::Result<Vec<PathBuf>> {
     Ok(paths)
 }
 
+/// Checks the rules for a case that its type cannot express.
 fn check(case: &Case) -> anyhow::Result<()> {
     ensure!(!case.rows.is_empty(), "covers no row");
     ensure!(!case.title.is_empty(), "has no title");

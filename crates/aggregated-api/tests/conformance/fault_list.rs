@@ -443,12 +443,12 @@ pub(crate) const FAULTS: &[Fault] = &[
         "swapped",
         "two events change places",
         ["watch-from-version"],
-        Damage::Events(|held, event| {
-            if held.is_empty() {
-                held.push(event);
+        Damage::Events(|earlier_events, event| {
+            if earlier_events.is_empty() {
+                earlier_events.push(event);
                 return Vec::new();
             }
-            let first = held.pop();
+            let first = earlier_events.pop();
             std::iter::once(event).chain(first).collect()
         })
     ),
@@ -456,10 +456,10 @@ pub(crate) const FAULTS: &[Fault] = &[
         "oldversion",
         "DELETED carries the version before",
         ["watch-deleted-version"],
-        Damage::Events(|held, event| {
+        Damage::Events(|earlier_events, event| {
             let mut sent = event.clone();
             if has_type(&event, "DELETED")
-                && let Some(version) = held
+                && let Some(version) = earlier_events
                     .first()
                     .and_then(|last| last.pointer("/object/metadata/resourceVersion"))
             {
@@ -469,7 +469,7 @@ pub(crate) const FAULTS: &[Fault] = &[
                     version.clone(),
                 );
             }
-            *held = vec![event];
+            *earlier_events = vec![event];
             vec![sent]
         })
     ),

@@ -24,7 +24,7 @@ pub(crate) const FAULT_HEADER: &str = "x-conformance-fault";
 /// asks for it itself.
 const PANIC: &str = "panic";
 
-/// Unwinds as a panic does, but says nothing to the hook that reports panics.
+/// Unwinds like a panic, but without calling the panic hook, so that nothing is printed.
 fn panic_on_purpose() -> Result<Response<Body>, Infallible> {
     std::panic::resume_unwind(Box::new("asked for by a conformance case"))
 }
@@ -137,7 +137,7 @@ async fn spoil_body(body: Body, spoil: fn(&mut Value)) -> Body {
 
 fn spoil_events(body: Body, spoil: fn(&mut Vec<Value>, Value) -> Vec<Value>) -> Body {
     let mut unread = Vec::new();
-    let mut held = Vec::new();
+    let mut earlier_events = Vec::new();
     let stream = body.into_data_stream().map(move |chunk| {
         unread.extend_from_slice(&chunk?);
         let mut out = String::new();
@@ -146,7 +146,7 @@ fn spoil_events(body: Body, spoil: fn(&mut Vec<Value>, Value) -> Vec<Value>) -> 
             let Ok(event) = serde_json::from_slice(&line) else {
                 continue;
             };
-            for event in spoil(&mut held, event) {
+            for event in spoil(&mut earlier_events, event) {
                 out.push_str(&event.to_string());
                 out.push('\n');
             }

@@ -52,14 +52,16 @@ pub(crate) fn judge(case: &Case, played: &Played) -> Verdict {
         }
         by_route.push((*route, lines));
     }
-    let problems = merged(by_route);
+    let problems = merge_problems_of_routes(by_route);
     let was_oracle_asked = case.compare != Compare::Ours;
     let is_marked_as_different = case.oracle_disagrees.is_some() || case.deviation.is_some();
+    // A case that is marked as differing must have an expectation that the oracle does not meet.
     if was_oracle_asked && is_marked_as_different && oracle_failures.is_empty() {
         return Verdict::Failed(vec![
             "the oracle meets the expectation too: the mark is stale".to_owned(),
         ]);
     }
+    // In any other case, the oracle has to meet the expectations too.
     if !is_marked_as_different && !oracle_failures.is_empty() {
         return Verdict::Failed(oracle_failures);
     }
@@ -81,8 +83,9 @@ pub(crate) fn judge(case: &Case, played: &Played) -> Verdict {
 }
 
 /// Joins the problems of all routes, each with the name of its route. If both routes have the same
-/// number of problems, these are taken to be the same, and are listed once.
-fn merged(by_route: Vec<(Route, Vec<String>)>) -> Vec<String> {
+/// number of problems, only those of the first are listed, as `both ways`. Their texts are not
+/// compared.
+fn merge_problems_of_routes(by_route: Vec<(Route, Vec<String>)>) -> Vec<String> {
     if let [(_, first), (_, second)] = by_route.as_slice()
         && !first.is_empty()
         && first.len() == second.len()

@@ -78,6 +78,7 @@ async fn run(filters: &[String]) -> anyhow::Result<bool> {
         return Ok(true);
     }
     let (ours, oracle) = tokio::try_join!(Subject::ours(), Subject::oracle())?;
+    // Play and judge the cases. The exclusive ones come last, one at a time.
     let (together, alone): (Vec<_>, Vec<_>) = cases.into_iter().partition(|case| !case.exclusive);
     let mut results = Results::new();
     let mut oracle_transcripts = HashMap::new();
@@ -97,6 +98,8 @@ async fn run(filters: &[String]) -> anyhow::Result<bool> {
             results.push((case, verdict));
         }
     }
+
+    // Check the run as a whole.
     ours.check_running()?;
     oracle.check_running()?;
     results
@@ -158,7 +161,8 @@ fn print_verdict(case: &Case, verdict: &Verdict, in_full: bool) {
 fn deviations_of_p0(sections: &[rows::Section], results: &Results) -> Vec<String> {
     let forbids_deviation = |row: &u16| {
         rows::all(sections)
-            .any(|known| known.number == *row && known.priority == "P0" && !known.may_deviate)
+            .filter(|listed| listed.number == *row)
+            .any(|listed| listed.priority == "P0" && !listed.may_deviate)
     };
     results
         .iter()
@@ -171,11 +175,11 @@ fn deviations_of_p0(sections: &[rows::Section], results: &Results) -> Vec<String
 
 /// Returns a problem for each row that a case names, but that does not exist.
 fn unknown_rows(sections: &[rows::Section], results: &Results) -> Vec<String> {
-    let known = |row: &u16| rows::all(sections).any(|known| known.number == *row);
+    let exists = |row: &u16| rows::all(sections).any(|listed| listed.number == *row);
     results
         .iter()
         .flat_map(|(case, _)| case.rows.iter().map(move |row| (case, row)))
-        .filter(|(_, row)| !known(row))
+        .filter(|(_, row)| !exists(row))
         .map(|(case, row)| format!("{} covers row {row}, which is not in rows.yaml", case.id))
         .collect()
 }

@@ -118,6 +118,8 @@ pub(crate) fn transcript(answers: &[(usize, Value)]) -> Vec<(usize, Value)> {
             if let Some(headers) = answer.get_mut("headers") {
                 *headers = allowed_headers(headers);
             }
+            // The formatting of an error is not compared. `pretty` says whether the body was
+            // indented, and `newline` whether it ended with one.
             if answer["status"]
                 .as_u64()
                 .is_some_and(|status| status >= 400)
@@ -132,6 +134,8 @@ pub(crate) fn transcript(answers: &[(usize, Value)]) -> Vec<(usize, Value)> {
         .collect()
 }
 
+/// Keeps only the headers that are compared. Of `etag` and `audit-id`, it keeps only their
+/// presence.
 fn allowed_headers(headers: &Value) -> Value {
     let mut kept = Map::new();
     for name in HEADERS {
@@ -178,7 +182,7 @@ impl Ranks {
         }
     }
 
-    /// How many object versions are not newer.
+    /// The number of collected versions that are not newer than `version`.
     fn rank(&self, version: u64) -> usize {
         self.0.range(..=version).count()
     }

@@ -28,6 +28,7 @@ pub(crate) fn fill(text: &str, variables: &Variables) -> Result<String, String> 
             .split_once('}')
             .ok_or_else(|| format!("{text:?}: a variable without its end"))?;
         out.push_str(before);
+        // Take the modifiers `|base64url`, `*N` and `+N` off the name.
         let encoded = name.strip_suffix("|base64url");
         let name = encoded.unwrap_or(name);
         let (name, times) = name.split_once('*').unwrap_or((name, "1"));
@@ -36,7 +37,7 @@ pub(crate) fn fill(text: &str, variables: &Variables) -> Result<String, String> 
             .map_err(|_| format!("{text:?}: {times:?} is no number"))?;
         let (name, plus) = name
             .split_once('+')
-            .map_or((name, None), |(n, p)| (n, Some(p)));
+            .map_or((name, None), |(name, plus)| (name, Some(plus)));
         let value = variables
             .get(name)
             .ok_or_else(|| format!("{text:?}: the variable {name} is not set"))?;
@@ -174,8 +175,12 @@ fn operate(operator: &str, argument: &Value, found: Option<&Value>, path: &str) 
     if holds {
         Vec::new()
     } else if let Some(place) = text.find(&wanted).filter(|_| operator == "$notContains") {
-        let start = place.saturating_sub(CONTEXT);
-        let around: String = text.chars().skip(start).take(2 * CONTEXT).collect();
+        let start = place.saturating_sub(CONTEXT_CHARACTERS);
+        let around: String = text
+            .chars()
+            .skip(start)
+            .take(2 * CONTEXT_CHARACTERS)
+            .collect();
         vec![format!(
             "{path}: …{around}…, expected {operator} {argument}"
         )]
@@ -192,18 +197,18 @@ fn as_text(value: &Value) -> String {
         .map_or_else(|| value.to_string(), ToOwned::to_owned)
 }
 
-/// The number of characters that a report shows on each side of the start of a text that should not be
-/// there.
-const CONTEXT: usize = 80;
+/// When `$notContains` fails, the report shows this number of characters before and after the start
+/// of the unwanted text.
+const CONTEXT_CHARACTERS: usize = 80;
 
 /// Writes a value as JSON, and cuts it to a length that fits into a report.
 pub(crate) fn shortened(value: &Value) -> String {
-    const MOST: usize = 300;
+    const MAX_CHARACTERS: usize = 300;
     let text = value.to_string();
-    if text.chars().count() <= MOST {
+    if text.chars().count() <= MAX_CHARACTERS {
         return text;
     }
-    let mut cut: String = text.chars().take(MOST).collect();
+    let mut cut: String = text.chars().take(MAX_CHARACTERS).collect();
     cut.push('…');
     cut
 }

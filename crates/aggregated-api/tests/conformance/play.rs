@@ -21,7 +21,7 @@ use crate::subjects::Subject;
 /// Longest time a case may take.
 const DEADLINE: Duration = Duration::from_mins(5);
 /// Pause between two tries of a step that waits for a condition.
-const RETRY: Duration = Duration::from_millis(250);
+const RETRY_PAUSE: Duration = Duration::from_millis(250);
 
 /// The headers with which a server accepts a WebSocket.
 const HANDSHAKE_HEADERS: [&str; 5] = [
@@ -76,12 +76,14 @@ pub(crate) async fn play(
     player.transcript
 }
 
+/// The state of a case while it is played against one server, the `subject`.
 struct Player<'a> {
     case: &'a Case,
     subject: &'a Subject,
     route: Route,
     fault: Option<&'a str>,
     variables: Variables,
+    /// The open watches, by the names that the case has given them.
     streams: HashMap<String, Stream>,
     transcript: Transcript,
 }
@@ -152,9 +154,9 @@ impl Player<'_> {
             websocket.send(&sending.message).await?;
         }
         if let Some(name) = &step.ended {
-            let patience = self.patience();
+            let step_timeout = self.step_timeout();
             let stream = self.stream(name)?;
-            let line = tokio::time::timeout(patience, stream.line())
+            let line = tokio::time::timeout(step_timeout, stream.line())
                 .await
                 .map_err(|_| anyhow!("the stream {name} does not end"))??;
             if let Some(line) = line {
@@ -186,9 +188,9 @@ impl Player<'_> {
     }
 
     /// How long to wait for what a step expects.
-    fn patience(&self) -> Duration {
+    fn step_timeout(&self) -> Duration {
         match self.fault {
-            // Most waits are in vain when the server has a deliberate fault.
+            // With a deliberate fault, what a step expects often never comes, so give up early.
             Some(_) => Duration::from_secs(5),
             None => Duration::from_mins(2),
         }
@@ -225,8 +227,8 @@ impl Player<'_> {
                 .as_ref()
                 .map(|pattern| mismatches(pattern, Some(&answer), ""))
                 .unwrap_or_default();
-            if !missed.is_empty() && step.eventually && started.elapsed() < self.patience() {
-                tokio::time::sleep(RETRY).await;
+            if !missed.is_empty() && step.eventually && started.elapsed() < self.step_timeout() {
+                tokio::time::sleep(RETRY_PAUSE).await;
                 continue;
             }
             self.fail(number, &missed);
@@ -269,7 +271,7 @@ impl Player<'_> {
         events: &case::Events,
     ) -> anyhow::Result<()> {
         let mut seen = Vec::new();
-        let patience = self.patience();
+        let step_timeout = self.step_timeout();
         let name = fill(&events.of, &self.variables).map_err(|e| anyhow!(e))?;
         let stream = self.stream(&name)?;
         let reading = async {
@@ -289,9 +291,9 @@ impl Player<'_> {
             }
             Ok(())
         };
-        let outcome = match tokio::time::timeout(patience, reading).await {
+        let outcome = match tokio::time::timeout(step_timeout, reading).await {
             Ok(outcome) => outcome,
-            Err(_) => Err(anyhow!("not all events in {patience:?}")),
+            Err(_) => Err(anyhow!("not all events in {step_timeout:?}")),
         };
         if events.sorted {
             seen.sort_by_key(|event| {
@@ -416,8 +418,9 @@ impl Player<'_> {
     }
 }
 
-/// Whether an event is an ordinary bookmark that the case does not expect here. A server may send those at any time. Only the
-/// bookmark that ends the initial events has a fixed place, and that one has an annotation.
+/// Whether an event is an ordinary bookmark that the case does not expect here. A server may send
+/// ordinary bookmarks at any time. The bookmark that ends the initial events is not ordinary: it
+/// has a fixed place, and is recognised by its annotation.
 fn is_unasked_bookmark(event: &Value, expected: &Value) -> bool {
     // In a watch of a table, the annotation is in the first row.
     let has_annotations = [
@@ -447,6 +450,7 @@ fn leave_out(answer: &mut Value, pointer: &str) {
     }
 }
 
+/// The headers as a JSON object. A header with several values becomes an array.
 fn headers(headers: &HeaderMap, route: Route) -> Value {
     let mut out = Map::new();
     for name in headers.keys() {

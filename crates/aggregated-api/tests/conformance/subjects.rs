@@ -60,6 +60,7 @@ enum Server {
     Oracle(Box<SampleApiserver>),
 }
 
+/// Our server, which runs in this process.
 struct Ours {
     store: Arc<dyn Store>,
     served: JoinHandle<Result<(), ServerError>>,
@@ -255,7 +256,8 @@ impl Subject {
     }
 }
 
-/// Registers the group of the gadgets at the Service, and so the certificate, of the sample group.
+/// Creates the APIService for the gadgets. It refers to the Service of the sample group, so that
+/// our server needs only one certificate.
 async fn serve_gadgets_too(
     client: &Client,
     registered: &Registered,
@@ -347,6 +349,7 @@ async fn grant(client: &Client) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Compacts the oracle's etcd up to `revision`, through etcd's JSON gateway.
 async fn compact_etcd(url: &str, revision: u64) -> anyhow::Result<()> {
     let authority = url
         .strip_prefix("http://")

@@ -1,6 +1,8 @@
-//! Tests kinds whose objects are computed for each request and never stored. One that can be read must
-//! respond like those of metrics-server, and a *review*, which is a question in a create, like
-//! `SelfSubjectAccessReview`.
+//! Tests kinds whose objects are computed for each request and never stored.
+//!
+//! The made-up kind `Usage` can be read, and must respond like the kinds of metrics-server.
+//! `NumberReview` is a *review*, like `SelfSubjectAccessReview`: a client asks a question with a
+//! create, and the response has the answer.
 
 use std::sync::Arc;
 
@@ -161,6 +163,7 @@ async fn computed_objects_can_be_read_and_selected_but_not_watched() {
     }
     let table = "application/json;as=Table;v=v1;g=meta.k8s.io";
     let (_, table) = send("GET", "/usages", table, Value::Null).await;
+    // The third row is the usage `c`, with its name and its load.
     assert_eq!(table["rows"][2]["cells"], json!(["c", 3]));
 
     for (method, path, code, reason) in [

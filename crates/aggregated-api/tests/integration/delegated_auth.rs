@@ -86,6 +86,8 @@ fn attributes(path: &str) -> Attributes {
     }
 }
 
+/// Responds with the user's identity, or with an empty list of resources to a request for
+/// discovery.
 fn answer(path: &str, user: &User) -> Response {
     if !path.contains("/whoami/") {
         return Json(json!({
@@ -147,6 +149,7 @@ async fn ask(client: &Client) -> Result<Value, u16> {
 async fn clients_are_authenticated_through_the_aggregator_and_directly() {
     let cluster = Cluster::start(Options::default()).await.unwrap();
     let admin = cluster.client().await.unwrap();
+    // The server runs as a ServiceAccount, which has no permissions at first.
     let account = json!({"kind": "ServiceAccount", "namespace": "servers", "name": "server"});
     create(
         Api::<Namespace>::all(admin.clone()),
@@ -220,6 +223,7 @@ async fn clients_are_authenticated_through_the_aggregator_and_directly() {
     // The requests below show that both the client CA and the front proxy's CA are known.
     assert_eq!(config.state(), ConfigState::Loaded);
 
+    // Serve `whoami`, and register it with kube-apiserver.
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let port = listener.local_addr().unwrap().port();
     let registered = cluster
@@ -312,6 +316,7 @@ async fn clients_are_authenticated_through_the_aggregator_and_directly() {
 /// Checks clients that connect to the server's own port: with a certificate, with a token, without rights, with forged
 /// headers, and with an invalid token.
 async fn check_direct_clients(cluster: &Cluster, port: u16) {
+    // Reads a kubeconfig, and points it at the server instead of kube-apiserver.
     let direct = |kubeconfig: &std::path::Path| {
         let kubeconfig = kubeconfig.to_owned();
         async move {

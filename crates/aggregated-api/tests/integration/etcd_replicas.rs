@@ -59,6 +59,7 @@ async fn a_write_to_one_replica_can_be_read_immediately_from_the_other() {
         (200, patched.clone())
     );
 
+    // `created` has the resource version from before the patch on the other replica.
     let (status, refused) = one.call("PUT", &item("a"), Some(created)).await;
     assert_eq!((status, &refused["reason"]), (409, &json!("Conflict")));
     let (status, _) = one.call("DELETE", &item("a"), None).await;

@@ -96,6 +96,8 @@ async fn lists_and_watches_have_only_the_objects_with_the_selected_values() {
         format!("{} {name}", event["type"].as_str().unwrap())
     };
     assert_eq!(next().await, "ADDED a");
+    // The lamp `b` enters the selection when it is switched on, and leaves it when it is switched
+    // off.
     for (on, expected) in [(true, "ADDED b"), (false, "DELETED b")] {
         let change = json!({"spec": {"on": on}});
         let changed = send(&server, "PATCH", &format!("{LAMPS}/b"), change).await;

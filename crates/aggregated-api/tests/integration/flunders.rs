@@ -59,6 +59,7 @@ async fn errors_are_statuses_with_code_reason_and_details() {
     let big = "x".repeat(4 * 1024 * 1024);
     let elsewhere = COLLECTION.replace("/ns/", "/nowhere/");
     let going = COLLECTION.replace("/ns/", "/going/");
+    // Each entry has a request, and the code, the reason and a part of the message of its error.
     for (method, path, body, code, reason, message) in [
         (
             "GET",
@@ -301,6 +302,7 @@ async fn errors_are_statuses_with_code_reason_and_details() {
 async fn an_unsupported_media_type_error_lists_the_supported_ones() {
     let server = Server::start().await;
     server.create("a", json!({})).await;
+    // Each entry has a request with its Content-Type and Accept, and the expected code and message.
     for (method, path, content, accept, code, message) in [
         (
             "PATCH",
@@ -526,6 +528,7 @@ async fn the_server_generates_names_and_returns_both_fields() {
     let (status, answer) = server.call("POST", COLLECTION, Some(body)).await;
     assert_eq!(status, 201);
     assert_eq!(answer["metadata"]["generateName"], "g-");
+    // The name is `g-` and five random characters.
     assert_eq!(answer["metadata"]["name"].as_str().unwrap().len(), 7);
 }
 
@@ -539,6 +542,7 @@ async fn pages_are_one_snapshot() {
         .call("GET", &format!("{COLLECTION}?limit=2"), None)
         .await;
     assert_eq!(first["metadata"]["remainingItemCount"], 3);
+    // Neither of these changes may show in the remaining pages.
     server.create("aa", json!({})).await;
     server.call("DELETE", &item("d"), None).await;
     let mut names: Vec<String> = Vec::new();
@@ -583,6 +587,7 @@ async fn a_page_reads_only_its_own_objects_from_the_store() {
         assert_eq!(page["items"].as_array().unwrap().len(), 100);
         assert_eq!(page["metadata"]["remainingItemCount"], remaining);
         let read = store.records_listed() - read_before;
+        // One record beyond the page may be read, to find out whether there are more.
         assert!(read <= 101, "{read} records were read");
         let token = page["metadata"]["continue"].as_str().unwrap();
         path = format!("{COLLECTION}?limit=100&continue={token}");

@@ -81,6 +81,7 @@ async fn a_namespace_is_deleted_after_an_outage_of_the_server() {
         .await
         .unwrap();
 
+    // Delete the namespace while the server is down. It stays, and a condition says why.
     stop.cancel();
     served.await.unwrap().unwrap();
     let namespaces: Api<Namespace> = Api::all(client.clone());
@@ -97,7 +98,7 @@ async fn a_namespace_is_deleted_after_an_outage_of_the_server() {
                 .status
                 .and_then(|status| status.conditions)
                 .unwrap_or_default();
-            let named = conditions.iter().any(|condition| {
+            let is_group_named = conditions.iter().any(|condition| {
                 condition.type_ == "NamespaceDeletionDiscoveryFailure"
                     && condition.status == "True"
                     && condition
@@ -105,7 +106,7 @@ async fn a_namespace_is_deleted_after_an_outage_of_the_server() {
                         .as_ref()
                         .is_some_and(|message| message.contains(&group_version))
             });
-            Ok(named.then_some(()))
+            Ok(is_group_named.then_some(()))
         },
     )
     .await
@@ -118,6 +119,7 @@ async fn a_namespace_is_deleted_after_an_outage_of_the_server() {
     let kept = store.list(SERVED_PREFIX, None, None, None).await.unwrap();
     assert_eq!(kept.records.len(), 1, "nothing is deleted unseen");
 
+    // Once the server is back, the flunder and the namespace are deleted.
     let (stop, served) = start_server(TcpListener::bind(address).await.unwrap()).await;
     wait_for("the namespace to be gone", TIMEOUT, async || {
         let gone = namespace(&client, "going").await?.is_none();

@@ -24,14 +24,14 @@ const WRITERS: usize = 8;
 async fn write_forever(path: &Path) {
     let store = Arc::new(RedbStore::open(path, Options::default()).unwrap());
     // This revision makes the keys differ from those of earlier children.
-    let begun = store.revision();
-    let acknowledged = Arc::new(AtomicU64::new(begun));
+    let first_revision = store.revision();
+    let acknowledged = Arc::new(AtomicU64::new(first_revision));
     let writers = (0..WRITERS).map(|writer| {
         let store = Arc::clone(&store);
         let acknowledged = Arc::clone(&acknowledged);
         tokio::spawn(async move {
             for number in 0.. {
-                let key = format!("/registry/{begun}/{writer}/{number}");
+                let key = format!("/registry/{first_revision}/{writer}/{number}");
                 let count = Arc::<str>::from(format!("/count/{writer}"));
                 let ops = vec![
                     Op::Put(Arc::from(&*key), Bytes::from(vec![7; 500])),
@@ -49,6 +49,7 @@ async fn write_forever(path: &Path) {
         })
     });
     let writers: Vec<_> = writers.collect();
+    // Keep compacting all but the last 1,000 revisions, so that a kill can also hit a compaction.
     loop {
         let revision = acknowledged.load(Ordering::Relaxed);
         store.compact(revision.saturating_sub(1000)).await.unwrap();
@@ -79,7 +80,7 @@ fn run_and_kill(path: &Path, acknowledgements: usize) -> BTreeMap<String, Revisi
     let mut acknowledged = BTreeMap::new();
     let mut lines = BufReader::new(child.stdout.take().unwrap());
     let mut line = String::new();
-    // After the kill the pipe still holds what was said before.
+    // Read on after the kill, because the pipe still holds the lines that the child printed before.
     while lines.read_line(&mut line).unwrap() > 0 {
         if let Some(ack) = line
             .strip_suffix('\n')

@@ -69,10 +69,10 @@ async fn an_empty_namespace_in_the_path_deletes_nothing() {
     assert_eq!(server.send(object).await.status(), 200);
 }
 
-type Part = Result<Bytes, Error>;
+type BodyChunk = Result<Bytes, Error>;
 
 /// Returns a request body, and the sender that feeds it. The body ends only when that sender is dropped.
-fn slow_body() -> (mpsc::Sender<Part>, Body) {
+fn slow_body() -> (mpsc::Sender<BodyChunk>, Body) {
     let (sender, receiver) = mpsc::channel(1);
     (sender, Body::from_stream(ReceiverStream::new(receiver)))
 }
@@ -109,6 +109,8 @@ async fn unfinished_request_bodies_do_not_block_other_writes() {
 async fn only_a_user_whose_bodies_use_half_of_the_memory_is_refused() {
     let server = Server::start().await;
     let mut unfinished = Vec::new();
+    // Bob sends unfinished bodies of 2 MiB each until one is refused. Sixteen of them, or 32 MiB,
+    // are half of the memory for request bodies.
     let refused = loop {
         let (sender, body) = slow_body();
         let part = Bytes::from(vec![b' '; 2 << 20]);
@@ -132,6 +134,7 @@ async fn only_a_user_whose_bodies_use_half_of_the_memory_is_refused() {
 async fn a_user_with_half_of_the_writes_under_way_gets_429_unless_a_master() {
     let store = FaultyStore::in_memory().unwrap();
     let server = Server::on(Arc::<FaultyStore>::clone(&store)).await;
+    // While the store is stalled, bob starts 100 writes, which is half of the limit.
     let stalled = store.stall().await;
     let mut writes: Vec<_> = (0..100)
         .map(|n| Box::pin(server.send(post("bob", flunder(&format!("b{n}"))))))
@@ -150,6 +153,7 @@ async fn a_user_with_half_of_the_writes_under_way_gets_429_unless_a_master() {
         text(refused).await,
         "Too many requests, please try again later.\n"
     );
+    // Bob can still read. Other users can write, and so can bob as a member of `system:masters`.
     assert_eq!(server.call("GET", COLLECTION, None).await.0, 200);
     writes.push(Box::pin(server.send(post("alice", flunder("a")))));
     writes.push(Box::pin(server.send(post_in_group(
@@ -181,7 +185,8 @@ async fn a_namespace_cannot_use_more_space_than_is_left_for_others() {
         server.call("GET", COLLECTION, None).await;
         server.call("POST", path, Some(flunder)).await
     };
-    // Objects can use half of the store, and one namespace half of that.
+    // Objects can use half of the store's 64 KiB, and one namespace half of that. Two flunders of 8
+    // KiB use that up.
     for name in ["a", "b"] {
         assert_eq!(create(COLLECTION, name).await.0, 201);
     }
@@ -192,6 +197,7 @@ async fn a_namespace_cannot_use_more_space_than_is_left_for_others() {
     let repeated = create(COLLECTION, "a").await.0;
     assert_eq!(repeated, 409, "a refused object needs no space");
     let one = format!("{COLLECTION}/a");
+    // In the full namespace, an object may shrink but not grow.
     let grown = json!({"metadata": {"annotations": {"b": "x"}}});
     assert_eq!(server.call("PATCH", &one, Some(grown)).await.0, 403);
     let shrunk = json!({"metadata": {"annotations": {"a": "x"}}});

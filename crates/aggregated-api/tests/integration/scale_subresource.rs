@@ -159,6 +159,8 @@ async fn a_scale_shows_and_sets_the_number_of_replicas() {
         server.ok("PUT", SCALE, "", without_version).await["spec"]["replicas"],
         1
     );
+    // Each entry has a request that is refused, and its status code. `scale` has an outdated
+    // resource version by now.
     for (method, media, body, code) in [
         ("PUT", "", scale, 409),
         ("PUT", "", json!({"kind": "Gang"}), 400),

@@ -155,6 +155,7 @@ async fn patching_the_status_changes_nothing_else() {
 #[tokio::test]
 async fn a_status_update_checks_the_resource_version_and_the_schema() {
     let (server, created) = Server::start().await;
+    // Builds the created flunder with changed metadata and this status.
     let object = |metadata: Value, status: Value| {
         let mut object = created.clone();
         json_patch::merge(&mut object["metadata"], &metadata);
@@ -164,6 +165,7 @@ async fn a_status_update_checks_the_resource_version_and_the_schema() {
     let up = json!({"word": "up"});
     let strict = format!("{}?fieldValidation=Strict", status_path("a"));
     let dry = format!("{}?dryRun=All", status_path("a"));
+    // Each entry has a request that is refused, and the code and the reason of its error.
     for (method, path, media, body, code, reason) in [
         (
             "PUT",

@@ -14,6 +14,7 @@ use proptest::prelude::*;
 use runtime_kit::clock::SystemClock;
 use serde_json::{Value, json};
 
+/// The key of the tests' only flunder in the store.
 const KEY: &str = "/registry/wardle.example.com/flunders/ns/f";
 
 fn object<T: Object>(version: &str, spec: &Value) -> T {
@@ -55,6 +56,7 @@ proptest! {
     }
 }
 
+/// The flunders of a server that stores `v1beta1`, and also knows `v1alpha1`.
 async fn collection(store: &Arc<dyn Store>) -> Collection<Flunder> {
     let cache = StoreCache::start(Arc::clone(store)).await.unwrap();
     Collection::with_versions(&cache, SystemClock::shared(), |versions| {
@@ -63,6 +65,7 @@ async fn collection(store: &Arc<dyn Store>) -> Collection<Flunder> {
     .unwrap()
 }
 
+/// Reads the flunder as it is in the store, without any conversion.
 async fn stored(store: &Arc<dyn Store>) -> Value {
     let listing = store.list(KEY, None, None, None).await.unwrap();
     serde_json::from_slice(&listing.records[0].value).unwrap()
@@ -72,9 +75,9 @@ async fn stored(store: &Arc<dyn Store>) -> Value {
 async fn objects_stored_in_an_old_version_are_read_and_converted_on_update() {
     let store: Arc<dyn Store> = Arc::new(RedbStore::in_memory(Options::default()).unwrap());
     let cache = StoreCache::start(Arc::clone(&store)).await.unwrap();
-    let earlier = Collection::<FlunderV1alpha1>::new(&cache, SystemClock::shared()).unwrap();
+    let only_v1alpha1 = Collection::<FlunderV1alpha1>::new(&cache, SystemClock::shared()).unwrap();
     let spec = json!({"reference": "r", "referenceType": "Fischer"});
-    let created = earlier.create(object("v1alpha1", &spec), TxnExtras::default());
+    let created = only_v1alpha1.create(object("v1alpha1", &spec), TxnExtras::default());
     assert!(matches!(created.await.unwrap(), Written::Committed(_)));
     assert_eq!(
         stored(&store).await["apiVersion"],
@@ -104,8 +107,12 @@ async fn an_object_in_an_unknown_version_is_an_error_with_its_key() {
         .await
         .unwrap();
     let cache = StoreCache::start(Arc::clone(&store)).await.unwrap();
-    let earlier = Collection::<FlunderV1alpha1>::new(&cache, SystemClock::shared()).unwrap();
-    let error = earlier.get_latest("ns", "f").await.unwrap_err().to_string();
+    let only_v1alpha1 = Collection::<FlunderV1alpha1>::new(&cache, SystemClock::shared()).unwrap();
+    let error = only_v1alpha1
+        .get_latest("ns", "f")
+        .await
+        .unwrap_err()
+        .to_string();
     assert!(error.contains("wardle.example.com/v1beta1"), "{error}");
     assert!(error.contains(KEY), "{error}");
 }

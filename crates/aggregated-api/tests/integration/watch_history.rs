@@ -41,6 +41,7 @@ async fn next_events(server: &Server, query: &str, count: usize) -> Vec<Received
 
 /// A watch starts with changes from the store that the server no longer has in memory, and continues with new changes.
 async fn a_watch_begins_before_the_history_in_memory(store: Arc<dyn Store>) {
+    // The server keeps only the last two changes in memory.
     let limits = HistoryLimits {
         changes: 2,
         bytes: usize::MAX,
@@ -96,6 +97,7 @@ async fn a_watch_begins_before_the_history_in_memory(store: Arc<dyn Store>) {
         ]
     );
 
+    // A watch that has caught up continues with new changes.
     let path = format!("{COLLECTION}?watch=true&resourceVersion={other}");
     let mut events = server.watch(&path, "application/json").await;
     assert_eq!(events.next_summary().await, "DELETED a");
@@ -105,6 +107,7 @@ async fn a_watch_begins_before_the_history_in_memory(store: Arc<dyn Store>) {
         assert_eq!(events.next_summary().await, format!("ADDED {name}"));
     }
 
+    // After a compaction, only watches from the compacted revision on can start.
     store.compact(deleted).await.unwrap();
     let path = format!("{COLLECTION}?watch=true&resourceVersion={before}");
     let mut events = server.watch(&path, "application/json").await;

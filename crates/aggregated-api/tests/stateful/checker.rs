@@ -48,7 +48,8 @@ pub(crate) enum Observed {
     Error(u64),
 }
 
-/// A possible revision of the initial events, and the position of the watch if it is right.
+/// One assumption about the revision at which the watch began, with how far the watch has come
+/// under that assumption.
 #[derive(Clone)]
 struct Hypothesis {
     /// Objects without an initial event yet.
@@ -68,6 +69,7 @@ pub(crate) struct Checker {
     start: Start,
     /// `None` until the first event, because the model may not have all possible revisions before.
     hypotheses: Option<Vec<Hypothesis>>,
+    /// The revision from which a client could resume, once there is one.
     resume: Option<Revision>,
 }
 
@@ -90,7 +92,8 @@ impl Checker {
         self.resume
     }
 
-    /// The next events are from a new stream, which starts after [`Self::resume`].
+    /// Tells the checker that the next events come from a new stream, which starts after
+    /// [`Self::resume`].
     pub(crate) fn resumed(&mut self) {
         if let Some(revision) = self.resume {
             self.start = Start::After(revision);
@@ -126,6 +129,7 @@ impl Checker {
         };
         let resume = self.resume.unwrap_or_default();
         let (view, hypotheses) = self.hypotheses(model);
+        // Keep the hypotheses that agree with the event. If none does, report the last objection.
         let mut fault = Fault(format!("unexpected event {event}"));
         let mut is_past_initial_events = true;
         let mut surviving = Vec::new();

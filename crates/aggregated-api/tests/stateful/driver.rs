@@ -25,9 +25,9 @@ use crate::model::{Key, Label, Model, Revision, View, version};
 use crate::replicas::Replicas;
 use crate::writes::{COLORS, Effects, NAMES, NAMESPACES, Op, collection, color};
 
-/// Longer than the interval between bookmarks.
+/// A step of the clock that is longer than the interval between bookmarks.
 const BETWEEN_BOOKMARKS: Duration = Duration::from_secs(61);
-/// Longer than the default timeout of a watch.
+/// A step of the clock that is longer than the default timeout of a watch.
 const WATCH_TIMEOUT: Duration = Duration::from_hours(2);
 
 #[derive(Clone, Copy)]
@@ -119,6 +119,7 @@ impl Driver {
         driver
     }
 
+    /// Counts that something has happened, so that a run can check what it has covered.
     fn count(&mut self, event: &'static str) {
         *self.counts.entry(event).or_default() += 1;
     }
@@ -199,6 +200,7 @@ impl Driver {
             namespace,
             ..View::default()
         };
+        // Of ten views, two select by name, four by label, and the rest have no selector.
         match self.rng.random_range(0..10) {
             0..2 => view.name = Some(NAMES[self.rng.random_range(0..NAMES.len())]),
             2..6 => {
@@ -220,7 +222,8 @@ impl Driver {
         self.rng.random_range(oldest..=self.model.latest())
     }
 
-    /// Sends `count` concurrent writes, and kills the replica `kill` meanwhile.
+    /// Sends `count` concurrent writes. If `kill` has the index of a replica, that replica is
+    /// killed during the writes and then started again.
     async fn write(&mut self, count: usize, kill: Option<usize>) {
         let mut ops = Vec::new();
         for _ in 0..count {
@@ -251,6 +254,7 @@ impl Driver {
                 effects.add_lost(op);
                 continue;
             };
+            // The status can only be predicted for a single write without a kill.
             if count == 1 && kill.is_none() {
                 let expected = op.status(self.model.now());
                 assert_eq!(status, expected, "{op:?}: {response}");
@@ -403,7 +407,7 @@ impl Driver {
 
     async fn compact(&mut self) {
         let revision = self.random_revision();
-        // The journal must not expire.
+        // Stay below the latest revision, so that the journal's watch does not expire.
         let latest = self.model.latest();
         let revision = revision.min(latest.saturating_sub(1));
         if revision > self.compacted && self.replicas.compact(revision).await {

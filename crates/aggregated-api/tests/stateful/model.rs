@@ -108,7 +108,7 @@ pub(crate) struct Change {
     pub(crate) after: Option<Arc<Value>>,
 }
 
-/// A change as a watch event.
+/// The event with which a watch shows a change. `kind` is its type, such as `ADDED`.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Shown {
     pub(crate) revision: Revision,
@@ -168,7 +168,7 @@ impl Model {
         }
     }
 
-    /// Adds the next change.
+    /// Adds the next change. `after` is the new object, or `None` for a deletion.
     pub(crate) fn record(
         &mut self,
         revision: Revision,
@@ -211,7 +211,7 @@ impl Model {
         self.revision_after(self.changes.len())
     }
 
-    /// The revision of change number `count`.
+    /// The revision after the first `count` changes.
     pub(crate) fn revision_after(&self, count: usize) -> Revision {
         let last = count
             .checked_sub(1)

@@ -85,7 +85,8 @@ impl Replicas {
         }
     }
 
-    /// Kills a replica if it is a process. Otherwise [`Self::start`] replaces it.
+    /// Kills a replica if it is a child process. A server in this process keeps running until
+    /// [`Self::start`] replaces it.
     pub(crate) fn kill(&mut self, replica: usize) {
         if let Self::Processes { children, .. } = self {
             children[replica].child.kill().unwrap();
@@ -131,7 +132,8 @@ impl Replicas {
         }
     }
 
-    /// Compacts the store. Returns false for processes.
+    /// Compacts the store, and returns whether it could. It cannot reach the store of child
+    /// processes.
     pub(crate) async fn compact(&self, revision: Revision) -> bool {
         match self {
             Self::InProcess { stores, .. } => {

@@ -43,8 +43,8 @@ async fn run(replicas: Replicas, seed: u64, steps: u64, required: &[&str]) {
     }
 }
 
-/// Events that occur in every run.
-const ALWAYS: [&str; 14] = [
+/// The names, as the driver counts them, of what must happen at least once in every run.
+const ALWAYS_REQUIRED: [&str; 14] = [
     "created",
     "modified",
     "deleted",
@@ -61,30 +61,34 @@ const ALWAYS: [&str; 14] = [
     "restarts",
 ];
 
-fn memory() -> Arc<dyn Store> {
+fn store_in_memory() -> Arc<dyn Store> {
     Arc::new(RedbStore::in_memory(Options::default()).unwrap())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_server() {
-    let replicas = Replicas::in_process(vec![memory()], HistoryLimits::default()).await;
-    let mut required = ALWAYS.to_vec();
+    let replicas = Replicas::in_process(vec![store_in_memory()], HistoryLimits::default()).await;
+    let mut required = ALWAYS_REQUIRED.to_vec();
     required.extend(["bookmarks", "streams ended", "compactions"]);
-    run(replicas, 1, 700, &required).await;
+    let seed = 1;
+    let steps = 700;
+    run(replicas, seed, steps, &required).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "group: slow"]
 async fn two_servers_with_one_store_and_a_short_history() {
-    let store = memory();
+    let store = store_in_memory();
     let limits = HistoryLimits {
         changes: 20,
         ..HistoryLimits::default()
     };
     let replicas = Replicas::in_process(vec![Arc::clone(&store), store], limits).await;
-    let mut required = ALWAYS.to_vec();
+    let mut required = ALWAYS_REQUIRED.to_vec();
     required.extend(["bookmarks", "streams ended", "compactions", "expired"]);
-    run(replicas, 2, 700, &required).await;
+    let seed = 2;
+    let steps = 700;
+    run(replicas, seed, steps, &required).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -93,9 +97,11 @@ async fn a_killed_process_with_a_redb_file() {
     let folder = tempfile::tempdir().unwrap();
     let store_url = format!("redb:{}", folder.path().join("db").display());
     let replicas = Replicas::processes(store_url, 1).await;
-    let mut required = ALWAYS.to_vec();
+    let mut required = ALWAYS_REQUIRED.to_vec();
     required.extend(["kills during a write", "lost responses"]);
-    run(replicas, 3, 300, &required).await;
+    let seed = 3;
+    let steps = 300;
+    run(replicas, seed, steps, &required).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -103,25 +109,27 @@ async fn a_killed_process_with_a_redb_file() {
 async fn two_killed_processes_with_etcd() {
     let etcd = Etcd::start(&[]).await;
     let replicas = Replicas::processes(format!("etcd:{}", etcd.url(0)), 2).await;
-    let mut required = ALWAYS.to_vec();
+    let mut required = ALWAYS_REQUIRED.to_vec();
     required.extend(["kills during a write", "lost responses"]);
-    run(replicas, 4, 250, &required).await;
+    let seed = 4;
+    let steps = 250;
+    run(replicas, seed, steps, &required).await;
 }
 
 /// A server that started after a deletion cannot list the deleted object at an older revision.
 #[tokio::test]
 async fn a_list_at_a_compacted_revision_fails() {
-    let store = memory();
+    let store = store_in_memory();
     let server = Server::on(Arc::clone(&store)).await;
     server.create("a", json!({})).await;
-    let both = version(&server.create("b", json!({})).await).unwrap();
+    let revision_with_b = version(&server.create("b", json!({})).await).unwrap();
     let path = format!("{}/b", collection(Some("ns")));
     assert_eq!(server.call("DELETE", &path, None).await.0, 200);
     for n in 0..3 {
         server.create(&format!("later-{n}"), json!({})).await;
     }
     let exact = format!(
-        "{}?resourceVersion={both}&resourceVersionMatch=Exact",
+        "{}?resourceVersion={revision_with_b}&resourceVersionMatch=Exact",
         collection(None)
     );
     let (status, list) = server.call("GET", &exact, None).await;

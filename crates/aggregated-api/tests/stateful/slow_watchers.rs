@@ -23,6 +23,7 @@ const WATCHERS: usize = 10_000;
 /// Limit of the server's watch history. The test writes several times as much.
 const HISTORY_BYTES: usize = 256 * 1024;
 const OBJECTS: usize = 20;
+/// How often the test changes all objects while the watches are open.
 const ROUNDS: usize = 12;
 const ANNOTATION_BYTES: usize = 2048;
 /// Limit for the growth of this process. Each slow watcher holds one chunk of about 18 KiB. Chunks with the events of
@@ -102,6 +103,7 @@ fn parsed(bytes: &[u8]) -> Vec<Value> {
         .collect()
 }
 
+/// The resident memory of this process. The second field of `statm` counts it in pages of 4 KiB.
 fn resident_bytes() -> usize {
     let pages = fs::read_to_string("/proc/self/statm").unwrap();
     let resident = pages.split(' ').nth(1).unwrap();
@@ -173,6 +175,7 @@ async fn slow_watchers_expire_and_others_receive_all_events() {
             .map(|object| json!({"type": "MODIFIED", "object": object}))
             .collect();
         assert_eq!(parsed(&events), expected);
+        // The slow watchers read one chunk, and then stop reading.
         if number == 1 {
             for (_, slow) in &mut slow {
                 slow.read_chunk().await;
@@ -194,6 +197,7 @@ async fn slow_watchers_expire_and_others_receive_all_events() {
         "{growth} bytes for {WATCHERS} watchers"
     );
 
+    // When the slow watchers read on, they get events without a gap, and then the error.
     store.compact(store.revision()).await.unwrap();
     for (has_initial_events, slow) in slow {
         let received = slow.rest().await;
@@ -212,6 +216,7 @@ async fn slow_watchers_expire_and_others_receive_all_events() {
         };
         assert!(all.starts_with(received), "no gap before the error");
     }
+    // The other watchers keep getting events.
     let object = &patch_all(&server, ROUNDS + 1).await[0];
     let events = reference.events(OBJECTS).await;
     assert_eq!(parsed(&events)[0]["object"], *object);

@@ -56,6 +56,7 @@ fn pick<T: Clone>(rng: &mut StdRng, of: &[T]) -> T {
     of[rng.random_range(0..of.len())].clone()
 }
 
+/// Draws the value of the label `color`, or `None` for an object without that label.
 pub(crate) fn color(rng: &mut StdRng) -> Option<&'static str> {
     rng.random_bool(0.8).then(|| pick(rng, &COLORS))
 }
@@ -65,6 +66,7 @@ impl Op {
     pub(crate) fn random(rng: &mut StdRng, model: &Model, number: u64) -> Self {
         let key = Key::new(pick(rng, &NAMESPACES), pick(rng, &NAMES));
         let exists = model.now().contains_key(&key);
+        // The ranges are shares in percent.
         let write = match rng.random_range(0..100) {
             0..20 => Write::Create {
                 color: color(rng),
@@ -178,7 +180,7 @@ pub(crate) struct Effects {
     /// Objects that got a deletion timestamp, which the response does not show.
     terminating: BTreeSet<Key>,
     /// Writes without a response.
-    unknown: Vec<Op>,
+    unanswered: Vec<Op>,
 }
 
 impl Effects {
@@ -188,10 +190,11 @@ impl Effects {
             assert!(matches!(status, 404 | 409), "{op:?}: {response}");
             return;
         }
+        // A delete responds with a `Status` if the object is gone at once.
         if response["kind"] == "Status" {
             let uid = response["details"]["uid"].as_str().expect("a uid");
-            let known = self.deleted.insert((op.key.clone(), uid.to_owned()), None);
-            assert_eq!(known, None, "{op:?} deletes a second time");
+            let earlier = self.deleted.insert((op.key.clone(), uid.to_owned()), None);
+            assert_eq!(earlier, None, "{op:?} deletes a second time");
             return;
         }
         let revision = version(response).expect("a resourceVersion");
@@ -214,7 +217,7 @@ impl Effects {
 
     /// Adds a write without a response.
     pub(crate) fn add_lost(&mut self, op: Op) {
-        self.unknown.push(op);
+        self.unanswered.push(op);
     }
 
     /// Adds the response to the deletion of a collection.
@@ -247,7 +250,7 @@ impl Effects {
                         return Err(format!("the response has {revision:?}, expected {last:?}"));
                     }
                 },
-                None => self.take_unknown(&key, |write| {
+                None => self.take_unanswered(&key, |write| {
                     matches!(write, Write::Delete | Write::RemoveFinalizers)
                 })?,
             }
@@ -270,10 +273,13 @@ impl Effects {
                 before["metadata"]["annotations"] == object["metadata"]["annotations"]
             });
             if is_deletion {
-                self.take_unknown(&key, |write| matches!(write, Write::Delete))?;
+                self.take_unanswered(&key, |write| matches!(write, Write::Delete))?;
             } else {
-                let index = self.unknown.iter().position(|op| Some(op.number) == number);
-                self.unknown
+                let index = self
+                    .unanswered
+                    .iter()
+                    .position(|op| Some(op.number) == number);
+                self.unanswered
                     .remove(index.ok_or_else(|| "no write explains it".to_owned())?);
             }
         }
@@ -281,13 +287,13 @@ impl Effects {
     }
 
     /// Removes a write to `key` that had no response.
-    fn take_unknown(&mut self, key: &Key, fits: impl Fn(&Write) -> bool) -> Result<(), String> {
+    fn take_unanswered(&mut self, key: &Key, fits: impl Fn(&Write) -> bool) -> Result<(), String> {
         let index = self
-            .unknown
+            .unanswered
             .iter()
             .position(|op| op.key == *key && fits(&op.write))
             .ok_or_else(|| format!("no write deleted {key}"))?;
-        self.unknown.remove(index);
+        self.unanswered.remove(index);
         Ok(())
     }
 
@@ -297,7 +303,7 @@ impl Effects {
             written,
             deleted,
             terminating,
-            unknown: _,
+            unanswered: _,
         } = self;
         if written.is_empty() && deleted.is_empty() && terminating.is_empty() {
             return Ok(());

@@ -1,4 +1,5 @@
-//! Builds binaries from Go modules.
+//! Builds the binaries of Kubernetes, etcd and Helm from their pinned Go modules, and keeps them in
+//! the cache folder. This is done for those that cannot be downloaded.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -32,6 +33,7 @@ pub(super) fn build(binaries: &[Binary], cache: &Path) -> Result<()> {
     Ok(())
 }
 
+/// The folder in the cache for the binaries that this version of Go builds from `module`.
 pub(super) fn folder(module: &Module, go_version: &str, cache: &Path) -> PathBuf {
     cache.join("bin").join(key(module, go_version))
 }
@@ -77,6 +79,7 @@ fn write_sources(module: &Module, cache: &Path) -> Result<PathBuf> {
     Ok(folder)
 }
 
+/// Prepares a `go` command in the folder of a module.
 fn go(sources: &Path) -> Command {
     let mut command = Command::new("go");
     command
@@ -133,6 +136,7 @@ fn parse_go_version(version: &str) -> Option<(u32, u32)> {
     Some((numbers.next()?.parse().ok()?, numbers.next()?.parse().ok()?))
 }
 
+/// Builds a binary in a temporary folder, and moves it into `folder` when it is complete.
 fn build_one(binary: Binary, cache: &Path, folder: &Path) -> Result<()> {
     let started = now();
     let module = binary.module();
@@ -175,6 +179,7 @@ fn build_one(binary: Binary, cache: &Path, folder: &Path) -> Result<()> {
     Ok(())
 }
 
+/// Whether the errors of `go build` show that it could not download modules.
 fn is_network_trouble(error_output: &str) -> bool {
     [
         "dial tcp",

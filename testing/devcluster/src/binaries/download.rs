@@ -36,6 +36,7 @@ impl Release {
             .collect()
     }
 
+    /// The folder in the cache for this binary. Its name has the first digits of the checksum.
     pub(super) fn folder(&self, cache: &Path) -> PathBuf {
         let name = format!("{}-{:.12}", self.binary.name(), self.sha256);
         cache.join("bin").join(name)

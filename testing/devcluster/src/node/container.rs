@@ -11,9 +11,10 @@ use super::volumes::Volumes;
 use crate::error::{Error, Result};
 
 /// The script that builds a container's root folder and runs its command there. Its arguments are the root
-/// folder, the programs, /etc/hosts, the user, the group, `ro` or `rw`, and whether there is a single user.
-/// Then follow the source, the mount path and the mode of each volume, `--`, and the command.
-const START: &str = r#"
+/// folder, the programs, /etc/hosts, the user, the group, `ro` or `rw`, and whether this is a user
+/// namespace with a single user. Then follow the source, the mount path and the mode of each volume, `--`,
+/// and the command.
+const START_SCRIPT: &str = r#"
 set -eu
 root=$1 programs=$2 hosts=$3 user=$4 group=$5 mode=$6 single_user=$7
 shift 7
@@ -84,7 +85,15 @@ pub(super) fn build_command(
     let environment = Environment::of(pod, container, network)?;
     let mut command = Command::new("ip");
     command
-        .args(["netns", "exec", &network.name, "sh", "-c", START, "sh"])
+        .args([
+            "netns",
+            "exec",
+            &network.name,
+            "sh",
+            "-c",
+            START_SCRIPT,
+            "sh",
+        ])
         .arg(folder)
         .arg(programs)
         .arg(hosts)

@@ -33,6 +33,7 @@ impl Environment {
     }
 }
 
+/// The value of a variable, or `None` if it comes from a source that this node does not support.
 fn read_value(pod: &Pod, variable: &EnvVar, network: &PodNetwork) -> Option<String> {
     let Some(source) = &variable.value_from else {
         return Some(variable.value.clone().unwrap_or_default());

@@ -15,7 +15,7 @@ pub(super) fn file(cluster: &Cluster) -> PathBuf {
     cluster.dir().join("pod-hosts")
 }
 
-/// Writes the addresses of all pods that run now.
+/// Rewrites the file with a line for each pod of each headless Service.
 pub(super) async fn update(cluster: &Cluster, client: &Client, pods: &[Pod]) -> Result<()> {
     let services = Api::<Service>::all(client.clone())
         .list(&ListParams::default())
@@ -27,6 +27,7 @@ pub(super) async fn update(cluster: &Cluster, client: &Client, pods: &[Pod]) -> 
         let namespace = service.namespace().unwrap_or_default();
         let spec = service.spec.unwrap_or_default();
         let selector = spec.selector.unwrap_or_default();
+        // A headless Service has the cluster IP `None`.
         if spec.cluster_ip.as_deref() != Some("None") {
             continue;
         }
@@ -37,7 +38,7 @@ pub(super) async fn update(cluster: &Cluster, client: &Client, pods: &[Pod]) -> 
                 .and_then(|status| status.pod_ip.as_ref());
             if let Some(address) = address
                 && pod.namespace().as_ref() == Some(&namespace)
-                && contains(pod.labels(), &selector)
+                && matches_selector(pod.labels(), &selector)
             {
                 writeln!(text, "{address} {name}.{namespace}.svc").unwrap_or_default();
             }
@@ -51,7 +52,10 @@ pub(super) async fn update(cluster: &Cluster, client: &Client, pods: &[Pod]) -> 
     std::fs::write(&path, text).map_err(Error::file("write", &path))
 }
 
-fn contains(labels: &BTreeMap<String, String>, selector: &BTreeMap<String, String>) -> bool {
+fn matches_selector(
+    labels: &BTreeMap<String, String>,
+    selector: &BTreeMap<String, String>,
+) -> bool {
     selector
         .iter()
         .all(|(name, value)| labels.get(name) == Some(value))

@@ -112,6 +112,7 @@ impl Drop for Node {
     }
 }
 
+/// Does the work of both the scheduler and the kubelet, by polling all pods.
 struct Kubelet {
     cluster: Arc<Cluster>,
     client: Client,
@@ -145,6 +146,8 @@ impl Kubelet {
         Ok(())
     }
 
+    /// Starts, probes or stops the containers of one pod, and writes its status if that has
+    /// changed.
     async fn update(&mut self, api: &Api<Pod>, pod: &Pod) -> Result<()> {
         let uid = pod.uid().unwrap_or_default();
         if pod.metadata.deletion_timestamp.is_some() {

@@ -6,6 +6,8 @@ use std::process::Command;
 use crate::components::FIRST_SERVICE_IP;
 use crate::error::{Error, Result};
 
+/// The script that creates the bridge `pods`. `$1` is the address at which pods reach
+/// kube-apiserver.
 const CREATE_BRIDGE: &str = r#"
 set -e
 ip address add "$1/32" dev lo
@@ -15,6 +17,8 @@ ip address add 10.244.0.1/16 dev pods
 ip link set pods up
 "#;
 
+/// The script that creates the network namespace `$1` with the address `$2`, and connects it to the
+/// bridge.
 const CREATE_POD: &str = r#"
 set -e
 ip netns add "$1"
@@ -40,6 +44,7 @@ pub(super) struct PodNetwork {
 impl PodNetwork {
     /// Creates the network namespace of a pod. Its name and address come from `number`, which must be unique.
     pub(super) fn create(number: u16) -> Result<Self> {
+        // The addresses begin at 10.244.1.0, so that no pod gets that of the bridge.
         let [high, low] = number.to_be_bytes();
         let network = Self {
             name: format!("pod{number}"),

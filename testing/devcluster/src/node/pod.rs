@@ -17,6 +17,7 @@ use crate::error::{Error, Result};
 use crate::process::Process;
 use nix::sys::signal::Signal;
 
+/// The shortest time between two starts of a container.
 const RESTART_PAUSE: Duration = Duration::from_secs(1);
 
 pub(super) struct RunningPod {
@@ -43,7 +44,8 @@ struct RunningContainer {
 }
 
 impl RunningPod {
-    /// Creates network and volumes.
+    /// Creates the pod's network and volumes. Its address comes from `number`, which must be
+    /// unique.
     pub(super) async fn prepare(
         cluster: &Cluster,
         client: &Client,
@@ -115,6 +117,7 @@ impl RunningPod {
                 running.starts += 1;
             }
             running.probe(&self.network).await;
+            // The later containers wait until this sidecar has started.
             if running.is_sidecar && !running.is_started {
                 break;
             }

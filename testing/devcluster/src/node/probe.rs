@@ -1,4 +1,5 @@
-//! Probes of containers.
+//! Runs the startup, liveness and readiness probes of containers, as a kubelet does. It supports
+//! HTTP and TCP probes, and any other kind fails.
 
 use std::net::Ipv4Addr;
 use std::time::Duration;

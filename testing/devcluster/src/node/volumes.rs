@@ -1,4 +1,5 @@
-//! Volumes of a pod as folders.
+//! Creates a folder for each volume of a pod, which its containers then mount. The files of
+//! ConfigMaps, Secrets and tokens are written once, when the pod starts.
 
 use std::collections::BTreeMap;
 use std::fs::{self, Permissions};
@@ -12,8 +13,9 @@ use kube::{Api, Client, ResourceExt};
 use crate::cluster::Cluster;
 use crate::error::{Error, Result};
 
-/// The folder of each volume.
+/// The folder of each volume, by the volume's name.
 pub(super) type Volumes = BTreeMap<String, PathBuf>;
+/// The content of each file in a volume, by the file's name.
 type Files = BTreeMap<String, Vec<u8>>;
 
 /// Creates the volumes in `folder`. Persistent ones are kept in the folder of the cluster.
@@ -37,7 +39,8 @@ pub(super) async fn create(
         };
         fs::create_dir_all(&path).map_err(Error::file("create", &path))?;
         if volume.persistent_volume_claim.is_some() || volume.empty_dir.is_some() {
-            // A new file system belongs to root. The kubelet lets `fsGroup` write to it.
+            // Everybody may write to an `emptyDir`. A persistent volume is writable only for the
+            // pod's `fsGroup`, if it has one.
             let mode = if volume.empty_dir.is_some() {
                 0o777
             } else if group.is_some() {
@@ -93,7 +96,9 @@ async fn read_files(
     Ok(files)
 }
 
-/// The sources of the volume with the ServiceAccount token, which the API server adds to each pod.
+/// Returns the files of one source of a projected volume. It supports the three sources of the
+/// ServiceAccount volume that the API server adds to each pod: the token, the ConfigMap with the
+/// CA, and the namespace.
 async fn read_projection(
     cluster: &Cluster,
     client: &Client,

@@ -1,12 +1,13 @@
-//! Tests of the build, with a fake `go` command.
+//! Tests how `devcluster build` builds the control plane's binaries, and what it says when that
+//! fails. A shell script stands in for the `go` command.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::process::{Command, Output};
 
-/// Runs `devcluster build` with an empty cache. PATH has only `go`, a shell script, if there is
-/// one.
+/// Prepares the command `devcluster build` with its cache in `folder`. Its PATH has nothing but the
+/// shell script `go`, if one is given. Without curl, it cannot download the binaries.
 fn build(folder: &Path, go: Option<&str>) -> Command {
     let bin = folder.join("bin");
     fs::create_dir_all(&bin).unwrap();
@@ -44,54 +45,54 @@ out=$2
 
 #[test]
 fn without_go_the_error_names_version_binaries_and_alternative() {
-    let said = failure(None);
+    let stderr = failure(None);
     for part in [
         "Go 1.26",
         "kube-apiserver",
         "https://go.dev/dl/",
         "KUBEBUILDER_ASSETS",
     ] {
-        assert!(said.contains(part), "{said}");
+        assert!(stderr.contains(part), "{stderr}");
     }
 }
 
 #[test]
 fn an_old_go_is_refused_with_its_version() {
-    let said = failure(Some("echo go1.22.4"));
+    let stderr = failure(Some("echo go1.22.4"));
     assert!(
-        said.contains("Go 1.26 or newer") && said.contains("found go1.22.4"),
-        "{said}"
+        stderr.contains("Go 1.26 or newer") && stderr.contains("found go1.22.4"),
+        "{stderr}"
     );
 }
 
 #[test]
 fn the_error_of_a_go_without_toolchain_download_is_shown() {
-    let said = failure(Some(
+    let stderr = failure(Some(
         "echo 'go.mod requires go >= 1.26.0 (running go 1.24)' >&2; exit 1",
     ));
     assert!(
-        said.contains("Go 1.26 or newer") && said.contains("running go 1.24"),
-        "{said}"
+        stderr.contains("Go 1.26 or newer") && stderr.contains("running go 1.24"),
+        "{stderr}"
     );
 }
 
 #[test]
 fn without_a_network_the_error_names_goproxy() {
-    let said = failure(Some(&good_go(
+    let stderr = failure(Some(&good_go(
         "echo 'dial tcp: lookup proxy: no such host' >&2; exit 1",
     )));
     assert!(
-        said.contains("building etcd needs Go modules") && said.contains("GOPROXY"),
-        "{said}"
+        stderr.contains("building etcd needs Go modules") && stderr.contains("GOPROXY"),
+        "{stderr}"
     );
 }
 
 #[test]
 fn other_errors_of_go_are_shown() {
-    let said = failure(Some(&good_go("echo 'x.go:1: syntax error' >&2; exit 1")));
+    let stderr = failure(Some(&good_go("echo 'x.go:1: syntax error' >&2; exit 1")));
     assert!(
-        said.contains("building etcd failed") && said.contains("syntax error"),
-        "{said}"
+        stderr.contains("building etcd failed") && stderr.contains("syntax error"),
+        "{stderr}"
     );
 }
 
@@ -123,12 +124,12 @@ fn several_processes_build_each_binary_once_and_show_progress() {
     );
     let all = devcluster::binaries::Binary::ALL.len();
     assert_eq!(fs::read_to_string(&built).unwrap().lines().count(), all);
-    let said: String = outputs
+    let stderr: String = outputs
         .iter()
         .map(|output| String::from_utf8_lossy(&output.stderr))
         .collect();
     let first = format!("[1/{all}] building etcd with go1.26.8");
-    assert!(said.contains(&first), "{said}");
+    assert!(stderr.contains(&first), "{stderr}");
     for path in String::from_utf8_lossy(&outputs[2].stdout).lines() {
         assert!(Path::new(path).is_file(), "{path}");
     }

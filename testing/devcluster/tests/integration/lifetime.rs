@@ -1,4 +1,5 @@
-//! Tests that a cluster ends with its owner.
+//! Tests that the processes of a cluster end with their *owner*, which is the `Cluster` value or
+//! the program that has started them. Also tests what is shown and kept after a failure.
 
 use std::path::Path;
 use std::process::Command;
@@ -15,6 +16,7 @@ use crate::support::{TIMEOUT, cluster};
 
 /// Whether the process exists and is no zombie.
 fn is_alive(pid: i32) -> bool {
+    // The state follows the name of the process, which is in parentheses. `Z` means zombie.
     std::fs::read_to_string(format!("/proc/{pid}/stat")).is_ok_and(|stat| {
         !stat
             .rsplit(')')
@@ -106,6 +108,7 @@ async fn a_cluster_started_by_the_command_ends_with_its_owner_and_can_restart() 
         pids.len() >= 3 && pids.iter().all(|&pid| is_alive(pid)),
         "{pids:?}"
     );
+    // Killing the owner ends all components, and the cluster can then be started again.
     let owner = std::fs::read_to_string(folder.path().join("pid")).unwrap();
     kill(Pid::from_raw(owner.parse().unwrap()), Signal::SIGKILL).unwrap();
     wait_until_gone(&pids).await;

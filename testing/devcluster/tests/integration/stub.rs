@@ -15,6 +15,7 @@ use serde_json::json;
 use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
 
+/// Starts the stub on a loopback port, with `serving` as its certificate.
 pub(crate) async fn serve_stub(
     group: &'static str,
     version: &'static str,
@@ -49,6 +50,8 @@ pub(crate) async fn serve_stub(
     });
 }
 
+/// Responds to `whoami` with the request's `X-Remote-*` headers, and to any other path with
+/// discovery.
 fn answer(group: &str, version: &str, request: &Request<Incoming>) -> Response<Full<Bytes>> {
     let group_version = format!("{group}/{version}");
     let body = if request.uri().path() == format!("/apis/{group_version}/whoami") {

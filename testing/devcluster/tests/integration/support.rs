@@ -1,4 +1,4 @@
-//! The control plane that most tests share.
+//! The control plane that most tests of `devcluster` share, and helpers that create objects in it.
 
 use std::time::Duration;
 

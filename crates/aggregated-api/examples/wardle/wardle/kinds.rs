@@ -124,14 +124,14 @@ impl Convert<Flunder> for FlunderV1alpha1 {
             FISCHER => fischer_reference,
             _ => String::new(),
         };
-        let known = matches!(reference_type.as_str(), FLUNDER | FISCHER);
+        let is_valid_type = matches!(reference_type.as_str(), FLUNDER | FISCHER);
         Self {
             api_version: format!("{GROUP}/{V1ALPHA1}"),
             kind: hub.kind,
             metadata: hub.metadata,
             spec: FlunderSpecV1alpha1 {
                 reference,
-                reference_type: known.then_some(reference_type),
+                reference_type: is_valid_type.then_some(reference_type),
             },
             status: hub.status,
         }
@@ -143,8 +143,8 @@ impl Convert<Flunder> for FlunderV1alpha1 {
             reference,
             reference_type,
         } = self.spec;
-        let named = reference_type.unwrap_or_default();
-        let spec = match named.as_str() {
+        let reference_type = reference_type.unwrap_or_default();
+        let spec = match reference_type.as_str() {
             "" if reference.is_empty() => FlunderSpec::default(),
             "" | FLUNDER => FlunderSpec {
                 flunder_reference: reference,

@@ -1,7 +1,12 @@
-// Informers of client-go on the flunders of one namespace, while somebody changes them. Each informer, of
-// whole objects, of metadata, and of a selection, keeps a store; a second one is kept from what the event
-// handlers are told. "check" on standard input asks whether both are what the server lists; the answer is
-// printed once they are. WatchListClient and the inconsistency detector are chosen by client-go's own
+// This program runs informers of client-go for the tests in client_go.rs. They watch the flunders,
+// the objects of the sample server, in the namespace that the first argument names.
+//
+// There are four informers: of whole objects and of metadata, each with and without a label
+// selector. Besides each informer's own store, the program keeps a copy of the objects that it
+// builds from the events. After a line "check" on standard input, it waits until both equal the
+// server's list, and prints "same" and the number of objects of each informer.
+//
+// The test turns on WatchListClient and the inconsistency detector with client-go's own environment
 // variables.
 package main
 
@@ -27,7 +32,8 @@ import (
 	"k8s.io/client-go/tools/clientcmd"
 )
 
-const patience = 90 * time.Second
+// The longest wait until an informer has synced, or agrees with the server.
+const timeout = 90 * time.Second
 
 var flunders = schema.GroupVersionResource{Group: "wardle.example.com", Version: "v1alpha1", Resource: "flunders"}
 
@@ -43,6 +49,9 @@ func named(objects []any) byName {
 	return found
 }
 
+// A follower is one informer with what is needed to check it. list asks the server for the same
+// objects, told holds the objects according to the events so far, and faults describes each event
+// that was impossible, such as an update of an unknown object.
 type follower struct {
 	name     string
 	informer cache.SharedIndexInformer
@@ -53,9 +62,10 @@ type follower struct {
 	faults []string
 }
 
+// follow registers the event handlers that keep f.told up to date.
 func (f *follower) follow() error {
 	f.told = byName{}
-	note := func(event string, object any, known bool) {
+	note := func(event string, object any, mustExist bool) {
 		if gone, ok := object.(cache.DeletedFinalStateUnknown); ok {
 			object = gone.Obj
 		}
@@ -64,7 +74,7 @@ func (f *follower) follow() error {
 			f.faults = append(f.faults, err.Error())
 			return
 		}
-		if _, present := f.told[m.GetName()]; present != known {
+		if _, present := f.told[m.GetName()]; present != mustExist {
 			f.faults = append(f.faults, fmt.Sprintf("%s of %s, known: %v", event, m.GetName(), present))
 		}
 		if event == "delete" {
@@ -93,7 +103,8 @@ func (f *follower) follow() error {
 	return err
 }
 
-// What differs from the server, or "" and how many objects there are.
+// compare describes how the informer differs from the server. If they agree, it returns "" and the
+// number of objects.
 func (f *follower) compare(ctx context.Context) (string, int) {
 	list, err := f.list(ctx)
 	if err != nil {
@@ -165,7 +176,7 @@ func run(namespace string) error {
 		}
 		go f.informer.RunWithContext(ctx)
 	}
-	starting, cancel := context.WithTimeout(ctx, patience)
+	starting, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	for _, f := range followers {
 		if !cache.WaitForCacheSync(starting.Done(), f.informer.HasSynced) {
@@ -178,7 +189,7 @@ func run(namespace string) error {
 		var counts []string
 		for _, f := range followers {
 			difference, count := f.compare(ctx)
-			for end := time.Now().Add(patience); difference != ""; difference, count = f.compare(ctx) {
+			for end := time.Now().Add(timeout); difference != ""; difference, count = f.compare(ctx) {
 				if time.Now().After(end) {
 					return fmt.Errorf("%s: %s", f.name, difference)
 				}

@@ -1,6 +1,8 @@
-"""Does what users of the Python client do, to the flunders of the namespace in the first argument.
+"""Tests Kubernetes' Python client against our sample server, whose objects are called flunders.
 
-The server has forgotten what was before its first revisions: resource version 1 is too old.
+`python.rs` runs this script with a namespace as its argument. It prints the name of each scenario that has passed.
+
+The server's first revisions are compacted, so a request for resource version 1 gets the error 410.
 """
 
 import sys
@@ -48,7 +50,7 @@ class Flunders:
 
 
 def refused(status, reason, call, *arguments, **options):
-    """The call fails with this status, and a Status that gives this reason."""
+    """Checks that `call` fails with this HTTP status, and that the error contains the text `reason`."""
     try:
         answer = call(*arguments, **options)
     except ApiException as refusal:
@@ -58,11 +60,12 @@ def refused(status, reason, call, *arguments, **options):
     raise AssertionError(f"{status} was expected, not {answer}")
 
 
-def version(thing):
-    return thing["metadata"]["resourceVersion"]
+def version(object_or_list):
+    return object_or_list["metadata"]["resourceVersion"]
 
 
 def summary(event):
+    """Returns the type of an event, and the name and the resource version of its object."""
     return event["type"], event["object"]["metadata"]["name"], version(event["object"])
 
 
@@ -119,11 +122,12 @@ def watches_go_on_where_they_were(flunders, _):
     assert seen == [("ADDED", "w", version(written[0])), ("MODIFIED", "w", version(written[1]))], seen
     assert watcher.resource_version == version(written[1])
     flunders.delete("w")
-    # A new one begins where the old one was; it ends by itself.
+    # A second watch resumes where the first has stopped, and ends at its timeout.
     rest = [summary(e) for e in flunders.watch(resource_version=watcher.resource_version, timeout_seconds=2)]
     assert [event[:2] for event in rest] == [("DELETED", "w")], rest
-    assert int(rest[0][2]) > int(version(written[1]))
-    # Without one, it begins with what there is.
+    _, _, deleted_version = rest[0]
+    assert int(deleted_version) > int(version(written[1]))
+    # A watch without a resource version begins with the objects that exist.
     flunders.create("v")
     state = [summary(e)[:2] for e in flunders.watch(timeout_seconds=1)]
     assert state == [("ADDED", "v")], state
@@ -148,7 +152,7 @@ def a_streamed_list_ends_with_a_bookmark(flunders, resource):
     assert bookmark["kind"] == "Flunder", bookmark
     assert bookmark["metadata"]["annotations"]["k8s.io/initial-events-end"] == "true", bookmark
     assert int(version(bookmark)) >= int(version(made[1])), bookmark
-    # From there on it is an ordinary watch. Bookmarks are allowed, none has to come.
+    # An ordinary watch can resume from the bookmark. It may get further bookmarks, which are ignored.
     flunders.delete("s0")
     rest = flunders.watch(resource_version=version(bookmark), allow_watch_bookmarks=True, timeout_seconds=2)
     rest = [summary(event)[:2] for event in rest if event["type"] != "BOOKMARK"]

@@ -32,12 +32,14 @@ struct Case {
     is_short: bool,
 }
 
+/// Applies `change` to `base` as a JSON merge patch.
 fn merged(mut base: Value, change: Option<&Value>) -> Value {
     json_patch::merge(&mut base, change.unwrap_or(&json!({})));
     base
 }
 
-/// Completes rules that leave out fields.
+/// Fills in the fields that a list of admission rules leaves out. By default, a rule matches all
+/// operations on gadgets.
 fn complete_rules(rules: Option<&mut Value>) {
     let all = json!({"apiGroups": [GROUP], "apiVersions": ["*"], "operations": ["*"], "resources": ["gadgets"]});
     for rule in rules.and_then(Value::as_array_mut).into_iter().flatten() {
@@ -124,6 +126,7 @@ impl Case {
                 break;
             }
         }
+        // A case must cause an error or a warning, unless it is marked with `passes`.
         if differences.is_empty() && has_effect == self.passes {
             differences.push(format!("{}: `passes` is wrong", self.name));
         }
@@ -203,6 +206,7 @@ async fn policies_and_webhooks_give_the_verdicts_of_kube_apiserver() {
     let mut cases: Vec<Case> = serde_saphyr::from_str(include_str!("policies.yaml")).unwrap();
     cases.extend(serde_saphyr::from_str::<Vec<Case>>(include_str!("webhooks.yaml")).unwrap());
     cases.extend(expression_cases());
+    // Some policies read their parameters from these ConfigMaps.
     for (name, limit) in [("strict", "1"), ("lax", "9")] {
         let map = json!({"metadata": {"name": name, "labels": {"limits": "yes"}}, "data": {"max": limit}});
         servers
@@ -212,7 +216,8 @@ async fn policies_and_webhooks_give_the_verdicts_of_kube_apiserver() {
     for case in &cases {
         case.install(&servers, &webhook).await;
     }
-    // Each kind has one watch, so all cases are in force when the last one is.
+    // A server learns of policies, bindings and webhooks in the order of their creation. So all
+    // cases are in force once this additional, last one warns and denies.
     let last = json!({"name": "last", "policy": {}, "binding": {"validationActions": ["Warn"]}, "webhooks": [{"path": "deny"}]});
     let last: Case = serde_json::from_value(last).unwrap();
     last.install(&servers, &webhook).await;
@@ -228,6 +233,8 @@ async fn policies_and_webhooks_give_the_verdicts_of_kube_apiserver() {
     let differences = compared.buffered(4).concat().await;
     assert!(differences.is_empty(), "{}", differences.join("\n"));
 
+    // Our server's report names the policies and webhooks that could not be evaluated, and leaves
+    // out those for other API groups.
     let report = servers.admission.report();
     let problem = |name: &str| {
         let check = report.checks.iter().find(|check| check.name == name);
@@ -253,6 +260,7 @@ async fn what_we_cannot_evaluate_follows_the_failure_policy(
     webhook: &TestWebhook,
 ) {
     let zone = json!([{"expression": "timestamp(object.metadata.creationTimestamp).getHours('Europe/Berlin') < 24 || true"}]);
+    // Together, these parameters are larger than our server is willing to read.
     for name in ["a", "b", "c"] {
         let metadata = json!({"name": name, "labels": {"large": "yes"}});
         let map = json!({"metadata": metadata, "data": {"text": "a".repeat(800_000)}});

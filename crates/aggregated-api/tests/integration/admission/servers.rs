@@ -180,6 +180,7 @@ impl Step {
     }
 }
 
+/// Which of the two servers gets a request.
 #[derive(Clone, Copy)]
 pub(super) enum Side {
     Kubernetes,
@@ -204,6 +205,7 @@ fn holding_back_params(client: Client) -> Client {
     Client::new(service, "default")
 }
 
+/// A control plane and our server, which takes its policies and webhooks from that control plane.
 pub(super) struct Servers {
     pub(super) admission: Arc<ValidatingAdmission>,
     admin: Client,
@@ -216,7 +218,8 @@ pub(super) struct Servers {
 
 impl Servers {
     pub(super) async fn start() -> Self {
-        // With the cache, an update may first be checked against an outdated object.
+        // With its watch cache, kube-apiserver may first check an update against an outdated
+        // object.
         let options = Options::default().apiserver_arg("--watch-cache=false");
         let cluster = Cluster::start(options).await.unwrap();
         let admin = cluster.client().await.unwrap();

@@ -34,10 +34,10 @@ pub(super) struct TestWebhook {
 }
 
 /// Returns a certificate that is its own CA, like one from `openssl req -x509`, and the `caBundle` for it.
-fn self_signed(name: &str, last_year: i32) -> (CertPair, String) {
+fn self_signed(name: &str, expiry_year: i32) -> (CertPair, String) {
     let mut params = rcgen::CertificateParams::new([name.to_owned()]).unwrap();
     params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
-    params.not_after = rcgen::date_time_ymd(last_year, 1, 1);
+    params.not_after = rcgen::date_time_ymd(expiry_year, 1, 1);
     let key = rcgen::KeyPair::generate().unwrap();
     let cert = params.self_signed(&key).unwrap().pem();
     (
@@ -94,6 +94,7 @@ impl TestWebhook {
         runtime_kit::tls::install_default_provider();
         let ca = Authority::new("webhooks").unwrap();
         let other = Authority::new("other").unwrap();
+        // Returns a certificate that `ca` has signed, with the `caBundle` of the CA `trusted`.
         let issued = |trusted: &Authority| {
             (
                 ca.serving(&["127.0.0.1"]).unwrap(),
@@ -129,6 +130,7 @@ impl TestWebhook {
         }
     }
 
+    /// The `clientConfig` with which an API server calls this path.
     pub(super) fn client_config(&self, path: &str) -> Value {
         let (port, bundle) = self.ports.get(path).unwrap_or_else(|| &self.ports[""]);
         let url = format!("https://127.0.0.1:{port}/{path}");
@@ -141,9 +143,10 @@ impl TestWebhook {
     }
 }
 
-/// Removes what differs between two servers.
+/// Removes from an `AdmissionReview` what differs between two servers, such as uids and times.
 fn comparable(mut review: Value) -> Value {
     let request = &mut review["request"];
+    // A UUID has 36 characters.
     assert_eq!(request["uid"].take().as_str().unwrap().len(), 36);
     request["userInfo"].as_object_mut().unwrap().remove("extra");
     for object in ["object", "oldObject"] {
@@ -176,6 +179,7 @@ fn untidy_fields(path: &str) -> Option<Vec<u8>> {
     })
 }
 
+/// Records a review, and sends the response that the request's path selects.
 async fn respond(
     State(reviews): State<Reviews>,
     uri: Uri,

@@ -29,6 +29,7 @@ const DEVIATED: u16 = 1;
 /// The seeds of sequences that once showed a difference. They always run.
 const KNOWN_SEEDS: [u64; 7] = [1343, 1369, 1396, 1582, 2625, 2831, 3275];
 
+/// Reads a number from an environment variable.
 #[expect(clippy::disallowed_methods, reason = "settings of a test")]
 fn setting(name: &str, default: u64) -> u64 {
     std::env::var(name).map_or(default, |text| text.parse().unwrap())
@@ -45,6 +46,7 @@ struct Servers {
 async fn random_writes_have_the_same_results_as_on_a_custom_resource() {
     let cluster = Cluster::start(Options::default()).await.unwrap();
     let servers = Servers::start(&cluster).await;
+    // Owner references must name objects that exist, or the garbage collector deletes the widget.
     let mut owners = Vec::new();
     for name in ["default", "kube-system"] {
         let namespaces = Api::<Namespace>::all(servers.theirs.clone());
@@ -69,7 +71,7 @@ async fn random_writes_have_the_same_results_as_on_a_custom_resource() {
         .filter_map(|result| result.as_ref().err())
         .map(String::as_str)
         .collect();
-    differences.sort_by_key(|story| story.len());
+    differences.sort_by_key(|request_log| request_log.len());
     let count = differences.len();
     let all = results.len();
     let differences = differences.join("\n\n");
@@ -81,6 +83,7 @@ async fn random_writes_have_the_same_results_as_on_a_custom_resource() {
     println!(
         "{all} sequences; responses by status code ({LEFT_OUT}: left out, {DEVIATED}: deviated): {codes:?}"
     );
+    // A run of some length must have met each of the usual status codes.
     if all > 100 {
         assert!(
             [200, 201, 404, 409, 422]
@@ -90,8 +93,8 @@ async fn random_writes_have_the_same_results_as_on_a_custom_resource() {
     }
 }
 
-/// A sequence with more managers than an object keeps apart. Their names are in the order of their writes, so the times
-/// do not matter.
+/// A sequence with so many managers that the servers merge the oldest entries of `managedFields`.
+/// The managers' names sort in the order of their writes, so the times do not matter.
 fn many_updaters() -> Vec<Write> {
     let manifest = json!({"apiVersion": "apply.example.com/v1", "kind": "Widget", "metadata": {"name": "many"}, "spec": {}});
     let force = false;
@@ -151,14 +154,14 @@ impl Servers {
             });
             [Some(write), then].into_iter().flatten()
         });
-        let mut story = vec![name.to_owned()];
+        let mut request_log = vec![name.to_owned()];
         let mut codes = Vec::new();
         let mut our_stored = Value::Null;
         let mut their_stored = Value::Null;
         for write in writes {
             let our_request = write.request(name, &our_stored);
             let their_request = write.request(name, &their_stored);
-            story.push(format!(
+            request_log.push(format!(
                 "{} {} {}",
                 our_request.method(),
                 our_request.uri(),
@@ -166,7 +169,7 @@ impl Servers {
             ));
             let mut their_response = self.send_to_theirs(their_request).await;
             if has_refused_its_own_null(&their_response) {
-                story.pop();
+                request_log.pop();
                 codes.push(LEFT_OUT);
                 continue;
             }
@@ -184,7 +187,9 @@ impl Servers {
             let (code, our_body) = our_response;
             let (_, their_body) = their_response;
             if code < 300 && !write.dry_run {
-                // If kube-apiserver stores nothing, we must not. It also stores a new order of managers, which we do not.
+                // If kube-apiserver stores nothing, we must not store anything either. The reverse
+                // need not hold, because only kube-apiserver stores a mere change in the order of
+                // managers.
                 let version = |object: &Value| object["metadata"]["resourceVersion"].clone();
                 let we_store_nothing = version(&our_body) == version(&our_stored);
                 let they_store_nothing = version(&their_body) == version(&their_stored);
@@ -194,13 +199,13 @@ impl Servers {
                 their_stored.clone_from(&their_body);
             }
             if ours != theirs {
-                let story = story.join("\n");
+                let request_log = request_log.join("\n");
                 let message = [&our_body["message"], &their_body["message"]];
                 return Err(format!(
-                    "{story}\nours:   {ours}\ntheirs: {theirs}\nmessages: {message:?}"
+                    "{request_log}\nours:   {ours}\ntheirs: {theirs}\nmessages: {message:?}"
                 ));
             }
-            story.push(format!("  {code}"));
+            request_log.push(format!("  {code}"));
             codes.push(code);
         }
         Ok(codes)

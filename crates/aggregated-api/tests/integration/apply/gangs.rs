@@ -81,6 +81,7 @@ async fn with_gangs() -> (Server, Collection<Gang>) {
     (server, gangs.unwrap())
 }
 
+/// Applies this spec to the gang `a`. Returns the status code and the body of the response.
 async fn apply_gang(server: &Server, manager: &str, version: &str, spec: Value) -> (u16, Value) {
     let api_version = format!("apply.example.com/{version}");
     let path = format!("/apis/{api_version}/namespaces/default/gangs/a?fieldManager={manager}");
@@ -99,6 +100,7 @@ async fn a_field_has_its_managers_under_all_its_names() {
             .0,
         201
     );
+    // `job` is the name of `task` in v2. Another value conflicts, and the same value is shared.
     let (_, error) = apply("b", "v2", json!({"job": "rest"})).await;
     assert_eq!(
         error["message"],
@@ -106,6 +108,7 @@ async fn a_field_has_its_managers_under_all_its_names() {
     );
     assert_eq!(apply("b", "v2", json!({"job": "dig"})).await.0, 200);
 
+    // The shared field stays when `a` gives it up, and is removed when `b` does so too.
     let (_, gang) = apply("a", "v1", json!({})).await;
     assert_eq!(gang["spec"], json!({"task": "dig", "replicas": 0}));
     let (_, gang) = apply("b", "v1", json!({"replicas": 1})).await;
@@ -131,6 +134,7 @@ async fn the_scale_and_the_server_itself_take_fields_from_appliers() {
     scale["spec"]["replicas"] = json!(6);
     server.ok("PUT", path, JSON, &scale).await;
 
+    // The server changes the task itself. Then `a` owns neither field, and conflicts on both.
     let mut gang = gangs.get_latest("default", "a").await.unwrap().unwrap();
     gang.spec.task = Some("rest".to_owned());
     gangs.replace(gang, TxnExtras::default()).await.unwrap();

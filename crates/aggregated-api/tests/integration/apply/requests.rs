@@ -15,6 +15,7 @@ fn widget(spec: &Value) -> Value {
     json!({"apiVersion": "apply.example.com/v1", "kind": "Widget", "metadata": {"name": "a"}, "spec": spec})
 }
 
+/// The path of the widget `a`, with this query.
 fn path(query: &str) -> String {
     format!("{}/a?{query}", widgets("v1"))
 }
@@ -47,6 +48,7 @@ async fn invalid_applies_are_refused_and_create_nothing() {
     };
     let repeated_field = "apiVersion: apply.example.com/v1\nkind: Widget\nmetadata: {name: a}\nspec:\n  text: x\n  text: z\n";
     let usual_query = "fieldManager=m";
+    // Each entry has the query and the body of a request, and the expected status code and message.
     for (query, body, code, message) in [
         (
             "",
@@ -150,6 +152,7 @@ async fn invalid_applies_are_refused_and_create_nothing() {
             "{error}"
         );
     }
+    // Without strict validation, the last value of a repeated field counts.
     let dry_run = path("fieldManager=m&dryRun=All");
     let (code, object) = server
         .send(request("PATCH", &dry_run, APPLY, &repeated_field))
@@ -204,6 +207,7 @@ async fn of_concurrent_applies_one_creates_and_none_is_lost() {
         .map(|(code, _)| *code)
         .collect();
     codes.sort_unstable();
+    // Of the 16 applies, one has created the widget and 15 have updated it.
     assert_eq!(codes, [&[200; 15][..], &[201]].concat());
     let object = server.ok("GET", &path(""), JSON, &Value::Null).await;
     assert_eq!(object["spec"]["tags"].as_array().unwrap().len(), 16);
@@ -252,9 +256,11 @@ async fn tracking_begins_with_the_first_apply_and_times_change_with_the_object()
     });
     assert_eq!(object["metadata"]["managedFields"][1], entry);
     server.clock.advance(Duration::from_secs(1));
+    // Writes that change nothing leave the times alone, although the clock has advanced.
     assert_eq!(server.apply("z", &spec).await, object);
     assert_eq!(patch(json!({"spec": {"port": 2}})).await, object);
 
+    // A client can replace or clear `managedFields`, but malformed entries are ignored.
     let set = async |entries: Value| patch(json!({"metadata": {"managedFields": entries}})).await;
     let mut too_old = entry.clone();
     too_old["time"] = json!("0000-01-01T00:00:00+01:00");

@@ -8,6 +8,8 @@ use serde_json::{Map, Value, json};
 
 const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 
+/// One request of a sequence, with the field manager that sends it and the API version that it
+/// uses.
 #[derive(Clone, Debug)]
 pub(super) struct Write {
     pub(super) manager: String,
@@ -39,6 +41,7 @@ pub(super) fn reset() -> Action {
     Action::MergePatch(json!({"metadata": {"managedFields": [{}]}}))
 }
 
+/// Draws one sequence of writes to the widget `name`.
 pub(super) struct Generator<'a> {
     random: StdRng,
     name: &'a str,
@@ -87,8 +90,9 @@ impl<'a> Generator<'a> {
 
     /// Returns six to ten writes, of which the first creates the widget.
     pub(super) fn sequence(mut self) -> Vec<Write> {
-        // We give the fields of a client-side apply to its own manager, if the object has no managers. So such a
-        // sequence neither resets nor deletes.
+        // A sequence with client-side applies neither resets the managers nor deletes the widget.
+        // In an object without managers, our server gives the fields of a client-side apply to a
+        // manager of their own, and would differ from kube-apiserver.
         let is_client_side = self.chance(15);
         let length = self.random.random_range(6..=10);
         (0..length)
@@ -102,6 +106,7 @@ impl<'a> Generator<'a> {
         let is_first = index == 0;
         let version = self.pick(self.versions);
         let mut of_status = !is_first && self.chance(15);
+        // The ranges are shares in percent. The last arm, a JSON patch, takes what is left.
         let action = match self.random.random_range(0..100) {
             0..25 if is_first && !is_client_side => Action::Create(self.object(version)),
             percentile if percentile < 60 || is_first => Action::Apply {
@@ -123,8 +128,8 @@ impl<'a> Generator<'a> {
                 self.json_patch(may_duplicate)
             },
         };
-        // Only two managers write without an apply. Of more, some would be merged, in an order that depends on the
-        // time.
+        // Only two managers write without an apply. With more, the servers would merge the oldest
+        // entries of `managedFields`, and the result would depend on the time.
         let managers: &[_] = match action {
             Action::Apply { .. } if is_client_side && !is_first => &["a", "kubectl", "kubectl"],
             Action::Apply { .. } => &["a", "b", "c"],
@@ -175,6 +180,7 @@ impl<'a> Generator<'a> {
         Value::Object(fields.map(|(k, v)| (k.to_owned(), v)).collect())
     }
 
+    /// Draws an object that may have the fields `a` and `b`.
     fn pair(&mut self) -> Value {
         let fields = [("a", self.word()), ("b", self.pick(&[1, 2]).into())];
         self.object_with_some(&fields)

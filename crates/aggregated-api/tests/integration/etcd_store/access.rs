@@ -19,13 +19,13 @@ struct UserRequest {
 }
 
 /// An etcd with authentication, its CA, and a connection as the user root.
-struct Secured {
+struct SecuredEtcd {
     etcd: Etcd,
     ca: Authority,
     root: Channel,
 }
 
-impl Secured {
+impl SecuredEtcd {
     /// Starts etcd with the users `first` and `second`, which have the role root. Stores connect as `first`.
     async fn start(folder: &Path) -> Self {
         let ca = Authority::new("etcd").unwrap();
@@ -85,8 +85,9 @@ impl Secured {
 #[tokio::test]
 async fn a_denied_permission_is_reported_with_the_remedy() {
     let folder = tempfile::tempdir().unwrap();
-    let secured = Secured::start(folder.path()).await;
+    let secured = SecuredEtcd::start(folder.path()).await;
     let store = secured.etcd.connect("/test").await;
+    // The store's user first loses its role, and is then deleted.
     for (method, role) in [("UserRevokeRole", "root"), ("UserDelete", "")] {
         secured.call(method, "first", role).await;
         let options = secured.etcd.options("/test");
@@ -107,10 +108,11 @@ async fn a_denied_permission_is_reported_with_the_remedy() {
 #[ignore = "group: slow"]
 async fn a_new_client_certificate_is_used_without_a_restart() {
     let folder = tempfile::tempdir().unwrap();
-    let secured = Secured::start(folder.path()).await;
+    let secured = SecuredEtcd::start(folder.path()).await;
     let store = secured.etcd.connect("/test").await;
     secured.call("UserDelete", "first", "").await;
     assert!(store.get("a").await.is_err());
+    // Overwrite the store's certificate files with those of a user that still exists.
     let renewed = secured.ca.client("second", &[]).unwrap();
     renewed.write(folder.path(), "client").unwrap();
     let read = async || Ok(store.get("a").await.ok());

@@ -135,6 +135,7 @@ async fn calls_fail_while_etcd_is_down_and_recover_afterwards() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_hanging_etcd_gives_an_unknown_outcome_within_the_timeout() {
     let etcd = Etcd::start(&[]).await;
+    // The patient store outlasts the pause of etcd, and the hasty one gives up after two seconds.
     let patient = EtcdStore::connect(Options {
         timeout: TIMEOUT,
         ..etcd.options("/test")
@@ -153,11 +154,11 @@ async fn a_hanging_etcd_gives_an_unknown_outcome_within_the_timeout() {
         let patient = patient.clone();
         async move { commit(&patient, put("patient", "x")).await }
     });
-    let (one, queued) = tokio::join!(
+    let (first, queued) = tokio::join!(
         hasty.txn(Vec::new(), vec![put("hasty", "1")]),
         hasty.txn(Vec::new(), vec![put("hasty", "2")]),
     );
-    let unknown = one.unwrap_err();
+    let unknown = first.unwrap_err();
     assert!(matches!(unknown, Error::Unavailable { .. }), "{unknown:?}");
     assert!(
         matches!(queued, Err(Error::Unavailable { .. })),
@@ -178,6 +179,7 @@ async fn a_hanging_etcd_gives_an_unknown_outcome_within_the_timeout() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_etcd_without_space_refuses_only_puts() {
+    // Fill a quota of 4 MiB with values of 400 kB, until etcd refuses one.
     let etcd = Etcd::start(&["--quota-backend-bytes=4194304"]).await;
     let store = etcd.connect("/test").await;
     let value = Bytes::from(vec![7; 400_000]);
@@ -196,16 +198,17 @@ async fn an_etcd_without_space_refuses_only_puts() {
     assert!(matches!(small, Err(Error::NoSpace)), "{small:?}");
     let records = store.list("", None, None, None).await.unwrap().records;
     let stored: Vec<_> = records.into_iter().map(|record| record.key).collect();
-    let refused_one: Arc<str> = Arc::from(format!("/registry/g/r/{}", kept.len()));
+    let refused_key: Arc<str> = Arc::from(format!("/registry/g/r/{}", kept.len()));
     assert!(kept.iter().all(|key| stored.contains(key)), "{stored:?}");
     // etcd may have stored the put that has exceeded the quota, although it has answered with an
     // error.
     assert!(
         stored
             .iter()
-            .all(|key| kept.contains(key) || *key == refused_one),
+            .all(|key| kept.contains(key) || *key == refused_key),
         "{stored:?}"
     );
+    // A delete is still accepted, unless its transaction also has a put.
     let before = store.revision();
     let gone = &kept[0];
     let compare = Compare::Version(Arc::clone(gone), 1);

@@ -8,6 +8,7 @@ use aggregated_api::store::MAX_TRANSACTION_BYTES;
 async fn a_long_list_is_one_snapshot_while_others_write() {
     let etcd = Etcd::start(&["--unsafe-no-fsync"]).await;
     let store = etcd.connect("/test").await;
+    // Write 2,500 keys with the value `old`. A writer then changes them to `new` during the lists.
     let puts = (0..2500).map(|n| {
         let store = &store;
         async move { commit(store, put(&format!("/k/{n:04}"), "old")).await }
@@ -63,6 +64,7 @@ async fn a_long_list_is_one_snapshot_while_others_write() {
 async fn values_of_the_largest_size_are_listed_and_watched() {
     const COUNT: u8 = 12;
     let etcd = Etcd::start(&["--unsafe-no-fsync"]).await;
+    // The prefix is long, because it adds to the size of every key.
     let store = etcd.connect(&format!("/{}", "p".repeat(63))).await;
     let base = store.revision();
     let mut last = base;
@@ -79,7 +81,8 @@ async fn values_of_the_largest_size_are_listed_and_watched() {
         assert_eq!(event.current.as_ref(), Some(record));
         assert_eq!(event.previous, None);
     }
-    // Many small operations need more of etcd's encoding than one large one.
+    // A transaction of nearly the same size must also fit as 128 operations, the most that etcd
+    // allows. Each operation adds some bytes of encoding.
     let long = "k".repeat(6000);
     let ops = (0..128)
         .map(|n| put(&format!("/{long}/{n}"), &long))

@@ -99,6 +99,8 @@ async fn tls_needs_the_authority_and_the_client_certificate() {
     let revision = commit(&store, put("a", "one")).await;
     assert_eq!(events(&store, "", revision - 1, revision).await.len(), 1);
 
+    // The connection fails without a client certificate, with a wrong CA, and without the CA's
+    // file.
     let anonymous = Tls {
         ca_file: ca_file.clone(),
         client: None,
@@ -106,7 +108,7 @@ async fn tls_needs_the_authority_and_the_client_certificate() {
     let other = Authority::new("other").unwrap();
     let other_file = folder.path().join("other.crt");
     std::fs::write(&other_file, other.pem()).unwrap();
-    let stranger = Tls {
+    let with_wrong_ca = Tls {
         ca_file: other_file,
         client: None,
     };
@@ -116,7 +118,7 @@ async fn tls_needs_the_authority_and_the_client_certificate() {
     };
     for (tls, expected) in [
         (anonymous, "etcd at"),
-        (stranger, "no connection to etcd"),
+        (with_wrong_ca, "no connection to etcd"),
         (missing, "missing.crt"),
     ] {
         let options = Options {

@@ -26,7 +26,8 @@ async fn on_a_slow_network_everything_happens_once_and_in_order() {
     let base = store.revision();
     proxy.set(Network::Slow(Duration::from_millis(50)));
     let live = store.watch("/k/", base);
-    // Twenty puts of each key, queued without waiting, each building on the one before.
+    // Queue twenty puts for each of ten keys without waiting. Each demands the version that the
+    // previous put of its key leaves, so they commit only if they stay in order.
     let puts = (0..200u64).map(|n| {
         let key: Arc<str> = format!("/k/{}", n % 10).into();
         let compare = Compare::Version(Arc::clone(&key), n / 10);
@@ -118,13 +119,13 @@ async fn a_disconnected_store_never_reads_old_data_and_misses_no_event() {
             disconnected.list("/k/", None, None, None),
             disconnected.current_revision(),
         );
-        let during = [get.err(), list.err(), revision.err()];
+        let errors_while_silent = [get.err(), list.err(), revision.err()];
         for n in 0..20 {
             let key = format!("/k/{round}-{n}");
             written.push(commit(&other, put(&key, "new")).await);
         }
         written.push(commit(&other, put("/k/a", &round.to_string())).await);
-        for error in during {
+        for error in errors_while_silent {
             assert!(
                 matches!(error, Some(Error::Unavailable { .. })),
                 "a read was answered while nothing came through: {error:?}"
@@ -166,7 +167,8 @@ async fn a_lagging_or_separated_member_never_returns_old_data() {
     };
     let writer = EtcdStore::connect(majority).await.unwrap();
     let lagging = EtcdStore::connect(only_member(2)).await.unwrap();
-    // An attempt that was given up may land later, so what is read is this revision or a later one.
+    // Writes until etcd acknowledges it, and returns that revision. An attempt that has timed out
+    // may still be committed later, so a read can see an even later revision.
     let write = async |value: &str| loop {
         // If the stopped member was the leader, writes fail until another one is elected.
         match writer.txn(Vec::new(), vec![put("a", value)]).await {
@@ -207,10 +209,10 @@ async fn a_lagging_or_separated_member_never_returns_old_data() {
         lagging.current_revision(),
         lagging.txn(Vec::new(), vec![put("b", "x")]),
     );
-    let alone = [get.err(), revision.err(), txn.err()];
+    let errors_without_quorum = [get.err(), revision.err(), txn.err()];
     etcd.signal(0, devcluster::Signal::SIGCONT);
     etcd.signal(1, devcluster::Signal::SIGCONT);
-    for error in alone {
+    for error in errors_without_quorum {
         assert!(
             matches!(error, Some(Error::Unavailable { .. })),
             "{error:?}"

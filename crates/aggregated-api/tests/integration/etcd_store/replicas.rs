@@ -13,11 +13,12 @@ use aggregated_api::store::compactor::Compactor;
 async fn two_stores_see_each_others_writes_in_the_same_order() {
     let etcd = Etcd::start(&["--unsafe-no-fsync"]).await;
     let stores = [etcd.connect("/test").await, etcd.connect("/test").await];
-    let elsewhere = etcd.connect("/test2").await;
+    let with_other_prefix = etcd.connect("/test2").await;
     let base = stores[0].current_revision().await.unwrap();
+    // Each of the three stores writes 200 times, but only two of them under the watched prefix.
     let writers = stores
         .iter()
-        .chain([&elsewhere])
+        .chain([&with_other_prefix])
         .enumerate()
         .map(|(writer, store)| {
             let store = store.clone();
@@ -136,7 +137,8 @@ async fn one_store_compacts_for_all_and_late_watches_get_the_oldest_revision() {
         }
         assert_eq!(events(store, "", late, revisions[9]).await.len(), 2);
     }
-    // A store with another prefix compacts all of etcd, without leaving a note under ours.
+    // A store with another prefix compacts all of etcd, and records nothing about that under our
+    // prefix. Our store must still find the oldest revision.
     let stranger = etcd.connect("/stranger").await;
     stranger.compact(revisions[8]).await.unwrap();
     match two.list("", Some(late), None, None).await {
@@ -214,6 +216,7 @@ async fn processes_that_restart_often_still_compact() {
     let etcd = Etcd::start(&["--unsafe-no-fsync"]).await;
     let clock = Arc::new(SteppedClock::new(jiff::Timestamp::UNIX_EPOCH));
     let mut reached = Vec::new();
+    // Each minute, a new store writes once and runs its compactor until that has recorded the time.
     for minute in 0..8 {
         let store = Arc::new(etcd.connect("/test").await);
         reached.push(commit(&store, put("a", &minute.to_string())).await);

@@ -8,6 +8,7 @@ use super::{Error, Etcd, Store, StreamExt, TIMEOUT, commit, put};
 /// An index that no member of etcd has, so that its folder is free for a backup.
 const NO_MEMBER: usize = 9;
 
+/// Copies a folder with everything in it.
 fn copy(from: &Path, to: &Path) {
     std::fs::create_dir_all(to).unwrap();
     for entry in std::fs::read_dir(from).unwrap() {
@@ -27,6 +28,7 @@ async fn after_a_restore_of_etcd_running_processes_stop_and_no_revision_is_used_
     let store = etcd.connect("/test").await;
     let kept = commit(&store, put("kept", "x")).await;
     etcd.kill(0);
+    // Take a backup, make 100 more writes, and then put the backup in the place of etcd's data.
     let data = etcd.data(0);
     let backup = etcd.data(NO_MEMBER);
     copy(&data, &backup);
@@ -43,6 +45,7 @@ async fn after_a_restore_of_etcd_running_processes_stop_and_no_revision_is_used_
     etcd.start_again(0).await;
 
     let ended = tokio::time::timeout(TIMEOUT, watch.next()).await.unwrap();
+    // The store that was connected all along notices the restore, and refuses to go on.
     let Some(Err(Error::Corrupt(why))) = ended else {
         panic!("{ended:?}")
     };
@@ -50,6 +53,7 @@ async fn after_a_restore_of_etcd_running_processes_stop_and_no_revision_is_used_
     assert!(matches!(store.get("kept").await, Err(Error::Corrupt(_))));
 
     let new = etcd.connect("/test").await;
+    // A new store has the data of the backup, and continues after the revisions that were lost.
     assert!(new.revision() > last_before_restore);
     assert_eq!(new.get("kept").await.unwrap().unwrap().mod_revision, kept);
     assert_eq!(new.get("lost").await.unwrap(), None);
@@ -65,6 +69,7 @@ async fn after_a_restore_of_etcd_running_processes_stop_and_no_revision_is_used_
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn after_a_restore_with_bumped_revisions_every_watch_must_start_again() {
+    // The number that `etcdutl snapshot restore` adds to the revision of the backup.
     const BUMP: u64 = 1_000_000;
     let mut etcd = Etcd::start(&[]).await;
     let store = etcd.connect("/test").await;

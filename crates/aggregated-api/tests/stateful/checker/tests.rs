@@ -110,6 +110,7 @@ fn accepts(view: View, start: Start, events: &[Value]) -> bool {
 /// Each correct stream, with the selection and the start of its watch.
 fn streams() -> Vec<(View, Start, Vec<Value>)> {
     let mut without_bookmark = from_state();
+    // The bookmark follows the two initial events.
     without_bookmark.remove(2);
     vec![
         (View::default(), Start::After(5), everything()),
@@ -232,6 +233,8 @@ fn an_event_that_did_not_happen_is_noticed() {
 
 #[test]
 fn bookmarks_that_skip_or_go_back_are_noticed() {
+    // Each pair is an index in `everything()` and the revision of a bookmark that is inserted
+    // there. That revision either covers the next change, or is older than the previous event.
     for (position, revision) in [(0, 10), (1, 12), (1, 9), (4, 21), (4, 19), (6, 29), (7, 39)] {
         let mut mutated = everything();
         mutated.insert(position, bookmark(revision));
@@ -247,7 +250,8 @@ fn bookmarks_that_skip_or_go_back_are_noticed() {
 
 #[test]
 fn the_bookmark_after_the_initial_events_has_their_revision() {
-    for (revision, right) in [
+    // The initial events show the state at revision 20, and the next change is at 21.
+    for (revision, is_accepted) in [
         (11, false),
         (12, false),
         (19, false),
@@ -258,7 +262,7 @@ fn the_bookmark_after_the_initial_events_has_their_revision() {
         events[2] = initial_events_end(revision);
         assert_eq!(
             accepts(View::default(), FROM_STATE, &events),
-            right,
+            is_accepted,
             "{revision}"
         );
     }
@@ -272,22 +276,22 @@ fn the_bookmark_after_the_initial_events_has_their_revision() {
 
 #[test]
 fn initial_events_that_are_too_old_are_noticed() {
-    let too_new = Start::State {
+    let from_21_on = Start::State {
         not_older_than: 21,
         not_newer_than: 30,
         bookmark: true,
     };
-    assert!(!accepts(View::default(), too_new, &from_state()));
+    assert!(!accepts(View::default(), from_21_on, &from_state()));
 }
 
 #[test]
 fn initial_events_that_are_too_new_are_noticed() {
-    let too_old = Start::State {
+    let up_to_12 = Start::State {
         not_older_than: 5,
         not_newer_than: 12,
         bookmark: true,
     };
-    assert!(!accepts(View::default(), too_old, &from_state()));
+    assert!(!accepts(View::default(), up_to_12, &from_state()));
 }
 
 #[test]

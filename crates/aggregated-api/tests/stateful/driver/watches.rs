@@ -44,11 +44,13 @@ impl Driver {
         let bookmarks = self.rng.random_bool(0.5);
         let earlier = self.random_revision();
         let initial_events = "sendInitialEvents=true&resourceVersionMatch=NotOlderThan";
+        // Describes a watch that begins with the existing objects, at this revision or a later one.
         let state_since = |not_older_than| Start::State {
             not_older_than,
             not_newer_than: latest,
             bookmark: bookmarks,
         };
+        // Draw one of the ways to start a watch, with the first events that it must get.
         let (query, start) = match self.rng.random_range(0..8) {
             0 => ("resourceVersion=0".to_owned(), state_since(0)),
             1 => (String::new(), state_since(latest)),
@@ -86,6 +88,7 @@ impl Driver {
         self.any_client().watch(&path).await.unwrap()
     }
 
+    /// Lets a random watcher read a few of its pending events, or all of them.
     pub(super) async fn read_watch(&mut self) {
         if !self.watchers.is_empty() {
             let index = self.rng.random_range(0..self.watchers.len());
@@ -129,7 +132,8 @@ impl Driver {
         self.watchers.insert(index, watcher);
     }
 
-    /// Checks that the server had a reason to report `Expired`.
+    /// Checks that the server had a reason to report `Expired`: the watcher's revision is
+    /// compacted, or it is further behind than the server's history reaches.
     pub(super) fn check_expiry(&mut self, watcher: &Watcher, event: &Value) {
         self.count("expired");
         let from = watcher.checker.resume().unwrap_or_default();
@@ -173,6 +177,7 @@ impl Driver {
         watcher.may_end = false;
     }
 
+    /// Closes the stream of a random watcher, which reconnects when it next reads.
     pub(super) fn drop_watch(&mut self) {
         if !self.watchers.is_empty() {
             let index = self.rng.random_range(0..self.watchers.len());

@@ -25,6 +25,8 @@ func run(namespace string) error {
 	if err != nil {
 		return err
 	}
+	// Manager "one" creates the cooldown and changes its end. Manager "two" gets a conflict when it
+	// changes the same field, and succeeds with force.
 	for _, step := range []struct {
 		manager, year string
 		force         bool
