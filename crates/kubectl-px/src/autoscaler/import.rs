@@ -1,5 +1,6 @@
-//! `kubectl px autoscaler import`: prints or creates an AutoScaler that does what a HorizontalPodAutoscaler (HPA) does,
-//! and replays the load of the last 7 days.
+//! `kubectl px autoscaler import`: prints or creates an AutoScaler that does what a
+//! HorizontalPodAutoscaler (HPA) does. With `--prometheus-url`, it also *replays* the load of the
+//! last 7 days, which means that it simulates how both would have scaled.
 
 use std::time::Duration;
 
@@ -22,6 +23,8 @@ use crate::session::{AUTOSCALERS, KubeFlags, Session};
 use crate::terminal::{print, print_to_stderr};
 
 const PROFILES: &str = "metricprofiles";
+/// The most of an error response that a message repeats.
+const MAX_PROBLEM_BYTES: usize = 500;
 
 const WEEK_SECONDS: i64 = 7 * 24 * 3600;
 /// The time between two values of the replay. Prometheus answers with at most 11,000 values.
@@ -50,7 +53,7 @@ pub(crate) struct Import {
     kube: KubeFlags,
 }
 
-/// Accepts the names that kubectl accepts and prints.
+/// Returns the name in `hpa/NAME`. It also accepts the long forms of the kind that kubectl prints.
 fn parse_hpa(text: &str) -> Result<String, String> {
     let (kind, name) = text.split_once('/').unwrap_or_default();
     let kind = kind.strip_suffix(".autoscaling").unwrap_or(kind);
@@ -125,7 +128,8 @@ async fn replay_load(
     })
 }
 
-/// Returns the body of a successful response. The replay reports the warnings in it.
+/// Asks Prometheus for the values of a query in the last 7 days, and returns the body of the
+/// response. Warnings in that body are left for the replay to report.
 async fn query_week(client: &Client, query: &str) -> Result<String, Error> {
     let response = client.send(build_request(query)?.map(Body::from)).await;
     let (head, body) = response.map_err(Error::Prometheus)?.into_parts();
@@ -142,10 +146,10 @@ async fn query_week(client: &Client, query: &str) -> Result<String, Error> {
         None if status == 200 => {
             "the response is not JSON: check that --prometheus-url needs no login"
         },
-        // A proxy in between may have sent it.
+        // This error is not in the format of Prometheus, so it may come from a proxy in between.
         Some(_) | None => text.trim(),
     };
-    let problem = runtime_kit::shortened(problem, 500);
+    let problem = runtime_kit::shortened(problem, MAX_PROBLEM_BYTES);
     Err(Error::Usage(format!(
         "Prometheus returned {status}: {problem}"
     )))

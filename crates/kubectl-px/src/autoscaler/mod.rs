@@ -1,4 +1,6 @@
-//! `kubectl px autoscaler`: explains and changes AutoScalers, and creates them from HorizontalPodAutoscalers.
+//! `kubectl px autoscaler`: explains and changes AutoScalers, and creates them from
+//! HorizontalPodAutoscalers. This file has the subcommands, and implements `pause`, `resume` and
+//! `boost`. A *boost* raises the minimum of replicas for some time.
 
 mod hpa;
 mod import;
@@ -137,7 +139,8 @@ impl Selected {
         print(&why::render(&scaler, &pending, SystemClock::new().now()))
     }
 
-    /// Changes fields of the spec, and prints what happens now.
+    /// Merges `spec` into the spec of the AutoScaler, and prints the text that `describe` makes
+    /// from the changed object.
     async fn change(
         &self,
         spec: &Value,
@@ -164,7 +167,7 @@ impl BoostFlags {
                 until: api_time(until),
             }
         });
-        // Null removes the field.
+        // With --end there is no boost, and the null in the merge patch removes the field.
         let spec = json!({ "boost": boost });
         self.selected.change(&spec, describe_boost).await
     }
@@ -241,7 +244,7 @@ mod tests {
     #[test]
     fn each_change_says_what_happens_to_the_replicas() {
         let boost = json!({"minReplicas": 20, "until": "2026-12-24T12:00:00Z"});
-        for (text, head, effect) in [
+        for (text, result, effect) in [
             (
                 describe_pause(&scaler(&json!({"paused": true}))),
                 "paused",
@@ -275,7 +278,7 @@ mod tests {
             ),
         ] {
             let name = "autoscaler.autoscale.example.com/shop";
-            assert_eq!(text, format!("{name} {head}\n{effect}\n"));
+            assert_eq!(text, format!("{name} {result}\n{effect}\n"));
         }
     }
 }

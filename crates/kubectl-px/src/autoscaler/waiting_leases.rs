@@ -25,14 +25,17 @@ const PENDING: &str = "status.phase=Pending";
 /// The longest wait for the lease API. After that, the command tells the AutoScaler's decision without the leases.
 const LIST_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Whether waiting leases could explain the load. An AutoScaler that follows them itself has the condition LeasesServed instead.
+/// Whether the AutoScaler's workload may be a crawler, so that waiting leases could explain its
+/// load. That excludes a pool, and an AutoScaler with a `LeaseDemand` metric, whose condition
+/// `LeasesServed` already reports waiting leases.
 fn may_scale_crawlers(scaler: &AutoScaler) -> bool {
     let mut types = scaler.spec.metrics.iter().map(|metric| metric.type_);
     scaler.spec.target_ref.kind != ProxyPool::kind(&())
         && !types.any(|type_| type_ == MetricType::LeaseDemand)
 }
 
-/// Lists the leases that wait in the session's namespace. There are none for a user who cannot use the lease API.
+/// Lists the leases that wait in the session's namespace. The list is empty if the user cannot use
+/// the lease API.
 pub(super) async fn list(session: &Session, scaler: &AutoScaler) -> Vec<ProxyLease> {
     if !may_scale_crawlers(scaler) {
         return Vec::new();

@@ -35,7 +35,7 @@ pub(crate) fn render(scaler: &AutoScaler, pending: &[ProxyLease], now: Timestamp
                 lines.push(format!("Its forecast is {}.", forecast.message));
             }
         }
-        // If these conditions are false, their messages are among the problems.
+        // A true condition may have a remark. A false one is shown below, under ATTENTION.
         for type_ in [c::METRICS_AVAILABLE, c::LEASES_SERVED] {
             let condition = find(&status.conditions, type_);
             let note =
@@ -44,6 +44,7 @@ pub(crate) fn render(scaler: &AutoScaler, pending: &[ProxyLease], now: Timestamp
         }
         lines.extend(describe_stages(decision));
     }
+    // A hold is the reason why the replicas differ from what the metrics ask for.
     let until = status.hold.as_ref().and_then(|hold| hold.until.as_ref());
     if let Some(until) = until.filter(|until| until.0 > now) {
         let wait = SignedDuration::from_secs(until.0.duration_since(now).as_secs());
@@ -73,15 +74,15 @@ pub(crate) fn render(scaler: &AutoScaler, pending: &[ProxyLease], now: Timestamp
 fn describe_workload(scaler: &AutoScaler, status: &AutoScalerStatus) -> String {
     let workload = workload(scaler);
     let spec = &scaler.spec;
-    let Some(present) = status.target_replicas else {
+    let Some(current) = status.target_replicas else {
         return format!("{workload} cannot be scaled.");
     };
-    let ready = match status.ready_replicas.filter(|ready| *ready != present) {
+    let ready = match status.ready_replicas.filter(|ready| *ready != current) {
         None => String::new(),
         Some(0) => "; none is ready yet".to_owned(),
         Some(ready) => format!("; {} ready", count_with(ready, "is", "are")),
     };
-    let present = count(present, "replica");
+    let replicas = count(current, "replica");
     let served = find(&status.conditions, c::LEASES_SERVED);
     let leases_wait = served.is_some_and(|served| served.status == "False");
     let outcome = match status.desired_replicas {
@@ -98,7 +99,7 @@ fn describe_workload(scaler: &AutoScaler, status: &AutoScalerStatus) -> String {
                 .recommended_replicas
                 .is_none_or(|needed| needed == desired);
             if is_needed && status.hold.is_none() {
-                return format!("{workload} has the {present} that it needs{ready}.");
+                return format!("{workload} has the {replicas} that it needs{ready}.");
             }
             "The AutoScaler keeps this number for now, for the reasons below.".to_owned()
         },
@@ -107,7 +108,7 @@ fn describe_workload(scaler: &AutoScaler, status: &AutoScalerStatus) -> String {
         },
         Some(desired) => format!("It should have {desired}."),
     };
-    format!("{workload} has {present}{ready}. {outcome}")
+    format!("{workload} has {replicas}{ready}. {outcome}")
 }
 
 fn describe_metric(metric: &MetricResult) -> String {
@@ -137,14 +138,14 @@ fn describe_metric(metric: &MetricResult) -> String {
 
 /// Returns a line for each stage that changed the result, or kept it from being changed.
 fn describe_stages(decision: &LastDecision) -> Vec<String> {
-    let mut before = None;
+    let mut last_replicas = None;
     let mut lines = Vec::new();
     for stage in &decision.stages {
         let StageResult {
             replicas, message, ..
         } = stage;
-        let earlier = before;
-        before = Some(*replicas);
+        let earlier = last_replicas;
+        last_replicas = Some(*replicas);
         let Some(message) = message else {
             continue;
         };
@@ -379,6 +380,8 @@ mod tests {
             "TargetNotFound",
             "there is none",
         );
+        // Each row has fields of the spec, the status, and the start of the expected output. The
+        // AutoScaler has the generation 3.
         for (spec, status, text) in [
             (
                 json!({}),

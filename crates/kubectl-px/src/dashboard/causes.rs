@@ -29,7 +29,8 @@ pub(super) enum Role {
     Cause,
     /// It may follow from a problem of the same proxies.
     Effect,
-    /// It only counts, and follows from any problem of the same pool.
+    /// It only gives a number, such as that of the missing members, and follows from any problem of
+    /// the same pool.
     Summary,
 }
 
@@ -40,8 +41,8 @@ pub(super) struct Link {
     role: Role,
     /// The proxies and pools that have the problem.
     affected: BTreeSet<Scope>,
-    /// The pools of the single proxies in `affected`. A proxy without a pool has its namespace
-    /// here.
+    /// The groups to which the single proxies in `affected` belong. A group is a pool, or the
+    /// proxies of a namespace that belong to no pool.
     groups: BTreeSet<Scope>,
 }
 
@@ -82,7 +83,8 @@ impl Link {
         Self::new(family, role, finding.affected.clone())
     }
 
-    /// Whether this problem explains what the other one says about one of its proxies or pools.
+    /// Whether this problem explains the `other` one in `scope`, which is one of the other
+    /// problem's proxies or pools.
     fn explains(&self, other: &Self, scope: &Scope) -> bool {
         let has_proxy = match scope.proxy {
             Some(_) => self.affected.contains(scope),
@@ -125,7 +127,8 @@ fn find_cause(cards: &[Problem], problem: &Problem) -> Option<usize> {
     for scope in &link.affected {
         let causes = cards.iter().enumerate().filter_map(|(index, card)| {
             let cause = card.link.as_ref()?;
-            // A problem of the very proxies is the likelier cause than one of their pool.
+            // A problem of the proxies themselves is a likelier cause than a problem of their whole
+            // pool. `min` prefers it, because false sorts before true.
             let is_of_pool = cause.groups.is_empty();
             cause.explains(link, scope).then_some((is_of_pool, index))
         });
@@ -137,8 +140,8 @@ fn find_cause(cards: &[Problem], problem: &Problem) -> Option<usize> {
     best.filter(|index| explained[*index] > 0)
 }
 
-/// Whether one command mends both problems, or they are the same problem in two places. The problem
-/// of a site always keeps its own card.
+/// Whether one command mends both problems, or they are the same problem in two places. A problem
+/// that comes from a site's summary always keeps its own card.
 fn has_same_remedy(card: &Problem, problem: &Problem) -> bool {
     let has_command = |remedy: &Remedy| remedy.command.is_some();
     let are_linked = card.link.is_some() && problem.link.is_some();

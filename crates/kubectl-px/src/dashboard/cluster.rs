@@ -45,7 +45,8 @@ pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often replicas and the speed of crawls are recorded while no page is open.
 const RECORD_INTERVAL: Duration = Duration::from_secs(15);
 
-/// The fleet at one time.
+/// Everything that was read for one update of the page. A [`Part`] has the objects of one resource,
+/// and says whether the user could read them.
 pub(super) struct Snapshot {
     pub(super) now: Timestamp,
     pub(super) pools: Rc<Part<ProxyPool>>,
@@ -66,6 +67,7 @@ pub(super) struct Snapshot {
     pub(super) api_service: Rc<Finding>,
     /// Whether the operator has a working leader.
     pub(super) leader: Rc<Finding>,
+    /// Whether each pool has granted a lease in its last dry run.
     pub(super) dry_runs: DryRunResults,
 }
 
@@ -104,10 +106,14 @@ impl Snapshot {
 pub(super) struct Cluster {
     reader: Reader,
     operator_namespace: String,
+    /// The replicas of the AutoScalers over time.
     history: RefCell<History>,
+    /// The speed of the crawls over time.
     trend: RefCell<Trend>,
     dry_runs: DryRuns,
+    /// The daily sums of all days that the server keeps.
     usage: Usage,
+    /// Only today's sums, which are read more often.
     today: Usage,
     pools: Source<ProxyPool>,
     proxies: Source<Proxy>,
@@ -131,7 +137,7 @@ impl Cluster {
         operator_namespace: String,
     ) -> Self {
         session.request_timeout.get_or_insert(REQUEST_TIMEOUT);
-        let rescales =
+        let rescale_selector =
             |_| format!("involvedObject.kind=AutoScaler,reason={REASON_SUCCESSFUL_RESCALE}");
         Self {
             reader: Reader {
@@ -148,7 +154,7 @@ impl Cluster {
             pools: Source::all(),
             proxies: Source::all(),
             scalers: Source::all(),
-            rescales: Source::all().with_fields(rescales),
+            rescales: Source::all().with_fields(rescale_selector),
             demands: Source::all(),
             endpoints: Source::all(),
             metrics: Source::all(),
@@ -174,7 +180,8 @@ impl Cluster {
         page
     }
 
-    /// All leases. They are the largest part by far, so only their own view asks for them.
+    /// Answers `api/leases` with all leases. That is by far the largest list, so the overview
+    /// leaves it out.
     pub(super) async fn leases(&self) -> Value {
         let part = self.leases.get(&self.reader).await;
         let rows: Vec<_> = part.objects.iter().map(leases::row).collect();
@@ -314,7 +321,8 @@ fn summarize_parts(today: &Days, sites: &Part<ProxySite>, now: Timestamp) -> Sum
 }
 
 /// For each reason in the review, returns a remedy that names the pool, the site or a proxy. A
-/// remedy without such a name is left out, because the page has the general ones.
+/// remedy without such a name is left out, because the page already has the general remedy of each
+/// reason.
 fn remedies(
     question: &Question,
     review: &LeaseReviewStatus,
@@ -328,6 +336,8 @@ fn remedies(
         .iter()
         .filter_map(|found| Reason::named(&found.reason));
     let remedies = reasons.filter_map(|reason| {
+        // The remedy names one proxy as an example if there is no pool to name, or if that proxy is
+        // unhealthy.
         let example = review
             .proxies
             .iter()

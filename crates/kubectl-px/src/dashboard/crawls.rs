@@ -12,8 +12,9 @@ use crate::summary::{Severity, SiteSummary, State};
 /// a card. `summaries` must be sorted by level and state.
 pub(super) fn problems(summaries: &[SiteSummary], snapshot: &Snapshot) -> Vec<Problem> {
     let mut problems = Vec::new();
-    for same in summaries.chunk_by(|a, b| (a.state, a.level) == (b.state, b.level)) {
-        let level = match (same[0].state, same[0].level) {
+    for alike in summaries.chunk_by(|a, b| (a.state, a.level) == (b.state, b.level)) {
+        let state = alike[0].state;
+        let level = match (state, alike[0].level) {
             // The cards of the pool say better why crawlers get no proxy.
             (State::NoProxy | State::BudgetSpent, _) | (_, Severity::Ok | Severity::Idle) => {
                 continue;
@@ -21,17 +22,17 @@ pub(super) fn problems(summaries: &[SiteSummary], snapshot: &Snapshot) -> Vec<Pr
             (_, Severity::Warn) => Level::Warn,
             (_, Severity::Fail) => Level::Fail,
         };
-        let sites_per_card = if same.len() > MAX_OF_ONE_KIND {
-            same.len()
+        let sites_per_card = if alike.len() > MAX_OF_ONE_KIND {
+            alike.len()
         } else {
             1
         };
-        for sites in same.chunks(sites_per_card) {
+        for sites in alike.chunks(sites_per_card) {
             let mut problem = match sites {
                 [site] => card_for_site(site, level),
                 _ => card_for_many_sites(sites, level),
             };
-            problem.state = Some(same[0].state);
+            problem.state = Some(state);
             problem.link = link(sites, snapshot);
             problems.push(problem);
         }
@@ -40,6 +41,7 @@ pub(super) fn problems(summaries: &[SiteSummary], snapshot: &Snapshot) -> Vec<Pr
 }
 
 fn card_for_site(site: &SiteSummary, level: Level) -> Problem {
+    // The question that the card's button "Why no proxy?" asks.
     let mut question = Question::about(&site.namespace, site.pool.as_deref(), Some(&site.site));
     if let Some(pool) = &mut question.spec.pool_ref {
         pool.namespace.clone_from(&site.pool_namespace);
@@ -49,8 +51,12 @@ fn card_for_site(site: &SiteSummary, level: Level) -> Problem {
         format!("{}: {}", site.site, site.title),
         &site.verdict,
     );
-    problem.remedy = site.command.as_ref().map(|it| Remedy::run("Run", it));
+    problem.remedy = site
+        .command
+        .as_ref()
+        .map(|command| Remedy::run("Run", command));
     let filter = format!("{}/{}", site.namespace, site.site);
+    // The card links to the view Sites, filtered for this site.
     problem.view("sites", filter).why(question)
 }
 

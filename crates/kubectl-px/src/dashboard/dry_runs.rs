@@ -25,7 +25,8 @@ const MAX_AT_ONCE: usize = 32;
 #[derive(Debug, Default)]
 pub(super) struct DryRunResults {
     pub(super) outcomes: Vec<(Scope, DryRunOutcome)>,
-    /// The failures of admission. They are read only while it may be the reason why dry runs are refused.
+    /// The findings about admission policies and webhooks that fail. They are read only while some
+    /// dry run has failed or was inconclusive.
     pub(super) admission: Vec<Finding>,
 }
 
@@ -41,6 +42,7 @@ struct Attempt {
     outcome: DryRunOutcome,
 }
 
+/// The last dry run of each group, and the last check of admission.
 #[derive(Default)]
 struct Attempts {
     by_scope: BTreeMap<Scope, Attempt>,
@@ -136,6 +138,7 @@ impl Attempts {
     }
 }
 
+/// Collects for each group why its proxies accept no leases.
 fn refusals_by_group(
     groups: BTreeSet<Scope>,
     endpoints: &[ProxyEndpoint],
@@ -156,6 +159,7 @@ fn refusals_by_group(
             (Some(reason), Some(reasons)) => {
                 reasons.insert(reason);
             },
+            // This proxy accepts leases, or an earlier one of the group does.
             (None, _) | (_, None) => *refusals = None,
         }
     }
@@ -167,7 +171,7 @@ mod tests {
     use super::*;
 
     /// How many dry runs a page causes in ten minutes, if it asks every second.
-    fn attempts(refusals_at: impl Fn(u64) -> RefusalReasons) -> usize {
+    fn count_dry_runs(refusals_at: impl Fn(u64) -> RefusalReasons) -> usize {
         let pool = Scope::group_of("fleet", Some("eu"));
         let mut state = Attempts::default();
         let mut dry_runs = 0;
@@ -191,8 +195,13 @@ mod tests {
 
     #[test]
     fn a_pool_gets_two_dry_runs_a_minute_and_at_most_six() {
-        assert_eq!(attempts(|_| None), 20);
-        assert_eq!(attempts(|second| Some([second.to_string()].into())), 60);
+        // 600 seconds have 20 times `INTERVAL`. If the reasons change every second, `MIN_INTERVAL`
+        // applies, which fits in 60 times.
+        assert_eq!(count_dry_runs(|_| None), 20);
+        assert_eq!(
+            count_dry_runs(|second| Some([second.to_string()].into())),
+            60
+        );
     }
 
     #[test]

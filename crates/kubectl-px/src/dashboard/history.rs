@@ -13,7 +13,7 @@ use serde::Serialize;
 /// The most samples that are kept for each AutoScaler, and for each site.
 pub(super) const MAX_SAMPLES: usize = 500;
 
-/// The numbers from `time` until the next sample.
+/// The replicas of an AutoScaler from `time` until the next sample.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 pub(super) struct Sample {
     time: Timestamp,
@@ -30,17 +30,18 @@ impl History {
     /// Adds a sample for each AutoScaler whose numbers have changed, and forgets those that are not
     /// in `scalers`.
     pub(super) fn record(&mut self, scalers: &[AutoScaler], time: Timestamp) {
-        let mut before = std::mem::take(&mut self.0);
+        let mut previous = std::mem::take(&mut self.0);
         for scaler in scalers {
             let uid = scaler.uid().unwrap_or_default();
-            let mut samples = before.remove(&uid).unwrap_or_default();
+            let mut samples = previous.remove(&uid).unwrap_or_default();
             let status = scaler.status.as_ref();
             let sample = Sample {
                 time,
                 replicas: status.and_then(|status| status.target_replicas),
                 recommended: status.and_then(|status| status.recommended_replicas),
             };
-            // Until the status has replicas, the events tell the history.
+            // A sample is new if anything but its time differs from the last one. Recording begins
+            // only when the status has replicas, and until then the events tell the history.
             let is_new = match samples.back() {
                 Some(last) => Sample { time, ..*last } != sample,
                 None => sample.replicas.is_some(),
@@ -58,11 +59,11 @@ impl History {
     /// Returns the samples of an AutoScaler, the oldest first. The `changes`, in the same order,
     /// fill the time before the first recorded sample.
     pub(super) fn samples(&self, scaler: &AutoScaler, changes: &[Change]) -> Vec<Sample> {
-        let seen = self.0.get(&scaler.uid().unwrap_or_default());
-        let first_seen = seen.and_then(VecDeque::front).map(|sample| sample.time);
+        let recorded = self.0.get(&scaler.uid().unwrap_or_default());
+        let first_recorded = recorded.and_then(VecDeque::front).map(|sample| sample.time);
         let earlier = changes
             .iter()
-            .filter(|change| first_seen.is_none_or(|first| change.time < first))
+            .filter(|change| first_recorded.is_none_or(|first| change.time < first))
             .flat_map(|change| {
                 [change.from, change.to].map(|replicas| Sample {
                     time: change.time,
@@ -70,7 +71,9 @@ impl History {
                     recommended: None,
                 })
             });
-        earlier.chain(seen.into_iter().flatten().copied()).collect()
+        earlier
+            .chain(recorded.into_iter().flatten().copied())
+            .collect()
     }
 }
 

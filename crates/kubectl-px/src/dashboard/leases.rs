@@ -22,7 +22,8 @@ pub(super) struct Question {
 }
 
 impl Question {
-    /// The question of a crawler that runs in the namespace of the pool.
+    /// Builds the question for a pool and a site, as a crawler would ask it that runs in the pool's
+    /// namespace and accepts every scheme.
     pub(super) fn about(namespace: &str, pool: Option<&str>, site: Option<&str>) -> Self {
         let pool_ref = pool.map(|name| PoolRef {
             name: name.to_owned(),
@@ -71,7 +72,7 @@ impl Question {
                 .unwrap_or_default()
         };
         let namespace = field("namespace");
-        // It becomes a part of the path of a request.
+        // The namespace becomes a part of the path of a request, so it must be checked.
         let is_allowed = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-';
         if namespace.is_empty() || !namespace.chars().all(is_allowed) {
             return Err(format!(
@@ -118,16 +119,17 @@ pub(super) fn waiters(pending: &[ProxyLease]) -> Vec<Waiters> {
     groups
 }
 
+/// The row of a lease in the view Leases.
 pub(super) fn row(lease: &ProxyLease) -> Value {
     let status = lease.status.clone().unwrap_or_default();
     let holder = status.holder.unwrap_or_default();
     let why = Question::of_lease(lease);
-    let bound = find(&status.conditions, "Bound").filter(|bound| bound.status != "True");
+    let not_bound = find(&status.conditions, "Bound").filter(|bound| bound.status != "True");
     json!({
         "namespace": why.namespace,
         "name": lease.name_any(),
         "phase": status.phase,
-        "reason": bound.map(|bound| &bound.reason),
+        "reason": not_bound.map(|condition| &condition.reason),
         "pool": why.pool().map(|(namespace, name)| format!("{namespace}/{name}")),
         "site": why.spec.target,
         "session": lease.spec.session,

@@ -11,6 +11,9 @@ use super::history::{self, History};
 use super::{key, leases, pools, problems, proxies, rates, sites};
 use crate::autoscaler::why;
 
+/// Returns the response. `access` says for each resource whether the user could read it,
+/// `unchecked` where no dry run has shown whether leases are granted, `rates` has the `ProxySite`
+/// objects, and `waiters` the groups of waiting leases.
 pub(super) fn render(snapshot: &Snapshot, history: &History) -> Value {
     let waiters = leases::waiters(&snapshot.pending.objects);
     let summary = snapshot.summarize();
@@ -42,6 +45,8 @@ pub(super) fn render(snapshot: &Snapshot, history: &History) -> Value {
     })
 }
 
+/// The data for one AutoScaler. `hold` is the reason why its replicas differ from what the metrics
+/// ask for, and `why` is the text of `kubectl px autoscaler why`.
 fn scaler_row(scaler: &AutoScaler, snapshot: &Snapshot, history: &History) -> Value {
     let (namespace, name) = key(scaler);
     let spec = &scaler.spec;

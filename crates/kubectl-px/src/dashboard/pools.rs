@@ -100,18 +100,19 @@ pub(super) fn rows(
 ) -> Vec<PoolRow> {
     let pools = snapshot.pools.objects.iter();
     let demands = snapshot.demands.objects.iter();
-    let mut parts: BTreeMap<_, (Option<Members>, Option<LeaseDemandStatus>)> = BTreeMap::new();
+    // A pool gets a row if the user may read either its ProxyPool or its LeaseDemand.
+    let mut by_pool: BTreeMap<_, (Option<Members>, Option<LeaseDemandStatus>)> = BTreeMap::new();
     let mut zones = members_by_zone(snapshot);
     for pool in pools {
         let own_zones = zones.remove(&key(pool)).unwrap_or_default();
-        let (of_pool, _) = parts.entry(key(pool)).or_default();
+        let (of_pool, _) = by_pool.entry(key(pool)).or_default();
         *of_pool = Some(members(pool, own_zones));
     }
     for demand in demands {
-        let (_, status) = parts.entry(key(demand)).or_default();
+        let (_, status) = by_pool.entry(key(demand)).or_default();
         status.clone_from(&demand.status);
     }
-    let failures: BTreeMap<_, _> = snapshot
+    let account_failures: BTreeMap<_, _> = snapshot
         .proxies
         .objects
         .iter()
@@ -122,14 +123,14 @@ pub(super) fn rows(
         })
         .collect();
     let traffic_costs = traffic_costs_today(snapshot);
-    parts
+    by_pool
         .into_iter()
         .map(|((namespace, name), (members, mut demand))| {
             let group = Scope::group_of(&namespace, Some(&name));
             if let Some(demand) = &mut demand {
                 use_states_of_proxies(demand, &group, proxies);
             }
-            let failure = failures.get(&(namespace.clone(), name.clone()));
+            let failure = account_failures.get(&(namespace.clone(), name.clone()));
             let traffic_cost = traffic_costs.get(&group).copied();
             PoolRow {
                 traffic_cost_today: traffic_cost.unwrap_or_default().to_f64(),
@@ -188,12 +189,15 @@ fn grants(snapshot: &Snapshot, pool: &Scope) -> Option<bool> {
     (!finding.is_unchecked()).then_some(finding.level == Level::Ok)
 }
 
-/// Counts the members in each zone, by the namespace and the name of their pool. Zones of different providers may have one
-/// name, so each begins with its provider. A machine type that a placement has named counts separately.
+/// Counts the members in each zone, by the namespace and the name of their pool. A zone is written
+/// `PROVIDER/ZONE`, because two providers may use the same name. If a placement has named a machine
+/// type, that follows in brackets, and counts separately.
 fn members_by_zone(snapshot: &Snapshot) -> BTreeMap<(String, String), BTreeMap<String, usize>> {
     let mut pools: BTreeMap<_, BTreeMap<_, _>> = BTreeMap::new();
     let proxies = snapshot.proxies.objects.iter();
-    for proxy in proxies.filter(|it| !it.is_surplus() && it.metadata.deletion_timestamp.is_none()) {
+    for proxy in
+        proxies.filter(|proxy| !proxy.is_surplus() && proxy.metadata.deletion_timestamp.is_none())
+    {
         if let (Some(pool), Some(provider), Some(zone)) =
             (proxy.pool(), &proxy.spec.provider, proxy.zone())
         {
@@ -209,10 +213,11 @@ fn members_by_zone(snapshot: &Snapshot) -> BTreeMap<(String, String), BTreeMap<S
     pools
 }
 
+/// The pool's rolling update, or `None` if there is none under way.
 fn update(pool: &ProxyPool) -> Option<Update> {
     let progressing = pool
         .condition(PROGRESSING)
-        .filter(|it| it.reason != REASON_ROLLOUT_COMPLETE)?;
+        .filter(|condition| condition.reason != REASON_ROLLOUT_COMPLETE)?;
     Some(Update {
         updated: pool.status.as_ref()?.updated_replicas,
         is_halted: progressing.status == "False",
@@ -263,6 +268,6 @@ fn question(namespace: &str, pool: &str, waiters: &[Waiters], sites: &[SiteRow])
     let site = sites
         .iter()
         .find(|site| site.namespace == namespace && site.pool.as_deref() == Some(pool));
-    let known = wanted.cloned().or_else(|| site.map(SiteRow::question));
-    known.unwrap_or_else(|| Question::about(namespace, Some(pool), None))
+    let guess = wanted.cloned().or_else(|| site.map(SiteRow::question));
+    guess.unwrap_or_else(|| Question::about(namespace, Some(pool), None))
 }

@@ -42,10 +42,12 @@ pub(super) struct Problem {
     pub(super) state: Option<State>,
 }
 
-/// The most cards for one kind of problem. A broad crawl can have it with hundreds of sites, which must not hide other problems.
+/// The most cards for one kind of problem. A broad crawl can have the same problem with hundreds of
+/// sites, and their cards must not hide other problems.
 pub(super) const MAX_OF_ONE_KIND: usize = 3;
 
-/// Returns a card for each of the first few items, and a summary that gets the number of the others.
+/// Returns a `card` for each of the first [`MAX_OF_ONE_KIND`] items. If there are more, `summary`
+/// makes one further card from their number.
 pub(super) fn first_few<T>(
     mut items: impl Iterator<Item = T>,
     card: impl FnMut(T) -> Problem,
@@ -111,7 +113,7 @@ pub(super) fn find(
     waiters: &[Waiters],
 ) -> Vec<Problem> {
     let mut problems = unavailable(snapshot);
-    problems.extend(of_doctor(snapshot));
+    problems.extend(doctor_problems(snapshot));
     problems.extend(crawls::problems(summaries, snapshot));
     problems.extend(sites::problems(sites, summaries, snapshot.now));
     for pool in pools {
@@ -123,7 +125,7 @@ pub(super) fn find(
         .filter_map(|group| waiting_without_demand(group, pools));
     problems.extend(groups.take(MAX_WAITING_GROUPS));
     for scaler in &snapshot.scalers.objects {
-        problems.extend(of_scaler(scaler, pools));
+        problems.extend(scaler_problems(scaler, pools));
     }
     problems.retain(|problem| problem.level >= Level::Warn);
     let mut problems = causes::merge(problems);
@@ -140,7 +142,9 @@ fn unavailable(snapshot: &Snapshot) -> Vec<Problem> {
         Access::Unavailable { message } => Some(message.clone()),
         Access::Read { .. } | Access::Forbidden { .. } | Access::NotServed => None,
     };
-    // Forbidden parts say nothing about a server: kube-apiserver refuses them without asking it.
+    // Returns the error of a server that is down, which means that some of its resources are
+    // unavailable and none was read. A forbidden resource shows nothing, because kube-apiserver
+    // refuses it without asking the server.
     let outage = |parts: &[(&str, &Access)]| {
         let is_read = parts
             .iter()
@@ -189,7 +193,7 @@ fn unavailable(snapshot: &Snapshot) -> Vec<Problem> {
 }
 
 /// Returns the problems that the checks of `kubectl px doctor` find.
-fn of_doctor(snapshot: &Snapshot) -> Vec<Problem> {
+fn doctor_problems(snapshot: &Snapshot) -> Vec<Problem> {
     let Snapshot {
         pools,
         proxies,
@@ -245,7 +249,7 @@ fn headline(finding: &Finding) -> String {
     let subject = &finding.subject;
     let first = finding.affected.first();
     let group = first.filter(|first| first.proxy.is_none());
-    let who = group.map(Scope::describe).unwrap_or_default();
+    let group_name = group.map(Scope::describe).unwrap_or_default();
     let title = match finding.topic {
         Topic::RejectedCredentials => {
             return format!(
@@ -254,17 +258,21 @@ fn headline(finding: &Finding) -> String {
         },
         Topic::Provider => return format!("The operator cannot manage the instances of {subject}"),
         Topic::Unleasable | Topic::NoLease | Topic::Cooldown if group.is_some() => {
-            return format!("Crawlers get no lease from {who}");
+            return format!("Crawlers get no lease from {group_name}");
         },
-        Topic::MissingMembers => return format!("Not all members of {who} are ready"),
-        Topic::Rollout => return format!("The rollout of {who} has stopped"),
-        Topic::BanReplacement => return format!("New addresses do not help {who} against a ban"),
-        Topic::List => return format!("The list of {who} is not fully used"),
-        Topic::MissingFallback => return format!("A fallback of {who} does not exist"),
-        Topic::UnlimitedFallback => return format!("The fallback {who} has no budget"),
-        Topic::BudgetSpent => return format!("The daily budget of {who} is spent"),
-        Topic::AllowedNamespaces => return format!("The allowedNamespaces of {who} are invalid"),
-        Topic::Other if group.is_some() => return format!("Something is wrong with {who}"),
+        Topic::MissingMembers => return format!("Not all members of {group_name} are ready"),
+        Topic::Rollout => return format!("The rollout of {group_name} has stopped"),
+        Topic::BanReplacement => {
+            return format!("New addresses do not help {group_name} against a ban");
+        },
+        Topic::List => return format!("The list of {group_name} is not fully used"),
+        Topic::MissingFallback => return format!("A fallback of {group_name} does not exist"),
+        Topic::UnlimitedFallback => return format!("The fallback {group_name} has no budget"),
+        Topic::BudgetSpent => return format!("The daily budget of {group_name} is spent"),
+        Topic::AllowedNamespaces => {
+            return format!("The allowedNamespaces of {group_name} are invalid");
+        },
+        Topic::Other if group.is_some() => return format!("Something is wrong with {group_name}"),
         Topic::Unleasable | Topic::NoLease | Topic::Cooldown => "Proxies cannot be leased",
         Topic::NotProvisioned => "Proxies have no instance or address",
         Topic::Unhealthy => "Proxies fail their health checks",
@@ -306,14 +314,16 @@ fn waiting_without_demand(group: &Waiters, pools: &[PoolRow]) -> Option<Problem>
     Some(problem)
 }
 
-fn of_scaler(scaler: &AutoScaler, pools: &[PoolRow]) -> Vec<Problem> {
+/// Returns a problem for each condition of an AutoScaler that needs the user's attention.
+fn scaler_problems(scaler: &AutoScaler, pools: &[PoolRow]) -> Vec<Problem> {
     let (namespace, name) = key(scaler);
     let has_demand = pools.iter().any(|pool| {
         pool.demand.is_some()
             && pool.namespace == namespace
             && pool.name == scaler.spec.target_ref.name
     });
-    // MetricsChecked is advice that may stay for good. The pool's own problem says why its crawlers wait.
+    // Two conditions get no card. MetricsChecked is only advice, which may stay for good.
+    // LeasesServed would repeat the pool's own card, which says why its crawlers wait.
     let conditions = scaler
         .status
         .iter()

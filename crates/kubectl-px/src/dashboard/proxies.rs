@@ -38,7 +38,8 @@ pub(super) struct ProxyRow {
     exit_ip: Option<String>,
     /// Where clients connect.
     address: Option<String>,
-    /// The phase. If that is Ready or unknown, the reason why the proxy accepts no leases comes first.
+    /// The state that the page shows. It is the phase, unless that is Ready or unknown and the
+    /// proxy accepts no leases. Then it is the reason for that.
     pub(super) state: String,
     /// From the Proxy.
     health: Option<Health>,
@@ -48,6 +49,7 @@ pub(super) struct ProxyRow {
     created: Option<Timestamp>,
     /// From the ProxyEndpoint.
     slots: Option<Slots>,
+    /// How each site treats the exit, by the name of the site.
     pub(super) sites: BTreeMap<String, Cell>,
 }
 
@@ -68,7 +70,7 @@ struct Health {
 #[serde(rename_all = "camelCase")]
 struct Machine {
     provider: String,
-    /// That of the instance, or the requested one before there is an instance.
+    /// The zone of the instance, or the requested zone while there is no instance.
     zone: Option<String>,
     /// `None` stands for the provider's default.
     #[serde(rename = "type")]
@@ -215,6 +217,8 @@ impl ProxyRow {
     fn add_cooldown(&mut self, cooldown: &ProxyCooldown, now: Timestamp) {
         let status = cooldown.status.clone().unwrap_or_default();
         let only_for = cooldown.namespace().filter(|own| *own != self.namespace);
+        // A shared cooldown covers only the proxies of its own namespace, and this proxy is in
+        // another one.
         if only_for.is_some() && status.shared {
             return;
         }
@@ -244,6 +248,7 @@ impl ProxyRow {
 pub(super) fn time_left(until: Timestamp, now: Timestamp) -> String {
     let seconds = until.duration_since(now).as_secs().max(1);
     let in_units = |unit: i64| (seconds + unit / 2) / unit;
+    // Each unit is used up to 90 seconds, 90 minutes and 48 hours.
     match seconds {
         ..90 => format!("{seconds} s"),
         90..5400 => format!("{} min", in_units(60)),
@@ -267,7 +272,8 @@ fn health(proxy: &Proxy) -> Health {
     let not_ready = proxy
         .condition(c::READY)
         .filter(|ready| ready.status != "True");
-    // An instance keeps running while its cloud refuses calls.
+    // An unusual reason of Provisioned is shown even for a ready proxy, because an instance keeps
+    // running while its cloud refuses calls.
     let usual = [c::REASON_CREATED, c::REASON_EXTERNAL_ENDPOINT];
     let provisioned = proxy.condition(c::PROVISIONED);
     let unusual = provisioned.filter(|provisioned| !usual.contains(&provisioned.reason.as_str()));

@@ -34,12 +34,15 @@ pub(super) struct RateRow {
 /// Returns a row for each site. Those that are crawled now come first, and then those that are
 /// blocked. The order does not depend on numbers, so rows keep their place.
 pub(super) fn rows(sites: &[ProxySite], summaries: &[SiteSummary]) -> Vec<RateRow> {
-    // If only other namespaces crawl a site through a pool, the ProxySite of the pool's namespace
-    // has no summary of its own, and takes one of theirs.
+    // A ProxySite shows the summary of its own namespace. If only other namespaces crawl the site
+    // through a pool of that namespace, it shows one of their summaries instead. In the map, later
+    // entries replace earlier ones.
     let by_pool_namespace = summaries
         .iter()
-        .filter_map(|it| Some(((it.pool_namespace.as_ref()?, &it.site), it)));
-    let by_crawler_namespace = summaries.iter().map(|it| ((&it.namespace, &it.site), it));
+        .filter_map(|summary| Some(((summary.pool_namespace.as_ref()?, &summary.site), summary)));
+    let by_crawler_namespace = summaries
+        .iter()
+        .map(|summary| ((&summary.namespace, &summary.site), summary));
     let summaries: HashMap<_, _> = by_pool_namespace.chain(by_crawler_namespace).collect();
     let mut rows: Vec<_> = sites
         .iter()
@@ -56,8 +59,12 @@ pub(super) fn rows(sites: &[ProxySite], summaries: &[SiteSummary]) -> Vec<RateRo
                 limited_by: site.status.as_ref().and_then(|status| status.limited_by),
                 escapes_ceiling: escaped_ceiling(site).is_some(),
                 has_leases: site.status.as_ref().is_some_and(|status| status.leases > 0),
-                verdict: summary.map(|it| it.verdict.clone()).unwrap_or_default(),
-                facts: summary.map(|it| it.facts.clone()).unwrap_or_default(),
+                verdict: summary
+                    .map(|summary| summary.verdict.clone())
+                    .unwrap_or_default(),
+                facts: summary
+                    .map(|summary| summary.facts.clone())
+                    .unwrap_or_default(),
             }
         })
         .collect();

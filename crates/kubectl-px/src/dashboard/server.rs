@@ -1,4 +1,6 @@
-//! Serves the page and its data to the browser that has the token.
+//! The dashboard's HTTP server on loopback. It serves the files of the page and the JSON under
+//! `api/`. Every path begins with a random *token*, which only the printed URL has, so that other
+//! users of the machine cannot read the data.
 
 use std::convert::Infallible;
 use std::rc::Rc;
@@ -61,7 +63,8 @@ type Reply = Response<Full<Bytes>>;
 
 pub(super) struct Server {
     cluster: Rc<Cluster>,
-    /// The first segment of every path. A cookie would also be sent to other ports of this machine.
+    /// The secret first segment of every path. It is not a cookie, because the browser would also
+    /// send a cookie to other ports of this machine.
     token: String,
 }
 
@@ -91,7 +94,8 @@ impl Server {
                 let server = Rc::clone(&server);
                 async move { Ok::<_, Infallible>(Box::pin(server.respond(request)).await) }
             });
-            // A connection fails when its page is closed, which concerns nobody else.
+            // The result of the connection is ignored. It fails when its page is closed, which
+            // concerns nobody else.
             let mut builder = http1::Builder::new();
             builder.timer(TokioTimer::new());
             spawn_local(builder.serve_connection(TokioIo::new(stream), service));
@@ -105,7 +109,8 @@ impl Server {
             return refuse(StatusCode::FORBIDDEN, text);
         }
         let path = request.uri.path().trim_start_matches('/').split_once('/');
-        let Some((_, path)) = path.filter(|(token, _)| is_same(token, &self.token)) else {
+        let Some((_, path)) = path.filter(|(token, _)| equals_in_constant_time(token, &self.token))
+        else {
             let text = "Open the whole URL that kubectl px dashboard has printed, with its last slash. Each start has another one.";
             return refuse(StatusCode::FORBIDDEN, text);
         };
@@ -145,7 +150,7 @@ fn is_loopback(host: &HeaderValue) -> bool {
 
 /// Compares two texts in a time that does not depend on where they differ, so that the token cannot
 /// be guessed from it.
-fn is_same(a: &str, b: &str) -> bool {
+fn equals_in_constant_time(a: &str, b: &str) -> bool {
     let differences = a.bytes().zip(b.bytes()).map(|(a, b)| a ^ b);
     a.len() == b.len() && differences.fold(0, |all, one| all | one) == 0
 }

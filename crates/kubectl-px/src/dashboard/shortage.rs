@@ -28,6 +28,7 @@ pub(super) fn problems(pool: &PoolRow, sites: &[SiteRow], scalers: &Access) -> V
     let unserved = unserved(demand);
     let unusable: i32 = demand.not_leasable.values().sum();
     let mut held_by_cooldowns = demand.scaling().denied_in_cooldown;
+    // First see whether the wanted leases exceed what the pool has now, with no additional proxies.
     let shortage = match reached_limit(demand, 0) {
         // A crawler that has exits keeps a spare lease waiting for as long as it could be faster.
         // That is no shortage.
@@ -78,7 +79,7 @@ fn unserved(demand: &LeaseDemandStatus) -> i32 {
     scaling.waiting + scaling.denied
 }
 
-fn name(pool: &PoolRow) -> String {
+fn full_name(pool: &PoolRow) -> String {
     format!("{}/{}", pool.namespace, pool.name)
 }
 
@@ -92,7 +93,7 @@ fn list(numbers: &BTreeMap<String, i32>) -> String {
 
 fn title(pool: &PoolRow, demand: &LeaseDemandStatus, state: &str) -> String {
     let leases = count(unserved(demand), "lease");
-    format!("Pool {} {state}: no proxy for {leases}", name(pool))
+    format!("Pool {} {state}: no proxy for {leases}", full_name(pool))
 }
 
 /// The problem of a pool whose proxies would suffice if they all accepted leases.
@@ -113,10 +114,11 @@ fn too_few_usable(pool: &PoolRow, demand: &LeaseDemandStatus, limit: &str) -> Pr
             vec![pool.scope()],
         ))
         .remedy(remedy)
-        .view("proxies", name(pool))
+        .view("proxies", full_name(pool))
 }
 
-/// The remedy that replaces all others while the pool cannot get new instances.
+/// Returns the remedy for a pool whose cloud account creates no instances, if that is the case. It
+/// replaces all other remedies.
 fn blocked_growth(pool: &PoolRow) -> Option<Remedy> {
     let reason = pool.account_failure.as_ref()?;
     Some(format!(
@@ -209,12 +211,13 @@ fn too_small(
         .remedy(blocked_growth(pool).unwrap_or(remedy));
     match &pool.scaler {
         Some(scaler) => problem.view("scalers", format!("{}/{}", pool.namespace, scaler.name)),
-        None => problem.view("leases", name(pool)),
+        None => problem.view("leases", full_name(pool)),
     }
 }
 
-/// The free slots of a shared pool that waiting leases do not get. The demand does not say why a lease waits. But if only the
-/// last tenth is free, and neither a site nor a cooldown is the limit, then this is the reason.
+/// The number of free slots that a shared pool keeps from its waiting leases, for other namespaces.
+/// The demand does not say why a lease waits. So this assumes that the reserve is the reason if
+/// only the last tenth of the slots is free, and neither a site nor a cooldown is the limit.
 pub(super) fn reserved_slots(members: Option<&Members>, demand: &LeaseDemandStatus) -> i32 {
     let free = demand.capacity - demand.active;
     let is_last_tenth = free > 0 && free <= div_ceil(demand.capacity, 10);
@@ -236,9 +239,10 @@ pub(super) fn reserved_slots(members: Option<&Members>, demand: &LeaseDemandStat
 fn needed_replicas(members: &Members, demand: &LeaseDemandStatus) -> i32 {
     let mut slots = demand.active + unserved(demand);
     if members.is_shared {
-        // A tenth of the result stays free for other namespaces.
+        // Adding a ninth leaves a tenth of the result free for other namespaces.
         slots += div_ceil(slots, 9);
     }
+    // The busiest site needs enough different exit IPs. Proxies that share an exit IP come on top.
     let distinct_exits = div_ceil(
         demand.scaling().largest_target_wanted,
         demand.max_leases_per_target,
@@ -246,6 +250,7 @@ fn needed_replicas(members: &Members, demand: &LeaseDemandStatus) -> i32 {
     let exits = distinct_exits + demand.duplicate_exits.unwrap_or_default();
     let unusable = (members.desired - demand.leasable).max(0);
     let usable = div_ceil(slots, members.slots_each).max(exits);
+    // The unusable members stay in the pool, and the advice is always at least one member more.
     (usable + unusable).max(members.desired + 1)
 }
 
@@ -294,7 +299,7 @@ fn waiting_for_cooldowns(pool: &PoolRow, leases: i32, sites: &[SiteRow]) -> Opti
             && site.pool.as_ref() == Some(&pool.name)
     });
     let worst = sites.min_by_key(|site| -site.in_cooldown);
-    let name = name(pool);
+    let name = full_name(pool);
     let leases = count(leases, "lease");
     let cause = match worst {
         Some(site) => format!(
@@ -321,14 +326,15 @@ fn waiting_for_cooldowns(pool: &PoolRow, leases: i32, sites: &[SiteRow]) -> Opti
     Some(problem)
 }
 
-/// The problem of leases that no proxy of the pool suits. The demand also counts a spent budget
-/// here, but it has the reasons only of leases that were denied, not of those that wait.
+/// The problem of leases that no proxy of the pool suits. The demand counts leases with a spent
+/// budget among these. It names that reason only for leases that were denied, so the general text
+/// mentions the budget too.
 fn fit_no_proxy(pool: &PoolRow, demand: &LeaseDemandStatus) -> Option<Problem> {
     let problem = match demand.denial_reasons.get(BUDGET_SPENT) {
         Some(leases) => {
             let title = format!(
                 "The daily budget of pool {} holds back {}",
-                name(pool),
+                full_name(pool),
                 count(leases, "lease")
             );
             let cause = "Their namespace has spent the pool's budgetPerDay.";
@@ -348,6 +354,8 @@ fn fit_no_proxy(pool: &PoolRow, demand: &LeaseDemandStatus) -> Option<Problem> {
     Some(problem.link(Link::new(Family::Budget, Role::Summary, vec![pool.scope()])))
 }
 
+/// The problem that no proxy of the pool suits this number of `leases`, or `None` if there are no
+/// such leases.
 fn no_suitable_proxy(
     pool: &PoolRow,
     leases: Option<i32>,
@@ -355,7 +363,10 @@ fn no_suitable_proxy(
     remedy: &str,
 ) -> Option<Problem> {
     let leases = count(leases.filter(|leases| *leases > 0)?, "lease");
-    let title = format!("Pool {} has no suitable proxy for {leases}", name(pool));
+    let title = format!(
+        "Pool {} has no suitable proxy for {leases}",
+        full_name(pool)
+    );
     let problem = Problem::new(Level::Warn, title, cause).remedy(remedy);
-    Some(problem.view("leases", name(pool)))
+    Some(problem.view("leases", full_name(pool)))
 }

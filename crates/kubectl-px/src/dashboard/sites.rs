@@ -1,4 +1,5 @@
-//! Adds up the requests to each site through each pool, and warns if most exits of the pool are in cooldown there.
+//! Builds the dashboard's row for each pair of pool and site, by adding up what the pool's proxies
+//! report. It also makes a problem card if most exits of a pool are in cooldown for a site.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -38,6 +39,7 @@ pub(super) struct SiteRow {
     first_return: Option<Timestamp>,
     /// The other namespaces to which some of the cooldowns are limited.
     only_for: BTreeSet<String>,
+    /// What the button "Why no proxy?" asks for this row.
     why: Option<Question>,
 }
 
@@ -81,23 +83,30 @@ pub(super) fn rows(proxies: &[ProxyRow]) -> Vec<SiteRow> {
     rows
 }
 
-/// The sites for which more than half of a pool is in cooldown, and whose summary does not say so. That happens if the
-/// crawl has ended, has a worse problem or belongs to another namespace, or if the server is too old. `rows` has the worst first.
+/// Returns the cards for sites for which more than half of a pool is in cooldown, unless the site's
+/// summary already reports the bans. A summary may not if the crawl has ended, has a worse problem
+/// or belongs to another namespace, or if the server is too old. `rows` has the worst first.
 pub(super) fn problems(
     rows: &[SiteRow],
     summaries: &[SiteSummary],
     now: Timestamp,
 ) -> Vec<Problem> {
-    let is_about_bans = |it: &&SiteSummary| {
+    let is_about_bans = |summary: &&SiteSummary| {
         matches!(
-            it.state,
+            summary.state,
             State::MostlyBanned | State::RefusesAll | State::BlockPages
         )
     };
     let already_reported: BTreeSet<_> = summaries
         .iter()
         .filter(is_about_bans)
-        .map(|it| (it.pool_namespace.as_ref(), &it.pool, &it.site))
+        .map(|summary| {
+            (
+                summary.pool_namespace.as_ref(),
+                &summary.pool,
+                &summary.site,
+            )
+        })
         .collect();
     let blocked = rows.iter().filter(|row| {
         row.in_cooldown > row.exits / 2
@@ -124,6 +133,8 @@ impl SiteRow {
         Some(self.site.as_str()).filter(|site| ![ALL_SITES, OTHER_SITES].contains(site))
     }
 
+    /// The question for "Why no proxy?". If some cooldowns apply only to another namespace, it is
+    /// asked from that namespace.
     pub(super) fn question(&self) -> Question {
         let mut question = Question::about(&self.namespace, self.pool.as_deref(), self.host());
         if let (Some(crawlers), Some(pool)) = (self.only_for.first(), &mut question.spec.pool_ref) {
@@ -148,6 +159,7 @@ impl SiteRow {
             None => (format!("namespace {namespace}"), format!("{namespace}/")),
         };
         let share = format!("{in_cooldown} of {} of {owner}", count(*exits, "exit"));
+        // Whether all cooldowns come from crawlers' reports, and none was created by hand.
         let is_reported = self.banned_exits + self.rate_limited_exits == *in_cooldown;
         let title = match self.host() {
             Some(site) if is_reported && self.banned_exits > 0 => format!("{site} bans {share}"),

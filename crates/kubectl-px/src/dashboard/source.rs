@@ -44,7 +44,8 @@ pub(super) struct Reader {
 pub(super) enum Access {
     Read {
         time: Timestamp,
-        /// The user's namespace, if the others are wanted and forbidden.
+        /// The user's namespace, if only that was read because a list of all namespaces is
+        /// forbidden.
         only: Option<String>,
     },
     Forbidden {
@@ -115,6 +116,7 @@ impl<T> Cached<T> {
 pub(super) struct Source<K> {
     /// Returns the field selector for a list at this time.
     fields: Option<fn(Timestamp) -> String>,
+    /// Whether it is normal that an older server does not have the resource.
     is_optional: bool,
     last: Cached<Part<K>>,
     /// Until this time, only the user's namespace is listed, because a list of all namespaces was
@@ -129,6 +131,7 @@ where
         + Debug
         + DeserializeOwned,
 {
+    /// Creates the source of all objects of a resource that every server has.
     pub(super) fn all() -> Self {
         Self {
             fields: None,

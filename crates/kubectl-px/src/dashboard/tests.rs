@@ -55,7 +55,8 @@ fn object(name: &str, spec: &Value, status: &Value) -> Value {
     json!({"metadata": metadata, "spec": spec, "status": status})
 }
 
-/// Pool fleet/eu with the exits 192.0.2.1 to 192.0.2.4, as a crawler may see it.
+/// A snapshot without problems: the pool fleet/eu with the exits 192.0.2.1 to 192.0.2.4. It has no
+/// Proxy and no ProxyPool, because a crawler may not read those.
 fn fleet() -> Snapshot {
     let endpoint = |n| {
         let status = json!({"healthy": true, "accepting": true, "active": 0, "max": 2, "latencyBucketMilliseconds": 0,
@@ -182,6 +183,7 @@ fn a_site_is_a_problem_when_it_bans_more_than_half_of_a_pool() {
             "shop.example bans 3 of 4 exits of pool fleet/eu | These exits are in cooldown, and the first returns in 11 min."
         ]
     );
+    // The card stays if the crawl has another problem, or if its bans are in another pool.
     for other in [
         json!({"errorsPerSecond": 9}),
         json!({"pool": "us", "bannedProxies": 3}),
@@ -206,6 +208,7 @@ fn many_banning_sites_are_summed_up() {
     let mut snapshot = fleet();
     snapshot.cooldowns = part(bans);
     let found = problems(&snapshot);
+    // Three of the ten sites get a card each, and the other seven share one.
     assert_eq!(found.len(), 4, "{found:?}");
     assert!(found[3].contains("7 more sites"), "{found:?}");
 }
@@ -227,6 +230,8 @@ fn cooldowns_of_another_namespace_count_only_if_they_are_for_its_leases() {
 
 #[test]
 fn a_shortage_names_the_limit_that_is_reached() {
+    // The pool has 8 slots on 4 proxies. Each row changes its demand, and has words of the one
+    // card.
     for (status, words) in [
         (
             json!({"active": 8, "waiting": 2, "denied": 1}),
@@ -327,6 +332,8 @@ fn a_steady_crawl_gives_a_steady_line_that_survives_an_empty_list() {
         json!({"refusalsPerSecond": 1}),
         json!({"site": "b.example"}),
     ]);
+    // The sample at second 3 is dropped, because it follows the first one too soon. Each of the two
+    // sites has 9 pages a second.
     for second in [0, 3, 6, 21] {
         trend.record(&snapshot.summarize(), time(second));
     }
@@ -338,6 +345,7 @@ fn a_steady_crawl_gives_a_steady_line_that_survives_an_empty_list() {
     trend.record(&fleet().summarize(), time(30));
     assert_eq!(json!(trend.sites["fleet/shop.example"]), line(9.0));
     assert_eq!(json!(trend.total), line(18.0));
+    // After ten minutes without a speed, the sites are forgotten.
     trend.record(&fleet().summarize(), time(700));
     assert!(trend.sites.is_empty());
 }
@@ -460,6 +468,8 @@ fn events_tell_the_replicas_before_the_dashboard_started() {
         event("other", 2, "8", "9"),
     ]);
     let row = &overview::render(&snapshot, &history)["scalers"][0];
+    // The event at minute 1 gives the first two samples. The others were recorded, except at minute
+    // 6, when nothing had changed.
     let samples = [(1, 2), (1, 4), (5, 4), (8, 7)].map(
         |(minute, replicas)| json!({"time": at(minute), "replicas": replicas, "recommended": null}),
     );
@@ -657,6 +667,8 @@ fn the_reserve_of_a_shared_pool_is_named_and_the_remedy_allows_for_it() {
         json!({"replicas": 1, "allowedNamespaces": {"names": ["team"]}, "template": template});
     let mut snapshot = fleet();
     snapshot.pools = part([pool(&spec, &[])]);
+    // One lease is active, and a member has 2 slots. With the reserve, 2, 5 and 6 wanted leases
+    // need 3, 6 and 7 slots.
     for (waiting, replicas) in [(1, 2), (4, 3), (5, 4)] {
         let status = json!({"active": 1, "waiting": waiting, "leasable": 1, "capacity": 2});
         snapshot.demands = part([demand(&status)]);
@@ -676,6 +688,8 @@ fn a_pool_has_the_cost_of_its_machines_beside_that_of_its_traffic() {
     let spec = json!({"placements": [{"pricePerHour": "1.25"}], "template": {"spec": {"provider": "local"}}});
     snapshot.pools = part([object("eu", &spec, &json!({"pricePerHour": "2.5"}))]);
     let total = json!({"pages": 1, "refusals": 0, "errors": 0, "bytes": 1, "cost": "2"});
+    // Each of the four rows costs 2, and two of them belong to the pool. Its machines cost 2.5 an
+    // hour, which is 60 a day.
     let rows = [("fleet", "eu"), ("fleet", "eu"), ("fleet", "us"), ("other", "eu")]
         .map(|(owner, pool)| json!({"namespace": "fleet", "poolNamespace": owner, "pool": pool, "total": total}));
     let day = "2030-01-01";

@@ -12,8 +12,9 @@ use crate::summary::Summaries;
 
 /// The shortest time between two samples. An open dashboard polls more often, which would fill the history too soon.
 const MIN_INTERVAL: SignedDuration = SignedDuration::from_secs(5);
-/// The time for which a site is remembered while its speed is unknown. One list without it, as at midnight, must not end its history.
-const MEMORY: SignedDuration = SignedDuration::from_mins(10);
+/// The time for which the samples of a site are kept while its speed is unknown. A site may be
+/// missing from a single list, as at midnight, and that must not end its history.
+const FORGET_AFTER: SignedDuration = SignedDuration::from_mins(10);
 
 /// The requests a second in the minute before `time`.
 #[derive(Debug, Serialize)]
@@ -43,18 +44,18 @@ impl Trend {
             let samples = self.sites.entry(key).or_default();
             let refusals = site.refusals_per_second.unwrap_or_default();
             all_refusals += refusals;
-            add(samples, time, site.pages_per_second, refusals);
+            add_sample(samples, time, site.pages_per_second, refusals);
         }
-        let is_recent = |last: &Sample| time.duration_since(last.time) < MEMORY;
+        let is_recent = |last: &Sample| time.duration_since(last.time) < FORGET_AFTER;
         self.sites
             .retain(|_, samples| samples.back().is_some_and(is_recent));
         let pages = summaries.total.pages_per_second;
-        add(&mut self.total, time, pages, all_refusals);
+        add_sample(&mut self.total, time, pages, all_refusals);
     }
 }
 
 /// Adds a sample, unless the speed is unknown or the last sample is too recent.
-fn add(samples: &mut Samples, time: Timestamp, pages: Option<f64>, refusals: f64) {
+fn add_sample(samples: &mut Samples, time: Timestamp, pages: Option<f64>, refusals: f64) {
     let Some(pages) = pages else {
         return;
     };

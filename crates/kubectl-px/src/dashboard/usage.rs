@@ -24,6 +24,7 @@ pub(super) struct Usage {
 /// What the readable namespaces have leased, and what others have leased from their pools.
 pub(super) struct Days {
     pub(super) leased: Rc<Part<ProxyUsage>>,
+    /// It is `None` if `leased` covers all namespaces, and so has every row already.
     pub(super) owned: Option<Rc<Part<PoolUsage>>>,
 }
 
@@ -61,16 +62,17 @@ impl Usage {
         Days { leased, owned }
     }
 
-    /// The sums of each day that is kept, and the rows of the last `days` days.
+    /// Answers `api/usage`: the sums of each day that the server keeps, for the charts, and the
+    /// sums of the last `days` days by site, pool and namespace, for the table.
     pub(super) async fn read(&self, reader: &Reader, days: u8) -> Value {
-        let kept = self.get(reader).await;
+        let all_days = self.get(reader).await;
         let since = |days| first_day(days, reader.clock.now());
         let sums = |days, groups: &[Group]| -> Vec<_> {
-            let rows = rows_since(&kept.leased.objects, kept.owned(), since(days));
+            let rows = rows_since(&all_days.leased.objects, all_days.owned(), since(days));
             sheet(&rows, groups).objects().take(MAX_ROWS).collect()
         };
         json!({
-            "access": kept.leased.access,
+            "access": all_days.leased.access,
             "dates": (1..=KEPT_DAYS).rev().map(since).collect::<Vec<_>>(),
             "days": sums(KEPT_DAYS, &[Group::Day]),
             "rows": sums(days, &[Group::Site, Group::Pool, Group::Namespace]),

@@ -9,7 +9,7 @@ use k8s_openapi::api::autoscaling::v2::{
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use serde_json::{Value, json};
 
-/// How often an HPA decides, and an AutoScaler by default.
+/// The time between two decisions of an HPA, which is also the default of an AutoScaler.
 const POLL_SECONDS: i32 = 15;
 /// The default of an HPA for `scaleDown.stabilizationWindowSeconds`.
 const HPA_DOWN_WINDOW_SECONDS: u32 = 300;
@@ -19,8 +19,9 @@ const MAX_STEP_REPLICAS: i32 = 1000;
 const MAX_UP_PERCENT: i32 = 1000;
 const MAX_DOWN_PERCENT: i32 = 100;
 
-/// Adds the settings that differ from the defaults of an HPA. For others, the AutoScaler has its own defaults.
-/// `least_window` is the shortest scale-down window that is safe with the queries, in seconds.
+/// Copies into the AutoScaler's `spec` each setting that the HPA has changed from its defaults. All
+/// other fields keep the defaults of an AutoScaler. `least_window` is the shortest scale-down
+/// window that is safe with the queries, in seconds.
 pub(super) fn add_behavior(
     hpa: &HorizontalPodAutoscaler,
     least_window: u32,
@@ -37,13 +38,14 @@ pub(super) fn add_behavior(
         (false, true) => spec["pausedDirection"] = json!("Down"),
         (false, false) => {},
     }
+    // The stabilization window in seconds, or `None` if it is the HPA's default.
     let window = |rules: &HPAScalingRules, default: u32| {
         let seconds = rules.stabilization_window_seconds?;
         u32::try_from(seconds)
             .ok()
             .filter(|seconds| *seconds != default)
     };
-    let mut tolerance = |direction: &str, rules: &HPAScalingRules| {
+    let mut convert_tolerance = |direction: &str, rules: &HPAScalingRules| {
         let tolerance = quantity::parse(&IntOrString::String(rules.tolerance.clone()?.0))?;
         if tolerance > 1.0 {
             notes.push(format!("{direction}: the tolerance is 1 instead of {tolerance}, the most that an AutoScaler allows"));
@@ -51,8 +53,8 @@ pub(super) fn add_behavior(
         Some(tolerance.min(1.0))
     };
     let tolerance = Tolerance {
-        up: tolerance("scaleUp", &up),
-        down: tolerance("scaleDown", &down),
+        up: convert_tolerance("scaleUp", &up),
+        down: convert_tolerance("scaleDown", &down),
     };
     let down_window = window(&down, HPA_DOWN_WINDOW_SECONDS);
     if let Some(seconds) = down_window.filter(|seconds| *seconds < least_window) {
@@ -67,6 +69,7 @@ pub(super) fn add_behavior(
         tolerance: (tolerance != Tolerance::default()).then_some(tolerance),
         ..ScalingBehavior::default()
     };
+    // The default policies of an HPA, each as its type, its value and its period.
     let default_up = [("Pods", 4, POLL_SECONDS), ("Percent", 100, POLL_SECONDS)];
     if let Some(policy) = single_policy(&up, "scaleUp", &default_up, notes) {
         let spans_several_polls = policy.period_seconds > POLL_SECONDS;
@@ -146,11 +149,12 @@ fn single_policy<'a>(
         defaults.contains(&(policy.type_.as_str(), policy.value, policy.period_seconds))
     };
     let select = rules.select_policy.as_deref().unwrap_or("Max");
-    let takes_least = select == "Min" && policies.len() > 1;
+    let selects_smallest_change = select == "Min" && policies.len() > 1;
     let has_each_default_type = defaults
         .iter()
         .all(|(kind, ..)| policies.iter().any(|policy| policy.type_ == *kind));
-    if has_each_default_type && policies.iter().all(is_default) && !takes_least {
+    let has_default_policies = has_each_default_type && policies.iter().all(is_default);
+    if has_default_policies && !selects_smallest_change {
         return None;
     }
     match policies {

@@ -25,9 +25,9 @@ use self::queries::{
     CoverageQuery, MAX_AGE_SECONDS, MetricScope, Queries, RATE_SECONDS, is_counter,
 };
 
-/// The share of a Service's exporters that must be up for its metric to count as complete. They
-/// share the load evenly and are often the workload's own pods, so the failure of one must not
-/// prevent scaling down.
+/// The share of a Service's exporters that must be up for its metric to count as complete. These
+/// exporters share the load evenly and are often the workload's own pods, so a single failed
+/// exporter must not prevent scaling down.
 const SERVICE_COVERAGE: f64 = 0.6;
 
 /// The most characters of `targetPerReplica`.
@@ -41,15 +41,16 @@ const KEDA_LABEL: &str = "scaledobject.keda.sh/name";
 pub(super) struct Imported {
     pub(super) auto_scaler: Value,
     pub(super) metrics: Vec<ImportedMetric>,
-    /// What has no equivalent, or needs a check.
+    /// Notes for the user about settings that have no equivalent, or that need a check.
     pub(super) notes: Vec<String>,
 }
 
+/// One metric of the HPA, with the MetricProfile that replaces it.
 #[derive(Debug)]
 pub(super) struct ImportedMetric {
     /// Its name in the AutoScaler.
     pub(super) name: String,
-    /// The query for this workload.
+    /// The profile's query for the load, with this workload's namespace and name filled in.
     pub(super) query: String,
     pub(super) profile: Value,
 }
@@ -62,6 +63,7 @@ pub(super) fn convert(
 ) -> Result<Imported, String> {
     let mut notes = Vec::new();
     let mut metrics = Vec::new();
+    // The items of the AutoScaler's `spec.metrics`.
     let mut entries = Vec::new();
     // The metrics that the HPA reads from the kubelets, such as cpu.
     let mut resources = Vec::new();
@@ -119,7 +121,8 @@ pub(super) fn convert(
         Some(preset) => spec["preset"] = json!(preset),
         None => add_behavior(hpa, least_window, &mut spec, &mut notes),
     }
-    // Helm and Argo CD would take an object with their labels for one of their own.
+    // Labels and annotations are not copied, because Helm and Argo CD would then treat the
+    // AutoScaler as an object that they manage.
     let keys: Vec<_> = hpa
         .labels()
         .keys()
@@ -154,7 +157,7 @@ fn resource_name(metric: &MetricSpec) -> &str {
     }
 }
 
-/// A metric that an HPA reads from an adapter.
+/// A metric that an HPA reads from a metrics adapter, such as the Prometheus Adapter or KEDA.
 struct Source<'a> {
     metric: &'a MetricIdentifier,
     target: &'a MetricTarget,
@@ -185,7 +188,8 @@ impl<'a> Source<'a> {
         })
     }
 
-    /// Returns the metric, and its entry in the AutoScaler. `others` are the metrics before it.
+    /// Returns the metric with its MetricProfile, and its entry in the AutoScaler. `others` are the
+    /// metrics that were converted earlier, whose names are taken.
     fn convert(
         &self,
         hpa: &HorizontalPodAutoscaler,
@@ -199,7 +203,7 @@ impl<'a> Source<'a> {
         while others.iter().any(|other| other.name == name) {
             name = format!("{name}-{}", others.len() + 1);
         }
-        let profile = format!("{namespace}-{hpa_name}-{name}");
+        let profile_name = format!("{namespace}-{hpa_name}-{name}");
         let mut profile_notes = vec![match hpa.labels().get(KEDA_LABEL) {
             Some(object) => format!(
                 "copy the query of the trigger {metric} from the ScaledObject {object}. To replace KEDA later, delete the \
@@ -210,7 +214,7 @@ impl<'a> Source<'a> {
             ),
         }];
         let queries = Queries::build(self.metric, self.scope, &mut profile_notes)?;
-        // If the target has both numbers, this decides which of them counts.
+        // If the target has both `value` and `averageValue`, this decides which of them counts.
         let prefers_average =
             self.target.type_ != "Value" || matches!(self.scope, MetricScope::Pods(_));
         let (kind, target) = match (&self.target.average_value, &self.target.value) {
@@ -229,6 +233,7 @@ impl<'a> Source<'a> {
                 ));
             },
         };
+        // The coverage query tells the AutoScaler whether a part of the load is missing.
         let (coverage_field, coverage) = match (&queries.coverage, self.scope) {
             (CoverageQuery::Pods(query), _) => ("replicaCoverage", json!({"query": query})),
             (CoverageQuery::Targets(query), scope) => {
@@ -250,19 +255,19 @@ impl<'a> Source<'a> {
         let entry = json!({
             "name": name,
             "type": "Prometheus",
-            "metricProfileRef": profile,
+            "metricProfileRef": profile_name,
             "targetPerReplica": shorten(&target.0, &mut profile_notes),
             "maxAgeSeconds": MAX_AGE_SECONDS,
         });
         notes.extend(
             profile_notes
                 .iter()
-                .map(|note| format!("{profile}: {note}")),
+                .map(|note| format!("{profile_name}: {note}")),
         );
         let profile = json!({
             "apiVersion": "autoscale.example.com/v1alpha1",
             "kind": "MetricProfile",
-            "metadata": {"name": profile},
+            "metadata": {"name": profile_name},
             "spec": {
                 "source": "main",
                 "query": queries.value,
@@ -289,7 +294,8 @@ impl<'a> Source<'a> {
     }
 }
 
-/// Makes a quantity fit into `targetPerReplica`.
+/// Makes a quantity fit into `targetPerReplica`. A text that is too long becomes an integer, or
+/// else is rounded, with a note for the user.
 fn shorten(target: &str, notes: &mut Vec<String>) -> Value {
     if target.len() <= MAX_TARGET_LENGTH {
         return json!(target);

@@ -9,8 +9,9 @@ use serde_json::json;
 
 use super::ImportedMetric;
 
-/// Returns the preset, unless the HPA has a `behavior` of its own or a metric that is not a total.
-/// In each case, a note tells the user what was decided.
+/// Returns the preset, unless the HPA has a `behavior` of its own, or a metric whose profile is not
+/// of the kind `Total` (the load of all replicas together). In each case, a note tells the user
+/// what was decided.
 pub(super) fn choose_preset(
     hpa: &HorizontalPodAutoscaler,
     metrics: &[ImportedMetric],
@@ -31,14 +32,14 @@ pub(super) fn choose_preset(
         ));
         return None;
     }
-    let most = ScalingPreset::MAX_READY_AFTER_SECONDS;
+    let max_seconds = ScalingPreset::MAX_READY_AFTER_SECONDS;
     let seconds = u32::try_from(ready_after.as_millis().div_ceil(1000)).unwrap_or(u32::MAX);
-    notes.push(if seconds > most {
-        format!("readyAfterSeconds is {most} instead of {seconds}, the most that the preset allows")
+    notes.push(if seconds > max_seconds {
+        format!("readyAfterSeconds is {max_seconds} instead of {seconds}, the most that the preset allows")
     } else {
         format!(
             "the preset assumes that a new replica is ready after {seconds} s. If yours need another time, set --ready-after"
         )
     });
-    Some(ScalingPreset::new(seconds.min(most)))
+    Some(ScalingPreset::new(seconds.min(max_seconds)))
 }

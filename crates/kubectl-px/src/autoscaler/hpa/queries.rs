@@ -1,15 +1,21 @@
-//! Builds the PromQL for a metric of an HPA. It selects what the Prometheus Adapter usually selects, and no more.
+//! Builds the PromQL queries for a metric of a HorizontalPodAutoscaler (HPA) that is being
+//! imported. They select the series that the Prometheus Adapter usually selects.
+//!
+//! A MetricProfile has three queries: one for the load, one for the time of its samples
+//! (*freshness*), and one that notices if a part of the load is missing (*coverage*). The operator
+//! fills in the placeholders `{{namespace}}` and `{{name}}` for each workload.
 
 use k8s_openapi::api::autoscaling::v2::{CrossVersionObjectReference, MetricIdentifier};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 
-/// The range of `rate()`. It has two samples at the default scrape interval.
+/// The range of `rate()`. It is long enough for two samples at the default scrape interval.
 pub(super) const RATE_SECONDS: u32 = 120;
 
 /// How old a sample may be. Prometheus scrapes every 60 s by default, and VictoriaMetrics answers 30 s late.
 pub(super) const MAX_AGE_SECONDS: u32 = 120;
 
-/// A pattern for one character of the hash of a pod template.
+/// A pattern for one character of the hash of a pod template, the `7d9c6b5f48` in
+/// `shop-7d9c6b5f48-x2k9z`.
 const HASH: &str = "[4-9bcdf]";
 /// A pattern for the random end of the name of a pod.
 const RANDOM: &str = "[b-z2-9]{5}";
@@ -39,7 +45,8 @@ pub(super) struct Queries {
 pub(super) enum CoverageQuery {
     /// Counts the workload's pods that are in the value.
     Pods(String),
-    /// The part of the scrape targets that are up, of those that have the metric or should have it.
+    /// Computes the share of scrape targets that are up, among those that have the metric or should
+    /// have it.
     Targets(String),
 }
 
@@ -54,12 +61,14 @@ impl Queries {
         scope: MetricScope<'_>,
         notes: &mut Vec<String>,
     ) -> Result<Self, String> {
-        let selected = match &metric.selector {
-            Some(selector) => translate(selector, notes)?,
+        // A matcher is a condition on a label, such as `queue="mail"`. Some come from the HPA's
+        // selector, and others from what the metric describes.
+        let selector_matchers = match &metric.selector {
+            Some(selector) => selector_to_matchers(selector, notes)?,
             None => Vec::new(),
         };
         let namespace = r#"namespace="{{namespace}}""#.to_owned();
-        let scoped = match scope {
+        let scope_matchers = match scope {
             MetricScope::Pods(workload) => vec![
                 namespace,
                 format!("pod=~\"{}\"", pod_pattern(workload, notes)),
@@ -70,7 +79,7 @@ impl Queries {
                 vec![namespace, format!("{label}={}", quote(&object.name))]
             },
             MetricScope::External
-                if selected
+                if selector_matchers
                     .iter()
                     .any(|matcher| matcher.starts_with("namespace=")) =>
             {
@@ -85,7 +94,7 @@ impl Queries {
                 vec![r#"namespace=~"{{namespace}}|""#.to_owned()]
             },
         };
-        let series = select(&metric.name, [scoped, selected].concat());
+        let series = select(&metric.name, [scope_matchers, selector_matchers].concat());
         let is_counter = is_counter(&metric.name);
         let summands = if is_counter {
             notes.push(format!(
@@ -97,7 +106,8 @@ impl Queries {
             series.clone()
         };
         let (freshness, coverage) = match scope {
-            // Pods come and go, so a single old series is no outage. It is left out of the count instead.
+            // Pods come and go, so a single old series is no outage. The freshness therefore uses
+            // the newest sample, and the coverage does not count a pod with an old one.
             MetricScope::Pods(_) => {
                 let fresh = if is_counter {
                     summands.clone()
@@ -117,7 +127,8 @@ impl Queries {
                 } else {
                     "up".to_owned()
                 };
-                // A failed scrape ends the series at once, so its target is known only from earlier samples.
+                // A failed scrape ends the series at once, so `last_over_time` finds the targets
+                // that had it in the last hour. The average covers all targets of their jobs.
                 let share = format!(
                     "avg({up} and on(job, namespace) (up and on(job, instance) last_over_time({series}[1h])))"
                 );
@@ -147,7 +158,8 @@ fn select(metric: &str, mut matchers: Vec<String>) -> String {
     format!("{name}{{{}}}", matchers.join(", "))
 }
 
-/// Matches the names that the controller of a workload gives to its pods, and not those of `shop-worker` for `shop`.
+/// Returns a regular expression for the names that the controller of a workload gives to its pods.
+/// For the workload `shop`, it must not match the pods of `shop-worker`.
 fn pod_pattern(workload: &CrossVersionObjectReference, notes: &mut Vec<String>) -> String {
     let literal = |text: &str| text.replace('.', "[.]");
     let name = if workload.name.contains('.') {
@@ -186,7 +198,10 @@ fn pod_pattern(workload: &CrossVersionObjectReference, notes: &mut Vec<String>) 
 
 /// Translates a label selector of Kubernetes into matchers of PromQL. In both languages, `NotIn`
 /// also matches what lacks the label.
-fn translate(selector: &LabelSelector, notes: &mut Vec<String>) -> Result<Vec<String>, String> {
+fn selector_to_matchers(
+    selector: &LabelSelector,
+    notes: &mut Vec<String>,
+) -> Result<Vec<String>, String> {
     let mut label = |key: &str| {
         let label = to_label(key);
         if label != key {

@@ -100,6 +100,8 @@ fn only_the_pods_of_the_workload_count() {
     ];
     let series =
         pods.map(|(pod, value)| (format!(r#"qps{{namespace="prod", pod="{pod}"}}"#), value));
+    // Each row has the kind and the name of a workload, and the value of its one pod above.
+    // Kubernetes cuts a long name to 58 characters before it adds the random end.
     let queries = [
         ("Deployment", "shop", 1.0),
         ("StatefulSet", "shop", 2.0),
@@ -125,6 +127,8 @@ fn selectors_select_what_they_select_in_kubernetes() {
     ]
     .map(|(series, value)| (series.to_owned(), value));
     let expression = |operator: &str, values: &[&str]| json!({"matchExpressions": [{"key": "queue", "operator": operator, "values": values}]});
+    // Each row has a selector and the sum of the series that it matches, such as 5 = 1 + 4. The
+    // series of the namespace staging counts only if the selector names that namespace.
     let queries = [
         (expression("In", &["a.b", "c"]), 5.0),
         (expression("NotIn", &["a.b", "c"]), 50.0),
@@ -176,7 +180,9 @@ fn coverage_falls_as_long_as_a_scrape_fails() {
 #[test]
 #[ignore = "group: prometheus; needs: prometheus"]
 fn a_pod_without_new_samples_is_not_counted_and_does_not_make_the_others_stale() {
-    // After minute 20 nothing arrives from B, not even a mark that its series have ended.
+    // After minute 20 nothing arrives from pod B, not even a mark that its series have ended. Each
+    // pod has a load of 1. By minute 23, the rate of B's counter is gone, whereas the last sample
+    // of its gauge still counts, so `load` is 1 or 2.
     for (metric, values, load) in [("sent_total", "0+60x", 1.0), ("qps", "1x", 2.0)] {
         let series = [
             (format!("{metric}{{{POD_A}}}"), &*format!("{values}30")),

@@ -86,6 +86,8 @@ fn queries_select_what_the_hpa_selects() {
         "metric": {"name": "s0-queue", "selector": {"matchLabels": {"queue": "mail"}}},
         "target": average,
     });
+    // Each row has the HPA's metric, the expected kind and query of its profile, and that query
+    // with the placeholders filled in.
     for (metric, kind, query, filled) in [
         (
             json!({"type": "Pods", "pods": pods}),
@@ -146,8 +148,9 @@ fn settings_with_an_equivalent_are_taken_over_and_others_are_named() {
     let policy = |kind: &str, value: u32, seconds: u32| json!({"type": kind, "value": value, "periodSeconds": seconds});
     let up = |rules: Value| json!({"scaleUp": rules});
     let down = |rules: Value| json!({"scaleDown": rules});
+    // Each row has the HPA's behavior, that of the AutoScaler, and the start of the expected note.
     for (behavior, expected, note) in [
-        // What the API server adds.
+        // The defaults that the API server fills in need no setting and no note.
         (
             json!({
                 "scaleUp": {
@@ -242,6 +245,8 @@ fn only_an_hpa_with_totals_and_without_a_behavior_gets_the_preset() {
     );
     let average = external("latency", &json!({"type": "Value", "value": "1"}));
     let behavior = json!({"scaleDown": {"stabilizationWindowSeconds": 600}});
+    // Each row has fields of the HPA's spec, the value of --ready-after, the expected
+    // `readyAfterSeconds` (null without a preset), and words of the expected note.
     for (fields, milliseconds, seconds, note) in [
         (json!({}), 1500, json!(2), "is ready after 2 s"),
         (json!({}), 3_600_000, json!(1800), "1800 instead of 3600"),

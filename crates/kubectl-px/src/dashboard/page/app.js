@@ -11,9 +11,13 @@ import { why, whyRequest, whySubmitted } from "./why.js";
 import { duration, href, hrefWith, isRead, route } from "./widgets.js";
 
 const POLL_MILLISECONDS = 3000;
+/** The age of the data from which the page warns that it is stale. */
 const STALE_MILLISECONDS = 30_000;
+/** The age of the data up to which the page just says "Live". */
+const LIVE_MILLISECONDS = 5000;
 
-// `request` gives the URL of what a view needs besides the overview. It may depend on the overview and the filter.
+// The tabs of the page. `render` draws a view. If a view needs more data than the overview has, `request` returns its
+// URL, which may depend on the overview and the filter.
 const VIEWS = new Map([
   ["overview", { title: "Overview", render: overview, request: sitesRequest }],
   ["proxies", { title: "Proxies", render: proxies }],
@@ -88,9 +92,10 @@ function staleness() {
 /** The part of the page's head that names the cluster and the namespaces, and says how fresh the data is. */
 function scope({ cluster, access, now }, isStale) {
   const read = Object.values(access).filter(isRead);
+  // Only one namespace is shown if the user has asked for that, or may read no other one.
   const isNarrow = !cluster.allNamespaces || (read.length > 0 && read.every((part) => part.only));
   const age = Date.parse(now) - Math.min(...read.map((part) => Date.parse(part.time)));
-  const state = age > 5000 ? `Live, up to ${duration(age)} old` : "Live";
+  const state = age > LIVE_MILLISECONDS ? `Live, up to ${duration(age)} old` : "Live";
   const where = h("span", `${cluster.server} · ${isNarrow ? `namespace ${cluster.namespace}` : "all namespaces"}`);
   if (isStale) return [where, h("span.pulse.bad", "Stale")];
   return [where, read.length ? h("span.pulse.good", state) : h("span.pulse.bad", "No data")];
@@ -121,9 +126,11 @@ function render() {
 
 addEventListener("hashchange", ({ oldURL }) => {
   poll();
-  if (new URL(oldURL).hash.split("?")[0] === location.hash.split("?")[0]) return;
+  const viewOf = (hash) => hash.split("?")[0];
+  if (viewOf(new URL(oldURL).hash) === viewOf(location.hash)) return;
   scrollTo(0, 0);
-  // The link that was followed is gone, unless it is a tab.
+  // The link that had the focus has disappeared with the old view, unless it is a tab. So move the focus to the new
+  // view.
   if (document.activeElement === document.body) byId("view").focus({ preventScroll: true });
 });
 
@@ -138,7 +145,7 @@ addEventListener("submit", (event) => {
   location.hash = whySubmitted(new FormData(event.target));
 });
 
-// The next update of the page restores the text of the button.
+// A Copy button copies the command before it. The next update of the page restores the text of the button.
 addEventListener("click", async ({ target }) => {
   if (!target.matches("button.copy")) return;
   const code = target.previousElementSibling;
@@ -151,6 +158,7 @@ addEventListener("click", async ({ target }) => {
   }
 });
 
+// The key / moves the focus to the filter.
 addEventListener("keydown", (event) => {
   const isShortcut = event.key === "/" && !event.ctrlKey && !event.metaKey;
   if (!isShortcut || event.target.matches("input") || !byId("filter")) return;

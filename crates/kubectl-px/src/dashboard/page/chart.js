@@ -2,7 +2,10 @@
 
 import { h } from "./dom.js";
 
+/** The shortest time that a chart covers. */
 const MIN_SPAN_MILLISECONDS = 5 * 60_000;
+/** The empty time that a chart shows before its first sample. */
+const LEAD_MILLISECONDS = 10_000;
 const MAX_COLUMN_WIDTH = 48;
 /** The least vertical distance between two labels of an axis. */
 const LABEL_DISTANCE = 12;
@@ -17,11 +20,12 @@ const BOTTOM = 166;
 const clock = (time) => new Date(time).toLocaleTimeString([], { hour: "2-digit", minute: "2-digit" });
 
 /**
- * Draws a line for each of the `fields` of the samples, the last on top. A sample holds from its `time` until the next one.
- * `levels` are marked on the axis, the first if two are too close. The largest of them is the top of the chart.
+ * Draws a line of steps for each of the `fields` of the samples, the last field on top. A sample holds from its `time`
+ * until the next one. `levels` are the values to mark on the vertical axis, and the largest is the top of the chart. If
+ * two levels are too close for their labels, only the earlier one is marked.
  */
 export function chart({ samples, fields, levels, now, description }) {
-  const start = Math.min(now - MIN_SPAN_MILLISECONDS, ...samples.map((sample) => Date.parse(sample.time) - 10_000));
+  const start = Math.min(now - MIN_SPAN_MILLISECONDS, ...samples.map((sample) => Date.parse(sample.time) - LEAD_MILLISECONDS));
   const top = Math.max(...levels);
   const x = (time) => (LEFT + ((RIGHT - LEFT) * (time - start)) / (now - start)).toFixed(1);
   const y = (value) => BOTTOM - ((BOTTOM - TOP) * value) / top;
@@ -43,6 +47,7 @@ export function chart({ samples, fields, levels, now, description }) {
     h("svg:line", { x1: LEFT, x2: RIGHT, y1: y(value), y2: y(value) }),
     label({ x: LEFT - 6, y: y(value) + 4, "text-anchor": "end" }, value),
   ];
+  // The time axis has three labels: at its start, its middle and its end.
   const tick = (anchor, index) => {
     const time = start + ((now - start) * index) / 2;
     return label({ x: x(time), y: HEIGHT - 6, "text-anchor": anchor }, clock(time));
@@ -75,12 +80,14 @@ export function sparkline(samples, valueOf, description, minTop = 0) {
   const start = Date.parse(samples[0].time);
   const end = Date.parse(samples.at(-1).time);
   const top = Math.max(minTop, ...samples.map(valueOf)) || 1;
+  // The picture is 100 by 100 units. Zero is at y = 95 and the top at y = 15, which leaves room for the stroke.
   const x = (sample) => (100 * (Date.parse(sample.time) - start)) / (end - start);
   const y = (sample) => 95 - (80 * valueOf(sample)) / top;
   const point = (sample) => `${x(sample).toFixed(1)} ${y(sample).toFixed(1)}`;
   const line = `M${samples.map(point).join("L")}`;
   const attributes = { viewBox: "0 0 100 100", preserveAspectRatio: "none", role: "img" };
   const title = h("svg:title", `${description} since ${clock(start)}`);
+  // The shaded area follows the line, and returns along the bottom edge.
   return h("svg:svg.spark", attributes, title, h("svg:path.area", { d: `${line}V100H0Z` }), h("svg:path", { d: line }));
 }
 
@@ -91,6 +98,7 @@ export function columnChart({ names, values, format, description }) {
   // The first and the last name line up with the outer edges of their columns.
   const margin = Math.max(0, (step - MAX_COLUMN_WIDTH) / 2);
   const column = (value, index) => {
+    // Any value above zero gets a visible column.
     const height = value && Math.max(1, ((BOTTOM - TOP) * value) / top);
     const width = Math.min(step - 2, MAX_COLUMN_WIDTH);
     const box = { x: (index + 0.5) * step - width / 2, y: BOTTOM - height, width, height };

@@ -34,13 +34,15 @@ function patchChildren(old, wanted) {
   const nodes = [...wanted.childNodes];
   const key = (node) => node.dataset?.key;
   const keys = new Set(nodes.map(key));
-  // A row with a key stays the same element when others come and go.
+  // An element with the attribute `data-key`, such as a row, stays the same element when others come and go. First
+  // remove those whose key is no longer wanted.
   for (const node of [...old.childNodes]) {
     if (key(node) && !keys.has(key(node))) node.remove();
   }
   nodes.forEach((node, index) => {
     const current = old.childNodes[index] ?? null;
     if (current?.nodeName === node.nodeName && key(current) === key(node)) return patch(current, node);
+    // The wanted node may already exist further down. If so, it is updated and moved here.
     const moved = key(node) && [...old.childNodes].slice(index).find((other) => key(other) === key(node));
     if (moved) patch(moved, node);
     if (current && !key(current) && !key(node)) current.replaceWith(node);

@@ -1,16 +1,18 @@
-// The grid of exits of one site: what crawlers have reported about each, and its cooldown.
+// The grid of exits that an opened site shows: what crawlers have reported about each exit, and its cooldown. In these
+// reports, `success` is the percentage of requests that succeeded, and `block` is the name of the last block page.
 
 import { h } from "./dom.js";
 import { count, exitName, fullName, isRead, link, note, notices, number, paged, poolName } from "./widgets.js";
 
 const PAGE_SIZE = 40;
 const ALL_SITES = "(all sites)";
+/** The word for each reason of a cooldown. */
 const COOLDOWNS = { Banned: "banned", RateLimited: "paused", Requested: "cooldown" };
 
 // Returns what is known about a proxy on a site. It needs `hasOwn`, because a site may be called "constructor".
 const cellOf = (proxy, site) => (Object.hasOwn(proxy.sites, site) ? proxy.sites[site] : null);
 
-/** What a cooldown and a block page add to the trouble of an exit. */
+/** What a cooldown and a block page add to the `troubleScore` of an exit. */
 const COOLDOWN_WEIGHT = 1000;
 const BLOCK_PAGE_WEIGHT = 100;
 /** The least percentages of successes at which an exit is shown as good, and as no worse than a warning. */
@@ -18,7 +20,7 @@ const GOOD_PERCENT = 90;
 const WARNING_PERCENT = 50;
 
 /** A number to sort exits by. A cooldown weighs most, then a block page, and then the share of requests that failed. */
-function trouble({ cooldown, block, success }) {
+function troubleScore({ cooldown, block, success }) {
   // Any exit with reports gets at least 1, so that it comes before those without.
   const failures = success === null ? 0 : 101 - success;
   if (cooldown) return COOLDOWN_WEIGHT + failures;
@@ -29,16 +31,16 @@ function trouble({ cooldown, block, success }) {
 export function exitGrid(data, { site, state }, pool) {
   // The endpoints matter only to a user who cannot read the proxies.
   const fallback = isRead(data.access.proxies) ? [] : ["proxyendpoints"];
-  const failed = notices(data, "proxymetrics", "proxycooldowns", ...fallback);
+  const accessNotices = notices(data, "proxymetrics", "proxycooldowns", ...fallback);
   const proxies = data.proxies.filter((proxy) => cellOf(proxy, site) || poolName(proxy) === pool);
   const exits = proxies.map((proxy) => {
     const cell = cellOf(proxy, site);
     return { success: null, ...cell, cooldown: cell?.cooldown ?? cellOf(proxy, ALL_SITES)?.cooldown, proxy };
   });
-  exits.sort((a, b) => trouble(b) - trouble(a));
+  exits.sort((a, b) => troubleScore(b) - troubleScore(a));
   const [shown, pager] = paged(exits, PAGE_SIZE, "exits");
   return [
-    failed,
+    accessNotices,
     h("div.tools", h("h3", "Exits"), note("as crawlers have reported in the last hour"), pager),
     h("ul.exits", shown.map((exit) => tile(exit, state === "OnlyTunnels"))),
   ];

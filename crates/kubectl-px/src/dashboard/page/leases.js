@@ -15,6 +15,10 @@ export function leases(data, list) {
   return card("Leases", tools, content(data, list, phases.flatMap((phase) => byPhase.get(phase))));
 }
 
+/**
+ * Draws the table of `all` leases, or says why there is none. `list.access` says whether the user could read leases,
+ * and `access.only` names the one namespace that was allowed.
+ */
 function content(data, list, all) {
   if (!list) return h("p.empty", "Reading the leases …");
   const { access, unreadable } = list;
@@ -30,6 +34,7 @@ function content(data, list, all) {
     cell: (lease) => [lease[field] ?? none(), note(noteOf?.(lease))],
     sort: (lease) => lease[field],
   });
+  // A lease without a proxy gets the button "Why no proxy?" in its place.
   const proxy = (lease) => {
     if (!lease.proxy) return lease.why && whyLink(lease.why);
     const [, name] = lease.proxy.split("/");

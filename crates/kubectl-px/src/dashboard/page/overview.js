@@ -8,11 +8,12 @@ import { badge, bar, card, copyable, count, covers, empty, figure, fullName, hre
 
 const MAX_UNFOLDED_PROBLEMS = 6;
 const MAX_UNCHECKED_NOTICES = 3;
-/** The least top of the chart of the share refused, so that a few refusals look small. */
+/** The chart of the refused share has a scale of at least 20 %, so that a few refusals look small. */
 const FEW_REFUSALS = 0.2;
 // The text of a problem's button for each view that it can lead to.
 const DETAILS = { proxies: "Proxies", sites: "Details", rates: "Details", leases: "Leases", scalers: "AutoScaler" };
 
+/** Draws the view. `histories` is the response of `api/rates`, with the samples for the charts of the sites. */
 export function overview(data, histories) {
   return [
     figures(data),
@@ -31,9 +32,10 @@ function calmNote(unknown, running, hasOnlyLeasesWithoutSite) {
 
 /** Draws the row of large numbers at the top. */
 function figures({ summary: { total, sites: rows }, trend, access, proxies, pools }) {
+  // Without any site, a zero is true only if the user could read the usage.
   const isKnown = rows.length > 0 || (access.proxyusages && isRead(access.proxyusages));
-  const known = (value) => (isKnown ? value : null);
-  const share = ({ successes, refusals }) => refusals && refusals / (successes + refusals);
+  const ifKnown = (value) => (isKnown ? value : null);
+  const refusedShare = ({ successes, refusals }) => refusals && refusals / (successes + refusals);
   const running = rows.filter((row) => row.level !== "idle");
   const troubled = running.filter((row) => row.level !== "ok");
   const crawls = running.length ? `${number(running.length - troubled.length)} of ${number(running.length)}` : "–";
@@ -45,13 +47,13 @@ function figures({ summary: { total, sites: rows }, trend, access, proxies, pool
   const calm = isKnown && calmNote(unknown, running.length, hasOnlyLeasesWithoutSite);
   const warning = `${count(troubled.length, "needs", "need")} attention`;
   const attention = troubled.length ? badge(toneOf(troubled[0]), warning) : calm;
-  const pages = rows.length ? total.pagesPerSecond : known(0);
+  const pages = rows.length ? total.pagesPerSecond : ifKnown(0);
   const machines = machineCost(pools);
   return h(
     "div.figures",
     figure("pages", "Pages a second", rate(hasOnlyLeasesWithoutSite ? null : pages), sparkline(trend, (sample) => sample.successes, "Pages a second"), note("in the last minute")),
-    figure("refusals", "Requests refused", percent(total.refusedPercent), sparkline(trend, share, "The share refused", FEW_REFUSALS), note("in the last minute")),
-    figure("cost", "Traffic cost today", money(known(total.costToday)), note(link("usage", "", "By day, site and pool"))),
+    figure("refusals", "Requests refused", percent(total.refusedPercent), sparkline(trend, refusedShare, "The share refused", FEW_REFUSALS), note("in the last minute")),
+    figure("cost", "Traffic cost today", money(ifKnown(total.costToday)), note(link("usage", "", "By day, site and pool"))),
     machines && figure("machines", "Machine cost a day", machines.amount, note(machines.isPartial ? "some machines have no price" : "at the present size of the pools")),
     figure("crawls", "Crawls that are all right", crawls, note(attention)),
   );
@@ -78,8 +80,9 @@ function problems(data) {
 
 /** Draws the card of a problem. Only the problem of a site has a `state`. */
 function problem(found) {
+  // The view with the details, and the text for its filter.
   const [view, q] = found.view ?? [];
-  // The verdict of a site has its remedy already.
+  // A site's verdict already includes the advice, so its card adds only the command.
   const next = found.remedy && (found.state ? copyable(found.remedy.command) : [h("strong", "What to do: "), remedy(found.remedy)]);
   return h(
     `article.problem.${toneOf(found)}.${found.state ? "brief" : ""}`,
@@ -95,9 +98,9 @@ function problem(found) {
  * Lists what RBAC hides, and the pools in which no trial lease was possible, so that silence is not taken for health.
  */
 function blindSpots({ access, cluster, unchecked }) {
-  const those = (test) => Object.keys(access).filter((resource) => test(access[resource]));
-  const forbidden = those((part) => part.state === "forbidden");
-  const narrowed = those((part) => part.only);
+  const resourcesWhere = (test) => Object.keys(access).filter((resource) => test(access[resource]));
+  const forbidden = resourcesWhere((part) => part.state === "forbidden");
+  const narrowed = resourcesWhere((part) => part.only);
   return [
     forbidden.length > 0 && h("p.notice.forbidden", h("strong", "Forbidden, so not checked: "), forbidden.join(", ")),
     narrowed.length > 0 &&
@@ -113,9 +116,10 @@ function updateProgress({ update: { updated, isHalted, message }, desired }) {
 }
 
 /** Draws a badge for each reason why leases of a pool have no proxy. The argument is the pool's LeaseDemand. */
-function unserved({ forScaling, needOwnExit = 0, fitNoProxy = 0, atSiteLimit = 0, spare = 0, ...older }) {
+function unserved({ forScaling, needOwnExit = 0, fitNoProxy = 0, atSiteLimit = 0, spare = 0, ...topLevel }) {
   // Servers before version 0.3.0 have these numbers at the top level.
-  const { waiting, denied, deniedInCooldown } = forScaling ?? older;
+  const { waiting, denied, deniedInCooldown } = forScaling ?? topLevel;
+  // A spare lease waits only to make a crawl faster that already has exits.
   const groups = [
     { leases: waiting - spare, text: "waiting" },
     { leases: spare, text: "extra", tone: "plain" },
@@ -132,8 +136,8 @@ function unserved({ forScaling, needOwnExit = 0, fitNoProxy = 0, atSiteLimit = 0
 function pools(data) {
   const { proxypools, leasedemands, autoscalers, proxyusages } = data.access;
   if (!data.pools.length) return empty("There are no pools", proxypools, leasedemands);
+  // Makes a cell from the pool's LeaseDemand, or says why that is missing.
   const ofDemand = (cell) => (pool) => (pool.demand ? cell(pool.demand, pool) : missing(leasedemands, pool.namespace));
-  
   const members = ({ members, demand, namespace }) => [
     members ? `${number(members.ready)} of ${number(members.desired)}` : missing(proxypools, namespace),
     note(Object.entries(demand?.notLeasable ?? {}).map(([reason, proxies]) => `${proxies} ${reason}`).join(", ")),

@@ -12,16 +12,22 @@ const RANKS = { bad: 0, warn: 1, plain: 2, good: 3 };
 
 const state = (proxy) => proxy.state;
 const tone = (proxy) => TONES[state(proxy)] ?? "warn";
+// `health.condition` is the condition that explains the state. It is Provisioned only if the machine has trouble.
 const hasProvisioningTrouble = ({ health }) => health?.condition?.type === "Provisioned";
 /** A proxy in a good state still ranks as plain if its machine has trouble or it accepts no leases. */
 function rank(proxy) {
   const needsAttention = hasProvisioningTrouble(proxy) || proxy.slots?.refusal;
   return Math.min(RANKS[tone(proxy)], needsAttention ? RANKS.plain : RANKS.good);
 }
-// Compute Engine also takes a type as a path, which ends with its name.
+// Draws the machine type. At Compute Engine it may be a path, of which only the last part is shown.
 const machineType = ({ type }) => type?.split("/").at(-1) ?? h("span.muted", { title: "The type in the operator's providers file" }, "default");
 const machineWords = ({ provider, zone, type, spot }) => [provider, zone, type, spot && "spot"];
 
+/**
+ * Draws the view. `data` is the response of `api/overview`. The `health` and the `machine` of a row come from its
+ * Proxy, and its `slots` from its ProxyEndpoint. The user may be allowed to read only one of the two, and `missing`
+ * then says so.
+ */
 export function proxies(data) {
   const { proxies: objects, proxyendpoints } = data.access;
   const reason = ({ health, namespace }) => {

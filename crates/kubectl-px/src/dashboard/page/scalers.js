@@ -27,6 +27,7 @@ export function scalers(data) {
   );
 }
 
+/** Draws one AutoScaler: its name and badges, its chart, the explanation, and its last changes. */
 function section(scaler, data) {
   const change = ({ time, from, to, cause }) => h("li", relative(time, data), ": ", h("strong", `${from} to ${to}`), `, ${cause}`);
   const changes = scaler.changes.slice(-MAX_CHANGES).reverse();
@@ -39,18 +40,19 @@ function section(scaler, data) {
     "article.charted",
     { "data-key": fullName(scaler) },
     h("h3", fullName(scaler), flags),
-    replicas(scaler, Date.parse(data.now)),
-    h("div", scaler.why.split("\n").filter(Boolean).map(line), changes.length > 0 && [h("h4", "Last changes"), h("ul", changes.map(change))]),
+    replicasChart(scaler, Date.parse(data.now)),
+    h("div", scaler.why.split("\n").filter(Boolean).map(explanationLine), changes.length > 0 && [h("h4", "Last changes"), h("ul", changes.map(change))]),
   );
 }
 
 /** Draws a line of the command's output, which has its headings in capitals, and an arrow before a remedy. */
-function line(text) {
-  if (/^(DECISION|ATTENTION)\b/.test(text)) return h("h4", text.replace(/^\w+/, (word) => word[0] + word.slice(1).toLowerCase()));
-  return text.startsWith("-> ") ? h("p", h("strong", "What to do: "), remedy({ advice: text.slice(3) })) : h("p", text);
+function explanationLine(text) {
+  const capitalized = (word) => word[0] + word.slice(1).toLowerCase();
+  if (/^(DECISION|ATTENTION)\b/.test(text)) return h("h4", text.replace(/^\w+/, capitalized));
+  return text.startsWith("-> ") ? h("p", h("strong", "What to do: "), remedy({ advice: text.slice("-> ".length) })) : h("p", text);
 }
 
-function replicas({ samples, min, max }, now) {
+function replicasChart({ samples, min, max }, now) {
   const top = Math.max(max, ...samples.flatMap((sample) => [sample.replicas, sample.recommended]));
   // The description for screen readers has each change once.
   const isChange = (value, index, all) => value !== null && value !== all[index - 1];

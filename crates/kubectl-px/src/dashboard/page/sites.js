@@ -7,7 +7,7 @@ import { exitGrid } from "./exits.js";
 import { badge, card, count, empty, exitName, filterBox, filtered, fullName, href, hrefWith, money, none, note, notices, number, paged, percent, poolName, rate, route, sorted, table, toneOf, whyLink } from "./widgets.js";
 
 const PAGE_SIZE = 20;
-/** The most rows of a table that offers no filter for each state. */
+/** A table with more sites than this also offers a filter for each state. */
 const FEW_SITES = 8;
 /** These states need no attention, but they must not look like a healthy crawl. */
 const TONES = { AtSiteLimit: "info", AtCeiling: "info", OnlyTunnels: "plain", Starting: "plain" };
@@ -17,8 +17,8 @@ const tone = (row) => TONES[row.state] ?? toneOf(row);
 const poolOf = (row) => row.pool && `${row.poolNamespace}/${row.pool}`;
 
 /**
- * Returns a row for each site. One that has only cooldowns, or whose summary the user may not read, gets a row without
- * figures, which still leads to its exits.
+ * Returns a row for each site. A site has no summary if it only has cooldowns, or if the user may not read the summary.
+ * It then gets a row without figures, which can still be opened to see its exits.
  */
 function allRows({ summary, sites }) {
   const known = new Set(summary.sites.map((row) => row.site));
@@ -67,11 +67,16 @@ export function sitesRequest(data) {
   return keys.length ? `api/rates?${keys.join("&")}` : null;
 }
 
+/**
+ * Draws the table. `data` is the response of `api/overview`, and `histories` that of `api/rates`, with the samples for
+ * the charts.
+ */
 export function sites(data, histories) {
   const all = allRows(data);
   const rows = matching(data);
   const failed = notices(data, "proxyusages", "proxysites");
   if (!all.length) return card("Sites", failed, empty("Crawlers have reported no requests today", data.access.proxyusages ?? data.access.proxymetrics));
+  // If only one site matches, it is open unless the URL says otherwise.
   const open = route().params.open ?? (rows.length === 1 && siteKey(rows[0]));
   const shownColumns = columns(data, histories, open);
   const [unfolded, toggle] = fold(rows);
@@ -93,6 +98,7 @@ export function sites(data, histories) {
   );
 }
 
+/** Returns the columns of the table. `open` is the key of the site whose details are shown. */
 function columns(data, histories, open) {
   const isOpen = (row) => siteKey(row) === open;
   const samples = (row) => histories?.[siteKey(row)] ?? [];
@@ -107,15 +113,15 @@ function columns(data, histories, open) {
   const refused = (row) => (hasOnlyErrors(row) ? note("only errors") : [percent(row.refusedPercent), note(row.refusedPercent > 0 && row.refusedWith.join(", "))]);
   const exits = ({ exits }) => (exits ? [`${number(exits.working)} of ${number(exits.total)}`, exits.banned > 0 && note(`${number(exits.banned)} banned`)] : none());
   // The table compares texts, so all numbers need the same decimal places.
-  const by = (field) => (row) => row[field]?.toFixed(12);
+  const byNumber = (field) => (row) => row[field]?.toFixed(12);
   return [
     { title: "Site", kind: "name", cell: name, sort: (row) => row.site },
     { title: "State", kind: "state", cell: (row) => [badge(tone(row), row.title), errorPages(row)] },
-    { title: "Pages a second", kind: "speed", cell: speed, sort: by("pagesPerSecond") },
-    { title: "Refused now", kind: "figure", cell: refused, sort: by("refusedPercent") },
+    { title: "Pages a second", kind: "speed", cell: speed, sort: byNumber("pagesPerSecond") },
+    { title: "Refused now", kind: "figure", cell: refused, sort: byNumber("refusedPercent") },
     { title: "Limit", kind: "figure", cell: (row) => row.limit ?? none() },
     { title: "Proxies that work there", kind: "figure", cell: exits, sort: (row) => row.exits?.working },
-    { title: "Cost today", kind: "figure", cell: (row) => money(row.costToday), sort: by("costToday") },
+    { title: "Cost today", kind: "figure", cell: (row) => money(row.costToday), sort: byNumber("costToday") },
     { title: "Verdict", kind: "verdict", cell: (row) => row.verdict },
     { title: "Details", kind: "details", cell: (row) => isOpen(row) && details(row, samples(row), data) },
   ];
@@ -123,11 +129,12 @@ function columns(data, histories, open) {
 
 /** Draws what an opened row adds: the chart of its traffic, its facts, and the grid of exits. */
 function details(row, samples, data) {
+  // First build the question for the button "Why no proxy?".
   const spec = { poolRef: row.pool && { name: row.pool, namespace: row.poolNamespace }, target: row.site, schemes: ["http", "https"] };
   // Without activity, only the reports of the exits tell which pool the crawl uses.
   const isPoolUnknown = !row.exits && row.state !== "HostDown";
-  const ofExits = isPoolUnknown && data.sites.find((other) => other.site === row.site)?.why;
-  const question = ofExits || { namespace: row.namespace, spec };
+  const questionOfExits = isPoolUnknown && data.sites.find((other) => other.site === row.site)?.why;
+  const question = questionOfExits || { namespace: row.namespace, spec };
   const leases = row.leases > 0 && h("p", `Crawlers have ${count(row.leases, "lease")} for this site.`);
   return [
     h("div.charted", samples.length > 0 && trafficChart(samples, Date.parse(data.now)), h("div.facts", row.facts.map((fact) => h("p", fact)), leases, whyLink(question))),

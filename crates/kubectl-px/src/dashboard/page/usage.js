@@ -4,19 +4,24 @@ import { columnChart } from "./chart.js";
 import { h } from "./dom.js";
 import { card, empty, figure, filterBox, filtered, hrefWith, isRead, longTable, machineCost, money, none, number, refusal, route, sum } from "./widgets.js";
 
+/** The periods that the table offers, by their number of days. The server keeps 35 days. */
 const PERIODS = new Map([["1", "Today"], ["7", "7 days"], ["35", "35 days"]]);
 const period = () => (PERIODS.has(route().params.days) ? route().params.days : "7");
 export const usageRequest = () => `api/usage?${period()}`;
 
 function bytes(value) {
-  const [unit, size] = [["GB", 1e9], ["MB", 1e6], ["kB", 1e3]].find(([, size]) => value >= size) ?? ["B", 1];
+  const units = [["GB", 1e9], ["MB", 1e6], ["kB", 1e3]];
+  const [unit, size] = units.find(([, size]) => value >= size) ?? ["B", 1];
   return `${number(Number((value / size).toPrecision(3)))} ${unit}`;
 }
 
 // The title and the format of each field.
 const MEASURES = { pages: ["Pages", number], refusals: ["Refusals", number], bytes: ["Traffic", bytes], cost: ["Cost", money] };
 
-/** Draws a chart for each measure, from the first day that has requests. A single day gets large numbers instead. */
+/**
+ * Draws a chart for each measure, from the first day that has requests. A single day gets large numbers instead.
+ * `dates` are all days that the server keeps, and `days` has the sums of those with requests.
+ */
 function daily({ dates: kept, days }) {
   const dates = kept.filter((date) => date >= days[0].day);
   const measure = ([field, [title, format]]) => {
@@ -48,14 +53,14 @@ export function usage(data, sums) {
       sort: (row) => row[field]?.toFixed(12),
     })),
   ];
-  const choice = ([days, text]) => (days === period() ? h("strong", text) : h("a.button", { href: hrefWith({ days, page: null }) }, text));
+  const periodButton = ([days, text]) => (days === period() ? h("strong", text) : h("a.button", { href: hrefWith({ days, page: null }) }, text));
   const machines = machineCost(data.pools);
-  const besides = machines && ` Besides, the present machines cost ${machines.isPartial ? "at least " : ""}${machines.amount} a day.`;
+  const machinesNote = machines && ` Besides, the present machines cost ${machines.isPartial ? "at least " : ""}${machines.amount} a day.`;
   return [
-    card("Usage", notice, daily(sums), h("p.more", "Days are in UTC. The cost is an estimate from the reported bytes and pricePerGB.", besides)),
+    card("Usage", notice, daily(sums), h("p.more", "Days are in UTC. The cost is an estimate from the reported bytes and pricePerGB.", machinesNote)),
     card(
       "By site",
-      h("div.tools", filterBox("Site, pool or namespace"), [...PERIODS].map(choice)),
+      h("div.tools", filterBox("Site, pool or namespace"), [...PERIODS].map(periodButton)),
       longTable(columns, filtered(rows, names), (row) => names(row).join(" ")),
       rows.length === maxRows && h("p.more", `These are the ${number(maxRows)} most expensive rows. kubectl px top --since ${period()}d shows all.`),
     ),

@@ -7,6 +7,7 @@ import { badge, bar, card, count, empty, fullName, href, link, longTable, none, 
 
 const SCHEMES = ["http", "https", "socks5"];
 const DEFAULT_SCHEMES = ["http", "https"];
+/** The most groups of waiting leases that the view lists. */
 const MAX_WAITERS = 10;
 const MAX_SUGGESTIONS = 100;
 
@@ -22,7 +23,7 @@ export function whyRequest() {
   try {
     if (selector && !pool) spec.selector = JSON.parse(selector);
   } catch {
-    // The plugin refuses it, and says why.
+    // Send a selector that is no JSON as it is. The plugin then refuses it, and says why.
     spec.selector = selector;
   }
   return `api/why?${new URLSearchParams({ namespace, spec: JSON.stringify(spec) })}`;
@@ -34,6 +35,7 @@ export function whySubmitted(form) {
   return href("why", { ...Object.fromEntries(fields), schemes: form.getAll("scheme").join() });
 }
 
+/** Draws the view. `data` is the overview, and `answer` is the response of `api/why`, or null while it loads. */
 export function why(data, answer) {
   return [
     card("Why does my crawler get no proxy?", form(data)),
@@ -115,11 +117,13 @@ function verdict(data, answer) {
   ];
 }
 
+/** Draws what limits the crawl: the `conclusions`, of which the first is bold, and then the facts about each site. */
 function limits({ sites, conclusions }) {
   const site = ([name, facts]) => h("p", link("sites", name, name), `: ${facts.join(" ")}`);
   return h("div.facts", conclusions.map((sentence, index) => h("p", index ? sentence : h("strong", sentence))), sites.map(site));
 }
 
+/** Draws the table of waiting leases. Each row is a group of leases that want the same kind of proxy. */
 function waiters({ waiters: groups, access }) {
   if (!groups.length) return empty("No lease waits", access.proxyleases);
   const columns = [

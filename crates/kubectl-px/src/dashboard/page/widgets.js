@@ -22,9 +22,12 @@ export function href(view, params = {}) {
   return `#${view}${query && "?"}${query}`;
 }
 
+/** The address of the present view with some parameters changed. A null removes a parameter. */
 export const hrefWith = (changes) => href(route().view, { ...route().params, ...changes });
+/** A link to a view whose filter is `q`. */
 export const link = (view, q, ...text) => h("a", { href: href(view, { q }) }, text);
 
+/** A button that opens the view "Why no proxy?" with its form filled in from the spec of a LeaseReview. */
 export function whyLink({ namespace, spec }, text = "Why no proxy?") {
   const params = {
     namespace,
@@ -66,7 +69,10 @@ export function machineCost(pools) {
   return { amount: money(sum(costs, (cost) => cost.perDay ?? 0)), isPartial: costs.some((cost) => cost.isPartial) };
 }
 
-/** Without an echo target the exit IP is unknown, and the proxy's own address stands for it. */
+/**
+ * The name of an exit: its IP address, or the proxy's own address if the operator's probes have not found out the exit
+ * IP.
+ */
 export const exitName = ({ exitIP, address }) => exitIP ?? (address && `via ${address.replace(/^\w+:\/\//, "")}`);
 
 /**
@@ -105,9 +111,12 @@ export const card = (title, ...content) => h("section.card", { "data-key": title
 /** A large number with a title, and with a note or a chart. */
 export const figure = (kind, title, value, ...more) => h(`div.headline.${kind}`, { role: "group", "aria-label": title }, h("h3", title), h("strong", value), more);
 export const isRead = (access) => access.state === "read";
+/** Whether the objects of this namespace could be read. */
 export const covers = (access, namespace) => isRead(access) && (access.only ?? namespace) === namespace;
 
-/** Stands for a value that is not there: because of RBAC, because of an outage, or because there is none. */
+/**
+ * Draws what stands in place of a missing value: a dash if there is none, or a badge if RBAC or an outage hides it.
+ */
 export function missing(access, namespace) {
   if (covers(access, namespace)) return none();
   const state = isRead(access) ? "forbidden" : access.state;
@@ -137,7 +146,10 @@ export function filterBox(placeholder) {
   return h("div.filter", h("input", attributes), h("kbd", { title: "Press / to filter" }, "/"));
 }
 
-/** Keeps the rows that have every word of the filter. A word with a slash is a whole name: `crawlers/eu`. */
+/**
+ * Keeps the rows that have every word of the filter in one of their `texts(row)`. A word with a slash, such as
+ * `crawlers/eu`, must equal a whole text.
+ */
 export function filtered(rows, texts) {
   const words = (route().params.q ?? "").toLowerCase().split(/\s+/).filter(Boolean);
   if (!words.length) return rows;
@@ -165,7 +177,10 @@ export function paged(rows, size = PAGE_SIZE, parameter = "page") {
   return [shown, pages > 1 && h("nav.pager", { "aria-label": "Pages" }, links)];
 }
 
-/** A column is `{title, cell(row), sort(row), kind}`. With `sort`, its title is a link that sorts. */
+/**
+ * Draws a table. A column is `{title, cell(row), sort(row), kind}`, where `kind` is a CSS class. If a column has
+ * `sort`, its title is a link that sorts. `key(row)` identifies a row from one update to the next.
+ */
 export function table(columns, rows, key) {
   const { sort, down } = route().params;
   const head = ({ title, kind = "", sort: isSortable }) => {
