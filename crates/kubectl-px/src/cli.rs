@@ -403,6 +403,7 @@ fn parse<C: Parser>() -> Result<C, ExitCode> {
     matches
         .and_then(|matches| C::from_arg_matches(&matches))
         .map_err(|error| {
+            // A command without its subcommand shows its help and succeeds, as in kubectl.
             if error.kind() == ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand {
                 return exit_code(print(&error.render().ansi().to_string()));
             }
@@ -428,7 +429,7 @@ fn with_kubectl_help(command: Command) -> Command {
                 flag
             } else if global
                 .get_arguments()
-                .any(|it| it.get_id() == flag.get_id())
+                .any(|global_flag| global_flag.get_id() == flag.get_id())
             {
                 flag.hide_short_help(true).hide_long_help(true)
             } else {

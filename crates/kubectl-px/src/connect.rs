@@ -85,7 +85,7 @@ pub(crate) struct Connect {
     ttl: Option<u32>,
 
     /// How long a lease may be without a connection before it is released. Default: 30s.
-    #[arg(long, value_name = "DURATION", allow_hyphen_values = true, value_parser = parse_limit)]
+    #[arg(long, value_name = "DURATION", allow_hyphen_values = true, value_parser = parse_time_limit)]
     release_after: Option<Duration>,
 
     /// Leases for each site at most, for clients without session and site. Default: 4, and 16 with --rotate. While
@@ -102,11 +102,11 @@ pub(crate) struct Connect {
     max_sessions: Option<usize>,
 
     /// Time for a client to send its request. Default: 10s.
-    #[arg(long, value_name = "DURATION", allow_hyphen_values = true, value_parser = parse_limit)]
+    #[arg(long, value_name = "DURATION", allow_hyphen_values = true, value_parser = parse_time_limit)]
     handshake_timeout: Option<Duration>,
 
     /// Time for a proxy to reach the site. Default: 20s.
-    #[arg(long, value_name = "DURATION", allow_hyphen_values = true, value_parser = parse_limit)]
+    #[arg(long, value_name = "DURATION", allow_hyphen_values = true, value_parser = parse_time_limit)]
     connect_timeout: Option<Duration>,
 
     /// PEM file with CAs for proxies with the scheme https, besides those of the system.
@@ -133,7 +133,7 @@ impl FromStr for SecondPort {
     }
 }
 
-fn parse_limit(text: &str) -> Result<Duration, String> {
+fn parse_time_limit(text: &str) -> Result<Duration, String> {
     parse_seconds(text, 1, 86_400).map(|seconds| Duration::from_secs(seconds.into()))
 }
 
@@ -168,21 +168,22 @@ impl Connect {
         forwarder::log_decisions_if_asked()?;
         let config = self.config()?;
         let stop = stop_signal()?;
-        let in_flag = |flag: &str, error| Error::Usage(format!("{flag}: {error}"));
-        let first = Port::with_auth(self.listen).map_err(|error| in_flag("--listen", error))?;
-        let second = match self.listen_without_auth {
+        let flag_error = |flag: &str, error| Error::Usage(format!("{flag}: {error}"));
+        let with_auth =
+            Port::with_auth(self.listen).map_err(|error| flag_error("--listen", error))?;
+        let without_auth = match self.listen_without_auth {
             Some(SecondPort(address)) => {
                 let port = address.map(Port::without_auth).transpose();
-                port.map_err(|error| in_flag("--listen-without-auth", error))?
+                port.map_err(|error| flag_error("--listen-without-auth", error))?
             },
             None => self.default_second_port(),
         };
         let mut text = format!(
             "Listening on {} for clients with a user name\n",
-            first.address()
+            with_auth.address()
         );
         text.extend(
-            second
+            without_auth
                 .iter()
                 .map(|port| format!("Listening on {} for clients without one\n", port.address())),
         );
@@ -192,7 +193,11 @@ impl Connect {
                 .iter()
                 .map(|port| format!("Listening on {} for Prometheus\n", port.address())),
         );
-        let ports: Vec<_> = [first].into_iter().chain(second).chain(metrics).collect();
+        let ports: Vec<_> = [with_auth]
+            .into_iter()
+            .chain(without_auth)
+            .chain(metrics)
+            .collect();
         let own_addresses: Vec<_> = ports.iter().map(Port::address).collect();
         let session = self.kube.session_avoiding(&own_addresses).await?;
         if self.names_its_source() {
@@ -213,8 +218,10 @@ impl Connect {
         Ok(())
     }
 
-    /// Whether the command line names the pool or the namespace. A sidecar gets its pool from the environment, and has to
-    /// start although that pool does not exist yet: the other containers of its pod wait for it.
+    /// Whether the command line itself names the pool or the namespace to lease from. Only then
+    /// does the forwarder check at its start that they exist. A sidecar gets its pool from the
+    /// environment, and has to start even if that pool does not exist yet, because the other
+    /// containers of its pod wait for it.
     fn names_its_source(&self) -> bool {
         let variable = std::env::var_os(POOL_VARIABLE);
         match self.pool.text() {
@@ -239,6 +246,7 @@ impl Connect {
         opened.inspect_err(warn).ok()
     }
 
+    /// Builds the forwarder's configuration. A flag that is not set leaves the default.
     fn config(&self) -> Result<Config, Error> {
         let mut config = Config::new(self.proxy_ca_file.as_deref())?;
         self.forwarding.apply_to(&mut config);
@@ -308,6 +316,7 @@ fn is_ignored(kind: SignalKind) -> bool {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
     match mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()) {
+        // The mask has one bit for each signal, and the lowest bit is that of signal 1.
         Some(mask) => (mask >> (kind.as_raw_value() - 1)) & 1 == 1,
         // Only Linux has this file. Elsewhere we know at least that `nohup` takes the output away from the terminal.
         None => !std::io::stderr().is_terminal(),

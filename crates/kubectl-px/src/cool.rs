@@ -63,6 +63,7 @@ impl Cool {
         let api: Api<ProxyCooldown> = session.api();
         for proxy in proxies {
             let exit_ip = proxy.exit_ip().map(ToOwned::to_owned);
+            // A cooldown names the exit IP, or the proxy's UID if that address is unknown.
             let spec = ProxyCooldownSpec {
                 proxy_uid: exit_ip.is_none().then(|| proxy.uid()).flatten(),
                 exit_ip,
@@ -104,8 +105,8 @@ impl Forgive {
         let mut found = session.list(&params).await?.skip_unreadable();
         found.retain(|cooldown| {
             let target = self.target.as_deref();
-            let concerns = |proxy| concerns(cooldown, proxy);
-            proxies.iter().any(concerns) && target.is_none_or(|target| is_for(cooldown, target))
+            let applies = |proxy| applies_to_proxy(cooldown, proxy);
+            proxies.iter().any(applies) && target.is_none_or(|target| is_for_site(cooldown, target))
         });
         if found.is_empty() {
             print_to_stderr("No cooldowns found for these proxies.");
@@ -127,7 +128,7 @@ fn qualified_name(cooldown: &ProxyCooldown) -> String {
 }
 
 /// Whether a cooldown applies to a proxy: to its exit IP or its /64, or else to its UID.
-fn concerns(cooldown: &ProxyCooldown, proxy: &Proxy) -> bool {
+fn applies_to_proxy(cooldown: &ProxyCooldown, proxy: &Proxy) -> bool {
     let spec = &cooldown.spec;
     let mut covering = proxy.exit_ip().into_iter().flat_map(exits_covering);
     match spec.exit() {
@@ -138,11 +139,12 @@ fn concerns(cooldown: &ProxyCooldown, proxy: &Proxy) -> bool {
 
 /// Whether a cooldown is for the site of `target`, which is a host or a URL. A cooldown covers a
 /// registrable domain with all its subdomains.
-fn is_for(cooldown: &ProxyCooldown, target: &str) -> bool {
+fn is_for_site(cooldown: &ProxyCooldown, target: &str) -> bool {
     let Some(domain) = &cooldown.spec.domain() else {
         return false;
     };
     let authority = authority_of(target);
+    // An IPv6 address is a site of its own. In a URL, it stands in brackets.
     let in_brackets = authority.split(['[', ']']).nth(1);
     if let Ok(ip) = in_brackets.unwrap_or(authority).parse::<Ipv6Addr>() {
         return ip.to_string() == *domain;
@@ -182,13 +184,16 @@ mod tests {
             "https://Shop.example.com:8443/x",
             "*.example.com./a?b=http://c",
         ] {
-            assert!(is_for(&cooldown, target), "{target}");
+            assert!(is_for_site(&cooldown, target), "{target}");
         }
-        assert!(!is_for(&cooldown, "notexample.com"));
+        assert!(!is_for_site(&cooldown, "notexample.com"));
         cooldown.spec.target = Some("2001:db8::7".into());
-        assert!(is_for(&cooldown, "2001:DB8::7"));
-        assert!(is_for(&cooldown, "http://[2001:db8::7]:80/"));
+        assert!(is_for_site(&cooldown, "2001:DB8::7"));
+        assert!(is_for_site(&cooldown, "http://[2001:db8::7]:80/"));
         cooldown.spec.target = None;
-        assert!(!is_for(&cooldown, "example.com"), "it is for all sites");
+        assert!(
+            !is_for_site(&cooldown, "example.com"),
+            "it is for all sites"
+        );
     }
 }

@@ -1,4 +1,6 @@
-//! `kubectl px cordon`, `uncordon` and `drain`: change the spec of proxies, and wait for a drain.
+//! `kubectl px cordon`, `uncordon` and `drain`: change the spec of proxies, and wait for a drain. A
+//! *cordoned* proxy gets no new leases, but keeps its present ones. A drain also ends those within
+//! a deadline, and `uncordon` undoes both.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::ExitCode;
@@ -26,6 +28,7 @@ pub(crate) enum Operation {
 }
 
 impl Operation {
+    /// The fields that the operation sets in the spec of a Proxy.
     fn spec(self) -> Value {
         match self {
             Self::Cordon => json!({"cordoned": true}),
@@ -34,6 +37,7 @@ impl Operation {
         }
     }
 
+    /// Whether the spec of the proxy has these fields already.
     fn is_done(self, proxy: &Proxy) -> bool {
         match self {
             Self::Cordon => proxy.spec.cordoned,
@@ -42,6 +46,7 @@ impl Operation {
         }
     }
 
+    /// The word that is printed after the name of each proxy.
     fn result(self) -> &'static str {
         match self {
             Self::Cordon => "cordoned",
@@ -110,7 +115,7 @@ async fn drain(flags: &DrainFlags) -> Result<(), Error> {
 async fn warn_of_empty_pools(session: &Session, draining: &[Proxy]) {
     let pools = draining
         .iter()
-        .filter_map(|it| Some((&it.pool()?.name, it.is_managed())));
+        .filter_map(|proxy| Some((&proxy.pool()?.name, proxy.is_managed())));
     for (pool, is_managed) in pools.collect::<BTreeSet<_>>() {
         // The drain has begun, so the command must not fail for the sake of a warning.
         let Ok(members) = session.list::<Proxy>(&members_of(pool)).await else {
@@ -143,15 +148,22 @@ async fn warn_of_shared_addresses(session: &Session, draining: &[Proxy]) {
     let Ok(proxies) = session.list::<Proxy>(&ListParams::default()).await else {
         return;
     };
-    let address = |proxy: &Proxy| proxy.endpoint().map(|it| (it.host.clone(), it.port));
+    let address = |proxy: &Proxy| {
+        proxy
+            .endpoint()
+            .map(|endpoint| (endpoint.host.clone(), endpoint.port))
+    };
     let pool = |proxy: &Proxy| proxy.labels().get(names::LABEL_POOL).cloned();
-    let drained: BTreeSet<_> = draining.iter().filter_map(address).collect();
+    let drained_addresses: BTreeSet<_> = draining.iter().filter_map(address).collect();
     let drained_pools: BTreeSet<_> = draining.iter().filter_map(pool).collect();
     let others: Vec<_> = proxies
         .readable
         .iter()
-        .filter(|proxy| !proxy.spec.drain && address(proxy).is_some_and(|it| drained.contains(&it)))
-        .filter(|proxy| pool(proxy).is_none_or(|it| !drained_pools.contains(&it)))
+        .filter(|proxy| {
+            !proxy.spec.drain
+                && address(proxy).is_some_and(|address| drained_addresses.contains(&address))
+        })
+        .filter(|proxy| pool(proxy).is_none_or(|pool| !drained_pools.contains(&pool)))
         .map(ResourceExt::name_any)
         .collect();
     if !others.is_empty() {
@@ -202,6 +214,7 @@ async fn apply(operation: Operation, flags: &CordonFlags) -> Result<(Session, Ve
     Ok((session, changed))
 }
 
+/// How far the drain of a proxy has come, with the text to print.
 #[derive(Debug, PartialEq, Eq)]
 enum DrainProgress {
     Done(String),
@@ -219,7 +232,8 @@ fn drain_progress(draining: &Proxy, current: Option<&Proxy>) -> DrainProgress {
         return DrainProgress::Done("not drained: somebody has uncordoned it".to_owned());
     }
     match current.condition(conditions::DRAINED) {
-        // An older generation may be that of an earlier drain.
+        // A condition for an older generation does not count, because it may be left from an
+        // earlier drain.
         Some(drained) if drained.observed_generation >= draining.metadata.generation => {
             if drained.status == "True" {
                 DrainProgress::Done(format!("drained ({})", drained.reason))

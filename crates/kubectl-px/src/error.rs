@@ -11,6 +11,7 @@ use crate::session::ConfigError;
 /// Why a command has failed. Every error makes it exit with status 1.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Error {
+    /// Any failure that needs only a message, such as a wrong flag or a timeout of `--wait`.
     #[error("error: {0}")]
     Usage(String),
     #[error("error: {0}")]
@@ -55,19 +56,22 @@ impl Error {
         self.has_code(403)
     }
 
-    /// Whether a lease or a review was refused because its pool does not exist. [`PoolFlags`](crate::pool_flags::PoolFlags)
-    /// has checked the syntax of the name, so that is the only fault that this field can have.
+    /// Whether a lease or a review was refused because its pool does not exist. The server then
+    /// calls `spec.poolRef.name` invalid. That can have no other cause, because
+    /// [`PoolFlags`](crate::pool_flags::PoolFlags) has checked the syntax of the name.
     pub(crate) fn is_pool_missing(&self) -> bool {
         let mut causes = self.details(422).into_iter().flat_map(|all| &all.causes);
         causes.any(|cause| cause.field == "spec.poolRef.name")
     }
 
-    /// Whether the server forbids the lease that a review describes, and not just the review.
+    /// Whether a `LeaseReview` was refused because the user may not have the lease that it
+    /// describes. It is false if the user merely may not create reviews.
     pub(crate) fn is_lease_forbidden(&self) -> bool {
         self.details(403)
             .is_some_and(|details| details.kind == "proxyleases")
     }
 
+    /// The details of the server's error, if it has this status code.
     fn details(&self, code: u16) -> Option<&StatusDetails> {
         let Self::Request(kube::Error::Api(status)) = self else {
             return None;

@@ -105,7 +105,8 @@ impl Session {
         }
     }
 
-    /// Names what exists if the server has refused a lease or a review because its pool or namespace does not.
+    /// Improves the error of a refused lease or review. If its pool or its namespace does not
+    /// exist, the new error names those that do.
     pub(crate) async fn explain_refusal(&self, error: Error, pool: Option<&PoolRef>) -> Error {
         match pool {
             Some(pool) if error.is_pool_missing() => Box::pin(self.pool_not_found(pool)).await,
@@ -166,7 +167,8 @@ impl Session {
         found.await.is_err_and(|error| error.is_object_missing())
     }
 
-    /// The pools in the session's namespace. Crawlers may not list them, but each pool has a `LeaseDemand` of its name.
+    /// The names of the pools in the session's namespace. Crawlers may not list pools, so this
+    /// falls back to the `LeaseDemand` objects, which have the same names.
     pub(crate) async fn pool_names(&self) -> Option<Vec<String>> {
         match self.names::<ProxyPool>().await {
             Some(names) => Some(names),
@@ -214,7 +216,7 @@ fn not_found<K: Resource<DynamicType = ()>>(name: &str) -> Error {
     Error::Request(kube::Error::Api(status.boxed()))
 }
 
-/// Joins the first names, and counts the others.
+/// Writes names as a list for a message, such as `a, b, c`. A long list ends with `and 2 more`.
 pub(crate) fn enumerate(names: &[String]) -> String {
     match names.split_at_checked(MAX_NAMES) {
         Some((first, others)) if !others.is_empty() => {

@@ -1,4 +1,5 @@
-//! Decodes the objects of a list one by one.
+//! Decodes the objects of a list one by one, so that a single unreadable object does not make a
+//! whole command fail.
 
 use kube::Resource;
 use runtime_kit::decode::{RawObject, Unreadable};
@@ -6,7 +7,7 @@ use serde::de::DeserializeOwned;
 
 use crate::terminal::print_warning;
 
-/// The objects of a list, apart from those that could not be decoded.
+/// The objects of a list, divided into those that could be decoded and those that could not.
 pub(crate) struct Listing<K> {
     pub(crate) readable: Vec<K>,
     pub(crate) unreadable: Vec<Unreadable<K>>,

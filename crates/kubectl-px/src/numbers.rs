@@ -19,6 +19,7 @@ pub(crate) fn decimal_money(amount: Money) -> String {
 /// Formats a number with two decimal places. Each zero after the point adds a place, so that a
 /// small amount does not look like nothing.
 pub(crate) fn decimal_number(number: f64) -> String {
+    // A positive number has a zero after the point for each of 0.1, 0.01 and so on that it is below.
     let limits = (1..15).map(|places| 0.1_f64.powi(places));
     let zeros = limits
         .filter(|limit| number > 0.0 && number < *limit)
@@ -37,8 +38,11 @@ pub(crate) fn short(number: f64) -> f64 {
     with_digits(number, 2.0)
 }
 
+/// Rounds to this number of significant `digits`, but never before the point, and to at most six
+/// decimal places.
 fn with_digits(number: f64, digits: f64) -> f64 {
-    let decimals = (digits - 1.0 - number.log10().floor()).clamp(0.0, 6.0);
+    let exponent = number.log10().floor();
+    let decimals = (digits - 1.0 - exponent).clamp(0.0, 6.0);
     let scale = 10_f64.powf(decimals).round();
     (number * scale).round() / scale
 }

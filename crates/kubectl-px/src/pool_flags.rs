@@ -31,6 +31,8 @@ impl PoolFlags {
     /// Returns the pool that the flags and the command's `argument` name. Fails if they contradict
     /// each other.
     pub(crate) fn resolve_with(&self, argument: Option<&str>) -> Result<Option<PoolRef>, Error> {
+        // A pool can be named in up to three ways. Collect each as the user wrote it, and as
+        // parsed.
         let mut spellings = Vec::new();
         let mut pools = Vec::new();
         for (flag, text) in [("", argument), ("--pool ", self.text())] {
@@ -49,7 +51,7 @@ impl PoolFlags {
             spellings.push(format!("--pool-namespace {namespace}"));
             pools.push(parse_pool(&format!("{namespace}/{name}"))?);
         }
-        // A spelling with a namespace says most, and all others must agree with it.
+        // Prefer a spelling that has a namespace. All others must agree with it.
         let Some(pool) = pools.iter().max_by_key(|pool| pool.namespace.is_some()) else {
             return Ok(None);
         };

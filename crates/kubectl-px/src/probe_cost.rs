@@ -19,7 +19,8 @@ pub(crate) const HEALTHY_INTERVAL_SECONDS: u32 = 7200;
 const HTTPS_BYTES: u64 = 5000;
 /// The assumed size of a probe over plain HTTP.
 const HTTP_BYTES: u64 = 500;
-/// The daily bytes at which the doctor warns of probes that could be rarer, and a pool without a price gets advice too.
+/// The daily traffic of probes that counts as much. From this on, the doctor warns if they could be
+/// rarer, and even a pool without a price gets that advice.
 const MANY_BYTES: u64 = 100_000_000;
 const DAY_SECONDS: u64 = 86_400;
 
@@ -52,9 +53,9 @@ impl<'a> ProbeCost<'a> {
             .iter()
             .filter(|proxy| Scope::of_proxy(proxy).group() == scope)
             .map(|member| {
-                let measured = member.status.as_ref().and_then(|it| it.probe_bytes);
+                let measured = member.status.as_ref().and_then(|status| status.probe_bytes);
                 let healthy = member.condition(HEALTHY);
-                let fails = healthy.is_some_and(|it| it.status == "False");
+                let fails = healthy.is_some_and(|healthy| healthy.status == "False");
                 daily_bytes(&member.spec.health_check, measured, fails)
             })
             .collect();
@@ -112,7 +113,7 @@ impl<'a> ProbeCost<'a> {
         let namespace = self
             .pool
             .namespace()
-            .map(|it| format!(" -n {it}"))
+            .map(|namespace| format!(" -n {namespace}"))
             .unwrap_or_default();
         Some(Remedy::run(
             "probe healthy proxies only every two hours, and after errors",
@@ -132,7 +133,9 @@ fn daily_bytes(check: &HealthCheck, measured: Option<i64>, fails: bool) -> u64 {
         .iter()
         .any(|url| url.starts_with("https:"));
     let usual = if has_tls { HTTPS_BYTES } else { HTTP_BYTES };
-    let bytes = measured.and_then(|it| it.try_into().ok()).unwrap_or(usual);
+    let bytes = measured
+        .and_then(|size| size.try_into().ok())
+        .unwrap_or(usual);
     let rare = check.healthy_interval_seconds.filter(|_| !fails);
     let seconds = rare.unwrap_or(check.interval_seconds).max(1);
     bytes.saturating_mul(DAY_SECONDS) / u64::from(seconds)
@@ -152,6 +155,8 @@ mod tests {
 
     use super::*;
 
+    /// The finding for a pool of 1,000 proxies with this health check, whose traffic costs 4.00 a
+    /// GB.
     fn finding(check: &Value) -> Finding {
         let template = json!({"spec": {"mode": "External", "healthCheck": check}});
         let spec = json!({"pricePerGB": "4.00", "template": template});
@@ -161,6 +166,7 @@ mod tests {
 
     #[test]
     fn the_doctor_warns_of_expensive_probes_until_they_are_rare() {
+        // Each proxy gets 2,880 probes of 5 kB a day, or only 12 at the rare interval.
         let usual = finding(&json!({}));
         let text = "14.40GB a day, which costs 57.60";
         assert!(usual.message.ends_with(text), "{usual:?}");

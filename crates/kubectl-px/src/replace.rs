@@ -77,17 +77,18 @@ impl Replacement {
             request, members, ..
         } = self;
         let unfinished = requests.iter().find(|earlier| {
-            let is_covered = |it| earlier.applies_to(it) || (is_group && earlier.precedes(it));
+            let is_covered =
+                |member| earlier.applies_to(member) || (is_group && earlier.precedes(member));
             let is_ours = earlier.token.starts_with(TOKEN_PREFIX);
             let has_same_selection = earlier.provider == request.provider
                 && earlier.zone == request.zone
                 && earlier.proxies.is_empty() == request.proxies.is_empty();
-            let is_unfinished = members.iter().any(|it| earlier.applies_to(it));
+            let is_unfinished = members.iter().any(|member| earlier.applies_to(member));
             is_ours && has_same_selection && is_unfinished && members.iter().all(is_covered)
         });
         if let Some(earlier) = unfinished {
             request.clone_from(earlier);
-            members.retain(|it| earlier.applies_to(it));
+            members.retain(|member| earlier.applies_to(member));
         }
         unfinished.is_some()
     }
@@ -156,7 +157,8 @@ impl Replace {
         self.wait.run(replaced, timeout_message).await
     }
 
-    /// Builds a request for each pool. A zone may also have proxies that cannot be replaced, which are skipped.
+    /// Builds a request for each pool. A selection by flags, such as a zone, may include proxies
+    /// that cannot be replaced, and those are skipped.
     fn plan(&self, selected: Vec<Proxy>) -> Result<Vec<Replacement>, Error> {
         let mut pools: BTreeMap<String, Vec<Proxy>> = BTreeMap::new();
         let mut problems = Vec::new();
@@ -168,6 +170,7 @@ impl Replace {
         }
         problems.sort();
         problems.dedup();
+        // A proxy that the user has named is never skipped, and something must be left to replace.
         if !problems.is_empty() && (pools.is_empty() || !self.selection.is_group()) {
             return Err(Error::Usage(problems.join("; ")));
         }
@@ -209,10 +212,10 @@ fn selects_open_placement(request: &ReplaceRequest, pool: &ProxyPool) -> bool {
     pool.spec
         .placements
         .iter()
-        .filter(|it| !it.paused)
-        .any(|it| {
-            let is_in_zone = zone.is_none() || it.zone == *zone;
-            let is_at_provider = provider.is_none() || it.provider == *provider;
+        .filter(|placement| !placement.paused)
+        .any(|placement| {
+            let is_in_zone = zone.is_none() || placement.zone == *zone;
+            let is_at_provider = provider.is_none() || placement.provider == *provider;
             is_in_zone && is_at_provider
         })
 }
@@ -276,6 +279,7 @@ async fn submit(session: &Session, replacement: &Replacement, dry_run: bool) -> 
             result => break result?,
         }
     };
+    // With an older CRD, the API server silently drops the field.
     if written.spec.replace_requests.contains(request) {
         return Ok(());
     }
@@ -297,27 +301,30 @@ enum Progress {
 /// whose machines still exist.
 fn compute_progress(replacement: &Replacement, pool: &ProxyPool, members: &[Proxy]) -> Progress {
     let request = &replacement.request;
-    let old = members.iter().filter(|it| request.applies_to(it));
-    let (skipped, left): (Vec<_>, Vec<_>) = old.partition(|it| is_skipped(it));
-    let remaining = left.len();
+    let old = members.iter().filter(|member| request.applies_to(member));
+    let (skipped, awaited): (Vec<_>, Vec<_>) = old.partition(|member| is_skipped(member));
+    let remaining = awaited.len();
     if remaining > 0 && !pool.spec.replace_requests.contains(request) {
         return Progress::Failed(
             "somebody has removed the request from spec.replaceRequests".into(),
         );
     }
     let status = pool.status.as_ref();
-    let Some(status) = status.filter(|it| it.observed_generation == pool.metadata.generation)
+    let Some(status) =
+        status.filter(|status| status.observed_generation == pool.metadata.generation)
     else {
         return Progress::Waiting("waiting for proxy-operator".into());
     };
     let progressing = pool.condition(c::PROGRESSING);
-    if let Some(halt) = progressing.filter(|it| it.reason == c::REASON_ROLLOUT_HALTED) {
+    if let Some(halt) = progressing.filter(|condition| condition.reason == c::REASON_ROLLOUT_HALTED)
+    {
         return Progress::Failed(format!("the rolling update has halted: {}", halt.message));
     }
+    // Paused members are skipped, so they do not count towards the total either.
     let is_counted = |member: &&Proxy| {
         skipped
             .iter()
-            .all(|it| it.metadata.name != member.metadata.name)
+            .all(|paused| paused.metadata.name != member.metadata.name)
     };
     let total = replacement
         .members
@@ -334,18 +341,21 @@ fn compute_progress(replacement: &Replacement, pool: &ProxyPool, members: &[Prox
     );
     let staying = members
         .iter()
-        .filter(|it| it.metadata.deletion_timestamp.is_none() && !it.is_surplus());
+        .filter(|member| member.metadata.deletion_timestamp.is_none() && !member.is_surplus());
     let has_all_members =
         i32::try_from(staying.clone().count()).is_ok_and(|count| count >= status.desired_replicas);
     // A stalled pool gets no further members, so there is nothing to wait for.
     let is_complete = has_all_members || c::is_true(&status.conditions, STALLED);
     // Only the successors have to work. This request does not repair other members.
-    let mut successors = staying.filter(|it| request.precedes(it));
+    let mut successors = staying.filter(|member| request.precedes(member));
     if remaining == 0 && is_complete && successors.all(is_ready_or_drained) {
         return Progress::Done(text);
     }
     let mut parts = vec![text];
-    parts.extend(pool.condition(c::WITHHELD).map(|it| it.message.clone()));
+    parts.extend(
+        pool.condition(c::WITHHELD)
+            .map(|withheld| withheld.message.clone()),
+    );
     parts.extend(describe_awaited(members));
     Progress::Waiting(parts.join("; "))
 }
@@ -360,15 +370,15 @@ fn is_ready_or_drained(member: &Proxy) -> bool {
 fn describe_awaited(members: &[Proxy]) -> Option<String> {
     let (deleted, mut unready): (Vec<_>, Vec<_>) = members
         .iter()
-        .partition(|it| it.metadata.deletion_timestamp.is_some());
-    unready.retain(|it| !it.is_surplus() && !is_ready_or_drained(it));
-    let first_deleted = deleted.first().map(|it| it.name_any());
+        .partition(|member| member.metadata.deletion_timestamp.is_some());
+    unready.retain(|member| !member.is_surplus() && !is_ready_or_drained(member));
+    let first_deleted = deleted.first().map(|member| member.name_any());
     let describe = |member: &Proxy, state: &str| {
         let mut causes = [STALLED, RECONCILING, c::WITHHELD]
             .into_iter()
             .filter_map(|type_| member.condition(type_));
-        let cause = causes.find(|it| it.status == "True");
-        let reason = cause.map_or(c::REASON_PENDING, |it| it.reason.as_str());
+        let cause = causes.find(|condition| condition.status == "True");
+        let reason = cause.map_or(c::REASON_PENDING, |condition| condition.reason.as_str());
         let name = member.name_any();
         if let Some(remedy) = crawl_api::stock::remedy_for(member) {
             return format!("{name} is {state} ({remedy})");
@@ -379,8 +389,10 @@ fn describe_awaited(members: &[Proxy]) -> Option<String> {
             None => format!("{name} is {state} ({reason})"),
         }
     };
-    let deleted = deleted.iter().map(|it| describe(it, "being deleted"));
-    let unready = unready.iter().map(|it| describe(it, "not ready"));
+    let deleted = deleted
+        .iter()
+        .map(|member| describe(member, "being deleted"));
+    let unready = unready.iter().map(|member| describe(member, "not ready"));
     let mut parts: Vec<_> = deleted.chain(unready).collect();
     if parts.len() > MAX_AWAITED {
         let more = parts.split_off(MAX_AWAITED).len();
@@ -397,9 +409,9 @@ fn describe_addresses(replacement: &Replacement, members: &[Proxy]) -> Option<St
     let old: BTreeSet<_> = replacement.members.iter().filter_map(address).collect();
     let successors = members
         .iter()
-        .filter(|it| replacement.request.precedes(it) && address(it).is_some());
+        .filter(|member| replacement.request.precedes(member) && address(member).is_some());
     let (reused, new): (Vec<_>, Vec<_>) =
-        successors.partition(|it| address(it).is_some_and(|it| old.contains(it)));
+        successors.partition(|member| address(member).is_some_and(|address| old.contains(address)));
     let total = reused.len() + new.len();
     let text = format!(
         "the address is new for {} of {}",
@@ -409,7 +421,7 @@ fn describe_addresses(replacement: &Replacement, members: &[Proxy]) -> Option<St
     if reused.is_empty() {
         return (total > 0).then_some(text);
     }
-    let names: Vec<_> = reused.iter().map(|it| it.name_any()).collect();
+    let names: Vec<_> = reused.iter().map(|member| member.name_any()).collect();
     Some(format!(
         "{text}. The cloud gave old addresses to the others. To try again, run: kubectl px replace -n {} {} --wait",
         reused[0].namespace().unwrap_or_default(),

@@ -1,4 +1,6 @@
-//! Tests of which members `kubectl px replace` selects, and of the progress that it shows.
+//! Tests of which members `kubectl px replace` selects, and of the progress that it shows. The
+//! command adds a request with a unique *token* to the pool. Members that the pool creates after
+//! that request are its *successors*.
 
 use crawl_api::conditions::ConditionUpdate;
 use crawl_api::pool::{ProxyPoolSpec, ProxyTemplate, TemplateMetadata};
@@ -81,6 +83,8 @@ fn the_progress_counts_machines_and_names_the_members_that_hold_up_the_roll() {
     let refused = || successor(member("new", STALLED, "Forbidden"));
     let mut stuck = member("old", RECONCILING, "ProviderError");
     stuck.metadata.deletion_timestamp = Some(Time(Timestamp::UNIX_EPOCH));
+    // Each row has the pool's present members. `text` takes the number of replaced machines, and
+    // the end of the line.
     for (members, expected) in [
         (vec![ready("old")], Waiting(text(0, ""))),
         (

@@ -1,4 +1,6 @@
-//! The two RoleBindings of docs/fleet/credentials.md, which let the servers use the Secrets of a namespace.
+//! The two RoleBindings that let the operator and lease-apiserver use the Secrets of a namespace,
+//! as docs/fleet/credentials.md describes. `pool create` creates them, and the doctor suggests the
+//! command for a missing one. A server's *home* is the namespace in which it runs.
 
 use k8s_openapi::api::rbac::v1::RoleBinding;
 use runtime_kit::shell;
@@ -41,14 +43,16 @@ pub(crate) fn home_in(binding: &RoleBinding, server: &str) -> Option<String> {
         .subjects
         .iter()
         .flatten()
-        .find(|it| it.name == server)?;
+        .find(|subject| subject.name == server)?;
     account
         .namespace
         .clone()
         .filter(|_| binding.role_ref.name == name(server))
 }
 
-/// The command for the binding of lease-apiserver, if the user can see that the namespace has only that of the operator.
+/// Returns the command that creates the binding of lease-apiserver in the session's namespace. It
+/// is `None` unless the user can see that this binding is missing, and that the operator's exists,
+/// from which the home is taken.
 pub(crate) async fn command_for_lease_apiserver(session: &Session) -> Option<String> {
     let of_operator: RoleBinding = session.find(&name(OPERATOR)).await.ok()??;
     let of_lease_apiserver: Option<RoleBinding> =

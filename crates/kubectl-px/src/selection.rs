@@ -1,4 +1,5 @@
-//! The flags that select proxies: by name, label, pool, zone, provider or machine type.
+//! The flags with which `cordon`, `drain`, `replace`, `cool` and similar commands select proxies:
+//! by name, label, pool, zone, provider or machine type.
 
 use std::collections::BTreeSet;
 
@@ -52,7 +53,8 @@ impl Selection {
         self.names.is_empty()
     }
 
-    /// Whether the flags select no more narrowly than by pool, zone and provider.
+    /// Whether the selection uses no names, labels or machine type, but at most a pool, a zone and
+    /// a provider.
     pub(crate) fn is_by_place(&self) -> bool {
         self.is_group() && self.selector.is_none() && self.machine_type.is_none()
     }
@@ -108,6 +110,7 @@ impl Selection {
         if let Some(machine_type) = &self.machine_type {
             found.retain(|proxy| proxy.machine_type() == Some(machine_type));
         }
+        // Nothing matches, so fail if the reason is a mistyped name.
         if found.is_empty() {
             session.require_namespace().await?;
             if let Some(pool) = pool {
@@ -136,8 +139,9 @@ pub(crate) async fn address_hint(session: &Session, address: &str) -> Option<Str
         .readable
         .iter()
         .filter(|proxy| {
-            proxy.endpoint().is_some_and(|it| {
-                it.host == address || format!("{}:{}", it.host, it.port) == address
+            proxy.endpoint().is_some_and(|endpoint| {
+                endpoint.host == address
+                    || format!("{}:{}", endpoint.host, endpoint.port) == address
             })
         })
         .map(ResourceExt::name_any)
@@ -151,8 +155,8 @@ pub(crate) async fn address_hint(session: &Session, address: &str) -> Option<Str
 }
 
 /// Fails if no proxy of the namespace has the `wanted` zone, provider or machine type. The plugin
-/// does not know all of those, so this is how it notices a typo. `preposition` and `kind` are the
-/// words for the message.
+/// has no list of the valid values, so this is how it notices a typo. `preposition` and `kind` are
+/// the words for the message.
 async fn require_place(
     session: &Session,
     preposition: &str,

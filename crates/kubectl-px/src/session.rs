@@ -133,8 +133,8 @@ const PROXIES: &str = "proxies";
 const POOLS: &str = "proxypools";
 pub(crate) const AUTOSCALERS: &str = "autoscalers";
 
-/// The number of times that a request is sent if the server answers 429. It does so while it starts, and for the
-/// first list of a new kind. kubectl retries, too.
+/// The most times that a request is sent while the server answers 429, which it does while it
+/// starts, and for the first list of a new kind. kubectl retries, too.
 const ATTEMPTS: u32 = 5;
 
 impl Session {
@@ -203,7 +203,7 @@ impl Session {
         Ok(reviewed.status.unwrap_or_default())
     }
 
-    /// Sends a request about Proxies or ProxyPools. `--request-timeout` limits each attempt.
+    /// Like [`Self::request_for`], with error messages that suit Proxies and ProxyPools.
     pub(crate) async fn request<T>(
         &self,
         verb: &str,
@@ -212,7 +212,8 @@ impl Session {
         self.request_for(PROXIES, verb, request).await
     }
 
-    /// Sends a request about a resource, which error messages name.
+    /// Sends a request, and repeats it after a 429. `--request-timeout` limits each attempt.
+    /// `resource` and `verb` are only for error messages.
     pub(crate) async fn request_for<T>(
         &self,
         resource: &str,
@@ -230,7 +231,9 @@ impl Session {
             match answer {
                 Err(kube::Error::Api(status)) if status.code == 429 && attempt < ATTEMPTS => {
                     attempt += 1;
-                    let retry_after = status.details.map_or(0, |it| it.retry_after_seconds);
+                    let retry_after = status
+                        .details
+                        .map_or(0, |details| details.retry_after_seconds);
                     tokio::time::sleep(Duration::from_secs(retry_after.max(1).into())).await;
                 },
                 answer => return answer.map_err(|error| self.describe(error, resource, verb)),
@@ -307,7 +310,8 @@ impl KubeFlags {
         self.namespace.is_some()
     }
 
-    /// The namespace of the flags or the kubeconfig. Works without a cluster, then with `None`.
+    /// The namespace of the flags or the kubeconfig. It is `None` if no cluster is configured, so
+    /// that a client dry run works without one.
     pub(crate) async fn read_namespace(&self) -> Result<Option<String>, ConfigError> {
         if self.namespace.is_some() {
             return Ok(self.namespace.clone());

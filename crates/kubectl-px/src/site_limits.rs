@@ -30,7 +30,8 @@ use crate::summary::{
     today_selector,
 };
 
-/// The remedy for proxies whose only cooldown is that after a `Replace`.
+/// The remedy for proxies that are in cooldown only because a lease has just given them up for
+/// another exit.
 pub(crate) const JUST_REPLACED_REMEDY: &str = "This is no ban, and ends within ten seconds";
 
 /// What limits a lease and its crawl.
@@ -76,7 +77,8 @@ impl SiteLimits {
         let pool_namespace = lease
             .pool_ref
             .as_ref()
-            .and_then(|it| it.namespace.as_deref());
+            .and_then(|pool| pool.namespace.as_deref());
+        // Both the ProxySite of the lease's namespace and that of the pool's namespace apply.
         let name = site::name_of(domain);
         let namespaces: BTreeSet<_> = pool_namespace
             .into_iter()
@@ -92,11 +94,13 @@ impl SiteLimits {
                     .push(describe_unreadable_site(namespace, &name, &error)),
             }
         }
+        // Today's usage has the site's activity, which is what crawlers have reported in the last
+        // minute.
         let today = ListParams::default().fields(&today_selector(now));
         let usage = session
             .list::<ProxyUsage>(&today)
             .await
-            .map(|it| it.readable);
+            .map(|listing| listing.readable);
         let sources = Sources::new(usage.as_deref().unwrap_or_default(), &[], &sites, now);
         let mut evidence = sources.evidence(&session.namespace, domain, pool_namespace);
         if let Err(error) = &usage {
@@ -108,8 +112,11 @@ impl SiteLimits {
                     .push(format!("Today's usage cannot be read: {error}"));
             }
         }
-        let closed = evidence.own_status.map_or(&[][..], |it| &it.closed_pools);
+        let closed = evidence
+            .own_status
+            .map_or(&[][..], |status| &status.closed_pools);
         let summary = summarize_with_review(evidence, &host, review);
+        // Single leases matter only under a ceiling, or in a closed pool.
         if summary.limited_by == Some(RateLimit::Ceiling) || !closed.is_empty() {
             let bound = ListParams::default().fields("status.phase=Bound");
             match session.list::<ProxyLease>(&bound).await {
@@ -142,11 +149,19 @@ impl SiteLimits {
     }
 
     pub(crate) fn explain(&self) -> Explanation {
-        let with_facts = self.summary.iter().filter(|it| !it.facts.is_empty());
-        let verdict = self.summary.iter().map(|it| it.verdict.clone());
+        let with_facts = self
+            .summary
+            .iter()
+            .filter(|summary| !summary.facts.is_empty());
+        let verdict = self.summary.iter().map(|summary| summary.verdict.clone());
         Explanation {
             sites: with_facts
-                .map(|it| (format!("{}/{}", it.namespace, it.site), it.facts.clone()))
+                .map(|summary| {
+                    (
+                        format!("{}/{}", summary.namespace, summary.site),
+                        summary.facts.clone(),
+                    )
+                })
                 .collect(),
             conclusions: verdict.chain(self.notes.clone()).collect(),
         }
@@ -158,7 +173,7 @@ impl SiteLimits {
 
     /// The remedy that replaces [`Reason::remedy`] where that would be in vain, or would invite bans.
     pub(crate) fn remedy(&self, reason: Reason) -> Option<&'static str> {
-        let state = self.summary.as_ref().map(|it| it.state);
+        let state = self.summary.as_ref().map(|summary| summary.state);
         let is_in_use = reason.shortage() == Shortage::InUse && reason != Reason::QuotaExceeded;
         let is_cooldown = reason == Reason::InCooldown;
         let gets_no_page = state.is_some_and(State::gets_no_page);
@@ -192,15 +207,15 @@ pub(crate) fn lasting_reasons(review: &LeaseReviewStatus) -> impl Iterator<Item 
     let replaced: i32 = review
         .proxies
         .iter()
-        .map(|it| i32::from(it.just_replaced))
+        .map(|proxy| i32::from(proxy.just_replaced))
         .sum();
     review
         .reasons
         .iter()
-        .map(move |it| {
-            let is_cooldown = it.reason == Reason::InCooldown.name();
-            let passing = if is_cooldown { replaced } else { 0 };
-            (it.reason.as_str(), it.proxies - passing)
+        .map(move |counted| {
+            let is_cooldown = counted.reason == Reason::InCooldown.name();
+            let short_cooldowns = if is_cooldown { replaced } else { 0 };
+            (counted.reason.as_str(), counted.proxies - short_cooldowns)
         })
         .filter(|(_, proxies)| *proxies > 0)
 }
@@ -229,9 +244,10 @@ pub(crate) fn summarize_with_review<'a>(
     let has_target_leases = review
         .reasons
         .iter()
-        .any(|it| it.reason == Reason::AtTargetCapacity.name());
+        .any(|counted| counted.reason == Reason::AtTargetCapacity.name());
     // No proxy may be free just because the site's crawl uses them all, or has just changed exits.
-    let is_shortage_normal = has_target_leases || review.proxies.iter().any(|it| it.just_replaced);
+    let is_shortage_normal =
+        has_target_leases || review.proxies.iter().any(|proxy| proxy.just_replaced);
     if review.free > 0 {
         // The leases that wait want another pool, or other proxies.
         activity.wait_reason = None;
@@ -245,12 +261,13 @@ pub(crate) fn summarize_with_review<'a>(
     evidence.summary()
 }
 
-/// Quotes the condition of the first unhealthy proxy. Holders of leases need not be allowed to read it.
+/// Quotes the condition Healthy of the first unhealthy proxy, or says why it cannot be read. A
+/// crawler often may not read Proxies.
 async fn quote_unhealthy(session: &Session, review: &LeaseReviewStatus) -> Option<String> {
     let first = review
         .proxies
         .iter()
-        .find(|it| it.reason.as_deref() == Some(Reason::Unhealthy.name()))?;
+        .find(|proxy| proxy.reason.as_deref() == Some(Reason::Unhealthy.name()))?;
     let namespace = &first.proxy.namespace;
     let name = &first.proxy.name;
     let proxy: Proxy = match session.in_namespace(namespace).find(name).await {
@@ -279,15 +296,22 @@ fn describe_unreadable_site(namespace: &str, name: &str, error: &Error) -> Strin
     }
 }
 
-/// Counts the sessions that are left in a closed pool. It also names the lease that has most of a ceiling, because a dead
-/// crawler keeps its share.
+/// Returns notes about the leases of a site. They count the sessions that are left in a closed
+/// pool, and name the lease with the largest share of a ceiling, because a dead crawler keeps its
+/// share.
 fn describe_leases(
     mut leases: Vec<ProxyLease>,
     domain: &str,
     closed: &[ClosedPool],
     now: Timestamp,
 ) -> Vec<String> {
-    leases.retain(|it| it.status.as_ref().and_then(|it| it.target.as_deref()) == Some(domain));
+    leases.retain(|lease| {
+        lease
+            .status
+            .as_ref()
+            .and_then(|status| status.target.as_deref())
+            == Some(domain)
+    });
     let mut notes: Vec<_> = closed
         .iter()
         .filter(|pool| !is_on_trial(pool, now))
@@ -295,7 +319,7 @@ fn describe_leases(
         .collect();
     let largest = leases
         .iter()
-        .filter_map(|it| Some((it.name_any(), it.status.as_ref()?.share_of_ceiling?.0)))
+        .filter_map(|lease| Some((lease.name_any(), lease.status.as_ref()?.share_of_ceiling?.0)))
         .filter(|(_, share)| *share > 0.0)
         .max_by(|(_, a), (_, b)| a.total_cmp(b));
     if let Some((name, share)) = largest {
@@ -310,8 +334,14 @@ fn describe_leases(
 fn describe_sessions_in(pool: &ClosedPool, leases: &[ProxyLease]) -> Option<String> {
     let sessions: BTreeSet<_> = leases
         .iter()
-        .filter(|it| it.status.as_ref().and_then(|it| it.pool.as_ref()) == Some(&pool.name))
-        .filter_map(|it| it.spec.session.as_ref())
+        .filter(|lease| {
+            lease
+                .status
+                .as_ref()
+                .and_then(|status| status.pool.as_ref())
+                == Some(&pool.name)
+        })
+        .filter_map(|lease| lease.spec.session.as_ref())
         .collect();
     if sessions.is_empty() {
         return None;
@@ -331,6 +361,8 @@ mod tests {
 
     #[test]
     fn the_largest_share_and_the_sessions_in_a_closed_pool_are_named() {
+        // The name, the site and the share of the ceiling of each lease. Each has a session of its
+        // own.
         let leases = [
             ("waiting", "a.com", 0),
             ("small", "a.com", 1),

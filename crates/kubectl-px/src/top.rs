@@ -30,11 +30,13 @@ use crate::selection::members_of;
 use crate::session::{KubeFlags, Session};
 use crate::terminal::{exit_code, print, print_to_stderr, print_warning};
 
-/// Stands for the sites beyond the busiest of a proxy, and for requests whose site was not reported.
+/// The name of the row for requests without a site of their own: the server lists only the busiest
+/// sites of a proxy, and some reports name no site.
 pub(crate) const OTHER_SITES: &str = "(others)";
 
-/// The columns after those that name a row. A table begins them as the daily sums do, whereas CSV
-/// keeps the order of earlier releases. [`cells`] fills them in this order.
+/// The columns that follow the proxy or the site in each row. Some numbers appear twice, because a
+/// table has the same order as the daily sums, whereas CSV keeps that of earlier releases.
+/// [`cells`] fills them in this order.
 const RESULTS: [Column; 11] = [
     Column::new("PAGES", "ok"),
     Column::table_only("REFUSALS"),
@@ -189,8 +191,8 @@ impl Top {
     async fn last_hour(&self, pool: Option<&PoolRef>) -> Result<(Sheet, Session), Error> {
         let session = self.kube.session_for_pool(pool).await?;
         if self.by.is_empty() && self.output == Format::Table {
-            let own = self.kube.session().await?;
-            match Box::pin(self.crawls(&own, pool)).await {
+            let crawler_session = self.kube.session().await?;
+            match Box::pin(self.crawls(&crawler_session, pool)).await {
                 Ok(crawls) => print(&crawls::render_running(crawls))?,
                 // Older roles may allow only the table of proxies.
                 Err(error) if error.is_forbidden() => {},
@@ -258,6 +260,7 @@ fn keep_only_site(metrics: &mut ProxyMetrics, domain: &str) -> bool {
 #[derive(Default)]
 struct Reported {
     total: RequestTotals,
+    /// The names of the block pages.
     blocks: BTreeSet<String>,
     /// The names of the block pages, or else the status codes of the refusals.
     answers: BTreeSet<String>,
@@ -265,7 +268,7 @@ struct Reported {
 
 impl Reported {
     fn add_answer(&mut self, site: &SiteMetrics) {
-        let status = site.refusal_status.map(|it| it.to_string());
+        let status = site.refusal_status.map(|status| status.to_string());
         self.blocks.extend(site.block.clone());
         self.answers.extend(site.block.clone().or(status));
     }
@@ -298,8 +301,8 @@ fn sheet(by: &[Key], metrics: &[ProxyMetrics]) -> Sheet {
     }
     let mut rows: Vec<_> = totals.into_iter().collect();
     rows.sort_by_key(|(_, row)| -row.total.requests());
-    let mut statuses = metrics.iter().filter_map(|it| it.status.as_ref());
-    let has_address = statuses.any(|it| it.exit_ip.is_some());
+    let mut statuses = metrics.iter().filter_map(|metrics| metrics.status.as_ref());
+    let has_address = statuses.any(|status| status.exit_ip.is_some());
     let exit = [
         Column::new("PROXY", "proxy"),
         Column::new("EXIT-IP", "exitIP").in_table_if(has_address),
@@ -374,6 +377,7 @@ mod tests {
 
     #[test]
     fn requests_are_summed_up_by_exit_by_site_or_by_both() {
+        // Proxy a has one success and one ban, and b has 7 successes. Each success has 1 MiB.
         let all = [
             metrics("a", &[(Some("x.example"), 1, 1)]),
             metrics("b", &[(Some("x.example"), 5, 0), (None, 2, 0)]),

@@ -13,6 +13,7 @@ use crate::terminal::print_warning;
 
 static PRINTED: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
 
+/// Builds a Kubernetes client that prints the warnings in all its responses.
 pub(crate) fn client(config: Config) -> Result<Client, kube::Error> {
     let layer = MapResponseLayer::new(print_warnings);
     Ok(ClientBuilder::try_from(config)?.with_layer(&layer).build())

@@ -1,4 +1,9 @@
-//! `kubectl px why`: how the crawl of a site is going, and whether a lease could get each proxy that the user has selected.
+//! `kubectl px why`: says how the crawl of a site is going, and whether a lease could get each
+//! proxy that the user has selected.
+//!
+//! The command creates a `LeaseReview`, in which the server answers for each proxy without leasing
+//! it. That answer is the proxy's *verdict*: `Free`, or the reason against it. The state of the
+//! crawl comes from [`SiteLimits`].
 
 use std::collections::HashMap;
 use std::io::IsTerminal;
@@ -140,7 +145,8 @@ async fn explain_refusal(session: &Session, error: Error, pool: Option<&PoolRef>
     session.explain_refusal(error, pool).await
 }
 
-/// Whether a single proxy of a vendor holds the crawl back, and is not known as a gateway.
+/// Whether to advise `--gateway`: the crawl is held back by its only proxy, which is a vendor's and
+/// is not declared as a gateway.
 async fn may_be_gateway(
     session: &Session,
     status: &LeaseReviewStatus,
@@ -150,14 +156,16 @@ async fn may_be_gateway(
         return Ok(false);
     };
     let reason = only.reason.as_deref().and_then(Reason::named);
-    let is_taken =
-        reason.is_some_and(|it| matches!(it.shortage(), Shortage::InUse | Shortage::Cooldown));
+    let is_taken = reason
+        .is_some_and(|reason| matches!(reason.shortage(), Shortage::InUse | Shortage::Cooldown));
     if !is_taken && limits.limited_by() != Some(RateLimit::SitePerExit) {
         return Ok(false);
     }
     let owner = session.in_namespace(&only.proxy.namespace);
     match owner.find::<Proxy>(&only.proxy.name).await {
-        Ok(proxy) => Ok(proxy.is_some_and(|it| !it.is_managed() && it.spec.exit.is_static())),
+        Ok(proxy) => {
+            Ok(proxy.is_some_and(|proxy| !proxy.is_managed() && proxy.spec.exit.is_static()))
+        },
         // Crawlers may not read proxies, so we guess. A pool that is declared as a gateway is
         // usually refused only for AtCapacity.
         Err(error) if error.is_forbidden() => Ok(reason != Some(Reason::AtCapacity)),
@@ -290,9 +298,9 @@ fn render_reasons(
         }]);
     }
     for (name, proxies) in lasting_reasons(status) {
-        let reviewed = status.reasons.iter().find(|it| it.reason == name);
+        let reviewed = status.reasons.iter().find(|counted| counted.reason == name);
         let message = reviewed
-            .map(|it| single_line(&it.message))
+            .map(|counted| single_line(&counted.message))
             .unwrap_or_default();
         text.extend([format!("{proxies} {name}: {message}\n")]);
         if let Some(reason) = Reason::named(name) {
@@ -304,7 +312,11 @@ fn render_reasons(
             text.extend([format!("  {remedy}\n")]);
         }
     }
-    let replaced = status.proxies.iter().filter(|it| it.just_replaced).count();
+    let replaced = status
+        .proxies
+        .iter()
+        .filter(|proxy| proxy.just_replaced)
+        .count();
     if replaced > 0 {
         text.extend([format!("{replaced} {JUST_REPLACED}: a lease has just asked for another exit\n  {JUST_REPLACED_REMEDY}.\n")]);
     }
@@ -342,7 +354,7 @@ fn render(status: &LeaseReviewStatus, limits: &SiteLimits, question: &Question<'
     let notes: String = limits
         .notes
         .iter()
-        .map(|it| single_line(it) + "\n")
+        .map(|note| single_line(note) + "\n")
         .collect();
     let reasons = render_reasons(status, limits, question);
     match &limits.summary {
@@ -460,9 +472,11 @@ mod tests {
     #[test]
     fn only_a_terminal_gets_a_shortened_table() {
         let proxies: Vec<_> = (0..20)
-            .map(|it| proxy(it, (it > 4).then_some("InCooldown")))
+            .map(|number| proxy(number, (number > 4).then_some("InCooldown")))
             .collect();
         let status = from_value(json!({"free": 5, "proxies": proxies})).unwrap();
+        // The whole table has a header and 20 rows. The short one keeps 3 rows for each of the two
+        // verdicts.
         assert_eq!(render_proxies(&status, false).lines().count(), 21);
         let short = render_proxies(&status, true);
         assert!(
@@ -558,7 +572,7 @@ mod tests {
             (Some("geo=eu"), None, "No proxy matches the selector"),
             (None, None, "Namespace n has no proxies"),
         ] {
-            let review = reason.map_or_else(|| json!({"free": 0}), |it| full(it, json!({})));
+            let review = reason.map_or_else(|| json!({"free": 0}), |name| full(name, json!({})));
             let review = from_value(review).unwrap();
             let question = Question {
                 namespace: "n",

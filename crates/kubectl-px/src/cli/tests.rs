@@ -162,6 +162,7 @@ fn all_commands() -> Vec<Command> {
 fn pool_and_site_are_written_the_same_way_everywhere() {
     for command in all_commands() {
         let name = command.get_name();
+        // Two spellings are the same flag if they lead to the same ID.
         let id = |flag| completion::find_flag(&command, flag).map(Arg::get_id);
         assert_eq!(id("--site"), id("--target"), "{name}");
         assert_eq!(
@@ -175,8 +176,9 @@ fn pool_and_site_are_written_the_same_way_everywhere() {
     }
 }
 
-/// Runs examples in a shell in which programs do nothing. Returns the arguments of each call of kubectl.
-fn paste(examples: &str) -> Vec<Vec<String>> {
+/// Runs the examples of a help text in a shell in which kubectl only records its arguments, and
+/// curl does nothing. Returns the arguments of each call of kubectl.
+fn kubectl_calls_of(examples: &str) -> Vec<Vec<String>> {
     let folder = tempfile::tempdir().unwrap();
     let script = format!(
         "kubectl() {{ (IFS=$'\\t'; echo \"$*\") >>calls; }}\ncurl() {{ :; }}\nPATH=\n{examples}\nwait"
@@ -208,7 +210,7 @@ fn every_example_can_be_pasted_from_a_narrow_terminal() {
         for help in [command.render_help(), command.render_long_help()] {
             assert!(help.to_string().contains(&examples), "{help}");
         }
-        for call in paste(examples.strip_prefix("Examples:").unwrap()) {
+        for call in kubectl_calls_of(examples.strip_prefix("Examples:").unwrap()) {
             let words: Vec<_> = call.iter().map(String::as_str).collect();
             let error = match words.as_slice() {
                 ["px", ..] => Px::try_parse_from(&words).err(),

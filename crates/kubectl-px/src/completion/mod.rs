@@ -10,9 +10,10 @@ pub(crate) mod names;
 use clap::builder::StyledStr;
 use clap::{Arg, Command, ValueHint};
 
-/// The shell may add file names.
+/// The last line of an answer if the shell may add file names. Both codes are those of Cobra, the
+/// library with which kubectl completes.
 const FILES: &str = ":0";
-/// The shell may not add file names.
+/// The last line of an answer if the shell may not add file names.
 const NO_FILES: &str = ":4";
 
 /// Returns the answer for the shell. `names` lists the objects that an argument can name.
@@ -43,18 +44,21 @@ pub(crate) fn complete(
             .map(|(value, about)| (format!("{prefix}{value}"), about))
             .collect::<Vec<_>>()
     };
+    // The word is the value of a flag, as in `--pool eu`.
     let flag_before = before
         .last()
         .and_then(|word| find_flag(command, word))
         .filter(|flag| takes_value(flag));
     if let Some(flag) = flag_before {
-        return render(values(flag, "", typed), flag);
+        return render_flag_values(values(flag, "", typed), flag);
     }
+    // The word is a flag with its value, as in `--pool=eu`.
     if let Some((name, typed)) = typed.split_once('=')
         && let Some(flag) = find_flag(command, name)
     {
-        return render(values(flag, &format!("{name}="), typed), flag);
+        return render_flag_values(values(flag, &format!("{name}="), typed), flag);
     }
+    // The word is a flag, a subcommand or a positional argument.
     let candidates = if typed.starts_with('-') {
         let flags = command.get_arguments().filter(|flag| !flag.is_hide_set());
         flags
@@ -73,7 +77,7 @@ pub(crate) fn complete(
             .chain(values.unwrap_or_default())
             .collect()
     };
-    list(candidates, NO_FILES)
+    render_answer(candidates, NO_FILES)
 }
 
 /// A word that the shell may offer, and its description.
@@ -101,18 +105,18 @@ fn possible_values(argument: &Arg) -> impl Iterator<Item = Candidate> {
 
 /// Returns the answer for the value of a flag. The shell may add file names if the flag takes a
 /// path.
-fn render(candidates: Vec<Candidate>, flag: &Arg) -> String {
+fn render_flag_values(candidates: Vec<Candidate>, flag: &Arg) -> String {
     let hint = flag.get_value_hint();
     let files = if matches!(hint, ValueHint::FilePath | ValueHint::AnyPath) {
         FILES
     } else {
         NO_FILES
     };
-    list(candidates, files)
+    render_answer(candidates, files)
 }
 
 /// Writes one candidate per line, and then the `directive`, which is `FILES` or `NO_FILES`.
-fn list(candidates: Vec<Candidate>, directive: &str) -> String {
+fn render_answer(candidates: Vec<Candidate>, directive: &str) -> String {
     let mut text = String::new();
     for (name, about) in candidates {
         text.push_str(&name);

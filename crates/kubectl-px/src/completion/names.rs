@@ -1,4 +1,5 @@
-//! Lists names of objects for shell completion.
+//! Asks the cluster for the names of proxies, pools, leases and other objects, so that the shell
+//! can complete them. If that fails, there are simply no candidates.
 
 use std::time::Duration;
 
@@ -11,9 +12,10 @@ use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscaler;
 
 use crate::session::{KubeFlags, Session, parse_namespace};
 
+/// The longest time for which the shell waits for names.
 const TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The placeholders that stand for objects.
+/// The placeholders (clap calls them value names) of the arguments that name objects.
 const KINDS: [&str; 5] = ["PROXY", "POOL", "LEASE", "AUTOSCALER", "hpa/NAME"];
 
 /// Lists the objects that an argument can name. Its placeholder, such as `PROXY|POOL`, says which kinds.
@@ -79,9 +81,11 @@ struct GlobalFlags {
     kube: KubeFlags,
 }
 
-/// Parses only the global flags, because the plugin's own parser refuses an incomplete command line.
+/// Builds a session from the global flags among `words`, such as `--context` and `-n`. It picks
+/// them out itself, because the plugin's own parser refuses an incomplete command line.
 async fn session(words: &[String]) -> Option<Session> {
-    let known = GlobalFlags::command();
+    let global_flags = GlobalFlags::command();
+    // clap takes the first word for the name of the program.
     let mut flags = vec![String::new()];
     let mut words = words.iter();
     while let Some(word) = words.next() {
@@ -89,7 +93,7 @@ async fn session(words: &[String]) -> Option<Session> {
             Some((name, value)) => (name, Some(value)),
             None => (word.as_str(), None),
         };
-        let Some(flag) = super::find_flag(&known, name) else {
+        let Some(flag) = super::find_flag(&global_flags, name) else {
             continue;
         };
         flags.push(word.clone());

@@ -1,4 +1,7 @@
 # Completion of kubectl-px and kubectl-create-lease for zsh: source <(kubectl px completion zsh)
+#
+# The plugin answers `__complete WORDS` with one candidate per line, which may have a tab and a description. Its last line
+# is :0 if the shell may offer file names, and :4 if not.
 _kubectl_px() {
     local line files
     local -a found
@@ -6,6 +9,8 @@ _kubectl_px() {
         case $line in
             :0) files=yes ;;
             :*) ;;
+            # _describe wants NAME:DESCRIPTION, so escape all colons, and then turn the tab into
+            # one.
             *) found+=("${${line//:/\\:}/$'\t'/:}") ;;
         esac
     done

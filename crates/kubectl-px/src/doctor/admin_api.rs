@@ -47,6 +47,7 @@ impl AdminApi {
     }
 }
 
+/// Returns the findings about the cloud account of each provider.
 pub(super) async fn check_accounts(admin_api: &AdminApi) -> Vec<Finding> {
     match admin_api.get::<ProvidersView>("/providers").await {
         Ok(ProvidersView { providers }) => check_providers(&providers),
@@ -82,6 +83,7 @@ fn check_account(view: &ProviderView) -> Finding {
     } = view;
     let subject = format!("account of {name}");
     if let Some(error) = error {
+        // A machine type that is out of stock is no fault of the account, so it is only a warning.
         if stock::find_remedy(&error.message).is_some() {
             let message = format!("{account} accepts the credentials, but {}", error.message);
             return Finding::new(Level::Warn, subject, message);
@@ -137,7 +139,11 @@ fn describe_orphans(view: &OrphansView) -> Vec<Finding> {
             view.min_age_seconds, view.interval_seconds
         ),
     };
-    let mut findings: Vec<_> = view.errors.iter().map(|it| failed_search(it)).collect();
+    let mut findings: Vec<_> = view
+        .errors
+        .iter()
+        .map(|error| failed_search(error))
+        .collect();
     for (provider, instances) in &view.orphans {
         let name = |instance: &InstanceView| format!("{} ({})", instance.name, instance.id);
         let names = instances.iter().map(name).collect::<Vec<_>>().join(", ");

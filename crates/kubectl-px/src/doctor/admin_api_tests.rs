@@ -93,7 +93,8 @@ fn a_shared_credentials_file_and_a_lack_of_stock_are_warnings() {
         ..sharing.clone()
     };
     let findings = check_providers(&[sharing, sold_out]);
-    let levels: Vec<_> = findings.iter().map(|it| it.level).collect();
+    let levels: Vec<_> = findings.iter().map(|finding| finding.level).collect();
+    // The shared file gets one warning, and then each account has a finding.
     assert_eq!(levels, [Level::Warn, Level::Ok, Level::Warn]);
     assert!(findings[0].message.contains("the same file"));
     assert!(
@@ -134,7 +135,10 @@ fn the_live_state_of_a_proxy_shows_its_instance_and_probes() {
 #[test]
 fn only_a_complete_search_without_orphans_is_shown_as_none() {
     let levels = |view: &OrphansView| -> Vec<_> {
-        describe_orphans(view).iter().map(|it| it.level).collect()
+        describe_orphans(view)
+            .iter()
+            .map(|finding| finding.level)
+            .collect()
     };
     let mut view = OrphansView::default();
     assert_eq!(levels(&view), [Level::Ok]);

@@ -1,4 +1,6 @@
-//! Asks lease-apiserver which admission policies and webhooks match the lease API, and whether they work.
+//! The doctor's check of admission. It asks lease-apiserver which admission policies and webhooks
+//! match the lease API, and whether they work. The server's answer is a `LeaseAdmission`, which
+//! calls each policy or webhook a *check*. They refuse leases only if admission is *enforced*.
 
 use crawl_api::lease_admission::{AdmissionCheck, AdmissionImpact, LeaseAdmission, NAME};
 use kube::Api;
@@ -12,8 +14,8 @@ const SUBJECT: &str = "admission";
 pub(crate) async fn read(session: &Session) -> Vec<Finding> {
     let api: Api<LeaseAdmission> = Api::all(session.client.clone());
     let why = match api.get(NAME).await {
-        Ok(admission) => return check(admission),
-        // lease-apiserver is older or does not run, which other findings say.
+        Ok(admission) => return findings_of(admission),
+        // lease-apiserver is too old for this resource, or it is down, which another check reports.
         Err(kube::Error::Api(status)) if matches!(status.code, 404 | 503) => return Vec::new(),
         Err(kube::Error::Api(status)) if status.code == 403 => {
             return vec![not_allowed(SUBJECT, "get leaseadmissions")];
@@ -29,7 +31,7 @@ pub(crate) async fn read(session: &Session) -> Vec<Finding> {
 }
 
 /// Returns a summary, and then a finding for each policy or webhook that fails.
-fn check(admission: LeaseAdmission) -> Vec<Finding> {
+fn findings_of(admission: LeaseAdmission) -> Vec<Finding> {
     let spec = admission.spec;
     let status = admission.status.unwrap_or_default();
     if let Some(why) = &status.problem {
@@ -134,7 +136,7 @@ mod tests {
 
     fn findings(enforced: bool, status: &Value) -> Vec<(Level, String)> {
         let admission = json!({"metadata": {}, "spec": {"enforced": enforced}, "status": status});
-        let findings = check(serde_json::from_value(admission).unwrap());
+        let findings = findings_of(serde_json::from_value(admission).unwrap());
         findings.into_iter().map(|f| (f.level, f.message)).collect()
     }
 

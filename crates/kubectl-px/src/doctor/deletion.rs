@@ -13,7 +13,8 @@ use crate::finding::remedies::{
 };
 use crate::finding::{Finding, Level, Remedy, Scope, Topic};
 
-/// The message of Provisioned has these words if a call fails while the reason has to stay `Deleting`.
+/// The words that the operator adds to the message of the condition Provisioned if a call to the
+/// cloud fails during a deletion. The reason stays `Deleting`, so only they show the failure.
 const FAILED_CALL: &str = "the last call to the provider failed";
 
 pub(super) fn is_deleting(object: &impl Resource) -> bool {
@@ -75,7 +76,10 @@ pub(super) fn check_pool_deletion(pool: &ProxyPool, proxies: &[Proxy]) -> Findin
 /// Says what the deletion of a pool waits for. An obstacle that needs the user comes before one
 /// that ends by itself.
 fn pool_deletion_remedy(members: &[&Proxy]) -> (Level, Remedy) {
-    if let Some(paused) = members.iter().find(|it| it.spec.paused && it.is_managed()) {
+    if let Some(paused) = members
+        .iter()
+        .find(|member| member.spec.paused && member.is_managed())
+    {
         let paused = Scope::of_proxy(paused);
         let advice =
             format!("the deletion waits for the paused member {paused}, so unset its spec.paused");
@@ -87,9 +91,9 @@ fn pool_deletion_remedy(members: &[&Proxy]) -> (Level, Remedy) {
     let is_draining = |member: &Proxy| {
         member
             .condition(c::DRAINED)
-            .is_some_and(|it| it.status != "True")
+            .is_some_and(|drained| drained.status != "True")
     };
-    let advice = match members.iter().filter(|it| is_draining(it)).count() {
+    let advice = match members.iter().filter(|member| is_draining(member)).count() {
         0 => "the operator deletes the remaining members, and then the pool is gone".to_owned(),
         draining => format!(
             "the deletion waits for the leases of {} to end, at most for drainTimeoutSeconds",

@@ -1,5 +1,7 @@
-//! Tries a lease as a dry run. Only this shows that a pool can grant leases: the condition Ready is the operator's view, and
-//! lease-apiserver may still refuse every proxy. A dry run takes no slot and no quota, and does not count as demand.
+//! Tries a lease as a dry run, for the doctor and the dashboard. That is the only way to be sure
+//! that a pool can grant leases: the condition Ready is the operator's view, and lease-apiserver
+//! may still refuse every proxy. A dry run takes no slot and no quota, and does not count as
+//! demand.
 
 use crawl_api::endpoint::Scheme;
 use crawl_api::lease::denial::{LeaseDenial, Reason};
@@ -24,7 +26,8 @@ const LEASE_NAME: &str = "px-doctor-dry-run";
 /// The site of the dry run. Its name is reserved, so it has no bans or limits. Without a site, the
 /// server would send a warning.
 const SITE: &str = "dry-run.example";
-/// The shortest time that the server accepts, so that no limit on it refuses the lease.
+/// The TTL of the dry run. It is the shortest that the server accepts, so that no maximum can
+/// refuse the lease.
 const TTL_SECONDS: i32 = 10;
 /// The number of dry runs that are sent at the same time.
 const CONCURRENCY: usize = 8;
@@ -146,8 +149,8 @@ fn wanted_from(group: &Scope) -> LeaseReviewSpec {
     }
 }
 
-/// Whether RBAC lets the user create leases. This tells its refusal from other responses with
-/// status 403.
+/// Whether RBAC lets the user create leases. It distinguishes a refusal by RBAC from other
+/// responses with status 403.
 async fn may_create_leases(session: &Session) -> bool {
     let review = SelfSubjectAccessReview {
         spec: SelfSubjectAccessReviewSpec {

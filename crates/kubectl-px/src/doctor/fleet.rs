@@ -21,6 +21,7 @@ use crate::finding::remedies::{
 };
 use crate::finding::{Finding, Level, Remedy, Scope, Topic};
 
+/// Runs all checks of this module.
 pub(crate) fn check_fleet(proxies: &[Proxy], pools: &[ProxyPool]) -> Vec<Finding> {
     // The conditions of a pool are no longer updated once it is being deleted.
     let (deleted, pools): (Vec<_>, Vec<_>) = pools.iter().cloned().partition(is_deleting);
@@ -70,7 +71,7 @@ impl SharedProblem<'_> {
 
 /// Groups objects by the reason of their condition, and by a further key. Each item has that key,
 /// the object and its condition.
-fn group<'a, K: Ord>(
+fn group_by_reason<'a, K: Ord>(
     items: impl Iterator<Item = (K, Scope, &'a Condition)>,
 ) -> Vec<SharedProblem<'a>> {
     let mut groups = BTreeMap::new();
@@ -125,8 +126,9 @@ fn check_providers(proxies: &[Proxy]) -> Vec<Finding> {
     let mut findings = Vec::new();
     for (provider, members) in by_provider {
         let subject = format!("provider {provider}");
-        // An instance that runs has the reason too, while the provider refuses calls.
-        let problems = group(members.iter().filter_map(|proxy| {
+        // The status of the condition does not matter: a running instance also gets such a reason
+        // while its provider refuses calls.
+        let problems = group_by_reason(members.iter().filter_map(|proxy| {
             let provisioned = proxy.condition(c::PROVISIONED)?;
             account_level(&provisioned.reason)?;
             Some((
@@ -149,7 +151,8 @@ fn check_providers(proxies: &[Proxy]) -> Vec<Finding> {
                 _ => Topic::Provider,
             };
             let mut finding = problem.finding(level, &subject, "", topic);
-            // The operator notices a cloud that is down proxy by proxy, but it concerns all of them.
+            // If the cloud is down, all its proxies are affected, even those for which the operator
+            // has not noticed that yet.
             if problem.cause == c::REASON_PROVIDER_ERROR {
                 finding.affected = members.iter().copied().map(Scope::of_proxy).collect();
             }
@@ -203,7 +206,7 @@ fn check_proxies(proxies: &[Proxy]) -> Vec<Finding> {
     let mut findings = vec![check_readiness(proxies)];
     // Groups the proxies whose condition is false for a reason that is not a `usual` one.
     let failing = |type_, usual: &[&str]| {
-        group(proxies.iter().filter_map(|proxy| {
+        group_by_reason(proxies.iter().filter_map(|proxy| {
             let condition = proxy.condition(type_)?;
             let reason = condition.reason.as_str();
             let needs_finding = account_level(reason).is_none() && !usual.contains(&reason);
@@ -248,7 +251,7 @@ fn check_proxies(proxies: &[Proxy]) -> Vec<Finding> {
 
 /// Finds the gateways whose template for sessions has an invalid placeholder.
 fn check_placeholders(proxies: &[Proxy]) -> Vec<Finding> {
-    let invalid = group(proxies.iter().filter_map(|proxy| {
+    let invalid = group_by_reason(proxies.iter().filter_map(|proxy| {
         let condition = proxy.condition(c::PLACEHOLDERS_VALID)?;
         Some((&condition.message, Scope::of_proxy(proxy), condition))
     }));
@@ -261,7 +264,7 @@ fn check_placeholders(proxies: &[Proxy]) -> Vec<Finding> {
 
 /// Finds the proxies that let in clients without a lease.
 pub(super) fn check_access(proxies: &[Proxy]) -> Vec<Finding> {
-    let open = group(proxies.iter().filter_map(|proxy| {
+    let open = group_by_reason(proxies.iter().filter_map(|proxy| {
         let condition = proxy.condition(c::OPEN)?;
         Some((open_remedy(proxy), Scope::of_proxy(proxy), condition))
     }));
@@ -273,7 +276,7 @@ pub(super) fn check_access(proxies: &[Proxy]) -> Vec<Finding> {
         finding.remedy(first.map(open_remedy).unwrap_or_default())
     };
     let mut findings: Vec<_> = open.into_iter().map(finding).collect();
-    let outdated = group(proxies.iter().filter_map(|proxy| {
+    let outdated = group_by_reason(proxies.iter().filter_map(|proxy| {
         let condition = proxy.condition(c::LOGINS_OUTDATED)?;
         Some(((), Scope::of_proxy(proxy), condition))
     }));
@@ -347,7 +350,7 @@ fn check_pools(pools: &[ProxyPool]) -> Vec<Finding> {
         let scaled_up = pools
             .iter()
             .filter(|pool| at_any_size || pool.spec.replicas > 0);
-        group(scaled_up.filter_map(|pool| {
+        group_by_reason(scaled_up.filter_map(|pool| {
             let scope = Scope::of_pool(pool);
             let condition = pool.condition(type_)?;
             (condition.status == "False").then(|| (scope.clone(), scope, condition))
@@ -430,9 +433,10 @@ fn check_pools(pools: &[ProxyPool]) -> Vec<Finding> {
 }
 
 /// Finds the actions that the operator holds back, because of a limit, other failures, or a pause
-/// that somebody has set.
+/// that somebody has set. It also reports the condition Correlated, which says that many proxies
+/// fail for the same reason.
 fn check_withheld(proxies: &[Proxy], pools: &[ProxyPool]) -> Vec<Finding> {
-    let having = |type_| {
+    let with_condition = |type_| {
         let of_proxies = proxies
             .iter()
             .filter_map(move |proxy| Some((Scope::of_proxy(proxy), proxy.condition(type_)?)));
@@ -443,12 +447,12 @@ fn check_withheld(proxies: &[Proxy], pools: &[ProxyPool]) -> Vec<Finding> {
     };
     let mut findings = Vec::new();
     // Objects share a finding if they share its remedy, which may name their pool. Paused proxies always share one.
-    let withheld = having(c::WITHHELD).map(|(scope, condition)| {
+    let withheld = with_condition(c::WITHHELD).map(|(scope, condition)| {
         let is_paused = condition.reason == c::REASON_PAUSED;
         let key = (!is_paused).then(|| withheld_remedy(&condition.reason, &scope));
         (key, scope, condition)
     });
-    for problem in group(withheld) {
+    for problem in group_by_reason(withheld) {
         let topic = match problem.reason {
             c::REASON_DISRUPTION_BUDGET
             | c::REASON_REMEDIATION_PAUSED
@@ -462,7 +466,9 @@ fn check_withheld(proxies: &[Proxy], pools: &[ProxyPool]) -> Vec<Finding> {
         let scope = paused.as_ref().unwrap_or(&problem.first);
         findings.push(finding.remedy(withheld_remedy(problem.reason, scope)));
     }
-    for problem in group(having(c::CORRELATED).map(|(scope, condition)| ((), scope, condition))) {
+    for problem in group_by_reason(
+        with_condition(c::CORRELATED).map(|(scope, condition)| ((), scope, condition)),
+    ) {
         let finding = problem.finding(Level::Warn, "correlated", "", Topic::Correlated);
         findings.push(finding.remedy(
             "check the vendor or the network that the message names. These proxies are not replaced until this ends",
@@ -487,7 +493,8 @@ fn check_withheld(proxies: &[Proxy], pools: &[ProxyPool]) -> Vec<Finding> {
     findings
 }
 
-/// The first paused member of a pool that the message of its condition Withheld names.
+/// Returns the paused member that a pool waits for. `message` is that of the pool's condition
+/// Withheld, which names such members.
 pub(super) fn awaited_member(pool: &Scope, message: &str, proxies: &[Proxy]) -> Option<Scope> {
     let is_named = |proxy: &Proxy| {
         message

@@ -112,6 +112,7 @@ fn withheld_actions_and_pauses_are_listed_with_a_remedy() {
     assert_eq!(check_withheld(&[], &[])[0].level, Level::Ok);
 }
 
+/// A pool of 8 replicas with these conditions.
 fn pool(name: &str, updates: &[(&'static str, bool, &str)]) -> ProxyPool {
     let with_conditions = proxy(name, Phase::Ready, updates);
     let pool = json!({"apiVersion": "crawl.example.com/v1alpha1", "kind": "ProxyPool",
@@ -159,6 +160,7 @@ fn pools_with_missing_members_or_a_halted_rollout_are_listed() {
     let findings = check_pools(&[lacking, stopped, empty]);
     find(&findings, "MembersNotReady: crawlers/eu: details");
     find(&findings, "RolloutHalted: crawlers/us: details");
+    // The pool that is scaled to zero has no finding.
     assert_eq!(findings.len(), 2, "{findings:?}");
 }
 
@@ -250,6 +252,8 @@ fn a_forbidden_secret_is_a_failure_whatever_the_message_says() {
 
 #[test]
 fn fallback_pools_have_to_exist_and_to_have_a_budget() {
+    // Of the three fallbacks of eu, "gone" exists only in another namespace, and "unlimited" has no
+    // budget.
     let mut eu = pool(
         "eu",
         &[(c::FALLBACK_POOLS_FOUND, false, c::REASON_POOL_NOT_FOUND)],
@@ -313,6 +317,7 @@ fn outdated_logins_and_two_proxies_for_one_machine_are_found() {
     assert_eq!(check_access(&[vm("b", &[])]), []);
 }
 
+/// The type, the status and the reason of a condition.
 type ConditionRow = (&'static str, bool, &'static str);
 
 const LACKS_MEMBERS: ConditionRow = (c::READY, false, c::REASON_MEMBERS_NOT_READY);

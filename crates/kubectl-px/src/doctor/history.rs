@@ -29,6 +29,7 @@ pub(super) async fn read_events(session: &Session, object: &impl ResourceExt) ->
     events.split_off(first)
 }
 
+/// The time at which an event last happened. A repeated event has it in its series.
 fn last_seen(event: &Event) -> Option<Timestamp> {
     let series = event
         .series
@@ -47,6 +48,7 @@ pub(super) fn render_history(
     if !conditions.is_empty() {
         lines.extend([String::new(), "CONDITIONS".to_owned()]);
     }
+    // The conditions Reconciling and Stalled are left out, because they only repeat the others.
     for condition in conditions.iter().filter(|found| !is_summary(found)) {
         let since = condition.last_transition_time.0;
         lines.push(format!(

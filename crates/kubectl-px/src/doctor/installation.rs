@@ -60,7 +60,8 @@ async fn read_fleet(
     };
     let proxies = lister.list::<Proxy>().await;
     let pools = lister.list::<ProxyPool>().await;
-    // An older server has no ProxySites, and the finding "store" reports a server that fails.
+    // Errors of these two lists are ignored. An older server has no ProxySites, and the finding
+    // "store" already reports a server that fails.
     let endpoints = lister.list::<ProxyEndpoint>().await.ok();
     let sites = lister.list::<ProxySite>().await.unwrap_or_default();
     let mut findings = lister.findings;
@@ -155,7 +156,7 @@ pub(crate) async fn read_api_service(session: &Session) -> Finding {
     }
 }
 
-/// Lists an object of lease-apiserver, which reads its store for that.
+/// Checks that lease-apiserver can read its store, by listing one ProxyEndpoint.
 async fn read_lease_store(session: &Session) -> Finding {
     let endpoints: Api<ProxyEndpoint> = session.api();
     match endpoints.list(&ListParams::default().limit(1)).await {
@@ -168,6 +169,8 @@ async fn read_lease_store(session: &Session) -> Finding {
     }
 }
 
+/// Checks that a replica of the operator is the leader. The `Lease` here is Kubernetes' own, for
+/// leader election.
 pub(crate) async fn read_leader(session: &Session, namespace: &str) -> Finding {
     match read_leader_lease(session, namespace).await {
         Ok(lease) => check_leader(lease.as_ref(), namespace, SystemClock::new().now()),
@@ -181,7 +184,7 @@ async fn read_leader_lease(session: &Session, namespace: &str) -> Result<Option<
     lease.await
 }
 
-/// How to reach the admin endpoint of the operator's leader.
+/// Returns the advice on how to reach the admin endpoint of the operator's leader.
 pub(super) async fn how_to_connect(session: &Session, namespace: &str) -> String {
     let lease = read_leader_lease(session, namespace).await.ok().flatten();
     let leader = lease.and_then(|lease| lease.spec?.holder_identity);
@@ -196,7 +199,8 @@ pub(super) async fn how_to_connect(session: &Session, namespace: &str) -> String
     )
 }
 
-/// The identity of a leader is the name of its pod, an underscore and a random suffix.
+/// Returns the pod of a leader, whose identity is the name of its pod, an underscore and a random
+/// suffix.
 fn pod_of(identity: &str) -> &str {
     identity.split_once('_').map_or(identity, |(pod, _)| pod)
 }
@@ -246,7 +250,8 @@ fn check_api_service(service: Option<&APIService>) -> Finding {
                      can be deleted: {reason}: {message}"
                 ),
             )
-            // The deletion is no `Remedy::run`, because it mends nothing and ends running crawls.
+            // The delete command is not offered for copying, as `Remedy::run` would do, because it
+            // mends nothing and ends running crawls.
             .remedy(format!(
                 "check that lease-apiserver runs, that its Service selects it, and that no network policy or \
                  firewall blocks kube-apiserver. If a namespace cannot wait, read \

@@ -45,8 +45,8 @@ impl RefusedProxy {
     }
 }
 
-/// Returns the groups in which to try a lease. A user may be allowed to see any of the three kinds
-/// without the others.
+/// Returns the groups in which to try a lease. It looks at all three lists, because a user may be
+/// allowed to read only some of them.
 pub(crate) fn groups(
     pools: &[ProxyPool],
     proxies: &[Proxy],
@@ -56,7 +56,8 @@ pub(crate) fn groups(
         .iter()
         .map(Scope::of_proxy)
         .filter(|proxy| proxy.pool.is_none());
-    // The members of a deleted pool stay for a while, so they stand for their pool only if no pool can be seen.
+    // A ProxyEndpoint adds its pool only if the user sees no pools and proxies, because the members
+    // of a deleted pool stay for a while.
     let sees_only_endpoints = pools.is_empty() && proxies.is_empty();
     let members = endpoints
         .iter()
@@ -91,10 +92,10 @@ pub(crate) fn check(
     let mut findings = Vec::new();
     let mut forbidden = BTreeSet::new();
     for (group, outcome) in outcomes {
-        let who = group.describe();
+        let scope_name = group.describe();
         findings.push(match outcome {
             DryRunOutcome::Granted => {
-                Finding::new(Level::Ok, SUBJECT, format!("{who} grants leases"))
+                Finding::new(Level::Ok, SUBJECT, format!("{scope_name} grants leases"))
             },
             DryRunOutcome::Denied {
                 denial,
@@ -115,11 +116,11 @@ pub(crate) fn check(
                 continue;
             },
             DryRunOutcome::Inconclusive(why) => {
-                let message = format!("not checked for {who}, because {why}");
+                let message = format!("not checked for {scope_name}, because {why}");
                 Finding::new(Level::Note, SUBJECT, message).about(Topic::Unchecked, [])
             },
             DryRunOutcome::Failed(why) => {
-                let message = format!("{who} grants no lease: {why}");
+                let message = format!("{scope_name} grants no lease: {why}");
                 Finding::new(Level::Fail, SUBJECT, message)
                     .remedy("if the message names no remedy, look at the log of lease-apiserver")
                     .about(Topic::Unleasable, [group.clone()])
@@ -145,12 +146,13 @@ pub(crate) fn check(
     findings
 }
 
-/// What a crawler can find out about one proxy.
+/// Says whether one proxy accepts leases. It needs only the ProxyEndpoint, which even a crawler may
+/// read.
 pub(super) fn check_endpoint(endpoint: &ProxyEndpoint) -> Finding {
     let proxy = Scope::of_endpoint(endpoint);
-    let who = proxy.describe();
+    let scope_name = proxy.describe();
     let Some(refused) = RefusedProxy::of(endpoint) else {
-        return Finding::new(Level::Ok, SUBJECT, format!("{who} accepts leases"));
+        return Finding::new(Level::Ok, SUBJECT, format!("{scope_name} accepts leases"));
     };
     let (cause, remedy) = if refused.waits_for_address() {
         (NO_ADDRESS.to_owned(), address_remedy(&proxy))
@@ -160,7 +162,7 @@ pub(super) fn check_endpoint(endpoint: &ProxyEndpoint) -> Finding {
             denial_remedy(refused.reason, &proxy, None),
         )
     };
-    let message = format!("{who} accepts no leases: {cause}");
+    let message = format!("{scope_name} accepts no leases: {cause}");
     Finding::new(Level::Warn, SUBJECT, message).remedy(remedy)
 }
 
@@ -188,30 +190,34 @@ fn check_denial(
     message: &str,
     refused: &[RefusedProxy],
 ) -> Finding {
-    let who = group.describe();
+    let scope_name = group.describe();
     let reasons = || denial.reasons.iter().copied();
     let has = |shortage| reasons().any(|reason| reason.shortage() == shortage);
     if has(Shortage::InUse) {
-        let mut message = format!("{who} works, but has no free slot now");
+        let mut message = format!("{scope_name} works, but has no free slot now");
         if denial.has(Reason::AboveFairShare) {
             message.push_str(", except those that allowedNamespaces keeps for other namespaces");
         }
         return Finding::new(Level::Ok, SUBJECT, message);
     }
     if denial.has(Reason::BudgetSpent) {
-        let message = format!("{who} grants no lease: {}", explain(Reason::BudgetSpent));
+        let message = format!(
+            "{scope_name} grants no lease: {}",
+            explain(Reason::BudgetSpent)
+        );
         let finding =
             Finding::new(Level::Warn, SUBJECT, message).about(Topic::BudgetSpent, [group.clone()]);
         return finding.remedy(denial_remedy(Reason::BudgetSpent, group, None));
     }
-    // The server checks the site only for proxies that accept leases.
+    // The proxies do not allow the site of the dry run. They work otherwise, because the server
+    // checks the site only for proxies that accept leases.
     if has(Shortage::Mismatch) {
-        let message = format!("{who} grants leases, but not for all sites");
+        let message = format!("{scope_name} grants leases, but not for all sites");
         return Finding::new(Level::Ok, SUBJECT, message);
     }
     // The remedy is for one reason, and one that needs a repair comes first.
     let Some(reason) = reasons().max_by_key(|reason| (needs_repair(*reason), *reason)) else {
-        let message = format!("{who} grants no lease now: {message}");
+        let message = format!("{scope_name} grants no lease now: {message}");
         return Finding::new(Level::Note, SUBJECT, message).about(Topic::NoLease, [group.clone()]);
     };
     let (level, topic) = if needs_repair(reason) {
@@ -228,6 +234,8 @@ fn check_denial(
         (Level::Warn, Topic::NoLease)
     };
     let lacks_addresses = unhealthy_only_lack_addresses(refused);
+    // The remedy names one proxy as an example if there is no pool to name, or if that proxy is
+    // unhealthy.
     let example = refused
         .iter()
         .find(|proxy| proxy.reason == reason)
@@ -247,7 +255,7 @@ fn check_denial(
             }
         })
         .collect();
-    let mut text = format!("{who} grants no lease: {}", explained.join(", "));
+    let mut text = format!("{scope_name} grants no lease: {}", explained.join(", "));
     // Only the server knows what is wrong with the Secret.
     if denial.has(Reason::CredentialsUnavailable) {
         text.extend([". The server says: ", message]);

@@ -87,6 +87,7 @@ impl Doctor {
     async fn examine(&self) -> Result<Level, Error> {
         // An argument without a slash may also be a proxy.
         let name = self.name.as_deref();
+        // An argument with a slash is a pool. Without one, it may be a proxy or a pool.
         let is_pool = self.pool.text().is_some() || name.is_some_and(|name| name.contains('/'));
         let pool = self.pool.resolve_with(name.filter(|_| is_pool))?;
         let session = self.kube.session().await?;
@@ -133,6 +134,7 @@ impl Doctor {
                 level: finding::worst_level(&state.findings()),
             }),
             Err(error) if error.is_forbidden() => {
+                // A crawler may not read the pool, but it can still try a lease.
                 Box::pin(session.require_pool(pool)).await?;
                 let mut findings = vec![not_allowed("pool", "read the pool and its proxies")];
                 findings.extend(
@@ -160,6 +162,7 @@ impl Doctor {
                 });
             },
             Err(error) if error.is_forbidden() => {
+                // A crawler may not read the Proxy, but it may read its ProxyEndpoint.
                 if let Ok(endpoint) = session.get::<ProxyEndpoint>(name).await {
                     let hidden = not_allowed("proxy", "read the Proxy");
                     return Ok(DoctorReport::of(&[

@@ -1,4 +1,6 @@
-//! Derives from the conditions of a Proxy what happens next, and what the user can do.
+//! Derives from the conditions of a Proxy what happens next, and what the user can do. The doctor
+//! prints that under NEXT, and the dashboard shows it too. A proxy is *unlisted* if its line was
+//! removed from its pool's list.
 
 use crawl_api::conditions::{self as c, find};
 use crawl_api::lease::denial::Reason;
@@ -18,7 +20,7 @@ use crate::finding::{Finding, Level, Remedy, Scope};
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct NextStep {
     pub(crate) action: Remedy,
-    /// If this time has passed, the step is due now.
+    /// When the step happens, if that is known. A time in the past means that it is due now.
     pub(crate) at: Option<Timestamp>,
 }
 
@@ -108,10 +110,11 @@ pub(crate) fn next_proxy_step(proxy: &Proxy) -> NextStep {
 }
 
 impl NextStep {
-    /// If the operator has nothing to do, but lease-apiserver refuses the proxy for a reason, the next step is its remedy.
+    /// Keeps this step, unless there is nothing to do and lease-apiserver has `refused` the proxy.
+    /// Then it returns the remedy for that reason.
     pub(crate) fn or_remedy_for_denial(self, refused: Option<Reason>, scope: &Scope) -> Self {
         match refused {
-            Some(reason) if self.is_nothing() => {
+            Some(reason) if self.has_nothing_to_do() => {
                 let meaning = reason.meaning();
                 let remedy = denial_remedy(reason, scope, None);
                 let advice = format!(
@@ -128,21 +131,25 @@ impl NextStep {
     pub(crate) fn or_remedy_of_findings(self, findings: &[Finding]) -> Self {
         let mut problems = findings.iter().filter(|found| found.level >= Level::Warn);
         match problems.find_map(|problem| problem.remedy.clone()) {
-            Some(remedy) if self.is_nothing() => next(remedy, None),
+            Some(remedy) if self.has_nothing_to_do() => next(remedy, None),
             Some(_) | None => self,
         }
     }
 
-    fn is_nothing(&self) -> bool {
+    fn has_nothing_to_do(&self) -> bool {
         self.action.advice == PROXY_WORKS
     }
 }
 
-/// Whether a vendor refuses a login with which a probe has succeeded. Only such a probe leaves a latency in the status.
+/// Whether a vendor refuses a login that has worked before. A latency in the status shows that it
+/// has, because only a successful probe leaves one.
 pub(super) fn refuses_proven_login(proxy: &Proxy) -> bool {
-    let latency = proxy.status.as_ref().and_then(|it| it.latency_milliseconds);
+    let latency = proxy
+        .status
+        .as_ref()
+        .and_then(|status| status.latency_milliseconds);
     let healthy = proxy.condition(c::HEALTHY);
-    let is_refused = healthy.is_some_and(|it| it.reason == c::REASON_PROXY_AUTH_FAILED);
+    let is_refused = healthy.is_some_and(|healthy| healthy.reason == c::REASON_PROXY_AUTH_FAILED);
     is_refused && latency.is_some() && !proxy.is_managed()
 }
 

@@ -58,7 +58,12 @@ pub(crate) async fn read(
         leases = Box::pin(check_leases(session, name, lease_namespaces)).await;
         match session.list::<ProxyPool>(&ListParams::default()).await {
             Ok(pools) => leases.extend(check_fallback_budgets(&pools.readable, |other| {
-                other == name || pool.spec.fallback_pools.iter().any(|it| it == other)
+                other == name
+                    || pool
+                        .spec
+                        .fallback_pools
+                        .iter()
+                        .any(|fallback| fallback == other)
             })),
             Err(error) if error.is_forbidden() => {},
             Err(error) => return Err(error),
@@ -69,7 +74,8 @@ pub(crate) async fn read(
     Ok(PoolState::new(pool, members, leases, events))
 }
 
-/// Tries a dry run in the first of the namespaces in which the user may create leases. A crawler may do all of this.
+/// Checks whether the pool grants leases, with a dry run from the first of the `lease_namespaces`
+/// in which the user may create leases. The permissions of a crawler are enough for this.
 pub(super) async fn check_leases(
     session: &Session,
     name: &str,
@@ -122,7 +128,9 @@ impl PoolState {
         if is_deleting(pool) {
             return format!("being deleted, {} left", count(members.len(), "member"));
         }
-        let ready = members.iter().filter(|it| is_ready(it) && !it.is_surplus());
+        let ready = members
+            .iter()
+            .filter(|member| is_ready(member) && !member.is_surplus());
         let desired = match (pool.list_secret(), &pool.status) {
             (Some(_), Some(status)) => status.desired_replicas,
             _ => pool.spec.replicas,
@@ -159,9 +167,9 @@ impl PoolState {
             .map(|(phase, count)| format!("{count} {}", phase.as_str()))
             .collect();
         text.extend([format!("{}\n", phases.join(", "))]);
-        let mut others = members.iter().filter_map(describe_problem);
-        text.extend(others.by_ref().take(MAX_MEMBERS));
-        let more = others.count();
+        let mut problem_lines = members.iter().filter_map(describe_problem);
+        text.extend(problem_lines.by_ref().take(MAX_MEMBERS));
+        let more = problem_lines.count();
         if more > 0 {
             text.extend([format!("and {more} more\n")]);
         }
@@ -192,7 +200,7 @@ fn is_ready(member: &Proxy) -> bool {
     !is_deleting(member)
         && member
             .condition(c::READY)
-            .is_some_and(|it| it.status == "True")
+            .is_some_and(|ready| ready.status == "True")
 }
 
 /// A line that says why a member cannot be leased, or `None` if it can.
@@ -208,7 +216,7 @@ fn describe_problem(member: &Proxy) -> Option<String> {
     // For a member that waits for its first instance, Ready does not say what holds it back.
     let is_pending = member
         .condition(c::PROVISIONED)
-        .is_none_or(|it| it.reason == c::REASON_PENDING);
+        .is_none_or(|provisioned| provisioned.reason == c::REASON_PENDING);
     let withheld = member.condition(c::WITHHELD).filter(|_| is_pending);
     Some(match withheld.or_else(|| member.condition(c::READY)) {
         Some(cause) => single_line(&format!("{name} {}: {}", cause.reason, cause.message)) + "\n",

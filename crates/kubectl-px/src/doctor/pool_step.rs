@@ -25,8 +25,9 @@ const POOL_WORKS: &str = "nothing";
 /// members, because their only remedy is to run the doctor for this pool or proxy.
 pub(super) fn check_pool(pool: &ProxyPool, members: &[Proxy]) -> Vec<Finding> {
     let mut findings = check_fleet(members, std::slice::from_ref(pool));
-    findings.retain(|it| {
-        it.level > Level::Ok && !matches!(it.topic, Topic::MissingMembers | Topic::Readiness)
+    findings.retain(|finding| {
+        finding.level > Level::Ok
+            && !matches!(finding.topic, Topic::MissingMembers | Topic::Readiness)
     });
     findings
 }
@@ -35,11 +36,13 @@ pub(super) fn check_pool(pool: &ProxyPool, members: &[Proxy]) -> Vec<Finding> {
 fn remedy_for(topics: &[Topic], findings: &[Finding]) -> Option<Remedy> {
     topics
         .iter()
-        .find_map(|topic| first_remedy(findings.iter().filter(|it| it.topic == *topic)))
+        .find_map(|topic| first_remedy(findings.iter().filter(|finding| finding.topic == *topic)))
 }
 
 fn first_remedy<'a>(findings: impl IntoIterator<Item = &'a Finding>) -> Option<Remedy> {
-    let mut problems = findings.into_iter().filter(|it| it.level >= Level::Warn);
+    let mut problems = findings
+        .into_iter()
+        .filter(|finding| finding.level >= Level::Warn);
     problems.find_map(|problem| problem.remedy.clone())
 }
 
@@ -54,7 +57,7 @@ pub(super) fn next_pool_step(pool: &ProxyPool, members: &[Proxy], leases: &[Find
     }
     let scope = Scope::of_pool(pool);
     let withheld = pool.condition(c::WITHHELD);
-    if let Some(limit) = withheld.filter(|it| it.reason != c::REASON_MEMBERS_PAUSED) {
+    if let Some(limit) = withheld.filter(|condition| condition.reason != c::REASON_MEMBERS_PAUSED) {
         return withheld_remedy(&limit.reason, &scope);
     }
     if !pool.has_status() {
@@ -66,6 +69,7 @@ pub(super) fn next_pool_step(pool: &ProxyPool, members: &[Proxy], leases: &[Find
     if let Some(remedy) = obstacle {
         return remedy;
     }
+    // The operator can create machines, so missing members are next.
     let lacks_members = pool
         .condition(c::READY)
         .is_some_and(|ready| ready.status == "False");
@@ -76,12 +80,13 @@ pub(super) fn next_pool_step(pool: &ProxyPool, members: &[Proxy], leases: &[Find
         let member = awaited_member(&scope, &pause.message, members);
         return withheld_remedy(&pause.reason, &member.unwrap_or(scope));
     }
+    // The pool has its members. A failed dry run comes first, and then the other problems.
     let topics = [
         Topic::PausedPool,
         Topic::BanReplacement,
         Topic::MissingFallback,
     ];
-    let failures = leases.iter().filter(|it| it.level == Level::Fail);
+    let failures = leases.iter().filter(|finding| finding.level == Level::Fail);
     first_remedy(failures)
         .or_else(|| remedy_for(&topics, &findings))
         .or_else(|| first_remedy(&findings))
@@ -93,7 +98,7 @@ pub(super) fn next_pool_step(pool: &ProxyPool, members: &[Proxy], leases: &[Find
 fn provisioning_remedy(members: &[Proxy]) -> Option<Remedy> {
     let unpaused: Vec<_> = members
         .iter()
-        .filter(|it| !it.spec.paused)
+        .filter(|member| !member.spec.paused)
         .cloned()
         .collect();
     let topics = [
@@ -110,20 +115,23 @@ fn missing_members_remedy(pool: &ProxyPool, members: &[Proxy], findings: &[Findi
     let staying = || {
         members
             .iter()
-            .filter(|it| it.is_managed() && !is_deleting(*it))
+            .filter(|member| member.is_managed() && !is_deleting(*member))
     };
-    let drained = staying().find(|it| it.spec.drain);
-    if let Some(command) = drained.and_then(|it| Scope::of_proxy(it).command("replace")) {
+    let drained = staying().find(|member| member.spec.drain);
+    if let Some(command) = drained.and_then(|member| Scope::of_proxy(member).command("replace")) {
         let advice =
             "the pool starts no machine for a drained member, so uncordon it or replace it";
         return Remedy::run(advice, command);
     }
-    if let Some(paused) = staying().find(|it| it.spec.paused && it.phase() != Phase::Ready) {
+    if let Some(paused) =
+        staying().find(|member| member.spec.paused && member.phase() != Phase::Ready)
+    {
         return unpause_remedy(UNPAUSE, &Scope::of_proxy(paused));
     }
     let stalled = pool.condition(STALLED);
-    let is_stalled =
-        stalled.is_some_and(|it| it.status == "True" && it.reason != c::REASON_MEMBERS_PAUSED);
+    let is_stalled = stalled.is_some_and(|condition| {
+        condition.status == "True" && condition.reason != c::REASON_MEMBERS_PAUSED
+    });
     let topics = [Topic::PausedPool, Topic::Correlated, Topic::Unhealthy];
     let progress = if is_stalled {
         POOL_IS_STALLED
@@ -136,10 +144,13 @@ fn missing_members_remedy(pool: &ProxyPool, members: &[Proxy], findings: &[Findi
 /// Says what a pool without problems is doing.
 fn describe_progress(pool: &ProxyPool) -> &'static str {
     let progressing = pool.condition(c::PROGRESSING);
-    if progressing.is_some_and(|it| it.reason != c::REASON_ROLLOUT_COMPLETE) {
+    if progressing.is_some_and(|condition| condition.reason != c::REASON_ROLLOUT_COMPLETE) {
         return POOL_ROLLS;
     }
-    match pool.condition(c::SHRINKING).map(|it| it.reason.as_str()) {
+    match pool
+        .condition(c::SHRINKING)
+        .map(|condition| condition.reason.as_str())
+    {
         Some(c::REASON_USING_PAID_TIME) => POOL_USES_PAID_TIME,
         Some(_) => POOL_SHRINKS,
         None => POOL_WORKS,

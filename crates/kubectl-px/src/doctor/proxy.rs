@@ -33,7 +33,7 @@ pub(crate) struct ProxyState {
     events: Vec<Event>,
     /// From the operator's admin endpoint, or the error. `None` without `--operator-url`.
     live: Option<Result<ProxyView, String>>,
-    /// What to do to get `live`.
+    /// The advice on how to set `--operator-url`, which is shown without it.
     how_to_connect: String,
     /// What is wrong with its credentials: lease-apiserver cannot use them, or clients need none.
     findings: Vec<Finding>,
@@ -60,11 +60,12 @@ pub(crate) async fn read(
         .as_ref()
         .ok()
         .and_then(|found| found.status.as_ref());
-    let refused = status.and_then(|status| Reason::named(status.reason.as_deref()?));
+    let denial_reason = status.and_then(|status| Reason::named(status.reason.as_deref()?));
     let scope = Scope::of_proxy(&proxy);
-    // Only a denial says what exactly is wrong with the credentials.
+    // If lease-apiserver cannot use the credentials, try a lease, because only the message of a
+    // denial says what exactly is wrong.
     let mut findings = Vec::new();
-    if refused == Some(Reason::CredentialsUnavailable) {
+    if denial_reason == Some(Reason::CredentialsUnavailable) {
         let outcomes = dry_run::try_all(session, [scope.group()]).await;
         findings = leasing::check(&outcomes, &[]);
         findings.retain(|finding| finding.remedy.is_some());
@@ -75,7 +76,7 @@ pub(crate) async fn read(
         live,
         how_to_connect: how_to_connect(session, operator_namespace).await,
         findings,
-        next: next.or_remedy_for_denial(refused, &scope),
+        next: next.or_remedy_for_denial(denial_reason, &scope),
         endpoint: endpoint.map_err(|error| error.to_string()),
         events: read_events(session, &proxy).await,
         proxy,

@@ -17,7 +17,8 @@ pub(super) fn check_surges(pools: &[ProxyPool]) -> impl Iterator<Item = Finding>
     })
 }
 
-/// The warning, if the pool promises that no member is unavailable during an update, and a limit will not let it keep that.
+/// Returns the warning if the pool allows no member to be unavailable during an update, but a limit
+/// leaves no room for the surge that this needs.
 pub(crate) fn surge_warning(pool: &ProxyPool) -> Option<String> {
     let limit =
         limit_without_room(pool).filter(|_| pool.spec.replicas > 0 && !allows_unavailable(pool))?;
@@ -48,16 +49,22 @@ fn limit_without_room(pool: &ProxyPool) -> Option<&'static str> {
     {
         return Some("limits.replicas");
     }
-    // During an update with a surge, the price includes that surge.
+    // During a rolling update, the pool's price may already include the surge, so it cannot be
+    // judged.
     let progressing = pool.condition(c::PROGRESSING);
-    if progressing.is_some_and(|it| {
-        it.reason == c::REASON_ROLLING_OUT || it.reason == c::REASON_ROLLOUT_HALTED
+    if progressing.is_some_and(|condition| {
+        condition.reason == c::REASON_ROLLING_OUT || condition.reason == c::REASON_ROLLOUT_HALTED
     }) {
         return None;
     }
     let money = |text: &Option<String>| text.as_ref()?.parse::<Money>().ok();
-    let usable_placements = pool.spec.placements.iter().filter(|it| !it.paused);
-    let prices = usable_placements.map(|it| money(&it.price_per_hour).unwrap_or_default());
+    let usable_placements = pool
+        .spec
+        .placements
+        .iter()
+        .filter(|placement| !placement.paused);
+    let prices =
+        usable_placements.map(|placement| money(&placement.price_per_hour).unwrap_or_default());
     // A pool with the policy Spread needs a new machine in each of its placements, even the dearest.
     // Any other pool may use its cheapest.
     let is_spread = pool.spec.placement_policy == Some(PlacementPolicy::Spread);
@@ -93,6 +100,8 @@ mod tests {
 
     #[test]
     fn a_limit_without_room_for_a_surge_is_named_unless_members_may_be_unavailable() {
+        // The pool has 4 members, which cost 0.08 an hour. One more costs 0.01, or 0.03 with the
+        // policy Spread. 25% of the members are one, whereas 20% round down to none.
         for (fields, limit) in [
             (json!({}), None),
             (json!({"limits": {"replicas": 5}}), None),
@@ -117,7 +126,7 @@ mod tests {
         ] {
             let warning = surge_warning(&pool_with(&fields));
             assert_eq!(
-                warning.as_deref().and_then(|it| it.split(' ').next()),
+                warning.as_deref().and_then(|text| text.split(' ').next()),
                 limit,
                 "{fields}"
             );

@@ -36,7 +36,8 @@ impl Level {
     }
 }
 
-/// What a finding about proxies or pools is about. A topic can be the result of those before it.
+/// What a finding about proxies or pools is about. Causes come before their effects in this order,
+/// and the dashboard sorts findings by it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Topic {
     RejectedCredentials,
@@ -45,6 +46,7 @@ pub(crate) enum Topic {
     NotProvisioned,
     /// The operator waits until somebody acts.
     Withheld,
+    /// The rolling update of a pool has halted.
     Rollout,
     /// A pool has stopped replacing banned members.
     BanReplacement,
@@ -56,21 +58,24 @@ pub(crate) enum Topic {
     UnlimitedFallback,
     BudgetSpent,
     PausedPool,
-    /// lease-apiserver refuses proxies that the operator may call ready.
+    /// lease-apiserver refuses proxies until somebody repairs them, even if the operator calls them
+    /// ready.
     Unleasable,
     /// Many proxies fail for the same reason.
     Correlated,
     Unhealthy,
     /// The operator waits because of other failures, and continues by itself.
     Postponed,
+    /// A dry run was denied, for example because all proxies are unhealthy or cordoned.
     NoLease,
     /// No lease is granted, because of cooldowns for all sites.
     Cooldown,
     MissingMembers,
+    /// Not all proxies are ready.
     Readiness,
     /// Proxies need no password.
     Open,
-    /// Machines do not know which logins are live.
+    /// Machines with a login for each lease do not know which leases have ended.
     OutdatedLogins,
     /// A dry run was not possible, or has shown nothing.
     Unchecked,
@@ -81,7 +86,8 @@ pub(crate) enum Topic {
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, serde::Serialize)]
 pub(crate) struct Remedy {
     pub(crate) advice: String,
-    /// It is printed after the advice and a colon, and the dashboard offers to copy it.
+    /// A command to run. It is printed after the advice and a colon, and the dashboard offers to
+    /// copy it.
     pub(crate) command: Option<String>,
 }
 
@@ -117,6 +123,7 @@ impl fmt::Display for Remedy {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Finding {
     pub(crate) level: Level,
+    /// What was checked, such as `proxies` or `APIService`.
     pub(crate) subject: String,
     pub(crate) message: String,
     pub(crate) remedy: Option<Remedy>,

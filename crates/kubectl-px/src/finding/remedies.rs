@@ -72,7 +72,8 @@ pub(crate) fn requests_remedy(pool: &Scope) -> Remedy {
     )
 }
 
-/// The remedy for `PasswordsRotated=False`. Its cause has a finding of its own.
+/// The remedy for `PasswordsRotated=False`. It is general, because a separate finding names the
+/// obstacle.
 pub(crate) const ROTATION_REMEDY: &str = "remove what keeps the pool from replacing the member, such as a limit, a pause or an error of the cloud";
 
 /// Adds the command that unsets `spec.paused` of a proxy to the advice.
@@ -165,19 +166,22 @@ pub(crate) fn withheld_remedy(reason: &str, scope: &Scope) -> Remedy {
     remedy.into()
 }
 
-/// The words in a `RateLimited` which show that it is no real limit. The operator also uses that
-/// reason after it has stopped calling a cloud that is down.
+/// The words in the message of a `RateLimited` condition which show that the cloud is down. The
+/// operator uses that reason not only for real rate limits, but also after it has stopped calling a
+/// cloud that does not answer.
 const NO_ANSWER: &str = "the provider does not answer";
 
-/// The cause of a `QuotaExceeded` that no quota would change.
+/// Our own name for a `QuotaExceeded` whose real cause is that the cloud has no such machine in
+/// stock.
 const OUT_OF_STOCK: &str = "OutOfStock";
 
 /// The operator adds these words to a `CredentialsRejected` if providers of different clouds name one credentials file.
 const SAME_FILE: &str = "read the same file";
-/// The cause of a `CredentialsRejected` that a new token in the same file would not mend.
+/// Our own name for a `CredentialsRejected` whose real cause is such a shared file.
 pub(crate) const SHARED_CREDENTIALS: &str = "SharedCredentials";
 
-/// The reason of a failed call, unless its message names a cause that needs another remedy.
+/// Returns the *cause* of a failed call to a cloud, which selects the remedy. That is its `reason`,
+/// unless the message shows something more exact.
 pub(crate) fn failure_cause<'a>(reason: &'a str, message: &str) -> &'a str {
     if message.contains(NO_ANSWER) {
         c::REASON_PROVIDER_ERROR

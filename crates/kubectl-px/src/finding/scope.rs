@@ -63,7 +63,8 @@ impl Scope {
         }
     }
 
-    /// A command of the plugin for the proxy or the pool. No flag selects the proxies outside pools.
+    /// The command `kubectl px VERB` for the proxy or the pool. It is `None` for the proxies
+    /// outside pools, because no flag selects them.
     pub(crate) fn command(&self, verb: &str) -> Option<String> {
         match (&self.proxy, &self.pool) {
             (Some(proxy), _) => Some(format!(

@@ -102,6 +102,8 @@ impl CreateLease {
             field_manager: Some(self.field_manager.clone()),
         };
         let mut object = to_object(manifest)?;
+        // Tell the server that the request ID is random, so that the pool's demand does not take
+        // each denied attempt for another crawler.
         if self.lease.name.is_none() && self.request_id.is_none() {
             mark_random_id(&mut object.metadata);
         }
@@ -122,6 +124,7 @@ impl CreateLease {
         let wait = Duration::from_secs(self.lease.wait.into());
         let name = lease.name().to_owned();
         let uid = lease.uid().map(str::to_owned);
+        // Wait until the lease has a proxy. Ctrl-C deletes it again.
         lease = tokio::select! {
             bound = client.wait_until_bound(lease, wait) => bound.map_err(|error| session.lease_error(error))?,
             _ = tokio::signal::ctrl_c() => {
@@ -129,12 +132,12 @@ impl CreateLease {
                 return Ok(ExitCode::from(EXIT_AFTER_CTRL_C));
             },
         };
-        let serving = lease.object.data["status"]["pool"].as_str();
-        if let (Some(requested), Some(serving)) = (&pool, serving)
-            && requested.name != serving
+        let serving_pool = lease.object.data["status"]["pool"].as_str();
+        if let (Some(requested), Some(serving_pool)) = (&pool, serving_pool)
+            && requested.name != serving_pool
         {
             print_warning(&format!(
-                "the site refuses pool {}, so this proxy is from the fallback pool {serving}, which may cost more",
+                "the site refuses pool {}, so this proxy is from the fallback pool {serving_pool}, which may cost more",
                 requested.name
             ));
         }

@@ -1,7 +1,9 @@
-//! Parses label selectors as kubectl users write them: `geo=eu,tier!=free,zone in (a,b),spot,!legacy`.
+//! Parses label selectors as kubectl users write them: `geo=eu,tier!=free,zone in
+//! (a,b),spot,!legacy`.
 //!
-//! Equality becomes matchLabels, everything else matchExpressions. kube has no parser for this text. That of aggregated-api
-//! only matches objects: it does not keep `a=b` apart from `a in (b)`, and accepts `>` and `<`, which a lease cannot store.
+//! An equality becomes an entry of `matchLabels`, and everything else one of `matchExpressions`.
+//! kube has no parser for this text. The parser in our crate aggregated-api does not fit either: it
+//! treats `a=b` and `a in (b)` alike, and accepts `>` and `<`, which a lease cannot store.
 
 use std::collections::BTreeMap;
 
@@ -33,6 +35,7 @@ pub(crate) fn parse_selector(text: &str) -> Result<LabelSelector, String> {
     Ok(selector)
 }
 
+/// One of the comma-separated parts of a selector.
 enum Term<'a> {
     Equal(&'a str, &'a str),
     Expression(LabelSelectorRequirement),
@@ -110,6 +113,7 @@ fn parse_term(term: &str) -> Option<Term<'_>> {
     expression(term, "Exists", None)
 }
 
+/// Whether a text can be a key or a value, because it has no spaces and no operators.
 fn is_word(text: &str) -> bool {
     !text.is_empty() && !text.contains(|c: char| c.is_whitespace() || "()=!,".contains(c))
 }

@@ -115,10 +115,14 @@ impl List {
         if self.domain.is_some() {
             leases.retain(|lease| domain_of(lease) == self.domain);
         }
-        // A server before 0.7.0 would refuse a field selector for the holder.
+        // The holder is filtered here, because a server before 0.7.0 would refuse a field selector
+        // for it.
         if let Some(wanted) = &self.holder {
             leases.retain(|lease| {
-                let holder = lease.status.as_ref().and_then(|it| it.holder.as_ref());
+                let holder = lease
+                    .status
+                    .as_ref()
+                    .and_then(|status| status.holder.as_ref());
                 holder.is_some_and(|holder| holder.username == *wanted)
             });
         }
@@ -161,18 +165,19 @@ fn domain_of(lease: &ProxyLease) -> Option<String> {
 
 fn render(leases: &[ProxyLease], with_namespace: bool) -> String {
     // The namespace is the first column.
-    let first = usize::from(!with_namespace);
-    let header: Vec<_> = COLUMNS.into_iter().skip(first).collect();
+    let skipped_columns = usize::from(!with_namespace);
+    let header: Vec<_> = COLUMNS.into_iter().skip(skipped_columns).collect();
     let row = |lease| {
         cells(lease)
             .into_iter()
-            .skip(first)
+            .skip(skipped_columns)
             .map(|cell| cell.unwrap_or_else(|| "<none>".to_owned()))
             .collect()
     };
     render_table(&header, &leases.iter().map(row).collect::<Vec<_>>())
 }
 
+/// The cells of one row, in the order of [`COLUMNS`].
 fn cells(lease: &ProxyLease) -> [Option<String>; COLUMNS.len()] {
     let status = lease.status.clone().unwrap_or_default();
     let pool = lease.spec.pool_ref.as_ref();
@@ -186,7 +191,7 @@ fn cells(lease: &ProxyLease) -> [Option<String>; COLUMNS.len()] {
         }),
         domain_of(lease),
         status.proxy.map(|proxy| proxy.name),
-        // Without an echo target the exit IP is unknown.
+        // If the probes have not found out the exit IP, the proxy's own host stands for it.
         status
             .exit_ip
             .or_else(|| Some(format!("via:{}", status.endpoint?.host))),

@@ -29,7 +29,8 @@ impl Session {
             .on_notice(|notice: Notice| print_warning(&notice.to_string()))
     }
 
-    /// Sends a request of [`Self::leases`] about the lease that the user has named.
+    /// Awaits a request of the lease client about the lease that the user has named. If there is no
+    /// such lease, the error names those that exist.
     async fn for_lease<T>(
         &self,
         name: &str,

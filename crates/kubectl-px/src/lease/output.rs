@@ -1,4 +1,4 @@
-//! Output formats of `kubectl create lease`.
+//! The output formats of `kubectl create lease` and `kubectl px lease rotate`.
 
 use lease_client::Lease;
 use serde_json::Value;
@@ -32,6 +32,8 @@ pub(crate) enum DryRun {
     Server,
 }
 
+/// Writes a lease that has a proxy. `no_proxy` and the host `api_server` are needed only for
+/// `NO_PROXY` in the format `env`.
 pub(crate) fn render_lease(
     lease: &Lease,
     format: Option<OutputFormat>,
@@ -57,6 +59,7 @@ pub(crate) fn render_lease(
     }
 }
 
+/// Writes a lease in the formats that need no proxy, so that it also works for a dry run.
 pub(crate) fn render_object(
     object: &Value,
     format: Option<OutputFormat>,

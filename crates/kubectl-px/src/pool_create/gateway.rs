@@ -14,13 +14,15 @@ If that is a vendor's gateway with many exits, say so, or crawls are several tim
   --gateway '{{username}}-session-{{session}}'    if an ID in the user name chooses the exit; use your vendor's format
 With make demo, write GATEWAY= in place of --gateway.";
 
-/// The `maxLeases` of a gateway. A crawl needs a lease for each request at a time, so this serves many crawls. If the vendor
-/// allows fewer connections, they back off by themselves.
+/// The `maxLeases` of a gateway. A crawl needs one lease for each concurrent request, so this is
+/// enough for many crawls. If the vendor allows fewer connections, the crawls slow down by
+/// themselves.
 const MAX_LEASES: u32 = 1000;
 /// The longest template that the API accepts.
 const MAX_TEMPLATE_LENGTH: usize = 253;
 
-/// Reads the value of the flag. An error does not repeat it, because somebody may have put a password there.
+/// Parses the value of the flag. Errors do not repeat the value, because somebody may have put a
+/// password there.
 pub(super) fn parse(text: &str, listed: &[ListedEndpoint]) -> Result<Exit, Error> {
     let (mode, session) = match text.to_ascii_lowercase().as_str() {
         "none" => (ExitMode::Static, None),
@@ -30,6 +32,9 @@ pub(super) fn parse(text: &str, listed: &[ListedEndpoint]) -> Result<Exit, Error
     Ok(Exit { mode, session })
 }
 
+/// Parses a template such as `{{username}}-session-{{session}}`, with which a session ID in the
+/// login chooses the exit. It is for the password if it has `{{password}}`, and otherwise for the
+/// user name.
 fn parse_template(text: &str, listed: &[ListedEndpoint]) -> Result<ExitSession, Error> {
     let refuse = |cause: &str| Err(Error::Usage(format!("--gateway: {cause}")));
     let mut session = ExitSession::default();
@@ -63,9 +68,11 @@ fn parse_template(text: &str, listed: &[ListedEndpoint]) -> Result<ExitSession, 
     Ok(session)
 }
 
-/// Writes the flag into the spec of the members. `before` is the exit of an existing pool, from which a null removes a field.
+/// Writes the flag into the `spec` of the members. `before` is the exit of the pool if that exists
+/// already. The spec is then a merge patch, in which a null removes a field.
 pub(super) fn apply(exit: &Exit, spec: &mut Value, before: Option<&Exit>) {
-    // The user may have changed the length and the alphabet of sessions, and the maxLeases of a gateway. These stay.
+    // Only the templates are set, so that other settings of the user stay, such as the length of
+    // session IDs.
     let session = exit.session.as_ref().map(|session| {
         json!({"usernameTemplate": session.username_template, "passwordTemplate": session.password_template})
     });

@@ -16,6 +16,7 @@ use crate::error::Error;
 use crate::existing::enumerate;
 use crate::terminal::print_warning;
 
+/// The length of the longest name that a pool can have.
 const MAX_NAME_LENGTH: usize = 57;
 /// The most digits of a price before the point.
 const MAX_WHOLE_DIGITS: usize = 9;
@@ -34,20 +35,20 @@ pub(super) fn read_list(
     scheme: Scheme,
 ) -> Result<(Vec<u8>, Vec<ListedEndpoint>), Error> {
     let refuse = |cause: &str| Error::Usage(format!("--from-file {} {cause}", path.display()));
-    let mut file = Vec::new();
+    let mut content = Vec::new();
     // One byte more than the limit shows whether the file is too large.
     File::open(path)
         .and_then(|open| {
             open.take(u64::try_from(MAX_BYTES + 1).unwrap_or(u64::MAX))
-                .read_to_end(&mut file)
+                .read_to_end(&mut content)
         })
         .map_err(|error| refuse(&format!("cannot be read: {error}")))?;
-    if file.len() > MAX_BYTES {
+    if content.len() > MAX_BYTES {
         return Err(refuse(
             "is larger than the 1 MiB that a Secret can hold: split it among several pools",
         ));
     }
-    let (listed, unused) = list::parse(&file, scheme);
+    let (listed, unused) = list::parse(&content, scheme);
     let (repeated, invalid): (Vec<_>, Vec<_>) = unused
         .into_iter()
         .partition(|line| matches!(line.reason, Unused::Repeats(_)));
@@ -69,7 +70,7 @@ pub(super) fn read_list(
     for line in repeated.iter().take(MAX_LINES) {
         print_warning(&format!("the pool skips {line}"));
     }
-    let ignored: Vec<_> = list::ignored_columns(&file)
+    let ignored: Vec<_> = list::ignored_columns(&content)
         .into_iter()
         .map(|name| format!("{:?}", shortened(&name, MAX_COLUMN_BYTES)))
         .collect();
@@ -87,7 +88,7 @@ pub(super) fn read_list(
             listed.len()
         ));
     }
-    Ok((file, listed))
+    Ok((content, listed))
 }
 
 pub(super) fn parse_name(text: &str) -> Result<String, &'static str> {

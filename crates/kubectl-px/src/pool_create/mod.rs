@@ -121,7 +121,7 @@ impl CreatePool {
         let exit = self
             .gateway
             .as_deref()
-            .map(|it| gateway::parse(it, &listed))
+            .map(|text| gateway::parse(text, &listed))
             .transpose()?;
         let mut secret = self.secret(file);
         if self.dry_run == Some(DryRun::Client) {
@@ -144,6 +144,7 @@ impl CreatePool {
             self.print_advice(&planned, &listed, &[]);
             return self.print_dry_run(secret, pool, listed.len()).await;
         }
+        // Write the objects, and note whether an existing one has changed.
         let mut is_reconfigured = false;
         for object in missing_bindings.iter().flatten().chain([&secret, &pool]) {
             let written = Box::pin(object.write(&session)).await?;
@@ -185,7 +186,8 @@ impl CreatePool {
         result
     }
 
-    /// Says what the probes cost, and whether the list looks like a gateway.
+    /// Says what the probes cost, and whether the list looks like a gateway. `members` is empty if
+    /// the command has not waited for them.
     fn print_advice(&self, pool: &ProxyPool, listed: &[ListedEndpoint], members: &[Proxy]) {
         ProbeCost::new(pool, members, listed.len()).print();
         if self.gateway.is_none()
@@ -233,7 +235,8 @@ impl CreatePool {
         if let Some(url) = &self.probe_url {
             spec["template"]["spec"]["healthCheck"]["probeUrl"] = json!(url);
         }
-        // With the annotation, a printed manifest cannot reveal an unrelated Secret that has the same name.
+        // The annotation lets the pool use only a Secret that is labelled as a list. So a printed
+        // manifest cannot reveal an unrelated Secret that has the same name.
         let annotations = json!({ANNOTATION_REQUIRE_LIST_LABEL: "true"});
         let metadata = json!({"name": self.name, "annotations": annotations});
         Object::new::<ProxyPool>(json!({"metadata": metadata, "spec": spec}))
@@ -250,7 +253,7 @@ impl CreatePool {
         let home = &self.operator_namespace;
         let namespace = &session.namespace;
         let commands = SERVERS.map(|server| bindings::command(server, home, namespace));
-        let ask = format!("an administrator has to run: {}", commands.join("; "));
+        let admin_advice = format!("an administrator has to run: {}", commands.join("; "));
         let mut missing = Vec::new();
         for server in SERVERS {
             let object = self.binding(server);
@@ -264,15 +267,18 @@ impl CreatePool {
                 Ok(None) => {
                     require_account(&session.in_namespace(home), server).await?;
                     Box::pin(object.try_write(session)).await.map_err(|error| {
-                        let hint = error.is_forbidden().then(|| format!("First {ask}"));
+                        let hint = error
+                            .is_forbidden()
+                            .then(|| format!("First {admin_advice}"));
                         error.with_hint(hint)
                     })?;
                     missing.push(object);
                 },
-                // The role `edit` may not see bindings, which the chart may well have created.
+                // A user with the role `edit` may not read bindings. That is only a warning,
+                // because the chart may well have created them.
                 Err(error) if error.is_forbidden() => {
                     print_warning(&format!(
-                        "you may not get rolebindings in namespace {namespace}. Unless the servers can read its Secrets already, {ask}"
+                        "you may not get rolebindings in namespace {namespace}. Unless the servers can read its Secrets already, {admin_advice}"
                     ));
                     return Ok(None);
                 },

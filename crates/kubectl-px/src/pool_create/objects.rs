@@ -11,7 +11,8 @@ use crate::error::Error;
 use crate::existing::NamespacedKind;
 use crate::session::{Session, patch_params};
 
-/// Marks what the command has created. Printed manifests lack this label, because they belong to whoever applies them.
+/// The label that marks what the command has created. Printed manifests lack it, because they
+/// belong to whoever applies them.
 const MANAGED_BY: &str = "app.kubernetes.io/managed-by";
 const MANAGER: &str = "kubectl-px";
 
@@ -23,6 +24,7 @@ pub(super) struct Object {
     existing: Option<DynamicObject>,
 }
 
+/// What a write has done to an object, in the words of `kubectl apply`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Change {
     Created,
@@ -156,7 +158,8 @@ impl Object {
     }
 }
 
-/// The manifest is also used as a merge patch, in which a null removes a field. This drops those nulls for other uses.
+/// Removes all fields that are null. A manifest has them for its use as a merge patch, in which a
+/// null removes a field.
 fn remove_nulls(value: &mut Value) {
     if let Some(fields) = value.as_object_mut() {
         fields.retain(|_, field| !field.is_null());

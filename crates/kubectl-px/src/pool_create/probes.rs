@@ -1,4 +1,5 @@
-//! Waits until the operator has probed the proxies of a list, and says how many work.
+//! The last step of `kubectl px pool create`: waits until the operator has probed the proxies of
+//! the list, and says how many work.
 
 use std::collections::{BTreeMap, HashSet};
 use std::time::Duration;
@@ -21,8 +22,9 @@ use crate::terminal::{print, print_to_stderr};
 const POLL: Duration = Duration::from_secs(2);
 
 /// Waits until each listed proxy has the result of a probe, or until the timeout, and returns the
-/// members. With `is_reconfigured`, only successes end the wait, because a failure may still be
-/// that of the old password or probe URL.
+/// members. `is_reconfigured` says that the command has changed an existing pool or its Secret.
+/// Then only successes end the wait, because a failure may still be that of the old password or
+/// probe URL.
 pub(super) async fn wait(
     session: &Session,
     name: &str,
@@ -36,14 +38,14 @@ pub(super) async fn wait(
     ));
     let start = Instant::now();
     // Ports are not compared, because the operator may choose another port column if the Secret has a `default-scheme`.
-    let hosts: HashSet<_> = listed.iter().map(|it| &it.endpoint.host).collect();
+    let hosts: HashSet<_> = listed.iter().map(|line| &line.endpoint.host).collect();
     let of_pool = ListParams::default().labels(&format!("{LABEL_POOL}={name}"));
     loop {
         sleep(POLL).await;
         let mut members = session.list::<Proxy>(&of_pool).await?.readable;
         members.retain(|member| {
             let endpoint = member.spec.endpoint.clone();
-            !member.is_unlisted() && endpoint.is_some_and(|it| hosts.contains(&it.host))
+            !member.is_unlisted() && endpoint.is_some_and(|endpoint| hosts.contains(&endpoint.host))
         });
         let is_settled = |member: &Proxy| {
             has_health(member, "True") || (!is_reconfigured && has_health(member, "False"))
@@ -64,14 +66,18 @@ pub(super) async fn report(
     members: &[Proxy],
     is_reconfigured: bool,
 ) -> Result<(), Error> {
-    let (working, failing): (Vec<&Proxy>, Vec<&Proxy>) =
-        members.iter().partition(|it| has_health(it, "True"));
+    let (working, failing): (Vec<&Proxy>, Vec<&Proxy>) = members
+        .iter()
+        .partition(|member| has_health(member, "True"));
     print(&format!("{} of {total} proxies work.\n", working.len()))?;
     print(&describe_failures(&failing))?;
     if is_reconfigured {
         print_to_stderr("A proxy that worked before counts as working until its next probes fail.");
     }
-    let failed = failing.iter().filter(|it| has_health(it, "False")).count();
+    let failed = failing
+        .iter()
+        .filter(|member| has_health(member, "False"))
+        .count();
     let without_result = total.saturating_sub(working.len() + failed);
     if without_result > 0 {
         print(&format!(
@@ -82,7 +88,7 @@ pub(super) async fn report(
     let pool: ProxyPool = session.get(name).await?;
     if let Some(list) = pool
         .condition(c::LIST_VALID)
-        .filter(|it| it.status == "False")
+        .filter(|condition| condition.status == "False")
     {
         print(&format!(
             "{}: {}\n",
@@ -102,11 +108,12 @@ pub(super) async fn report(
     print(&format!("See the state of the others: {doctor}\n"))
 }
 
-/// Whether the probes have given the condition Healthy this status. A new member has no address
-/// until the operator has written its Secret, and that does not count.
+/// Whether the probes have given the condition Healthy this status. The reason `NoEndpoint` is no
+/// result of a probe: a new member has it until the operator has written its Secret.
 fn has_health(member: &Proxy, status: &str) -> bool {
     let healthy = member.condition(c::HEALTHY);
-    healthy.is_some_and(|it| it.status == status && it.reason != c::REASON_NO_ENDPOINT)
+    healthy
+        .is_some_and(|healthy| healthy.status == status && healthy.reason != c::REASON_NO_ENDPOINT)
 }
 
 /// A line for each reason, with one proxy as an example.

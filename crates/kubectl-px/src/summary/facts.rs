@@ -31,41 +31,42 @@ impl Evidence<'_> {
             .host_failure
             .as_ref()
             .filter(|_| state.gets_no_page() && state != State::ProxiesFail);
+        // From the ProxySite in the namespace of the pool, only the ceilings are shown.
         for object in &self.objects {
             let namespace = object.namespace().unwrap_or_default();
             if namespace != self.namespace {
                 let owner = format!("The ProxySite in namespace {namespace} applies too.");
                 facts.extend(
-                    ceilings(object)
+                    describe_ceilings(object)
                         .into_iter()
                         .map(|fact| format!("{owner} {fact}")),
                 );
                 continue;
             }
-            facts.extend(ceilings(object));
+            facts.extend(describe_ceilings(object));
             let Some(status) = &object.status else {
                 continue;
             };
             let failing = status
                 .failing_hosts
                 .iter()
-                .filter(|it| quoted.is_none_or(|quoted| quoted.host != it.host));
-            facts.extend(failing.map(|it| {
+                .filter(|failure| quoted.is_none_or(|quoted| quoted.host != failure.host));
+            facts.extend(failing.map(|failure| {
                 format!(
                     "No proxy that was tried gets a page from {}. {}",
-                    it.host,
-                    quote_answer(it)
+                    failure.host,
+                    quote_answer(failure)
                 )
             }));
             facts.extend(
                 status
                     .closed_pools
                     .iter()
-                    .map(|it| describe_closing(it, self.now)),
+                    .map(|pool| describe_closing(pool, self.now)),
             );
-            let has_limit =
-                status.learned_requests_per_second.is_some() || !ceilings(object).is_empty();
-            facts.extend(unpaced(object).filter(|_| has_limit).map(|phrase| {
+            let has_limit = status.learned_requests_per_second.is_some()
+                || !describe_ceilings(object).is_empty();
+            facts.extend(describe_unpaced(object).filter(|_| has_limit).map(|phrase| {
                 format!("{phrase}. That is so for browsers, for other HTTPS tunnels through the forwarder, and with pacing off.")
             }));
             facts.extend(status.hosts.iter().flat_map(host_facts).flatten());
@@ -75,7 +76,7 @@ impl Evidence<'_> {
 }
 
 /// A sentence for each ceiling of the site.
-fn ceilings(site: &ProxySite) -> Vec<String> {
+fn describe_ceilings(site: &ProxySite) -> Vec<String> {
     let spec = &site.spec;
     let ceilings = [
         (spec.max_requests_per_second, "the whole fleet"),
@@ -180,7 +181,7 @@ fn host_facts(host: &HostStatus) -> [Option<String>; 2] {
 }
 
 /// The phrase that counts the site's unpaced leases, if it has any.
-fn unpaced(site: &ProxySite) -> Option<String> {
+fn describe_unpaced(site: &ProxySite) -> Option<String> {
     let status = site
         .status
         .as_ref()
@@ -198,7 +199,7 @@ fn unpaced(site: &ProxySite) -> Option<String> {
 
 /// Warns if the owner has set a ceiling, and some leases are not bound by it.
 pub(crate) fn escaped_ceiling(site: &ProxySite) -> Option<Finding> {
-    let phrase = unpaced(site).filter(|_| !ceilings(site).is_empty())?;
+    let phrase = describe_unpaced(site).filter(|_| !describe_ceilings(site).is_empty())?;
     let namespace = site.namespace().unwrap_or_default();
     let name = site.name_any();
     let message = format!("{namespace}/{name} has a ceiling, but {phrase}");

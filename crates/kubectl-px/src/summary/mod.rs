@@ -71,7 +71,8 @@ pub(crate) struct SiteSummary {
     pub(crate) error_statuses: Vec<String>,
     /// The limit that holds the crawl back now.
     pub(crate) limited_by: Option<RateLimit>,
-    /// Such as `0.33/s for each proxy`. It need not be reached.
+    /// The site's rate limit or ceiling in words, such as `0.33/s for each proxy`, even if the
+    /// crawl does not reach it.
     pub(crate) limit: Option<String>,
     pub(crate) exits: Option<Exits>,
     pub(crate) leases: i32,
@@ -111,7 +112,7 @@ pub(crate) fn today_selector(now: Timestamp) -> String {
     format!("metadata.name={}", day_of(now))
 }
 
-/// The lists from which summaries are made, by namespace and site.
+/// The objects from which summaries are made. The maps have a namespace and a site as their key.
 pub(crate) struct Sources<'a> {
     activity: BTreeMap<(&'a str, String), &'a SiteActivity>,
     objects: BTreeMap<(&'a str, String), &'a ProxySite>,
@@ -126,15 +127,17 @@ pub(crate) struct Sources<'a> {
 }
 
 impl<'a> Sources<'a> {
+    /// Indexes the objects. `leased` has what namespaces have leased, and `owned` what was leased
+    /// from their pools.
     pub(crate) fn new(
         leased: &'a [ProxyUsage],
         owned: &'a [PoolUsage],
         sites: &'a [ProxySite],
         now: Timestamp,
     ) -> Self {
-        let objects = sites.iter().filter_map(|it| {
-            let namespace = it.metadata.namespace.as_deref()?;
-            Some(((namespace, site::domain_of(&it.name_any())), it))
+        let objects = sites.iter().filter_map(|object| {
+            let namespace = object.metadata.namespace.as_deref()?;
+            Some(((namespace, site::domain_of(&object.name_any())), object))
         });
         let mut sources = Self {
             activity: BTreeMap::new(),
@@ -146,7 +149,10 @@ impl<'a> Sources<'a> {
             now,
         };
         for usage in leased {
-            let activity = usage.status.as_ref().and_then(|it| it.activity.as_ref());
+            let activity = usage
+                .status
+                .as_ref()
+                .and_then(|status| status.activity.as_ref());
             if let Some((namespace, crawls)) = usage.metadata.namespace.as_deref().zip(activity) {
                 sources.measured.insert(namespace);
                 for crawl in crawls {
@@ -179,6 +185,8 @@ impl<'a> Sources<'a> {
     ) -> Evidence<'a> {
         let key = (namespace, site.to_owned());
         let measured = self.activity.get(&key).copied();
+        // If only tenants crawl the site through this namespace's pools, its ProxySite has their
+        // requests and not its own.
         let is_counted_for_tenant = measured.is_none() && self.in_pool_namespaces.contains(&key);
         let own = self
             .objects
@@ -186,10 +194,10 @@ impl<'a> Sources<'a> {
             .copied()
             .filter(|_| !is_counted_for_tenant);
         let of_owner = owner
-            .or_else(|| measured.map(|it| it.pool_namespace.as_str()))
+            .or_else(|| measured.map(|activity| activity.pool_namespace.as_str()))
             .filter(|owner| *owner != namespace)
             .and_then(|owner| self.objects.get(&(owner, site.to_owned())).copied());
-        let status = own.and_then(|it| it.status.as_ref());
+        let status = own.and_then(|object| object.status.as_ref());
         let cost = self.costs.get(&key).copied();
         let has_speed = match status {
             _ if measured.is_some() => true,
@@ -242,19 +250,19 @@ pub(crate) fn summarize(
     let mut keys: BTreeSet<_> = sources
         .objects
         .keys()
-        .filter(|it| !sources.in_pool_namespaces.contains(*it))
+        .filter(|key| !sources.in_pool_namespaces.contains(*key))
         .collect();
     keys.extend(sources.activity.keys().chain(sources.costs.keys()));
     let mut sites: Vec<_> = keys
         .into_iter()
         .map(|(namespace, site)| sources.evidence(namespace, site, None).summary())
         .collect();
-    sites.sort_by_cached_key(|it| (it.level, it.state, it.site.clone()));
+    sites.sort_by_cached_key(|summary| (summary.level, summary.state, summary.site.clone()));
     let sum =
         |rate: fn(&SiteSummary) -> Option<f64>| sites.iter().filter_map(rate).reduce(|a, b| a + b);
-    let pages = sum(|it| it.pages_per_second);
-    let refusals = sum(|it| it.refusals_per_second);
-    let errors = sum(|it| it.errors_per_second);
+    let pages = sum(|summary| summary.pages_per_second);
+    let refusals = sum(|summary| summary.refusals_per_second);
+    let errors = sum(|summary| summary.errors_per_second);
     let requests = [pages, refusals, errors].into_iter().flatten().sum();
     let total = Total {
         pages_per_second: pages.map(rounded),
@@ -291,7 +299,7 @@ impl Evidence<'_> {
         SiteSummary {
             namespace: self.namespace.to_owned(),
             site: activity.site.clone(),
-            pool_namespace: Some(activity.pool_namespace.clone()).filter(|it| !it.is_empty()),
+            pool_namespace: Some(activity.pool_namespace.clone()).filter(|name| !name.is_empty()),
             pool: activity.pool.clone(),
             state,
             title: state.title(),
@@ -324,7 +332,9 @@ impl Evidence<'_> {
     }
 
     fn statuses(&self) -> impl Iterator<Item = &ProxySiteStatus> {
-        self.objects.iter().filter_map(|it| it.status.as_ref())
+        self.objects
+            .iter()
+            .filter_map(|object| object.status.as_ref())
     }
 
     /// The share of these requests among all. It is `None` without requests.
@@ -339,36 +349,36 @@ impl Evidence<'_> {
     fn error_pages_percent(&self) -> Option<f64> {
         let pages = self.activity.pages_per_second.0;
         let error_pages = self.activity.error_pages_per_second.0.min(pages);
-        percent(error_pages, pages).filter(|it| *it > 0.0)
+        percent(error_pages, pages).filter(|share| *share > 0.0)
     }
 
     /// The limit that holds the crawl back. If the two `ProxySite`s differ, a limit that more exits
     /// do not raise decides.
     fn limited_by(&self) -> Option<RateLimit> {
-        let limits = self.statuses().filter_map(|it| it.limited_by);
+        let limits = self.statuses().filter_map(|status| status.limited_by);
         limits.min_by_key(|limit| limit.yields_to_more_exits())
     }
 
     /// The requests a second that a limit allows, if it exists.
     fn rate_of(&self, limit: RateLimit) -> Option<f64> {
-        let specs = self.objects.iter().map(|it| &it.spec);
+        let specs = self.objects.iter().map(|object| &object.spec);
         let lowest = |a: Rate, b: Rate| if b < a { b } else { a };
         if limit == RateLimit::Ceiling {
             specs
-                .filter_map(|it| it.max_requests_per_second)
+                .filter_map(|spec| spec.max_requests_per_second)
                 .reduce(lowest)
-                .map(|it| it.0)
+                .map(|rate| rate.0)
         } else if limit == RateLimit::CeilingPerExit {
             specs
-                .filter_map(|it| it.max_requests_per_second_per_exit)
+                .filter_map(|spec| spec.max_requests_per_second_per_exit)
                 .reduce(lowest)
-                .map(|it| it.0)
+                .map(|rate| rate.0)
         } else {
             let is_total = limit == RateLimit::SiteTotal;
             self.statuses()
-                .filter(|it| (it.learned_for == Some(LearnedFor::AllExits)) == is_total)
-                .find_map(|it| it.learned_requests_per_second)
-                .map(|it| short(it.0))
+                .filter(|status| (status.learned_for == Some(LearnedFor::AllExits)) == is_total)
+                .find_map(|status| status.learned_requests_per_second)
+                .map(|rate| short(rate.0))
         }
     }
 }

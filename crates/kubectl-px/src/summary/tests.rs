@@ -179,6 +179,8 @@ fn the_ceiling_of_the_owner_applies_and_its_requests_count_once() {
     assert_eq!(only.state, State::AtCeiling);
     assert_eq!(only.limit.as_deref(), Some("7.5/s in total"));
     assert_eq!(only.cost_today, Some(0.5));
+    // 0.5 of 7 requests a second are refused. The usage has a second row without a site, which also
+    // costs 0.5.
     assert_eq!(
         json!(all.total),
         json!({"pagesPerSecond": 6.5, "refusedPercent": 7.14, "costToday": 1.0})
@@ -195,7 +197,7 @@ fn an_owner_that_has_crawled_earlier_today_does_not_count_its_tenants_again() {
     let status = json!({"limitedBy": "SiteTotal", "leases": 20, "requestsPerSecond": 7});
     let sites = [site("fleet", &json!({}), &status)];
     let all = summarize(&[usage(&json!({})), earlier], &[], &sites, NOW);
-    let states: Vec<_> = all.sites.iter().map(|it| it.state).collect();
+    let states: Vec<_> = all.sites.iter().map(|summary| summary.state).collect();
     assert_eq!(states, [State::AtSiteLimit, State::Idle]);
     assert_eq!(all.total.pages_per_second, Some(6.5));
 }

@@ -1,6 +1,9 @@
-//! Decides the state of a crawl, and says it in one sentence with a remedy.
+//! Decides the state of a crawl, and says it in one sentence with a remedy, the *verdict*. The
+//! input is the [`Evidence`] for one site, mainly its *activity*, which is what crawlers have
+//! reported in the last minute.
 //!
-//! The logs of the Python client and the npm package have the same thresholds. All three pass testing/health-cases.json.
+//! The logs of the Python client and the npm package have the same thresholds. All three pass
+//! testing/health-cases.json.
 //!
 //! The server knows less than the crawler's log, because a reported failure does not say how many
 //! exits were tried. So if a crawl has only bad pages left, one broken or banned proxy can briefly
@@ -27,7 +30,8 @@ const MANY_FAILED_PERCENT: f64 = 25.0;
 const FEW_REQUESTS: f64 = 10.0;
 /// The number of proxies that must get a block page before a running crawl expects it through all of them.
 const BLOCKED_PROXIES: i32 = 3;
-/// The time without a page after which a failure decides the state. Until then, it may be that of one proxy or one host.
+/// The time without a page after which a reported failure decides the state. Before that, the
+/// failure may concern just one proxy or one host.
 const QUIET_SECONDS: u32 = 10 + REPORT_SECONDS;
 /// The longest time that a crawler takes to report a page.
 pub(super) const REPORT_SECONDS: u32 = 5;
@@ -121,7 +125,10 @@ impl Evidence<'_> {
         let wait_reason = activity.wait_reason.as_deref().and_then(Reason::named);
         let is_mostly_banned = activity.banned_proxies > activity.proxies / 2;
         if wait_reason == Some(Reason::SiteBlocked)
-            || self.objects.iter().any(|it| it.spec.blocked == Some(true))
+            || self
+                .objects
+                .iter()
+                .any(|object| object.spec.blocked == Some(true))
         {
             State::SiteBlocked
         } else if wait_reason == Some(Reason::BudgetSpent) {
@@ -156,20 +163,21 @@ impl Evidence<'_> {
         let is_quiet = activity
             .seconds_since_page
             .is_none_or(|seconds| seconds >= QUIET_SECONDS);
-        let of_proxy = activity.proxy_failure.as_ref().filter(|_| is_quiet);
-        let of_host = activity.host_failure.as_ref().filter(|_| is_quiet);
-        let is_proxy_failure_latest =
-            of_proxy.is_some_and(|proxy| of_host.is_none_or(|host| host.time < proxy.time));
+        let proxy_failure = activity.proxy_failure.as_ref().filter(|_| is_quiet);
+        let host_failure = activity.host_failure.as_ref().filter(|_| is_quiet);
+        let is_proxy_failure_latest = proxy_failure
+            .is_some_and(|proxy| host_failure.is_none_or(|host| host.time < proxy.time));
         if is_proxy_failure_latest {
             return Some(State::ProxiesFail);
         }
-        if let Some(failure) = of_host {
+        if let Some(failure) = host_failure {
             return Some(match failure.block {
                 Some(_) => State::BlockPages,
                 None if is_refusal(failure) => State::RefusesAll,
                 None => State::HostDown,
             });
         }
+        // No reported failure decides, so see whether the site refuses all exits that were tried.
         let refuses_all = self.refuses_every_exit();
         let has_only_refusals =
             activity.pages_per_second.0 <= 0.0 && activity.refusals_per_second.0 > 0.0;
@@ -226,15 +234,15 @@ impl Evidence<'_> {
 
     /// Whether the busiest host refuses every exit.
     fn refuses_every_exit(&self) -> bool {
-        let is_relevant = |it: &&HostStatus| {
-            it.name == OTHER_HOSTS
+        let is_relevant = |status: &&HostStatus| {
+            status.name == OTHER_HOSTS
                 || self
                     .host
-                    .is_none_or(|host| target::may_concern(&it.name, host))
+                    .is_none_or(|host| target::may_concern(&status.name, host))
         };
         let busiest = self
             .own_status
-            .and_then(|it| it.hosts.iter().find(is_relevant));
+            .and_then(|status| status.hosts.iter().find(is_relevant));
         busiest.is_some_and(|host| host.refuses_all_exits_since.is_some())
     }
 
@@ -244,14 +252,15 @@ impl Evidence<'_> {
             .activity
             .host_failure
             .as_ref()
-            .and_then(|it| it.block.as_ref());
+            .and_then(|failure| failure.block.as_ref());
+        // Each of these answers is a status code, or else the name of a block page.
         let mut answers = self.activity.refused_with.iter();
-        of_failure.or_else(|| answers.find(|it| it.parse::<u16>().is_err()))
+        of_failure.or_else(|| answers.find(|answer| answer.parse::<u16>().is_err()))
     }
 
-    /// The first pool that the site refuses. One that is due for a trial counts only while the
-    /// crawl has leases, because after its end no lease comes for the trial, and the pool stays in
-    /// the list.
+    /// The first pool that the site refuses. A pool that is due for a trial counts only while the
+    /// crawl has leases. Once the crawl has ended, no lease makes that trial, so the pool would
+    /// stay in the list.
     fn closed_pool(&self) -> Option<&ClosedPool> {
         let mut pools = self.own_status?.closed_pools.iter();
         pools.find(|pool| self.activity.leases > 0 || !is_on_trial(pool, self.now))
@@ -399,13 +408,17 @@ impl Evidence<'_> {
         let site = &self.activity.site;
         let name = self.activity.wait_reason.as_deref().unwrap_or_default();
         let (cause, remedy) = match Reason::named(name) {
-            Some(it) if it.shortage() == Shortage::InUse && it != Reason::QuotaExceeded => (
-                "other leases use them all",
-                "add proxies, or wait for other crawls to end",
-            ),
-            Some(it) => (
-                it.meaning(),
-                it.remedy().split(". ").next().unwrap_or_default(),
+            Some(reason)
+                if reason.shortage() == Shortage::InUse && reason != Reason::QuotaExceeded =>
+            {
+                (
+                    "other leases use them all",
+                    "add proxies, or wait for other crawls to end",
+                )
+            },
+            Some(reason) => (
+                reason.meaning(),
+                reason.remedy().split(". ").next().unwrap_or_default(),
             ),
             None if matches!(name, "" | "NoCandidates") => (
                 "its pool or selector has none",
@@ -440,6 +453,8 @@ impl Evidence<'_> {
         let rate = self.rate_of(limit);
         let is_per_proxy = limit.yields_to_more_exits();
         let allowed = rate.unwrap_or(0.0) * f64::from(activity.working_proxies);
+        // The crawl has room if it leaves proxies unused, and gets less than half of the allowed
+        // rate.
         let has_room = activity.leases < activity.working_proxies
             && activity.pages_per_second.0 < allowed / 2.0;
         let is_ceiling = state == State::AtCeiling;
@@ -468,19 +483,21 @@ impl Evidence<'_> {
     }
 }
 
+/// Whether this rate gives fewer than [`FEW_REQUESTS`] in a minute.
 fn are_few(requests: Rate) -> bool {
     requests.0 * 60.0 < FEW_REQUESTS
 }
 
-/// Whether the answer is a status of the site that is no server error. Python and the forwarder each put their own words first.
+/// Whether the site has answered with a status that is no server error. The Python client reports
+/// that as `status 403`, and the forwarder as `the site answers 403`.
 fn is_refusal(failure: &ReportedFailure) -> bool {
     let status = failure
         .answer
         .trim_start_matches("status ")
         .trim_start_matches("the site answers ")
         .get(..3)
-        .and_then(|it| it.parse::<u16>().ok());
-    status.is_some_and(|it| (200..500).contains(&it))
+        .and_then(|digits| digits.parse::<u16>().ok());
+    status.is_some_and(|status| (200..500).contains(&status))
 }
 
 /// The title and the name of a block page, and what helps against it.

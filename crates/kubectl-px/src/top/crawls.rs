@@ -40,11 +40,11 @@ impl Top {
             .await?;
         let activity = usage
             .iter()
-            .filter_map(|it| it.status.as_ref()?.activity.as_ref());
+            .filter_map(|usage| usage.status.as_ref()?.activity.as_ref());
         // The ProxySites in the namespaces of the pools apply too. With -A, one list has them all.
         let owners = activity
             .flatten()
-            .map(|it| &it.pool_namespace)
+            .map(|crawl| &crawl.pool_namespace)
             .filter(|_| !self.all_namespaces);
         let mut sites = Vec::<ProxySite>::new();
         for namespace in owners.chain([&session.namespace]).collect::<BTreeSet<_>>() {
@@ -55,14 +55,18 @@ impl Top {
             }
         }
         let mut crawls = summarize(&usage, &[], &sites, now).sites;
-        crawls.retain(|it| {
-            let is_of = |pool: &PoolRef| {
+        crawls.retain(|crawl| {
+            let uses_pool = |pool: &PoolRef| {
                 let owner = pool.namespace.as_ref().unwrap_or(&session.namespace);
-                (it.pool_namespace.as_ref(), it.pool.as_ref()) == (Some(owner), Some(&pool.name))
+                (crawl.pool_namespace.as_ref(), crawl.pool.as_ref())
+                    == (Some(owner), Some(&pool.name))
             };
-            let is_in_namespace = self.all_namespaces || it.namespace == session.namespace;
-            let is_for_site = self.domain.as_ref().is_none_or(|domain| *domain == it.site);
-            is_in_namespace && pool.is_none_or(is_of) && is_for_site
+            let is_in_namespace = self.all_namespaces || crawl.namespace == session.namespace;
+            let is_for_site = self
+                .domain
+                .as_ref()
+                .is_none_or(|domain| *domain == crawl.site);
+            is_in_namespace && pool.is_none_or(uses_pool) && is_for_site
         });
         Ok(crawls)
     }
@@ -94,7 +98,7 @@ impl Top {
 
 /// Renders the table of running crawls, worst first, that plain `top` prints above its table of proxies.
 pub(super) fn render_running(mut crawls: Vec<SiteSummary>) -> String {
-    crawls.retain(|it| it.level != Severity::Idle);
+    crawls.retain(|crawl| crawl.level != Severity::Idle);
     let more = crawls.split_off(MAX_SHOWN.min(crawls.len())).len();
     let mut text = render(&crawls, Format::Table, false);
     if more > 0 {
@@ -112,7 +116,9 @@ pub(super) fn render(crawls: &[SiteSummary], format: Format, with_namespace: boo
     if format == Format::Json {
         return format!("{:#}\n", json!(crawls));
     }
-    let has_4xx = crawls.iter().any(|it| it.error_pages_percent.is_some());
+    let has_4xx = crawls
+        .iter()
+        .any(|crawl| crawl.error_pages_percent.is_some());
     let columns = vec![
         Column::new("NAMESPACE", "namespace").in_table_if(with_namespace),
         Column::new("SITE", "site"),
@@ -125,28 +131,36 @@ pub(super) fn render(crawls: &[SiteSummary], format: Format, with_namespace: boo
         Column::data_only("verdict"),
         Column::new("4XX", "errorPagesPercent").in_table_if(has_4xx),
     ];
-    let rows = crawls.iter().map(|it| {
+    let rows = crawls.iter().map(|crawl| {
         let cell = |text: Option<String>, value| Cell {
             text: text.unwrap_or_default(),
             value,
         };
         vec![
-            Cell::plain(it.namespace.clone()),
-            Cell::plain(it.site.clone()),
-            Cell::plain(format!("{:?}", it.state)),
+            Cell::plain(crawl.namespace.clone()),
+            Cell::plain(crawl.site.clone()),
+            Cell::plain(format!("{:?}", crawl.state)),
             cell(
-                it.pages_per_second.map(|it| short(it).to_string()),
-                json!(it.pages_per_second),
+                crawl.pages_per_second.map(|pages| short(pages).to_string()),
+                json!(crawl.pages_per_second),
             ),
-            cell(it.describe_refusals(), json!(it.refused_percent)),
-            cell(it.limit.clone(), json!(it.limit)),
+            cell(crawl.describe_refusals(), json!(crawl.refused_percent)),
+            cell(crawl.limit.clone(), json!(crawl.limit)),
             cell(
-                it.exits.map(|it| format!("{}/{}", it.working, it.total)),
-                json!(it.exits.map(|it| it.working)),
+                crawl
+                    .exits
+                    .map(|exits| format!("{}/{}", exits.working, exits.total)),
+                json!(crawl.exits.map(|exits| exits.working)),
             ),
-            cell(it.cost_today.map(decimal_number), json!(it.cost_today)),
-            Cell::plain(it.verdict.clone()),
-            cell(it.describe_error_pages(), json!(it.error_pages_percent)),
+            cell(
+                crawl.cost_today.map(decimal_number),
+                json!(crawl.cost_today),
+            ),
+            Cell::plain(crawl.verdict.clone()),
+            cell(
+                crawl.describe_error_pages(),
+                json!(crawl.error_pages_percent),
+            ),
         ]
     });
     let mut text = Sheet {
@@ -154,9 +168,10 @@ pub(super) fn render(crawls: &[SiteSummary], format: Format, with_namespace: boo
         rows: rows.collect(),
     }
     .render(format);
+    // States are ordered from the worst to the best.
     let advised = crawls
         .iter()
-        .filter(|it| it.state < State::Healthy && format == Format::Table);
+        .filter(|crawl| crawl.state < State::Healthy && format == Format::Table);
     for (number, crawl) in advised.take(MAX_SHOWN).enumerate() {
         if number == 0 {
             text.push('\n');

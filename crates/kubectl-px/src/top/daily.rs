@@ -21,6 +21,7 @@ use crate::session::Session;
 use crate::terminal::print_to_stderr;
 use crate::usage_rows::rows_since;
 
+/// The columns that follow those which name a row.
 const NUMBERS: [Column; 6] = [
     Column::new("PAGES", "pages"),
     Column::new("REFUSALS", "refusals"),
@@ -30,7 +31,7 @@ const NUMBERS: [Column; 6] = [
     Column::new("COST/1000", "costPer1000Pages"),
 ];
 
-/// What can have a row of its own.
+/// What the sums can be grouped by, as in `--by site,pool`.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Group {
     Site,
@@ -91,6 +92,8 @@ fn parse_since(text: &str, now: Timestamp) -> Result<Date, Error> {
 }
 
 impl Top {
+    /// Reads and adds up the days that the flags select. It also returns the session that it has
+    /// used.
     pub(super) async fn daily(&self, pool: Option<&PoolRef>) -> Result<(Sheet, Session), Error> {
         let since = parse_since(
             self.since.as_deref().unwrap_or("1d"),
@@ -119,10 +122,10 @@ impl Top {
         };
         let mut rows = rows_since(&leased, &owned, since);
         rows.retain(|(_, row)| {
-            let is_of = |pool: &PoolRef| {
+            let is_from_pool = |pool: &PoolRef| {
                 row.pool_namespace == owner && row.pool.as_ref() == Some(&pool.name)
             };
-            pool.is_none_or(is_of) && (self.domain.is_none() || row.site == self.domain)
+            pool.is_none_or(is_from_pool) && (self.domain.is_none() || row.site == self.domain)
         });
         if rows.is_empty() {
             session.require_namespace().await?;
@@ -138,8 +141,9 @@ impl Top {
         Ok((sheet(&rows, &groups), session))
     }
 
-    /// Reads what the session's namespace has leased, and what all have leased from the pools of `owner`. The permission for
-    /// one of the two is enough.
+    /// Reads the days of two kinds: what the session's namespace has leased, and what all
+    /// namespaces have leased from the pools in the namespace `owner`. The permission for one of
+    /// the two is enough.
     async fn read_days(
         &self,
         session: &Session,
@@ -155,6 +159,8 @@ impl Top {
             .request_for("proxyusages", "list", async || api.list(&params).await)
             .await;
         let namespace = &session.namespace;
+        // With -A, the first list has every row. With -n for another namespace than the owner's,
+        // the user wants only the leases of that namespace.
         if self.all_namespaces || (self.kube.has_namespace() && namespace != owner) {
             return Ok((leased?.items, Vec::new()));
         }
@@ -249,6 +255,7 @@ mod tests {
             let status = json!({"total": total, "rows": [{"namespace": "a", "poolNamespace": "b", "total": total}]});
             serde_json::from_value(json!({"metadata": {}, "spec": {"day": day}, "status": status})).unwrap()
         });
+        // The first day is before the period. The other two have 500 pages each, and cost 1 and 2.
         let rows = rows_since(&days, &[], "2026-03-02".parse().unwrap());
         let csv = |groups: &[Group]| {
             let text = sheet(&rows, groups).render(Format::Csv);

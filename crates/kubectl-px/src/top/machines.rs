@@ -23,11 +23,13 @@ impl MachineCost {
     /// Returns `None` for a pool of External proxies, which has no machines.
     pub(crate) fn of(pool: &ProxyPool) -> Option<Self> {
         let status = pool.status.as_ref();
-        let per_hour = status.and_then(|it| it.price_per_hour.as_ref()?.parse::<Money>().ok());
+        let per_hour =
+            status.and_then(|status| status.price_per_hour.as_ref()?.parse::<Money>().ok());
         let mut placements = pool.spec.placements.iter();
         pool.spec.template.spec.is_managed().then(|| Self {
             per_day: per_hour.map(|price| price.to_f64() * HOURS_PER_DAY),
-            is_partial: per_hour.is_none() || placements.any(|it| it.price_per_hour.is_none()),
+            is_partial: per_hour.is_none()
+                || placements.any(|placement| placement.price_per_hour.is_none()),
         })
     }
 }
@@ -77,6 +79,8 @@ mod tests {
 
     use super::*;
 
+    /// A pool with a placement for each of the hourly `prices`. `sum` is the hourly price in its
+    /// status.
     fn pool(name: &str, template: &Value, prices: &[Option<&str>], sum: Option<&str>) -> ProxyPool {
         let placements = prices.iter().map(|price| json!({"pricePerHour": price}));
         let spec =

@@ -87,6 +87,7 @@ impl Cell {
         }
     }
 
+    /// The cell as a field of CSV.
     fn csv(&self) -> String {
         let Some(text) = self.value.as_str() else {
             return self
@@ -95,16 +96,17 @@ impl Cell {
                 .map(ToString::to_string)
                 .unwrap_or_default();
         };
-        // Crawlers choose the names of sites, and a spreadsheet would run one that looks like a formula.
-        let guard = if text.starts_with(['=', '+', '-', '@']) {
+        // Crawlers choose the names of sites, and a spreadsheet would run a name that looks like a
+        // formula. An apostrophe makes it plain text.
+        let prefix = if text.starts_with(['=', '+', '-', '@']) {
             "'"
         } else {
             ""
         };
         if text.contains([',', ';', '"']) {
-            return format!("\"{guard}{}\"", text.replace('"', "\"\""));
+            return format!("\"{prefix}{}\"", text.replace('"', "\"\""));
         }
-        format!("{guard}{text}")
+        format!("{prefix}{text}")
     }
 }
 
@@ -115,6 +117,7 @@ pub(crate) struct Sheet {
 }
 
 impl Sheet {
+    /// The rows as JSON objects.
     pub(crate) fn objects(&self) -> impl Iterator<Item = Map<String, Value>> {
         self.rows.iter().map(|row| {
             self.columns

@@ -1,7 +1,8 @@
 //! Tests `kubectl px connect` as a process, between a fake lease API and a scripted proxy.
 //!
 //! The proxy's tunnels echo what they get and add "bye" at the end, so "pingbye" shows that a
-//! tunnel works in both directions.
+//! tunnel works in both directions. `forwarder.seen` has the requests that the proxy has received,
+//! and `ACCOUNT` is the login header for the session `account-7`.
 
 use std::sync::Arc;
 
@@ -217,6 +218,8 @@ async fn connections_that_come_together_share_one_create_and_an_idle_lease_is_re
 async fn a_new_password_of_the_proxy_is_fetched_and_its_407_never_reaches_the_client() {
     let get = format!("GET http://a.example/ HTTP/1.1\r\n{ACCOUNT}\r\n");
     let get_from_port = get.replace("a.example", "a.example:8080");
+    // Each row has a request, the wrong password that its lease has at first, and the status once
+    // the password is right. The proxy refuses `tiny` with 401, as tinyproxy does.
     for (request, wrong, status) in [
         (connect("a.example:443", ACCOUNT), "hunter2", "200"),
         (get, "hunter2", "204"),
@@ -249,6 +252,7 @@ async fn a_new_password_of_the_proxy_is_fetched_and_its_407_never_reaches_the_cl
 #[tokio::test]
 async fn a_request_that_was_sent_is_not_repeated_and_a_dead_site_moves_no_session() {
     let forwarder = Forwarder::start("http", &[]).await;
+    // The proxy refuses a tunnel to port 80, and closes the connection for the path /drop.
     let (head, _) = ask(forwarder.with_auth, &connect("a.example:80", ACCOUNT)).await;
     assert_status(&head, "503 TargetUnreachable");
     let request = format!("GET http://a.example/drop HTTP/1.1\r\n{ACCOUNT}\r\n");
@@ -296,6 +300,7 @@ async fn a_report_names_target_and_binding_also_from_inside_a_tunnel_but_not_fro
     let expected = json!({"result": "Banned", "target": "shop.example", "httpStatus": 403, "then": "Replace",
         "binding": {"proxyUID": "u", "token": 1}, "inTraffic": true, "onlyBans": true});
     assert_eq!(forwarder.fake.api.lock().reports, [expected]);
+    // The forwarder has closed the tunnel through the banned exit.
     assert_eq!(tunnel.read(&mut [0]).await.unwrap(), 0);
     assert_eq!(
         forwarder.seen.lock().len(),
@@ -319,9 +324,10 @@ async fn a_tunnel_counts_as_a_success_whose_response_nobody_has_seen() {
     let sum = |field: &str| -> u64 {
         counts
             .iter()
-            .filter_map(|it| it.pointer(field)?.as_u64())
+            .filter_map(|renewal| renewal.pointer(field)?.as_u64())
             .sum()
     };
+    // The tunnel, the 204 and the 401 are successes, and the 503 is a refusal.
     assert_eq!(sum("/spec/ok"), 3, "{counts:?}");
     assert_eq!(sum("/tunnels"), 1, "{counts:?}");
     assert_eq!(sum("/refusals"), 1, "{counts:?}");

@@ -1,4 +1,6 @@
-//! Tests which requests, connections and flags `kubectl px connect` refuses.
+//! Tests which requests, connections and flags `kubectl px connect` refuses. The forwarder has one
+//! port that demands a user name and one that does not, and `ACCOUNT` is a valid login header. The
+//! password `hunter2` must never appear in a response.
 
 use nix::sys::signal::Signal;
 use tokio::io::AsyncWriteExt;

@@ -78,6 +78,8 @@ async fn the_limit_for_headers_also_applies_to_a_second_request() {
 #[tokio::test]
 async fn after_the_error_page_of_a_proxy_only_a_safe_request_without_a_session_tries_another_exit()
 {
+    // /flaky gets the proxy's own error page the first time, and /busy a 503 of the site.
+    // `attempts` is the number of requests that should reach the proxy.
     for (method, path, login, status, attempts) in [
         ("GET", "flaky", "", "204", 2),
         ("POST", "flaky", "", "503 No\r\n", 1),

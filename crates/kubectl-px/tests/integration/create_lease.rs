@@ -89,6 +89,7 @@ async fn a_repeat_after_a_lost_answer_takes_one_slot() {
     let done = fake.create(&["--pool", "eu", "-o", "name"]).await;
     assert_eq!(done.code, Some(0), "{}", done.stderr);
     let api = fake.api.lock();
+    // Four answers were lost, so the create was sent five times, always with the same request ID.
     assert_eq!(api.creates.len(), 5);
     assert_eq!(api.leases.len(), 1);
     assert!(done.stderr.contains("retrying"), "{}", done.stderr);

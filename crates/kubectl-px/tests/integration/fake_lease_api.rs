@@ -80,6 +80,7 @@ fn status(code: u16, reason: &str, message: &str) -> Response {
     (StatusCode::from_u16(code).expect("a code"), Json(body)).into_response()
 }
 
+/// The status of a lease that has its first proxy.
 pub(crate) fn bound_status() -> Value {
     json!({"phase": "Bound", "proxyURL": URL_WITHOUT_PASSWORD, "lastToken": 1,
         "proxy": {"namespace": "crawlers", "name": "eu-1", "uid": "u"}})
@@ -104,12 +105,13 @@ async fn create(
             "no proxy available in pool eu: 2 AtCapacity",
         );
     }
-    let same = |known: &&Value| {
+    // A repeated create returns the lease with the same request ID or the same name.
+    let is_same_lease = |known: &&Value| {
         let request_id = &lease["spec"]["requestID"];
         (!request_id.is_null() && known["spec"]["requestID"] == *request_id)
             || (known["metadata"]["name"] == lease["metadata"]["name"])
     };
-    if let Some(known) = api.leases.iter().find(same).cloned() {
+    if let Some(known) = api.leases.iter().find(is_same_lease).cloned() {
         return api.answer_create(known);
     }
     let number = api.creates.len();
@@ -363,6 +365,7 @@ impl FakeLeaseApi {
         finish(self.command(program, args).spawn().expect("started")).await
     }
 
+    /// The path of a file in the test's temporary folder.
     pub(crate) fn path(&self, name: &str) -> String {
         self.folder
             .path()
@@ -401,6 +404,7 @@ pub(crate) struct Finished {
     pub(crate) stderr: String,
 }
 
+/// Waits until a process has ended, and collects its output.
 pub(crate) async fn finish(child: Child) -> Finished {
     let ended = tokio::time::timeout(Duration::from_mins(1), child.wait_with_output());
     let Output {

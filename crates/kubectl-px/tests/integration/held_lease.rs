@@ -1,4 +1,5 @@
-//! How lease-client and `kubectl px lease hold` keep and release a lease when the fake lease API fails or lets it wait.
+//! Tests how lease-client and `kubectl px lease hold` keep and release a lease while the fake lease
+//! API fails, or lets the lease wait.
 
 use std::time::Duration;
 
@@ -19,7 +20,8 @@ async fn api_with_short_leases() -> FakeLeaseApi {
     .await
 }
 
-/// Holds the lease `shop-0`, and gives it up while the API answers with this status code.
+/// Holds the lease `shop-0`, and tries to release it while the API answers with this status code.
+/// Then it ends the outage, and returns the client, which still has to repeat the release.
 async fn fail_to_release(fake: &FakeLeaseApi, code: u16) -> LeaseClient {
     let (failed, has_failed) = watch::channel(false);
     let client = fake.client().on_notice(move |notice| {

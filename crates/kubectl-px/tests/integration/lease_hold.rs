@@ -1,4 +1,6 @@
-//! `kubectl px lease hold` as a process against a fake lease API.
+//! Tests `kubectl px lease hold`, `report` and `rotate` as processes against a fake lease API. The
+//! held commands are shell scripts, which create the file `started` or wait for the file `stop` to
+//! keep in step with the test.
 
 use crate::fake_lease_api::{Behaviour, FakeLeaseApi, Finished, NO_PROXY, URL, finish, send};
 use nix::sys::signal::Signal;

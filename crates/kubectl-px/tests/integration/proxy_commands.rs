@@ -81,6 +81,7 @@ fn install_crds(cluster: &Cluster) {
     }
 }
 
+/// Creates a ready Proxy in this zone, with the label of this pool.
 async fn create(api: &Api<Proxy>, name: &str, pool: &str, zone: &str) -> Proxy {
     let mut proxy = Proxy::new(name, ProxySpec::managed("local"));
     proxy
@@ -108,6 +109,7 @@ async fn write_status(api: &Api<Proxy>, name: &str, status: &ProxyStatus) -> Pro
 }
 
 async fn proxies_with_one_address_are_named(cluster: &Cluster, api: &Api<Proxy>) {
+    // The name, the pool and the port of four proxies on one host.
     let proxies = [
         ("vm-1", "first", 3128),
         ("vm-2", "second", 3128),
@@ -132,6 +134,7 @@ async fn proxies_with_one_address_are_named(cluster: &Cluster, api: &Api<Proxy>)
             );
         }
     }
+    // Only vm-2 is named, because vm-3 has another port, and vm-4 is in the same pool as vm-1.
     let (_, _, stderr) = px(cluster, &["drain", "vm-1"]);
     assert!(stderr.ends_with("address and port: vm-2\n"), "{stderr}");
     let (_, _, stderr) = px(cluster, &["drain", "vm-2", "vm-4"]);
@@ -143,6 +146,7 @@ async fn proxies_with_one_address_are_named(cluster: &Cluster, api: &Api<Proxy>)
     }
 }
 
+/// A copy of the status with one more condition. `generation` is its `observedGeneration`.
 fn with_condition(
     status: &ProxyStatus,
     type_: &'static str,
@@ -390,6 +394,7 @@ async fn proxies_are_cordoned_drained_resumed_and_examined() {
 }
 
 fn hpas_are_compared_with_autoscalers_on_recorded_load(cluster: &Cluster) {
+    // A fake Prometheus returns two hours of a load that rises by 10 each minute.
     let values: Vec<_> = (0..120)
         .map(|minute| json!([minute * 60, (minute * 10).to_string()]))
         .collect();

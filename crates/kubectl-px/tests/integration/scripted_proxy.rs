@@ -140,6 +140,8 @@ async fn serve_http(mut stream: impl Stream, seen: Seen, is_proxy: bool) {
     }
 }
 
+/// Makes a self-signed certificate for the HTTPS proxy, and writes it to `ca_file` for the
+/// forwarder to trust.
 fn acceptor(ca_file: &str) -> TlsAcceptor {
     runtime_kit::tls::install_default_provider();
     let pair = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
@@ -154,7 +156,8 @@ fn acceptor(ca_file: &str) -> TlsAcceptor {
     .into()
 }
 
-/// A fake API whose leases get the proxy, and what the proxy has received.
+/// Starts the proxy with this scheme. Returns a fake API whose leases get that proxy, and the
+/// record of what the proxy receives.
 pub(crate) async fn start_proxy(scheme: &'static str) -> (FakeLeaseApi, Seen) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let fake = FakeLeaseApi::start(Behaviour {

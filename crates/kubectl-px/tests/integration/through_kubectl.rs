@@ -31,6 +31,7 @@ fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
 
+/// Asserts that kubectl exits with 1, prints no output, and has the `expected` text in its error.
 fn refuses(cluster: &Cluster, kubeconfig: &Path, args: &[&str], expected: &str) {
     let output = kubectl(cluster, kubeconfig, args);
     let stderr = text(&output.stderr);
@@ -123,6 +124,8 @@ fn a_list_in_kubeconfig_means_what_it_means_to_kubectl(
     let broken = broken.as_path();
     let empty = Path::new("");
     let create = ["create", "lease", "a", "--pool", "eu", "--dry-run=server"];
+    // Missing files and empty entries are skipped, and a broken file is an error. The first file
+    // that sets a value wins, and jane has no permissions.
     for (files, works) in [
         (&[missing, admin][..], true),
         (&[admin, empty, missing], true),

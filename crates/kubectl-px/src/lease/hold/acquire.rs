@@ -40,6 +40,7 @@ impl Acquisition<'_> {
             created = &mut create => match created {
                 Ok(lease) => return Ok(AcquisitionEnd::Leased(Box::new(lease))),
                 Err(error) => {
+                    // After such an error, the server may have created the lease all the same.
                     if error.is_retryable() {
                         self.release_unconfirmed().await;
                     }

@@ -1,4 +1,5 @@
-//! Runs the user's command: starts it, passes on signals, and returns its exit status.
+//! Runs the user's command for `kubectl px lease hold`: starts it, passes on signals, and returns
+//! its exit status.
 
 use std::ffi::OsString;
 use std::future::Future;
@@ -118,6 +119,7 @@ fn code_for_status(status: ExitStatus) -> u8 {
         .unwrap_or(u8::MAX)
 }
 
+/// The exit status that shells use for a process that this signal has ended.
 pub(super) fn code_for_signal(signal: Signal) -> u8 {
     u8::try_from(128 + number(signal)).unwrap_or(u8::MAX)
 }
@@ -128,6 +130,8 @@ mod tests {
 
     #[test]
     fn exit_statuses_are_those_of_a_shell() {
+        // A raw status has the exit code in its second byte, or else the signal in its first.
+        // SIGTERM is 15, and SIGINT is 2.
         assert_eq!(code_for_status(ExitStatus::from_raw(3 << 8)), 3);
         assert_eq!(code_for_status(ExitStatus::from_raw(15)), 143);
         assert_eq!(code_for_signal(Signal::SIGINT), 130);

@@ -179,6 +179,7 @@ impl Hold {
             Ok(child) => child,
             Err(code) => return Ok(code),
         };
+        // A forwarder replaces lost leases by itself, so the future for a loss never ends.
         let ended = child.run(signals, std::future::pending(), self.on_loss);
         forwarder::serve(
             config,
@@ -191,7 +192,9 @@ impl Hold {
         .await
     }
 
-    /// Starts the command, or returns the exit status.
+    /// Starts the command with the proxy `url` in its environment. `lease` is `None` with a
+    /// forwarder. If the command cannot start, this prints why, and returns the exit status as the
+    /// error.
     fn start(&self, lease: Option<&Lease>, url: &str, session: &Session) -> Result<Child, u8> {
         let host = session.server_host.as_deref();
         if let Some(bypassed) = self.no_proxy.find_bypassed(&self.command, host) {

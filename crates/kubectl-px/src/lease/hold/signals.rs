@@ -14,6 +14,7 @@ const FORWARDED: [Number; 6] = [
     Number::SIGUSR2,
 ];
 
+/// Each forwarded signal, with the stream in which it arrives.
 pub(super) struct Signals(Vec<(Number, Signal)>);
 
 impl Signals {
@@ -38,6 +39,7 @@ impl Signals {
         let waits = self.0.iter_mut().map(|(number, stream)| {
             let number = *number;
             Box::pin(async move {
+                // A stream that has ended must not look like a signal.
                 if stream.recv().await.is_none() {
                     futures::future::pending::<()>().await;
                 }
