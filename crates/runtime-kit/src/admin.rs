@@ -38,7 +38,7 @@ impl Health {
         Self::default()
     }
 
-    /// Adds a check to `/readyz`. `Err` has what is missing. The check must be fast.
+    /// Adds a check to `/readyz`. Its `Err` says why the process is not ready. The check must be fast.
     pub fn ready_check(
         &self,
         name: impl Into<String>,
@@ -57,7 +57,7 @@ impl Health {
         self.warnings.add(name.into(), Arc::new(check));
     }
 
-    /// Adds a readiness check that the caller sets. It fails with `reason` until then.
+    /// Adds a readiness check that the caller sets. It fails with `reason` until [`ReadyFlag::set_ready`] is called.
     pub fn ready_flag(&self, name: impl Into<String>, reason: impl Into<String>) -> ReadyFlag {
         let flag = ReadyFlag {
             state: Arc::new(RwLock::new(Err(reason.into()))),
@@ -132,7 +132,7 @@ pub enum Error {
     Serve(#[source] std::io::Error),
 }
 
-/// A server that listens. It answers requests when [`Self::serve`] runs.
+/// The HTTP server of the admin endpoints. Its port is open, but it only answers requests when [`Self::serve`] runs.
 #[derive(Debug)]
 pub struct AdminServer {
     listener: tokio::net::TcpListener,
@@ -161,7 +161,7 @@ impl AdminServer {
     #[must_use]
     pub fn with(self, routes: Router) -> Self {
         Self {
-            router: self.router.merge(for_loopback(routes)),
+            router: self.router.merge(restrict_to_loopback(routes)),
             ..self
         }
     }
@@ -182,22 +182,22 @@ impl AdminServer {
     }
 }
 
-/// The routes, for a process that adds them to a server of its own. `/metrics` needs
-/// `ConnectInfo<SocketAddr>`.
+/// Returns the admin routes, for a process that adds them to a server of its own. That server must provide
+/// `ConnectInfo<SocketAddr>`, or `/metrics` refuses every client.
 pub fn router(health: Health, registry: Registry) -> Router {
     Router::new()
         .route("/healthz", get(healthz))
         .route("/livez", get(healthz))
         .route("/readyz", get(readyz))
         .with_state(health)
-        .merge(for_loopback(
+        .merge(restrict_to_loopback(
             Router::new()
                 .route("/metrics", get(metrics))
                 .with_state(registry),
         ))
 }
 
-fn for_loopback(routes: Router) -> Router {
+fn restrict_to_loopback(routes: Router) -> Router {
     routes.route_layer(middleware::from_fn(only_loopback))
 }
 
@@ -215,7 +215,7 @@ struct CheckQuery {
     verbose: Option<String>,
 }
 
-/// The server answers, so the process is alive.
+/// Always succeeds: a process that can answer is alive.
 async fn healthz(Query(query): Query<CheckQuery>) -> Response {
     render_checks("healthz", &[], &[], query.verbose.is_some())
 }

@@ -15,6 +15,7 @@ impl BackoffPolicy {
     /// The delay after this number of failures in a row. Half of it is random, so that objects that
     /// failed together are not retried together.
     pub fn delay(&self, failures: u32) -> Duration {
+        // More than 31 doublings would overflow the `u32` of the factor.
         let doublings = failures.saturating_sub(1).min(31);
         let upper_bound = self.base.saturating_mul(1 << doublings).min(self.max);
         upper_bound.mul_f64(0.5 + 0.5 * crate::random::random::<f64>())
@@ -45,6 +46,7 @@ mod tests {
     proptest! {
         #[test]
         fn a_delay_is_between_half_and_all_of_its_upper_bound(failures in 1_u32..100) {
+            // `min(10)` keeps the shift from overflowing. 2^10 seconds are already more than `POLICY.max`.
             let upper_bound = Duration::from_secs(1 << (failures - 1).min(10)).min(POLICY.max);
             let delay = POLICY.delay(failures);
             prop_assert!((upper_bound / 2..=upper_bound).contains(&delay), "{delay:?} of {upper_bound:?}");

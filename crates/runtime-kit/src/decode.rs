@@ -1,5 +1,8 @@
 //! Decodes each object of a list or watch by itself, so that an unreadable one does not hide the others.
 //!
+//! An object is *unreadable* if the API server has accepted a value that the Rust type cannot hold, such as a time at the
+//! end of the year 9999. Callers fetch a [`RawObject`], and then call [`RawObject::decode`].
+//!
 //! kube's `DeserializeGuard` is not enough: it fails on unreadable metadata, and does not name the field.
 
 mod raw_object;
@@ -19,7 +22,7 @@ pub use self::raw_object::RawObject;
 /// An object, or what is known of it if it cannot be read.
 pub type Decoded<K> = Result<K, Box<Unreadable<K>>>;
 
-/// Metadata with at least the name, namespace, uid and resourceVersion.
+/// Returns the metadata of the object. For an unreadable object, that is only the name, namespace, uid and resourceVersion.
 pub fn identity<K: Resource>(object: &Decoded<K>) -> &ObjectMeta {
     match object {
         Ok(object) => object.meta(),
@@ -27,8 +30,8 @@ pub fn identity<K: Resource>(object: &Decoded<K>) -> &ObjectMeta {
     }
 }
 
-/// The object, or its [readable part](Unreadable::readable_part). For callers that need only plain strings, such as a uid
-/// or a phase.
+/// Returns the object, or its [readable part](Unreadable::readable_part) if it is unreadable. This suits callers that need
+/// only plain strings, such as a uid or a phase.
 pub fn readable_part<K>(object: Decoded<K>) -> Option<K> {
     object.map_or_else(|unreadable| unreadable.readable_part, Some)
 }
@@ -38,10 +41,10 @@ pub fn readable_part<K>(object: Decoded<K>) -> Option<K> {
 pub struct Unreadable<K> {
     /// Only the name, namespace, uid and resourceVersion.
     pub identity: ObjectMeta,
-    /// The first unreadable field, and why it is.
+    /// The first unreadable field, and why it cannot be read.
     pub problem: String,
-    /// The object without those fields of its metadata, spec and status that contain an unreadable value. They are empty
-    /// or have their defaults, so it must never be written back. `None` if one of them is required.
+    /// The object without the fields of its metadata, spec and status that contain an unreadable value. The removed fields
+    /// are empty or have their defaults, so never write this object back. It is `None` if a removed field is required.
     pub readable_part: Option<K>,
 }
 

@@ -71,12 +71,13 @@ mod tests {
 
     use super::*;
 
-    fn api(code: u16, reason: &str, message: &str) -> kube::Error {
+    fn api_error(code: u16, reason: &str, message: &str) -> kube::Error {
         kube::Error::Api(Box::new(Status::failure(message, reason).with_code(code)))
     }
 
     #[test]
     fn responses_of_the_api_server_are_classified_by_code_and_reason() {
+        // Each row has the code, the reason and the message of a response, and the expected class.
         let cases = [
             (404, "NotFound", "", ErrorClass::NotFound),
             (409, "AlreadyExists", "", ErrorClass::AlreadyExists),
@@ -94,7 +95,11 @@ mod tests {
             (503, "ServiceUnavailable", "", ErrorClass::Transient),
         ];
         for (code, reason, message, class) in cases {
-            assert_eq!(api(code, reason, message).class(), class, "{code} {reason}");
+            assert_eq!(
+                api_error(code, reason, message).class(),
+                class,
+                "{code} {reason}"
+            );
         }
     }
 }

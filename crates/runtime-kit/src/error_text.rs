@@ -31,7 +31,7 @@ pub fn shortened(text: &str, bytes: usize) -> String {
     format!("{kept}{MORE}")
 }
 
-/// Finds the ServiceAccount that the API server refused in its message. Returns `namespace:name`.
+/// Returns the ServiceAccount, as `namespace:name`, that a Forbidden message of the API server names.
 pub fn refused_service_account(message: &str) -> Option<&str> {
     let (_, user) = message.split_once("system:serviceaccount:")?;
     user.split(['"', ' ']).next()
@@ -43,19 +43,19 @@ pub struct Chain<'a>(&'a (dyn Error + 'static));
 
 impl fmt::Display for Chain<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut last = describe(self.0);
-        let mut all = last.clone();
+        let mut previous_text = describe(self.0);
+        let mut line = previous_text.clone();
         let mut source = self.0.source();
         while let Some(error) = source {
             let text = describe(error);
-            if !last.contains(&text) {
-                all.push_str(": ");
-                all.push_str(&text);
-                last = text;
+            if !previous_text.contains(&text) {
+                line.push_str(": ");
+                line.push_str(&text);
+                previous_text = text;
             }
             source = error.source();
         }
-        f.write_str(&shortened(&on_one_line(&all), MAX_BYTES))
+        f.write_str(&shortened(&on_one_line(&line), MAX_BYTES))
     }
 }
 
@@ -73,16 +73,16 @@ fn on_one_line(text: &str) -> String {
 
 /// Returns the text of one error.
 ///
-/// kube displays an error of the API server with the debug output of the whole Status, and outer errors repeat this output.
-/// So the text of a source is also replaced within the text of its error.
+/// kube displays an error of the API server as the debug output of the whole Status. This function gives only its message and
+/// code. An outer error often quotes its source, so that quote is replaced with the source's description too.
 fn describe(error: &(dyn Error + 'static)) -> String {
     if let Some(status) = api_status(error) {
-        let what = [&status.message, &status.reason]
+        let explanation = [&status.message, &status.reason]
             .into_iter()
             .find(|text| !text.is_empty());
-        return match (what, status.code) {
-            (Some(what), 0) => what.clone(),
-            (Some(what), code) => format!("{what} ({code})"),
+        return match (explanation, status.code) {
+            (Some(explanation), 0) => explanation.clone(),
+            (Some(explanation), code) => format!("{explanation} ({code})"),
             (None, code) => format!("the API server answered with {code}"),
         };
     }
@@ -92,11 +92,11 @@ fn describe(error: &(dyn Error + 'static)) -> String {
     let text = error.to_string();
     match error.source() {
         Some(source) => {
-            let raw = source.to_string();
-            if raw.is_empty() {
+            let source_text = source.to_string();
+            if source_text.is_empty() {
                 text
             } else {
-                text.replace(&raw, &describe(source))
+                text.replace(&source_text, &describe(source))
             }
         },
         None => text,
@@ -115,6 +115,7 @@ pub(crate) fn tls_error<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a rust
     }
 }
 
+/// Returns the API server's Status if this error is one, or is the kube error that holds one.
 fn api_status<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a Status> {
     if let Some(kube::Error::Api(status)) = error.downcast_ref() {
         return Some(status);
@@ -127,6 +128,7 @@ fn api_status<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a Status> {
 mod tests {
     use super::*;
 
+    /// One error in a chain of errors.
     #[derive(Debug, thiserror::Error)]
     #[error("{text}")]
     struct Link {
@@ -186,11 +188,11 @@ mod tests {
     fn an_error_of_the_api_server_is_shown_by_message_and_code_at_any_depth() {
         #[derive(Debug, thiserror::Error)]
         #[error("cannot list: {0}")]
-        struct Repeats(#[source] kube::Error);
+        struct QuotesSource(#[source] kube::Error);
 
         #[derive(Debug, thiserror::Error)]
         #[error("watch failed")]
-        struct Silent(#[source] Repeats);
+        struct OmitsSource(#[source] QuotesSource);
 
         let refused = || {
             let message = "secrets \"nope\" is forbidden";
@@ -200,11 +202,11 @@ mod tests {
         let shown = "secrets \"nope\" is forbidden (403)";
         assert_eq!(chain(&refused()).to_string(), shown);
         assert_eq!(
-            chain(&Repeats(refused())).to_string(),
+            chain(&QuotesSource(refused())).to_string(),
             format!("cannot list: {shown}")
         );
         assert_eq!(
-            chain(&Silent(Repeats(refused()))).to_string(),
+            chain(&OmitsSource(QuotesSource(refused()))).to_string(),
             format!("watch failed: cannot list: {shown}")
         );
         let kube::Error::Api(status) = refused() else {

@@ -3,7 +3,7 @@
 //! Binaries flatten [`KubeArgs`] into their flags and call [`connect`] once at the start. If the
 //! API server is down or the kubeconfig has expired, it waits instead of ending the process. The
 //! client never retries a request, because a repeated create may make a second object. The caller
-//! decides.
+//! decides whether to try again.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -97,11 +97,12 @@ impl KubeArgs {
     }
 }
 
+/// A client whose credentials the API server has accepted.
 #[derive(Clone)]
 pub struct Connection {
-    /// Sends each request once.
+    /// A client that never retries a request.
     pub client: Client,
-    /// Includes the default namespace.
+    /// The configuration of the client, which includes the default namespace.
     pub config: Config,
 }
 
@@ -115,7 +116,7 @@ impl std::fmt::Debug for Connection {
 }
 
 /// Waits until the API server accepts the credentials. Returns `None` after `shutdown`. Each
-/// attempt reads the kubeconfig again. Meanwhile `ready` has the reason, and each new reason is
+/// attempt reads the kubeconfig again. While it waits, `ready` shows why the last attempt failed, and each new reason is
 /// logged once. `requests` counts the client's requests.
 pub async fn connect(
     args: &KubeArgs,
@@ -150,6 +151,7 @@ pub async fn connect(
     }
 }
 
+/// Builds a client, and tests it by asking the API server for its version.
 async fn attempt(
     args: &KubeArgs,
     requests: &ApiRequests,
@@ -212,7 +214,7 @@ mod tests {
         ApiRequests::register(&prometheus::Registry::new()).expect("registered")
     }
 
-    /// An API server that answers `/version` with the status it is set to.
+    /// Starts a fake API server. Returns its URL, and the status code of its answers, which the test can change.
     async fn api_server() -> (String, Arc<AtomicU16>) {
         let status = Arc::new(AtomicU16::new(200));
         let response = Arc::clone(&status);
@@ -264,12 +266,12 @@ mod tests {
                     .is_some()
             }
         });
-        let says = |wanted: &str| match health.ready() {
+        let is_unready_because = |wanted: &str| match health.ready() {
             Ok(()) => false,
             Err(failed) => failed.iter().any(|(_, reason)| reason.contains(wanted)),
         };
         let rejected = async {
-            while !says("rejects the credentials") {
+            while !is_unready_because("rejects the credentials") {
                 tokio::task::yield_now().await;
             }
         };

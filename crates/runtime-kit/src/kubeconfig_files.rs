@@ -36,7 +36,8 @@ fn is_missing(error: &KubeconfigError) -> bool {
         || matches!(error, KubeconfigError::ReadConfig(source, _) if source.kind() == ErrorKind::NotFound)
 }
 
-/// Uses the current context of [`read`]. Like [`Config::infer`], it takes the pod's ServiceAccount if that fails.
+/// Returns the configuration of the current context in the kubeconfig that [`read`] finds. If there is no usable kubeconfig,
+/// it falls back to the pod's ServiceAccount, as [`Config::infer`] does.
 pub async fn infer() -> Result<Config, Error> {
     let from_files = match read().transpose() {
         Some(Ok(file)) => {

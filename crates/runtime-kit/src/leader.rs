@@ -57,7 +57,7 @@ pub enum Lost {
     #[error("leadership could not be renewed within {} s", deadline.as_secs())]
     NotRenewed {
         deadline: Duration,
-        /// `None`: there was no response.
+        /// The last error of a renewal, or `None` if there was no response at all.
         #[source]
         source: Option<kube::Error>,
     },
@@ -67,9 +67,9 @@ pub enum Lost {
 #[derive(Debug, PartialEq, Eq)]
 enum Step {
     Create,
-    /// The lease is free, ours, or expired.
+    /// Take the lease, because it is free, ours, or expired.
     Take,
-    /// The time for which another process still holds the lease at least.
+    /// Wait, because another process holds the lease for at least this much longer.
     Wait(Duration),
 }
 
@@ -92,7 +92,7 @@ fn plan_step(
         .and_then(|seconds| u64::try_from(seconds).ok())
         .map_or(default_duration, Duration::from_secs);
     match duration.checked_sub(unchanged_for) {
-        Some(left) if !left.is_zero() => Step::Wait(left),
+        Some(remaining) if !remaining.is_zero() => Step::Wait(remaining),
         _ => Step::Take,
     }
 }
@@ -108,18 +108,19 @@ pub struct Candidate {
 #[must_use = "leadership that is not held expires"]
 pub struct Leadership {
     lease: LeaseRecord,
-    held: Written,
+    last_write: WrittenLease,
 }
 
 /// The lease as this process has written it last.
 #[derive(Debug)]
-struct Written {
+struct WrittenLease {
     lease: Lease,
-    /// The monotonic time of the request. No other candidate has seen the lease earlier.
-    sent: Duration,
+    /// The monotonic time at which the write was sent. Deadlines count from it, because no other candidate can have seen
+    /// the write earlier.
+    sent_at: Duration,
 }
 
-/// The access to the Lease object.
+/// Reads and writes the Lease object on the API server.
 struct LeaseRecord {
     api: Api<Lease>,
     config: LeaderConfig,
@@ -153,25 +154,31 @@ impl Candidate {
 
     async fn campaign_forever(self) -> Leadership {
         let Self { lease } = self;
-        let mut seen: Option<(LeaseSpec, Duration)> = None;
-        let mut known_holder: Option<String> = None;
+        let mut seen: Option<SeenSpec> = None;
+        let mut logged_holder: Option<String> = None;
         let mut failing = false;
         loop {
-            let wait = match lease.bounded(lease.try_acquire(&mut seen)).await {
-                Ok(Attempt::Held(held)) => {
+            let wait = match lease
+                .within_renew_deadline(lease.try_acquire(&mut seen))
+                .await
+            {
+                Ok(Attempt::Acquired(written)) => {
                     tracing::info!(identity = lease.config.identity, "leading");
-                    return Leadership { lease, held: *held };
+                    return Leadership {
+                        lease,
+                        last_write: *written,
+                    };
                 },
-                Ok(Attempt::Busy(left)) => {
+                Ok(Attempt::Busy(remaining)) => {
                     failing = false;
                     let holder = seen
                         .as_ref()
-                        .and_then(|(spec, _)| spec.holder_identity.clone());
-                    if holder != known_holder {
+                        .and_then(|seen| seen.spec.holder_identity.clone());
+                    if holder != logged_holder {
                         tracing::info!(holder = holder.as_deref(), "standing by");
-                        known_holder = holder;
+                        logged_holder = holder;
                     }
-                    left.min(lease.retry_wait())
+                    remaining.min(lease.retry_wait())
                 },
                 Err(error) => {
                     let error = describe_failure(error.as_ref());
@@ -194,9 +201,16 @@ fn describe_failure(error: Option<&kube::Error>) -> String {
     error.map_or_else(|| "no response".into(), |error| chain(error).to_string())
 }
 
+/// The spec of the lease as a candidate has read it last.
+struct SeenSpec {
+    spec: LeaseSpec,
+    /// The monotonic time at which the candidate first read this spec.
+    since: Duration,
+}
+
 /// The result of one attempt to become the leader.
 enum Attempt {
-    Held(Box<Written>),
+    Acquired(Box<WrittenLease>),
     /// Another process has the lease, at least for this time.
     Busy(Duration),
 }
@@ -210,14 +224,15 @@ enum Claim {
 
 impl LeaseRecord {
     /// Runs a request for at most the renew deadline. The error is `None` if no response came in that time.
-    async fn bounded<T>(
+    async fn within_renew_deadline<T>(
         &self,
         call: impl Future<Output = Result<T, kube::Error>>,
     ) -> Result<T, Option<kube::Error>> {
-        self.bounded_by(self.config.renew_deadline, call).await
+        self.with_timeout(self.config.renew_deadline, call).await
     }
 
-    async fn bounded_by<T>(
+    /// Runs a request for at most `limit`. The error is `None` if no response came in that time.
+    async fn with_timeout<T>(
         &self,
         limit: Duration,
         call: impl Future<Output = Result<T, kube::Error>>,
@@ -234,21 +249,19 @@ impl LeaseRecord {
             .mul_f64(1.0 + 0.5 * rand::random::<f64>())
     }
 
-    /// Reads the lease, and takes it if that is allowed. `seen` has the spec that was read last, and since when it has been
-    /// the same.
-    async fn try_acquire(
-        &self,
-        seen: &mut Option<(LeaseSpec, Duration)>,
-    ) -> Result<Attempt, kube::Error> {
+    /// Reads the lease, and takes it if that is allowed. Updates `seen` if the spec has changed.
+    async fn try_acquire(&self, seen: &mut Option<SeenSpec>) -> Result<Attempt, kube::Error> {
         let found = self.api.get_opt(&self.config.name).await?;
         let spec = found
             .as_ref()
             .map(|lease| lease.spec.clone().unwrap_or_default());
         let now = self.clock.elapsed();
         let unchanged_for = match (&spec, &*seen) {
-            (Some(spec), Some((known, since))) if spec == known => now.saturating_sub(*since),
+            (Some(spec), Some(earlier)) if *spec == earlier.spec => {
+                now.saturating_sub(earlier.since)
+            },
             (spec, _) => {
-                *seen = spec.clone().map(|spec| (spec, now));
+                *seen = spec.clone().map(|spec| SeenSpec { spec, since: now });
                 Duration::ZERO
             },
         };
@@ -260,12 +273,12 @@ impl LeaseRecord {
             self.config.lease_duration,
         );
         let written = match (step, found) {
-            (Step::Wait(left), _) => return Ok(Attempt::Busy(left)),
+            (Step::Wait(remaining), _) => return Ok(Attempt::Busy(remaining)),
             (Step::Take, Some(found)) => self.write(found, Claim::Acquire).await,
             (Step::Take | Step::Create, _) => self.create().await,
         };
         match written {
-            Ok(held) => Ok(Attempt::Held(Box::new(held))),
+            Ok(written) => Ok(Attempt::Acquired(Box::new(written))),
             // Another candidate was faster. The next attempt reads its lease.
             Err(error)
                 if matches!(
@@ -279,8 +292,8 @@ impl LeaseRecord {
         }
     }
 
-    async fn create(&self) -> Result<Written, kube::Error> {
-        let sent = self.clock.elapsed();
+    async fn create(&self) -> Result<WrittenLease, kube::Error> {
+        let sent_at = self.clock.elapsed();
         let metadata = ObjectMeta {
             name: Some(self.config.name.clone()),
             namespace: Some(self.config.namespace.clone()),
@@ -289,17 +302,17 @@ impl LeaseRecord {
         let spec = Some(self.build_spec(&LeaseSpec::default(), Claim::Acquire));
         let lease = Lease { metadata, spec };
         let lease = self.api.create(&PostParams::default(), &lease).await?;
-        Ok(Written { lease, sent })
+        Ok(WrittenLease { lease, sent_at })
     }
 
     /// Replaces the lease, unless it has changed since it was read.
-    async fn write(&self, mut read: Lease, claim: Claim) -> Result<Written, kube::Error> {
-        let sent = self.clock.elapsed();
+    async fn write(&self, mut read: Lease, claim: Claim) -> Result<WrittenLease, kube::Error> {
+        let sent_at = self.clock.elapsed();
         let previous = read.spec.take().unwrap_or_default();
         read.spec = Some(self.build_spec(&previous, claim));
         let params = PostParams::default();
         let lease = self.api.replace(&self.config.name, &params, &read).await?;
-        Ok(Written { lease, sent })
+        Ok(WrittenLease { lease, sent_at })
     }
 
     fn build_spec(&self, previous: &LeaseSpec, claim: Claim) -> LeaseSpec {
@@ -330,9 +343,9 @@ impl Leadership {
     pub async fn hold(mut self, release: CancellationToken) -> Result<(), Lost> {
         loop {
             // Counted from the last request, because a slow response uses up part of the deadline.
-            let due = self.held.sent + self.lease.config.retry_period;
-            let left = due.saturating_sub(self.lease.clock.elapsed());
-            let pause = self.lease.clock.sleep(left);
+            let due = self.last_write.sent_at + self.lease.config.retry_period;
+            let remaining = due.saturating_sub(self.lease.clock.elapsed());
+            let pause = self.lease.clock.sleep(remaining);
             let is_released = release.run_until_cancelled(pause).await.is_none();
             if is_released {
                 Box::pin(self.release()).await;
@@ -347,17 +360,21 @@ impl Leadership {
         let deadline = self.lease.config.renew_deadline;
         let mut last_error = None;
         loop {
-            let since = self.lease.clock.elapsed().saturating_sub(self.held.sent);
-            let left = deadline.saturating_sub(since);
-            if left.is_zero() {
+            let since_last_write = self
+                .lease
+                .clock
+                .elapsed()
+                .saturating_sub(self.last_write.sent_at);
+            let remaining = deadline.saturating_sub(since_last_write);
+            if remaining.is_zero() {
                 return Err(Lost::NotRenewed {
                     deadline,
                     source: last_error,
                 });
             }
-            match self.lease.bounded_by(left, self.try_renew()).await {
-                Ok(Renewal::Done(held)) => {
-                    self.held = *held;
+            match self.lease.with_timeout(remaining, self.try_renew()).await {
+                Ok(Renewal::Done(written)) => {
+                    self.last_write = *written;
                     return Ok(());
                 },
                 Ok(Renewal::TakenOver(holder)) => return Err(Lost::TakenOver { holder }),
@@ -370,7 +387,7 @@ impl Leadership {
                         tracing::debug!(error = text, "still cannot renew leadership");
                     }
                     last_error = Some(error);
-                    let wait = self.lease.retry_wait().min(left);
+                    let wait = self.lease.retry_wait().min(remaining);
                     self.lease.clock.sleep(wait).await;
                 },
             }
@@ -380,16 +397,17 @@ impl Leadership {
     async fn try_renew(&self) -> Result<Renewal, kube::Error> {
         let error = match self
             .lease
-            .write(self.held.lease.clone(), Claim::Renew)
+            .write(self.last_write.lease.clone(), Claim::Renew)
             .await
         {
-            Ok(held) => return Ok(Renewal::Done(Box::new(held))),
+            Ok(written) => return Ok(Renewal::Done(Box::new(written))),
             Err(error) => error,
         };
         if !matches!(error.class(), ErrorClass::Conflict | ErrorClass::NotFound) {
             return Err(error);
         }
-        // The cause may be an earlier renewal whose response was lost, or a changed label.
+        // The lease has changed or is gone, but that need not be a takeover. The cause may be an earlier renewal whose
+        // response was lost, or a changed label. So read who holds the lease.
         let Some(current) = self.lease.api.get_opt(&self.lease.config.name).await? else {
             return self.lease.create().await.map(Box::new).map(Renewal::Done);
         };
@@ -409,16 +427,17 @@ impl Leadership {
             .map(Renewal::Done)
     }
 
+    /// Clears the holder of the lease, so that another candidate can take it at once.
     async fn release(self) {
-        let Self { lease, held } = self;
-        let mut held = held.lease;
-        let spec = held.spec.get_or_insert_default();
+        let Self { lease, last_write } = self;
+        let mut released = last_write.lease;
+        let spec = released.spec.get_or_insert_default();
         spec.holder_identity = None;
         spec.lease_duration_seconds = Some(1);
         spec.renew_time = Some(MicroTime(lease.clock.now()));
         let params = PostParams::default();
-        let replace = lease.api.replace(&lease.config.name, &params, &held);
-        match lease.bounded_by(lease.config.retry_period, replace).await {
+        let replace = lease.api.replace(&lease.config.name, &params, &released);
+        match lease.with_timeout(lease.config.retry_period, replace).await {
             Ok(_) => tracing::info!("leadership released"),
             Err(error) => {
                 let error = describe_failure(error.as_ref());
@@ -428,8 +447,10 @@ impl Leadership {
     }
 }
 
+/// The result of one attempt to renew the lease.
 enum Renewal {
-    Done(Box<Written>),
+    Done(Box<WrittenLease>),
+    /// This process is no longer the holder. The text names the new holder.
     TakenOver(String),
 }
 

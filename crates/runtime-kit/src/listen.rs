@@ -22,6 +22,7 @@ pub async fn bind(address: SocketAddr) -> io::Result<TcpListener> {
     }
 }
 
+/// Listens on all addresses of both families. `ipv6` is the result of creating an IPv6 socket, so that tests can pass a failure.
 async fn bind_all(ipv6: io::Result<TcpSocket>, port: u16) -> io::Result<TcpListener> {
     let socket = match ipv6 {
         Ok(socket) => socket,
@@ -30,7 +31,7 @@ async fn bind_all(ipv6: io::Result<TcpSocket>, port: u16) -> io::Result<TcpListe
             return TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).await;
         },
     };
-    // The default depends on the sysctl net.ipv6.bindv6only.
+    // Accept IPv4 too. Without this call, that would depend on the sysctl net.ipv6.bindv6only.
     SockRef::from(&socket).set_only_v6(false)?;
     socket.set_reuseaddr(true)?;
     socket.bind((Ipv6Addr::UNSPECIFIED, port).into())?;

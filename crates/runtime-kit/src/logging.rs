@@ -70,19 +70,20 @@ impl<W: Write> Write for OneLine<W> {
     }
 }
 
-/// The directives that switch off kube's line for each failed request. It would come several times a second while an API
-/// server is down, whereas our callers log a failure once. They are not used if the filter has debug lines or names kube.
+/// The directives that stop kube from logging each failed request. kube would do so several times a second while an API
+/// server is down, whereas our callers log a failure once. The directives are not added if the user's filter has the level
+/// `debug` or `trace`, or names kube.
 const NO_REQUEST_ERRORS: [&str; 2] = [
     "kube_client::client::builder=off",
     "kube_runtime::watcher=off",
 ];
 
 fn build_filter(value: &str) -> Result<EnvFilter, Error> {
-    let verbose = value.split(',').any(|directive| {
+    let wants_kube_errors = value.split(',').any(|directive| {
         let directive = directive.trim().to_ascii_lowercase();
         matches!(directive.as_str(), "debug" | "trace") || directive.contains("kube")
     });
-    let directives = if verbose || value.trim().is_empty() {
+    let directives = if wants_kube_errors || value.trim().is_empty() {
         value.to_owned()
     } else {
         format!("{value},{}", NO_REQUEST_ERRORS.join(","))
@@ -122,7 +123,7 @@ mod tests {
 
     #[test]
     fn error_lines_of_kube_are_off_unless_the_filter_has_debug_or_kube() {
-        for (value, quiet) in [
+        for (value, kube_errors_are_off) in [
             ("info", true),
             ("warn,proxy_operator=debug", true),
             ("debug", false),
@@ -132,7 +133,7 @@ mod tests {
             let filter = build_filter(value).expect("a filter").to_string();
             assert_eq!(
                 NO_REQUEST_ERRORS.map(|directive| filter.contains(directive)),
-                [quiet; 2],
+                [kube_errors_are_off; 2],
                 "{value}: {filter}"
             );
         }

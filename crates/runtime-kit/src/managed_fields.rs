@@ -14,9 +14,10 @@ use serde::Deserialize;
 use serde_json::value::RawValue;
 
 /// Wraps a client, so that objects with unreadable managedFields arrive without any. If such an object is written back,
-/// the API server keeps those that it has.
+/// the API server keeps the managedFields that it has stored.
 ///
-/// In a watch, only invalid UTF-8 is replaced. [`RawObject`](crate::decode::RawObject) skips the field.
+/// In a watch, the wrapper only replaces invalid UTF-8. That is enough, because watches decode into a
+/// [`RawObject`](crate::decode::RawObject), which skips managedFields.
 pub fn ignore_unreadable(client: Client) -> Client {
     let namespace = client.default_namespace().to_owned();
     let valid_until = *client.valid_until();
@@ -24,6 +25,7 @@ pub fn ignore_unreadable(client: Client) -> Client {
     Client::new(service, namespace).with_valid_until(valid_until)
 }
 
+/// Sends a request, and repairs the body of the response if it is JSON.
 async fn send(
     client: Client,
     request: Request<Body>,
@@ -59,10 +61,10 @@ impl LossyUtf8 {
     /// Takes a chunk, and returns the text that is complete so far.
     fn push(&mut self, chunk: &[u8]) -> Bytes {
         let last_ascii = chunk.iter().rposition(u8::is_ascii);
-        let end = last_ascii.map_or(0, |index| self.pending.len() + index + 1);
+        let complete_len = last_ascii.map_or(0, |index| self.pending.len() + index + 1);
         self.pending.extend_from_slice(chunk);
-        let text = String::from_utf8_lossy(&self.pending[..end]).into_owned();
-        self.pending = self.pending.split_off(end);
+        let text = String::from_utf8_lossy(&self.pending[..complete_len]).into_owned();
+        self.pending = self.pending.split_off(complete_len);
         text.into()
     }
 }
@@ -100,7 +102,8 @@ fn without_unreadable(json: &str) -> String {
 }
 
 fn is_readable(fields: &RawValue) -> bool {
-    // serde_json limits the depth, and in a list the field lies four levels deep.
+    // serde_json limits the depth of a document, and in a list of objects managedFields lie four levels deep. Four arrays
+    // around the field imitate those levels.
     type AsInList = [[[[Vec<ManagedFieldsEntry>; 1]; 1]; 1]; 1];
     serde_json::from_str::<AsInList>(&format!("[[[[{fields}]]]]")).is_ok()
 }
@@ -113,6 +116,7 @@ mod tests {
 
     use super::*;
 
+    /// Returns the JSON of an object whose managedFields have one entry with these fields.
     fn object(entry: &str) -> String {
         format!(r#"{{"metadata":{{"name":"a","managedFields":[{{{entry}}}]}}}}"#)
     }
@@ -124,13 +128,16 @@ mod tests {
             let close = "}".repeat(depth);
             format!(r#""fieldsV1":{open}{{}}{close}"#)
         };
-        let odd = [
+        let unreadable_entries = [
             r#""time":"9999-12-31T23:59:59Z""#,
             r#""fieldsV1":{"f:\ud800":{}}"#,
         ];
         let usual = object(r#""manager":"kubectl","time":"2026-01-01T00:00:00Z""#);
         // These depths lie around the limit of serde_json, which is 128.
-        for entry in (115..135).map(nested).chain(odd.map(str::to_owned)) {
+        for entry in (115..135)
+            .map(nested)
+            .chain(unreadable_entries.map(str::to_owned))
+        {
             let odd = object(&entry);
             let alone: Secret = serde_json::from_str(&without_unreadable(&odd)).unwrap();
             assert_eq!(alone.name_any(), "a");

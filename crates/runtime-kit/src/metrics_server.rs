@@ -1,4 +1,4 @@
-//! Serves `/metrics` to other hosts as Kubernetes components do: over TLS, to clients that the cluster's RBAC allows it.
+//! Serves `/metrics` to other hosts as Kubernetes components do: over TLS, and only to clients that RBAC lets read that path.
 //!
 //! The certificate is self-signed and new at each start. Scrapers authenticate with a ServiceAccount token.
 
@@ -51,7 +51,7 @@ pub enum Error {
     Tls(#[from] rustls::Error),
 }
 
-/// A server that listens. It answers when [`Self::serve`] runs.
+/// The HTTPS server of `/metrics`. Its port is open, but it only answers when [`Self::serve`] runs.
 pub struct MetricsServer {
     listener: TcpListener,
     tls: TlsAcceptor,
@@ -73,6 +73,8 @@ impl MetricsServer {
         })
     }
 
+    /// Returns the address on which the server listens.
+    ///
     /// # Errors
     /// The operating system does not know the address.
     pub fn address(&self) -> std::io::Result<SocketAddr> {
@@ -81,7 +83,7 @@ impl MetricsServer {
 
     /// Serves until `shutdown`. `client` must be allowed to create TokenReviews and SubjectAccessReviews.
     pub async fn serve(self, client: Client, shutdown: CancellationToken) {
-        let scrapes = Router::new()
+        let router = Router::new()
             .route(PATH, get(respond))
             .with_state((client, self.registry));
         let connections = TaskTracker::new();
@@ -89,7 +91,7 @@ impl MetricsServer {
             loop {
                 match self.listener.accept().await {
                     Ok((stream, peer)) => {
-                        let connection = serve(self.tls.clone(), stream, scrapes.clone());
+                        let connection = serve_connection(self.tls.clone(), stream, router.clone());
                         connections.spawn(async move {
                             if let Ok(Err(error)) = timeout(TIMEOUT, connection).await {
                                 tracing::debug!(%peer, error, "a scrape failed");
@@ -107,13 +109,17 @@ impl MetricsServer {
     }
 }
 
-async fn serve(tls: TlsAcceptor, stream: TcpStream, scrapes: Router) -> Result<(), String> {
+async fn serve_connection(
+    tls: TlsAcceptor,
+    stream: TcpStream,
+    router: Router,
+) -> Result<(), String> {
     let stream = tls
         .accept(stream)
         .await
         .map_err(|error| error.to_string())?;
     auto::Builder::new(TokioExecutor::new())
-        .serve_connection(TokioIo::new(stream), TowerToHyperService::new(scrapes))
+        .serve_connection(TokioIo::new(stream), TowerToHyperService::new(router))
         .await
         .map_err(|error| error.to_string())
 }
@@ -155,6 +161,7 @@ enum Access {
     InvalidToken,
 }
 
+/// Asks the API server whose token this is, and then whether that user may get `/metrics`.
 async fn check_access(client: Client, token: String) -> kube::Result<Access> {
     let review = TokenReview {
         spec: TokenReviewSpec {

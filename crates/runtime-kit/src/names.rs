@@ -1,12 +1,13 @@
 //! The syntax of names, label keys and label values, after `k8s.io/apimachinery/pkg/api/validate/content`.
 //!
-//! Each function returns the reasons why a text is invalid, in upstream's words, and nothing if it is valid.
+//! *Upstream* means that Go package. Each function returns the reasons why a text is invalid, in upstream's words, and
+//! nothing if it is valid.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 
-/// The name part of a label key, as upstream shows it in errors.
+/// The regular expression for the name part of a label key, as upstream shows it in errors.
 const LABEL_KEY: &str = "([A-Za-z0-9][-A-Za-z0-9_.]*)?[A-Za-z0-9]";
-/// A part of a DNS-1123 subdomain, as upstream shows it in errors.
+/// The regular expression for one part of a DNS-1123 subdomain, as upstream shows it in errors.
 const DNS_LABEL: &str = "[a-z0-9]([-a-z0-9]*[a-z0-9])?";
 
 /// Checks a name that is a segment of a URL path, as `IsPathSegmentName`.
@@ -46,12 +47,14 @@ pub fn dns_label_errors(name: &str) -> Vec<String> {
 }
 
 fn is_dns_label(text: &str) -> bool {
-    let lower = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit();
-    text.starts_with(lower) && text.ends_with(lower) && text.chars().all(|c| lower(c) || c == '-')
+    let is_lower_or_digit = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit();
+    text.starts_with(is_lower_or_digit)
+        && text.ends_with(is_lower_or_digit)
+        && text.chars().all(|c| is_lower_or_digit(c) || c == '-')
 }
 
-/// Checks the keys and values of a label selector. Returns each reason with the path of its field within the selector, and
-/// with the invalid text.
+/// Checks the keys and values of a label selector. For each invalid one, it returns the path of its field within the
+/// selector, the invalid text, and the first reason.
 pub fn selector_errors(selector: &LabelSelector) -> impl Iterator<Item = (String, &str, String)> {
     fn first_error(path: String, text: &str, why: Vec<String>) -> Option<(String, &str, String)> {
         Some((path, text, why.into_iter().next()?))
@@ -71,9 +74,10 @@ pub fn selector_errors(selector: &LabelSelector) -> impl Iterator<Item = (String
         let path = move |field: &str| format!("matchExpressions[{index}].{field}");
         let key = &expression.key;
         let values = expression.values.iter().flatten();
-        std::iter::once(first_error(path("key"), key, label_key_errors(key))).chain(
-            values.map(move |value| first_error(path("values"), value, label_value_errors(value))),
-        )
+        let key_error = first_error(path("key"), key, label_key_errors(key));
+        let value_errors =
+            values.map(move |value| first_error(path("values"), value, label_value_errors(value)));
+        std::iter::once(key_error).chain(value_errors)
     });
     in_labels.chain(in_expressions).flatten()
 }
@@ -113,8 +117,12 @@ pub fn label_key_errors(key: &str) -> Vec<String> {
             name
         },
         Some((prefix, name)) => {
-            let prefix = subdomain_errors(prefix);
-            errors.extend(prefix.into_iter().map(|why| format!("prefix part {why}")));
+            let prefix_errors = subdomain_errors(prefix);
+            errors.extend(
+                prefix_errors
+                    .into_iter()
+                    .map(|why| format!("prefix part {why}")),
+            );
             name
         },
         None => key,
@@ -143,10 +151,12 @@ pub fn label_value_errors(value: &str) -> Vec<String> {
 }
 
 fn is_label_name(text: &str) -> bool {
-    let edge = |c: char| c.is_ascii_alphanumeric();
-    text.starts_with(edge)
-        && text.ends_with(edge)
-        && text.chars().all(|c| edge(c) || "-_.".contains(c))
+    let is_alphanumeric = |c: char| c.is_ascii_alphanumeric();
+    text.starts_with(is_alphanumeric)
+        && text.ends_with(is_alphanumeric)
+        && text
+            .chars()
+            .all(|c| is_alphanumeric(c) || "-_.".contains(c))
 }
 
 fn too_long(bytes: usize) -> String {
@@ -189,6 +199,7 @@ mod tests {
     #[test]
     fn each_invalid_part_of_a_label_is_reported() {
         let long = "x".repeat(64);
+        // Each row has a key, and the beginnings of its expected errors.
         for (key, expected) in [
             ("app", vec![]),
             ("example.com/App_1", vec![]),

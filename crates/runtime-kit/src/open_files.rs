@@ -20,7 +20,8 @@ pub fn raise_limit(needed: Option<usize>) -> Option<usize> {
     Some(usize::try_from(limit).unwrap_or(usize::MAX))
 }
 
-/// Offers the choices above `soft` to `set_limit`, and returns the first that it accepts, or else `soft`.
+/// Calls `set_limit` with `hard`, `needed` and `MACOS_OPEN_MAX` in turn, and returns the first limit that it accepts, or
+/// else `soft`. Limits that are not above `soft`, or are above `hard`, are skipped.
 fn set_first_accepted(
     soft: rlim_t,
     hard: rlim_t,

@@ -33,7 +33,9 @@ pub struct ReloadingFile<T, E> {
     last_read: Mutex<LastRead<E>>,
 }
 
+/// The outcome of the last attempt to load the files.
 struct LastRead<E> {
+    /// `None` if a file could not be read.
     fingerprint: Option<Fingerprint>,
     error: Option<Arc<E>>,
 }
@@ -111,7 +113,7 @@ where
         }
     }
 
-    /// Reloads at an interval until it is dropped.
+    /// Reloads at an interval until the future is dropped.
     pub async fn watch(self: Arc<Self>, interval: Duration, clock: Arc<dyn Clock>) {
         loop {
             clock.sleep(interval).await;
@@ -167,7 +169,7 @@ mod tests {
         Parse,
     }
 
-    /// A number in a file, and how often the file was parsed.
+    /// Opens a file that holds a number. Also returns a counter of how often the file was parsed.
     fn open(path: PathBuf) -> (Arc<ReloadingFile<u32, NoNumber>>, Arc<AtomicUsize>) {
         let parsed = Arc::new(AtomicUsize::new(0));
         let count = Arc::clone(&parsed);
@@ -201,6 +203,7 @@ mod tests {
             assert!(matches!(*error, NoNumber::Parse), "{error}");
         }
         assert_eq!(*file.current(), 2);
+        // Each of "1", "2" and "x" was parsed once.
         assert_eq!(parsed.load(Ordering::Relaxed), 3);
 
         std::fs::remove_file(&path).expect("removed");

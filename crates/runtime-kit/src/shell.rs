@@ -17,7 +17,8 @@ pub fn quoted(text: &str) -> String {
     if !text.contains(is_invisible) {
         return format!("'{}'", text.replace('\'', r"'\''"));
     }
-    // The command must stay on one line. Quotes are escaped as numbers too, so that a shell without `$'…'` also reads one word.
+    // The command must stay on one line, so use bash's `$'…'` with octal escapes. Single quotes get an octal escape too, so
+    // that a shell without `$'…'` also reads one word.
     let escape = |byte: u8| match byte {
         b' '..=b'~' if !matches!(byte, b'\'' | b'\\') => char::from(byte).to_string(),
         _ => format!("\\{byte:03o}"),
@@ -44,6 +45,7 @@ mod tests {
 
     #[test]
     fn a_shell_reads_each_text_as_one_unchanged_word() {
+        // Try each ASCII character but NUL, and three others: alone, and inside a text that a shell would expand.
         let specials = (1..128).map(char::from).chain(['ü', '\u{85}', '\u{2028}']);
         let mut texts: Vec<_> = specials
             .flat_map(|c| [format!("{c}"), format!("a{c}1'$(echo b)\\")])

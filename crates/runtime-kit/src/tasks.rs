@@ -44,7 +44,7 @@ impl<E: Into<BoxError>> Outcome for Result<(), E> {
     }
 }
 
-/// Why a process stopped without a request.
+/// Why a process did not stop cleanly.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error("task {task} panicked: {message}")]
@@ -78,33 +78,33 @@ pub struct Spawner {
 struct Stage {
     tracker: TaskTracker,
     stop: CancellationToken,
-    running: Arc<Running>,
+    running: Arc<RunningTasks>,
 }
 
 /// The names of the tasks that have not ended yet.
 #[derive(Debug, Default)]
-struct Running {
-    next: AtomicU64,
+struct RunningTasks {
+    next_id: AtomicU64,
     names: Mutex<BTreeMap<u64, String>>,
 }
 
-/// Removes the task's name from the list when it ends, also by a panic.
-struct Registered {
-    running: Arc<Running>,
+/// Keeps a task's name in [`RunningTasks`] until the task ends, even if it ends with a panic.
+struct NameGuard {
+    running: Arc<RunningTasks>,
     id: u64,
 }
 
-impl Drop for Registered {
+impl Drop for NameGuard {
     fn drop(&mut self) {
         self.running.names.lock().remove(&self.id);
     }
 }
 
 impl Stage {
-    fn register(&self, name: &str) -> Registered {
-        let id = self.running.next.fetch_add(1, Ordering::Relaxed);
+    fn register(&self, name: &str) -> NameGuard {
+        let id = self.running.next_id.fetch_add(1, Ordering::Relaxed);
         self.running.names.lock().insert(id, name.to_owned());
-        Registered {
+        NameGuard {
             running: Arc::clone(&self.running),
             id,
         }
@@ -114,6 +114,7 @@ impl Stage {
         self.running.names.lock().values().cloned().collect()
     }
 
+    /// Tells the tasks of this stage to stop, and waits until all have ended.
     async fn finish(&self) {
         self.stop.cancel();
         self.tracker.close();
@@ -122,7 +123,7 @@ impl Stage {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Kind {
+enum TaskKind {
     /// It runs until it is told to stop.
     Service,
     /// It may end when its work is done.
@@ -150,7 +151,7 @@ impl Spawner {
     where
         F: Future<Output: Outcome> + Send + 'static,
     {
-        self.spawn_on(&self.ordinary, Kind::Service, name.into(), task);
+        self.spawn_on(&self.ordinary, TaskKind::Service, name.into(), task);
     }
 
     /// Runs a task that ends when its work is done. An error or a panic stops the process.
@@ -158,7 +159,7 @@ impl Spawner {
     where
         F: Future<Output: Outcome> + Send + 'static,
     {
-        self.spawn_on(&self.ordinary, Kind::Job, name.into(), task);
+        self.spawn_on(&self.ordinary, TaskKind::Job, name.into(), task);
     }
 
     /// Runs a task on which ordinary tasks depend, until [`Spawner::closing`].
@@ -166,26 +167,26 @@ impl Spawner {
     where
         F: Future<Output: Outcome> + Send + 'static,
     {
-        self.spawn_on(&self.closing, Kind::Service, name.into(), task);
+        self.spawn_on(&self.closing, TaskKind::Service, name.into(), task);
     }
 
-    fn spawn_on<F>(&self, stage: &Stage, kind: Kind, name: String, task: F)
+    fn spawn_on<F>(&self, stage: &Stage, kind: TaskKind, name: String, task: F)
     where
         F: Future<Output: Outcome> + Send + 'static,
     {
-        let registered = stage.register(&name);
+        let name_guard = stage.register(&name);
         let stop = stage.stop.clone();
         let failures = self.failures.clone();
         let supervised = async move {
             let ended = AssertUnwindSafe(task).catch_unwind().await;
-            drop(registered);
+            drop(name_guard);
             let failure = match ended.map(Outcome::into_result) {
                 Err(panic) => Error::Panicked {
                     task: name,
                     message: panic_message(&*panic),
                 },
                 Ok(Err(source)) => Error::Failed { task: name, source },
-                Ok(Ok(())) if kind == Kind::Service && !stop.is_cancelled() => {
+                Ok(Ok(())) if kind == TaskKind::Service && !stop.is_cancelled() => {
                     Error::Ended { task: name }
                 },
                 Ok(Ok(())) => return,
@@ -233,7 +234,7 @@ impl Supervisor {
         Self { spawner, failed }
     }
 
-    /// For parts that start tasks later.
+    /// Returns a handle with which parts of the process can start tasks later.
     pub fn spawner(&self) -> Spawner {
         self.spawner.clone()
     }
@@ -249,8 +250,8 @@ impl Supervisor {
     }
 
     async fn run_with(mut self, grace: Duration, mut signals: Signals) -> Result<(), Error> {
-        let cause = self.wait_for_cause(&mut signals).await;
-        if let Some(error) = &cause {
+        let first_failure = self.wait_until_stopping(&mut signals).await;
+        if let Some(error) = &first_failure {
             tracing::error!(error = %chain(error), "stopping");
         }
         let Spawner {
@@ -274,14 +275,14 @@ impl Supervisor {
             },
         };
         // A task may also fail while it stops, for example to close a store.
-        cause
+        first_failure
             .or(unfinished)
             .or_else(|| self.failed.try_recv().ok())
             .map_or(Ok(()), Err)
     }
 
     /// Waits until the process has to stop. Returns the failure, if that is the cause.
-    async fn wait_for_cause(&mut self, signals: &mut Signals) -> Option<Error> {
+    async fn wait_until_stopping(&mut self, signals: &mut Signals) -> Option<Error> {
         let shutdown = self.spawner.shutdown();
         tokio::select! {
             name = signals.next() => {

@@ -2,25 +2,26 @@
 
 use encoding_rs::{Encoding, UTF_8, UTF_16BE, UTF_16LE, WINDOWS_1252};
 
-/// Decodes UTF-8 or UTF-16, with or without a byte order mark. All lines end with `\n`. Bytes of other encodings become
+/// Decodes UTF-8 or UTF-16, with or without a byte order mark. Line ends become `\n`. Bytes of other encodings become
 /// U+FFFD, so that a password is never guessed.
 pub fn decode(file: &[u8]) -> String {
     decode_with(file, UTF_8)
 }
 
-/// Decodes a file like [`decode`], but takes one that is not Unicode for Windows-1252, in which Excel saves CSV.
+/// Decodes a file like [`decode`], but reads it as Windows-1252 if it is not Unicode. Excel saves CSV in that encoding.
 pub fn decode_or_windows_1252(file: &[u8]) -> String {
     decode_with(file, str::from_utf8(file).map_or(WINDOWS_1252, |_| UTF_8))
 }
 
 fn decode_with(file: &[u8], default: &'static Encoding) -> String {
-    // A byte order mark overrides this guess.
-    let without_bom = match file {
+    // In UTF-16, one of the two bytes of an ASCII character is zero, and its position shows the byte order. If the file has
+    // a byte order mark, `decode` ignores this guess.
+    let guessed_encoding = match file {
         [_, 0, ..] => UTF_16LE,
         [0, ..] => UTF_16BE,
         _ => default,
     };
-    let (text, ..) = without_bom.decode(file);
+    let (text, ..) = guessed_encoding.decode(file);
     text.replace("\r\n", "\n").replace('\r', "\n")
 }
 

@@ -1,7 +1,8 @@
 //! TLS certificates that are replaced while the process runs.
 //!
 //! Servers build their rustls configuration around a [`ReloadingCertificate`] and run
-//! [`ReloadingCertificate::watch`] beside it.
+//! [`ReloadingCertificate::watch`] beside it. The module also installs the cryptography provider, and recognises TLS
+//! errors that come from wrong settings.
 
 use std::panic::resume_unwind;
 use std::path::{Path, PathBuf};
@@ -27,7 +28,7 @@ pub fn install_default_provider() {
     }
 }
 
-/// What to do about a certificate that Go programs such as kubectl accept, and rustls does not.
+/// The error message for a certificate of X.509 version 1 or 2. Go programs such as kubectl accept those, but rustls does not.
 pub(crate) const OLD_VERSION_REMEDY: &str = "the certificate is not of X.509 version 3: sign it again with an \
     extension, for example by adding -extfile <(echo basicConstraints=CA:FALSE) to openssl x509 -req; its key can stay";
 
@@ -98,7 +99,7 @@ pub enum Error {
         #[source]
         source: rustls_pki_types::pem::Error,
     },
-    /// Also for a kind of key that rustls does not support.
+    /// The key does not belong to the certificate, or is of a kind that rustls does not support.
     #[error("the key in {key} cannot be used with the certificate in {certificate}")]
     Mismatch {
         certificate: PathBuf,

@@ -1,4 +1,4 @@
-//! Watches a kind in some namespaces, with one watch for each, or in all with a single one.
+//! Watches the objects of one Kubernetes kind, either in all namespaces or in a list of namespaces with one watch for each.
 //!
 //! kube-runtime's `watcher` covers one namespace or all, and a single object that it cannot decode stops it for good. So
 //! all watches use [`decoded_events`], directly or through [`watch_decoded`], and `clippy.toml` forbids the other ways.
@@ -97,15 +97,15 @@ where
 {
     events::<_, B>(watches, config).map(move |(scope, event)| {
         let decode = |object: RawObject<K>| object.without(unneeded).decode();
-        let logged = |object| {
+        let decode_and_log = |object| {
             decode(object)
                 .inspect_err(|unreadable| tracing::warn!("{unreadable}; correct this field"))
         };
         let event = event.map(|event| match event {
             Event::Init => Event::Init,
-            Event::InitApply(object) => Event::InitApply(logged(object)),
+            Event::InitApply(object) => Event::InitApply(decode_and_log(object)),
             Event::InitDone => Event::InitDone,
-            Event::Apply(object) => Event::Apply(logged(object)),
+            Event::Apply(object) => Event::Apply(decode_and_log(object)),
             Event::Delete(object) => Event::Delete(decode(object)),
         });
         (scope, event)
@@ -126,12 +126,13 @@ where
     decoded_events::<K, DefaultBackoff>(watches, config, unneeded).map(|(_, event)| event)
 }
 
-/// Collects the lists of several watches, to find out which objects were deleted while they were not watched.
+/// Collects the lists of several watches. A watch lists all objects when it starts or restarts. An object that the caller has
+/// cached, but that is missing from such a list, was deleted while it was not watched.
 pub struct Lists<Key> {
     /// Scopes whose list is not complete.
     unlisted: HashSet<Scope>,
-    /// Whether there was a [`CompleteList`].
-    is_complete: bool,
+    /// Whether the first [`CompleteList`] has been returned.
+    has_first_list: bool,
     /// The objects that the next [`CompleteList`] contains.
     listed: HashMap<Scope, HashSet<Key>>,
 }
@@ -141,7 +142,7 @@ pub struct Lists<Key> {
 pub struct CompleteList<Key: Eq + Hash> {
     pub scope: Scope,
     pub objects: HashSet<Key>,
-    /// Whether it is the first one. Then it covers all watches.
+    /// Whether this is the first complete list. The first covers all watches, and each later one covers a single watch.
     pub is_first: bool,
 }
 
@@ -149,7 +150,7 @@ impl<Key: Eq + Hash> Lists<Key> {
     pub fn new(scopes: impl IntoIterator<Item = Scope>) -> Self {
         Self {
             unlisted: scopes.into_iter().collect(),
-            is_complete: false,
+            has_first_list: false,
             listed: HashMap::new(),
         }
     }
@@ -171,15 +172,15 @@ impl<Key: Eq + Hash> Lists<Key> {
     /// has had a complete list.
     pub fn finish(&mut self, scope: &Scope) -> Option<CompleteList<Key>> {
         self.unlisted.remove(scope);
-        if self.is_complete {
+        if self.has_first_list {
             return Some(CompleteList {
                 scope: scope.clone(),
                 objects: self.listed.remove(scope).unwrap_or_default(),
                 is_first: false,
             });
         }
-        self.is_complete = self.unlisted.is_empty();
-        if !self.is_complete {
+        self.has_first_list = self.unlisted.is_empty();
+        if !self.has_first_list {
             return None;
         }
         Some(CompleteList {
@@ -198,7 +199,7 @@ mod tests {
         Scope::Namespace(name.to_owned())
     }
 
-    /// A complete list of a namespace.
+    /// Records a whole list of a namespace, and returns the result of `finish`.
     fn list(
         lists: &mut Lists<&'static str>,
         namespace: &str,

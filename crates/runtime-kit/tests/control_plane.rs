@@ -49,11 +49,11 @@ async fn read_lease(cluster: &Cluster) -> LeaseSpec {
 
 /// Returns when the leader has renewed twice.
 async fn two_renewals(cluster: &Cluster) {
-    let mut seen = vec![read_lease(cluster).await.renew_time];
-    while seen.len() < 3 {
-        let now = read_lease(cluster).await.renew_time;
-        if seen.last() != Some(&now) {
-            seen.push(now);
+    let mut renew_times = vec![read_lease(cluster).await.renew_time];
+    while renew_times.len() < 3 {
+        let latest = read_lease(cluster).await.renew_time;
+        if renew_times.last() != Some(&latest) {
+            renew_times.push(latest);
         }
         SystemClock::new().sleep(Duration::from_millis(50)).await;
     }
@@ -67,6 +67,7 @@ async fn a_released_lease_goes_to_the_standby_at_once(cluster: &Cluster) {
 
     let standby = campaign(cluster, "second");
     tokio::pin!(standby);
+    // The second candidate must keep waiting while the first renews.
     let stood_by = tokio::select! {
         _ = &mut standby => false,
         () = within_deadline("the leader renews", two_renewals(cluster)) => true,
@@ -165,6 +166,7 @@ async fn only_users_with_the_permission_can_scrape_metrics(cluster: &Cluster) {
     assert_eq!(code, "401");
     let (code, _) = scrape(address, &token).await;
     assert_eq!(code, "403");
+    // Allow the ServiceAccount to read the metrics.
     for args in [
         &[
             "create",
@@ -183,7 +185,7 @@ async fn only_users_with_the_permission_can_scrape_metrics(cluster: &Cluster) {
     ] {
         assert!(cluster.kubectl(args).expect("kubectl").status.success());
     }
-    // The authorizer of the API server learns of the role by a watch.
+    // Retry, because the API server's authorizer needs a moment to learn of the new role.
     let allowed = async {
         loop {
             let (code, body) = scrape(address, &token).await;

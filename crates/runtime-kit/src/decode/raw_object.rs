@@ -1,4 +1,5 @@
-//! An object as JSON, for use with kube's `Api` and `watcher`.
+//! [`RawObject`] holds a Kubernetes object as plain JSON. kube's `Api` and `watcher` can fetch it in place of the real type,
+//! so that a value which that type cannot hold does not fail a whole list. The parent module then decodes it.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -16,7 +17,9 @@ use serde_json::{Map, Value};
 /// uid and resourceVersion.
 #[derive(Clone, Debug)]
 pub struct RawObject<K> {
+    /// The name, namespace, uid and resourceVersion.
     pub(super) identity: ObjectMeta,
+    /// The top-level fields, such as `metadata` and `spec`.
     pub(super) fields: Map<String, Value>,
     kind: PhantomData<fn() -> K>,
 }
@@ -24,12 +27,12 @@ pub struct RawObject<K> {
 impl<'de, K> Deserialize<'de> for RawObject<K> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let Fields(fields) = Fields::deserialize(deserializer)?;
-        let text = |name| Some(fields.get("metadata")?.get(name)?.as_str()?.to_owned());
+        let metadata_field = |name| Some(fields.get("metadata")?.get(name)?.as_str()?.to_owned());
         let identity = ObjectMeta {
-            name: text("name"),
-            namespace: text("namespace"),
-            uid: text("uid"),
-            resource_version: text("resourceVersion"),
+            name: metadata_field("name"),
+            namespace: metadata_field("namespace"),
+            uid: metadata_field("uid"),
+            resource_version: metadata_field("resourceVersion"),
             ..ObjectMeta::default()
         };
         Ok(Self {
@@ -63,7 +66,10 @@ impl<'de> Visitor<'de> for Fields {
                     map.next_value::<IgnoredAny>()?;
                     continue;
                 },
-                "metadata" => Value::Object(map.next_value::<Self>()?.0),
+                "metadata" => {
+                    let Self(metadata) = map.next_value::<Self>()?;
+                    Value::Object(metadata)
+                },
                 _ => map.next_value()?,
             };
             self.0.insert(name, value);

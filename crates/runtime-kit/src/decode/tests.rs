@@ -20,6 +20,7 @@ fn raw<K>(object: &Value) -> RawObject<K> {
 
 #[test]
 fn managed_fields_and_unneeded_fields_are_not_read() {
+    // serde_json refuses JSON that is nested deeper than 128 levels.
     let deep = (0..200).fold(json!({}), |inner, _| json!({"f:a": inner}));
     let pod = json!({
         "metadata": {"name": "a", "managedFields": [{"time": TOO_LATE, "fieldsV1": deep}]},
@@ -31,6 +32,7 @@ fn managed_fields_and_unneeded_fields_are_not_read() {
 
 #[test]
 fn an_unreadable_object_has_a_name_a_field_and_its_other_fields() {
+    // Both `lastProbeTime` and the offset of `startTime` are unreadable, so only `phase` remains of the status.
     let condition = json!({"type": "Ready", "status": "True", "lastProbeTime": TOO_LATE});
     let pod = json!({
         "metadata": {"name": "a", "namespace": "n"},
@@ -58,6 +60,7 @@ fn there_is_no_readable_part_without_a_required_field() {
         #[serde(rename = "port")]
         _port: u16,
     }
+    // The port does not fit into a `u16`.
     let object = json!({"metadata": {"uid": "u"}, "port": 65_536});
     let unreadable = raw::<Required>(&object).decode().unwrap_err();
     assert!(unreadable.readable_part.is_none());

@@ -114,6 +114,7 @@ impl Endpoint {
     }
 }
 
+/// The fake API server and the clock that all candidates of a test share.
 #[derive(Clone, Default)]
 struct Cluster {
     endpoint: Arc<Mutex<Endpoint>>,
@@ -184,8 +185,7 @@ impl Cluster {
     }
 }
 
-/// A token that is never cancelled.
-fn endless() -> CancellationToken {
+fn never_cancelled() -> CancellationToken {
     CancellationToken::new()
 }
 
@@ -194,15 +194,16 @@ async fn the_first_candidate_leads_and_a_second_waits_until_release() {
     let cluster = Cluster::default();
     let first = cluster
         .candidate("first")
-        .campaign(&endless())
+        .campaign(&never_cancelled())
         .await
         .expect("leads");
     let release = CancellationToken::new();
     let holding = tokio::spawn(first.hold(release.clone()));
     let second = tokio::spawn({
         let candidate = cluster.candidate("second");
-        async move { candidate.campaign(&endless()).await.is_some() }
+        async move { candidate.campaign(&never_cancelled()).await.is_some() }
     });
+    // A minute is four lease durations, so the second candidate would take over if the first did not renew.
     for _ in 0..60 {
         cluster.clock.advance(Duration::from_secs(1));
         cluster.settle().await;
@@ -226,7 +227,7 @@ async fn a_dead_leader_is_replaced_after_the_lease_duration_on_the_monotonic_clo
     let cluster = Cluster::default();
     let dead = cluster
         .candidate("dead")
-        .campaign(&endless())
+        .campaign(&never_cancelled())
         .await
         .expect("leads");
     drop(dead);
@@ -235,7 +236,7 @@ async fn a_dead_leader_is_replaced_after_the_lease_duration_on_the_monotonic_clo
     let start = cluster.clock.elapsed();
     let next = tokio::spawn({
         let candidate = cluster.candidate("next");
-        async move { candidate.campaign(&endless()).await.is_some() }
+        async move { candidate.campaign(&never_cancelled()).await.is_some() }
     });
     cluster.settle().await;
     cluster.clock.advance(Duration::from_secs(14));
@@ -253,12 +254,12 @@ async fn a_leader_that_cannot_renew_stops_before_another_one_takes_over() {
     let cluster = Cluster::default();
     let leader = cluster
         .candidate("leader")
-        .campaign(&endless())
+        .campaign(&never_cancelled())
         .await
         .expect("leads");
     let start = cluster.clock.elapsed();
     cluster.endpoint.lock().down = true;
-    let holding = tokio::spawn(leader.hold(endless()));
+    let holding = tokio::spawn(leader.hold(never_cancelled()));
     cluster.step_until(|| holding.is_finished()).await;
     let lost = holding.await.expect("ended").expect_err("lost");
     assert!(
@@ -274,7 +275,7 @@ async fn a_leader_that_cannot_renew_stops_before_another_one_takes_over() {
     assert!(cluster.clock.elapsed() < start + LEASE_DURATION);
 }
 
-/// After an outage, reads and writes are slow.
+/// After an outage, reads and writes are slow. Here one request takes 9 seconds, just under the renew deadline of 10.
 #[tokio::test]
 async fn slow_responses_do_not_end_leadership() {
     for slow in [Method::GET, Method::POST] {
@@ -285,7 +286,7 @@ async fn slow_responses_do_not_end_leadership() {
             let candidate = cluster.candidate("leader");
             let release = release.clone();
             async move {
-                let leader = candidate.campaign(&endless()).await.expect("leads");
+                let leader = candidate.campaign(&never_cancelled()).await.expect("leads");
                 leader.hold(release).await
             }
         });
@@ -305,10 +306,11 @@ async fn the_error_after_a_takeover_has_the_new_holder() {
     let cluster = Cluster::default();
     let leader = cluster
         .candidate("leader")
-        .campaign(&endless())
+        .campaign(&never_cancelled())
         .await
         .expect("leads");
-    let holding = tokio::spawn(leader.hold(endless()));
+    let holding = tokio::spawn(leader.hold(never_cancelled()));
+    // Another process writes itself into the lease.
     {
         let mut endpoint = cluster.endpoint.lock();
         endpoint.version += 1;
@@ -327,7 +329,7 @@ async fn a_lost_response_to_a_renewal_does_not_end_leadership() {
     let cluster = Cluster::default();
     let leader = cluster
         .candidate("leader")
-        .campaign(&endless())
+        .campaign(&never_cancelled())
         .await
         .expect("leads");
     let release = CancellationToken::new();
@@ -349,7 +351,7 @@ async fn a_campaign_ends_when_the_process_stops() {
     drop(
         cluster
             .candidate("leader")
-            .campaign(&endless())
+            .campaign(&never_cancelled())
             .await
             .expect("leads"),
     );
