@@ -1,8 +1,8 @@
-//! `SiteActivity`: what the crawlers of a namespace are doing at each site now. Today's
-//! `ProxyUsage` has one for each site, and `kubectl px why` and `top` judge a crawl by it.
+//! `SiteActivity`: what the crawlers of a namespace are doing at each site now. lease-apiserver puts
+//! one entry for each site into the status of today's `ProxyUsage`. `kubectl px why` and `kubectl px top` read them.
 //!
-//! A *page* is any response that is no refusal. A *tunnel* is an HTTPS connection that counts as
-//! one page, although nobody has seen its responses.
+//! Here a *page* is any response that is not a refusal. A *tunnel* is an HTTPS connection whose responses the lease's holder
+//! cannot see. Each tunnel counts as one page.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

@@ -1,5 +1,7 @@
-//! Responses of proxy-operator's admin endpoint to `/providers`, `/orphans` and `/proxies/NAMESPACE/NAME`. Each request asks
-//! the provider. The responses contain no secrets.
+//! Responses of proxy-operator's admin endpoint to `/providers`, `/orphans` and `/proxies/NAMESPACE/NAME`. The operator
+//! asks the cloud provider anew for each request. The responses contain no secrets.
+//!
+//! An *orphan* is a cloud instance that no Proxy owns. The *providers file* is the operator's list of cloud accounts.
 
 use std::collections::BTreeMap;
 
@@ -20,7 +22,7 @@ pub struct ProvidersView {
 pub struct ProviderView {
     /// The name in the providers file, which `Proxy.spec.provider` refers to.
     pub name: String,
-    /// Type and account: `gcp PROJECT`.
+    /// The type of the cloud and the account in it, such as `gcp PROJECT`.
     pub account: String,
     /// When the operator checked the account.
     pub checked_at: Timestamp,
@@ -35,7 +37,7 @@ pub struct ProviderView {
     pub retry_after_seconds: u64,
     /// Errors about quota or capacity since the operator started.
     pub quota_errors: u64,
-    /// The last of them.
+    /// The last error about quota or capacity.
     pub last_quota_error: Option<QuotaError>,
 }
 
@@ -122,10 +124,10 @@ pub struct ProbeView {
     pub message: String,
     /// When `healthy` last changed.
     pub since: Timestamp,
-    /// The last probe that changed this result.
+    /// The time of the last probe that changed this result.
     pub last_probe: Option<Timestamp>,
     /// How long a successful probe takes, in milliseconds.
     pub latency_milliseconds: Option<u64>,
-    /// The address that targets see.
+    /// The address that sites see.
     pub exit_ip: Option<String>,
 }

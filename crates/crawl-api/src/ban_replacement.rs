@@ -1,8 +1,9 @@
 //! The types with which a pool replaces members whose addresses a site has banned.
 //!
 //! lease-apiserver records who has reported each ban: the pool's own namespace (the *owner*), or
-//! another one that leases from it (a *tenant*). It lists the bans that count in the pool's
-//! `LeaseDemand`. The operator then decides, and keeps its decisions in the pool's status.
+//! another one that leases from it (a *tenant*). In the pool's `LeaseDemand`, it lists the bans from
+//! the owner and from trusted tenants. The operator then decides which members to replace, and keeps its decisions in the
+//! pool's status.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::KubeSchema;

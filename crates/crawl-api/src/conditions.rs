@@ -5,6 +5,9 @@
 //!
 //! A *surplus* member is one that its pool no longer needs after it has shrunk. A *placement* is a
 //! zone, provider or machine type that a pool may use, and a *list* is a vendor's list of proxies.
+//!
+//! A comment that begins with "Of a pool" describes a condition of a ProxyPool. One that begins with "Event" describes the
+//! reason of a Kubernetes event.
 
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
@@ -33,7 +36,7 @@ pub const REASON_NO_PASSWORD_NEEDED: &str = "NoPasswordNeeded";
 /// Of a healthy proxy with `auth.perLease`. Present and True only while its machine has no current list of the live logins, so
 /// that it may accept those of ended leases. The proxy can still be leased.
 pub const LOGINS_OUTDATED: &str = "LoginsOutdated";
-/// The machine does not confirm the list that the operator sends.
+/// The machine does not confirm the list of logins that the operator sends.
 pub const REASON_LIST_NOT_ACCEPTED: &str = "ListNotAccepted";
 /// Present and True only while something other than the proxy probably causes its failure. The proxy is not
 /// leased, and not replaced either. The reason names the probable cause.
@@ -46,7 +49,7 @@ pub const REASON_SECRET_CHANGED: &str = "SecretChanged";
 /// The generated credentials are older than `auth.rotateSeconds`.
 pub const REASON_ROTATION_DUE: &str = "RotationDue";
 
-/// Of a pool, as of a Deployment: False when a rollout cannot continue by itself, otherwise True.
+/// Of a pool. As in a Deployment, it is False when a rollout cannot continue by itself, otherwise True.
 pub const PROGRESSING: &str = "Progressing";
 
 /// Of a pool. Present and True only while it has surplus members, which it deletes when their leases have ended.
@@ -58,7 +61,8 @@ pub const PAID_TIME_USED: &str = "PaidTimeUsed";
 /// The pool shrank, and deleted a machine after minutes although its cloud bills a whole hour.
 pub const REASON_DELETED_EARLY: &str = "DeletedEarly";
 
-/// Of a pool. Present and False only while its members are not where `placements` would put them. It moves none unasked.
+/// Of a pool. Present and False only while its members are not where `placements` would put them. The pool moves
+/// members only on request.
 pub const PLACEMENTS_MET: &str = "PlacementsMet";
 /// Members run in a zone or at a provider that `placements` does not list.
 pub const REASON_OUTSIDE_PLACEMENTS: &str = "OutsidePlacements";
@@ -81,8 +85,8 @@ pub const PASSWORDS_ROTATED: &str = "PasswordsRotated";
 /// The member is paused, or the pool cannot start a successor.
 pub const REASON_PASSWORD_OVERDUE: &str = "PasswordOverdue";
 
-/// Of a pool with `external.listFrom`: every line of the list is a member. False: see the reason. Members never
-/// go because the list cannot be read.
+/// Of a pool with `external.listFrom`: True if every line of the list is a member. Otherwise the reason says
+/// what is wrong. Members are never deleted because the list cannot be read.
 pub const LIST_VALID: &str = "ListValid";
 
 /// Of a proxy or a pool. Present and False only while a template in `exit.session` has a placeholder that does not exist.
@@ -96,7 +100,8 @@ pub const ALLOWED_NAMESPACES_VALID: &str = "AllowedNamespacesValid";
 /// Of a pool. Present and False only while one of its `fallbackPools` does not exist.
 pub const FALLBACK_POOLS_FOUND: &str = "FallbackPoolsFound";
 
-/// Of a pool. Present and False only while it is to have more members than have been tested. It creates them all the same.
+/// Of a pool. Present and False only while it should have more members than this project has been tested with. The pool
+/// creates them anyway.
 pub const SIZE_SUPPORTED: &str = "SizeSupported";
 
 /// Of a pool with `replaceBanned`: True while it replaces the members that get banned, and False if it has stopped for a site
@@ -159,6 +164,8 @@ pub const REASON_NAME_TAKEN: &str = "NameTaken";
 /// The provider failed. The operator tries again.
 pub const REASON_PROVIDER_ERROR: &str = "ProviderError";
 
+// Reasons of the condition Healthy.
+
 /// The last probes succeeded.
 pub const REASON_PROBE_SUCCEEDED: &str = "ProbeSucceeded";
 /// Probes of one target fail, but lease holders report successful requests.
@@ -198,7 +205,8 @@ pub const REASON_UNEXPECTED_CONTENT: &str = "UnexpectedContent";
 pub const REASON_WRONG_EXIT_IP: &str = "WrongExitIP";
 /// The exit is in another country than expected.
 pub const REASON_GEO_MISMATCH: &str = "GeoMismatch";
-/// The last probes succeeded. No echo target is configured, so the exit IP is unknown and not compared.
+/// The last probes succeeded. No echo target (a URL that answers with the caller's address) is configured, so the exit
+/// IP is unknown and not compared.
 pub const REASON_EXIT_IP_UNKNOWN: &str = "ExitIPUnknown";
 /// No probe has succeeded within provisioningTimeoutSeconds. The message has the last error.
 pub const REASON_PROBE_NEVER_SUCCEEDED: &str = "ProbeNeverSucceeded";
@@ -209,8 +217,12 @@ pub const REASON_INVALID_HEALTH_CHECK: &str = "InvalidHealthCheck";
 /// The exit IP is the operator's own: the request did not go through the proxy.
 pub const REASON_EXIT_IP_IS_OWN: &str = "ExitIPIsOwn";
 
+// Reasons of the condition Flapping.
+
 /// Healthy changed more than five times within ten minutes.
 pub const REASON_FREQUENT_TRANSITIONS: &str = "FrequentTransitions";
+
+// Reasons of the condition FailureCorrelated.
 
 /// The probe also fails without the proxy: the target or the operator's network is down.
 pub const REASON_DIRECT_PROBE_FAILED: &str = "DirectProbeFailed";
@@ -296,7 +308,7 @@ pub const REASON_MEMBERS_CHANGING: &str = "MembersChanging";
 pub const REASON_WAITING_FOR_LEASES: &str = "WaitingForLeases";
 /// Surplus members have no leases, and stay because their present hour is paid for.
 pub const REASON_USING_PAID_TIME: &str = "UsingPaidTime";
-/// Event: the pool has chosen members to go. They get no new leases.
+/// Event: the pool has shrunk, and has chosen the members to delete. They get no new leases.
 pub const REASON_MEMBERS_SURPLUS: &str = "MembersSurplus";
 /// Event: the pool needs surplus members again, and they get new leases.
 pub const REASON_MEMBERS_REUSED: &str = "MembersReused";
@@ -340,7 +352,7 @@ pub const REASON_LIST_TOO_LONG: &str = "ListTooLong";
 pub const REASON_LIST_SOURCE_INVALID: &str = "ListSourceInvalid";
 /// The list cannot be downloaded, or the response is not a list. The members stay.
 pub const REASON_DOWNLOAD_FAILED: &str = "DownloadFailed";
-/// The downloaded list would take working members away. They stay until probes or further downloads confirm the list.
+/// The downloaded list lacks members that still work. They stay until probes or further downloads confirm the list.
 pub const REASON_LIST_UNCONFIRMED: &str = "ListUnconfirmed";
 /// The list is a table or JSON without a known column for the login, and none of its proxies works. The message names
 /// the columns that were ignored.

@@ -1,5 +1,4 @@
-//! `ProxyCooldown`: an exit IP that is not leased for a site for some time. Where the descriptions
-//! of its fields say that an exit *rests*, they mean that it is in such a cooldown.
+//! `ProxyCooldown`: an exit IP that is not leased for a site for some time.
 //!
 //! lease-apiserver serves this kind, and creates most of the objects itself when lease holders
 //! report bans.
@@ -21,7 +20,8 @@ pub const PREFIX_LENGTH: u8 = 64;
 /// notation.
 pub fn prefix_of(exit_ip: &str) -> Option<String> {
     let address: Ipv6Addr = exit_ip.parse().ok()?;
-    let network = Ipv6Addr::from_bits(address.to_bits() & (u128::MAX << (128 - PREFIX_LENGTH)));
+    let prefix_mask = u128::MAX << (128 - PREFIX_LENGTH);
+    let network = Ipv6Addr::from_bits(address.to_bits() & prefix_mask);
     let is_ipv4 = address.to_ipv4_mapped().is_some();
     (!is_ipv4).then(|| format!("{network}/{PREFIX_LENGTH}"))
 }
@@ -185,7 +185,7 @@ impl ProxyCooldownSpec {
         Some(target::registrable(text).unwrap_or_else(|_| text.clone()))
     }
 
-    /// The exit IP as the status of a Proxy writes it. An invalid one is returned as it is.
+    /// The exit IP in the canonical notation that the status of a Proxy uses. An invalid one is returned as it is.
     pub fn canonical_exit_ip(&self) -> Option<String> {
         let text = self.exit_ip.as_ref()?;
         let ip = text.parse::<IpAddr>();
@@ -224,6 +224,7 @@ mod tests {
     fn a_cooldown_covers_other_addresses_only_with_a_prefix_length() {
         let mut spec = ProxyCooldownSpec::new(Time(Timestamp::UNIX_EPOCH));
         spec.exit_ip = Some("2001:db8:0:0::7".into());
+        // The addresses are the cooldown's own, another one in the same /64, and one in another /64.
         let covered = |spec: &ProxyCooldownSpec| {
             ["2001:db8::7", "2001:db8::8", "2001:db8:0:1::7"]
                 .map(|address| exits_covering(address).any(|exit| Some(exit) == spec.exit()))

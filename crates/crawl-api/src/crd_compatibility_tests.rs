@@ -14,8 +14,8 @@ use crate::crds::{crds, to_yaml};
 /// Returns why some values that are valid in `old` are refused by `new`, or lose a field.
 fn find_breaks(path: &str, old: &Map<String, Value>, new: &Map<String, Value>) -> Vec<String> {
     let mut breaks = Vec::new();
-    let old_properties = members(old, "properties");
-    let new_properties = members(new, "properties");
+    let old_properties = object_under(old, "properties");
+    let new_properties = object_under(new, "properties");
     for (name, schema) in &old_properties {
         let path = format!("{path}.{name}");
         match new_properties.get(name) {
@@ -28,8 +28,8 @@ fn find_breaks(path: &str, old: &Map<String, Value>, new: &Map<String, Value>) -
             let path = format!("{path}[]");
             breaks.extend(find_breaks(
                 &path,
-                &members(old, keyword),
-                &members(new, keyword),
+                &object_under(old, keyword),
+                &object_under(new, keyword),
             ));
         }
     }
@@ -75,20 +75,21 @@ fn accepts_old_objects(old: &Map<String, Value>, rule: &Value) -> bool {
         .iter()
         .any(|old_rule| old_rule["rule"] == rule["rule"] || adds_alternative(old_rule, rule));
     let concerns_only_new_fields =
-        || needs_new_field(old, rule) || needs_new_field_of_item(old, rule);
+        || restricts_only_new_field(old, rule) || restricts_only_new_field_of_item(old, rule);
     is_old_or_wider || relaxes_rule_of_field(old, rule) || concerns_only_new_fields()
 }
 
-/// Whether a rule is `OLD || …`. A `?` would bind less tightly than the `||`.
+/// Whether a rule is `OLD || …`, and so accepts all that the old rule did. The rest must have no `?`, because that binds less
+/// tightly than `||` and would make the old rule a part of its condition.
 fn adds_alternative(old: &Value, rule: &Value) -> bool {
     let start = format!("{} || ", old["rule"].as_str().unwrap());
     let rest = rule["rule"].as_str().unwrap().strip_prefix(&start);
     rest.is_some_and(|rest| !rest.contains('?'))
 }
 
-/// Whether a rule of an object is `!has(self.FIELD) || …` or `… || !has(self.FIELD)`, where the field is new. Other such
-/// terms may come before the first.
-fn needs_new_field(old: &Map<String, Value>, rule: &Value) -> bool {
+/// Whether a rule of an object is `!has(self.FIELD) || …` or `… || !has(self.FIELD)`, where the field is new. Old objects
+/// lack the field, so they pass. The first form may begin with further `!has(…)` terms.
+fn restricts_only_new_field(old: &Map<String, Value>, rule: &Value) -> bool {
     let text = rule["rule"].as_str().unwrap();
     let leading_fields = text
         .split(" || ")
@@ -106,22 +107,25 @@ fn needs_new_field(old: &Map<String, Value>, rule: &Value) -> bool {
 fn is_new_field(old: &Map<String, Value>, path: &str) -> bool {
     let is_path = path.chars().all(|c| c.is_alphanumeric() || c == '.');
     let property = |schema: Map<String, Value>, name: &str| {
-        members(&schema, "properties").get(name).map(object)
+        object_under(&schema, "properties").get(name).map(object)
     };
     is_path && path.split('.').try_fold(old.clone(), property).is_none()
 }
 
 /// Whether a rule of an object is `… || !has(self.LIST) || self.LIST.all(p, !has(p.FIELD))`, where the field is new.
-fn needs_new_field_of_item(old: &Map<String, Value>, rule: &Value) -> bool {
+fn restricts_only_new_field_of_item(old: &Map<String, Value>, rule: &Value) -> bool {
     let text = rule["rule"].as_str().unwrap();
-    members(old, "properties").iter().any(|(list, schema)| {
-        let before_field = format!(" || !has(self.{list}) || self.{list}.all(p, !has(p.");
-        let rest = text.split_once(&before_field);
-        let field = rest.and_then(|(_, rest)| rest.strip_suffix("))"));
-        field.is_some_and(|name| {
-            name.chars().all(char::is_alphanumeric) && schema["items"]["properties"][name].is_null()
+    object_under(old, "properties")
+        .iter()
+        .any(|(list, schema)| {
+            let before_field = format!(" || !has(self.{list}) || self.{list}.all(p, !has(p.");
+            let rest = text.split_once(&before_field);
+            let field = rest.and_then(|(_, rest)| rest.strip_suffix("))"));
+            field.is_some_and(|name| {
+                name.chars().all(char::is_alphanumeric)
+                    && schema["items"]["properties"][name].is_null()
+            })
         })
-    })
 }
 
 /// Whether a rule of an object is `A || …`, where `A` was a rule of one of its required fields.
@@ -130,8 +134,8 @@ fn relaxes_rule_of_field(old: &Map<String, Value>, rule: &Value) -> bool {
     elements(old.get("required")).iter().any(|name| {
         let name = name.as_str().unwrap();
         let rules = elements(old["properties"][name].get("x-kubernetes-validations"));
-        rules.iter().any(|of_field| {
-            let moved = text(of_field).replace("self", &format!("self.{name}"));
+        rules.iter().any(|field_rule| {
+            let moved = text(field_rule).replace("self", &format!("self.{name}"));
             text(rule).starts_with(&format!("{moved} || "))
         })
     })
@@ -142,7 +146,7 @@ fn object(value: &Value) -> Map<String, Value> {
 }
 
 /// The object under a keyword of a schema. It is empty if the keyword is missing.
-fn members(schema: &Map<String, Value>, keyword: &str) -> Map<String, Value> {
+fn object_under(schema: &Map<String, Value>, keyword: &str) -> Map<String, Value> {
     schema.get(keyword).map(object).unwrap_or_default()
 }
 
@@ -151,7 +155,7 @@ fn elements(list: Option<&Value>) -> Vec<Value> {
 }
 
 /// Returns the name of the kind, and the schemas of its versions.
-fn schemas(definition: &str) -> (String, Map<String, Value>) {
+fn schemas_by_version(definition: &str) -> (String, Map<String, Value>) {
     let definition: Value = serde_saphyr::from_str(definition).unwrap();
     let versions = elements(definition["spec"].get("versions"));
     let schemas = versions.into_iter().map(|version| {
@@ -166,13 +170,13 @@ fn schemas(definition: &str) -> (String, Map<String, Value>) {
 fn objects_of_the_last_release_stay_valid() {
     let current: Vec<_> = crds()
         .into_iter()
-        .map(|crd| schemas(&to_yaml(&crd).unwrap()))
+        .map(|crd| schemas_by_version(&to_yaml(&crd).unwrap()))
         .collect();
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("released-crds");
     let mut breaks = Vec::new();
     for file in std::fs::read_dir(folder).unwrap() {
         let released = std::fs::read_to_string(file.unwrap().path()).unwrap();
-        let (kind, old) = schemas(&released);
+        let (kind, old) = schemas_by_version(&released);
         let found = current.iter().find(|(name, _)| *name == kind);
         let (_, new) = found.unwrap_or_else(|| panic!("{kind} is gone"));
         // The versions are compared as if they were fields.
@@ -194,7 +198,7 @@ fn only_changes_that_break_objects_are_found() {
     };
     let old = json!({"type": "string", "enum": ["a", "b"], "minLength": 1, "maxLength": 9});
     // Each row has the field's new schema, and the keyword that breaks objects, if any.
-    for (new, found) in [
+    for (new, breaking_keyword) in [
         (
             json!({"type": "string", "enum": ["a", "b", "c"], "minLength": 0, "maxLength": 10}),
             "",
@@ -220,14 +224,15 @@ fn only_changes_that_break_objects_are_found() {
         );
         assert_eq!(
             breaks.len(),
-            usize::from(!found.is_empty()),
+            usize::from(!breaking_keyword.is_empty()),
             "{new}: {breaks:?}"
         );
         assert!(
-            breaks.iter().all(|text| text.contains(found)),
+            breaks.iter().all(|text| text.contains(breaking_keyword)),
             "{new}: {breaks:?}"
         );
     }
+    // A field may become optional, but it may neither become required nor disappear.
     let optional = schema(old.clone(), json!([]));
     let required = schema(old, json!(["field"]));
     assert_eq!(find_breaks("spec", &required, &optional), [""; 0]);
@@ -246,6 +251,7 @@ fn a_rule_may_get_an_alternative_or_restrict_a_new_field() {
             &json!({"properties": {"old": {"properties": {"old": {}}}}, "x-kubernetes-validations": rules}),
         )
     };
+    // The released rule is `self.old > 1`. The released schema has the fields `old` and `old.old`, so each `new` is a new field.
     for (rule, is_break) in [
         ("self.old > 1 || self.old == 0", false),
         ("self.old > 5 || !has(self.new)", false),

@@ -42,6 +42,7 @@ pub fn to_yaml(crd: &CustomResourceDefinition) -> Result<String, serde_saphyr::s
     ))
 }
 
+/// Normalizes the schemas of `spec` and `status`, and gives the status its default.
 fn normalize_crd(mut crd: CustomResourceDefinition) -> CustomResourceDefinition {
     for version in &mut crd.spec.versions {
         let schema = version
@@ -67,7 +68,8 @@ fn normalize_crd(mut crd: CustomResourceDefinition) -> CustomResourceDefinition 
     crd
 }
 
-/// Removes `nullable`, because `null` would replace a default. Replaces formats that kube-apiserver does not know
+/// Changes a schema and all schemas in it. Removes `nullable`, because the API server would otherwise store a `null` instead
+/// of applying the default. Replaces formats that kube-apiserver does not know
 /// and warns of. Shortens descriptions for `kubectl explain`.
 fn normalize_schema(schema: &mut JSONSchemaProps) {
     let JSONSchemaProps {

@@ -1,4 +1,4 @@
-//! `ProxyLease` and its subresource `renew`.
+//! `ProxyLease`, with which a crawler gets one proxy for a limited time, and its subresource `renew`.
 //!
 //! lease-apiserver serves them, so they need no CustomResourceDefinition. The
 //! [`kube::CustomResource`] derive declares names, schema and columns.
@@ -6,6 +6,9 @@
 //! A *grant* gives a lease a proxy, and the two then form a *binding*. A lease can have several
 //! bindings in turn, for example when it *rotates* to another exit. A pool is *closed* for a site
 //! that refuses it, so that leases go to a fallback pool.
+//!
+//! The API calls a site a *target*. A *session* is a sticky session, whose leases all get the same exit. A *tunnel* is an
+//! HTTPS connection whose responses the holder cannot see.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, LabelSelector, ObjectMeta, Time};
 use kube::CustomResource;
@@ -62,7 +65,8 @@ pub mod session_moved {
     pub const EXIT_REPLACED: &str = "ExitReplaced";
 }
 
-/// Sets [`ANNOTATION_RANDOM_ID`] on a lease that is about to be created.
+/// Sets [`ANNOTATION_RANDOM_ID`] on a lease that is about to be created. It tells the server that the lease's name or
+/// requestID is random, so that a retry will have another one.
 pub fn mark_random_id(metadata: &mut ObjectMeta) {
     let annotations = metadata.annotations.get_or_insert_default();
     annotations.insert(ANNOTATION_RANDOM_ID.to_owned(), "true".to_owned());
@@ -73,7 +77,7 @@ pub fn has_random_id(metadata: &ObjectMeta) -> bool {
     metadata
         .annotations
         .as_ref()
-        .and_then(|all| all.get(ANNOTATION_RANDOM_ID))
+        .and_then(|annotations| annotations.get(ANNOTATION_RANDOM_ID))
         .is_some_and(|value| value == "true")
 }
 

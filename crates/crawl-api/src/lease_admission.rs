@@ -1,4 +1,5 @@
-//! `LeaseAdmission`: the admission policies and webhooks that match the lease API, for `kubectl px doctor`.
+//! `LeaseAdmission`: lists the cluster's admission policies and webhooks whose rules match the lease API, with their problems.
+//! `kubectl px doctor` reads it.
 //!
 //! lease-apiserver computes it for each request, so it can be read, but not watched.
 

@@ -1,4 +1,5 @@
-//! `LeaseCredentials`: the subresource `credentials` of a `ProxyLease`.
+//! `LeaseCredentials`: the subresource `credentials` of a `ProxyLease`. Reading a lease never shows the password of its
+//! proxy, so a holder that needs it again asks here.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use schemars::JsonSchema;
@@ -50,7 +51,7 @@ impl std::fmt::Debug for LeaseCredentialsStatus {
 }
 
 impl Default for LeaseCredentials {
-    /// A request.
+    /// Builds the body of a request.
     fn default() -> Self {
         Self {
             api_version: format!("{LEASE_GROUP}/{LEASE_VERSION}"),

@@ -1,8 +1,9 @@
 //! `LeaseDemand`: how many leases of a pool are in use and wanted, for autoscalers.
 //!
 //! lease-apiserver computes it for each request, so it can be read, but not watched. In the
-//! descriptions, a *target* is a site, an exit *rests* while it is in cooldown, and a *crawl* is
-//! the set of leases that one process has for one site.
+//! descriptions, a *target* is a site, and a *crawl* is the set of leases that one process has for one site. A lease is
+//! *denied* if its create failed because no proxy was free. A site is *paced* if it has refused most exits, so that the
+//! server leases exits for it only slowly.
 
 use std::collections::BTreeMap;
 

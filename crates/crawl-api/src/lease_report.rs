@@ -2,8 +2,8 @@
 //! `report`.
 //!
 //! A *binding* is one grant of a proxy to a lease. A *tunnel* is an HTTPS connection whose
-//! responses the holder cannot see. An exit *rests* while it is in cooldown, and a pool is *closed*
-//! for a site that refuses it, so that leases go to a fallback pool.
+//! responses the holder cannot see. A pool is *closed* for a site that refuses it, so that leases go to a
+//! fallback pool. A lease *leaves* a proxy when it gets another one or ends.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
 use schemars::JsonSchema;
@@ -59,7 +59,7 @@ pub struct RequestCounts {
 }
 
 impl RequestCounts {
-    /// Joins the two parts that a renewal has.
+    /// Combines the traffic and the refusals, which a renewal carries in separate fields.
     pub fn new(traffic: Traffic, refusals: u32) -> Self {
         Self {
             traffic,
@@ -68,7 +68,7 @@ impl RequestCounts {
         }
     }
 
-    /// The successes whose response somebody has seen.
+    /// The number of successes whose response the holder has seen, which is `ok` without the tunnels.
     pub fn seen_successes(&self) -> i32 {
         let tunnels = self.tunnels.unwrap_or(0);
         self.traffic.ok.saturating_sub_unsigned(tunnels).max(0)

@@ -1,4 +1,4 @@
-//! `LeaseReview`: which proxies a lease could get now, and why not the others.
+//! `LeaseReview`: asks lease-apiserver which proxies a lease could get now, and why it could not get the others.
 //!
 //! Like a `SubjectAccessReview`, it can only be created: the response has the answer, and nothing is stored.
 

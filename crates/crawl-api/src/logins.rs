@@ -5,6 +5,8 @@
 //! those before it. lease-apiserver signs a login for each binding, and the operator signs those of
 //! its probes and the lists. The machine has the same key, and checks them.
 //! docs/reference/logins.md describes the protocol.
+//!
+//! The lists are numbered with a rising *serial*, so that a machine can tell which one is the latest.
 
 use std::fmt;
 
@@ -18,13 +20,14 @@ use crate::proxy_credentials::Credentials;
 
 /// The operator sends lists to this URL, through the proxy. No name server knows its host (RFC 2606).
 pub const LIST_URL: &str = "http://logins.invalid/list";
-/// The fewest characters that a key may have. Each holder has a signature with which it could test guesses.
+/// The fewest characters that a key may have. Each lease holder has a signature, with which it could test
+/// guesses of a short key.
 pub const MIN_KEY_LENGTH: usize = 32;
 
-/// The digits of a signature that are part of the user name. squid keeps one verdict for each user name, so that name must not
-/// be guessable.
+/// The number of hexadecimal digits of the signature that go into the user name. squid caches the result of a login by its
+/// user name, so that name must not be guessable.
 const USERNAME_DIGITS: usize = 12;
-/// The digits of a signature that follow, and are the password.
+/// The number of the signature's next digits, which are the password.
 const PASSWORD_DIGITS: usize = 32;
 
 /// How the clients of a proxy log in.
@@ -66,7 +69,7 @@ pub struct LoginList {
     pub allowed_targets: Vec<String>,
     /// `spec.deniedTargets`, as host names.
     pub denied_targets: Vec<String>,
-    /// `None` if they are unknown. The machine then keeps those that it has.
+    /// The bindings whose logins are valid, or `None` if they are unknown. The machine then keeps the bindings that it has.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub bindings: Option<Bindings>,
 }
@@ -87,7 +90,7 @@ impl Bindings {
         Self::new(i64::MAX, Vec::new())
     }
 
-    /// Whether a machine with this list accepts the login of a binding.
+    /// Whether a machine with this list accepts the login of a binding. It also accepts bindings that are newer than the list.
     pub fn admits(&self, token: i64) -> bool {
         token > self.last_token || self.live_tokens.contains(&token)
     }
@@ -100,8 +103,8 @@ impl fmt::Debug for SigningKey {
 }
 
 impl SigningKey {
-    /// Ignores white space at the ends, such as the line break of a file. Returns `None` if fewer than [`MIN_KEY_LENGTH`]
-    /// characters remain.
+    /// Creates a key from its text. Ignores white space at the ends, such as the line break of a file. Returns `None` if
+    /// fewer than [`MIN_KEY_LENGTH`] characters remain.
     pub fn new(text: &str) -> Option<Self> {
         let text = text.trim();
         (text.chars().count() >= MIN_KEY_LENGTH).then(|| Self(text.to_owned()))

@@ -12,7 +12,8 @@ pub const LEASES_API_SERVICE: &str = "v1alpha1.leases.crawl.example.com";
 /// to a pool. The label is for selectors, and for the adoption of members that have lost their owner.
 pub const LABEL_POOL: &str = "crawl.example.com/pool";
 
-/// On a lease: a random name of the client that keeps it. That client sends its last totals before it deletes the lease.
+/// Label of a lease: a random name of the client process that holds it. That client reports its final request counts before it
+/// deletes the lease.
 pub const LABEL_CLIENT: &str = "crawl.example.com/client";
 
 /// Finalizer of a managed Proxy. Removed after its instance was deleted.
@@ -21,7 +22,7 @@ pub const FINALIZER_INSTANCE: &str = "crawl.example.com/instance";
 /// Annotation of a Proxy: versioned hash (`v1:…`) of the request that created its instance.
 pub const ANNOTATION_SPEC_HASH: &str = "crawl.example.com/spec-hash";
 /// Annotation of a Proxy of a pool: versioned hash (`v2:…`) of the fields of its own spec for which its instance was created.
-/// It tells an edit of the member from a change of its Secrets.
+/// It shows whether the member itself was edited, or only its Secrets have changed.
 pub const ANNOTATION_INSTANCE_FIELDS_HASH: &str = "crawl.example.com/instance-fields-hash";
 /// Annotation of a Proxy: its uid, written with its first [`ANNOTATION_SPEC_HASH`]. A restored copy has another uid.
 pub const ANNOTATION_ORIGINAL_UID: &str = "crawl.example.com/original-uid";
@@ -34,10 +35,11 @@ pub const ANNOTATION_TEMPLATE_HASH: &str = "crawl.example.com/template-hash";
 pub const ANNOTATION_APPLIED_TEMPLATE: &str = "crawl.example.com/applied-template";
 
 /// Annotation of a Proxy of a pool: the tokens that the pool's `replaceRequests` had when it was created, as a JSON array.
-/// These requests do not apply to it.
+/// A token identifies a request, and these requests do not apply to this Proxy.
 pub const ANNOTATION_REPLACE_TOKENS: &str = "crawl.example.com/replace-tokens";
 
-/// Annotation of a Proxy of a pool: the last `pricePerHour` of its placement. It counts once the pool no longer has that placement.
+/// Annotation of a Proxy of a pool: the last `pricePerHour` of its placement. This price is used if the
+/// placement is later removed from the pool.
 pub const ANNOTATION_PRICE_PER_HOUR: &str = "crawl.example.com/price-per-hour";
 
 /// Annotation of a Proxy of a pool: the `machineType` of the placement in which it was created, if that named one.
@@ -48,7 +50,7 @@ pub const ANNOTATION_PLACEMENT_MACHINE_TYPE: &str = "crawl.example.com/placement
 pub const ANNOTATION_UNLISTED: &str = "crawl.example.com/unlisted";
 
 /// Annotation of a Proxy of a pool: the RFC 3339 time since which the pool has more members than it needs, and has
-/// chosen this one to go. The proxy gets no new leases, and is deleted when it has none left.
+/// chosen this one for deletion. The proxy gets no new leases, and is deleted when it has none left.
 pub const ANNOTATION_SURPLUS_SINCE: &str = "crawl.example.com/surplus-since";
 /// Annotation of a surplus Proxy: the RFC 3339 time at which its leases end. The pool sets it shortly before its
 /// `surplusTimeoutSeconds` have passed.
@@ -107,7 +109,7 @@ pub const TAG_ATTEMPT: &str = "crawl-attempt";
 pub const ANNOTATION_RESUME: &str = "crawl.example.com/resume";
 
 /// Annotation of a ProxyLease: `true` if its name or requestID is random, so that the crawler's next attempt will have
-/// another one. The demand of the pool then counts denied attempts as if they had neither.
+/// another one. The demand of the pool then counts denied attempts as if they had no name and no requestID.
 pub const ANNOTATION_RANDOM_ID: &str = "crawl.example.com/random-id";
 
 /// Annotation of an event with the reason `SuccessfulRescale`: the replicas before the change.

@@ -5,6 +5,9 @@
 //! if the site has a limit, and sends a [`PaceReport`] in the subresource `report`. After a
 //! refusal, its exit *pauses* for some seconds and keeps its leases, which is milder than a
 //! cooldown. docs/reference/protocol.md describes what a holder has to do.
+//!
+//! A *tunnel* is an HTTPS connection whose requests the holder can neither see nor count. An *interval* is the time between
+//! the starts of two requests at a given rate.
 
 use std::time::Duration;
 
@@ -14,7 +17,7 @@ use serde::{Deserialize, Serialize};
 /// The longest time for which an exit pauses. If a site goes on refusing it for longer, it may get a cooldown.
 pub const MAX_PAUSE: Duration = Duration::from_mins(2);
 
-/// The number of times that the pause of one second doubles at most.
+/// How often the first pause of one second is doubled at most.
 const MAX_DOUBLINGS: u32 = 4;
 
 /// How long an exit pauses after a refusal. `in_a_row` counts the refusals since its last success, from 1.
@@ -26,7 +29,8 @@ pub fn pause_after(in_a_row: u32, retry_after: Option<Duration>) -> Duration {
     doubled.max(retry_after.unwrap_or_default())
 }
 
-/// The most hosts of a domain that have rates and pauses of their own. Further ones share those of [`OTHER_HOSTS`].
+/// The maximum number of hosts of a domain that have their own rate and pause. All further hosts share one rate and one pause,
+/// under the name [`OTHER_HOSTS`].
 pub const MAX_HOSTS: usize = 16;
 /// The name that stands for all hosts of a domain that are not listed.
 pub const OTHER_HOSTS: &str = "*";

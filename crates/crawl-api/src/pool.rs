@@ -343,15 +343,18 @@ impl Proxy {
             .iter()
             .flatten()
             .find(|owner| {
-                owner.controller == Some(true)
-                    && owner.kind == ProxyPool::kind(&())
-                    && owner.api_version.split('/').next() == Some(names::GROUP)
+                let group = owner.api_version.split('/').next();
+                let is_pool = owner.kind == ProxyPool::kind(&()) && group == Some(names::GROUP);
+                owner.controller == Some(true) && is_pool
             })
     }
 
     /// The zone of the instance, or the requested one before there is an instance.
     pub fn zone(&self) -> Option<&str> {
-        let actual = self.status.as_ref().and_then(|it| it.zone.as_deref());
+        let actual = self
+            .status
+            .as_ref()
+            .and_then(|status| status.zone.as_deref());
         actual.or_else(|| self.spec.placement.as_ref()?.zone.as_deref())
     }
 
@@ -360,7 +363,7 @@ impl Proxy {
         let actual = self
             .status
             .as_ref()
-            .and_then(|it| it.machine_type.as_deref());
+            .and_then(|status| status.machine_type.as_deref());
         actual.or_else(|| self.spec.placement.as_ref()?.machine_type.as_deref())
     }
 }
@@ -383,7 +386,7 @@ impl ProxyPool {
         conditions::find(&self.status.as_ref()?.conditions, type_)
     }
 
-    /// Whether `spec.allowedNamespaces` has others than the pool's own.
+    /// Whether `spec.allowedNamespaces` has a selector, or names a namespace other than the pool's own.
     pub fn allows_other_namespaces(&self) -> bool {
         let own = self.metadata.namespace.as_ref();
         let allowed = self.spec.allowed_namespaces.as_ref();
@@ -418,6 +421,7 @@ mod tests {
     use super::*;
     use crate::proxy::ProxySpec;
 
+    /// A pool in the namespace `fleet`.
     fn pool(allowed: Option<AllowedNamespaces>) -> ProxyPool {
         let template = ProxyTemplate {
             metadata: TemplateMetadata::default(),

@@ -12,7 +12,7 @@ pub const RECONCILING: &str = "Reconciling";
 pub const STALLED: &str = "Stalled";
 
 /// The `status.observedGeneration` of an object that the operator has not seen. It is the default in the CRDs, because kstatus
-/// takes an object without a status for a finished one.
+/// assumes that an object without a status has reached its spec.
 pub const NOT_OBSERVED: i64 = -1;
 
 /// How far an object is from its spec. Reason and message are those of the condition that shows the cause.
@@ -29,17 +29,17 @@ pub enum Progress {
 }
 
 impl Progress {
-    /// The object is on its way, as a condition says.
+    /// Creates [`Self::Reconciling`] with the reason and the message of `cause`.
     pub fn reconciling(cause: &Condition) -> Self {
         Self::Reconciling(cause.reason.clone(), cause.message.clone())
     }
 
-    /// The object is stuck, as a condition says.
+    /// Creates [`Self::Stalled`] with the reason and the message of `cause`.
     pub fn stalled(cause: &Condition) -> Self {
         Self::Stalled(cause.reason.clone(), cause.message.clone())
     }
 
-    /// Sets the one condition that applies, and removes the other.
+    /// Sets [`RECONCILING`] or [`STALLED`], and removes the other. [`Self::Done`] removes both.
     pub fn set(self, conditions: &mut Vec<Condition>, generation: Option<i64>, now: Timestamp) {
         let update = match self {
             Self::Done => None,
@@ -50,8 +50,9 @@ impl Progress {
                 Some(ConditionUpdate::new(STALLED, true, &reason, message))
             },
         };
-        let kept = update.as_ref().map(|update| update.type_);
-        conditions.retain(|condition| !is_summary(condition) || kept == Some(&*condition.type_));
+        let kept_type = update.as_ref().map(|update| update.type_);
+        conditions
+            .retain(|condition| !is_summary(condition) || kept_type == Some(&*condition.type_));
         if let Some(update) = update {
             conditions::set(conditions, update, generation, now);
         }

@@ -12,7 +12,7 @@ use crate::names;
 use crate::proxy::SecretVersion;
 
 /// Matches every host.
-const ANY: &str = "*";
+const WILDCARD: &str = "*";
 /// All characters but the unreserved ones of RFC 3986.
 const RESERVED: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'-')
@@ -59,7 +59,8 @@ pub fn allowed_hosts(secret: &Secret) -> Vec<&str> {
         .collect()
 }
 
-/// The only endpoint that may receive the credentials of a Secret, if a pool has written it for a line of its list.
+/// The only endpoint that may receive the credentials of a Secret, if a pool has created the Secret from a line of a
+/// vendor's list of proxies.
 pub fn issued_for(secret: &Secret) -> Option<&str> {
     let endpoint = secret.annotations().get(names::ANNOTATION_ISSUED_FOR);
     endpoint.map(String::as_str)
@@ -76,15 +77,16 @@ pub fn allows_endpoint(secret: &Secret, proxy_uid: &str, endpoint: Option<&Endpo
     }
 }
 
-/// Whether the Secret allows its credentials to be sent to a host. [`allows_endpoint`] is the whole rule.
+/// Whether the Secret allows its credentials to be sent to a host. This is only a part of the check, so most callers need
+/// [`allows_endpoint`].
 ///
 /// Whoever creates a Proxy can refer to any Secret of the namespace, so the Secret has to name the host that may
 /// receive them. `host` is `None` for a Managed proxy: its instance could send them anywhere, so every host has to
-/// be allowed, unless the operator generated the credentials for this Proxy. Owning a Secret allows an External proxy
-/// nothing, because its endpoint can be changed.
+/// be allowed, unless the operator generated the credentials for this Proxy. An External proxy gets no such
+/// exception, because its endpoint can be changed.
 pub fn allows_proxy(secret: &Secret, proxy_uid: &str, host: Option<&str>) -> bool {
     let allowed = allowed_hosts(secret);
-    if allowed.contains(&ANY) {
+    if allowed.contains(&WILDCARD) {
         return true;
     }
     match host {
@@ -121,18 +123,18 @@ pub fn original_of(copy: &Secret, proxy_uid: &str) -> Option<SecretVersion> {
     })
 }
 
-/// Whether an entry of the allowed hosts has only characters of host names and `*`. Error messages
-/// put it into a shell command.
+/// Whether an entry of the allowed hosts has only characters of host names and `*`. Other
+/// characters are unsafe, because error messages put the entry into a shell command.
 fn is_pattern(host: &str) -> bool {
-    let known = |c: char| c.is_ascii_alphanumeric() || "*.-_:".contains(c);
-    !host.is_empty() && host.chars().all(known)
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || "*.-_:".contains(c);
+    !host.is_empty() && host.chars().all(is_allowed)
 }
 
 /// Whether a host matches an allowed one. `*.example.com` stands for every name below example.com.
 fn matches(pattern: &str, host: &str) -> bool {
     let pattern = pattern.to_ascii_lowercase();
     let host = host.to_ascii_lowercase();
-    match pattern.strip_prefix(ANY) {
+    match pattern.strip_prefix(WILDCARD) {
         Some(domain) => domain.starts_with('.') && host.ends_with(domain),
         None => pattern == host,
     }

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use crate::lease::LeasedEndpoint;
 use crate::logins::Bindings;
 
-/// Shortest time between two changes of `lastSuccessReportTime`.
+/// The shortest time between two updates of `status.lastSuccessReportTime`.
 pub const REPORT_STEP: Duration = Duration::from_secs(15);
 
 /// The proxy that a `ProxyEndpoint` describes. Both have the same name and namespace.

@@ -126,7 +126,7 @@ pub struct RequestTotals {
 }
 
 impl RequestTotals {
-    /// Adds other requests. Each number stays below its maximum.
+    /// Adds the numbers of `other`. A sum that would overflow stays at `i64::MAX`.
     pub fn add(&mut self, other: Self) {
         let Self {
             ok,
@@ -148,7 +148,7 @@ impl RequestTotals {
         }
     }
 
-    /// The number of refused requests, also if `refusals` is missing, as in servers before 0.4.0.
+    /// The number of refused requests. Servers before 0.4.0 send no `refusals`, so it is at least `rate_limited` plus `banned`.
     pub fn refused(self) -> i64 {
         self.refusals
             .max(self.rate_limited.saturating_add(self.banned))

@@ -12,11 +12,11 @@ use crate::proxy_credentials::Credentials;
 
 const USERNAME: &str = "username";
 const PASSWORD: &str = "password";
-/// The key in the Secret for the signing key. It differs from `password`, so that a lease-apiserver
-/// before 0.7.0 cannot hand it out as one.
+/// The name of the Secret's entry that has the signing key. It differs from `password`, so that a lease-apiserver
+/// before 0.7.0 cannot hand the signing key out as a password.
 const LEASE_KEY: &str = "leaseKey";
 
-/// What the logins of a proxy come from. The debug format does not show it.
+/// The password or the signing key of a proxy. The debug format does not show it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ProxySecret {
@@ -36,12 +36,11 @@ pub enum Error {
     /// A value is not text. The fields are the names of the Secret and of its key.
     #[error("key {1} of Secret {0} is not UTF-8 text")]
     NotText(String, String),
-    /// It has the name of the Secret.
+    /// The signing key is too short. The field is the name of the Secret.
     #[error(
         "key {LEASE_KEY} of Secret {0} has fewer than {MIN_KEY_LENGTH} characters, so a holder could guess it: make one \
          with openssl rand -hex 32"
     )]
-    /// The signing key in the Secret with this name is too short.
     ShortKey(String),
 }
 
@@ -69,7 +68,8 @@ impl ProxySecret {
     /// All keys of a Secret that one of the kinds uses.
     pub const KEYS: [&str; 3] = [USERNAME, PASSWORD, LEASE_KEY];
 
-    /// Reads what a proxy with this kind of login needs. A gateway's `session` may make the user name unnecessary.
+    /// Reads what a proxy with this kind of login needs. The Secret needs no user name if the template in a gateway's
+    /// `session` does not use it.
     pub fn read(
         secret: &Secret,
         kind: LoginKind,
@@ -89,7 +89,8 @@ impl ProxySecret {
         Ok(Self::Password(Credentials { username, password }))
     }
 
-    /// Reads a Secret that the operator has written, and which therefore has only one kind.
+    /// Reads the signing key of a Secret, or else its password. It is for Secrets that the operator has written, which never
+    /// have both.
     pub fn read_any(secret: &Secret) -> Option<Self> {
         let read = |kind| Self::read(secret, kind, None).ok();
         read(LoginKind::PerLease).or_else(|| read(LoginKind::Shared))

@@ -2,11 +2,13 @@
 //!
 //! Each request has a unique text, its *token*. A member records the tokens that its pool had when
 //! it was created. So the objects alone say which members a request still applies to, and no
-//! restart can lose or repeat it.
+//! restart of the operator can lose or repeat a request.
 //!
-//! A time in place of a token would depend on the clocks of several machines. Requests form a list,
-//! so that one for a zone cannot cancel that for another. Annotations such as `restartedAt` replace
-//! nothing, because tools set them freely.
+//! Why it is designed this way:
+//!
+//! - A request has a token and not a time, because a time would depend on the clocks of several machines.
+//! - Requests form a list, so that a request for one zone cannot cancel the request for another zone.
+//! - Annotations such as `restartedAt` replace no member, because tools set them freely.
 
 use std::collections::BTreeMap;
 
@@ -71,8 +73,8 @@ pub struct RequestProgress {
 }
 
 impl ReplaceRequest {
-    /// Whether the request selects this member, and the member is older than the request. One with an unknown field selects
-    /// nobody.
+    /// Whether the request selects this member, and the member is older than the request. A request with an unknown field
+    /// selects no member.
     pub fn applies_to(&self, member: &Proxy) -> bool {
         let Self {
             token: _,
@@ -96,7 +98,10 @@ impl ReplaceRequest {
 
 /// The annotation by which a new member records the requests of its pool, if there are any.
 pub fn tokens_annotation(requests: &[ReplaceRequest]) -> Option<(String, String)> {
-    let tokens: serde_json::Value = requests.iter().map(|it| it.token.as_str()).collect();
+    let tokens: serde_json::Value = requests
+        .iter()
+        .map(|request| request.token.as_str())
+        .collect();
     (!requests.is_empty()).then(|| (ANNOTATION_REPLACE_TOKENS.to_owned(), tokens.to_string()))
 }
 

@@ -5,6 +5,9 @@
 //! A holder announces with `spec.crawl` that its lease rotates, and sends a [`RotationRequest`] in
 //! the subresource `report` every few seconds. An exit is *on trial* if it has recently failed at
 //! the site and is tested again. docs/reference/protocol.md describes what a holder has to do.
+//!
+//! Such a request *offers* the lease's exit: the server may then leave it with the lease, exchange it for another one, or
+//! end the lease so that a waiting one gets the exit.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -64,7 +67,7 @@ pub struct Rotation {
     pub free_exits: u32,
 }
 
-// The conditions of k8s-openapi lack this trait, although all their fields have it.
+// `Eq` cannot be derived, because the `Condition` of k8s-openapi does not implement it, although all its fields do.
 impl Eq for Rotation {}
 
 /// What a lease has after a rotation.

@@ -1,7 +1,10 @@
 //! `ProxySite`: the rate at which a site may be crawled.
 //!
-//! lease-apiserver serves it. The server creates one when a site refuses requests for their rate, and owners create one to
-//! set a ceiling or a block.
+//! lease-apiserver serves it. The server creates one when a site refuses requests because they come too fast. Owners create
+//! one to set a ceiling, or to forbid leases for the site.
+//!
+//! A holder *keeps pace* if it throttles its requests to the rate that the server tells it. The server divides a ceiling
+//! among these holders, and each one's part is its *share*.
 
 use std::net::Ipv6Addr;
 
@@ -307,7 +310,7 @@ pub fn name_of(domain: &str) -> String {
     }
 }
 
-/// The registrable domain that the name of a `ProxySite` stands for.
+/// The registrable domain that the name of a `ProxySite` stands for. This is the inverse of [`name_of`].
 pub fn domain_of(name: &str) -> String {
     name.replace('-', ":")
         .parse::<Ipv6Addr>()

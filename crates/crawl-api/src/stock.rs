@@ -1,4 +1,5 @@
-//! Tells a lack of stock from a quota. Both have the reason `QuotaExceeded`, so the difference is in the condition's message.
+//! Distinguishes a cloud that has run out of a machine type from an account that has reached its quota. In the conditions of
+//! a Proxy, both have the reason `QuotaExceeded`, so the difference is in the message.
 //! This module writes that part of the message, and finds it again.
 
 use std::fmt;

@@ -2,13 +2,13 @@
 //! URL.
 //!
 //! A proxy's `allowedTargets` and `deniedTargets` match the target's host. All other limits apply
-//! to its registrable domain.
+//! to its *registrable domain*, such as `example.co.uk` for `shop.example.co.uk`.
 
 use std::net::{IpAddr, Ipv6Addr};
 
 use url::{Host, Url};
 
-/// Why a text is no target. It does not repeat the text, which may have a password.
+/// Why a text is not a valid target. The message does not repeat the text, which may have a password.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
     /// It names no host.
@@ -33,8 +33,8 @@ pub const METADATA_HOSTS: &[&str] = &[
 
 /// Whether a [`host`] is link-local or the metadata service of a cloud, so that no proxy may see requests for it.
 pub fn is_metadata_service(host: &str) -> bool {
-    // Google Cloud has further names and an IPv6 address. The last two are those of Alibaba Cloud and Azure.
-    const OTHERS: [&str; 5] = [
+    // Google Cloud has further names and an IPv6 address. The last two addresses belong to Alibaba Cloud and Azure.
+    const OTHER_METADATA_HOSTS: [&str; 5] = [
         "metadata",
         "metadata.goog",
         "fd20:ce::254",
@@ -45,7 +45,7 @@ pub fn is_metadata_service(host: &str) -> bool {
         IpAddr::V4(address) => address.is_link_local(),
         IpAddr::V6(address) => address.is_unicast_link_local(),
     });
-    is_link_local || METADATA_HOSTS.contains(&host) || OTHERS.contains(&host)
+    is_link_local || METADATA_HOSTS.contains(&host) || OTHER_METADATA_HOSTS.contains(&host)
 }
 
 /// The registrable domain of a host name or URL.
@@ -100,6 +100,7 @@ pub fn host(text: &str) -> Result<String, Error> {
     if let Ok(ip) = text.parse::<Ipv6Addr>() {
         return Ok(ip.to_canonical().to_string());
     }
+    // Make a URL of the text, with a scheme if it has none.
     let parsed = match text.split_once('/') {
         // https://example.com
         Some((scheme, rest)) if scheme.ends_with(':') && rest.starts_with('/') => Url::parse(text),
@@ -109,6 +110,7 @@ pub fn host(text: &str) -> Result<String, Error> {
         _ if text.contains('\\') => return Err(Error::NoHost),
         Some(_) | None => Url::parse(&format!("http://{text}")),
     };
+    // Check the URL, and take its host.
     let url = parsed.map_err(|_| Error::NoHost)?;
     if !matches!(url.scheme(), "http" | "https" | "ws" | "wss") {
         return Err(Error::NoHost);
@@ -149,8 +151,8 @@ fn is_host_name(name: &str) -> bool {
 
 fn is_label(label: &str) -> bool {
     let allowed = |c: char| c.is_ascii_alphanumeric() || c == '-' || c == '_';
-    let has_hyphen_at_end = label.starts_with('-') || label.ends_with('-');
-    (1..=63).contains(&label.len()) && label.chars().all(allowed) && !has_hyphen_at_end
+    let has_hyphen_at_edge = label.starts_with('-') || label.ends_with('-');
+    (1..=63).contains(&label.len()) && label.chars().all(allowed) && !has_hyphen_at_edge
 }
 
 /// Whether the text around a first slash is a host and its path. A path alone, a mistyped scheme, a network such as

@@ -1,6 +1,7 @@
 //! `ProxyUsage` and `PoolUsage`: the daily sums of requests, bytes and cost.
 //!
-//! Both kinds show the same sums, one to those who lease and one to the owners of pools, so that RBAC can tell them apart.
+//! `ProxyUsage` shows the sums to the namespace that leases, and `PoolUsage` shows them to the owner of the pools. They are
+//! two kinds so that RBAC can grant them separately.
 //! They can be read, but not watched.
 
 use std::fmt;
@@ -141,7 +142,7 @@ pub struct UsageTotals {
 }
 
 impl UsageTotals {
-    /// Adds other sums. Each number stays within what clients of Kubernetes can read.
+    /// Adds other sums. Each count stops at `i64::MAX`, the largest integer that clients of Kubernetes can read.
     pub fn add(&mut self, other: Self) {
         for (sum, number) in [
             (&mut self.pages, other.pages),
@@ -154,7 +155,7 @@ impl UsageTotals {
         self.cost = self.cost.saturating_add(other.cost);
     }
 
-    /// Orders sums by their cost, then by their bytes, and then by their requests.
+    /// Returns a key for sorting: the cost, then the bytes, and then the number of pages and refusals.
     pub fn rank(&self) -> (Money, u64, u64) {
         (
             self.cost,
@@ -165,15 +166,14 @@ impl UsageTotals {
 
     /// What 1,000 pages have cost, including the refusals on the way. It is `None` without pages.
     pub fn cost_per_1000_pages(&self) -> Option<Money> {
-        self.cost
-            .0
-            .saturating_mul(1000)
+        let Money(cost) = self.cost;
+        cost.saturating_mul(1000)
             .checked_div(self.pages.into())
             .map(Money)
     }
 }
 
-/// An amount with 15 decimal places. A price has at most six, so even the cost of one byte is exact.
+/// An amount of money with 15 decimal places. A price per GB has at most six, so even the cost of one byte is exact.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
 #[serde(try_from = "String", into = "String")]
 #[non_exhaustive]
@@ -187,6 +187,7 @@ pub struct InvalidMoney(String);
 
 impl Money {
     const PLACES: usize = 15;
+    /// The stored number for an amount of 1, which is 10 to the power of `PLACES`.
     const UNIT: u128 = 1_000_000_000_000_000;
     const BYTES_PER_GB: u128 = 1_000_000_000;
 
@@ -256,6 +257,7 @@ mod tests {
 
     #[test]
     fn costs_are_exact_from_the_smallest_price_to_the_largest() {
+        // Each row has a price per GB, a number of bytes, and their cost.
         for (price, bytes, cost) in [
             ("0.000001", 1, "0.000000000000001"),
             ("4.00", 2_500_000_000, "10"),

@@ -3,6 +3,9 @@
 //! Each metric recommends a number of replicas. The largest one then passes through *stages*, such
 //! as the bounds and the step limits, whose results the status shows. The crate `scaling` makes
 //! these decisions.
+//!
+//! A *floor* is a higher minimum of replicas that applies only at certain times. An *advisory* metric can add replicas, but
+//! never remove them.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;

@@ -7,7 +7,8 @@ use serde::{Deserialize, Serialize};
 
 /// How the replicas follow a metric. A field that the metric leaves out has the value of `spec.behavior`, then that of
 /// `spec.preset`, and then the default.
-// Defaults in the schema would be stored in each metric, and hide `spec.behavior`.
+// The schema has no defaults, because the API server would store them in each metric, where they would override
+// `spec.behavior`. `policy.rs` fills them in instead.
 #[derive(Serialize, Deserialize, KubeSchema, Clone, Debug, Default, PartialEq)]
 #[serde(rename_all = "camelCase")]
 #[x_kube(

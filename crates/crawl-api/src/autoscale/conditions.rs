@@ -2,6 +2,8 @@
 //!
 //! A *floor* is a higher minimum of replicas for a recurring time. A MetricProfile's *freshness*
 //! and *coverage* are queries that show whether its value is old or incomplete.
+//!
+//! The first group of constants are the condition types. Each says what holds while that condition is True.
 
 /// The workload exists and may be scaled.
 pub const TARGET_AVAILABLE: &str = "TargetAvailable";
@@ -9,7 +11,7 @@ pub const TARGET_AVAILABLE: &str = "TargetAvailable";
 pub const METRICS_AVAILABLE: &str = "MetricsAvailable";
 /// The operator can write the replicas.
 pub const ABLE_TO_SCALE: &str = "AbleToScale";
-/// With `minReplicas: 0`: the metrics would bring the workload back, so its last replica may be removed.
+/// Present with `minReplicas: 0`. A metric would show new work even without replicas, so the last replica may be removed.
 pub const ABLE_TO_SCALE_TO_ZERO: &str = "AbleToScaleToZero";
 /// A limit keeps the replicas from what the metrics ask for. The reason names the limit.
 pub const SCALING_LIMITED: &str = "ScalingLimited";
@@ -21,14 +23,16 @@ pub const PAUSED: &str = "Paused";
 pub const DRY_RUN: &str = "DryRun";
 /// The workload stays outside of `minReplicas` and `maxReplicas`: until the metrics recover, or because of `pausedDirection`.
 pub const OUT_OF_BOUNDS: &str = "OutOfBounds";
-/// The MetricProfiles notice stale and incomplete data.
+/// The MetricProfiles have queries that notice stale and incomplete data.
 pub const METRICS_CHECKED: &str = "MetricsChecked";
-/// All floors can be used. The others are skipped.
+/// All floors can be used. If this is False, the invalid floors are skipped.
 pub const FLOORS_VALID: &str = "FloorsValid";
 /// No crawler waits for a proxy of the pool. Otherwise the reason says why they do.
 pub const LEASES_SERVED: &str = "LeasesServed";
 /// The operator manages the workload, and at least one metric has a value.
 pub const READY: &str = "Ready";
+
+// Reasons of the condition TargetAvailable.
 
 /// The workload exists.
 pub const REASON_TARGET_FOUND: &str = "TargetFound";
@@ -41,14 +45,18 @@ pub const REASON_KIND_NOT_SCALABLE: &str = "KindNotScalable";
 /// The API server answers with an error when the operator reads the workload.
 pub const REASON_TARGET_UNREADABLE: &str = "TargetUnreadable";
 
+// Reasons of the condition MetricsAvailable.
+
 /// All metrics have values.
 pub const REASON_SAMPLES_VALID: &str = "SamplesValid";
-/// All metrics have values, but a few replicas are missing in one. Their load is estimated from that of the others.
+/// All metrics have values, but one value lacks the data of a few replicas. Their load is estimated from that of the others.
 pub const REASON_SOME_REPLICAS_MISSING: &str = "SomeReplicasMissing";
 /// Some metrics failed. The others may add replicas, not remove them.
 pub const REASON_METRICS_PARTIALLY_UNAVAILABLE: &str = "MetricsPartiallyUnavailable";
 /// No metric has a value.
 pub const REASON_ALL_METRICS_FAILED: &str = "AllMetricsFailed";
+
+// Reasons of the condition MetricsChecked.
 
 /// All MetricProfiles have `freshness`, and `replicaCoverage` or `coverage`.
 pub const REASON_FRESHNESS_AND_COVERAGE: &str = "FreshnessAndCoverage";
@@ -59,16 +67,20 @@ pub const REASON_NO_COVERAGE_QUERY: &str = "NoCoverageQuery";
 /// The stabilization window for scaling down is shorter than the range of a query, so a gap in the data can remove replicas.
 pub const REASON_WINDOW_TOO_SHORT: &str = "WindowTooShort";
 
+// Reasons of the condition FloorsValid.
+
 /// All floors can be used.
 pub const REASON_SCHEDULES_VALID: &str = "SchedulesValid";
 /// The schedule or the time zone of a floor cannot be used.
 pub const REASON_INVALID_FLOOR: &str = "InvalidFloor";
 
+// Reasons of the condition LeasesServed.
+
 /// No lease waits or was denied.
 pub const REASON_NO_LEASE_WAITS: &str = "NoLeaseWaits";
 /// The pool gets more proxies, and they are not ready yet.
 pub const REASON_PROXIES_STARTING: &str = "ProxiesStarting";
-/// The pool creates proxies when those that it deletes have drained.
+/// The pool has to wait until the proxies that it is deleting have drained, and only then creates new ones.
 pub const REASON_PROXIES_DRAINING: &str = "ProxiesDraining";
 /// The proxies accept no leases, and new ones would not either.
 pub const REASON_PROXIES_UNUSABLE: &str = "ProxiesUnusable";
@@ -82,10 +94,12 @@ pub const REASON_NEED_OWN_EXIT: &str = "NeedOwnExit";
 pub const REASON_FIT_NO_PROXY: &str = "FitNoProxy";
 /// The sites of the leases have reached a limit that more proxies do not raise.
 pub const REASON_AT_SITE_LIMIT: &str = "AtSiteLimit";
-/// The AutoScaler wants more replicas, and does not write them.
+/// The AutoScaler wants more replicas, but does not apply that number to the pool.
 pub const REASON_NOT_SCALING: &str = "NotScaling";
 /// The pool is as large as the demand and `tolerance` ask for.
 pub const REASON_ENOUGH_PROXIES: &str = "EnoughProxies";
+
+// Reasons of the condition AbleToScale.
 
 /// The operator can write the replicas.
 pub const REASON_READY_TO_SCALE: &str = "ReadyToScale";
@@ -106,10 +120,14 @@ pub const REASON_SCALE_FAILED: &str = "ScaleFailed";
 /// The operator cannot create or delete the ScaleBinding that reserves the workload.
 pub const REASON_BINDING_FAILED: &str = "BindingFailed";
 
+// Reasons of the condition AbleToScaleToZero.
+
 /// A metric shows work while the workload has no replicas.
 pub const REASON_WAKES_ON_DEMAND: &str = "WakesOnDemand";
 /// No metric would show work while the workload has no replicas.
 pub const REASON_NO_BACKLOG_METRIC: &str = "NoBacklogMetric";
+
+// Reasons of other conditions, and of events.
 
 /// Of the condition Reconciling: the metrics have not been read yet.
 pub const REASON_NOT_EVALUATED: &str = "NotEvaluated";

@@ -1,4 +1,7 @@
-//! `MetricProfile`: a query that administrators offer to AutoScalers.
+//! `MetricProfile`: a Prometheus query that administrators offer to AutoScalers, which refer to it by name.
+//!
+//! The *value* is the result of that query. Further queries can check it: *freshness* shows how old the value is, and
+//! *coverage* shows whether the data of some pods or exporters is missing from it.
 
 use kube::{CustomResource, KubeSchema};
 use schemars::JsonSchema;

@@ -18,8 +18,8 @@ use serde::{Deserialize, Serialize};
 /// The API group.
 pub const AUTOSCALE_GROUP: &str = "autoscale.example.com";
 
-/// The pattern for names of objects. Other texts could change the paths of requests and the queries
-/// that they are written into.
+/// The regular expression for fields that name an object. These names are put into URL paths and PromQL queries, where other
+/// characters could change the meaning.
 const OBJECT_NAME: &str = "^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$";
 
 /// A workload with a scale subresource, in the same namespace.

@@ -29,7 +29,8 @@ pub struct InvalidValue {
     expected: &'static str,
 }
 
-/// Builds the policy of a spec, without floors. `revision` must change whenever the spec does.
+/// Builds the policy of a spec. It leaves out `spec.floors` and `spec.boost`, which depend on the time.
+/// `revision` must change whenever the spec does.
 ///
 /// # Errors
 /// The API server would have refused the spec.
@@ -42,9 +43,10 @@ pub fn build_policy(spec: &AutoScalerSpec, revision: u64) -> Result<Policy, Inva
         });
     }
     let build = |metric: &ScalingMetric| {
-        let preset = spec.preset.map(|_| ScalingPreset::behavior(metric.type_));
-        let written = spec.behavior.clone().unwrap_or_default();
-        build_metric(metric, &merge(written, &preset.unwrap_or_default()))
+        let preset_behavior = spec.preset.map(|_| ScalingPreset::behavior(metric.type_));
+        let spec_behavior = spec.behavior.clone().unwrap_or_default();
+        let defaults = merge(spec_behavior, &preset_behavior.unwrap_or_default());
+        build_metric(metric, &defaults)
     };
     Ok(Policy {
         revision,
@@ -73,7 +75,7 @@ pub fn build_policy(spec: &AutoScalerSpec, revision: u64) -> Result<Policy, Inva
 }
 
 /// Builds the policy of one metric. What its own `behavior` leaves out comes from `defaults`, and
-/// then from the defaults of the engine.
+/// then from the defaults of the crate `scaling`.
 fn build_metric(
     metric: &ScalingMetric,
     defaults: &ScalingBehavior,
@@ -155,8 +157,8 @@ fn build_metric(
 fn merge(own: ScalingBehavior, defaults: &ScalingBehavior) -> ScalingBehavior {
     let defaults = defaults.clone();
     let own_tolerance = own.tolerance.unwrap_or_default();
-    let tolerance = defaults.tolerance.unwrap_or_default();
-    // A limit and its window belong together.
+    let default_tolerance = defaults.tolerance.unwrap_or_default();
+    // A limit and its window belong together, so both come from the same behavior.
     let (up_max, up_window) = match own.scale_up_max_per_window {
         Some(max) => (Some(max), own.scale_up_window_seconds),
         None => (
@@ -188,8 +190,8 @@ fn merge(own: ScalingBehavior, defaults: &ScalingBehavior) -> ScalingBehavior {
             .scale_down_min_interval_seconds
             .or(defaults.scale_down_min_interval_seconds),
         tolerance: Some(Tolerance {
-            up: own_tolerance.up.or(tolerance.up),
-            down: own_tolerance.down.or(tolerance.down),
+            up: own_tolerance.up.or(default_tolerance.up),
+            down: own_tolerance.down.or(default_tolerance.down),
         }),
         headroom: own.headroom.or(defaults.headroom),
     }
@@ -270,7 +272,7 @@ mod tests {
     use super::*;
     use crate::autoscale::forecast::ScalingForecast;
 
-    /// A spec with one metric. It has this `behavior`, and the metric has its own and this target.
+    /// Builds a spec with one metric. `behavior` belongs to the spec, and `metric_behavior` and `target` to the metric.
     fn spec(behavior: &Value, metric_behavior: &Value, target: &Value) -> AutoScalerSpec {
         let spec = json!({
             "targetRef": {"name": "shop"},
@@ -319,6 +321,7 @@ mod tests {
         let mut expected = Behavior::default();
         expected.up.max_step = Amount::percent(50);
         expected.up.tolerance = 0.3;
+        // The metric has its own limit, so it gets the default window and not the spec's 90 seconds.
         expected.up.max_rate = Some(Rate {
             replicas: 5,
             window: SignedDuration::from_secs(60),
@@ -336,6 +339,7 @@ mod tests {
             preset: Some(ScalingPreset::new(120)),
             ..spec(behavior, metric_behavior, &json!(100))
         };
+        // Each row has the behavior of the spec, that of the metric, and the behavior that means the same without a preset.
         for (behavior, metric_behavior, expected) in [
             (
                 &nothing,
@@ -353,6 +357,7 @@ mod tests {
             assert_eq!(policy, build_policy(&written_out, 1), "{expected}");
         }
 
+        // For the demand for leases, the preset has no tolerance upwards.
         let mut pool = with_preset(&nothing, &nothing);
         pool.metrics[0].type_ = MetricType::LeaseDemand;
         let up = build_policy(&pool, 1).unwrap().metrics[0].behavior.up;
@@ -361,6 +366,8 @@ mod tests {
 
     #[test]
     fn a_preset_has_a_forecast_unless_one_is_written() {
+        // Each row has the preset's `readyAfterSeconds`, the `lookAheadSeconds` in the spec, and the resulting look-ahead.
+        // A preset adds 30 seconds for the delay of the metrics, but looks at most 1800 seconds ahead.
         for (ready_after, written, expected) in [
             (None, None, None),
             (Some(120), None, Some(150)),

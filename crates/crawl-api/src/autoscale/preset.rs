@@ -9,8 +9,8 @@ use super::auto_scaler::MetricType;
 use super::behavior::{ScalingBehavior, Tolerance};
 use super::forecast::ScalingForecast;
 
-/// The share by which the load may exceed the target before replicas are added. Without it, they
-/// would follow every ripple.
+/// The share by which the load may exceed the target before replicas are added. Without this
+/// tolerance, every small rise of the load would add replicas.
 const UP_TOLERANCE: f64 = 0.05;
 
 /// The share by which the load may fall below the target before replicas are removed.
@@ -42,6 +42,7 @@ impl ScalingPreset {
         }
     }
 
+    /// The forecast that the preset stands for.
     pub(super) fn forecast(self) -> ScalingForecast {
         let seconds = self
             .ready_after_seconds

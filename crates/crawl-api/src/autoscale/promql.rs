@@ -1,4 +1,5 @@
-//! Reads what the operator and the replay need to know from the text of a PromQL query.
+//! Finds out from the text of a PromQL query how far back in time it reads, and whether it is a single function call. The
+//! operator needs that, and so does the replay of an AutoScaler on past metrics.
 //!
 //! This is no parser: it looks only at parentheses, ranges and offsets, so it also works with the dialects of other servers.
 
@@ -7,13 +8,14 @@ use std::time::Duration;
 use super::metric_profile::MetricProfileSpec;
 
 /// The longest stabilization window that an AutoScaler can have, in seconds.
-const LONGEST_WINDOW: f64 = 3600.0;
+const LONGEST_WINDOW_SECONDS: f64 = 3600.0;
 
-/// The shortest window for scaling down that outlasts a gap in the data. That is the longest range in the queries of the load,
-/// because `rate()` is too low for as long as the gap is in its range.
+/// The shortest stabilization window for scaling down that outlasts a gap in the data. That is the longest range in
+/// the queries of the load, because `rate()` is too low for as long as the gap is in its range.
 pub fn shortest_safe_window(spec: &MetricProfileSpec) -> Duration {
-    let ranges = load_queries(spec).filter_map(|query| measure(query, Offsets::Ignored));
-    Duration::from_secs_f64(ranges.fold(0.0, f64::max).ceil().min(LONGEST_WINDOW))
+    let ranges = load_queries(spec).filter_map(|query| seconds_covered(query, Offsets::Ignored));
+    let longest_range = ranges.fold(0.0, f64::max);
+    Duration::from_secs_f64(longest_range.ceil().min(LONGEST_WINDOW_SECONDS))
 }
 
 /// The queries that the load is computed from.
@@ -45,7 +47,7 @@ pub fn argument_of<'a>(function: &str, query: &'a str) -> Option<&'a str> {
 
 /// How many seconds a query reads into the past, or `None` if its text does not tell.
 pub fn seconds_read(query: &str) -> Option<f64> {
-    measure(query, Offsets::Counted)
+    seconds_covered(query, Offsets::Counted)
 }
 
 /// Whether an `offset` adds to the time that a query covers.
@@ -57,7 +59,7 @@ enum Offsets {
 
 /// How many seconds the ranges of a query cover, and optionally its offsets. A subquery or an offset adds to all that stands
 /// before it within the same parentheses, so the result may be too high.
-fn measure(query: &str, offsets: Offsets) -> Option<f64> {
+fn seconds_covered(query: &str, offsets: Offsets) -> Option<f64> {
     // The seconds that were found so far in each enclosing pair of parentheses.
     let mut outer = Vec::new();
     let mut seconds = 0.0_f64;
@@ -104,12 +106,13 @@ fn measure(query: &str, offsets: Offsets) -> Option<f64> {
     Some(seconds)
 }
 
+/// Splits a text after its leading name or duration. The first part is empty if the text begins with something else.
 fn split_word(text: &str) -> (&str, &str) {
     let end = text.find(|c: char| !c.is_ascii_alphanumeric() && !"_:.".contains(c));
     text.split_at(end.unwrap_or(text.len()))
 }
 
-/// Returns what follows the closing quote.
+/// Returns what follows the closing quote of a string. `text` begins just after the opening quote.
 fn skip_string(text: &str, quote: char) -> &str {
     let mut characters = text.chars();
     while let Some(character) = characters.next() {
@@ -133,7 +136,7 @@ fn parse_duration(text: &str) -> Option<f64> {
         let unit_length = after_number.find(is_number).unwrap_or(after_number.len());
         let (unit, after_unit) = after_number.split_at(unit_length);
         rest = after_unit;
-        let unit = match unit {
+        let seconds_per_unit = match unit {
             "ms" => 0.001,
             "s" | "" => 1.0,
             "m" => 60.0,
@@ -143,7 +146,7 @@ fn parse_duration(text: &str) -> Option<f64> {
             "y" => 365.0 * 86_400.0,
             _ => return None,
         };
-        *seconds.get_or_insert(0.0) += number.parse::<f64>().ok()? * unit;
+        *seconds.get_or_insert(0.0) += number.parse::<f64>().ok()? * seconds_per_unit;
     }
     seconds
 }
@@ -155,6 +158,7 @@ mod tests {
 
     #[test]
     fn the_window_must_outlast_the_longest_range_but_no_offset() {
+        // Each row has the query, the arrival query, and the window in seconds: rounded up, and at most an hour.
         for (query, arrival, seconds) in [
             ("sum(depth)", None, 0),
             ("sum(depth)", Some("rate(a[90s])"), 90),

@@ -9,8 +9,8 @@ pub fn parse(quantity: &IntOrString) -> Option<f64> {
         IntOrString::String(text) => text,
     };
     let is_digit = |c: char| c.is_ascii_digit() || c == '.';
-    let digits = text.trim_start_matches(['+', '-']);
-    let suffix = digits.trim_start_matches(is_digit);
+    let unsigned = text.trim_start_matches(['+', '-']);
+    let suffix = unsigned.trim_start_matches(is_digit);
     let number: f64 = text.strip_suffix(suffix)?.parse().ok()?;
     let exponent = || suffix.strip_prefix(['e', 'E'])?.parse().ok();
     let factor = match suffix {

@@ -1,4 +1,7 @@
-//! `ScaleBinding`: which AutoScaler may scale a workload.
+//! `ScaleBinding`: a lock that says which AutoScaler may scale a workload.
+//!
+//! The operator derives the object's name from the workload. So the API server refuses a second ScaleBinding, and two
+//! AutoScalers never scale the same workload. It has nothing to do with the binding of a lease.
 
 use kube::{CustomResource, KubeSchema};
 use serde::{Deserialize, Serialize};

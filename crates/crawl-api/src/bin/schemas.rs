@@ -17,8 +17,8 @@ use schemars::generate::SchemaSettings;
 use schemars::{JsonSchema, Schema};
 use serde_json::json;
 
-/// The body of a subresource of `proxyleases`. Its title is its kind.
-fn body<B: JsonSchema>() -> Schema {
+/// Returns the schema of the body of a subresource of `proxyleases`. The schema's title is the kind of the body.
+fn body_schema<B: JsonSchema>() -> Schema {
     SchemaSettings::openapi3()
         .with(|settings| settings.inline_subschemas = true)
         .with_transform(StructuralSchemaRewriter)
@@ -41,9 +41,9 @@ fn main() -> Result<(), serde_json::Error> {
         LeaseAdmission::crd(),
     ]);
     let bodies = [
-        body::<LeaseRenewal>(),
-        body::<LeaseReport>(),
-        body::<LeaseCredentials>(),
+        body_schema::<LeaseRenewal>(),
+        body_schema::<LeaseReport>(),
+        body_schema::<LeaseCredentials>(),
     ];
     let all = json!({"resources": resources, "bodies": bodies});
     serde_json::to_writer(std::io::stdout(), &all)

@@ -1,7 +1,9 @@
 //! Why a proxy cannot be leased: the reasons in `details.causes` of a refused create.
 //!
-//! This is the only table of these reasons. The server and all clients decide by its columns, so a new reason needs a row
-//! here and no change in a client. `make manifests` writes the copies for Python and JavaScript.
+//! This is the only table of these reasons. The server and all clients take their behaviour from its columns, so a new
+//! reason needs a row here and no change in a client. `make manifests` writes the copies for Python and JavaScript.
+//!
+//! The *candidates* of a lease are the proxies that its pool or selector matches.
 
 use std::time::Duration;
 
@@ -31,8 +33,8 @@ pub enum EndedBy {
     Nothing,
 }
 
-/// What a [`Reason`] means for the demand of a pool. If the proxies that a lease could use, its
-/// *candidates*, have different reasons, the greatest value counts.
+/// What a [`Reason`] means for the demand of a pool. If the candidates of a lease have
+/// different reasons, the variant that comes last in this enum counts.
 ///
 /// This enum is exhaustive on purpose: the demand must count each value somewhere.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -185,8 +187,8 @@ impl From<NotAccepting> for Reason {
     }
 }
 
-/// Servers before 0.3.0 send no cause for an exceeded quota. Only these words tell it from their other responses with
-/// status 403.
+/// Servers before 0.3.0 send no cause for an exceeded quota. Only these words in the message distinguish it from their
+/// other responses with status 403.
 pub const QUOTA_WORDS_OF_OLD_SERVERS: &str = "exceeded quota";
 
 /// A create that was refused because no proxy is free or a quota is used up, as a client sees it.
@@ -218,10 +220,10 @@ impl LeaseDenial {
         let retry_after = details
             .map(|details| Duration::from_secs(details.retry_after_seconds.into()))
             .filter(|time| !time.is_zero());
-        let known = causes
+        let known_reasons = causes
             .iter()
             .filter_map(|cause| Reason::named(&cause.reason));
-        let mut denial = Self::new(known, retry_after);
+        let mut denial = Self::new(known_reasons, retry_after);
         denial.has_unknown_reason = denial.reasons.len() < causes.len();
         match status.code {
             409 if status.reason == REASON_NO_PROXY_AVAILABLE => Some(denial),
@@ -250,7 +252,8 @@ impl LeaseDenial {
 
     /// Whether a lease has a chance to get a proxy within `wait`.
     pub fn may_end_within(&self, wait: Duration) -> bool {
-        // Two reasons can end earlier than announced: with the success of another lease, and with a higher budget.
+        // Two reasons can end before `retry_after`: `Paced` when another lease reports a success, and `BudgetSpent` when
+        // somebody raises the budget.
         let cannot_end_early = |reason: Reason| {
             matches!(reason.ended_by(), EndedBy::Time | EndedBy::Nothing)
                 && !matches!(reason, Reason::Paced | Reason::BudgetSpent)

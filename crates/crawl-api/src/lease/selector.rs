@@ -2,16 +2,17 @@
 //!
 //! Leases and reviews convert it when they are decoded, so admission policies and the store never see it.
 //!
-//! The schema keeps the selector's unknown fields so that none is pruned, and the decoder refuses all that are not labels.
+//! To the schema, flat labels are unknown fields, so it preserves unknown fields of the selector. The decoder then refuses
+//! any such field whose value is not a string.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer};
 use serde_json::{Map, Value};
 
-const PATH: &str = "/spec/selector";
+const SELECTOR_POINTER: &str = "/spec/selector";
 const MATCH_LABELS: &str = "matchLabels";
-const FIELDS: [&str; 2] = [MATCH_LABELS, "matchExpressions"];
+const STANDARD_FIELDS: [&str; 2] = [MATCH_LABELS, "matchExpressions"];
 
 #[derive(Debug, thiserror::Error)]
 enum Error {
@@ -19,7 +20,7 @@ enum Error {
         "spec.selector has an unknown field {0:?}, whose value is not a string: write labels like {{\"geo\": \"eu\"}}, or use \
          matchLabels and matchExpressions"
     )]
-    NoLabel(String),
+    NotALabel(String),
     #[error("spec.selector has the label {label:?} beside {field}: move it into matchLabels")]
     Mixed { label: String, field: &'static str },
 }
@@ -37,7 +38,7 @@ pub(crate) fn deserialize<'de, D: Deserializer<'de>>(
 
 /// Converts a flat selector in the manifest of a server-side apply. An invalid one stays, and is refused when it is decoded.
 pub fn normalize_manifest(lease: &mut Value) {
-    if let Some(Value::Object(selector)) = lease.pointer_mut(PATH)
+    if let Some(Value::Object(selector)) = lease.pointer_mut(SELECTOR_POINTER)
         && let Ok(expanded) = expand(selector.clone())
     {
         *selector = expanded;
@@ -47,10 +48,10 @@ pub fn normalize_manifest(lease: &mut Value) {
 /// Lets a flat selector in a JSON merge patch replace the stored one. Each repeated `kubectl apply` sends such a patch, which
 /// would otherwise put the labels beside the stored `matchLabels`.
 pub fn normalize_merge_patch(lease: &mut Value) {
-    if let Some(Value::Object(selector)) = lease.pointer_mut(PATH)
+    if let Some(Value::Object(selector)) = lease.pointer_mut(SELECTOR_POINTER)
         && flat_labels(selector).any(|(_, value)| !value.is_null())
     {
-        for field in FIELDS {
+        for field in STANDARD_FIELDS {
             selector.entry(field).or_insert(Value::Null);
         }
     }
@@ -60,19 +61,19 @@ pub fn normalize_merge_patch(lease: &mut Value) {
 fn flat_labels(selector: &Map<String, Value>) -> impl Iterator<Item = (&String, &Value)> {
     selector
         .iter()
-        .filter(|(key, _)| !FIELDS.contains(&key.as_str()))
+        .filter(|(key, _)| !STANDARD_FIELDS.contains(&key.as_str()))
 }
 
 /// Moves flat labels into `matchLabels`. Fails if one is not a string, or if the selector mixes
 /// both forms.
 fn expand(mut selector: Map<String, Value>) -> Result<Map<String, Value>, Error> {
     if let Some((key, _)) = flat_labels(&selector).find(|(_, value)| !value.is_string()) {
-        return Err(Error::NoLabel(key.clone()));
+        return Err(Error::NotALabel(key.clone()));
     }
     let Some(label) = flat_labels(&selector).next().map(|(key, _)| key.clone()) else {
         return Ok(selector);
     };
-    for field in FIELDS {
+    for field in STANDARD_FIELDS {
         let removed = selector.remove(field);
         if removed.is_some_and(|value| !value.is_null()) {
             return Err(Error::Mixed { label, field });
@@ -92,8 +93,9 @@ mod tests {
     /// The selector as a lease has it after decoding. A review must get the same.
     fn decode(selector: &Value) -> Result<Value, String> {
         let spec = json!({"selector": selector});
-        let lease = from_value::<ProxyLeaseSpec>(spec.clone()).map(|it| json!(it.selector));
-        let review = from_value::<LeaseReviewSpec>(spec).map(|it| json!(it.selector));
+        let lease =
+            from_value::<ProxyLeaseSpec>(spec.clone()).map(|decoded| json!(decoded.selector));
+        let review = from_value::<LeaseReviewSpec>(spec).map(|decoded| json!(decoded.selector));
         let lease = lease.map_err(|error| error.to_string());
         let review = review.map_err(|error| error.to_string());
         assert_eq!(lease, review);

@@ -1,4 +1,7 @@
 //! How a cloud bills an instance, and until when the instance is paid for.
+//!
+//! The operator records this in `Proxy.status.billing`. A pool with `usePaidTime` keeps a surplus member until its paid hour
+//! is nearly over.
 
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
@@ -42,8 +45,8 @@ impl Billing {
         if self.whole_hours == WholeHours::First && past_hours > 0 {
             return None;
         }
-        let paid = HOUR.checked_mul(past_hours.checked_add(1)?)?;
-        self.since.0.checked_add(paid).ok()
+        let paid_time = HOUR.checked_mul(past_hours.checked_add(1)?)?;
+        self.since.0.checked_add(paid_time).ok()
     }
 }
 
@@ -51,6 +54,7 @@ impl Billing {
 mod tests {
     use super::*;
 
+    /// The minutes since its creation that are paid for when an instance has this age.
     fn paid_minutes(whole_hours: WholeHours, age_in_minutes: i64) -> Option<i64> {
         let since = Timestamp::UNIX_EPOCH;
         let now = since + SignedDuration::from_mins(age_in_minutes);

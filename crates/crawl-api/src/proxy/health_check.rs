@@ -1,4 +1,7 @@
 //! `Proxy.spec.healthCheck`: the requests that are sent through a proxy, and the responses that are expected.
+//!
+//! The *target* is the server that a probe requests. An *echo target* answers with the caller's address, and so reveals the
+//! proxy's exit IP.
 
 use std::time::Duration;
 
@@ -19,7 +22,7 @@ use serde::{Deserialize, Serialize};
 pub struct HealthCheck {
     /// URLs to request through the proxy. Each probe requests the next one. They replace probeUrl.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    // A pattern, because its error names the index of the invalid URL. That of a CEL rule does not.
+    // The URLs are checked with a pattern and not with a CEL rule, because only a pattern's error names the invalid entry.
     #[schemars(
         length(max = 8),
         inner(length(max = 2048), regex(pattern = "^https?://[^/?#@]+([/?#]|$)"))

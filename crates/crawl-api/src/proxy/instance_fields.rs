@@ -78,7 +78,7 @@ impl ProxySpec {
             secret_ref,
             generate,
             rotate_seconds: _,
-            per_lease: _, // `AuthFields` was released without it, so the hashes add it themselves.
+            per_lease: _, // The released `AuthFields` cannot get a field, so the hashing code adds `login_kind` itself.
             allowed_cidrs,
         } = auth.clone().unwrap_or_default();
         let managed = ManagedFields {

@@ -31,7 +31,7 @@ pub enum NotAccepting {
 }
 
 impl NotAccepting {
-    /// The reason of a denied lease, one of [`denial`].
+    /// The name of the matching [`denial::Reason`], as a denied lease shows it.
     pub fn reason(self) -> &'static str {
         denial::Reason::from(self).name()
     }
@@ -46,9 +46,9 @@ pub fn generated_secret_name(proxy: &str) -> String {
 impl Proxy {
     /// Checks whether the proxy gets new leases.
     ///
-    /// Drains depend on it. lease-apiserver grants no lease while this returns [`NotAccepting::Draining`]. The
-    /// operator deletes an instance only after lease-apiserver has reported that it has seen such a state of the
-    /// object: the one with the resourceVersion `status.drainVersion`, or a later one.
+    /// A safe drain relies on this method. lease-apiserver grants no lease while this returns [`NotAccepting::Draining`]. The
+    /// operator deletes an instance only after lease-apiserver has reported that it has seen the Proxy marked for
+    /// the drain, which means at the resourceVersion `status.drainVersion` or later.
     pub fn accepts_leases(&self) -> Result<(), NotAccepting> {
         if self.is_marked_for_drain() {
             Err(NotAccepting::Draining)
@@ -110,7 +110,7 @@ impl Proxy {
     /// Whether a provider has created an instance for it.
     pub fn has_instance(&self) -> bool {
         let status = self.status.as_ref();
-        status.is_some_and(|it| it.provider_id.is_some())
+        status.is_some_and(|status| status.provider_id.is_some())
     }
 
     /// The address of the proxy, once it has one. Probes and leases use this address only.
@@ -160,8 +160,8 @@ impl Proxy {
 
     /// How clients log in at the present machine. During a replacement, that may differ from the spec.
     pub fn present_login_kind(&self) -> LoginKind {
-        let shown = self.status.as_ref().and_then(|status| status.login);
-        shown.unwrap_or_default()
+        let in_status = self.status.as_ref().and_then(|status| status.login);
+        in_status.unwrap_or_default()
     }
 
     /// The Secret in the proxy's namespace that holds its `username` and `password`, if it has

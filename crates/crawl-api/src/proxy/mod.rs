@@ -223,7 +223,8 @@ pub struct ProxySpec {
     pub denied_targets: Vec<String>,
 }
 
-/// Removes a field's default from the schema, because a rule cannot require a field that has one.
+/// Removes a field's default from the schema, so that a CEL rule can require the field. With a default in the schema, the
+/// field would never be missing.
 fn remove_default(schema: &mut Schema) {
     schema.remove("default");
 }

@@ -1,4 +1,7 @@
 //! The objects in `Proxy.spec`: `exit`, `placement`, `cloudInit` and `auth`.
+//!
+//! A *session* here is a text in the user name or password, by which a vendor's gateway chooses the exit. Requests with the
+//! same session get the same exit.
 
 use kube::KubeSchema;
 use schemars::JsonSchema;
@@ -100,7 +103,8 @@ impl Default for ExitSession {
 }
 
 impl ExitSession {
-    /// Turns a seed into a session as the vendor accepts it. The same seed gives the same session.
+    /// Builds a session with the vendor's length and alphabet. Each byte of the seed picks one character, so the same
+    /// seed gives the same session.
     pub fn session(&self, seed: &[u8; 64]) -> String {
         let alphabet: Vec<char> = self.alphabet.chars().collect();
         seed.iter()
@@ -116,8 +120,12 @@ impl ExitSession {
 
     /// Names the first placeholder in the templates that does not exist, such as `{{country}}` or `{session}`, and the remedy.
     pub fn describe_unknown_placeholder(&self) -> Option<String> {
-        let password = self.password_template.as_deref().unwrap_or_default();
-        let templates = [(&*self.username_template, USERNAME), (password, PASSWORD)];
+        let password_template = self.password_template.as_deref().unwrap_or_default();
+        // Each template may have `SESSION`, and one placeholder of its own.
+        let templates = [
+            (&*self.username_template, USERNAME),
+            (password_template, PASSWORD),
+        ];
         templates.into_iter().find_map(|(template, known)| {
             let without_known = template.replace(SESSION, "").replace(known, "");
             let unknown = first_placeholder(&without_known)?;
@@ -139,10 +147,10 @@ impl ExitSession {
     /// The credentials for the session of a seed. `stored` are those in the Secret.
     pub fn credentials(&self, stored: &Credentials, seed: &[u8; 64]) -> Credentials {
         let session = self.session(seed);
-        let password = self.password_template.as_deref().unwrap_or(PASSWORD);
+        let password_template = self.password_template.as_deref().unwrap_or(PASSWORD);
         Credentials {
             username: self.username(&stored.username, &session),
-            password: password
+            password: password_template
                 .replace(SESSION, &session)
                 .replace(PASSWORD, &stored.password),
         }

@@ -284,6 +284,7 @@ fn sessions_have_the_length_and_the_characters_that_the_vendor_accepts() {
     let session =
         json!({"usernameTemplate": "{{username}}-s-{{session}}", "length": 6, "alphabet": "01"});
     let session: ExitSession = serde_json::from_value(session).unwrap();
+    // The bytes 0, 1, 2, … pick the two characters of the alphabet in turn.
     let seed = std::array::from_fn(|index| u8::try_from(index).unwrap());
     assert_eq!(session.session(&seed), "010101");
     assert_eq!(
@@ -333,6 +334,7 @@ fn probes_replace_probe_url() {
     assert!(check.has_custom_probe_urls());
 }
 
+/// A healthy proxy with an address.
 fn ready() -> Proxy {
     let mut proxy = proxy(managed());
     let mut status = ProxyStatus {
@@ -394,6 +396,7 @@ fn a_proxy_is_drained_because_of_its_deletion_its_spec_or_its_condition() {
         Err(NotAccepting::Draining)
     );
 
+    // The condition Drained stops new leases whether it is False or True.
     for status in [false, true] {
         let mut replaced = ready();
         let drained =
@@ -421,6 +424,7 @@ fn the_secret_of_generated_credentials_is_named_after_the_proxy() {
 
 #[test]
 fn a_placeholder_that_does_not_exist_is_named() {
+    // Each row has a template of the user name, and the placeholder that the message must name.
     for (template, unknown) in [
         ("{{username}}-session-{{session}}", None),
         ("{{username}}-{{country}}-{{session}}", Some("{{country}}")),
@@ -435,7 +439,9 @@ fn a_placeholder_that_does_not_exist_is_named() {
             ..ExitSession::default()
         };
         let message = session.describe_unknown_placeholder();
-        let named = message.as_ref().and_then(|it| it.split(" is no ").next());
+        let named = message
+            .as_ref()
+            .and_then(|text| text.split(" is no ").next());
         assert_eq!(named, unknown, "{template}");
     }
 }

@@ -1,5 +1,5 @@
-//! Generates the copies of the table of denial reasons that the Python client and the dashboard's
-//! page read.
+//! Generates copies of the table in `lease/denial.rs`, which lists the reasons for which a lease is denied. The Python
+//! client gets what ends each reason, and the dashboard's page gets the remedies.
 
 use crawl_api::lease::denial::{EndedBy, QUOTA_EXCEEDED, QUOTA_WORDS_OF_OLD_SERVERS, Reason};
 use serde_json::json;
@@ -10,26 +10,29 @@ const ORIGIN: &str =
 /// The path of each copy in the repository, and its text.
 pub(crate) fn files() -> [(&'static str, String); 2] {
     [
-        ("clients/python/src/crawl_leases/_kube/reasons.py", python()),
+        (
+            "clients/python/src/crawl_leases/_kube/reasons.py",
+            python_module(),
+        ),
         (
             "crates/kubectl-px/src/dashboard/page/reasons.js",
-            javascript(),
+            javascript_module(),
         ),
     ]
 }
 
-fn python() -> String {
-    let mut members = Vec::new();
+fn python_module() -> String {
+    let mut enum_members = Vec::new();
     let mut rows = String::new();
     for reason in Reason::ALL {
-        let member = python_name(reason.ended_by());
+        let member = python_enum_member(reason.ended_by());
         rows.extend([format!("    \"{}\": EndedBy.{member},\n", reason.name())]);
         let line = format!("    {member} = auto()\n");
-        if !members.contains(&line) {
-            members.push(line);
+        if !enum_members.contains(&line) {
+            enum_members.push(line);
         }
     }
-    let members = members.concat();
+    let enum_members = enum_members.concat();
     format!(
         r#""""What ends each reason for which a lease is denied.
 
@@ -40,7 +43,7 @@ from enum import Enum, auto
 
 
 class EndedBy(Enum):
-{members}
+{enum_members}
 
 ENDED_BY = {{
 {rows}}}
@@ -52,7 +55,7 @@ QUOTA_WORDS_OF_OLD_SERVERS = "{QUOTA_WORDS_OF_OLD_SERVERS}"
     )
 }
 
-fn python_name(ended_by: EndedBy) -> &'static str {
+fn python_enum_member(ended_by: EndedBy) -> &'static str {
     match ended_by {
         EndedBy::ReleaseInPool => "RELEASE_IN_POOL",
         EndedBy::ReleaseForTarget => "RELEASE_FOR_TARGET",
@@ -64,7 +67,7 @@ fn python_name(ended_by: EndedBy) -> &'static str {
     }
 }
 
-fn javascript() -> String {
+fn javascript_module() -> String {
     let mut text = format!(
         "// What a user can do about each reason for which a lease is denied.\n// {ORIGIN}\n\n\
          export const REMEDIES = new Map([\n"

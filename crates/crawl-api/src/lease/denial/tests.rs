@@ -19,9 +19,9 @@ fn a_quota_is_recognised_by_its_cause_and_for_old_servers_by_their_words() {
         read(403, "Forbidden", message, causes).map(|denial| denial.has(Reason::QuotaExceeded))
     };
     assert_eq!(is_quota("any words", &["QuotaExceeded"]), Some(true));
-    let old = "proxyleases.leases.crawl.example.com \"a\" is forbidden: exceeded quota: leases, requested: …";
-    assert_eq!(is_quota(old, &[]), Some(true));
-    assert_eq!(is_quota(old, &["NamespaceTerminating"]), None);
+    let old_message = "proxyleases.leases.crawl.example.com \"a\" is forbidden: exceeded quota: leases, requested: …";
+    assert_eq!(is_quota(old_message, &[]), Some(true));
+    assert_eq!(is_quota(old_message, &["NamespaceTerminating"]), None);
     assert_eq!(is_quota("the user cannot create proxyleases", &[]), None);
 }
 
@@ -34,6 +34,7 @@ fn waiting_is_useless_only_if_no_candidate_can_become_free_in_time() {
         UntilRetryAfter,
         Forever,
     }
+    // Each row has the causes of a denial. `FromTheFuture` is a reason that only a newer server knows.
     let cases: [(&[&str], _); 9] = [
         (&[], Wait::PerhapsBriefly),
         (&["AtCapacity"], Wait::PerhapsBriefly),
@@ -49,6 +50,7 @@ fn waiting_is_useless_only_if_no_candidate_can_become_free_in_time() {
         let denial = read(409, "NoProxyAvailable", "", causes).unwrap();
         let within = |seconds| denial.may_end_within(Duration::from_secs(seconds));
         assert_eq!(denial.is_permanent(), wait == Wait::Forever, "{causes:?}");
+        // 20 seconds are less than the `retryAfterSeconds` of 60, and 90 are more.
         assert_eq!(within(20), wait == Wait::PerhapsBriefly, "{causes:?}");
         assert_eq!(within(90), wait != Wait::Forever, "{causes:?}");
     }
