@@ -387,4 +387,5 @@ async fn a_lack_of_stock_names_the_sizes_and_regions_that_can_be_ordered() {
     ] {
         assert!(message.contains(part), "{message}");
     }
+    fixture.finish().await;
 }

@@ -627,7 +627,6 @@ async fn only_the_holder_of_a_bound_lease_can_report_and_only_known_results() {
         .await;
     let (code, late) = server.report(&CRAWLER, "x", &ok).await;
     assert_eq!((code, &late["status"]["counted"]), (201, &json!(true)));
-    server.clock.advance(Duration::from_mins(10));
 }
 
 /// The condition of a lease that has this type. It is null if there is none.

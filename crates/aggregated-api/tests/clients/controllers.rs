@@ -138,7 +138,7 @@ fn garbage_collector_quota_and_namespace_controllers_work() {
         create(&flunders, "free", UNOWNED, &json!({})).await;
 
         // The informers must list again, because their watches end and the history is compacted.
-        tokio::join!(write_flunders(&flunders, "write_flunders", 100), async {
+        tokio::join!(write_flunders(&flunders, "churn", 100), async {
             cluster.restart(cluster.compact()).await;
             cluster.available().await;
             cluster.restart(async {}).await;

@@ -83,12 +83,11 @@ pub(crate) fn judge(case: &Case, played: &Played) -> Verdict {
 }
 
 /// Joins the problems of all routes, each with the name of its route. If both routes have the same
-/// number of problems, only those of the first are listed, as `both ways`. Their texts are not
-/// compared.
+/// problems, these are listed once, as `both ways`.
 fn merge_problems_of_routes(by_route: Vec<(Route, Vec<String>)>) -> Vec<String> {
     if let [(_, first), (_, second)] = by_route.as_slice()
         && !first.is_empty()
-        && first.len() == second.len()
+        && first == second
     {
         return first
             .iter()
