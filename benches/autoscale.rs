@@ -36,7 +36,7 @@ use crate::scrape::Scrape;
 const TIMEOUT: Duration = Duration::from_mins(5);
 /// The number of concurrent requests that create the objects.
 const CLIENTS: usize = 16;
-/// The number of AutoScalers among which one uses the source that hangs.
+/// One in this many AutoScalers uses the metric source that hangs.
 const AUTOSCALERS_PER_HANGING_ONE: usize = 50;
 const REPLICAS: u32 = 5;
 
@@ -244,7 +244,8 @@ async fn create_objects(client: &Client, count: usize) -> Result<()> {
         .await
 }
 
-/// Starts the operator with a source that answers at once, and one that never does.
+/// Starts the operator with a metric source that answers at once, and one that never does. Returns the process and the
+/// address of its metrics.
 async fn start_operator(cluster: &Cluster) -> Result<(Process, SocketAddr)> {
     // This load is exactly the target of the AutoScalers, so none of them scales.
     let load = REPLICAS * 100;
@@ -275,6 +276,7 @@ async fn start_operator(cluster: &Cluster) -> Result<(Process, SocketAddr)> {
     Ok((cluster.spawn("proxy-operator", command)?, admin))
 }
 
+/// Starts a fake Prometheus that answers queries with `respond`, and returns its address.
 async fn serve(respond: axum::routing::MethodRouter) -> Result<SocketAddr> {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
     let address = listener.local_addr().context("no address")?;

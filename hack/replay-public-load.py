@@ -11,13 +11,15 @@ from collections import Counter
 from datetime import UTC, datetime
 from pathlib import Path
 
-# Seconds since the start, and the load.
+# A trace, which is a recording of real load. Each sample has the seconds since the start, and the load.
 Load = list[tuple[int, float]]
 
 DAY = 86_400
 # The seconds between two polls of an autoscaler.
 POLL = 15
+# Each trace is scaled so that its peak needs this many replicas.
 PEAK_REPLICAS = 100
+# Each trace is replayed with both of these times for the start of a replica.
 READY_AFTER_SECONDS = (120, 300)
 # The load that one replica can serve.
 CAPACITY = 100
@@ -46,7 +48,7 @@ def read_nasa(path: Path) -> Load:
 
 
 def hold(load: Load) -> Load:
-    """Repeats each value until the next one. An even change between them would give away the next one."""
+    """Repeats each value at every poll until the next sample. Interpolation would let a forecast see the future."""
     pairs = zip(load, load[1:], strict=False)
     return [(time, value) for (start, value), (end, _) in pairs for time in range(start, end, POLL)]
 
@@ -62,8 +64,8 @@ def build_autoscaler(target: int, **fields: object) -> str:
 def tune(program: str, autoscaler: str, load: Load, ready_after: int) -> tuple[list[float], bool]:
     """Replays the load, and returns the missing capacity and whether a forecast is recommended.
 
-    The capacity is that of the parts which the tuning has not seen. It has four figures: for the default HPA, the tuned
-    HPA, our settings as given, and ours tuned.
+    The missing capacity is measured on the parts of the trace that the tuning has not seen. It has four figures: for
+    the default HorizontalPodAutoscaler (HPA), the tuned HPA, our settings as given, and our tuned settings.
     """
     load = [(time, value) for time, value in load if time <= 14 * DAY]
     scale = PEAK_REPLICAS * CAPACITY / max(value for _, value in load)

@@ -1,7 +1,9 @@
 #!/usr/bin/env bash
-# Lets the lease-apiserver of a release write two stores for the upgrade tests: a killed one and a closed one. Beside
-# each it saves what that server returned, and a backup if the release can make one. Needs devcluster, from
-# `cargo build`.
+# Writes the fixtures of the upgrade tests into apiserver/tests/stores: store-fixtures.sh RELEASE PATH_OF_ITS_LEASE_APISERVER
+#
+# It runs the server of that release, and fills its store with every feature that the release has. It saves the store twice: after
+# SIGKILL, and after a clean stop. Beside each copy go the objects that the server returned, and a backup if the release can make
+# one. The variable `resources` lists the resources that the release serves. Needs devcluster, from `cargo build`.
 set -Eeuo pipefail
 release=${1:?usage: store-fixtures.sh RELEASE PATH_OF_ITS_LEASE_APISERVER}
 program=$(realpath "${2:?the path of lease-apiserver is missing}")
@@ -43,7 +45,8 @@ create() {
         "$group/$api_version" "$@" | kubectl create --raw "$api/${1,,}s" -f - >/dev/null
 }
 
-# create_leases FIRST LAST. With cooldowns, sessions, a lease under a ceiling and one of a crawl, if the release has them.
+# create_leases FIRST LAST: creates the leases with these numbers. If the release supports it, every fifth gets a
+# session and a cooldown, number 11 a ceiling, and number 12 a crawl.
 create_leases() {
     local n spec
     for n in $(seq "$1" "$2"); do
@@ -98,7 +101,8 @@ YAML
     wait_until 120 "the pool $1" kubectl get -n fleet proxyendpoint "p$2"
 }
 
-# has_learned HOST. Since 0.4.0, each host has its own rate, which the server learns when an exit works after its pause.
+# has_learned HOST: whether the server has learned this host's rate. From 0.4.0 on, each host has its own rate, which
+# the server learns when an exit works after its pause.
 has_learned() {
     local name
     if [[ $resources != *proxyusages* ]]; then
@@ -124,7 +128,7 @@ learn_rate() {
     kubectl delete -n crawlers proxyleases first second
 }
 
-# has_stored TEXT
+# has_stored TEXT: whether a backup of the store contains this text.
 has_stored() {
     "$program" backup --store "redb://$dir/leases.redb" | grep -aF "$1"
 }
@@ -151,7 +155,7 @@ fall_back() {
     wait_until 120 "the stored usage" has_stored '"cost":"12"'
 }
 
-# Servers have had batches, running totals and remembered bans since 0.5.0.
+# Whether the release is 0.5.0 or later, which has batches of reports, running totals and remembered bans.
 has_batches() {
     kubectl create --raw "$api/proxyleases/_batch/report" -f - <<<'{"items":[]}' >/dev/null 2>&1
 }
@@ -183,7 +187,8 @@ count_totals() {
     kubectl delete --raw "$api/proxyleases/ended" >/dev/null
 }
 
-# Servers have read flat selectors, stored the bans of tenants and named proxies in cooldowns since 0.6.0.
+# Whether the release is 0.6.0 or later, which reads flat selectors, stores tenants' bans and names proxies in
+# cooldowns.
 has_tenant_bans() {
     kubectl get --raw "/openapi/v3/apis/$group/$api_version" | grep -F tenantBan >/dev/null
 }
@@ -206,7 +211,7 @@ YAML
     wait_until 120 "the end of the pool" has_no_endpoints
 }
 
-# save STATE SIGNAL
+# save STATE SIGNAL: stops the server with this signal, and saves its store in the folder STATE.
 save() {
     local out=apiserver/tests/stores/$release/$1 file
     mkdir -p "$out"

@@ -116,6 +116,7 @@ async fn benchmark(flags: &Flags) -> Result<()> {
         })
         .await?;
     }
+    // The first proxies are ready. Every further machine needs the boot time.
     let settings = Settings {
         provision_delay_milliseconds: u64::try_from(boot.as_millis())?,
         ..Settings::default()
@@ -130,7 +131,7 @@ async fn benchmark(flags: &Flags) -> Result<()> {
     scalers::create_hpa(&env, unlimited, window_seconds, one_step).await?;
 
     let mut pools = POOLS.map(|name| Pool::new(&env, name));
-    // Each pool gets the figures of each round.
+    // For each pool, this collects the figures of each round, in the order of `ROWS`.
     let mut figures = POOLS.map(|_| Vec::new());
     for round in 1..=rounds {
         progress.say(&format!("round {round}: {crawlers} crawlers come"));
@@ -157,6 +158,7 @@ async fn benchmark(flags: &Flags) -> Result<()> {
         }
     }
 
+    // Compare the medians over all rounds.
     let mut rows = Vec::new();
     for (index, (name, unit)) in ROWS.iter().enumerate() {
         let median = |rounds: &Vec<[f64; 5]>| {

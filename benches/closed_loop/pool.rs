@@ -21,7 +21,7 @@ use crate::prepare::{NAMESPACE, create};
 pub(crate) const MIN_PROXIES: u16 = 2;
 /// How many leases a proxy may have.
 pub(crate) const MAX_LEASES: u16 = 10;
-/// The leases that the autoscalers want for each proxy. The others are for crawlers whose exit was banned.
+/// The leases that the autoscalers aim at for each proxy. The remaining slots are for crawlers whose exit was banned.
 pub(crate) const TARGET_LEASES: u16 = 8;
 
 pub(crate) const ALL_SERVED: &str = "all crawlers with a proxy after";
@@ -37,8 +37,8 @@ pub(crate) const ROWS: [(&str, &str); 5] = [
 
 const SITES: u16 = 10;
 const OBSERVE_INTERVAL: Duration = Duration::from_millis(500);
-/// After each observation, a number below this one is drawn. If a crawler has that number, its site bans its exit.
-/// That happens to each crawler every five minutes on average.
+/// The average number of observations between two bans of one crawler, which makes five minutes. After each
+/// observation, a number below this one is drawn, and the crawler with that number, if any, is banned.
 const OBSERVATIONS_PER_BAN: usize = 600;
 const TIMEOUT: Duration = Duration::from_mins(10);
 /// Number of concurrent requests.
@@ -142,7 +142,7 @@ impl<'a> Pool<'a> {
         Ok(seen)
     }
 
-    /// The site of a crawler bans its exit. The crawler continues with another one.
+    /// Reports that a site has banned this crawler's exit, and asks for another exit.
     async fn ban(&self, crawler: usize) -> Result<()> {
         let Some(name) = self.crawlers.get(crawler) else {
             return Ok(());

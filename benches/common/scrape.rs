@@ -31,6 +31,7 @@ struct Series {
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Histogram(Vec<(f64, f64)>);
 
+/// Fetches the metrics from the admin address of a process.
 pub(crate) async fn scrape(admin: SocketAddr) -> Result<Scrape> {
     let client = Client::builder(TokioExecutor::new()).build_http::<Empty<Bytes>>();
     let answer = client
@@ -47,7 +48,7 @@ pub(crate) async fn scrape(admin: SocketAddr) -> Result<Scrape> {
 }
 
 impl Scrape {
-    /// Does not support label values with quotes or commas.
+    /// Parses the text format. It does not support label values with quotes or commas.
     pub(crate) fn parse(text: &str) -> Result<Self> {
         let lines = text
             .lines()
@@ -130,6 +131,7 @@ impl Histogram {
             .map(|(_, count)| *count)
             .filter(|count| *count > 0.0)?;
         let rank = share * all;
+        // The upper bound and the cumulative count of the previous bucket.
         let mut low = 0.0;
         let mut below = 0.0;
         for &(bound, count) in &self.0 {

@@ -18,6 +18,7 @@ from . import RESULTS
 
 FOLDER = RESULTS / "comparison"
 CRAWLS_AT_ONCE = 5
+#: The seconds after which a crawl is stopped.
 TIME_LIMIT = 120
 OURS = "proxy-operator"
 #: Round robin gets the five retries that the other clients have by default, also after a 403.
@@ -30,8 +31,9 @@ PEERS: dict[str, dict[str, Any]] = {
         }
     },
 }
-#: Each peer crawls with and without AutoThrottle.
+#: Each client, and whether it uses AutoThrottle. Each peer crawls with and without it.
 CLIENTS = [(OURS, False), *((peer, throttles) for peer in PEERS for throttles in (False, True))]
+#: A site and ten proxies that refuse nothing. Each of the CASES adds one trouble to it.
 HEALTHY = Case(
     seed=0,
     client="scrapy",
@@ -51,7 +53,7 @@ def _blocked(name: str) -> Case:
 
 
 CASES = {
-    "rate limit": replace(HEALTHY, rate_limit=RateLimit(1, 5, answers.TOO_MANY)),
+    "rate limit": replace(HEALTHY, rate_limit=RateLimit(rate=1, burst=5, answer=answers.TOO_MANY)),
     "block pages with 200": _blocked("imperva"),
     "block pages with 403": _blocked("cloudflare-block"),
     "failing vendor": replace(HEALTHY, vendor_outage=Outage(answers.BAD_GATEWAY, after_pages=100, seconds=30)),

@@ -1,8 +1,11 @@
 """The benchmark `control-plane` of benches/README.md: python -m crawls.control_plane
 
 It measures the load that crawls put on the Kubernetes API: first with one real crawler, and then with many simulated
-ones. Meanwhile, bystanders time requests of their own. A missed gate fails the benchmark, whereas a missed goal is only
-reported.
+ones. Meanwhile two bystanders, which are other users of the cluster, measure how long their own requests take.
+
+A case has a name such as `paced/scrapy` (a site and a client) or `simulated/200` (a number of crawlers). With the
+suffix `/release`, it runs with the last release. A figure is one measured number of a case. Gates and goals are limits
+for figures: a missed gate fails the benchmark, whereas a missed goal is only reported.
 """
 
 import json
@@ -40,10 +43,14 @@ from .rate_limit import Bench, Kind, _idle_seconds, positive
 
 EXITS = 100
 SHARED_POOL = "shared"
+#: The sites of the real crawls. One allows each exit a request in four seconds, and the other has no limit.
 SITES = {
-    "paced": Kind("", partial(Bucket, 0.25, 1, retry_after=4), 0.25, exits=EXITS, page_seconds=0.5, has_tls=True),
-    "unlimited": Kind("", Limit, None, exits=EXITS, page_seconds=0.05),
+    "paced": Kind(
+        "", partial(Bucket, rate=0.25, burst=1, retry_after=4), rate=0.25, exits=EXITS, page_seconds=0.5, has_tls=True
+    ),
+    "unlimited": Kind("", Limit, rate=None, exits=EXITS, page_seconds=0.05),
 }
+#: The program that runs the simulated crawlers. It is an example of the crate lease-client.
 SIMULATOR = "simulated_crawlers"
 #: The number of simulated crawlers that share a site, each from another namespace.
 CRAWLERS_PER_SITE = 4
@@ -73,7 +80,7 @@ OTHERS = "other requests a second"
 REJECTED = "429s a second"
 WAIT = "mean wait for a seat, ms"
 
-#: The chart's flow schemas. They have all requests for the lease API, and all that lease-apiserver sends.
+#: Matches the chart's flow schemas. They cover all requests for the lease API, and all that lease-apiserver sends.
 OURS = 'flow_schema="(?:crawl-leases|lease-apiserver|proxy-operator)"'
 #: The series of kube-apiserver that are added up for each counter.
 SERIES = {
@@ -90,6 +97,7 @@ Figures = dict[str, float]
 
 
 def create(path: str, name: str, **fields: object) -> dict[str, Any]:
+    """Creates an object as the administrator, and returns the response. The object may exist already."""
     response = _request(_administrator(), "POST", path, json.dumps({"metadata": {"name": name}, **fields}).encode())
     assert response.status in (201, 409), f"POST {path}: {response.body!r}"
     return json.loads(response.body)
@@ -107,6 +115,8 @@ def timed(client: Client, method: str, path: str, body: object = None) -> float:
 
 @dataclass
 class ControlPlane:
+    """Runs the cases, and measures each for `seconds`. It writes kubeconfigs into `folder`."""
+
     bench: Bench
     folder: Path
     seconds: float
@@ -122,7 +132,10 @@ class ControlPlane:
         return counts | {CORES: sum(map(processor_seconds_of, map(int, pids))), BUSY: time.time() - _idle_seconds()}
 
     def watch(self, meanwhile: Callable[[], Figures] | None = None) -> tuple[Figures, Callable[[float], bool]]:
-        """Returns the load, and a function that says whether a moment was in the measurement."""
+        """Measures the load for `self.seconds`. `meanwhile` runs during that time, and returns further figures.
+
+        Returns the figures, and a function that says whether a Unix time falls into the measurement.
+        """
         before = self.counters()
         start = time.time()
         more = meanwhile() if meanwhile else {}
@@ -150,26 +163,29 @@ class ControlPlane:
             pages = sum(is_measured(hit.at) and not hit.was_refused for hit in limit.hits)
             return figures | {PAGES: pages / self.seconds, LEASES: len(objects("proxyleases"))}
 
-    def account(self, place: str, name: str, role: str = "crawl-leaser") -> Path:
-        """Creates a ServiceAccount, and returns its kubeconfig."""
-        create("/api/v1/namespaces", place)
-        accounts = f"/api/v1/namespaces/{place}/serviceaccounts"
+    def account(self, in_namespace: str, name: str, role: str = "crawl-leaser") -> Path:
+        """Creates a ServiceAccount with this ClusterRole, and returns the path of its kubeconfig."""
+        create("/api/v1/namespaces", in_namespace)
+        accounts = f"/api/v1/namespaces/{in_namespace}/serviceaccounts"
         create(accounts, name)
         create(
-            f"/apis/rbac.authorization.k8s.io/v1/namespaces/{place}/rolebindings",
+            f"/apis/rbac.authorization.k8s.io/v1/namespaces/{in_namespace}/rolebindings",
             name,
             roleRef={"kind": "ClusterRole", "name": role},
             subjects=[{"kind": "ServiceAccount", "name": name}],
         )
         token = create(f"{accounts}/{name}/token", name, spec={"expirationSeconds": 86_400})["status"]["token"]
         self.kubeconfig["users"][0]["user"] = {"token": token}
-        self.kubeconfig["contexts"][0]["context"]["namespace"] = place
-        file = self.folder / f"{place}-{name}"
+        self.kubeconfig["contexts"][0]["context"]["namespace"] = in_namespace
+        file = self.folder / f"{in_namespace}-{name}"
         file.write_text(json.dumps(self.kubeconfig))
         return file
 
     def bystanders(self) -> Callable[[], Figures]:
-        """Returns a function during which another team lists its pods, and another tenant takes and deletes leases."""
+        """Sets up the bystanders, and returns a function that runs them and returns their figures.
+
+        One is another team that lists its pods. The other is another tenant that creates and deletes leases.
+        """
         team = Client(self.account("other-team", "viewer", "system:aggregate-to-view"))
         tenant = Client(self.account("other-tenant", "crawler"))
         leases = f"/apis/{GROUP_VERSION}/namespaces/other-tenant/proxyleases"
@@ -193,8 +209,8 @@ class ControlPlane:
                     sent.append((threads.submit(get), threads.submit(lease)))
                     time.sleep(max(0, start + number * BYSTANDER_INTERVAL - time.monotonic()))
             gets, creates = (sorted(it.result() for it in futures) for futures in zip(*sent, strict=True))
-            p99 = math.ceil(0.99 * len(sent)) - 1
-            return {GET: gets[p99], CREATE: creates[p99], FAILED: (gets + creates).count(math.inf)}
+            p99_index = math.ceil(0.99 * len(sent)) - 1
+            return {GET: gets[p99_index], CREATE: creates[p99_index], FAILED: (gets + creates).count(math.inf)}
 
         wait_for("the roles of the bystanders", lambda: max(get(), lease()) < math.inf)
         return measure
@@ -218,7 +234,9 @@ class ControlPlane:
             _request(_administrator(), "DELETE", f"/apis/{GROUP_VERSION}/namespaces/team-{number}/proxyleases")
         for error in result["lost"][:3]:
             print(f"a lease was lost: {error}", file=sys.stderr)
-        sites = [[Hit(at / 1000, "", False) for at in starts] for starts in result["starts"].values()]
+        # For each site, the simulator has printed when each request started, in milliseconds.
+        sites = [[Hit(at / 1000, path="", was_refused=False) for at in starts] for starts in result["starts"].values()]
+        # The pages that the server has counted must equal those requests.
         rows = (row for day in administer("GET", "poolusages")["items"] for row in day["status"]["rows"])
         counted = sum(row["total"]["pages"] for row in rows if row.get("site") in hosts)
         return figures | {
@@ -241,7 +259,7 @@ class Bound(NamedTuple):
 
 
 def comparisons(results: dict[str, Figures], counts: list[int]) -> Iterator[dict[str, Any]]:
-    """The gates and goals of the cases that have run."""
+    """Yields a row for each gate and goal of the cases that have run. `counts` has the sizes of the simulations."""
 
     def figure(case: str, name: str) -> float:
         return results.get(case, {}).get(name, math.nan)
@@ -288,6 +306,7 @@ def table(results: dict[str, Figures]) -> str:
 
 
 def select_cases(counts: list[int], release: dict[str, str]) -> list[str]:
+    """Returns the names of the cases to run. `release` has the variables for the last release, or is empty."""
     cases = [f"{site}/{client}" for site in SITES for client in ("scrapy", "fetch")]
     cases += [f"simulated/{count}" for count in counts]
     has_simulator = bool(release) and Path(release["BENCH_PROGRAMS"], SIMULATOR).exists()
@@ -307,7 +326,10 @@ def select_cases(counts: list[int], release: dict[str, str]) -> list[str]:
 
 
 def run_part(plane: ControlPlane, part: str, cases: list[str], release: dict[str, str]) -> dict[str, Figures]:
-    """Runs the real or the simulated cases. Their figures for load are those beyond the idle cluster with that pool."""
+    """Runs the cases of the part "real" or "simulated", and returns the figures of each.
+
+    It first measures the idle cluster with the same pool, and subtracts that load from the load of each case.
+    """
     is_real = part == "real"
     name = SITES["paced"].pool if is_real else SHARED_POOL
     proxies = plane.bench.proxies if is_real else plane.bench.proxies[EXITS:]

@@ -1,10 +1,11 @@
 """The benchmark `failures` of benches/README.md: python -m crawls.failures
 
-Each seed draws a site and proxies that fail in some way, which our client and round robin then crawl. A missed gate
-fails the benchmark, whereas a missed goal is only reported.
+Each seed draws a case at random: a site and proxies that fail in some way. Our client and round robin then crawl it.
+Gates and goals are conditions for our crawl: a missed gate fails the benchmark, whereas a missed goal is only reported.
 
-It starts a system, in which it runs itself with the argument `ours`. If our client has lost pages, it then does the
-same for those seeds with the argument `release`, and with the programs and clients of the last release.
+Without an argument, this module starts a control plane with our servers, and runs itself there with the argument
+`ours`. If our client has lost pages, it repeats those seeds with the argument `release`, which uses the programs and
+clients of the last release.
 """
 
 import json
@@ -28,12 +29,13 @@ from crawling.failures.gates import judge
 FOLDER = REPOSITORY / (os.environ.get("FAILURES_BENCH_DIR") or "target/bench/failures")
 DEFAULT_SEEDS = "0-59,10000-10019"
 DEFAULT_JOBS = "6"
-#: The variables that name the last release, by the variables that they replace in its run.
+#: For the run of the last release, each variable on the left gets the value of the variable on the right.
 RELEASE = {"BENCH_PROGRAMS": "BENCH_RELEASE_PROGRAMS", "BENCH_CLIENT_SOURCE": "BENCH_RELEASE_CLIENT_SOURCE"}
 #: Round robin counts as better only if it needs less than this share of our time or our requests.
 CLEARLY_LESS = 0.9
 #: The seconds between the starts of the first cases, because the start of a crawl needs much processor time.
 START_SECONDS = 3
+#: The result of one seed: each client's figures, and the texts of the missed gates and goals.
 Row = dict[str, Any]
 
 
@@ -53,6 +55,7 @@ def _figures(crawl: Crawl) -> Row:
 
 
 def _measure(case: Case) -> Row:
+    """Crawls the case with our client and with round robin, and judges our crawl."""
     folder = FOLDER / str(case.seed)
     ours = with_our_client(case, folder / "ours", case.time_limit)
     read_last_status(case, ours)
@@ -85,6 +88,7 @@ def _load(seed: int) -> Row:
 
 
 def _failed_gates(row: Row) -> list[str]:
+    """Returns the gates that a seed has failed. Lost pages pass only if the last release has lost as many."""
     lost = row.get("ours", {}).get("lost")
     if lost and "release" not in row:
         when = "not yet" if _release_variables() else "not"
@@ -134,13 +138,14 @@ def _crawl_side_by_side(seeds: list[int], jobs: int, is_release: bool) -> None:
 
 
 def _in_system(argument: str, seeds: list[int], variables: dict[str, str]) -> None:
+    """Starts a local system, and runs this module in it with this argument and these environment variables."""
     command = [REPOSITORY / "hack/lib/with-local-system.sh", "-m", __spec__.name, argument]
     if subprocess.run(command, env=os.environ | variables | {"SEEDS": ",".join(map(str, seeds))}).returncode:
         sys.exit("error: the system or the benchmark has failed; the lines above say why")
 
 
 def _advantages_of_round_robin(row: Row) -> list[str]:
-    """Returns the figures in which round robin is better. None counts if it has lost more pages."""
+    """Returns the figures in which round robin is better. The list is empty if it has lost more pages than we have."""
     if "ours" not in row or row["round robin"]["lost"] > row["ours"]["lost"]:
         return []
     ours = row["ours"]

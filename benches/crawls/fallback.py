@@ -1,7 +1,8 @@
 """The benchmark `fallback` of benches/README.md: python -m crawls.fallback
 
-Each site treats a cheap pool in another way, and an expensive gateway is that pool's fallback. The pages and the cost
-of a crawl are compared with those of the same client in one of the pools alone.
+A crawler uses a cheap pool whose fallback is an expensive gateway, and each site refuses the cheap exits in a different
+way. The crawl's speed and cost are compared with a reference: the same client in only one of the pools, whose case ends
+in `-alone`. `Kind`, `Case` and `Bench` come from rate_limit.py. A hit is a request as the site has recorded it.
 """
 
 import json
@@ -24,6 +25,7 @@ from . import RESULTS
 from .rate_limit import EXITS, Bench, Case, Kind, positive, side_by_side
 
 CHEAP_EXITS = frozenset(EXITS)
+#: The prices are in dollars for a gigabyte.
 CHEAP_PRICE = 0.15
 EXPENSIVE_PRICE = 4.0
 PAGE = (200, {}, b"x" * 100_000)
@@ -32,11 +34,12 @@ REFUSAL_SECONDS = 0.2
 #: The site `reopens` is closed between these seconds of its crawl.
 CLOSES_AT = 20
 OPENS_AT = 240
+#: All cases with 10 exits. With 100, all clients crawl `closed`, and Scrapy also the other short cases.
 DEFAULT_CASES = r"-10/|^closed-100/|^(?!down|reopens).*-100/scrapy"
 
 
 class Closed(Limit):
-    """A site that refuses the cheap exits one page in `every`, between the seconds `start` and `end` of the crawl."""
+    """A site that refuses every `every`-th page to the cheap exits, from second `start` to `end` of the crawl."""
 
     def __init__(self, every: int = 1, start: float = 0, end: float = math.inf) -> None:
         super().__init__()
@@ -52,6 +55,8 @@ class Closed(Limit):
 
 
 class CheapBlocklist(Blocklist):
+    """A blocklist that bans only cheap exits."""
+
     def refusal(self, address, now):
         return super().refusal(address, now) if address in CHEAP_EXITS else None
 
@@ -73,15 +78,16 @@ class Setup(Kind):
         return self.uses if self.uses == "expensive" else f"{self.uses}-{self.exits}"
 
 
+# The `length` of a crawl is in minutes.
 _site = partial(Setup, rate=None, length=3, goals=(0.95, 1.1), page_seconds=PAGE_SECONDS, has_tls=True)
 SITES = {
     "open": _site("open", Limit, length=1),
-    "limited": _site("one request in 5 s", partial(Bucket, 0.2, 1, retry_after=5)),
-    "partly": _site("closed to 60 % of the cheap exits", partial(CheapBlocklist, 3)),
+    "limited": _site("one request in 5 s", partial(Bucket, rate=0.2, burst=1, retry_after=5)),
+    "partly": _site("closed to 60 % of the cheap exits", partial(CheapBlocklist, fifths=3)),
     "down": _site("down for 150 s", partial(Outage, 150), length=5),
     "closed": _site("closed", Closed, goals=(0.9, 1.1), reference="expensive"),
-    "section": _site("a fifth of the pages closed", partial(Closed, 5), goals=(0, 0.3), reference="expensive"),
-    "reopens": _site("closed for 220 s", partial(Closed, 1, CLOSES_AT, OPENS_AT), length=15, reference=""),
+    "section": _site("a fifth of the pages closed", partial(Closed, every=5), goals=(0, 0.3), reference="expensive"),
+    "reopens": _site("closed for 220 s", partial(Closed, start=CLOSES_AT, end=OPENS_AT), length=15, reference=""),
 }
 
 
@@ -112,6 +118,7 @@ class FallbackBench(Bench):
                 served = limit.hits
                 crawler.process.send_signal(signal.SIGCONT)
         hits = limit.hits
+        # The bytes are multiplied with prices for a gigabyte, so this is in billionths of a dollar.
         cost = sum(size * (CHEAP_PRICE if exit in CHEAP_EXITS else EXPENSIVE_PRICE) for exit, size in sent.items())
         paid = [hit.at for hit, visit in zip(hits, site.visits, strict=True) if visit.address not in CHEAP_EXITS]
         return Result(
@@ -152,6 +159,7 @@ def report(cases: list[Case], results: dict[str, Result]) -> str:
     for case in (case for case in cases if case.name in results):
         ours = results[case.name]
         least, most = case.kind.goals
+        # Each goal has a name, our value, the value to compare with and its name, and a limit for their ratio.
         goals = []
         reference_site = "closed-10" if case.kind.reference == "expensive" else case.site
         alone = results.get(f"{reference_site}/{case.client}-alone")
@@ -162,6 +170,7 @@ def report(cases: list[Case], results: dict[str, Result]) -> str:
                 ("cost", ours.cost, alone.cost, peer, "<=", most),
             ]
         elif not case.kind.reference:
+            # The crawl should stop using the expensive pool within 20 minutes after the site has reopened.
             goals = [("return", ours.last_paid - OPENS_AT, 60, "a minute", "<=", 20)]
         notes = []
         for unit, value, reference, peer, sign, goal in goals:

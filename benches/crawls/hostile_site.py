@@ -23,11 +23,15 @@ LIMIT = 240
 
 
 def seconds(run):
+    """Returns the duration of a crawl, from the statistics in Scrapy's log."""
     return float(re.search(r"'elapsed_time_seconds': ([\d.]+)", run.log)[1])
 
 
 def hostile_site(web, folder, contender):
-    """Crawls a new hostile site, and returns the figures by their names and units."""
+    """Crawls a new hostile site, and returns the figures by their names and units.
+
+    `contender` is the client: "ours", or one of PEERS.
+    """
     site = web.site()
     site.delay = 0.05
     bans = site.make_hostile(allowance=50)
@@ -62,7 +66,7 @@ def hostile_site(web, folder, contender):
 
 
 PEERS = ["scrapy-rotating-proxies", "scrapy-rotating-proxies, no cache"]
-#: For each figure that has a goal, this has the goal's text and its test.
+#: For each figure that has a goal: the goal in words, and a function that checks it with our and the peer's value.
 GOALS = {"pages lost": ("none", lambda ours, peer: ours == 0)}
 
 

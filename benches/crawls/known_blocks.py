@@ -1,7 +1,8 @@
 """The benchmark `known-blocks` of benches/README.md: python -m crawls.known_blocks FOLDER ...
 
-It matches all HTML pages in the folders against the table of known blocks. Then it compares the table's processor time
-with that of crawls of these pages.
+Our clients recognise block pages with a table, config/known-blocks.json. This benchmark checks that the table matches
+none of the ordinary HTML pages in the folders. Then it measures which share of a crawl's processor time the table
+takes.
 """
 
 import gzip
@@ -26,9 +27,10 @@ from . import RESULTS
 MIN_PAGES = 10_000
 #: Smaller files only redirect to another page.
 MIN_BYTES = 1000
-#: The difference between a short and a long crawl leaves out the start of the program.
+#: The pages of two crawls. The difference of their processor times leaves out the program's start.
 SHORT_CRAWL = 100
 LONG_CRAWL = 2100
+#: The share of a crawl's processor time that the table should stay below.
 GOAL_PERCENT = 2
 HEADERS = {"content-type": "text/html; charset=utf-8", "content-encoding": "gzip"}
 REQUESTS_PROGRAM = """
@@ -49,7 +51,7 @@ def real_pages(folders: list[str]) -> list[Path]:
 
 
 def is_false_alarm(file: Path) -> bool:
-    """Whether the table takes this page for a block. A large page is cut, so that its size does not save it."""
+    """Whether the table takes this page for a block page. A large page is cut, or it would not be searched at all."""
     with file.open("rb") as page:
         return find_block(200, HEADERS, page.read(MAX_BODY_BYTES)) is not None
 
@@ -69,7 +71,10 @@ def crawl_seconds(client: str, urls: list[str]) -> float:
 
 
 def own_seconds(client: str, sample: list[bytes]) -> dict[str, float]:
-    """Returns the processor time of our two searches for blocks. Only in Scrapy does that include decompression."""
+    """Returns the processor time that the client needs to check these gzipped pages for known and unknown blocks.
+
+    Only in Scrapy does that time include decompression.
+    """
     table = 0.0
     unknown = 0.0
     watcher = UnknownBlocks()
@@ -83,6 +88,7 @@ def own_seconds(client: str, sample: list[bytes]) -> dict[str, float]:
             body = decompress(packed, "gzip") if client == "Scrapy" else plain
         find_block(200, headers, body)
         middle = thread_time()
+        # The pages take turns among six exits, as in the pool of the crawls.
         watcher.add(str(number % 6), url, look_of(url, 200, headers, body))
         table += middle - start
         unknown += thread_time() - middle

@@ -1,7 +1,8 @@
 """The benchmark `ordinary` runs everyday jobs through healthy proxies, with our client and with round robin.
 
-ORDINARY_BENCH_CASES selects jobs with a regular expression. A job is repeated with each setting that the log advises.
-A gate is a limit whose breach fails the benchmark. The programs are in ordinary_programs.py.
+A job is a program of ordinary_programs.py with its sites. ORDINARY_BENCH_CASES selects jobs with a regular expression.
+Our client runs a job in several setups, because its log advises settings that the next setup then tries. A gate is a
+limit whose breach fails the benchmark.
 """
 
 import itertools
@@ -36,6 +37,7 @@ API_REQUESTS = 3.5
 SERVER_REQUESTS = 0.5
 #: The gate for the seconds of a call that only our own leases delay.
 LONGEST_CALL = 30
+#: The trouble of a bad host is an HTTP status, or one of these: its name does not resolve, or it never answers.
 UNKNOWN = "unknown"
 HANGS = "hangs"
 #: The bad hosts among a hundred domains of a list. This mix is an assumption.
@@ -48,10 +50,12 @@ class Setup:
 
     title: str = "default"
     options: dict = field(default_factory=dict)
-    #: The log must have these words, because they lead to the next setup.
+    #: Words that the log must contain, such as the name of the setting that would speed the job up.
     advice: str = ""
     pool_spec: dict = field(default_factory=dict)
+    #: Whether the program has a pod's token, so that the quota for the leases of one pod applies.
     is_pod: bool = False
+    #: The requests a second to which the lease API is slowed down.
     api_rate: float = math.inf
 
 
@@ -61,11 +65,12 @@ class Job:
     program: str
     #: The number of its threads, tasks or processes.
     at_once: int
-    #: It sets up the sites, and returns the URLs and how many of them are good.
+    #: A function that sets up the sites, and returns the URLs and how many of them can be fetched.
     sites: Callable
     setups: list = field(default_factory=lambda: [Setup()])
     proxies: int = 10
     logs_in: bool = False
+    #: The gates of this job.
     most_api_requests: float = math.inf
     most_server_requests: float = math.inf
     longest_call: float = math.inf
@@ -83,7 +88,7 @@ def one_host(web, *, count, seconds):
 
 
 def many_hosts(web, *, count, seconds, each=1, bad=(), share_domain=False):
-    """Sets up `count` hosts, the first of which have the troubles in `bad`.
+    """Sets up `count` hosts with `each` pages, which take `seconds`. The first hosts have the troubles in `bad`.
 
     Their names are new each time, because the server remembers hosts.
     """
@@ -132,9 +137,9 @@ def tokens(web):
 JOBS = {
     "1000-domains": Job(
         "spider",
-        128,
-        partial(many_hosts, count=1000, seconds=3),
-        [
+        at_once=128,
+        sites=partial(many_hosts, count=1000, seconds=3),
+        setups=[
             Setup("a pod with the default quota", advice="--max-leases-per-pod", is_pod=True),
             Setup("50 slots", advice="maxLeases", pool_spec={"template": {"spec": {"maxLeases": 5}}}),
             Setup("20 API requests a second", advice="the lease API", api_rate=20),
@@ -145,36 +150,46 @@ JOBS = {
     ),
     "400-mixed-domains": Job(
         "one_session",
-        8,
-        partial(many_hosts, count=400, seconds=0.3, bad=4 * BAD_HOSTS),
-        [Setup("deadline=30", {"deadline": 30})],
+        at_once=8,
+        sites=partial(many_hosts, count=400, seconds=0.3, bad=4 * BAD_HOSTS),
+        setups=[Setup("deadline=30", {"deadline": 30})],
     ),
     "40-subdomains": Job(
         "one_session",
-        16,
-        partial(many_hosts, count=40, each=10, seconds=0.5, share_domain=True),
-        [Setup(advice="maxLeasesPerTarget"), Setup("maxLeasesPerTarget: 2", pool_spec={"maxLeasesPerTarget": 2})],
+        at_once=16,
+        sites=partial(many_hosts, count=40, each=10, seconds=0.5, share_domain=True),
+        setups=[
+            Setup(advice="maxLeasesPerTarget"),
+            Setup("maxLeasesPerTarget: 2", pool_spec={"maxLeasesPerTarget": 2}),
+        ],
     ),
-    "session-per-thread": Job("session_per_thread", 10, logins, proxies=5, logs_in=True, longest_call=LONGEST_CALL),
-    "processes": Job("processes", 5, partial(one_host, count=100, seconds=0.5), proxies=5, longest_call=LONGEST_CALL),
+    "session-per-thread": Job(
+        "session_per_thread", at_once=10, sites=logins, proxies=5, logs_in=True, longest_call=LONGEST_CALL
+    ),
+    "processes": Job(
+        "processes", at_once=5, sites=partial(one_host, count=100, seconds=0.5), proxies=5, longest_call=LONGEST_CALL
+    ),
     "200-tasks": Job(
         "tasks",
-        200,
-        partial(one_host, count=1000, seconds=2),
-        [Setup(advice="requests_per_proxy"), Setup("requests_per_proxy=20", {"requests_per_proxy": 20})],
+        at_once=200,
+        sites=partial(one_host, count=1000, seconds=2),
+        setups=[Setup(advice="requests_per_proxy"), Setup("requests_per_proxy=20", {"requests_per_proxy": 20})],
     ),
-    "call-503": Job("one_session", 1, partial(many_hosts, count=1, seconds=0.3, bad=[503])),
+    "call-503": Job("one_session", at_once=1, sites=partial(many_hosts, count=1, seconds=0.3, bad=[503])),
     "expired-token": Job(
         "one_session",
-        1,
-        tokens,
-        [Setup("deadline=15", {"deadline": 15}, "banned_status=[]"), Setup("banned_status=[]", {"banned_status": []})],
+        at_once=1,
+        sites=tokens,
+        setups=[
+            Setup("deadline=15", {"deadline": 15}, advice="banned_status=[]"),
+            Setup("banned_status=[]", {"banned_status": []}),
+        ],
     ),
 }
 
 
 def _api_requests() -> Counter[str]:
-    """Counts what kube-apiserver has passed on to lease-apiserver (`api`), and what that has sent to it (`server`)."""
+    """Counts the requests to lease-apiserver (`api`), and those from it to kube-apiserver (`server`)."""
     metrics = kubectl("get", "--raw", "/metrics")
     counts: Counter[str] = Counter()
     for name, schema in {"api": "crawl-leases", "server": "lease-apiserver"}.items():
@@ -184,7 +199,7 @@ def _api_requests() -> Counter[str]:
 
 
 def _run(web, job, log, client, environment=None):
-    """Runs the job's program with the fields in `client`, and returns its figures."""
+    """Runs the job's program, and returns its figures. `client` has its `options`, and a `pool` or `proxies`."""
     urls, good = job.sites(web)
     order = {"program": job.program, "at_once": job.at_once, "logs_in": job.logs_in, "urls": urls} | client
     # No program checks certificates, and requests would parse those of the system for each connection.
@@ -203,6 +218,7 @@ def _run(web, job, log, client, environment=None):
 
 
 def _run_ours(web, job, log, proxies, setup):
+    """Runs the job with our client, in a new pool of these proxies."""
     pool = f"ordinary-{uuid.uuid4().hex[:8]}"
     environment = {}
     with created_pool(pool, "\n".join(proxies)), ExitStack() as stack:

@@ -1,7 +1,11 @@
-"""The programs of the benchmark `ordinary`. Each reads a job as JSON, and prints its calls and its times as JSON.
+"""The programs of the benchmark `ordinary`. ordinary.py starts this module, and sends it a job as JSON on stdin.
+
+The job's `program` names one of the functions from `one_session` to `spider`. That function fetches the `urls`, with
+`at_once` of them at a time, and returns its calls: the status and the seconds of each page. The calls and the total
+times are printed as JSON.
 
 With `proxies` in the job, each attempt takes the next of them, and a page is retried twice. Otherwise the program uses
-our client with the job's `options`. A program imports only the library that it uses.
+our client with the job's `pool` and `options`. A program imports only the library that it uses.
 """
 
 import asyncio
@@ -29,6 +33,7 @@ def is_retried(status):
 
 
 def new_session():
+    """Returns a session of requests that uses either our client or round robin."""
     if not proxies:
         from crawl_leases.requests import LeaseSession
 
@@ -55,7 +60,7 @@ def new_session():
 
 
 def call(session, url):
-    """Returns the status and the seconds. If the site asks for it, the program fetches a new token."""
+    """Fetches a page, and returns its status and the seconds. If the site asks for it, this first renews the token."""
     started = time.monotonic()
     options = {"timeout": TIMEOUT, "verify": False}
     try:
@@ -84,7 +89,7 @@ def session_per_thread():
 
 
 def processes():
-    """Uses two pools of workers, one after the other. The second needs the exits that the first has had."""
+    """Uses two pools of worker processes, one after the other. The second needs the exits that the first has leased."""
     calls = []
     for urls in (job["urls"][::2], job["urls"][1::2]):
         with multiprocessing.get_context("fork").Pool(job["at_once"]) as workers:
@@ -93,6 +98,7 @@ def processes():
 
 
 def tasks():
+    """Uses aiohttp, with many tasks in one session."""
     import aiohttp
 
     calls = []
@@ -173,4 +179,7 @@ if __name__ == "__main__":
     began = time.monotonic()
     program = globals()[job["program"]]
     results = program()
-    print(json.dumps({"calls": results, "seconds": time.monotonic() - began, "processor": sum(os.times()[:4])}))
+    seconds = time.monotonic() - began
+    times = os.times()
+    processor_seconds = times.user + times.system + times.children_user + times.children_system
+    print(json.dumps({"calls": results, "seconds": seconds, "processor": processor_seconds}))

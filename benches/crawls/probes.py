@@ -29,7 +29,10 @@ PADDING = 12
 
 
 def start_target(web: Web) -> str:
-    """Returns the URL of an empty page. It has the certificate of the echo target, which the operator trusts."""
+    """Starts the server that the probes request, and returns the URL of its empty page.
+
+    It borrows the certificate of `proxy-operator echo`, because the operator trusts that one.
+    """
 
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await _read(reader)
@@ -44,7 +47,10 @@ def start_target(web: Web) -> str:
 
 
 def measure(web: Web, name: str, size: int, *, is_new: bool) -> tuple[float, float]:
-    """Returns the estimated and the measured cost of a day. A pool that is not new gets its price later."""
+    """Creates a pool of `size` proxies, and returns the estimated and the measured dollars for a day of its probes.
+
+    A new pool has its price from the start. Otherwise the price is added to a pool that exists already.
+    """
     meter = Meter(web, web.sessions)
     price = f"--price-per-gb={PRICE}"
     flags = [f"--probe-url={start_target(web)}", "--timeout=0", *([price] if is_new else [])]
@@ -59,7 +65,7 @@ def measure(web: Web, name: str, size: int, *, is_new: bool) -> tuple[float, flo
         time.sleep(IDLE_SECONDS)
         daily = (meter.bytes - before) * DAY_SECONDS / IDLE_SECONDS
         print(f"{name}: {one_probe} bytes for a probe, and {meter.bytes - before} in {IDLE_SECONDS} idle seconds")
-        # The next round of a new pool is hours away, so it is added here.
+        # A new pool probes its healthy proxies only every few hours. The measurement misses that, so it is added here.
         healthy_interval = kubectl("get", "proxypool", name, "-o", "jsonpath={..healthyIntervalSeconds}")
         if healthy_interval:
             daily += size * one_probe * DAY_SECONDS / int(healthy_interval)
@@ -77,7 +83,8 @@ def row(name: str, ours: float, peer: float, peer_name: str, *, goal: str, is_me
 def main() -> None:
     rows = []
     with Web() as web:
-        for name, size, is_new in ("existing-100", 100, False), ("new-1000", 1000, True):
+        for name, size in {"existing-100": 100, "new-1000": 1000}.items():
+            is_new = name.startswith("new-")
             estimated, measured = measure(web, name, size, is_new=is_new)
             print(f"{name}: a day costs {measured:.2f}, and the estimate is {estimated:.2f}", flush=True)
             is_close = measured / 2 <= estimated <= 2 * measured

@@ -1,7 +1,11 @@
 """The benchmark `rate-limit` of benches/README.md: python -m crawls.rate_limit
 
-A case is one client that crawls one kind of site without end, and is measured for a fixed time. The peers are the
-clients that we compare with, mostly scrapy-rotating-proxies. A hit is a request as the site has recorded it.
+A case, such as `nginx/scrapy`, is one client that crawls one kind of site without end, and is measured for a fixed
+time. The peers are the clients that we compare with, mostly scrapy-rotating-proxies. A hit is a request as the site has
+recorded it.
+
+The file first lists the kinds of site and the clients. `Bench` then measures one case, `side_by_side` schedules the
+cases, and `Report` compares their results with the goals.
 """
 
 import json
@@ -56,8 +60,9 @@ GATEWAYS = {
 PAGE_SECONDS = 0.1
 #: The time for a page behind the real limiters.
 SLOW_PAGE_SECONDS = 0.5
+#: The requests a second that all processes of the case `ceiling` may send together.
 CEILING = 20
-#: The share of a core for the reports of many leases, and for the TLS handshakes after their rotations.
+#: The extra share of a core that our client needs with 100 exits or more, for reports and TLS handshakes.
 LARGE_LIST_LOAD = 0.35
 #: The share of a core that must stay idle, or no further case starts.
 SPARE_CORES = 0.7
@@ -78,6 +83,7 @@ class Kind:
     """A kind of site."""
 
     title: str
+    #: Creates the rule by which the site refuses requests.
     limit: Callable[[], Limit]
     #: The pages a second that it allows for each exit, or None if it allows any rate.
     rate: float | None
@@ -88,14 +94,15 @@ class Kind:
     #: The goals: the least share of the allowed pages, and the greatest share of refused requests.
     goals: tuple[float, float] = (0.9, 0.02)
     exits: int = 10
-    #: The part of the crawl that is not measured.
+    #: The share of the crawl, at its start, that is not measured.
     warm_up: float = 0
     page_seconds: float = PAGE_SECONDS
     has_tls: bool = False
     #: A key of GATEWAYS, if the crawl uses that instead of the exits.
     gateway: str | None = None
-    #: Whether the last exits are dead, as `CHEAP_LIST` says.
+    #: Whether the pool is a cheap list, whose last proxies are dead. `CHEAP_LIST` has their number.
     is_cheap: bool = False
+    #: The extra time that a proxy needs to open a tunnel.
     tunnel_seconds: float = 0
     #: The threads of an adapter.
     threads: int = THREADS
@@ -114,19 +121,25 @@ class Kind:
 
 #: The lower goals for sites whose limit is hard to learn.
 HARD = (0.7, 0.05)
+#: The kinds of site, by name. The numbers of a `Bucket` are its rate and its burst. Those of a `Window` are the
+#: requests that it allows, and in how many seconds. `Blocklist(3)` bans three of every five addresses.
 KINDS = {
-    "bans": Kind("5 a second, bans those who go on", partial(BanningBucket, 5, 5), 5),
-    "nginx": Kind("nginx, 3 a second", partial(Nginx, 3, 5, status=429), 3),
-    "burst": Kind("1 a second, burst of 20", partial(Bucket, 1, 20), 1, 3),
-    "silent": Kind("2 a second, no `Retry-After`", partial(Bucket, 2, 2, retry_after=None), 2, 1.5),
-    "window": Kind("60 in any minute", partial(Window, 60, 60), 1, 3),
-    "silent-window": Kind("the same, no `Retry-After`", partial(Window, 60, 60, says_when=False), 1, 3),
-    "falls": Kind("5 a second falls to 2", partial(Bucket, 5, 5), 5, 1.5, later_rate=2),
-    "rises": Kind("2 a second rises to 6", partial(Bucket, 2, 5), 2, 1.5, later_rate=6),
-    "penalty": Kind("*hard:* 30 in 10 s, then a minute's ban", partial(Window, 30, 10, penalty=60), 3, 3, goals=HARD),
-    "total": Kind("*hard:* 20 a second for all exits", partial(Bucket, 20, 20, shared=True), 2, 1.5, goals=HARD),
-    "random": Kind("*hard:* 429 at random, 1 %", partial(Lottery, 0.01), None, 0.5, goals=HARD),
-    "unlimited": Kind("no limit", Limit, None, 0.25),
+    "bans": Kind("5 a second, bans those who go on", partial(BanningBucket, 5, 5), rate=5),
+    "nginx": Kind("nginx, 3 a second", partial(Nginx, 3, 5, status=429), rate=3),
+    "burst": Kind("1 a second, burst of 20", partial(Bucket, 1, 20), rate=1, length=3),
+    "silent": Kind("2 a second, no `Retry-After`", partial(Bucket, 2, 2, retry_after=None), rate=2, length=1.5),
+    "window": Kind("60 in any minute", partial(Window, 60, 60), rate=1, length=3),
+    "silent-window": Kind("the same, no `Retry-After`", partial(Window, 60, 60, says_when=False), rate=1, length=3),
+    "falls": Kind("5 a second falls to 2", partial(Bucket, 5, 5), rate=5, length=1.5, later_rate=2),
+    "rises": Kind("2 a second rises to 6", partial(Bucket, 2, 5), rate=2, length=1.5, later_rate=6),
+    "penalty": Kind(
+        "*hard:* 30 in 10 s, then a minute's ban", partial(Window, 30, 10, penalty=60), rate=3, length=3, goals=HARD
+    ),
+    "total": Kind(
+        "*hard:* 20 a second for all exits", partial(Bucket, 20, 20, shared=True), rate=2, length=1.5, goals=HARD
+    ),
+    "random": Kind("*hard:* 429 at random, 1 %", partial(Lottery, 0.01), rate=None, length=0.5, goals=HARD),
+    "unlimited": Kind("no limit", Limit, rate=None, length=0.25),
 }
 #: The real limiters, each with its title, its setup, and the pages a second that it allows.
 LIMITERS = {
@@ -141,12 +154,13 @@ LIMITERS = {
 }
 KINDS |= {
     f"real-{name}-{exits}": Kind(
-        f"{title} ({POOLS[exits]})", limit, rate, 5, exits=exits, warm_up=0.5, page_seconds=SLOW_PAGE_SECONDS
+        f"{title} ({POOLS[exits]})", limit, rate, length=5, exits=exits, warm_up=0.5, page_seconds=SLOW_PAGE_SECONDS
     )
     for name, (title, limit, rate) in LIMITERS.items()
     for exits in (1, 4, 10)
 }
-#: Where the crawler's 16 requests at a time are the limit, the rate is the part of them that falls to one exit.
+# Templates for HTTPS sites with slow pages. Some of them would allow more than a crawler with 16 requests at a time can
+# send. Their `rate` is then that crawler's pages a second, divided by the number of exits.
 _slow = partial(Kind, page_seconds=SLOW_PAGE_SECONDS, has_tls=True)
 _limited = partial(_slow, limit=partial(Bucket, 0.2, 1, retry_after=5), length=2.5, warm_up=0.5, goals=(0.95, 0.02))
 _banning = partial(_slow, limit=partial(BanningWindow, 30, 60), length=5, page_seconds=1)
@@ -166,7 +180,7 @@ KINDS |= {
     "large-haproxy": _limited(
         "100 exits, HAProxy, 2 in 10 s", limit=partial(Haproxy, 2, 10), rate=0.2, exits=100, length=5
     ),
-    "banned-100": _refusing("100 exits, 60 of them banned", partial(Blocklist, 3), 0.32, 3, exits=100),
+    "banned-100": _refusing("100 exits, 60 of them banned", partial(Blocklist, 3), rate=0.32, length=3, exits=100),
     "banned-limit-100": _limited(
         "100 exits, 60 banned, one request in 5 s",
         limit=partial(LimitedBlocklist, 3),
@@ -175,14 +189,19 @@ KINDS |= {
         length=5,
         goals=(0.9, 1),
     ),
-    "banned-10": _refusing("two exits are banned after 20 pages", partial(Blocklist, 1, 20), 1.6, 3.4, page_seconds=1),
-    "banned-rotating": _refusing("rotating gateway, 80 % banned", partial(Blocklist, 4), 3.2, 1.5, gateway="rotating"),
+    "banned-10": _refusing(
+        "two exits are banned after 20 pages", partial(Blocklist, 1, 20), rate=1.6, length=3.4, page_seconds=1
+    ),
+    "banned-rotating": _refusing(
+        "rotating gateway, 80 % banned", partial(Blocklist, 4), rate=3.2, length=1.5, gateway="rotating"
+    ),
     "banned-sessions": _refusing(
-        "gateway with sessions, 80 % banned", partial(Blocklist, 4), 3.2, 1.5, gateway="sessions"
+        "gateway with sessions, 80 % banned", partial(Blocklist, 4), rate=3.2, length=1.5, gateway="sessions"
     ),
     "limited-sessions": _limited("gateway with sessions, one request in 5 s", rate=3.2, length=1.5, gateway="sessions"),
-    "random-403": _refusing("403 at random, 2 %", partial(Lottery, 0.02, 403), 3.2, 1.5),
-    "outage": _refusing("an outage of 20 s", partial(Outage, 20), 3.2 * 70 / 90, 1.5),
+    "random-403": _refusing("403 at random, 2 %", partial(Lottery, 0.02, 403), rate=3.2, length=1.5),
+    # The site is up for 70 of the crawl's 90 seconds.
+    "outage": _refusing("an outage of 20 s", partial(Outage, 20), rate=3.2 * 70 / 90, length=1.5),
 }
 #: The sites on which Node.js is compared with Python. The forwarder sees none of their responses.
 KINDS |= {
@@ -192,15 +211,15 @@ KINDS |= {
     "tls-forbidden": _slow(
         "HTTPS, one exit is banned, every eighth page forbidden",
         ForbiddenPages,
-        None,
-        3.4,
+        rate=None,
+        length=3.4,
         exits=4,
         page_seconds=1,
         goals=(0, 1),
     ),
-    "tls-unlimited": _slow("HTTPS, no limit", Limit, None, 0.75, warm_up=1 / 3),
+    "tls-unlimited": _slow("HTTPS, no limit", Limit, rate=None, length=0.75, warm_up=1 / 3),
 }
-#: What vendors sell. A page takes about a second, and all clients send 16 requests at a time.
+# Templates for the proxies that vendors sell. A page takes about a second, and all clients send 16 requests at a time.
 _vendor = partial(_slow, rate=0.16, length=3, exits=100, page_seconds=1, threads=16, goals=(0, 1))
 _cheap = partial(_vendor, limit=partial(CheapList, EXITS), length=5, warm_up=0.5)
 KINDS |= {
@@ -219,7 +238,7 @@ KINDS |= {
     )
     for percent in (30, 80)
 }
-#: The length is that of the first crawl, which finds the bans.
+#: The sites that `Bench.next_day` crawls twice, by their number of exits. `length` is that of the first crawl.
 NEXT_DAY = {
     exits: _vendor(
         f"{banned} of {exits} banned, after the cooldowns",
@@ -229,10 +248,11 @@ NEXT_DAY = {
     )
     for banned, exits in ((13, 20), (90, 100))
 }
+#: The titles of the clients, by name.
 OURS = {"scrapy": "our Scrapy middleware", "requests": "our requests adapter"}
 PEERS = {"peer": "peer", "peer-autothrottle": "peer, AutoThrottle", "peer-ideal": "peer, ideal delay"}
 PEERS |= {"peer-timeout": "peer, timeout of 10 s", "plain": "plain Scrapy", "crawlee-list": "Crawlee, its own list"}
-#: Each has a forwarder of its own, whose processor time is not counted.
+#: The clients for Node.js. Each has a forwarder of its own, whose processor time is not counted.
 FORWARDED = {"fetch": "our `fetch`", "cheerio": "our `CheerioCrawler`", "fetch-no-reports": "undici, no reports"}
 CLIENTS = OURS | {"curl_cffi": "our curl_cffi adapter"} | FORWARDED | PEERS
 #: The share of the allowed pages by which curl_cffi may stay behind requests.
@@ -251,6 +271,7 @@ class Result:
     #: The share of all cores that was in use. Near 1, the result shows the machine's limit instead of the client's.
     busy: float = 0
     cooldowns: int | None = None
+    #: The requests a second that the server has learned, and whether they apply to all exits together.
     learned: float | None = None
     learned_for_all: bool = False
     #: Further figures: their names, values and upper limits.
@@ -370,6 +391,7 @@ class Bench(Web):
 
     @contextmanager
     def _site(self, kind: Kind) -> Iterator[tuple[Site, Limit, str]]:
+        """Sets up a new site of this kind. Yields the site, its limit, which also records the hits, and its URL."""
         site = self.site()
         limit = kind.limit()
         site.delay = kind.page_seconds
@@ -388,6 +410,7 @@ class Bench(Web):
             yield stack.enter_context(Crawler(library, url, kubeconfig, **options, **settings))
 
     def _options(self, client: str, kind: Kind) -> dict[str, object]:
+        """Returns the client's settings for this kind of site."""
         if client in ADAPTERS:
             # Its users impersonate a browser, which has larger handshakes.
             browser = {"impersonate": "chrome"} if client == "curl_cffi" else {}
@@ -457,6 +480,7 @@ def _idle_seconds() -> float:
 
 
 def _with_status(result: Result, site: Site) -> Result:
+    """Adds the site's cooldowns and its learned rate to the result."""
     result.cooldowns = len(cooldowns(site))
     # An earlier release of the server has no ProxySites.
     with suppress(CalledProcessError):
@@ -470,24 +494,25 @@ def all_cases() -> Iterator[Case]:
     for site, kind in KINDS.items():
         for client in CLIENTS:
             # With their defaults, the peers do not slow down when they are refused.
-            rate = (
-                kind.allowed
-                if kind.allowed and client not in ("peer", "crawlee-list", "fetch-no-reports")
-                else min(100, 16 / kind.page_seconds)
-            )
-            load = 0.02 + rate * (0.004 if client in (*ADAPTERS, "fetch") else 0.009)
+            slows_down = client not in ("peer", "crawlee-list", "fetch-no-reports")
+            full_speed = min(100, 16 / kind.page_seconds)
+            rate = kind.allowed if kind.allowed and slows_down else full_speed
+            processor_seconds_per_page = 0.004 if client in (*ADAPTERS, "fetch") else 0.009
+            load = 0.02 + rate * processor_seconds_per_page
             if kind.exits >= 100 and not kind.gateway and client not in PEERS:
                 load += LARGE_LIST_LOAD
             yield Case(site, client, kind, Bench.one_crawl, load)
-    second = Kind("5 a second, second crawl after a restart", KINDS["bans"].limit, 5, 0.5, goals=(0.9, 0.005))
-    yield Case("second", "scrapy", second, Bench.second_crawl, 0.5)
+    second = Kind(
+        "5 a second, second crawl after a restart", KINDS["bans"].limit, rate=5, length=0.5, goals=(0.9, 0.005)
+    )
+    yield Case("second", "scrapy", second, Bench.second_crawl, load=0.5)
     for exits, kind in NEXT_DAY.items():
         for client in ("scrapy", "peer-timeout"):
-            yield Case(f"next-day-{exits}", client, kind, Bench.next_day, 0.3)
+            yield Case(f"next-day-{exits}", client, kind, Bench.next_day, load=0.3)
         restarted = replace(kind, title=f"{kind.title} and a restart")
-        yield Case(f"next-day-{exits}-restart", "scrapy", restarted, Bench.next_day, 0.3)
+        yield Case(f"next-day-{exits}-restart", "scrapy", restarted, Bench.next_day, load=0.3)
     ceiling = Kind(f"no limit, ceiling of {CEILING} a second", Limit, CEILING / Kind.exits, goals=(0.85, 0))
-    yield Case("ceiling", "mixed", ceiling, Bench.under_ceiling, 0.3)
+    yield Case("ceiling", "mixed", ceiling, Bench.under_ceiling, load=0.3)
 
 
 def side_by_side(bench: Bench, cases: list[Case], cores: float) -> Iterator[tuple[Case, Future[Result]]]:
@@ -587,7 +612,7 @@ class Report:
         return notes + [f"- {row['name']}: the goal ({row['goal']}) is not met" for row in missed]
 
     def _comparisons(self, case: Case) -> Iterator[dict[str, object]]:
-        """The rows that every benchmark saves."""
+        """Yields a row for each goal of this case, in the form that every benchmark saves."""
 
         def row(name: str, ours: float, peer: float | None, peer_name: str, sign: str, goal: float) -> dict:
             ratio = ours / peer if peer else None
@@ -622,6 +647,7 @@ class Report:
 
 
 def positive(variable: str, default: float) -> float:
+    """Returns the number in this environment variable, or exits if it is not above 0."""
     with suppress(ValueError):
         number = float(os.environ.get(variable, default))
         if number > 0:

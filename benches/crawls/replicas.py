@@ -39,15 +39,19 @@ RATE = 1
 #: The requests that the site allows each exit in a burst.
 BURST = 5
 PAGE_SECONDS = 0.5
+#: The time between the starts of two crawlers.
 SECONDS_APART = 20
-#: The schedule of a case, in seconds after its start. It is the same for all, so each has as long to learn the rate.
+#: The schedule of a case, in seconds after its start. All cases have the same, so each has as long to learn the rate.
+#: The pages are counted from ALL_RUN, when all crawlers run, until CRAWLER_KILLED.
 ALL_RUN = 160
 LEADER_KILLED = 200
 CRAWLER_KILLED = 260
 END = 300
 #: A ceiling is checked in all periods of these lengths.
 CEILING_SECONDS = (10, 60)
+#: The second namespace, whose crawlers are the guests of the pool.
 GUESTS = "guests"
+#: The replicas of lease-apiserver in the case `etcd`.
 SERVERS = 3
 FOLDER = Path(os.environ["TEST_PIDS"]).parent
 
@@ -66,18 +70,18 @@ class Case:
         return number >= self.crawlers - self.guests
 
     def equal_share(self, number: int) -> float:
-        """Namespaces get equal shares, and so do the crawlers within each."""
+        """Returns the fair share of the pages for this crawler. Namespaces share equally, and so do their crawlers."""
         sizes = Counter(map(self.is_guest, range(self.crawlers)))
         return 1 / len(sizes) / sizes[self.is_guest(number)]
 
 
 CASES = [
-    Case("one", "1", 1),
-    Case("two", "2", 2),
-    Case("eight", "8", 8),
-    Case("namespaces", "6 and 2 in two namespaces", 8, guests=2),
-    Case("ceiling", "8 under a ceiling of 3 a second", 8, ceiling=3),
-    Case("etcd", "8, and the leader of three servers is killed", 8, on_etcd=True),
+    Case("one", "1", crawlers=1),
+    Case("two", "2", crawlers=2),
+    Case("eight", "8", crawlers=8),
+    Case("namespaces", "6 and 2 in two namespaces", crawlers=8, guests=2),
+    Case("ceiling", "8 under a ceiling of 3 a second", crawlers=8, ceiling=3),
+    Case("etcd", "8, and the leader of three servers is killed", crawlers=8, on_etcd=True),
 ]
 
 
@@ -105,7 +109,7 @@ class Result:
 
 
 def _sender(hit: Hit) -> int:
-    """Returns the number of the crawler, with which its paths begin."""
+    """Returns the number of the crawler that has sent this request. All paths of a crawler begin with its number."""
     return int(hit.path.split("/")[1])
 
 
@@ -206,6 +210,7 @@ class Bench(Web):
             leaders = (port for port in replicas if "\nlease_apiserver_leader 1" in _read(port, "/metrics"))
             return replicas.get(next(leaders, None))
 
+        # The replicas copy the command line of the running server.
         process = Path("/proc", (FOLDER / "pids/lease-apiserver").read_text().strip())
         program, *arguments = (process / "cmdline").read_text().split("\0")[:-1]
         flags = dict(zip(arguments[::2], arguments[1::2], strict=True))
@@ -231,7 +236,10 @@ class Bench(Web):
 
     @contextmanager
     def _service(self, port: int, backends: list[int]) -> Iterator[None]:
-        """Stands in for a Service. It prefers the first replica, which leads, so its death also cuts all watches."""
+        """Stands in for a Service, and passes each connection to the first of the `backends` that accepts it.
+
+        The first replica is also the leader, so killing the leader cuts all watches too.
+        """
 
         async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
             self._tasks.add(asyncio.current_task())
@@ -274,6 +282,7 @@ def report(results: dict[Case, Result]) -> bool:
         pages = result.pages()
         waits = result.first_pages()
         alone = results.get(CASES[0])
+        # The pages of the crawler that does worst, compared with its fair share.
         share = min(count / max(1, sum(pages)) / case.equal_share(number) for number, count in enumerate(pages))
         reference = case.ceiling or (alone and alone.rate())
         cells = [

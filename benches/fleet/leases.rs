@@ -13,11 +13,12 @@ use crate::environment::Environment;
 use crate::pool::POOL;
 use crate::prepare::NAMESPACE;
 
+/// The number of concurrent requests.
 const CLIENTS: usize = 32;
 /// The placeholder in a name or a body that is replaced with the number of each object.
 const NUMBER: &str = "$NUMBER";
 
-/// Objects that differ only in their number.
+/// A batch of `count` objects that differ only in their number. `name` and `body` are templates with [`NUMBER`].
 pub(crate) struct Objects {
     resource: &'static str,
     name: String,
@@ -81,7 +82,7 @@ impl Objects {
         sent.with_context(|| format!("cannot delete {}", self.resource))
     }
 
-    /// Sends a request for each number. `path` follows that of the collection.
+    /// Sends one request for each object. `path` is appended to the URL of the collection.
     async fn send_all(
         &self,
         env: &Environment,

@@ -46,6 +46,7 @@ impl Bench<'_> {
             created.extend(sites);
         }
         let measures_release = self.begin_if_planned(Phase::Release);
+        // These later phases need a pool without leases.
         let without_leases = [
             Phase::Release,
             Phase::Restart,

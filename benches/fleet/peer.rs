@@ -24,6 +24,7 @@ pub(crate) struct PeerResult {
     pub(crate) writes: f64,
 }
 
+/// Creates this many Proxies and writes their statuses, which makes two writes for each.
 pub(crate) async fn measure(
     client: &Client,
     proxies: usize,
@@ -74,6 +75,7 @@ fn resource_version(object: &str) -> Option<&str> {
     Some(version)
 }
 
+/// Returns a status of the usual size for a proxy that is Ready.
 fn status() -> serde_json::Value {
     let condition = |kind: &str, reason: &str| {
         json!({

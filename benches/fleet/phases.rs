@@ -48,10 +48,12 @@ pub(crate) struct Bench<'a> {
     pub(crate) rows: Vec<Row>,
     /// How many of the rows have been printed.
     pub(crate) printed: usize,
+    /// The processor time and memory of our servers, which are compared between the sizes of a pool.
     pub(crate) cost: Cost,
 }
 
 impl Bench<'_> {
+    /// Runs all phases of the plan. `peer` is the result of a client that has only created as many Proxies.
     pub(crate) async fn run(&mut self, peer: Option<PeerResult>) -> Result<()> {
         if self.plan.pool == Pool::List {
             pool::create_list(self.env, self.plan.proxies()).await?;
@@ -124,8 +126,8 @@ impl Bench<'_> {
     }
 
     async fn measure_idle(&mut self, operator: &Operator) -> Result<()> {
-        // The first latencies were measured under load, so the operator writes them again after a
-        // minute.
+        // The first probes ran under load, so the operator writes better latencies a minute later. Wait until that is
+        // over.
         self.env.clock.sleep(self.plan.interval() * 3).await;
         self.wait_until_idle().await?;
         let span = Measurement::begin(self.env, operator).await?;
@@ -286,7 +288,7 @@ impl Bench<'_> {
             "s",
             Some(unhealthy_after),
         );
-        // Three failures in a row, and up to an interval until the first one.
+        // A proxy is Unhealthy after three failed probes in a row. The first may be up to an interval away.
         let expected = self.plan.interval().as_secs_f64() * 3.0 + self.plan.timeout().as_secs_f64();
         self.row(row.beside(Some(expected), "3 intervals and a timeout", None));
         self.figure(

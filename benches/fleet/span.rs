@@ -19,6 +19,7 @@ use crate::usage::{self, Usage};
 /// The time between two counts of the operator's sockets.
 const COUNT_INTERVAL: Duration = Duration::from_millis(500);
 
+/// The operator's metrics, the writes to our objects, and the calls of mock-cloud by their kind.
 struct Counters {
     operator: Scrape,
     object_writes: f64,
@@ -207,7 +208,7 @@ impl Drop for Sockets {
     }
 }
 
-/// Returns 0 if the process has exited.
+/// Counts the open sockets of a process. Returns 0 if it has exited.
 fn open_sockets(pid: i32) -> usize {
     let Ok(files) = std::fs::read_dir(format!("/proc/{pid}/fd")) else {
         return 0;

@@ -47,6 +47,7 @@ impl Bench<'_> {
             ready = ready.beside(Some(peer.seconds), PEER, Some(Goal::AtMost(3.0)));
             rate = rate.beside(Some(peer.writes), PEER, None);
         }
+        // The goal is at most five writes for each proxy.
         let writes = row("kube writes per proxy", "", span.writes() / proxies);
         let events = self.count_events().await?;
         self.rows.extend([
@@ -77,6 +78,7 @@ impl Bench<'_> {
     /// the operator's metric does not say what a list is for.
     fn cloud_calls(&mut self, span: &Span) {
         let proxies = number(self.plan.proxies());
+        // The lists with which the operator looks for the instance of one proxy, by that proxy's tag.
         let by_proxy = span.cloud_calls(&format!("list by {}", names::TAG_PROXY_UID));
         let others = ["create", "get", "operation", "console", "delete"]
             .map(|kind| (kind, span.cloud_calls(kind)));
@@ -93,6 +95,7 @@ impl Bench<'_> {
         self.figure(&name, "", span.cloud_calls("list") - by_proxy);
     }
 
+    /// Counts the Events in the namespace. It lists only one, and adds the number of those that remain.
     async fn count_events(&self) -> Result<f64> {
         let events = Api::<Event>::namespaced(self.env.client.clone(), NAMESPACE);
         let first = events

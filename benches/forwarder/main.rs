@@ -1,5 +1,7 @@
 //! Compares `kubectl px connect` with squid and tinyproxy. `benches/README.md` explains the rows;
 //! `make bench BENCH=forwarder` runs this.
+//!
+//! These three proxy servers are the *candidates*. Ours is always the first, and the other two are the *peers*.
 
 mod candidates;
 #[path = "../common/environment.rs"]
@@ -170,6 +172,7 @@ async fn benchmark(flags: &Flags) -> Result<()> {
         drop(open);
     }
     let with_tunnels = format!("resident memory with {tunnels} idle tunnels");
+    // Each entry has the name of a row, the MiB of each candidate, and the most MiB that ours should need.
     for (name, figures, limit) in [
         ("resident memory, idle", idle, 20.0),
         (&with_tunnels, loaded, 100.0),

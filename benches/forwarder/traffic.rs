@@ -23,6 +23,7 @@ const DOWNLOAD: &str = "download.example.com:443";
 const MESSAGE: [u8; 512] = [7; 512];
 const CHUNK_BYTES: usize = 256 * 1024;
 const UPSTREAM_THREADS: usize = 64;
+/// The number of threads that open the idle tunnels.
 const IDLE_CLIENTS: u8 = 32;
 const TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -93,7 +94,7 @@ fn read_head(stream: &mut TcpStream) -> io::Result<String> {
     Ok(String::from_utf8_lossy(&buffer[..length]).into_owned())
 }
 
-/// Opens a tunnel, and sends a message there and back. The user is `account-7`.
+/// Opens a tunnel with the user name `account-7`, and checks that a message comes back unchanged.
 fn open(proxy: SocketAddr, target: &str) -> Result<TcpStream> {
     let mut stream = TcpStream::connect(proxy).context("cannot connect")?;
     stream.set_read_timeout(Some(TIMEOUT))?;
@@ -102,6 +103,7 @@ fn open(proxy: SocketAddr, target: &str) -> Result<TcpStream> {
     );
     stream.write_all(request.as_bytes())?;
     let head = read_head(&mut stream).context("no response to CONNECT")?;
+    // The status follows the eight characters of `HTTP/1.1`.
     ensure!(head.get(8..12) == Some(" 200"), "CONNECT failed: {head}");
     stream.write_all(&MESSAGE)?;
     let mut answer = [0; MESSAGE.len()];
@@ -134,7 +136,8 @@ pub(crate) fn use_one_tunnel(proxy: SocketAddr) -> Result<()> {
     Ok(())
 }
 
-/// What a client does until it is told to stop. It returns how many units it got.
+/// A function that sends traffic through a proxy until the flag is set. It returns its *units*: the tunnels or the GiB
+/// that it has got.
 pub(crate) type Client = fn(SocketAddr, &AtomicBool) -> Result<f64>;
 
 /// A client that uses one tunnel after another, and counts them.

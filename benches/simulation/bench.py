@@ -1,4 +1,8 @@
-"""The benchmark `simulation`. benches/simulation/README.md describes the environment variables that it reads."""
+"""Runs the benchmark `simulation`, in which our client and round robin crawl simulated sites in virtual time.
+
+A case is one crawl that a seed draws at random, and a kind is a family of cases, such as `ordinary/one-site`.
+benches/simulation/README.md describes the environment variables that select the cases.
+"""
 
 import multiprocessing
 import os
@@ -42,6 +46,7 @@ def _processes() -> int:
 
 
 def _mechanism() -> str:
+    """Returns the name of the client's mechanism that WITHOUT turns off, or an empty string."""
     name = os.environ.get("WITHOUT", "")
     if name and name not in MECHANISMS:
         sys.exit(f"error: WITHOUT must name one of these mechanisms: {', '.join(MECHANISMS)}")
@@ -57,6 +62,7 @@ def _server_program() -> Path:
 
 
 def _baseline() -> list[Result] | None:
+    """Returns the results of the earlier run that BASELINE names, to compare with."""
     name = os.environ.get("BASELINE")
     if not name:
         return None

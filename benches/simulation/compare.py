@@ -1,6 +1,8 @@
-"""Compares our crawls in two files of results, for each kind of case: python -m simulation.compare BEFORE AFTER
+"""Compares our crawls in two files of results of the simulation: python -m simulation.compare BEFORE AFTER
 
-A gate is a figure that must not grow at all, such as the lost pages. A goal is one that should not grow by much.
+A case is one crawl that a seed draws at random, and a kind is a family of cases, such as `ordinary/one-site`. The
+figures are added up for each kind. A gate is a figure that must not grow at all, such as the lost pages. A goal is one
+that should not grow by much.
 """
 
 import sys

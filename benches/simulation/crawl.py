@@ -27,6 +27,8 @@ SETUP_SECONDS = 1
 
 
 class Crawl:
+    """One run of a scenario, which describes the proxies, the site and the crawlers. job.py creates it."""
+
     def __init__(self, scenario: Scenario, seed: str) -> None:
         self._scenario = scenario
         self._seed = seed
@@ -95,6 +97,7 @@ class Crawl:
     def _figures(self, api_requests: int) -> Figures:
         scenario = self._scenario
         network = self._network
+        # The responses that look like a success. `text_of` gives the text that each page should have.
         texts = {url: page.text for url, page in self._pages.items() if page and page.status < 400}
         return Figures(
             lost=sum(texts.get(url) != text_of(url) for url in scenario.good),

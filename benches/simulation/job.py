@@ -1,4 +1,7 @@
-"""Runs one crawl in a new process, because the client keeps state in its modules."""
+"""Runs one simulated crawl, and returns its figures.
+
+bench.py calls `run` in a new process each time, because the client keeps state in its modules.
+"""
 
 import logging
 import os
@@ -24,17 +27,17 @@ REAL_SECONDS = 600
 class Job(NamedTuple):
     kind: str
     seed: int
-    #: Another variant has the same case, but other random numbers in the client, the server and the network.
+    #: Any text. It changes the random numbers of the client, the server and the network, but not the scenario.
     variant: str
     #: Without a server, the crawl uses round robin.
     server: ServerFiles | None
     prints_log: bool = False
-    #: The name of a mechanism that is turned off.
+    #: The name of a mechanism of the client that is turned off. mechanisms.py lists them.
     without: str = ""
 
 
 class _Log(logging.Handler):
-    """Also keeps the exceptions that have ended a task or a callback, which asyncio only logs."""
+    """Prints the log with virtual times, if asked to. It also keeps the exceptions that asyncio only logs."""
 
     def __init__(self, prints: bool) -> None:
         super().__init__()

@@ -1,4 +1,8 @@
-"""Talks through a pipe to the real lease server, as apiserver/examples/simulated_server runs it."""
+"""Starts the real lease server for a simulated crawl, and talks to it through a pipe.
+
+The program is apiserver/examples/simulated_server. In each exchange, we send it one line of JSON with the virtual time
+and our commands, such as HTTP requests. It answers with the parts of the responses that are ready by then.
+"""
 
 import asyncio
 import itertools
@@ -16,7 +20,7 @@ from . import clock
 ONE_WAY_SECONDS = 0.01
 #: While a watch is open, the server is asked at this interval whether one of its own timers has caused an event.
 POLL_SECONDS = 0.1
-#: A response has a status code, any number of chunks, and None as its end.
+#: The queue in which a response arrives: first its status code, then the chunks of its body, and None at the end.
 Parts = asyncio.Queue[Any]
 
 

@@ -1,6 +1,7 @@
-"""Turns one mechanism of the client's rule for failures off, so that two runs show its effect.
+"""Turns off one mechanism of the Python client, so that a comparison of two simulations shows its effect.
 
-The README of this folder says what each mechanism does.
+The *rule* is the client's package `_rule`, which decides what happens after a request has failed. The variable WITHOUT
+names the mechanism, and the README of this folder says what each one does.
 """
 
 import math
@@ -26,7 +27,7 @@ def _always_named(name: str) -> Callable[..., Any]:
 
 _never = _always(False)
 
-#: For each mechanism, these names of the rule get other values.
+#: For each mechanism: the functions, constants or fields in `_rule` to patch, and their replacements.
 MECHANISMS: dict[str, dict[str, object]] = {
     "control-connect": {"retry.Retries.needs_control_connect": _never},
     "leave-proxy": {"moves.leaves_broken_proxy": _never},

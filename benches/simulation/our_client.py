@@ -1,4 +1,9 @@
-"""Connects the real client to the simulation. Only this file and mechanisms.py know its private names."""
+"""Connects the real Python client to the simulation.
+
+`install` redirects the client's requests for the lease API and its tests of proxies. `OurClient` sends a program's
+requests through the client's `Adapter`, with the simulated network as its HTTP library. Only this file and
+mechanisms.py know the client's private names.
+"""
 
 import asyncio
 import re
@@ -134,7 +139,7 @@ class _RedirectingLibrary(_Library):
 
 
 class _ApiTransport:
-    """Takes the place of `http.Http`."""
+    """Takes the place of the client's `http.Http`, and sends its API requests to the simulated server."""
 
     def __init__(self, server: LeaseServer) -> None:
         self._server = server

@@ -33,7 +33,7 @@ def _replace_hashes_of_addresses(package: str) -> None:
 
 
 def _serial_number(item: object) -> int:
-    """Returns the object's number. One with slots has no room for it and gets 0, which gives a fixed order too."""
+    """Returns the object's serial number. Objects with `__slots__` cannot store one, so they all get 0."""
     fields: dict[str, int] | None = getattr(item, "__dict__", None)
     if fields is None:
         return 0

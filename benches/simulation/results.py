@@ -1,4 +1,7 @@
-"""The figures of a crawl, and the files that have one line of JSON for each case."""
+"""The results of the simulation: the figures of each crawl, their file of JSON lines, and the summary table.
+
+A case is one crawl that a seed draws at random, and a kind is a family of cases, such as `ordinary/one-site`.
+"""
 
 import json
 from collections import defaultdict
@@ -71,6 +74,7 @@ def by_kind(results: Iterable[Result]) -> dict[str, list[Result]]:
 
 
 def total(figure: str, crawls: Iterable[Figures]) -> float:
+    """Returns the sum of one figure over these crawls, or the maximum for `longest_call`."""
     values: list[float] = [getattr(crawl, figure) for crawl in crawls]
     return max(values) if figure == "longest_call" else sum(values)
 

@@ -1,4 +1,7 @@
-"""Describes one case: its proxies, its site, and the crawlers that visit it."""
+"""A scenario describes one simulated crawl: its proxies, its site, and the crawlers that visit it.
+
+The functions in the folder `kinds` build scenarios, and crawl.py runs them.
+"""
 
 import math
 from collections.abc import Callable
@@ -50,7 +53,10 @@ class Scenario:
 
     @classmethod
     def of(cls, case: Case, website: Callable[[Site], Website] = Website, **crawler: Any) -> "Scenario":
-        """Returns a scenario in which one crawler with the fields in `crawler` fetches the pages of the case."""
+        """Returns a scenario with one crawler, whose fields are the keyword arguments.
+
+        `case` says how the site and the proxies fail, as in the benchmark `failures`.
+        """
         pool = Pool.of(case)
         site = pool.proxies.site
         return cls(str(case), [pool], website(site), [Crawler(site.urls, **crawler)], set(site.good))

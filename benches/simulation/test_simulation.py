@@ -1,4 +1,8 @@
-"""A few simulated crawls, and the comparison of two runs. All times in this file are virtual."""
+"""Tests the simulation with a few crawls, and the comparison of two runs. All times in this file are virtual.
+
+A case is one crawl that a seed draws at random, and a kind is a family of cases, such as `ordinary/one-site`. A gate is
+a figure that must not grow between two runs, and a goal one that may grow by 5 %.
+"""
 
 import os
 import subprocess
@@ -97,6 +101,7 @@ def test_a_crawl_without_retries_is_stuck_on_a_banned_exit_without_its_mechanism
 def test_no_call_outlasts_its_deadline_by_a_second(tmp_path):
     """With this seed, the program follows the redirect of a ban that was given up."""
     cases = simulate(tmp_path, ["deadline/(bans|outages|closed|proxies)"], seed="209").values()
+    # These kinds have a deadline of five seconds.
     assert 5 <= max(case.ours.longest_call for case in cases) < 6
 
 
@@ -111,6 +116,7 @@ def test_a_refused_control_request_is_not_taken_for_a_redirect(tmp_path):
 def test_a_crawl_of_many_hosts_is_gentle_on_a_slow_api(tmp_path):
     (case,) = simulate(tmp_path, ["ordinary/slow-api"]).values()
     assert case.ours.lost == 0
+    # The benchmark `ordinary` has the same limit for the API requests of each domain.
     assert case.ours.api_requests <= 3.5 * case.ours.requests
 
 
@@ -159,6 +165,7 @@ def result(kind, seed=0, **figures):
 @pytest.mark.parametrize("figure", ["lost", "wrong", "repeated_actions", "lost_logins"])
 def test_a_gain_in_one_kind_does_not_excuse_a_loss_in_another(figure):
     comparison = compare([result("a", **{figure: 9}), result("b")], [result("a"), result("b", **{figure: 1})])
+    # Each finding begins with the name of its kind.
     assert [finding[0] for finding in comparison.gains] == ["a"]
     assert [finding[0] for finding in comparison.failed_gates] == ["b"]
 

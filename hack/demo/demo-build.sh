@@ -1,6 +1,5 @@
-# Functions that get what the demo needs, as quickly as possible: our programs, a control plane and a Python environment.
-# Others are for the steps that both demos have.
-# demo.sh and own-list.sh source this after local-system.sh.
+# Functions that the two demos, demo.sh and own-list.sh, share. They take the demos' lock, start the operator, and get our programs,
+# a control plane and a Python environment as quickly as possible. Source this file after local-system.sh.
 # shellcheck shell=bash
 
 : "${dir:?}" "${bin:?}"
@@ -18,7 +17,8 @@ lock_demos() {
         echo "Another make demo or make demo-stop is running. Waiting until it has ended."
         flock 9
     fi
-    # The servers must not inherit the lock. So only this process keeps it, and its input ends when the script does.
+    # The servers must not inherit the lock. So a background `cat` keeps it open, and this shell closes its own copy.
+    # `cat` ends when the script does, which releases the lock.
     coproc cat
     exec 9<&-
 }
@@ -28,7 +28,8 @@ has_leader() {
         -n proxy-operator -o 'jsonpath={.spec.holderIdentity}')" ]
 }
 
-# start_leading_operator FLAG ...: the operator takes the leader's Lease, because only that shows the doctor that it runs.
+# start_leading_operator FLAG ...: starts the operator, and waits until it leads. Leader election stays on, because
+# `kubectl px doctor` looks at the leader's Lease to see that the operator runs.
 start_leading_operator() {
     # After a crash, the Lease would name a leader that is gone, and the new one would wait for it to expire.
     kubectl delete leases.coordination.k8s.io proxy-operator -n proxy-operator --ignore-not-found
@@ -87,7 +88,7 @@ build_programs() {
     ln -sf "$(realpath "$kubectl")" "$bin/kubectl"
 }
 
-# Also sets python_bin.
+# Builds the programs and a Python environment side by side. Sets python_bin to that environment's bin folder.
 build_demo() {
     hack/setup/python.sh requests >"$dir/python-bin" 2>"$dir/logs/pip.log" &
     local python_job=$!

@@ -17,7 +17,7 @@ readonly dir=.demo programs_dir=.demo/bin
 # The demo crawls one site, and leaves the other untouched for the README and the tutorial.
 readonly site=news.example.org tutorial_site=shop.example.com
 readonly progress=$dir/progress old_vm_login=$dir/old-vm.login
-# Only a broken demo waits this many seconds.
+# The timeout of each wait, in seconds. Only a broken demo reaches it.
 readonly patience=180
 
 finish() {
@@ -34,7 +34,7 @@ finish() {
 
 # --- Setup -------------------------------------------------------------------------------------
 
-# The tutorial adds a machine that the operator has not created. Sets old_vm to its address.
+# Starts a machine behind the back of the operator, for the tutorial to add later. Sets old_vm to its address.
 start_old_vm() {
     local instances=http://127.0.0.1:$cloud_port/v1/zones/local-a/instances password
     password=$(python3 -c 'import secrets; print(secrets.token_hex(16))')
@@ -50,7 +50,7 @@ call_cloud() {
     curl --silent --show-error --fail --noproxy '*' "$@"
 }
 
-# read_old_vm URL: fails while the instance has no address.
+# read_old_vm URL: sets old_vm to the instance's address, and fails while it has none.
 read_old_vm() {
     old_vm=$(call_cloud "$1" | grep -oP '"ip":"\K[^"]+')
 }
@@ -65,7 +65,7 @@ start_system() {
     start_mock_cloud
     start_old_vm
     start_leading_operator "${mock_cloud_flags[@]}" --allow-proxy-cidrs "$old_vm/32"
-    # By default, the story would wait two minutes for its ban.
+    # By default, a site has to refuse an exit for two minutes before that counts as a ban.
     start_lease_apiserver --lease-ban-after=10s
 }
 

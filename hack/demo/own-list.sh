@@ -7,12 +7,12 @@
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 
-# The plain demo deletes its own folder at each start.
+# This folder keeps its data between runs, unlike .demo, which demo.sh deletes at each start.
 readonly dir=.demo-list programs_dir=.demo-list/bin
 . hack/lib/local-system.sh
 . hack/demo/demo-build.sh
 
-# Only the user names proxies here, so they may be in the user's own network.
+# The private networks in which the operator accepts proxies. That is safe here, because only the user names proxies.
 readonly own_networks=10.0.0.0/8,100.64.0.0/10,127.0.0.0/8,172.16.0.0/12,192.168.0.0/16,::1/128,fc00::/7
 readonly vendor_ca=$dir/vendor-ca.pem
 
@@ -42,7 +42,8 @@ start_system() {
     start_lease_apiserver
 }
 
-# The user's own Python stays first on the PATH, because it has the packages of the spider.
+# Writes the file that the user sources. It adds no Python to the PATH, because the user's own has the spider's
+# packages.
 write_env_file() {
     cat >"$dir/env" <<END
 # Source this file to use your proxies: it sets up kubectl, its plugins and the Python package crawl_leases.

@@ -1,8 +1,9 @@
 #!/usr/bin/env python3
 """Builds the manual's web site into target/docs/site, and fails if a link or an anchor is broken.
 
-The pages are written for GitHub, so Zensical gets adapted copies of them. Links to the other files of the repository
-begin with SOURCE_URL, such as https://github.com/OWNER/NAME/blob/main. Without it, they lead into this checkout.
+The pages are written for GitHub, so the site generator, Zensical, gets adapted copies of them. Links to the other files
+of the repository begin with SOURCE_URL, such as https://github.com/OWNER/NAME/blob/main. Without it, they lead into
+this checkout.
 """
 
 import csv
@@ -127,7 +128,10 @@ def write_redirects(site: Path) -> None:
 
 
 def write_search_script(site: Path) -> None:
-    """A page that is opened as a file may not load a worker, so this script brings the search's code along."""
+    """Writes a script that makes the search work when the site is opened from disk.
+
+    A browser loads no worker from a `file:` URL, so the script contains the worker's code.
+    """
     (worker,) = site.glob("assets/javascripts/workers/search.*.js")
     (site / "iframe-worker.js").write_text(
         f"const searchCode = new Blob([{json.dumps(worker.read_text())}]);\n"

@@ -29,6 +29,7 @@ OPERATIONS = {
     "/v2/tags": ["get", "post"],
     "/v2/tags/{tag_id}": ["delete"],
 }
+#: The keys that are left out of the copy.
 PROSE = {"description", "summary", "title", "examples", "tags", "headers", "x-codeSamples"}
 MAX_EXAMPLE_LENGTH = 80
 JSON = "application/json"
@@ -77,7 +78,7 @@ class Extract:
                     kept[key] = value
             elif key not in PROSE:
                 kept[key] = self.copy(value, file)
-        # Prism answers with the example every time, so no example has a next page. The list would never end.
+        # Prism always answers with the example. If that linked to a next page, a list would never end.
         if "pages" in kept.get("properties", {}):
             kept["example"] = {}
         return kept
@@ -99,7 +100,10 @@ class Extract:
 
 
 def flatten(schema: Node, models: Node, *, inline: bool = False) -> Node:
-    """Converts a schema to the notation of the fakes, which has no `allOf` and no alternatives."""
+    """Converts a schema to the notation of the fakes, which has no `allOf` and no alternatives.
+
+    With `inline`, a reference at the top of the schema is replaced with the model that it names.
+    """
     if "$ref" in schema:
         name = schema["$ref"].rpartition("/")[2]
         return flatten(models[name], models) if inline else {"$ref": name}

@@ -11,7 +11,7 @@ from typing import Any
 REPOSITORY = Path(__file__).resolve().parents[2]
 SOURCE = "config/known-blocks.json"
 ORIGIN = f"`make manifests` generates this file from {SOURCE}."
-#: The values of `helps`, and what the warnings say about each.
+#: An entry's field `helps` says what gets a crawl past its block page. These are its values, with the advice for each.
 HELPS = {
     "exit": "Exits with other addresses may help.",
     "browser": "Only a browser can help, and other exits will not.",
@@ -19,7 +19,7 @@ HELPS = {
     "neither": "Neither other exits nor a browser will help.",
 }
 BLOCK_FIELDS = {"name", "title", "helps", "sources", "signs", "blockPages", "goodPages"}
-#: The fields of a sign, with the values that they have if they are left out.
+#: A sign is one way to recognise a block page. These are its fields, with their defaults.
 EMPTY_SIGN = {"statuses": [], "header": "", "value": "", "tag": "", "attribute": "", "unless": [], "texts": []}
 
 Json = dict[str, Any]
@@ -164,6 +164,7 @@ def find_mistake(block: Json) -> str | None:
         return "name must have at most 40 lower-case letters, digits and hyphens"
     if block["helps"] not in HELPS:
         return f"helps must be one of {', '.join(HELPS)}"
+    # JSON writes unprintable and non-ASCII characters as \u, \b or \f, which the copy for Rust could not use.
     if re.search(r"(?<!\\)\\[ubf]", json.dumps([block["title"], block["signs"]])):
         return "title and signs must be printable ASCII"
     for given in block["signs"]:

@@ -1,4 +1,7 @@
-"""The example with which the reference of each kind begins, and the guide that says more."""
+"""The examples for reference.py, which puts one at the top of the page of each API kind.
+
+`EXAMPLES` has the Markdown of each kind's example, and the path of its guide below docs.
+"""
 
 from pathlib import Path
 
@@ -53,7 +56,7 @@ END"""
 EXAMPLES = {
     "Proxy": (sample("config/samples/proxy_mock.yaml"), "start/tutorial.md"),
     "ProxyPool": (sample("config/samples/proxypool.yaml"), "fleet/pools.md"),
-    "AutoScaler": (sample("config/samples/autoscaler.yaml", 1), "scale/autoscaler.md"),
+    "AutoScaler": (sample("config/samples/autoscaler.yaml", document=1), "scale/autoscaler.md"),
     "MetricProfile": (sample("config/samples/autoscaler.yaml"), "scale/autoscaler.md"),
     "ScaleBinding": (get("scalebindings"), "scale/autoscaler.md"),
     "ProxyLease": (sample("examples/lease.yaml"), "leases/leasing.md"),

@@ -75,7 +75,8 @@ check_processes() {
     done
 }
 
-# Stops a process if its command line has one of our folders. The ID may belong to another process by now.
+# stop_process PID_FILE: stops a process, but only if its command line has one of our folders, because the ID may belong
+# to another process by now.
 stop_process() {
     local file=$1 pid
     pid=$(cat "$file")
@@ -90,7 +91,7 @@ stop_process() {
     rm -f "$file"
 }
 
-# Keeps the data, unless the argument is --purge.
+# Stops all processes and the control plane. Keeps the data, unless the argument is --purge.
 stop_processes() {
     local name
     for name in crawler forwarder proxy-operator lease-apiserver echo mock-cloud prometheus site; do
@@ -180,7 +181,7 @@ ensure_namespace() {
     kubectl get namespace "$1" >/dev/null 2>&1 || run kubectl create namespace "$1"
 }
 
-# Its arguments are flags of `devcluster up`.
+# Starts a control plane without building anything, and installs our CRDs and roles. Its arguments are flags of `devcluster up`.
 # shellcheck disable=SC2120
 start_built_control_plane() {
     step "Start a control plane (etcd, kube-apiserver, kube-controller-manager)"
@@ -193,7 +194,8 @@ start_built_control_plane() {
     run kubectl apply -f manifests/install.yaml -l app.kubernetes.io/name=lease-flow-control
 }
 
-# Also starts an echo target. Sets echo_port, and mock_cloud_flags for the operator. Its arguments are further flags.
+# Starts mock-cloud, with the arguments as further flags, and the echo target, which answers the operator's probes.
+# Sets cloud_port, echo_port, and mock_cloud_flags for the operator.
 # shellcheck disable=SC2120
 start_mock_cloud() {
     cloud_port=$(free_port) echo_port=$(free_port)
@@ -215,7 +217,7 @@ start_operator() {
         --leader-elect-namespace proxy-operator --bind-address "127.0.0.1:$(free_port)" "$@"
 }
 
-# Its arguments are further flags.
+# Registers and starts lease-apiserver, and waits until its API is served. The arguments are further flags.
 # shellcheck disable=SC2120
 start_lease_apiserver() {
     local port admin_port

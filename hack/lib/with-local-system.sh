@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
-# Runs Python against a system of its own, which it stops afterwards: with-local-system.sh ARGUMENT ...
+# Starts a control plane with our servers, runs Python with the arguments, and stops everything: with-local-system.sh ARGUMENT ...
 # testing/crawling/system.py describes the environment.
 #
 # LOCAL_SYSTEM_DIR is the folder for data and logs, which each run deletes first. If BENCH_PROGRAMS is set, nothing is
-# compiled, and the programs come from that folder. It needs devcluster beside those of the image.
+# compiled, and the programs come from that folder. That folder needs devcluster and the programs of our image.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 
@@ -36,7 +36,7 @@ kubectl create rolebinding leases -n crawlers --clusterrole=crawl-leaser --servi
 allow_passwords crawlers
 kubeconfig_with_token "$dir/crawler.kubeconfig" "$(kubectl create token crawler -n crawlers --duration=24h)" crawlers
 
-# Tests restart kube-apiserver. If devcluster noticed that, it would stop the whole control plane.
+# Pause devcluster's supervisor. Tests restart kube-apiserver, and if it noticed that, it would stop the whole control plane.
 awk '$2 == "kube-apiserver" {print $1}' "$dir/cluster/pids" >"$dir/pids/kube-apiserver"
 supervisor=$(cat "$dir/cluster/pid")
 kill -STOP "$supervisor"

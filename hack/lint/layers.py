@@ -177,6 +177,7 @@ def expand_braces(code: str) -> Iterator[RustPath]:
 
 
 def module_of(path: RustPath, modules: Modules) -> RustPath:
+    """Returns the module that contains the item with this path."""
     while path and path not in modules:
         path = path[:-1]
     return path

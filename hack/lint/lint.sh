@@ -5,7 +5,7 @@ cd "$(dirname "$0")/../.."
 
 step=./hack/lib/step.sh
 
-# optional TOOL TITLE COMMAND ...
+# optional TOOL TITLE COMMAND ...: runs the command, or skips it outside CI if TOOL is not installed.
 optional() {
     local tool=$1 title=$2
     shift 2

@@ -35,6 +35,7 @@ def check_assignment(field: str, access: AttributeContext) -> Type:
 
 
 def check_call(call: MethodContext) -> Type:
+    """Checks a change of a collection in a field, as in `holder.field.append(x)` or `holder.field[key] = x`."""
     match call.context:
         case CallExpr(callee=MemberExpr(expr=MemberExpr() as field)) | IndexExpr(base=MemberExpr() as field):
             check_owner(call.api, call.api.get_expression_type(field.expr), field.name, field)

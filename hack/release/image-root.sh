@@ -23,7 +23,8 @@ cd "$root"
 copy_libraries .
 mkdir -p etc/ssl/certs var/lib/dpkg/status.d home/nonroot
 mkdir --mode=1777 tmp
-# Only public CAs: the bundle in /etc/ssl also has those that were added to this machine.
+# Bundle only the public CAs, because the bundle in /etc/ssl also has those that were added to this machine. `awk 1` is
+# a `cat` that ends each file with a newline.
 awk 1 /usr/share/ca-certificates/mozilla/*.crt >etc/ssl/certs/ca-certificates.crt
 # The schedules of AutoScalers have time zones.
 cp --recursive /usr/share/zoneinfo usr/share/

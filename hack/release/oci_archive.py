@@ -15,6 +15,7 @@ from typing import Any
 
 
 def read_settings(dockerfile: str) -> dict[str, Any]:
+    """Returns the image's environment, user and entry point, from the last stage of the Dockerfile."""
     settings: dict[str, Any] = {"Env": []}
     for line in dockerfile.rpartition("FROM scratch\n")[2].splitlines():
         match line.split(maxsplit=1):
@@ -32,7 +33,9 @@ def read_settings(dockerfile: str) -> dict[str, Any]:
 
 
 def qualified(name: str) -> str:
-    """Returns the name under which the kubelet asks for an image. containerd imports names unchanged."""
+    """Returns an image's full name with its registry, as the kubelet asks for it. containerd does not add that on
+    import.
+    """
     first, slash, _ = name.partition("/")
     if not slash:
         return f"docker.io/library/{name}"

@@ -10,8 +10,9 @@ fail() {
     exit 1
 }
 
-# install_programs FOLDER NAME ...: compiles and strips them. The packages are always the same, so that all programs share
-# their compiled dependencies. With the whole workspace, they would get the features of the test support.
+# install_programs FOLDER NAME ...: compiles these programs, and copies them to FOLDER, stripped. It always selects the
+# same packages, so that all programs share their compiled dependencies. With the whole workspace, they would get the
+# features that only the tests need.
 install_programs() {
     local folder=$1 profile=${PROFILE:-release} packages=("${image_programs[@]/#/--package=}") flags name
     shift
@@ -24,7 +25,7 @@ install_programs() {
     done
 }
 
-# check_image VARIABLE NAME: accepts the names of the OCI distribution specification, with a tag.
+# check_image VARIABLE NAME: fails unless NAME is a valid OCI image name with a tag. The message blames VARIABLE.
 check_image() {
     local host='[a-zA-Z0-9][a-zA-Z0-9.-]*(:[0-9]+)?/' part='[a-z0-9]+((\.|__?|-+)[a-z0-9]+)*'
     local pattern="^($host)?$part(/$part)*:[a-zA-Z0-9_][a-zA-Z0-9._-]{0,127}\$"

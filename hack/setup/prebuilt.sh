@@ -19,7 +19,8 @@ can_be_downloaded() {
     curl --silent --fail --location --head --max-time 10 "$url" >/dev/null
 }
 
-# Prints the path of a program from conda-forge. Fails if the pinned one will be used.
+# from_conda PROGRAM: installs it from conda-forge if needed, and prints its path. Fails if devcluster has the pinned
+# version or can download it, or if micromamba cannot help.
 from_conda() {
     local environment
     environment=$(conda_environment "${packages[$1]}")

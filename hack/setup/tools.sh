@@ -3,7 +3,7 @@
 
 cache=${PROXY_OPERATOR_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/proxy-operator}
 
-# use_devcluster_tools NAME ...: see `devcluster build --help`.
+# use_devcluster_tools NAME ...: gets these programs with `devcluster build`, and puts them on the PATH.
 use_devcluster_tools() {
     local paths path
     cargo build --locked --quiet --bin devcluster
@@ -18,7 +18,8 @@ conda_environment() {
     echo "$cache/conda-$(sha256sum <<<"$*" | cut -c1-12)"
 }
 
-# use_conda_tools PACKAGE=VERSION ...: they come last on the PATH, so that their dependencies hide nothing.
+# use_conda_tools PACKAGE=VERSION ...: installs these packages from conda-forge. They come last on the PATH, so that
+# their dependencies hide no other program.
 use_conda_tools() {
     local environment
     environment=$(conda_environment "$@")

@@ -8,6 +8,8 @@ step=./hack/lib/step.sh
 read -r -a flags <<<"${CARGO_FLAGS:---locked}"
 [ "$#" -gt 0 ] || set -- autoscale closed-loop crawl creates read fleet forwarder ordinary hostile-site rate-limit replicas fallback failures simulation comparison logins known-blocks control-plane
 
+# Sort the benchmarks by how they run. Those in_python are Python modules. Those of_image are Rust programs that measure
+# the programs of our image. Those in_rust are release builds in the packages of the API server.
 targets=() in_rust=() in_python=() of_image=() needs_image=false
 for bench; do
     case $bench in
@@ -31,7 +33,8 @@ for bench; do
     in_rust+=("$bench")
 done
 
-# The packages are only unpacked, because installing them could upgrade the programs that they describe.
+# download_manuals FOLDER: gets the HTML pages for known-blocks from Debian's manuals. The packages are only unpacked,
+# because installing them could upgrade the programs that they describe.
 download_manuals() {
     mkdir -p "$1.part"
     (cd "$1.part" && apt-get download apache2-doc debian-handbook git-doc python-django-doc rust-doc sqlite3-doc)
@@ -100,8 +103,8 @@ if "$needs_image"; then
     export BENCH_PROGRAMS
 fi
 
-# The code of these does little work, so it is built like the tests. In a release build, the test support would enable other
-# features and compile the dependencies again.
+# These benchmarks do little work themselves, so they are built like the tests. In a release build, the test support would enable
+# other features and compile the dependencies again.
 for bench in "${of_image[@]}"; do
     "$step" "Benchmark $bench" cargo bench "${flags[@]}" --profile dev --bench "$bench"
 done

@@ -31,8 +31,9 @@ CONTROL_PLANE = ["etcd", "etcdutl", "kube-apiserver", "kube-controller-manager",
 
 
 def get_control_plane() -> None:
-    """Gets Kubernetes. Call this after the needs of the tests, so that it finds the pinned programs that they have
-    compiled.
+    """Downloads or builds the programs of Kubernetes, and prints their version.
+
+    Call this after the tests' needs are installed. Some of those compile pinned programs, which are then used here.
     """
     os.environ["KUBEBUILDER_ASSETS"] = output_of("hack/setup/prebuilt.sh")
     paths = output_of(str(TARGET / "debug/devcluster"), "build", *CONTROL_PLANE).splitlines()

@@ -8,10 +8,12 @@ import pytest
 from runner import REPOSITORY
 
 LINT = runpy.run_path(str(REPOSITORY / "hack/lint/layers.py"))
+#: The rule that the module `usage` must not import from `resources`, which is above it.
 BELOW = LINT["Below"]("resources", lower=["usage"])
 
 
 def errors(rule: Any, folder: Path, files: dict[str, str]) -> list[str]:
+    """Writes these Rust files into the folder, and returns the rule's errors for the crate there."""
     for name, code in files.items():
         (folder / name).parent.mkdir(parents=True, exist_ok=True)
         (folder / name).write_text(code)

@@ -1,4 +1,7 @@
-"""Runs a program through one plain proxy and with our client. The plain run is the expectation.
+"""Checks that an ordinary program gets the same results with our client as through one plain proxy.
+
+The tests in tests/e2e call `compare`. It first runs the program through the plain proxy against a healthy site. Then it
+runs it with our client under a `Condition` of the site, such as a rate limit.
 
 A program finds the site's URL in the variable SITE. It uses our client if POOL is set, and otherwise the proxy in
 PLAIN_PROXY. It prints one line for each item and for each exception that it catches, and saves files below `files`.
@@ -108,6 +111,7 @@ def _run(web, program, condition, variables):
         (folder / "files").mkdir()
         environment = os.environ | variables | {"SITE": url, "PYTHONPATH": f"{CLIENT_SOURCE}:{PROGRAMS}"}
         environment |= dict.fromkeys(CA_VARIABLES, str(folder / "ca.pem"))
+        # A program that is stopped by a signal runs a second time, to its end.
         stops = [None] if program.stop_after is None else [program.stop_after, None]
         exit_codes = [_run_once(program, folder, environment, shop, stop_after) for stop_after in stops]
         assert DIRECT not in shop.visitors, "a request has left without a proxy"

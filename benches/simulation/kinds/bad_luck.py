@@ -1,7 +1,8 @@
 """Crawls in which a good page can fail several times in a row, through no fault of its own.
 
-Each function draws one scenario with the random generator `chance`. The text for `healthy_case` says what its site
-does.
+Each function builds one scenario of the simulation with the random generator `chance`. It starts from `healthy_case`,
+whose arguments are a description of the site and, optionally, the pool: a number of proxies, or the kind of a gateway.
+The website's `override` may replace the answer to any request.
 """
 
 from collections import Counter

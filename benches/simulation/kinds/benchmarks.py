@@ -1,7 +1,8 @@
 """The cases of the real benchmarks `failures`, `rate-limit` and `fallback`, as scenarios for the simulation.
 
-In `failures`, a theme is a family of cases, and the seeds go through the themes in order. Here each theme is a kind of
-its own, so a seed of ours is translated into the real seed that draws this theme.
+In `failures`, a theme is a family of cases, and consecutive seeds go through the themes in order. The simulation has a
+separate kind for each theme. So it translates its own seed into a *real seed*, with which `failures` draws that theme.
+The class `Kind` describes a site of `rate-limit` or `fallback`.
 """
 
 import re
@@ -22,7 +23,7 @@ from .drawing import Kinds, healthy_case, seeded
 
 #: These clients of `failures` ask for all pages at once.
 ASYNC_CLIENTS = ("fetch", "async curl_cffi")
-#: The real crawls of a limited site are endless. Ours have the pages that it allows in their time, up to this number.
+#: The most pages of a scenario for a limited site. It otherwise has as many as the site allows during the real crawl.
 MAX_PAGES = 1000
 
 
@@ -39,7 +40,7 @@ def _failures(real_seed: int) -> Scenario:
 def _theme(number: int, seed: int) -> Scenario:
     """Returns the case of this seed for the theme with this number."""
     real_seed = seed * len(THEMES) + number
-    # A multiple of the number of themes skips the seeds of known blocks, and keeps the theme.
+    # BLOCK_SEEDS are reserved for block pages. Skipping them by a multiple of the number of themes keeps the theme.
     if real_seed >= BLOCK_SEEDS.start:
         real_seed += len(BLOCK_SEEDS) * len(THEMES)
     return _failures(real_seed)

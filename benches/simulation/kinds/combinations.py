@@ -1,7 +1,8 @@
-"""Each way to use the client meets each group of behaviours from the benchmark `failures`.
+"""Scenarios that combine each usage of the client with each trouble, such as `login/bans`.
 
-A usage turns a case into a scenario with a certain program or certain options. A trouble is such a group of behaviours.
-Pools are named by their number of proxies, or by the kind of their gateway.
+A usage is a way to use the client: its function turns a case into a scenario with a certain program or certain options.
+A trouble is a group of failures of the site or the proxies, taken from the benchmark `failures`. Pools are named by
+their number of proxies, or by the kind of their gateway. `chance` is the random generator of one case.
 """
 
 from collections.abc import Callable, Sequence
@@ -22,7 +23,8 @@ LISTS = ("4", "20")
 #: A program can keep its address in these pools.
 STICKY_POOLS = (*LISTS, "sessions")
 ALL_POOLS = (*STICKY_POOLS, "rotating")
-#: The behaviours of the site and those of the proxies, from each of which a case draws one.
+#: For each trouble: the behaviours of the site, and those of the proxies. A case draws one of each, and a behaviour
+#: that is listed twice is twice as likely.
 TROUBLES: dict[str, tuple[Sequence[Behaviour], Sequence[Behaviour]]] = {
     "bans": ([cases.banned_exits, cases.banned_exits, cases.block_page], NOTHING),
     "blocks": ([cases.blocked_exits, cases.blocked_exits, cases.challenge_after_ten], NOTHING),

@@ -1,4 +1,7 @@
-"""Helpers with which the kinds of case draw their scenarios. `chance` is always the random generator of one case."""
+"""Helpers for the modules of this folder, which build the scenarios of the simulation at random.
+
+A kind is a function that returns a scenario for a seed. `chance` is always the random generator of one scenario.
+"""
 
 from collections.abc import Callable, Mapping
 from random import Random
@@ -17,7 +20,10 @@ PAGES = 100
 
 
 def seeded(draws: Mapping[str, Draw]) -> Kinds:
-    """Gives each kind its own random numbers, so that a new kind changes no other."""
+    """Turns functions that take a random generator into kinds, which take a seed.
+
+    The generator is seeded with the name too, so that each kind has random numbers of its own.
+    """
 
     def kind(name: str) -> Callable[[int], Scenario]:
         return lambda seed: draws[name](Random(f"{name} {seed}"))
@@ -37,7 +43,7 @@ def healthy_case(chance: Random, site: str, pool: str = "10", pages: int = PAGES
 
 
 def refuse_first_exit(scenario: Scenario, answer: Answer, after: int = 0) -> Scenario:
-    """The exit that comes first gets this answer once the site has had `after` requests."""
+    """Makes the site give this answer to the exit of the first request, once it has had `after` requests."""
     exits: list[str] = []
 
     def override(request: Request, exit: str) -> Answer | None:

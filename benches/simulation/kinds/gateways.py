@@ -1,7 +1,9 @@
 """Crawls that meet short refusals, mostly through a gateway, where waiting does not help because the address changes.
 
-Each function draws one scenario with the random generator `chance`. The text for `healthy_case` says what its site
-does.
+Each function builds one scenario of the simulation with the random generator `chance`. It starts from `healthy_case`,
+whose arguments are a description of the site and, optionally, the pool: a number of proxies, or the kind of a gateway.
+The website's `override` may replace the answer to any request. Its `front.now` is the time since the start of the
+crawl.
 """
 
 from random import Random
@@ -36,12 +38,12 @@ def _limited_fallback_pool(chance: Random) -> Scenario:
 def _links_under_limit(chance: Random) -> Scenario:
     site = "its links work once, and its rate limit answers 403"
     case = healthy_case(chance, site, chance.choice(["10", *GATEWAYS]), page_seconds=0.1)
-    case.rate_limit = RateLimit(2, 3, answers.FORBIDDEN)
+    case.rate_limit = RateLimit(rate=2, burst=3, answer=answers.FORBIDDEN)
     return Scenario.of(case, OneTimeLinks, threads=chance.choice([1, 8, 8]), hides_redirects=chance.random() < 0.3)
 
 
 def _ban_page(chance: Random) -> Scenario:
-    """Banned exits are redirected to a forbidden page. This shows what it costs to retry that page in vain."""
+    """Banned exits are redirected to a page with 403. This shows the cost of retrying that page, which never works."""
     redirect = Answer(302, "to a page with 403", {"Location": "/banned"})
     case = healthy_case(chance, f"{redirect} for 30 % of the exits", chance.choice(["10", *GATEWAYS]))
     case.banned = Share(0.3, redirect)

@@ -1,7 +1,11 @@
-"""Crawls that keep one exit. They should leave a bad one, and stay if the trouble is the site's or passes soon.
+"""Crawls that keep one exit, mostly for a login.
 
-Each function draws one scenario with the random generator `chance`, and has a text that says what happens in it. A
-website's `front` is the part of it that refuses requests and logs them.
+They should leave a bad exit, but stay if the trouble is the site's or passes soon.
+
+Each function builds one scenario of the simulation with the random generator `chance`. It starts from `healthy_case`,
+whose arguments are a description of the site and, optionally, the pool: a number of proxies, or the kind of a gateway.
+The website's `override` may replace the answer to any request. Its `front` is the part that refuses requests and logs
+them.
 """
 
 from collections.abc import Callable
@@ -40,6 +44,7 @@ class Firewall(Accounts):
 
 
 def _has_gone_bad(front: Site, exit: str) -> bool:
+    """Whether this is the exit of the first request, and the site has served more than GOOD_START pages."""
     return len(front.served) > GOOD_START and exit == front.log[0].exit
 
 
@@ -119,7 +124,7 @@ def _trouble_for_everybody(chance: Random) -> Scenario:
     answer = chance.choice([answers.TOO_MANY, answers.FORBIDDEN, answers.CUT])
     scenario = _logs_in_once(_logged_in(chance, f"{answer} for everybody for 17 seconds"))
     front = scenario.website.front
-    outage = Outage(answer, GOOD_START, 17)
+    outage = Outage(answer, after_pages=GOOD_START, seconds=17)
     scenario.website.override = lambda request, exit: answer if front.is_in(outage) else None
     return scenario
 
@@ -131,6 +136,7 @@ def _short_trouble(chance: Random) -> Scenario:
     front = scenario.website.front
 
     def override(request: Request, exit: str) -> Answer | None:
+        # A page takes about half a second, so the trouble begins at about GOOD_START / 2 seconds.
         return answer if _has_gone_bad(front, exit) and front.now < GOOD_START / 2 + seconds else None
 
     scenario.website.override = override

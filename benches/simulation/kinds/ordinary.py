@@ -1,6 +1,8 @@
 """Ordinary jobs, which go through healthy proxies to sites that do not defend themselves.
 
-Each function draws one scenario with the random generator `chance`. `scenario.good` has the pages that can be fetched.
+Each function builds one scenario of the simulation with the random generator `chance`. It starts from `healthy_case`,
+whose arguments are a description of the site and, optionally, the pool: a number of proxies, or the kind of a gateway.
+The website's `override` may replace the answer to any request. `scenario.good` has the pages that can be fetched.
 """
 
 import itertools
@@ -29,6 +31,7 @@ def _one_site(chance: Random, *, pages: int, seconds: float, threads: int) -> Sc
 
 
 def _bad_pages(chance: Random) -> Scenario:
+    """Every twelfth page always fails."""
     scenario = _one_site(chance, pages=400, seconds=0.5, threads=16)
     errors = itertools.cycle([answers.CRASH, answers.FORBIDDEN, NOT_FOUND, answers.UNAVAILABLE])
     bad = {url: next(errors) for url in scenario.urls[11::12]}
@@ -90,7 +93,7 @@ def _hanging_pages(chance: Random) -> Scenario:
 
 
 def _busy_host_after_its_subdomains(chance: Random) -> Scenario:
-    """The subdomains keep all exits for their cookies."""
+    """Twelve subdomains set cookies, so that the client keeps an exit for each. Then one host has many pages."""
     scenario = _hosts(chance, count=12, seconds=0.4, threads=8, parent="shop.example", website=VisitorCookies)
     scenario.crawlers[0].urls += [f"https://www.shop.example/page/{page}" for page in range(300)]
     scenario.good = set(scenario.urls)
@@ -102,6 +105,7 @@ def _large_pool(chance: Random) -> Scenario:
 
 
 def _at_quota(chance: Random) -> Scenario:
+    """The pool has many slots, so the quota for the leases of one pod is the limit."""
     scenario = _hosts(chance, count=300, seconds=3, threads=128)
     scenario.pools[0].slots = 20
     return scenario

@@ -1,7 +1,9 @@
-"""Sites that refuse a request if it is repeated as it was, without the refusal's cookie or with a used signature.
+"""Sites that refuse a retry unless it differs from the first attempt: it needs the refusal's cookie, or a new
+signature.
 
-Each function draws one scenario with the random generator `chance`. The text for `healthy_case` says what its site
-does.
+Each function builds one scenario of the simulation with the random generator `chance`. It starts from `healthy_case`,
+whose arguments are a description of the site and, optionally, the pool: a number of proxies, or the kind of a gateway.
+The website's `override` may replace the answer to any request.
 """
 
 from itertools import count
@@ -29,6 +31,7 @@ def _cookie_of_refusal(chance: Random) -> Scenario:
 def _cookie_of_ban(chance: Random) -> Scenario:
     case = healthy_case(chance, "bans two exits, with a new cookie each time", chance.choice(POOLS), pages=40)
     scenario = Scenario.of(case, threads=chance.choice([1, 16]))
+    # The position of each exit, in the order of their first requests.
     exits: dict[str, int] = {}
     values = count()
 

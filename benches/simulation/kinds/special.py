@@ -1,8 +1,9 @@
-"""Crawls for which the rule for failures has a mechanism, and which the other kinds draw rarely or never.
+"""Rare situations for which the client has special handling, and which the other kinds seldom draw.
 
-Each function draws one scenario with the random generator `chance`. The text for `healthy_case` says what its site
-does. A hop is a request that follows a redirect, and a website's `front` is the part that refuses requests and logs
-them.
+Each function builds one scenario of the simulation with the random generator `chance`. It starts from `healthy_case`,
+whose arguments are a description of the site and, optionally, the pool: a number of proxies, or the kind of a gateway.
+The website's `override` may replace the answer to any request. Its `front` is the part that refuses requests and logs
+them. A hop is a request that follows a redirect.
 """
 
 import asyncio
@@ -47,15 +48,17 @@ def _broken_pages(chance: Random) -> Scenario:
 
 def _late_start(chance: Random) -> Scenario:
     answer = chance.choice([answers.NO_LISTENER, answers.BAD_GATEWAY, answers.CUT])
-    outage = Outage(answer, 0, chance.randint(2, 14))
+    outage = Outage(answer, after_pages=0, seconds=chance.randint(2, 14))
     case = healthy_case(chance, str(outage))
     case.outage = outage
     return Scenario.of(case, threads=chance.choice([1, 16]))
 
 
 def _long_outage(chance: Random) -> Scenario:
-    """The outage lasts longer than a page waits."""
-    outage = Outage(chance.choice([answers.UNAVAILABLE, answers.NO_LISTENER]), 30, chance.randint(320, 400))
+    """The outage lasts longer than the client is willing to wait for one page."""
+    outage = Outage(
+        chance.choice([answers.UNAVAILABLE, answers.NO_LISTENER]), after_pages=30, seconds=chance.randint(320, 400)
+    )
     case = healthy_case(chance, str(outage), "4")
     case.outage = outage
     return Scenario.of(case, threads=chance.choice([1, 16]))
@@ -81,7 +84,7 @@ def _forbidden_through_gateway(chance: Random) -> Scenario:
 
 
 def _dead_exit(chance: Random) -> Scenario:
-    """At a gateway, the exit is the peer behind the session, so the proxy still passes its probes."""
+    """A session's exit goes offline. At a gateway, that is one device of many, so the probes still pass."""
     case = healthy_case(chance, "the exit of a session dies after 20 pages", chance.choice(["4", "sessions"]))
     scenario = Scenario.of(case, threads=1, options=SESSION, keeps_proxy=True)
     front = scenario.website.front
@@ -127,7 +130,9 @@ def _failing_hop(chance: Random) -> Scenario:
 
 
 def _maintenance_page(chance: Random) -> Scenario:
-    outage = Outage(Answer(302, "to a page with 503", {"Location": "/maintenance"}), 20, chance.randint(10, 90))
+    outage = Outage(
+        Answer(302, "to a page with 503", {"Location": "/maintenance"}), after_pages=20, seconds=chance.randint(10, 90)
+    )
     case = healthy_case(chance, str(outage))
     case.outage = outage
     scenario = Scenario.of(case, threads=chance.choice([1, 16]), hides_redirects=chance.random() < 0.3)
@@ -191,7 +196,7 @@ def _troubled_fallback_pool(chance: Random) -> Scenario:
 
 def _impatient(chance: Random) -> Scenario:
     case = healthy_case(chance, "it or the vendor is down for longer than the program waits", "4", pages=60)
-    outage = Outage(answers.UNAVAILABLE, 20, chance.randint(40, 150))
+    outage = Outage(answers.UNAVAILABLE, after_pages=20, seconds=chance.randint(40, 150))
     hits_the_site = chance.random() < 0.5
     case.outage = outage if hits_the_site else None
     case.vendor_outage = None if hits_the_site else outage
@@ -206,9 +211,9 @@ def _own_rule(chance: Random) -> Scenario:
 
 
 def _returning_visitor(chance: Random) -> Scenario:
-    """The failures of its first visit are so old by the second one that they should not count."""
+    """The program comes back after ten minutes. By then, the failures of its first visit should not count."""
     case = healthy_case(chance, "is down for a first visit, and for the start of one ten minutes later", pages=32)
-    case.outage = Outage(answers.NO_LISTENER, 0, RETURN_SECONDS + chance.randint(2, 10))
+    case.outage = Outage(answers.NO_LISTENER, after_pages=0, seconds=RETURN_SECONDS + chance.randint(2, 10))
 
     async def visit_twice(session: programs.Session, url: str) -> Response:
         with suppress(NoResponse):
@@ -222,14 +227,14 @@ def _returning_visitor(chance: Random) -> Scenario:
 
 def _cookie_under_rate(chance: Random) -> Scenario:
     case = healthy_case(chance, "sets a cookie, and limits the rate", page_seconds=0.1)
-    case.rate_limit = RateLimit(1, 5, answers.TOO_MANY)
+    case.rate_limit = RateLimit(rate=1, burst=5, answer=answers.TOO_MANY)
     return Scenario.of(case, VisitorCookies, threads=1)
 
 
 def _limited_neighbour(chance: Random) -> Scenario:
     """The second crawler starts when the first one has ended, because all crawlers of a simulation share one log."""
     case = healthy_case(chance, "limits only the paths of the first crawler", pages=400, page_seconds=0.1)
-    case.rate_limit = RateLimit(1, 5, answers.TOO_MANY)
+    case.rate_limit = RateLimit(rate=1, burst=5, answer=answers.TOO_MANY)
     scenario = Scenario.of(case)
     scenario.split(2)
     second = scenario.crawlers[1]
@@ -241,7 +246,7 @@ def _limited_neighbour(chance: Random) -> Scenario:
 def _hops_without_turns(chance: Random) -> Scenario:
     """The library follows each redirect at once, which is too soon for a limiter without a burst."""
     case = healthy_case(chance, "redirects every page, and allows no burst", pool="4", pages=20, page_seconds=0.05)
-    case.rate_limit = RateLimit(2, 1, answers.TOO_MANY)
+    case.rate_limit = RateLimit(rate=2, burst=1, answer=answers.TOO_MANY)
     return Scenario.of(case, Cart, threads=chance.choice([1, 4]), hides_redirects=True)
 
 

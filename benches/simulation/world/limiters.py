@@ -1,4 +1,8 @@
-"""The sites of the benchmarks `rate-limit` and `fallback`. Models take the place of the real limiters."""
+"""The simulated sites for the cases of the benchmarks `rate-limit` and `fallback`.
+
+Those benchmarks run real rate limiters such as nginx, which cannot run in virtual time. So this file has a model of
+each. A model's `refusal` returns the status, headers and text of a refusal, or None if the request may pass.
+"""
 
 import asyncio
 import math
@@ -89,6 +93,8 @@ def scheme_of(kind: Kind) -> str:
 
 
 class LimitedWebsite(Website):
+    """A website with the rate limit or the bans of a `Kind`, which describes a site of the real benchmarks."""
+
     def __init__(self, front: Site, kind: Kind, seconds: float, refusal_seconds: float) -> None:
         """If the rate of this kind changes, it does so after half of the `seconds`."""
         super().__init__(front)
@@ -101,7 +107,8 @@ class LimitedWebsite(Website):
         self._refusal_seconds = refusal_seconds
         self._later_rate = kind.later_rate
         self._change_at = seconds / 2
-        # A limit acts through the hooks that it sets in such a site, and they stay after the block.
+        # A limit works by setting hooks, such as `policy`, in a site of the real benchmarks. They stay after the block,
+        # so `respond` can call them.
         site = web.Site(front.hosts[0], delay=kind.page_seconds)
         with self.limit.guarding(site):
             self._hooks = site

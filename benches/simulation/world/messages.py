@@ -1,4 +1,7 @@
-"""Requests, responses and the errors of a connection. The names of all headers are in lower case."""
+"""The simulated HTTP requests and responses, and the errors of a connection.
+
+The names of all headers are in lower case. A hop is a request that follows a redirect.
+"""
 
 from dataclasses import dataclass, field, replace
 from http import HTTPStatus
@@ -36,7 +39,7 @@ class Request:
     sender: Sender = field(default_factory=Sender)
 
     def renewed(self) -> "Request":
-        """Returns what the library would send now."""
+        """Returns the request for a retry, with the session's latest cookie and, if it was signed, a new signature."""
         cookie = {name: value for name, value in self.sender.headers.items() if name == "cookie"}
         signature = self.sender.sign() if NONCE in self.headers and not self.redirects else {}
         return replace(self, headers=self.headers | cookie | signature)

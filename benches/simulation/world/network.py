@@ -1,7 +1,7 @@
 """The simulated connections from a crawler through its proxies to the sites.
 
-They matter because vendors limit their number, because a gateway gives each one another exit, and because only a new
-one needs a CONNECT.
+The simulation models single connections for three reasons. Vendors limit their number, a gateway gives each connection
+another exit, and only a new connection needs a CONNECT.
 """
 
 import asyncio
@@ -44,6 +44,7 @@ class Network:
         self._pools = {address: pool for pool in pools for address in pool.proxies.addresses}
         self._website = website
         self._chance = chance
+        #: The open connections of each pool.
         self._accepted: dict[Pool, set[Connection]] = defaultdict(set)
         #: The requests that have reached a proxy, by the name of its pool.
         self.requests: Counter[str] = Counter()
@@ -55,7 +56,7 @@ class Network:
         return Connection(self._pools[proxy], proxy, user)
 
     def is_open(self, connection: Connection) -> bool:
-        """Whether the proxy still has this connection. A vendor that is down loses all of them here."""
+        """Whether the proxy still has this connection. If the vendor is down, this call drops all its connections."""
         if connection.pool.proxies.vendor_failure():
             self._accepted[connection.pool].clear()
         return connection in self._accepted[connection.pool]
@@ -64,7 +65,7 @@ class Network:
         self._accepted[connection.pool].discard(connection)
 
     async def control_connect(self, proxy: str, user: str) -> int:
-        """Returns the status of a CONNECT to the probe target, or 0 if the proxy is unreachable."""
+        """Tests a proxy with a CONNECT to the probe target. Returns the status, or 0 if the proxy is unreachable."""
         self.control_connects += 1
         connection = self.new_connection(proxy, user)
         try:

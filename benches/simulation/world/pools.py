@@ -1,4 +1,4 @@
-"""A pool of proxies that behave as a case of the benchmark `failures` says."""
+"""The simulated pools of proxies. A `Case` of the benchmark `failures` says how their proxies fail."""
 
 from dataclasses import dataclass, field
 
@@ -20,6 +20,7 @@ GATEWAY_SLOTS = 100
 class Pool:
     name: str
     proxies: Proxies
+    #: The leases that each proxy allows.
     slots: int
     unhealthy_at_start: set[str] = field(default_factory=set)
 
@@ -31,7 +32,15 @@ class Pool:
     @classmethod
     def expensive(cls) -> "Pool":
         """Returns a rotating gateway that never fails, to which another pool can fall back."""
-        case = Case(0, "", "rotating", "https", 0, answers.SOFTWARE[0], may_be_long=False)
+        case = Case(
+            seed=0,
+            client="",
+            pool="rotating",
+            scheme="https",
+            page_seconds=0,
+            software=answers.SOFTWARE[0],
+            may_be_long=False,
+        )
         return cls("expensive", Proxies(case, ["127.2.0.1"], "127.97.0.1", "shop"), GATEWAY_SLOTS)
 
     @property

@@ -1,5 +1,7 @@
-"""The simulated websites. Each has a `front`: a site of the benchmark `failures`, which refuses requests as its case
-says.
+"""The simulated websites, with logins, carts, challenges and the like.
+
+Each has a `front`, which sees a request first. That is a site of the benchmark `failures`, with the bans, rate limits
+and outages of the scenario. A request that the front accepts goes on to the method `page`.
 """
 
 import asyncio
@@ -22,7 +24,7 @@ HOP_PREFIX = "/next"
 #: One example in the table of known blocks redirects to a block page on this host.
 BLOCK_HOST = "www.google.com"
 GONE = Answer(410, "Gone")
-#: It gets a request and its exit, and may return an answer that takes the place of the site's.
+#: A function that gets a request and its exit, and may return an answer that replaces the site's.
 Override = Callable[[Request, str], Answer | None]
 
 

@@ -1,4 +1,7 @@
-"""Runs test programs side by side. `cargo test` runs one at a time, which is slow, because most tests wait."""
+"""Runs test programs side by side. `cargo test` runs one at a time, which is slow, because most tests wait.
+
+A program reports the result of each test as an event, which is a line of JSON that events.py parses.
+"""
 
 import os
 import subprocess
@@ -100,7 +103,7 @@ class RunningJob:
             self._ended_tests.add(event.test)
         if event.kind is EventKind.FAILED:
             self._has_failed_test = True
-        # The log of such a program would otherwise not have its results.
+        # A program that prints its events has nothing about its tests in the log, so add that.
         if self.job.program.prints_events:
             self._append_to_log(f"test {event.test} ... {event.kind}\n{event.output}")
 

@@ -1,6 +1,7 @@
-"""What the tests need from the machine.
+"""The needs that a test can declare: software or features that the machine has to have.
 
-A need is a function. It installs its software if it can, and returns why it is still missing, or None.
+Each need is a function that installs its software if it can. It returns None if the need is met, and otherwise the
+reason why not.
 """
 
 import importlib.util

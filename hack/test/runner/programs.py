@@ -1,4 +1,7 @@
-"""Builds the test programs, lists their tests, and knows the command that runs some of them."""
+"""Builds the test programs, lists their tests, and knows the command that runs some of them.
+
+A test's `Marks` are its groups and its needs, which are the programs or features of the machine that it requires.
+"""
 
 import json
 import os
@@ -23,7 +26,7 @@ E2E_WORKERS = 4
 
 @dataclass
 class Program:
-    """A command that always runs as a whole, so it is selected like one test."""
+    """A test program. This base class cannot list its tests, so it counts as a single test and always runs whole."""
 
     name: str
     command: list[str]

@@ -1,4 +1,8 @@
-"""A plugin of pytest that tells the runner the marks of all tests, runs the chosen ones, and tells it their results."""
+"""The plugin through which the test runner, run-tests.py, controls pytest.
+
+It writes the marks of all tests, which are their groups and needs. It runs only the tests that the runner has chosen,
+and writes each result as an event, which is a line of JSON.
+"""
 
 import json
 from collections import defaultdict

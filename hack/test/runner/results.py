@@ -1,4 +1,7 @@
-"""Counts the tests of all programs, and keeps their durations."""
+"""Counts the passed, failed and skipped tests of all test programs, and writes the summary of a run.
+
+Most programs report each test as an event. For the others, the counts are read from their output.
+"""
 
 import re
 from dataclasses import dataclass, field

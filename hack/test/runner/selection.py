@@ -1,4 +1,7 @@
-"""Chooses the tests of a run."""
+"""Chooses the tests for run-tests.py, by their names and their marks.
+
+A test's marks are its groups, such as `slow`, and its needs, such as `squid`, which the machine has to have.
+"""
 
 import re
 

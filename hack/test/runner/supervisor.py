@@ -50,6 +50,7 @@ def supervise(work: Callable[[], None], grace_seconds: float = GRACE_SECONDS) ->
         status = _reap_children().get(worker)
         if status is not None:
             _end_descendants(grace_seconds)
+            # As in a shell, a death by a signal gives 128 plus the number of the signal.
             sys.exit(status if status >= 0 else 128 - status)
 
 

@@ -11,6 +11,7 @@ from .programs import PytestProgram
 from .progress import Progress
 from .results import Results
 
+#: The last line of Rust's test harness. Its fields are the verdict, the passed tests and the failed tests.
 RUST = "test result: {}. {} passed; {} failed; 1 ignored; 0 measured; 0 filtered out; finished in 0.01s\n"
 MODULE = """
 import pytest
@@ -40,6 +41,7 @@ def test_programs_are_counted_once_and_a_crash_is_a_failure() -> None:
     results.add_program("doc-tests", 0, RUST.format("ok", 10, 0) * 2)
     results.add_program("conformance", 0, "100 passed, 0 failed, 0 skipped\n")
     results.add_program("crashed", -6, "running 3 tests\n")
+    # Passed: 5 from the last line of a/lib, 20 doc tests and 100. Failed: 2 in a/lib, and the crash.
     assert results.summary().endswith("\n125 passed, 3 failed, 0 skipped")
 
 
@@ -62,6 +64,7 @@ def test_skips_of_pytest_are_named_and_fail_in_ci(tmp_path: Path) -> None:
     (tmp_path / "test_b.py").write_text("import pytest\npytest.skip('no driver', allow_module_level=True)")
     tests = [f"python::test_a::test_{name}" for name in ["good", "bad", "untidy", "page"]]
     # The second run also shows that the results come from a worker of pytest-xdist, and only once.
+    # Two tests fail. One test and one module are skipped, which CI counts as two more failures.
     for in_ci, workers, last in [
         (False, 0, "1 passed, 2 failed, 2 skipped"),
         (True, 1, "1 passed, 4 failed, 0 skipped"),

@@ -34,8 +34,10 @@ def work():
 signal.signal(signal.SIGINT, signal.default_int_handler)
 supervise(work, grace_seconds=0.1)
 """
+#: The pieces from which the tests build that program, as lines of a shell script.
 A_FAILS = """echo '{ "type": "test", "name": "a", "event": "failed", "stdout": "no lease came" }'\n"""
 B_PASSES = """echo '{ "type": "test", "name": "b", "event": "ok" }'\n"""
+#: Blocks until the test writes to the named pipe `gate`.
 WAIT_FOR_THE_TEST = "read -r line <gate\n"
 #: Starts a child, an orphan in a session of its own that ignores SIGTERM, and a paused process, and records their IDs.
 START_SERVERS = """

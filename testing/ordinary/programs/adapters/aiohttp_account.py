@@ -1,4 +1,7 @@
-"""Logs in with a form and with a digest, traces its requests, and handles errors."""
+"""Logs in with a form and with a digest, traces its requests, and handles errors.
+
+testing/ordinary/compare.py runs this program with our client and through a plain proxy, and expects the same results.
+"""
 
 import asyncio
 

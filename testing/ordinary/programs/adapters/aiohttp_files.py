@@ -1,4 +1,7 @@
-"""Uploads files and forms, and streams downloads to the disk."""
+"""Uploads files and forms, and streams downloads to the disk.
+
+testing/ordinary/compare.py runs this program with our client and through a plain proxy, and expects the same results.
+"""
 
 import asyncio
 import io

@@ -1,4 +1,7 @@
-"""Mirrors pages with a queue and workers. Ctrl-C cancels them, and the next run fetches what is missing."""
+"""Mirrors pages with a queue and workers. Ctrl-C cancels them, and the next run fetches what is missing.
+
+testing/ordinary/compare.py runs this program with our client and through a plain proxy, and expects the same results.
+"""
 
 import asyncio
 from pathlib import Path

@@ -1,4 +1,8 @@
-"""Opens each library's client, either with the plain proxy or with our adapter."""
+"""Opens the client of each HTTP library for the programs in this folder.
+
+testing/ordinary/compare.py runs each program twice: with POOL set for our adapter, and with PLAIN_PROXY set for one
+plain proxy. With the argument `with-rule`, our adapter also gets a rule for bans, which reads each body.
+"""
 
 import os
 import sys

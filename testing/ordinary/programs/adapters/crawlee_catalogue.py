@@ -1,4 +1,7 @@
-"""Follows links, sends forms, and collects a dataset."""
+"""Follows links, sends forms, and collects a dataset.
+
+testing/ordinary/compare.py runs this program with our client and through a plain proxy, and expects the same results.
+"""
 
 import asyncio
 

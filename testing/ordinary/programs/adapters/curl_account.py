@@ -1,4 +1,7 @@
-"""Logs in as a browser, follows redirects, and handles errors."""
+"""Logs in as a browser, follows redirects, and handles errors.
+
+testing/ordinary/compare.py runs this program with our client and through a plain proxy, and expects the same results.
+"""
 
 from clients import SITE, curl_session
 from curl_cffi import CurlInfo

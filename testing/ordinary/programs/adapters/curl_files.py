@@ -1,4 +1,7 @@
-"""Uploads a form and a file, and streams downloads behind redirects."""
+"""Uploads a form and a file, and streams downloads behind redirects.
+
+testing/ordinary/compare.py runs this program with our client and through a plain proxy, and expects the same results.
+"""
 
 from pathlib import Path
 

@@ -1,4 +1,7 @@
-"""Fetches and streams pages in tasks, and cancels one that hangs."""
+"""Fetches and streams pages in tasks, and cancels one that hangs.
+
+testing/ordinary/compare.py runs this program with our client and through a plain proxy, and expects the same results.
+"""
 
 import asyncio
 from hashlib import sha256

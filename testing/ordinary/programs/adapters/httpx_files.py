@@ -1,4 +1,7 @@
-"""Uploads and downloads files, and reads a site with an old encoding."""
+"""Uploads and downloads files, and reads a site with an old encoding.
+
+testing/ordinary/compare.py runs this program with our client and through a plain proxy, and expects the same results.
+"""
 
 from pathlib import Path
 

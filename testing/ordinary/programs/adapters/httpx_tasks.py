@@ -1,4 +1,7 @@
-"""Logs in, fetches pages in tasks, and gives up those that hang."""
+"""Logs in, fetches pages in tasks, and gives up those that hang.
+
+testing/ordinary/compare.py runs this program with our client and through a plain proxy, and expects the same results.
+"""
 
 import asyncio
 import io

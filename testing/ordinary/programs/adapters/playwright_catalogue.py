@@ -1,4 +1,7 @@
-"""Visits the links of a page in a second tab, and saves a download."""
+"""Visits the links of a page in a second tab, and saves a download.
+
+testing/ordinary/compare.py runs this program with our client and through a plain proxy, and expects the same results.
+"""
 
 import json
 import os

@@ -1,4 +1,7 @@
-"""Logs in, saves the session for later, and goes on with copies of it."""
+"""Logs in, saves the session for later, and goes on with copies of it.
+
+testing/ordinary/compare.py runs this program with our client and through a plain proxy, and expects the same results.
+"""
 
 import copy
 import pickle

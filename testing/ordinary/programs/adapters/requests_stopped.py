@@ -1,4 +1,7 @@
-"""Mirrors pages in threads. After Ctrl-C, the next run fetches those that are missing."""
+"""Mirrors pages in threads. After Ctrl-C, the next run fetches those that are missing.
+
+testing/ordinary/compare.py runs this program with our client and through a plain proxy, and expects the same results.
+"""
 
 import sys
 from concurrent.futures import ThreadPoolExecutor

@@ -1,4 +1,5 @@
-// Chooses between one plain proxy and our client.
+// Creates `fetch` and the crawlers for the programs in this folder. testing/ordinary/compare.py runs each program twice:
+// with POOL set for our client, and with PLAIN_PROXY set for one plain proxy.
 export const { SITE: site } = process.env;
 const { POOL: pool, PLAIN_PROXY: proxy } = process.env;
 

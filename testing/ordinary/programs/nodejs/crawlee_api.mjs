@@ -1,4 +1,5 @@
-// Logs in with a form, and calls an API with the options of got.
+// Logs in with a form, and calls an API with the options of got, which is Crawlee's HTTP library.
+// testing/ordinary/compare.py runs this with our client and through a plain proxy, and expects the same results.
 import { Readable } from "node:stream";
 import { HttpCrawler } from "@crawlee/http";
 import { newCrawler, print, site } from "./client.mjs";

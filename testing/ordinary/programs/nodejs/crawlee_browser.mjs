@@ -1,4 +1,5 @@
 // Follows links in Chromium.
+// testing/ordinary/compare.py runs this with our client and through a plain proxy, and expects the same results.
 import { PlaywrightCrawler } from "@crawlee/playwright";
 import { newCrawler, print, site } from "./client.mjs";
 

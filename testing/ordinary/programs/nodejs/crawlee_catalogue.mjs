@@ -1,4 +1,5 @@
 // Follows links with a router and a configuration of its own, and exports a dataset.
+// testing/ordinary/compare.py runs this with our client and through a plain proxy, and expects the same results.
 import { existsSync } from "node:fs";
 import { CheerioCrawler, Configuration } from "@crawlee/cheerio";
 import { newCrawler, print, site } from "./client.mjs";

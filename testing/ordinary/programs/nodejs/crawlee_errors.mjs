@@ -1,4 +1,5 @@
 // Renews its token in errorHandler, and ends with an exit code that says whether pages have failed.
+// testing/ordinary/compare.py runs this with our client and through a plain proxy, and expects the same results.
 import { CheerioCrawler } from "@crawlee/cheerio";
 import { newCrawler, print, site } from "./client.mjs";
 

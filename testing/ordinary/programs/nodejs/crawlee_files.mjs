@@ -1,4 +1,5 @@
 // Downloads files whole or as streams. One transfer breaks off, and of one file it wants only the beginning.
+// testing/ordinary/compare.py runs this with our client and through a plain proxy, and expects the same results.
 import { once } from "node:events";
 import { createWriteStream, writeFileSync } from "node:fs";
 import { basename } from "node:path";

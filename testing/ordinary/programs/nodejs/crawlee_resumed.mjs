@@ -1,4 +1,5 @@
 // Keeps its queue on disk, so that it goes on after Ctrl-C.
+// testing/ordinary/compare.py runs this with our client and through a plain proxy, and expects the same results.
 import { CheerioCrawler, Configuration } from "@crawlee/cheerio";
 import { newCrawler, print, site } from "./client.mjs";
 

@@ -1,4 +1,5 @@
 // Relies on Crawlee to replace a session that the site refuses, and retries a page whose status it handles itself.
+// testing/ordinary/compare.py runs this with our client and through a plain proxy, and expects the same results.
 import { CheerioCrawler, RetryRequestError } from "@crawlee/cheerio";
 import { newCrawler, print, site } from "./client.mjs";
 

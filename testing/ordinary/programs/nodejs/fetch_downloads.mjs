@@ -1,4 +1,5 @@
 // Saves files, checks their integrity, and listens to events until it has enough.
+// testing/ordinary/compare.py runs this with our client and through a plain proxy, and expects the same results.
 import { createHash } from "node:crypto";
 import { createWriteStream } from "node:fs";
 import { pipeline } from "node:stream/promises";

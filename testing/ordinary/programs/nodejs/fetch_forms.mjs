@@ -1,4 +1,5 @@
 // Logs in, submits forms, and uploads a file in several ways.
+// testing/ordinary/compare.py runs this with our client and through a plain proxy, and expects the same results.
 import { createReadStream, openAsBlob, writeFileSync } from "node:fs";
 import { newFetch, print, site } from "./client.mjs";
 

@@ -1,4 +1,5 @@
 // Checks links, keeps a copy of each response, and tells the kinds of errors apart.
+// testing/ordinary/compare.py runs this with our client and through a plain proxy, and expects the same results.
 import { newFetch, print, site } from "./client.mjs";
 
 const fetch = await newFetch();

@@ -1,4 +1,7 @@
-"""Streams pages to temporary files, and their photos straight to their places on the disk."""
+"""Streams pages to temporary files, and their photos straight to their places on the disk.
+
+testing/ordinary/compare.py runs this program with our client and through a plain proxy, and expects the same results.
+"""
 
 from pathlib import Path
 

@@ -1,4 +1,7 @@
-"""Records each failure in an errback, and asks for a simpler version of a page that crashes."""
+"""Records each failure in an errback, and asks for a simpler version of a page that crashes.
+
+testing/ordinary/compare.py runs this program with our client and through a plain proxy, and expects the same results.
+"""
 
 import scrapy
 from scrapy.downloadermiddlewares.retry import get_retry_request

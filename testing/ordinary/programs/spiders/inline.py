@@ -1,4 +1,7 @@
-"""Downloads the photos of a product within its callback, and can be stopped and resumed."""
+"""Downloads the photos of a product within its callback, and can be stopped and resumed.
+
+testing/ordinary/compare.py runs this program with our client and through a plain proxy, and expects the same results.
+"""
 
 import scrapy
 from spiders.project import SITE, run

@@ -1,4 +1,7 @@
-"""Closes after its first item, while a pipeline is still downloading the photos of the others."""
+"""Closes after its first item, while a pipeline is still downloading the photos of the others.
+
+testing/ordinary/compare.py runs this program with our client and through a plain proxy, and expects the same results.
+"""
 
 import scrapy
 from spiders.project import SITE, run

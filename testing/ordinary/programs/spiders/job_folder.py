@@ -1,4 +1,7 @@
-"""Follows all links, and keeps its queue in a job folder."""
+"""Follows all links, and keeps its queue in a job folder.
+
+testing/ordinary/compare.py runs this program with our client and through a plain proxy, and expects the same results.
+"""
 
 import scrapy
 from spiders.project import SITE, run

@@ -1,4 +1,7 @@
-"""Logs in with a form that has a hidden token, and then confirms each order of the account."""
+"""Logs in with a form that has a hidden token, and then confirms each order of the account.
+
+testing/ordinary/compare.py runs this program with our client and through a plain proxy, and expects the same results.
+"""
 
 import scrapy
 from spiders.project import SITE, run

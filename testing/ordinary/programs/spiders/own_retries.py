@@ -1,4 +1,7 @@
-"""Replaces RetryMiddleware with a subclass that changes the User-Agent after a 403."""
+"""Replaces RetryMiddleware with a subclass that changes the User-Agent after a 403.
+
+testing/ordinary/compare.py runs this program with our client and through a plain proxy, and expects the same results.
+"""
 
 import scrapy
 from scrapy.downloadermiddlewares.retry import RetryMiddleware

@@ -1,4 +1,7 @@
-"""Downloads the photos of each product with FilesPipeline, and can be stopped and resumed."""
+"""Downloads the photos of each product with FilesPipeline, and can be stopped and resumed.
+
+testing/ordinary/compare.py runs this program with our client and through a plain proxy, and expects the same results.
+"""
 
 from pathlib import PurePosixPath
 

@@ -1,4 +1,8 @@
-"""The settings that all spiders share. Only this module knows whether they use our client."""
+"""Runs the spiders of this folder with their shared settings.
+
+testing/ordinary/compare.py starts each spider twice: with POOL set for our middleware, and with PLAIN_PROXY set for one
+plain proxy. Only this module knows the difference.
+"""
 
 import os
 

@@ -1,4 +1,7 @@
-"""A CrawlSpider that relies on `allowed_domains` and the duplicates filter for links that redirect."""
+"""A CrawlSpider that relies on `allowed_domains` and the duplicates filter for links that redirect.
+
+testing/ordinary/compare.py runs this program with our client and through a plain proxy, and expects the same results.
+"""
 
 from urllib.parse import urlsplit
 

@@ -1,4 +1,7 @@
-"""Finds the sitemaps in robots.txt, and obeys its rules."""
+"""Finds the sitemaps in robots.txt, and obeys its rules.
+
+testing/ordinary/compare.py runs this program with our client and through a plain proxy, and expects the same results.
+"""
 
 from scrapy.spiders import SitemapSpider
 from spiders.project import SITE, run
