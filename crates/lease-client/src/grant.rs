@@ -81,21 +81,12 @@ impl Grant {
             .ok_or_else(|| invalid("has no status.proxy or status.lastToken"))?;
         let (endpoint, credentials) =
             parse_url(url).ok_or_else(|| invalid("has an invalid proxyURL"))?;
-        // The grant gets a pacer only if the stored lease has `keepsPace`. A server that knows no pacing drops that field.
         let spec = &lease.typed.spec;
-        let host = spec
-            .target
-            .as_deref()
-            .filter(|_| spec.keeps_pace == Some(true));
         let is_fixed = status.exit_ip.is_some() || status.fixed_exit == Some(true);
-        let pacer = host.and_then(|text| target::host(text).ok()).map(|host| {
-            let clock = Arc::clone(&client.clock);
-            let domain = target::domain_of(&host);
-            let wake = Arc::clone(&client.outbox.wake);
-            let pacer = client.sites.lock().add(domain, clock, wake, is_fixed);
+        let pacer = new_pacer(client, lease, is_fixed);
+        if let Some(pacer) = &pacer {
             pacer.adopt(status.pace);
-            pacer
-        });
+        }
         Ok(Self {
             pacing: Pacing {
                 tally: Arc::new(Tally::new(binding.clone(), status.pool.is_some())),
@@ -176,6 +167,20 @@ impl Grant {
             ..self.clone()
         }
     }
+}
+
+/// Creates the pacer for the site of a lease, if the stored lease has `keepsPace`. A server that knows no pacing drops that
+/// field.
+fn new_pacer(client: &LeaseClient, lease: &Lease, can_pause: bool) -> Option<Arc<Pacer>> {
+    let spec = &lease.typed.spec;
+    if spec.keeps_pace != Some(true) {
+        return None;
+    }
+    let host = target::host(spec.target.as_deref()?).ok()?;
+    let clock = Arc::clone(&client.clock);
+    let domain = target::domain_of(&host);
+    let wake = Arc::clone(&client.outbox.wake);
+    Some(client.sites.lock().add(domain, clock, wake, can_pause))
 }
 
 /// Returns the pools that follow the one that serves the lease, or all of them if that is not in the list.

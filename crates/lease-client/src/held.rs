@@ -127,6 +127,7 @@ impl LeaseClient {
             return Err(closed(name));
         }
         let abandoned = self.closing.child_token();
+        // If the caller drops this future, the guard cancels the token.
         let _guard = abandoned.clone().drop_guard();
         let wait = Duration::from_secs(spec.wait_seconds.try_into().unwrap_or(0));
         let task = self.clone().acquire(object, wait, abandoned);
@@ -155,12 +156,14 @@ impl LeaseClient {
             () = too_late => Err(Error::Timeout(ABANDONED_CREATE_TIMEOUT)),
         };
         let failure = match created {
+            // The server has certainly not created the lease, so there is nothing to delete.
             Err(error) if !error.is_retryable() => return Err(error),
             Err(error) => error,
             Ok(lease) => {
                 let bound = Box::pin(self.wait_until_bound(lease, wait));
                 match abandoned.run_until_cancelled(bound).await {
-                    Some(bound) => match self.keep(&bound?) {
+                    // If the wait fails, it has already deleted the lease where that is right.
+                    Some(waited) => match self.keep(&waited?) {
                         Ok(held) => return Ok(held),
                         Err(error) => error,
                     },
@@ -228,7 +231,10 @@ async fn pause(pacer: &Pacer, grant: &Grant, mut refusal: RateRefusal) -> LeaseR
         pacer.wait_for_answer(),
         pacer.wait_for_end_of_pause(MIN_WAIT_AFTER_REFUSAL)
     );
-    status.counted &= is_new;
+    if !is_new {
+        // The answer is that to an earlier refusal, to which this one belongs.
+        status.counted = false;
+    }
     status
 }
 
@@ -265,8 +271,10 @@ impl HeldLease {
 
     /// The pacer of a grant, unless the program uses it itself.
     fn pacer_of<'a>(&self, grant: &'a Grant) -> Option<&'a Arc<Pacer>> {
-        let is_ours = !self.keeper.client.has_manual_turns;
-        grant.pacer().filter(|_| is_ours)
+        if self.keeper.client.has_manual_turns {
+            return None;
+        }
+        grant.pacer()
     }
 
     /// Records the responses and failures that the program has told us of. Returns whether it asks for a turn before each

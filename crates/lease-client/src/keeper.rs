@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use crawl_api::lease::{DRAINING, LeasePhase};
+use crawl_api::lease::{DRAINING, LeasePhase, LeaseRenewalStatus};
 use crawl_api::lease_report::{LeaseBinding, LeaseReportStatus, RequestCounts};
 use futures::StreamExt;
 use jiff::Timestamp;
@@ -59,6 +59,27 @@ enum Loss {
     /// Its time has passed by the client's clock. The server may still have the lease.
     #[error("it could not be renewed in time: {0}")]
     NotRenewed(Error),
+}
+
+/// What the watch of a lease remembers from one round to the next.
+struct WatchProgress {
+    /// The state after which the next watch begins.
+    lease: Lease,
+    /// The last binding whose grant was published.
+    published: Option<LeaseBinding>,
+    /// The number of watches in a row that have ended soon. The pause before the next one grows with it.
+    short_watches: u32,
+    /// Whether the latest state could not be read or published.
+    is_behind: bool,
+}
+
+/// What has come of an attempt to publish a state of the lease.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Publication {
+    /// The state was published, or was outdated.
+    Done,
+    /// The lease has a new proxy, but we could not get its credentials. The lease has to be read again.
+    LacksCredentials,
 }
 
 #[derive(Debug)]
@@ -129,15 +150,11 @@ impl Keeper {
             loss = Box::pin(self.watch_until_lost(lease)) => loss,
         };
         let may_have_proxy = matches!(loss, Loss::Released | Loss::NotRenewed(_));
-        let last_grant = self.grant().filter(|_| may_have_proxy);
+        // The grant is read first, because a lost lease has none.
+        let last_grant = if may_have_proxy { self.grant() } else { None };
         self.update(|_| Some(LeaseState::Lost(loss.to_string())));
         if let Some(grant) = last_grant {
-            if grant.pacer().is_some_and(|it| it.has_something_to_report()) {
-                self.post(Report::of_pace(&grant));
-            }
-            if self.has_label || grant.tally().is_used() {
-                grant.tally().mark_last();
-            }
+            self.prepare_last_reports(&grant);
         }
         self.end_mail();
         let uid = self.uid.as_deref();
@@ -153,6 +170,16 @@ impl Keeper {
             SHORT_RELEASE_TIMEOUT
         };
         self.client.try_release_within(limit, &self.name, uid).await;
+    }
+
+    /// Makes the outbox send the last pace and the last totals of a proxy.
+    fn prepare_last_reports(&self, grant: &Grant) {
+        if grant.pacer().is_some_and(|it| it.has_something_to_report()) {
+            self.post(Report::of_pace(grant));
+        }
+        if self.has_label || grant.tally().is_used() {
+            grant.tally().mark_last();
+        }
     }
 
     /// Adds to the totals of the latest binding.
@@ -201,20 +228,20 @@ impl Keeper {
             let due = began + delay.max(asked_pause);
             let renewal = self.renew(due.saturating_sub(early), due, failures > 0);
             let limit = time_left().max(delay + MIN_RENEWAL_TIMEOUT);
-            let (sent, renewed) = match self.client.within(limit, async { Ok(renewal.await) }).await
-            {
-                Ok(renewed) => renewed,
-                Err(error) => (began, Err(error)),
-            };
+            let in_time = self.client.within(limit, async { Ok(renewal.await) }).await;
+            let (sent, renewed) = in_time.unwrap_or_else(|timeout| (began, Err(timeout)));
             let in_contact = renewed.as_ref().err().is_none_or(is_pending);
             self.in_contact.store(in_contact, Ordering::Relaxed);
-            let status = match renewed {
-                Ok(status) => status,
+            match renewed {
+                Ok(status) => {
+                    failures = 0;
+                    *self.expires.lock() = sent.saturating_add(seconds(status.remaining_seconds));
+                    self.act_on_renewal(status, &mut drain_announced);
+                },
                 Err(error) if is_final(&error) => return Loss::Refused(error),
                 Err(error) if is_pending(&error) => {
                     self.restart_ttl(sent);
                     failures = 0;
-                    continue;
                 },
                 Err(error) if time_left().is_zero() => return Loss::NotRenewed(error),
                 Err(error) => {
@@ -225,33 +252,37 @@ impl Keeper {
                         let problem = error.to_string();
                         self.client.tell(Notice::NotRenewed { lease, problem });
                     }
-                    continue;
                 },
-            };
-            failures = 0;
-            *self.expires.lock() = sent.saturating_add(seconds(status.remaining_seconds));
-            let grant = self.grant();
-            // The answer shows whether the lease has another proxy by now, or its site a first pace.
-            if status.binding.as_ref() != grant.as_ref().map(|grant| &grant.binding) {
-                self.read_now.notify_one();
-            } else if let Some(pacer) = grant.as_ref().and_then(|grant| grant.pacer())
-                && status.pace.is_some()
-                && !pacer.has_pace()
-            {
-                pacer.adopt(status.pace);
             }
-            // An answer without a binding means that the lease has left its proxy. The exception is an old server, which
-            // names neither bindings nor pools.
-            let has_left = status.binding.is_none() && grant.is_none_or(|it| it.pool.is_some());
-            if let Some(deadline) = status.drain_deadline.filter(|_| !has_left)
-                && !drain_announced
-            {
-                drain_announced = true;
-                let lease = self.name.clone();
-                let deadline = deadline.0;
-                self.client.tell(Notice::Draining { lease, deadline });
-                self.read_now.notify_one();
-            }
+        }
+    }
+
+    /// Acts on what else the answer to a renewal shows: another proxy, the first pace of the site, or a drain. The program
+    /// hears of a drain only once, which `drain_announced` records.
+    fn act_on_renewal(&self, status: LeaseRenewalStatus, drain_announced: &mut bool) {
+        let grant = self.grant();
+        let our_binding = grant.as_ref().map(|grant| &grant.binding);
+        if status.binding.as_ref() != our_binding {
+            self.read_now.notify_one();
+        } else if let Some(pacer) = grant.as_ref().and_then(|grant| grant.pacer())
+            && status.pace.is_some()
+            && !pacer.has_pace()
+        {
+            pacer.adopt(status.pace);
+        }
+        // An answer without a binding means that the lease has left its proxy. The exception is an old server, which
+        // names neither bindings nor pools.
+        let is_old_server = grant.is_some_and(|it| it.pool.is_none());
+        let has_left_proxy = status.binding.is_none() && !is_old_server;
+        if has_left_proxy || *drain_announced {
+            return;
+        }
+        if let Some(deadline) = status.drain_deadline {
+            *drain_announced = true;
+            let lease = self.name.clone();
+            let deadline = deadline.0;
+            self.client.tell(Notice::Draining { lease, deadline });
+            self.read_now.notify_one();
         }
     }
 
@@ -304,75 +335,82 @@ impl Keeper {
     }
 
     /// Publishes the changes of the lease until it ends, and returns why it has ended.
-    async fn watch_until_lost(&self, mut lease: Lease) -> Loss {
-        let mut published = lease.typed.binding();
-        // The number of watches in a row that have ended soon. The pause before the next one grows with it.
-        let mut short_watches = 0;
-        // Whether the latest state could not be read or published.
-        let mut is_behind = false;
+    ///
+    /// Each round follows one watch until that ends or `read_now` is signalled, and then reads the lease.
+    async fn watch_until_lost(&self, lease: Lease) -> Loss {
+        let mut progress = WatchProgress {
+            published: lease.typed.binding(),
+            lease,
+            short_watches: 0,
+            is_behind: false,
+        };
         loop {
-            let started = self.client.clock.elapsed();
-            let watch = async {
-                // The shared watch does not end in an outage. So if we are behind, a timer ends it, and the lease is read again.
-                let retry = async {
-                    if is_behind {
-                        self.client.clock.sleep(WATCH_PAUSE.max).await;
-                    } else {
-                        std::future::pending::<()>().await;
-                    }
-                };
-                let mut changes = pin!(self.client.changes(&lease).await.take_until(retry));
-                while let Some(change) = changes.next().await {
-                    let changed = change.ok_or(Loss::Deleted)?;
-                    let is_published = self.observe(&changed, &mut published).await?;
-                    if !is_published {
-                        break;
-                    }
-                    lease = changed;
-                }
-                let lasted = self.client.clock.elapsed().saturating_sub(started);
-                short_watches = if lasted > WATCH_PAUSE.max {
-                    1
-                } else {
-                    short_watches + 1
-                };
-                self.client
-                    .clock
-                    .sleep(WATCH_PAUSE.delay(short_watches))
-                    .await;
-                Ok(())
-            };
-            let watched: Result<(), Loss> = tokio::select! {
-                watched = watch => watched,
+            let watched = tokio::select! {
+                watched = self.follow_one_watch(&mut progress) => watched,
                 () = self.read_now.notified() => Ok(()),
             };
-            if let Err(cause) = watched {
-                return cause;
+            if let Err(loss) = watched {
+                return loss;
             }
             let read = self.client.get(&self.name).await;
             self.in_contact.store(read.is_ok(), Ordering::Relaxed);
             match read {
                 Ok(newer) => {
-                    match self.observe(&newer, &mut published).await {
-                        Ok(is_published) => is_behind = !is_published,
-                        Err(cause) => return cause,
+                    match self.publish(&newer, &mut progress.published).await {
+                        Ok(publication) => {
+                            progress.is_behind = publication == Publication::LacksCredentials;
+                        },
+                        Err(loss) => return loss,
                     }
-                    lease = newer;
+                    progress.lease = newer;
                 },
                 Err(error) if is_final(&error) => return Loss::Refused(error),
                 // The renewals decide when an outage ends the lease.
-                Err(error) => is_behind = error.is_outage(),
+                Err(error) => progress.is_behind = error.is_outage(),
             }
         }
     }
 
-    /// Publishes a state of the lease. `published` is the last binding that was published. Returns whether that worked, or
-    /// why the lease is lost.
-    async fn observe(
+    /// Publishes the changes that one watch brings, and pauses after its end.
+    async fn follow_one_watch(&self, progress: &mut WatchProgress) -> Result<(), Loss> {
+        let clock = &self.client.clock;
+        let started = clock.elapsed();
+        // The shared watch does not end in an outage. So if we are behind, a timer ends it, and the lease is read again.
+        let is_behind = progress.is_behind;
+        let time_to_read = async {
+            if is_behind {
+                clock.sleep(WATCH_PAUSE.max).await;
+            } else {
+                std::future::pending::<()>().await;
+            }
+        };
+        let all_changes = self.client.changes(&progress.lease).await;
+        let mut changes = pin!(all_changes.take_until(time_to_read));
+        while let Some(change) = changes.next().await {
+            let changed = change.ok_or(Loss::Deleted)?;
+            let publication = self.publish(&changed, &mut progress.published).await?;
+            if publication == Publication::LacksCredentials {
+                break;
+            }
+            progress.lease = changed;
+        }
+        let lasted = clock.elapsed().saturating_sub(started);
+        if lasted > WATCH_PAUSE.max {
+            progress.short_watches = 1;
+        } else {
+            progress.short_watches += 1;
+        }
+        clock.sleep(WATCH_PAUSE.delay(progress.short_watches)).await;
+        Ok(())
+    }
+
+    /// Publishes a state of the lease, or returns why the lease is lost. `published` is the last binding that was published,
+    /// and is kept up to date.
+    async fn publish(
         &self,
         lease: &Lease,
         published: &mut Option<LeaseBinding>,
-    ) -> Result<bool, Loss> {
+    ) -> Result<Publication, Loss> {
         if lease.uid() != self.uid.as_deref() {
             return Err(Loss::NameTaken);
         }
@@ -382,46 +420,57 @@ impl Keeper {
             LeasePhase::Bound => lease.typed.binding(),
         };
         {
-            // An event that still shows a binding from before a rotation is outdated.
-            let mut ended_bindings = self.left_bindings.lock().await;
-            if binding
+            // This lock waits for a rotation that is under way, which publishes its new grant itself.
+            let mut left_bindings = self.left_bindings.lock().await;
+            let is_outdated = binding
                 .as_ref()
-                .is_some_and(|it| ended_bindings.contains(it))
-            {
-                return Ok(true);
+                .is_some_and(|it| left_bindings.contains(it));
+            if is_outdated {
+                return Ok(Publication::Done);
             }
-            if !ended_bindings.is_empty() {
-                ended_bindings.clear();
+            if !left_bindings.is_empty() {
+                // The watch has caught up with the rotations.
+                left_bindings.clear();
                 *published = self.grant().map(|grant| grant.binding.clone());
             }
         }
         if binding.is_some() && binding == *published {
             // A grant that was given up does not come back with an older event.
-            self.update(|state| Some(state_of(lease, state.grant()?.updated(lease))));
-            return Ok(true);
+            self.update(|state| {
+                state
+                    .grant()
+                    .map(|grant| state_of(lease, grant.updated(lease)))
+            });
+            return Ok(Publication::Done);
         }
         self.update(|_| Some(LeaseState::Pending));
-        let Some(token) = binding.as_ref().map(|binding| binding.token) else {
-            return Ok(true);
+        let Some(new_binding) = binding else {
+            return Ok(Publication::Done);
         };
-        let grant = self
-            .client
-            .credentials(&self.name)
-            .await
-            .ok()
-            .filter(|found| found.last_token.is_none_or(|it| it == token))
-            .map(|found| Grant::new(&self.client, lease, &found.proxy_url));
-        let Some(Ok(grant)) = grant else {
-            return Ok(false);
+        let Some(grant) = self.fetch_grant(lease, &new_binding).await else {
+            return Ok(Publication::LacksCredentials);
         };
-        *published = binding;
+        *published = Some(new_binding);
         self.update(|_| Some(state_of(lease, grant)));
         // The ttl begins again with a new proxy, and a renewal tells us when it ends.
         self.renew_now.notify_one();
         let name = self.name.clone();
         self.client.tell(Notice::OtherExit { lease: name });
         self.client.tell_if_moved(lease);
-        Ok(true)
+        Ok(Publication::Done)
+    }
+
+    /// Fetches the credentials of a new binding, and builds its grant. Returns `None` if that fails, or if the lease has
+    /// yet another proxy by now.
+    async fn fetch_grant(&self, lease: &Lease, binding: &LeaseBinding) -> Option<Grant> {
+        let credentials = self.client.credentials(&self.name).await.ok()?;
+        if credentials
+            .last_token
+            .is_some_and(|token| token != binding.token)
+        {
+            return None;
+        }
+        Grant::new(&self.client, lease, &credentials.proxy_url).ok()
     }
 
     pub(crate) fn grant(&self) -> Option<Arc<Grant>> {
@@ -430,37 +479,47 @@ impl Keeper {
 
     /// Changes the state, unless the lease is lost or `change` returns `None`.
     pub(crate) fn update(&self, change: impl FnOnce(&LeaseState) -> Option<LeaseState>) {
-        self.state.send_if_modified(|state| match change(state) {
-            Some(new) if new != *state && !matches!(state, LeaseState::Lost(_)) => {
-                let begins_drain =
-                    matches!(state, LeaseState::Bound(_)) && matches!(new, LeaseState::Draining(_));
-                if begins_drain {
-                    // A renewal is sent at once, because its answer has the deadline of the drain.
-                    self.renew_now.notify_one();
-                }
-                if let Some(old) = state.grant()
-                    && let Some(pacer) = old.pacer()
-                    && new.grant().is_none_or(|new| new.binding != old.binding)
-                {
-                    pacer.close();
-                }
-                let mut tallies = self.tallies.lock();
-                if let Some(tally) = new.grant().map(|it| it.tally())
-                    && !tallies.iter().any(|it| Arc::ptr_eq(it, tally))
-                {
-                    tallies.push(Arc::clone(tally));
-                }
-                *state = new;
-                true
-            },
-            Some(_) | None => false,
+        self.state.send_if_modified(|state| {
+            let Some(new) = change(state) else {
+                return false;
+            };
+            if new == *state || matches!(state, LeaseState::Lost(_)) {
+                return false;
+            }
+            self.prepare_change(state, &new);
+            *state = new;
+            true
         });
+    }
+
+    /// Does what has to happen before the program sees a new state. It runs while `self.state` is locked.
+    fn prepare_change(&self, old: &LeaseState, new: &LeaseState) {
+        if let (LeaseState::Bound(_), LeaseState::Draining(_)) = (old, new) {
+            // A renewal is sent at once, because its answer has the deadline of the drain.
+            self.renew_now.notify_one();
+        }
+        // A proxy that the lease leaves gives out no more turns.
+        if let Some(old_grant) = old.grant()
+            && let Some(pacer) = old_grant.pacer()
+            && new.grant().is_none_or(|it| it.binding != old_grant.binding)
+        {
+            pacer.close();
+        }
+        // The totals of a new proxy are reported from now on.
+        let mut tallies = self.tallies.lock();
+        if let Some(tally) = new.grant().map(|it| it.tally())
+            && !tallies.iter().any(|it| Arc::ptr_eq(it, tally))
+        {
+            tallies.push(Arc::clone(tally));
+        }
     }
 
     /// Makes the lease Pending, because the server has said that this binding has ended.
     pub(crate) fn give_up(&self, binding: &LeaseBinding) {
         self.update(|state| {
-            state.grant().filter(|it| it.binding == *binding)?;
+            if state.grant().is_none_or(|it| it.binding != *binding) {
+                return None;
+            }
             self.read_now.notify_one();
             Some(LeaseState::Pending)
         });
@@ -478,17 +537,14 @@ impl Keeper {
         *refreshed_at = Some(self.client.clock.elapsed());
         let answer = answer?;
         self.update(|state| {
-            let is_same = |grant: &&Arc<Grant>| {
-                grant.binding == refused.binding
-                    && answer
-                        .last_token
-                        .is_none_or(|token| token == grant.binding.token)
-            };
-            let grant = state
-                .grant()
-                .filter(is_same)?
-                .with_url(&answer.proxy_url)
-                .ok()?;
+            let present = state.grant()?;
+            let is_for_other_proxy = answer
+                .last_token
+                .is_some_and(|token| token != present.binding.token);
+            if present.binding != refused.binding || is_for_other_proxy {
+                return None;
+            }
+            let grant = present.with_url(&answer.proxy_url).ok()?;
             Some(if matches!(state, LeaseState::Draining(_)) {
                 LeaseState::Draining(Arc::new(grant))
             } else {

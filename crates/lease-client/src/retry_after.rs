@@ -71,7 +71,9 @@ async fn send(
 
 /// Returns the seconds in the `Retry-After` of a 429 or a 503.
 fn read_seconds(response: &Response<Body>) -> Option<u32> {
-    let is_busy = matches!(response.status().as_u16(), 429 | 503);
-    let header = response.headers().get(RETRY_AFTER).filter(|_| is_busy)?;
+    if !matches!(response.status().as_u16(), 429 | 503) {
+        return None;
+    }
+    let header = response.headers().get(RETRY_AFTER)?;
     header.to_str().ok()?.trim().parse().ok()
 }

@@ -131,7 +131,9 @@ impl Keeper {
                 answer.await
             },
         };
-        if let Some(pacer) = grant.pacer().filter(|_| answer.is_err()) {
+        if let Some(pacer) = grant.pacer()
+            && answer.is_err()
+        {
             // The offer may have been carried out, so the server has to confirm the lease's share of a ceiling.
             pacer.doubt_share();
             pacer.retry_report_after(None, RETRY.base);

@@ -49,6 +49,14 @@ enum Presence {
     Deleted,
 }
 
+/// Why the task of the watch checks whether it should end.
+#[derive(Clone, Copy)]
+enum Wakeup {
+    Refused { until: Duration },
+    ClientClosed,
+    IdleCheck,
+}
+
 impl Default for SharedWatch {
     fn default() -> Self {
         Self {
@@ -111,28 +119,36 @@ struct Reader {
 }
 
 impl Reader {
-    /// Returns the next item of the stream, and the reader for the one after it.
+    /// Returns the next item of the stream, and the reader for the one after it. The item is the lease's new state, or
+    /// `None` if it was deleted. The outer `None` ends the stream.
     async fn next(mut self) -> Option<(Option<Lease>, Self)> {
         loop {
             {
                 let state = self.client.shared_watch.state.lock();
-                let latest = state.leases.get(&self.name);
-                match latest.and_then(|it| Some((it, version_of(it)?))) {
-                    Some((lease, version)) if version > self.version => {
-                        let lease = Lease::new(lease.clone()).ok()?;
+                if let Some(object) = state.leases.get(&self.name)
+                    && let Some(version) = version_of(object)
+                {
+                    if version > self.version {
+                        let lease = Lease::new(object.clone()).ok()?;
                         drop(state);
                         return Some((Some(lease), Self { version, ..self }));
-                    },
-                    None if state.version >= self.version => break,
-                    Some(_) | None => {},
+                    }
+                } else if state.version >= self.version {
+                    // The watch has caught up with this reader, and does not have the lease.
+                    break;
                 }
             }
-            self.changes.changed().await.ok()?;
+            let has_watch_ended = self.changes.changed().await.is_err();
+            if has_watch_ended {
+                return None;
+            }
         }
-        // The lease has left the watch. A request shows whether it was deleted, or whether somebody has removed its label.
-        let error = self.client.get(&self.name).await.err()?;
-        let is_deleted = error.status().is_some_and(is_object_missing);
-        is_deleted.then_some((None, self))
+        // A request shows whether the lease was deleted, or whether somebody has removed its label.
+        let read = self.client.get(&self.name).await;
+        match read {
+            Err(error) if error.status().is_some_and(is_object_missing) => Some((None, self)),
+            Ok(_) | Err(_) => None,
+        }
     }
 }
 
@@ -142,7 +158,10 @@ impl LeaseClient {
         &self,
         lease: &Lease,
     ) -> Option<BoxStream<'static, Option<Lease>>> {
-        let version = version_of(&lease.object).filter(|_| self.shared_watch.covers(lease))?;
+        if !self.shared_watch.covers(lease) {
+            return None;
+        }
+        let version = version_of(&lease.object)?;
         let mut state = self.shared_watch.state.lock();
         if self.closing.is_cancelled() || self.clock.elapsed() < state.refused_until {
             return None;
@@ -166,20 +185,24 @@ impl LeaseClient {
     async fn run_shared_watch(self) {
         let mut watch = pin!(self.watch_until_refused());
         loop {
-            let refused_until = tokio::select! {
-                () = &mut watch => Some(self.clock.elapsed() + RETRY_REFUSED_AFTER),
-                () = self.closing.cancelled() => Some(Duration::ZERO),
-                () = self.clock.sleep(IDLE_TIME) => None,
+            let wakeup = tokio::select! {
+                () = &mut watch => Wakeup::Refused { until: self.clock.elapsed() + RETRY_REFUSED_AFTER },
+                () = self.closing.cancelled() => Wakeup::ClientClosed,
+                () = self.clock.sleep(IDLE_TIME) => Wakeup::IdleCheck,
             };
             let mut state = self.shared_watch.state.lock();
             state.readers.retain(|_, it| !it.is_closed());
-            if refused_until.is_some() || state.readers.is_empty() {
-                *state = WatchState {
-                    refused_until: refused_until.unwrap_or_default(),
-                    ..WatchState::default()
-                };
-                return;
-            }
+            let refused_until = match wakeup {
+                Wakeup::IdleCheck if !state.readers.is_empty() => continue,
+                Wakeup::IdleCheck | Wakeup::ClientClosed => Duration::ZERO,
+                Wakeup::Refused { until } => until,
+            };
+            // Resetting the state ends the streams of all readers.
+            *state = WatchState {
+                refused_until,
+                ..WatchState::default()
+            };
+            return;
         }
     }
 
@@ -190,12 +213,8 @@ impl LeaseClient {
         loop {
             let started = self.clock.elapsed();
             let error = self.list_and_watch().await.err();
-            let has_worked = self.shared_watch.state.lock().version > 0;
-            if let Some(error) = &error {
-                let is_refused = error.is_denied() || error.code() == Some(405);
-                if is_refused && !(has_worked && self.may_be_starting(error)) {
-                    return;
-                }
+            if error.as_ref().is_some_and(|it| self.is_lasting_refusal(it)) {
+                return;
             }
             self.shared_watch.state.lock().is_failing = error.is_some();
             if error.is_none() && self.clock.elapsed() > started + WATCH_PAUSE.max {
@@ -208,6 +227,14 @@ impl LeaseClient {
                 self.clock.sleep(pause).await;
             }
         }
+    }
+
+    /// Whether the server does not allow the watch. If it has worked before, the server may just be starting.
+    fn is_lasting_refusal(&self, error: &Error) -> bool {
+        let is_refused = error.is_denied() || error.code() == Some(405);
+        let has_worked = self.shared_watch.state.lock().version > 0;
+        let may_pass = has_worked && self.may_be_starting(error);
+        is_refused && !may_pass
     }
 
     #[expect(
@@ -224,8 +251,14 @@ impl LeaseClient {
         shared.record_list(version.parse().unwrap_or(0), list.items);
         let params = WatchParams::default().labels(&selector).disable_bookmarks();
         let mut events = pin!(self.once("get", self.api.watch(&params, &version)).await?);
-        let note = |error| self.note_outage(Error::Request { verb: "get", error });
-        while let Some(Ok(event)) = events.next().await.map(|it| it.map_err(note)) {
+        while let Some(received) = events.next().await {
+            let event = match received {
+                Ok(event) => event,
+                Err(error) => {
+                    self.note_outage(Error::Request { verb: "get", error });
+                    break;
+                },
+            };
             match event {
                 WatchEvent::Added(lease) | WatchEvent::Modified(lease) => {
                     shared.record_event(lease, Presence::Exists);

@@ -14,6 +14,7 @@ use tokio::sync::oneshot;
 use super::report::{Purpose, RepeatFacts, Report};
 use super::{Gaps, Round};
 use crate::keeper::{self, Keeper, is_final};
+use crate::tally::Tally;
 use crate::{Error, client};
 
 /// The time by which a pace report may leave early, so that a batch can take it along.
@@ -51,6 +52,17 @@ pub(super) struct Renewal {
     reply: oneshot::Sender<Renewed>,
 }
 
+impl Renewal {
+    /// Whether it is sent in this round. Only a batch takes it along early.
+    fn leaves_in(&self, round: Round) -> bool {
+        if round.is_batch {
+            round.now >= self.nearly_due
+        } else {
+            round.now >= self.due
+        }
+    }
+}
+
 /// The items of one lease in one batch. The renewal comes last, because the server decides by the latest totals.
 pub(super) struct Parcel {
     pub(super) keeper: Arc<Keeper>,
@@ -79,6 +91,23 @@ impl Mail {
     /// Whether a report about the pace may be added. Only one may wait at a time, so that the answers come in order.
     fn may_report_pace(&self) -> bool {
         !self.reports.iter().any(Report::keeps_pace)
+    }
+
+    /// Counts a parcel in which a report has failed, or ends the streak, and decides how long further reports are held back.
+    fn record_errors(&mut self, errors: &[&Error], now: Duration, next_batch: Option<Duration>) {
+        if errors.is_empty() {
+            self.failures = 0;
+        } else {
+            self.failures += 1;
+        }
+        // A role that allows no reports must not hold up the counts.
+        let temporary = errors.iter().filter(|it| it.code() != Some(403));
+        let Some(asked_pause) = temporary.map(|it| it.retry_after()).max() else {
+            self.retry_at = None;
+            return;
+        };
+        let pause = client::RETRY.delay(self.failures).max(asked_pause);
+        self.retry_at = Some(next_batch.unwrap_or(now + pause));
     }
 }
 
@@ -149,6 +178,14 @@ impl Keeper {
         self.tallies.lock().iter().any(|it| it.has_news())
     }
 
+    /// Drops the totals of earlier bindings once they are delivered and no grant can add to them.
+    fn drop_finished_tallies(&self) {
+        let mut tallies = self.tallies.lock();
+        let latest = tallies.pop();
+        tallies.retain(|it| Arc::strong_count(it) > 1 || it.has_news());
+        tallies.extend(latest);
+    }
+
     /// Whether a lease that nobody holds any more must stay in the outbox.
     pub(super) fn has_mail_left(&self, now: Duration) -> bool {
         let mail = self.mail.lock();
@@ -177,34 +214,45 @@ impl Keeper {
         (is_batch || mail.ended_at.is_some()) && !mail.is_pausing(now) && self.has_news()
     }
 
-    /// When a batch has to leave for this lease.
+    /// When a batch has to leave for this lease. `gaps` has the earliest times for a pressing batch and for a routine one.
     pub(super) fn due(&self, gaps: Gaps) -> Option<Duration> {
         let mut mail = self.mail.lock();
         mail.drop_unwanted();
-        // `gaps` has the earliest times for a pressing batch and for a routine one.
-        let grant = self.grant().filter(|_| mail.may_report_pace());
-        let pace = grant.and_then(|grant| {
-            let (time, is_pressing) = grant.pacer()?.next_report()?;
-            let gap = if is_pressing {
-                gaps.short
-            } else {
-                gaps.routine
-            };
-            Some(time.max(gap))
-        });
+        let reports_due = self.reports_due(&mail, gaps);
+        let renewal_due = mail.renewal.as_ref().map(|it| it.due.max(gaps.routine));
+        reports_due.into_iter().chain(renewal_due).min()
+    }
+
+    /// When a batch has to leave for the reports, including one about the pace that has yet to be built.
+    fn reports_due(&self, mail: &Mail, gaps: Gaps) -> Option<Duration> {
+        let pace_due = if mail.may_report_pace() {
+            self.pace_due(gaps)
+        } else {
+            None
+        };
         let is_urgent = !mail.deliveries.is_empty() || mail.reports.len() >= MAX_BATCH_ITEMS;
-        let delivery = is_urgent.then_some(Duration::ZERO);
-        let reports = mail.reports.iter().map(|it| it.due(gaps));
-        let retry_at = mail
-            .retry_at
-            .map_or(Duration::ZERO, |it| it.max(gaps.short));
-        let report = reports
-            .chain(pace)
-            .chain(delivery)
-            .min()
-            .map(|due| due.max(retry_at));
-        let renewal = mail.renewal.as_ref().map(|it| it.due.max(gaps.routine));
-        report.into_iter().chain(renewal).min()
+        let earliest = if is_urgent {
+            Duration::ZERO
+        } else {
+            let waiting_due = mail.reports.iter().map(|it| it.due(gaps));
+            waiting_due.chain(pace_due).min()?
+        };
+        match mail.retry_at {
+            Some(retry_at) => Some(earliest.max(retry_at).max(gaps.short)),
+            None => Some(earliest),
+        }
+    }
+
+    /// When a batch has to leave for the next report about the pace, if the lease has one.
+    fn pace_due(&self, gaps: Gaps) -> Option<Duration> {
+        let grant = self.grant()?;
+        let next = grant.pacer()?.next_report()?;
+        let gap = if next.is_pressing {
+            gaps.short
+        } else {
+            gaps.routine
+        };
+        Some(next.due.max(gap))
     }
 
     /// How many items the next parcel may have: the reports, the totals of each binding, the pace and the renewal.
@@ -221,17 +269,10 @@ impl Keeper {
         let sends_totals = round.takes_totals && self.has_totals_due(now, is_batch);
         let mut mail = self.mail.lock();
         mail.drop_unwanted();
-        let is_due = |renewal: &mut Renewal| {
-            if is_batch {
-                now >= renewal.nearly_due
-            } else {
-                now >= renewal.due
-            }
-        };
         let mut parcel = Parcel {
             keeper: Arc::clone(self),
             reports: Vec::new(),
-            renewal: mail.renewal.take_if(is_due),
+            renewal: mail.renewal.take_if(|it| it.leaves_in(round)),
             deliveries: Vec::new(),
         };
         if !mail.is_pausing(now) {
@@ -242,11 +283,15 @@ impl Keeper {
                 parcel.add_totals(is_batch);
             }
             if parcel.reports.len() >= room {
+                // One item stays free for the renewal. Those who wait for a delivery also wait for the reports that stay.
                 mail.reports = parcel.reports.split_off(room - 1);
                 mail.deliveries = std::mem::take(&mut parcel.deliveries);
             }
         }
-        (!parcel.reports.is_empty() || parcel.renewal.is_some()).then_some(parcel)
+        if parcel.reports.is_empty() && parcel.renewal.is_none() {
+            return None;
+        }
+        Some(parcel)
     }
 
     /// Adds the pace to an offer, or else a report of its own if one is due.
@@ -271,7 +316,7 @@ impl Keeper {
         };
         let is_due = pacer
             .and_then(|it| it.next_report())
-            .is_some_and(|(due, _)| due <= horizon);
+            .is_some_and(|next| next.due <= horizon);
         if let Some(grant) = &grant
             && is_due
             && mail.may_report_pace()
@@ -286,21 +331,31 @@ impl Keeper {
 impl Parcel {
     /// Adds a report for each binding whose totals the server lacks, unless another report carries them.
     fn add_totals(&mut self, is_batch: bool) {
-        let is_delivery = !self.deliveries.is_empty();
         let tallies = self.keeper.tallies.lock();
         for (index, tally) in tallies.iter().enumerate() {
+            let is_latest = index + 1 == tallies.len();
             // A server that was killed may have lost totals that it has acknowledged, so each renewal repeats them.
-            let is_repeated = is_batch && self.renewal.is_some() && index + 1 == tallies.len();
-            // If the latest report was denied, the next one may be denied too, so the totals do not rely on it.
-            let may_pass = |it: &Report| it.is_repeat() || tally.is_answered();
-            let carries_totals =
-                |it: &Report| it.has_totals() && Arc::ptr_eq(&it.tally, tally) && may_pass(it);
-            let are_carried = is_batch && !is_delivery && self.reports.iter().any(carries_totals);
-            let is_wanted = tally.has_news() || (is_repeated && tally.is_used());
-            if is_wanted && !are_carried {
+            let is_repeated = is_batch && is_latest && self.renewal.is_some();
+            let are_carried = is_batch && self.has_carrier_for(tally);
+            let are_wanted = tally.has_news() || (is_repeated && tally.is_used());
+            if are_wanted && !are_carried {
                 self.reports.push(Report::of_totals(tally));
             }
         }
+    }
+
+    /// Whether these totals can rely on a report that is in the parcel already. They never do if somebody waits for their
+    /// delivery.
+    fn has_carrier_for(&self, tally: &Arc<Tally>) -> bool {
+        if !self.deliveries.is_empty() {
+            return false;
+        }
+        let has_these_totals = |it: &Report| it.has_totals() && Arc::ptr_eq(&it.tally, tally);
+        // If the latest report was denied, the next one may be denied too.
+        let may_pass = |it: &Report| it.is_repeat() || tally.is_answered();
+        self.reports
+            .iter()
+            .any(|it| has_these_totals(it) && may_pass(it))
     }
 
     /// The answers if the whole batch has failed.
@@ -331,43 +386,35 @@ impl Parcel {
             .collect();
         let mut mail = keeper.mail.lock();
         if !self.reports.is_empty() {
-            mail.failures = if errors.is_empty() {
-                0
-            } else {
-                mail.failures + 1
-            };
-            // A role that allows no reports must not hold up the counts.
-            let temporary = errors.iter().filter(|it| it.code() != Some(403));
-            let asked = temporary.map(|it| it.retry_after()).max();
-            let pause = asked.map(|asked| client::RETRY.delay(mail.failures).max(asked));
-            mail.retry_at = pause.map(|pause| next_batch.unwrap_or(now + pause));
+            mail.record_errors(&errors, now, next_batch);
         }
         if errors.iter().any(|it| it.is_retryable()) {
             mail.deliveries.append(&mut self.deliveries);
         }
         let own_delay = keeper::RETRY.delay(mail.failures);
+        // The mail is unlocked here, because acting on an answer calls the pacer and the program.
         drop(mail);
-        let retry = RepeatFacts {
+        let facts = RepeatFacts {
             now,
             pace_delay: next_batch.map_or(own_delay, |it| it.saturating_sub(now)),
             is_safe,
         };
-        let settle = |(report, answer): (Report, _)| match answer {
-            Ok(status) => report.succeed(keeper, status, sent),
-            Err(error) => report.fail(keeper, error, retry),
-        };
-        let reports = self.reports.into_iter().zip(answers.reports);
-        let mut next: Vec<_> = reports.filter_map(settle).collect();
-        // A new report that gives up the exit comes last.
-        next.sort_by_key(|it| it.purpose == Purpose::Leave && !it.is_repeat());
-        keeper.mail.lock().reports.splice(..0, next);
+        let mut follow_ups = Vec::new();
+        for (report, answer) in self.reports.into_iter().zip(answers.reports) {
+            let follow_up = match answer {
+                Ok(status) => report.succeed(keeper, status, sent),
+                Err(error) => report.fail(keeper, error, facts),
+            };
+            if let Some(next) = follow_up {
+                follow_ups.push(next);
+            }
+        }
+        // They go to the front of the mail. Among them, a new report that gives up the exit comes last.
+        follow_ups.sort_by_key(|it| it.purpose == Purpose::Leave && !it.is_repeat());
+        keeper.mail.lock().reports.splice(..0, follow_ups);
         if let Some((renewal, answer)) = self.renewal.zip(answers.renewal) {
             drop(renewal.reply.send((sent, answer)));
         }
-        // The totals of earlier bindings are dropped once they are delivered and no grant can add to them.
-        let mut tallies = keeper.tallies.lock();
-        let present = tallies.pop();
-        tallies.retain(|it| Arc::strong_count(it) > 1 || it.has_news());
-        tallies.extend(present);
+        keeper.drop_finished_tallies();
     }
 }

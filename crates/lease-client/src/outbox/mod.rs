@@ -122,6 +122,7 @@ impl Outbox {
             let now = client.clock.elapsed();
             let keepers = {
                 let mut keepers = self.keepers.lock();
+                // A lease stays while its holder or its task still has a reference to it, or while it has mail.
                 keepers.retain(|it| Arc::strong_count(it) > 1 || it.has_mail_left(now));
                 keepers.clone()
             };
@@ -162,14 +163,53 @@ impl Courier {
     /// Collects the parcels that are due, sends them, and hands each lease its answers.
     async fn depart(&mut self, client: &LeaseClient, keepers: &[Arc<Keeper>], now: Duration) {
         let first = std::mem::take(&mut self.resume_at);
+        let continues_full_batch = first > 0;
         let round = Round {
             now,
             is_batch: now >= self.refused_until,
-            takes_totals: first > 0 || now >= self.totals_sent_at + TOTALS_INTERVAL / 2,
+            takes_totals: continues_full_batch || now >= self.totals_sent_at + TOTALS_INTERVAL / 2,
         };
-        if round.takes_totals && first == 0 {
+        if round.takes_totals && !continues_full_batch {
             self.totals_sent_at = now;
         }
+        let mut parcels = self.collect_parcels(keepers, first, round);
+        if parcels.is_empty() {
+            return;
+        }
+        self.gaps = Gaps {
+            short: now + SHORT_GAP,
+            routine: now + ROUTINE_GAP,
+        };
+        let batch_answers = if round.is_batch {
+            self.send_batch(client, &mut parcels).await
+        } else {
+            None
+        };
+        if let Some(all_answers) = batch_answers {
+            let retry_at = (self.failures > 0).then_some(self.retry_at);
+            for (parcel, answers) in parcels.into_iter().zip(all_answers) {
+                parcel.settle(answers, now, retry_at, self.singles.are_repeats_safe());
+            }
+        } else {
+            let singles = &self.singles;
+            let send = |mut parcel: Parcel| async move {
+                let answers = singles.send(&mut parcel).await;
+                parcel.settle(answers, now, None, singles.are_repeats_safe());
+            };
+            futures::stream::iter(parcels)
+                .for_each_concurrent(MAX_SINGLES, send)
+                .await;
+        }
+    }
+
+    /// Takes the parcels of the leases from the index `first` on. If the batch becomes full, `resume_at` says where the next
+    /// one goes on.
+    fn collect_parcels(
+        &mut self,
+        keepers: &[Arc<Keeper>],
+        first: usize,
+        round: Round,
+    ) -> Vec<Parcel> {
         let mut parcels = Vec::new();
         let mut room = MAX_BATCH_ITEMS;
         for (index, keeper) in keepers.iter().enumerate().skip(first) {
@@ -185,33 +225,7 @@ impl Courier {
                 parcels.push(parcel);
             }
         }
-        if parcels.is_empty() {
-            return;
-        }
-        self.gaps = Gaps {
-            short: now + SHORT_GAP,
-            routine: now + ROUTINE_GAP,
-        };
-        let batch = if round.is_batch {
-            self.send_batch(client, &mut parcels).await
-        } else {
-            None
-        };
-        if let Some(answers) = batch {
-            let retry_at = (self.failures > 0).then_some(self.retry_at);
-            for (parcel, answers) in parcels.into_iter().zip(answers) {
-                parcel.settle(answers, now, retry_at, self.singles.are_repeats_safe());
-            }
-        } else {
-            let singles = &self.singles;
-            let send = |mut parcel: Parcel| async move {
-                let answers = singles.send(&mut parcel).await;
-                parcel.settle(answers, now, None, singles.are_repeats_safe());
-            };
-            futures::stream::iter(parcels)
-                .for_each_concurrent(MAX_SINGLES, send)
-                .await;
-        }
+        parcels
     }
 
     /// Sends the parcels in one batch, and returns their answers. Returns `None` if the server or the role allows no batch.
@@ -229,18 +243,9 @@ impl Courier {
         let error = match sent {
             Ok(mut answers) => {
                 self.failures = 0;
-                self.singles.record_batch(None);
-                for (parcel, answers) in parcels.iter().zip(&mut answers) {
-                    for (report, answer) in parcel.reports.iter().zip(&mut answers.reports) {
-                        if let Err(error) = answer
-                            && error.is_denied()
-                            && report.purpose == Purpose::Totals
-                        {
-                            // The counts are sent again. They must travel in renewals, which only single requests can do.
-                            self.pause_batches(client, error);
-                            *error = Error::NO_ANSWER;
-                        }
-                    }
+                self.singles.record_accepted_batch();
+                for (parcel, parcel_answers) in parcels.iter().zip(&mut answers) {
+                    self.reroute_denied_totals(client, parcel, parcel_answers);
                 }
                 return Some(answers);
             },
@@ -250,13 +255,32 @@ impl Courier {
             self.failures = 0;
             self.pause_batches(client, &error);
             if !client.may_be_starting(&error) {
-                self.singles.record_batch(Some(code));
+                self.singles.record_refused_batch(code);
             }
             return None;
         }
         self.failures += 1;
         self.retry_at = now + RETRY.delay(self.failures).max(error.retry_after());
         Some(parcels.iter().map(|it| it.failed(&error)).collect())
+    }
+
+    /// Marks totals that the server has denied as unanswered, so that they are sent again. They must then travel in renewals,
+    /// which only single requests can do.
+    fn reroute_denied_totals(
+        &mut self,
+        client: &LeaseClient,
+        parcel: &Parcel,
+        answers: &mut ParcelAnswers,
+    ) {
+        for (report, answer) in parcel.reports.iter().zip(&mut answers.reports) {
+            if let Err(error) = answer
+                && error.is_denied()
+                && report.purpose == Purpose::Totals
+            {
+                self.pause_batches(client, error);
+                *error = Error::NO_ANSWER;
+            }
+        }
     }
 
     /// Switches to single requests for a while, after the server has refused a batch.

@@ -255,34 +255,52 @@ impl Report {
             Some(pending) => pending.status = status.clone(),
             None => {},
         }
-        let is_paced = self.spec.pace.is_some() && self.keeps_pace();
         if !self.is_dry_run() && self.has_left(&status) {
-            // After a successful offer, the caller that waits for the answer publishes the lease's new state.
-            let has_lost_exit = outcome(&status).is_some_and(|it| it != RotationOutcome::Kept);
-            let caller_publishes =
-                self.purpose == Purpose::Offer && has_lost_exit && self.is_awaited();
-            if !caller_publishes {
+            if !self.caller_publishes(&status) {
                 keeper.give_up(&self.tally.binding);
             }
-        } else if let Some(pacer) = self.pacer.as_ref().filter(|it| is_paced && !it.is_closed()) {
+        } else if let Some(pacer) = self.pacer_to_update() {
             pacer.adopt(status.pace.clone());
             if let Some(notice) = pacer.check_share(status.pace.as_ref()) {
                 keeper.client.tell(notice);
             }
-            let needs_other_exit = |it: &RateRefusal| status.rest_until.is_some() && !it.keeps_exit;
-            if let Some(refusal) = self.refusal.filter(needs_other_exit) {
-                let mut spec = refusal.to_report();
-                spec.then = Some(AfterReport::Replace);
-                return Some(Self {
-                    pacer: self.pacer,
-                    refusal: self.refusal,
-                    pending: self.pending,
-                    ..Self::about(&self.tally, Purpose::Leave, spec)
-                });
+            let has_cooldown = status.rest_until.is_some();
+            if let Some(refusal) = self.refusal
+                && has_cooldown
+                && !refusal.keeps_exit
+            {
+                return Some(self.into_leave(refusal));
             }
         }
         self.answer(Ok(status));
         None
+    }
+
+    /// Whether this is an offer that has cost the lease its exit, and whose caller still waits. That caller then publishes
+    /// the lease's new state.
+    fn caller_publishes(&self, status: &LeaseReportStatus) -> bool {
+        let has_lost_exit = outcome(status).is_some_and(|it| it != RotationOutcome::Kept);
+        self.purpose == Purpose::Offer && has_lost_exit && self.is_awaited()
+    }
+
+    /// Returns the pacer if this report has carried its counts, and it still gives out turns.
+    fn pacer_to_update(&self) -> Option<&Arc<Pacer>> {
+        if self.spec.pace.is_none() || !self.keeps_pace() {
+            return None;
+        }
+        self.pacer.as_ref().filter(|it| !it.is_closed())
+    }
+
+    /// Builds the report that gives up the exit after this refusal. Those who wait for the refusal's answer go on waiting.
+    fn into_leave(self, refusal: RateRefusal) -> Self {
+        let mut spec = refusal.to_report();
+        spec.then = Some(AfterReport::Replace);
+        Self {
+            pacer: self.pacer,
+            refusal: self.refusal,
+            pending: self.pending,
+            ..Self::about(&self.tally, Purpose::Leave, spec)
+        }
     }
 
     /// Acts on a failure. Returns the report if it has to be repeated.
@@ -296,19 +314,16 @@ impl Report {
         self.failures += 1;
         self.first_failure.get_or_insert(retry.now);
         let has_pace = self.spec.pace.is_some() || self.has_refusal();
-        if let Some(pacer) = self
-            .pacer
-            .as_ref()
-            .filter(|_| has_pace && self.keeps_pace())
+        if let Some(pacer) = &self.pacer
+            && has_pace
+            && self.keeps_pace()
         {
-            pacer.retry_report_after(self.refusal.filter(|_| !is_repeated), retry.pace_delay);
+            // A report that is repeated keeps its refusal. Otherwise the pacer gets it back.
+            let unreported = if is_repeated { None } else { self.refusal };
+            pacer.retry_report_after(unreported, retry.pace_delay);
         }
-        if is_final(&error) && self.purpose == Purpose::Totals {
-            self.tally.abandon();
-        }
-        // Only a 404 or a 410 shows that the binding has ended. Other final errors may just mean an invalid report.
-        if is_final(&error) && matches!(error.code(), Some(404 | 410)) && self.keeps_pace() {
-            keeper.give_up(&self.tally.binding);
+        if is_final(&error) {
+            self.act_on_final_error(keeper, &error);
         }
         let has_waited_enough = self.failures >= AWAITED_ATTEMPTS && self.purpose != Purpose::Offer;
         if !is_repeated || has_waited_enough {
@@ -320,8 +335,21 @@ impl Report {
         is_repeated.then_some(self)
     }
 
+    /// Gives up the totals or the binding, after an error that no repeat can mend.
+    fn act_on_final_error(&self, keeper: &Keeper, error: &Error) {
+        if self.purpose == Purpose::Totals {
+            self.tally.abandon();
+        }
+        // Only a 404 or a 410 shows that the binding has ended. Other final errors may just mean an invalid report.
+        if matches!(error.code(), Some(404 | 410)) && self.keeps_pace() {
+            keeper.give_up(&self.tally.binding);
+        }
+    }
+
     /// Whether the report is sent again after this error.
     fn should_repeat(&self, error: &Error, retry: RepeatFacts) -> bool {
+        // Most reports are repeated only after an outage, and only if the server would not count them twice.
+        let may_repeat = retry.is_safe && error.is_outage();
         match self.purpose {
             // Lost totals are part of the next ones, and a dry run changes nothing.
             Purpose::Totals | Purpose::DryRun => false,
@@ -329,7 +357,7 @@ impl Report {
             Purpose::Offer => {
                 self.is_repeat() || (error.is_retryable() && error.code() != Some(429))
             },
-            _ if !(retry.is_safe && error.is_outage()) => false,
+            _ if !may_repeat => false,
             Purpose::Pace => {
                 let is_paused = self.pacer.as_ref().is_some_and(|it| it.is_paused());
                 self.has_refusal() && (is_paused || !self.is_repeat())

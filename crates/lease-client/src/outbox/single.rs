@@ -8,7 +8,9 @@
 use std::sync::Arc;
 
 use crawl_api::lease::LeaseRenewalStatus;
-use crawl_api::lease_report::{LeaseReport, LeaseReportStatus, ReportResult};
+use crawl_api::lease_report::{
+    LeaseReport, LeaseReportSpec, LeaseReportStatus, ReportResult, RequestCounts,
+};
 use crawl_api::rotation::RotationOutcome;
 use parking_lot::Mutex;
 
@@ -23,33 +25,54 @@ use crate::tally::{Tally, sum};
 /// Sends single requests, and remembers what the server supports.
 #[derive(Default)]
 pub(super) struct Singles {
-    /// Whether reports reach a server that reads their sender. It is `None` while that is unknown.
-    reads_sender: Mutex<Option<bool>>,
+    server: Mutex<ServerKind>,
+}
+
+/// What is known about the server that gets the reports.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+enum ServerKind {
+    #[default]
+    Unknown,
+    /// It reads the sender of a report.
+    ReadsSender,
+    /// It is old, or the reports with totals are denied.
+    NeedsIncrements,
 }
 
 impl Singles {
-    /// Learns from a batch that has succeeded, or was refused with this status code.
-    pub(super) fn record_batch(&self, refusal: Option<u16>) {
-        let mut reads_sender = self.reads_sender.lock();
-        *reads_sender = match (refusal, *reads_sender) {
-            // A server that accepts batches also reads the sender.
-            (None, _) | (_, Some(true)) => Some(true),
-            // A role that forbids batches says nothing about the server's version.
-            (Some(403), _) => None,
-            // Any other refusal comes from an old server.
-            (Some(_), _) => Some(false),
+    /// Learns from a batch that has succeeded. A server that accepts batches also reads the sender.
+    pub(super) fn record_accepted_batch(&self) {
+        *self.server.lock() = ServerKind::ReadsSender;
+    }
+
+    /// Learns from a batch that was refused with this status code, unless the server is known to read the sender.
+    pub(super) fn record_refused_batch(&self, code: u16) {
+        let mut server = self.server.lock();
+        if *server == ServerKind::ReadsSender {
+            return;
+        }
+        // A role that forbids batches says nothing about the server's version. Any other refusal comes from an old server.
+        *server = if code == 403 {
+            ServerKind::Unknown
+        } else {
+            ServerKind::NeedsIncrements
         };
     }
 
     /// Whether a repeated report counts only once, which needs a server that reads the sender.
     pub(super) fn are_repeats_safe(&self) -> bool {
-        *self.reads_sender.lock() != Some(false)
+        *self.server.lock() != ServerKind::NeedsIncrements
     }
 
     /// Whether the server takes totals. While that is unknown, we try it if the server has named the proxy's pool. A
     /// server before 0.4.0 names none, and would count a report with only totals as a page.
     fn takes_totals(&self, tally: &Tally) -> bool {
-        self.reads_sender.lock().unwrap_or(tally.has_pool)
+        let server = *self.server.lock();
+        match server {
+            ServerKind::Unknown => tally.has_pool,
+            ServerKind::ReadsSender => true,
+            ServerKind::NeedsIncrements => false,
+        }
     }
 
     /// Sends the reports of a parcel one after the other, and then its renewal.
@@ -87,19 +110,22 @@ impl Singles {
             // These totals were meant for a batch, and can wait for the next renewal.
             return Ok(status);
         }
-        let is_only_way = !is_renewed && tally.has_pool && tally.increments().is_some();
-        if is_only_way || (self.takes_totals(&tally) && tally.has_news()) {
+        // An ended lease has no renewal left to carry its increments, so a report is tried first.
+        let has_last_increments = !is_renewed && tally.has_pool && tally.increments().is_some();
+        if has_last_increments || (self.takes_totals(&tally) && tally.has_news()) {
             match self.send_report(keeper, report).await {
                 Err(error) if error.is_denied() => {
                     // A request whose answer was lost in the outage may have counted these totals already.
                     if self.are_repeats_safe() && keeper.client.may_be_starting(&error) {
                         return Err(Error::NO_ANSWER);
                     }
-                    *self.reads_sender.lock() = Some(false);
+                    *self.server.lock() = ServerKind::NeedsIncrements;
                 },
                 answer => return answer,
             }
         }
+        // No report has delivered the totals, so a renewal carries them. Sealing and acknowledging the unsent report
+        // records that no last totals are owed any more.
         report.seal();
         if !is_renewed && tally.increments().is_some() {
             renew(keeper, &[tally]).await?;
@@ -118,17 +144,7 @@ impl Singles {
             return Err(Error::NO_ANSWER);
         }
         let mut spec = report.seal();
-        let tally = &report.tally;
-        let has_totals = spec.sender.as_ref().is_some_and(|it| it.totals.is_some());
-        let may_leave = spec.then.is_some() || spec.result != ReportResult::Ok;
-        let needs_counts = may_leave || report.purpose == Purpose::Totals;
-        let carries_counts = spec.rotation.is_some() || (tally.has_pool && needs_counts);
-        let increments = tally.increments().filter(|_| has_totals && carries_counts);
-        match (&mut spec.rotation, increments) {
-            (Some(offer), Some(counts)) => offer.traffic = counts,
-            (None, Some(_)) => spec.traffic = increments,
-            (_, None) => {},
-        }
+        let increments = add_increments(&mut spec, report);
         let client = &keeper.client;
         let is_offer = spec.rotation.is_some();
         let request = client.post(
@@ -139,8 +155,13 @@ impl Singles {
         );
         let answer: LeaseReport = client.within(TIMEOUT, request).await?;
         let status = answer.status.unwrap_or_default();
+        let has_read_sender = status.sequence.is_some();
         if !report.is_dry_run() {
-            *self.reads_sender.lock() = Some(status.sequence.is_some());
+            *self.server.lock() = if has_read_sender {
+                ServerKind::ReadsSender
+            } else {
+                ServerKind::NeedsIncrements
+            };
         }
         // The server takes the counts in an offer only if that offer ends the binding. If a repeated offer finds the binding
         // ended, its first attempt has ended it, and was counted.
@@ -148,12 +169,35 @@ impl Singles {
             Some(rotation) => rotation.outcome != RotationOutcome::Kept,
             None => !is_offer || report.is_repeat(),
         };
-        if let Some(counts) = increments.filter(|_| status.sequence.is_none() && have_counted) {
-            tally.subtract(counts);
+        if let Some(counts) = increments
+            && have_counted
+            && !has_read_sender
+        {
+            report.tally.subtract(counts);
         }
         report.acknowledge(&status);
         Ok(status)
     }
+}
+
+/// Writes the increments into the `spec` of a report that has to carry them, and returns them.
+fn add_increments(spec: &mut LeaseReportSpec, report: &Report) -> Option<RequestCounts> {
+    let has_totals = spec.sender.as_ref().is_some_and(|it| it.totals.is_some());
+    if !has_totals {
+        return None;
+    }
+    let increments = report.tally.increments()?;
+    if let Some(offer) = &mut spec.rotation {
+        offer.traffic = increments;
+        return Some(increments);
+    }
+    let may_lose_proxy = spec.then.is_some() || spec.result != ReportResult::Ok;
+    let needs_counts = may_lose_proxy || report.purpose == Purpose::Totals;
+    if report.tally.has_pool && needs_counts {
+        spec.traffic = Some(increments);
+        return Some(increments);
+    }
+    None
 }
 
 /// Sends a renewal with the increments of these tallies.

@@ -74,7 +74,8 @@ impl Sites {
             clock,
             site,
             is_closed: AtomicBool::new(false),
-            queues: Default::default(),
+            ordinary_queue: tokio::sync::Mutex::new(()),
+            urgent_queue: tokio::sync::Mutex::new(()),
             changed: watch::Sender::new(()),
             outbox,
             answer: watch::Sender::default(),
@@ -100,8 +101,10 @@ pub struct Pacer {
     site: Arc<Site>,
     timekeeper: Mutex<Timekeeper>,
     is_closed: AtomicBool,
-    /// The queue of the ordinary requests, and that of the urgent ones. The first request in each holds its lock.
-    queues: [tokio::sync::Mutex<()>; 2],
+    /// The queue of the ordinary requests. The first one holds the lock.
+    ordinary_queue: tokio::sync::Mutex<()>,
+    /// The same for the urgent requests.
+    urgent_queue: tokio::sync::Mutex<()>,
     changed: watch::Sender<()>,
     /// Wakes the task that sends the reports.
     outbox: Arc<Notify>,
@@ -116,6 +119,14 @@ struct RefusalAnswer {
     turn: Turn,
     /// Whether a further report is on its way. Callers wait for its answer even if that report costs the lease its proxy.
     is_expected: bool,
+}
+
+/// When a pacer wants to report next.
+pub(crate) struct NextReport {
+    pub(crate) due: Duration,
+    /// Whether it cannot wait for a routine batch. That is so for a refusal, for a lease that asks for its first pace, and
+    /// for one whose share others wait for.
+    pub(crate) is_pressing: bool,
 }
 
 /// A report on its way. When it is dropped, those who wait for its answer get `status`.
@@ -187,27 +198,18 @@ impl Pacer {
             return Some(turn);
         }
         let mut changes = self.changed.subscribe();
-        let is_report_due = {
-            let mut timekeeper = self.timekeeper.lock();
-            let before = timekeeper.report_time();
-            timekeeper.begin_wait(self.clock.elapsed());
-            if is_urgent {
-                timekeeper.urgent += 1;
-            }
-            timekeeper.report_time() != before
+        let _waiting = self.begin_wait(is_urgent);
+        let queue = if is_urgent {
+            &self.urgent_queue
+        } else {
+            &self.ordinary_queue
         };
-        let _waiting = Waiting {
-            pacer: self,
-            is_urgent,
-        };
-        if is_report_due {
-            self.signal_change();
-        }
-        let _first = self.queues[usize::from(is_urgent)].lock().await;
+        let _first = queue.lock().await;
         while !self.is_closed() {
             let next_start = self.timekeeper.lock().next_start();
             let wait = next_start.saturating_sub(self.clock.elapsed());
-            if !is_urgent && self.timekeeper.lock().urgent > 0 {
+            let yields_to_urgent = !is_urgent && self.timekeeper.lock().urgent > 0;
+            if yields_to_urgent {
                 drop(changes.changed().await);
             } else if !wait.is_zero() {
                 tokio::select! {
@@ -219,6 +221,26 @@ impl Pacer {
             }
         }
         None
+    }
+
+    /// Counts a request as waiting until the result is dropped. If that makes a report due, it wakes the outbox.
+    fn begin_wait(&self, is_urgent: bool) -> Waiting<'_> {
+        let is_report_due = {
+            let mut timekeeper = self.timekeeper.lock();
+            let before = timekeeper.report_time();
+            timekeeper.begin_wait(self.clock.elapsed());
+            if is_urgent {
+                timekeeper.urgent += 1;
+            }
+            timekeeper.report_time() != before
+        };
+        if is_report_due {
+            self.signal_change();
+        }
+        Waiting {
+            pacer: self,
+            is_urgent,
+        }
     }
 
     /// Waits until the gate lets a request start. Returns `None` if the lease has been paused, slowed down or closed
@@ -420,11 +442,17 @@ impl Pacer {
     pub(crate) fn check_share(&self, pace: Option<&Pace>) -> Option<Notice> {
         let now = self.clock.elapsed();
         let mut since = self.site.no_share_since.lock();
-        let stopped = pace.filter(|pace| pace.requests_per_second == Some(Rate(0.0)));
-        *since = stopped.map(|_| since.unwrap_or(now));
-        since.take_if(|since| now >= *since + NO_SHARE_TIME)?;
+        let Some(stopped) = pace.filter(|pace| pace.requests_per_second == Some(Rate(0.0))) else {
+            *since = None;
+            return None;
+        };
+        let stopped_at = *since.get_or_insert(now);
+        if now < stopped_at + NO_SHARE_TIME {
+            return None;
+        }
+        *since = None;
         let site = self.domain.clone();
-        let held_by = stopped?.held_by.clone();
+        let held_by = stopped.held_by.clone();
         Some(Notice::NoShare { site, held_by })
     }
 
@@ -453,7 +481,11 @@ impl Pacer {
     }
 
     fn update_gate(&self, timekeeper: &Timekeeper) {
-        let share = timekeeper.share_of_ceiling().filter(|_| !self.is_closed());
+        let share = if self.is_closed() {
+            None
+        } else {
+            timekeeper.share_of_ceiling()
+        };
         self.site.gate.lock().set_share(self.number, share);
         self.site.gate_changed.notify_waiters();
     }
@@ -463,14 +495,14 @@ impl Pacer {
         self.outbox.notify_one();
     }
 
-    /// When the next report is due, and whether it is too pressing for a routine batch. That is so for a refusal, for a lease
-    /// that asks for its first pace, and for one whose share others wait for.
-    pub(crate) fn next_report(&self) -> Option<(Duration, bool)> {
+    /// Returns the next report about the pace, if one is planned.
+    pub(crate) fn next_report(&self) -> Option<NextReport> {
         let timekeeper = self.timekeeper.lock();
         let is_soon = |pace: &Pace| pace.report_after_milliseconds < ROUTINE_MILLISECONDS;
         let is_pressing =
             timekeeper.refusal.is_some() || timekeeper.pace.as_ref().is_none_or(is_soon);
-        Some((timekeeper.report_time()?, is_pressing))
+        let due = timekeeper.report_time()?;
+        Some(NextReport { due, is_pressing })
     }
 
     pub(crate) fn is_paused(&self) -> bool {
@@ -529,6 +561,7 @@ impl Pacer {
         self.is_closed.store(true, Ordering::SeqCst);
         self.update_gate(&self.timekeeper.lock());
         self.signal_change();
+        // This wakes `wait_for_answer`, so that it sees that the pacer is closed.
         self.answer.send_modify(|_| {});
     }
 }
@@ -662,7 +695,7 @@ mod tests {
     async fn the_first_pace_for_a_site_makes_its_other_leases_report() {
         let (_clock, pacers) = pacers(["a.example", "a.example", "b.example"]);
         pacers[0].adopt(Some(share_of_ceiling(1.0)));
-        let due = pacers.map(|pacer| pacer.next_report().map(|(time, _)| time.as_secs()));
+        let due = pacers.map(|pacer| pacer.next_report().map(|next| next.due.as_secs()));
         // The first lease reports when its pace says so, the second at once, and the lease for another site never.
         assert_eq!(due, [Some(60), Some(0), None]);
     }

@@ -144,7 +144,12 @@ pub struct Outlook {
     pub is_refused: bool,
 }
 
-/// The rate, the pauses and the counts of one exit.
+/// The rate, the pauses and the counts of one exit. The exit is in one of three states:
+///
+/// - *Working* (`refusal_streak` is 0): requests start at the pace. A refusal pauses the exit.
+/// - *Paused* (before `paused_until`): no request starts.
+/// - *Probing* (the pause is over, but the streak is not): a probe holds the others back until `probed_until`. A success
+///   makes the exit work again, and a refusal begins the next pause.
 #[derive(Debug, Default)]
 pub(super) struct Timekeeper {
     pub(super) pace: Option<Pace>,
@@ -233,10 +238,11 @@ impl Timekeeper {
     pub(super) fn next_start(&self) -> Duration {
         let interval = self.interval();
         let waits_at_first = interval == ENDLESS || self.share_of_ceiling().is_some();
-        let previous = self
-            .last_start
-            .or_else(|| waits_at_first.then_some(self.granted_at));
-        let spaced = previous.map_or(Duration::ZERO, |previous| previous + interval);
+        let spaced = match self.last_start {
+            Some(last_start) => last_start + interval,
+            None if waits_at_first => self.granted_at + interval,
+            None => Duration::ZERO,
+        };
         spaced
             .max(self.first_turn)
             .max(self.paused_until)
@@ -259,6 +265,7 @@ impl Timekeeper {
         let interval = self.interval();
         let next_start = self.next_start();
         let limit = self.pace.as_ref().and_then(|pace| pace.limited_by);
+        let more_exits_help = limit.is_none_or(RateLimit::yields_to_more_exits);
         Some(Outlook {
             stopped_until: if interval == ENDLESS {
                 next_start
@@ -267,7 +274,7 @@ impl Timekeeper {
             },
             next_turn: next_start.max(now) + interval * self.waiting,
             interval,
-            is_shared_by_exits: !limit.is_none_or(RateLimit::yields_to_more_exits),
+            is_shared_by_exits: !more_exits_help,
             is_refused: self.refusal_streak > 0,
         })
     }
@@ -332,6 +339,7 @@ impl Timekeeper {
         if !is_first || self.counts_pages {
             return false;
         }
+        // Nobody has seen the tunnel work, so the other requests still wait for the time of a probe.
         let probed_until = self.probed_until;
         let ends_refusals = self.record_unconfirmed_success(turn, now);
         self.probed_until = probed_until;
@@ -346,11 +354,12 @@ impl Timekeeper {
 
     /// Counts a success that is not known to be a good page. Returns whether it ends the refusals of the exit.
     pub(super) fn record_unconfirmed_success(&mut self, turn: Turn, now: Duration) -> bool {
-        self.late_successes = (self.late_successes + 1).min(MAX_SUCCESSES);
-        if turn != self.present_turn() && self.refusal_streak > 0 {
+        let is_late = turn != self.present_turn() && self.refusal_streak > 0;
+        if is_late {
+            self.late_successes = (self.late_successes + 1).min(MAX_SUCCESSES);
             return false;
         }
-        self.successes = (self.successes + self.late_successes).min(MAX_SUCCESSES);
+        self.successes = (self.successes + self.late_successes + 1).min(MAX_SUCCESSES);
         self.late_successes = 0;
         let ends_refusals = self.refusal_streak > 0;
         self.refusal_streak = 0;
@@ -377,25 +386,28 @@ impl Timekeeper {
             }
             return false;
         }
-        let asked = refusal.retry_after();
+        // A request that was on its way still begins a pause of its own if it is the first to ask for a cooldown.
         let needs_cooldown = refusal.needs_cooldown() && self.paused_until <= now + MAX_PAUSE;
         let is_new = turn == self.present_turn() || needs_cooldown;
-        let pause = if is_new {
-            if self.refusal_streak == 0 {
-                self.refused_since = now;
-            }
-            self.pauses += 1;
-            self.refusal_streak += 1;
-            self.refusal = Some(refusal);
-            self.report_by(now);
-            Some(pause_after(self.refusal_streak, asked))
-        } else {
-            asked
-        };
-        if let Some(pause) = pause {
+        if is_new {
+            self.begin_pause(refusal, now);
+        } else if let Some(pause) = refusal.retry_after() {
             self.paused_until = self.paused_until.max(now + pause);
         }
         is_new
+    }
+
+    /// Pauses the exit for a time that grows with the streak of refusals, and makes a report of the refusal due.
+    fn begin_pause(&mut self, refusal: RateRefusal, now: Duration) {
+        if self.refusal_streak == 0 {
+            self.refused_since = now;
+        }
+        self.pauses += 1;
+        self.refusal_streak += 1;
+        self.refusal = Some(refusal);
+        self.report_by(now);
+        let pause = pause_after(self.refusal_streak, refusal.retry_after());
+        self.paused_until = self.paused_until.max(now + pause);
     }
 
     /// Makes a report due at this time at the latest.
@@ -417,14 +429,7 @@ impl Timekeeper {
     ) -> (PaceReport, Option<RateRefusal>) {
         let mut report = PaceReport::default();
         if let Some(refusal) = self.refusal {
-            report.evidence = refusal.evidence.map(|mut evidence| {
-                evidence.other_exit_worked |= worked_at > self.refused_since + IN_FLIGHT_TIME;
-                evidence
-            });
-            // An unexplained refusal proves a ban only if another exit has worked meanwhile, so the lease waits for that.
-            let is_clear = |it: Evidence| it.other_exit_worked || !it.unexplained;
-            let may_leave_at_once = refusal.is_compared && report.evidence.is_some_and(is_clear);
-            report.may_move = refusal.may_move && (may_leave_at_once || self.refusal_streak > 1);
+            self.describe_refusal(&mut report, refusal, worked_at);
         }
         if let Some(pace) = &self.pace {
             report.serial = Some(pace.serial);
@@ -436,8 +441,9 @@ impl Timekeeper {
         report.tunnels = self.tunnels.as_mut().map(std::mem::take);
         report.held_back = std::mem::replace(&mut self.held_back, self.waiting > 0);
         let since = self.since.replace(now);
+        let are_all_pages_counted = self.tunnels.is_none() || self.counts_pages;
         if let Some(since) = since
-            && (self.tunnels.is_none() || self.counts_pages)
+            && are_all_pages_counted
         {
             let covered = now.saturating_sub(since).as_millis().max(1);
             report.milliseconds = covered.try_into().unwrap_or(u64::MAX);
@@ -445,6 +451,22 @@ impl Timekeeper {
         self.report_at = None;
         self.reported_held_back = Some(report.held_back);
         (report, self.refusal.take())
+    }
+
+    /// Writes the evidence for a refusal into its report, and whether the lease may get another exit for it.
+    fn describe_refusal(&self, report: &mut PaceReport, refusal: RateRefusal, worked_at: Duration) {
+        let mut is_clear = false;
+        if let Some(mut evidence) = refusal.evidence {
+            if worked_at > self.refused_since + IN_FLIGHT_TIME {
+                evidence.other_exit_worked = true;
+            }
+            // An unexplained refusal proves a ban only if another exit has worked meanwhile, so the lease waits for that.
+            is_clear = evidence.other_exit_worked || !evidence.unexplained;
+            report.evidence = Some(evidence);
+        }
+        let may_leave_at_once = refusal.is_compared && is_clear;
+        let is_refused_again = self.refusal_streak > 1;
+        report.may_move = refusal.may_move && (may_leave_at_once || is_refused_again);
     }
 
     /// Schedules another report after one has failed. The counts of that report are lost, and the present pace stays. Its

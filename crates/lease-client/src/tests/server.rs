@@ -24,6 +24,11 @@ use tokio::time::Instant;
 
 use crate::LeaseClient;
 
+/// The most items that the server accepts in one batch.
+const MAX_BATCH_ITEMS: usize = 256;
+/// The pause that a busy kube-apiserver asks for.
+const RETRY_AFTER_SECONDS: i32 = 32;
+
 /// A status code and a body.
 type ApiAnswer = (u16, Value);
 type Reply = Response<UnsyncBoxBody<Bytes, Infallible>>;
@@ -83,6 +88,13 @@ pub(super) struct State {
     events: Vec<Value>,
     /// The query of each open watch, and the sender of its events.
     pub(super) watches: Vec<(String, mpsc::UnboundedSender<Value>)>,
+}
+
+/// What a report adds to what the server knows.
+struct Addition {
+    /// Whether the report acts, which a repeat or a dry run does not.
+    is_new: bool,
+    bytes: i64,
 }
 
 fn number(value: &Value) -> i64 {
@@ -157,6 +169,21 @@ impl State {
         (201, json!({ "status": status }))
     }
 
+    /// Stores the sequence number and the total of a sender, and returns how far they exceed the known ones.
+    fn record_sender(&mut self, id: &str, sender: &Value) -> Addition {
+        let (known_sequence, known_total) = self.senders.get(id).copied().unwrap_or_default();
+        let sequence = number(&sender["sequence"]).max(known_sequence);
+        let total = number(&sender["totals"]["bytes"]).max(known_total);
+        self.senders.insert(id.to_owned(), (sequence, total));
+        if sender["last"] == true {
+            self.log.push("last");
+        }
+        Addition {
+            is_new: sequence > known_sequence,
+            bytes: total - known_total,
+        }
+    }
+
     /// Counts the bytes and the refusal of a report unless it is a repeat, and exchanges the exit if it is an offer.
     fn report(&mut self, name: &str, body: &Value, dry_run: bool) -> ApiAnswer {
         let spec = &body["spec"];
@@ -166,21 +193,21 @@ impl State {
         }
         let binding = &spec["binding"];
         let sender = &spec["sender"];
-        let id = sender["id"].as_str().filter(|_| !self.is_old);
-        let mut is_new = !dry_run;
-        let mut bytes = number(&spec["traffic"]["bytes"]);
-        if let Some(id) = id {
-            let (known_sequence, known_total) = self.senders.get(id).copied().unwrap_or_default();
-            let sequence = number(&sender["sequence"]).max(known_sequence);
-            let total = number(&sender["totals"]["bytes"]).max(known_total);
-            self.senders.insert(id.to_owned(), (sequence, total));
-            is_new = sequence > known_sequence;
-            bytes = total - known_total;
-            status["sequence"] = sender["sequence"].clone();
-            if sender["last"] == true {
-                self.log.push("last");
-            }
-        }
+        let sender_id = if self.is_old {
+            None
+        } else {
+            sender["id"].as_str()
+        };
+        let Addition { is_new, bytes } = match sender_id {
+            Some(id) => {
+                status["sequence"] = sender["sequence"].clone();
+                self.record_sender(id, sender)
+            },
+            None => Addition {
+                is_new: !dry_run,
+                bytes: number(&spec["traffic"]["bytes"]),
+            },
+        };
         self.add_bytes(binding, bytes);
         if is_new && spec["result"] == "RateLimited" {
             self.refusals += 1;
@@ -188,12 +215,12 @@ impl State {
         if self.leases.contains_key(name) {
             // Whether the report is about the exit that the lease has now.
             let is_present = self.binding(name) == *binding;
-            let remembers_offer = id.is_some() && !self.forgets_offers;
+            let remembers_offer = sender_id.is_some() && !self.forgets_offers;
             if spec["rotation"].is_object() && (is_present || remembers_offer) {
                 if is_present && is_new {
                     self.bind(name);
                     // The totals of a sender already include the traffic of the offer.
-                    if id.is_none() {
+                    if sender_id.is_none() {
                         self.add_bytes(binding, number(&spec["rotation"]["traffic"]["bytes"]));
                     }
                 }
@@ -201,7 +228,7 @@ impl State {
                 status["rotation"] = json!({"outcome": "Exchanged", "lease": lease});
             }
             status["phase"] = json!("Bound");
-            status["binding"] = id.map(|_| self.binding(name)).into();
+            status["binding"] = sender_id.map(|_| self.binding(name)).into();
             if spec["pace"].is_object() {
                 status["pace"] = json!({"serial": 1, "requestsPerSecond": 1, "limitedBy": "CeilingPerExit", "reportAfterMilliseconds": 3000});
             }
@@ -211,7 +238,7 @@ impl State {
 
     fn batch(&mut self, body: &Value) -> ApiAnswer {
         let items = body["items"].as_array().unwrap();
-        if self.is_old || items.len() > 256 {
+        if self.is_old || items.len() > MAX_BATCH_ITEMS {
             return refuse(400, "");
         }
         let answer = |item: &Value| {
@@ -344,7 +371,9 @@ impl Server {
             state.log.push(kind);
             if state.busy_until.is_some_and(|end| Instant::now() < end) {
                 let mut reply = reply(429, "Too many requests, please try again later.\n".into());
-                reply.headers_mut().insert("retry-after", 32.into());
+                reply
+                    .headers_mut()
+                    .insert("retry-after", RETRY_AFTER_SECONDS.into());
                 return Ok(reply);
             }
             let (code, body) = match kind {
