@@ -20,6 +20,13 @@ const BAD_CERTIFICATE =
 const ERROR_CODE = /^[A-Z_\d]{5,60}$/;
 /** The statuses that are no sign of an unknown ban: the page is missing, or the program handles the refusal itself. */
 const ORDINARY_ERRORS = [403, 404, 410, 429];
+/** What the log calls a failure with each result. */
+const FAILURE_KINDS = {
+  Banned: "Forbidden",
+  RateLimited: "RateLimited",
+  Error: "ServerError",
+  OK: "ServerError",
+} as const;
 
 /** A response, in the same form for all libraries. */
 export interface Reply<T> extends Omit<SiteResponse, "text"> {
@@ -116,29 +123,37 @@ export function isBadCertificate(error: unknown): boolean {
   return !(error instanceof LeaseError) && BAD_CERTIFICATE.test(`${codeOf(error)} ${error}`);
 }
 
+/** A failure for the log, without the proxy, which only the caller knows. */
+type Description = Omit<Failure, "proxy">;
+
 /** Describes a failed attempt for the log. If no response has come, the forwarder's next answer says why. */
-export function describeFailure(
-  { reply, error, report, block }: Attempt<unknown>,
-  answer: Partial<Turn>,
-  inBrowser?: boolean,
-) {
-  if (!reply || answer.failure) {
-    const code = codeOf(error);
-    const detail = ERROR_CODE.test(code) ? ` (${code})` : "";
-    const text = answer.failure?.answer ?? (error instanceof LeaseError ? error.message : "no response");
-    return {
-      kind: answer.failure?.kind ?? "NoResponse",
-      answer: text + detail,
-      isBadCertificate: isBadCertificate(error),
-    } as const;
-  }
-  const kinds = { Banned: "Forbidden", RateLimited: "RateLimited", Error: "ServerError", OK: "ServerError" } as const;
-  const advice = block && adviceFor(block, inBrowser).replace(/^./, (first) => first.toLowerCase());
-  const isBusy = !report.result && reply.status === 503 && report.retryAfterSeconds !== undefined;
+export function describeFailure(attempt: Attempt<unknown>, answer: Partial<Turn>, inBrowser?: boolean): Description {
+  if (!attempt.reply || answer.failure) return describeError(attempt.error, answer.failure);
+  return describeRefusal(attempt.reply.status, attempt, inBrowser);
+}
+
+/** Describes an attempt without a response of the site. `failure` is what the forwarder knows about it. */
+function describeError(error: unknown, failure: Turn["failure"]): Description {
+  const code = codeOf(error);
+  const detail = ERROR_CODE.test(code) ? ` (${code})` : "";
+  const ownText = error instanceof LeaseError ? error.message : "no response";
   return {
-    kind: isBusy ? "Busy" : kinds[report.result ?? resultOf(reply.status)],
-    answer: `status ${reply.status}${block ? `, ${block.name}` : ""}`,
-    name: block?.name ?? `${reply.status}`,
-    block: block && `${block.title} (${block.name}): ${advice}`,
-  } satisfies Omit<Failure, "proxy">;
+    kind: failure?.kind ?? "NoResponse",
+    answer: (failure?.answer ?? ownText) + detail,
+    isBadCertificate: isBadCertificate(error),
+  };
+}
+
+/** Describes a response with which the site has refused a request. */
+function describeRefusal(status: number, { report, block }: Attempt<unknown>, inBrowser?: boolean): Description {
+  const isBusy = !report.result && status === 503 && report.retryAfterSeconds !== undefined;
+  const kind = isBusy ? "Busy" : FAILURE_KINDS[report.result ?? resultOf(status)];
+  if (!block) return { kind, answer: `status ${status}`, name: `${status}`, block: undefined };
+  const advice = adviceFor(block, inBrowser).replace(/^./, (first) => first.toLowerCase());
+  return {
+    kind,
+    answer: `status ${status}, ${block.name}`,
+    name: block.name,
+    block: `${block.title} (${block.name}): ${advice}`,
+  };
 }

@@ -52,6 +52,26 @@ interface File {
   variant: string;
 }
 
+/** What lets a paused request go on: a method of the DevTools domain `Fetch`, and its parameters. */
+interface Command {
+  method: "continueRequest" | "fulfillRequest";
+  parameters?: object;
+}
+
+/** Lets the browser go on as if there were no cache. */
+const CONTINUE: Command = { method: "continueRequest" };
+
+/** What the cache knows about the requests of one page. */
+interface Tab {
+  tools: DevTools;
+  /** Returns the exit that the page uses now. */
+  exit(): string;
+  /** The expired files for which a conditional request is on its way, by the ID of that request. */
+  staleFiles: Map<string, File>;
+  /** The network IDs of the requests whose response sets a cookie. */
+  withCookie: Set<string>;
+}
+
 /** Keeps the scripts, styles, fonts and images that a site allows to be shared, separately for each exit. */
 export class BrowserCache {
   /** The file that was used least recently comes first. */
@@ -62,57 +82,60 @@ export class BrowserCache {
   async attach(browserPage: object, exit: () => string): Promise<void> {
     const page = browserPage as ChromiumPage;
     const tools = await (page.createCDPSession?.() ?? page.context().newCDPSession(page));
-    /** The expired files for which a conditional request is on its way, by the ID of that request. */
-    const stale = new Map<string, File>();
-    // These are the requests whose response sets a cookie. Only the following event shows the header Set-Cookie.
-    const withCookie = new Set<string>();
+    const tab: Tab = { tools, exit, staleFiles: new Map(), withCookie: new Set() };
+    // Only this event shows the header Set-Cookie.
     tools.on("Network.responseReceivedExtraInfo", ({ requestId, headers }: Received) => {
-      if (lowerCase(headers)["set-cookie"]) withCookie.add(requestId);
+      if (lowerCase(headers)["set-cookie"]) tab.withCookie.add(requestId);
     });
     for (const end of ["Network.loadingFinished", "Network.loadingFailed"])
-      tools.on(end, ({ requestId }: Received) => withCookie.delete(requestId));
-    /** Returns the method of the domain `Fetch` that lets a paused request go on, and its parameters. */
-    const answer = async (paused: Paused): Promise<[string, object?]> => {
-      const { requestId, request, responseStatusCode: status, responseHeaders: headers = [] } = paused;
-      const key = `${exit()} ${request.url}`;
-      const sent = lowerCase(request.headers);
-      const staleFile = stale.get(requestId);
-      stale.delete(requestId);
-      if (request.method !== "GET" || sent.range || sent.authorization) return ["continueRequest"];
-      const isBeforeRequest = status === undefined && !paused.responseErrorReason;
-      if (isBeforeRequest) {
-        const file = this.#files.get(key);
-        if (!file || file.variant !== variantOf(file.headers, sent)) return ["continueRequest"];
-        if (Date.now() < file.freshUntil) return serve(this.#store(key, file));
-        // A request with an Origin gets no conditional header, because CORS would need the site's permission for that.
-        const conditions = sent.origin ? [] : conditionsOf(file.headers);
-        if (conditions.length === 0) return ["continueRequest"];
-        stale.set(requestId, file);
-        const usual = Object.entries(request.headers).map(([name, value]) => ({ name, value }));
-        return ["continueRequest", { headers: [...usual, ...conditions] }];
-      }
-      // The response has come. It either confirms the expired file, or may be stored as a new one.
-      if (staleFile && status === 304) {
-        const freshUntil = Date.now() + 1000 * lifetime({ ...byName(staleFile.headers), age: "0", ...byName(headers) });
-        return serve(this.#store(key, { ...staleFile, freshUntil }));
-      }
-      if (status !== 200 || !mayShare(byName(headers))) return ["continueRequest"];
-      const { body, base64Encoded } = await tools.send("Fetch.getResponseBody", { requestId });
-      if (base64Encoded && body.length <= MAX_FILE_BYTES && !withCookie.has(paused.networkId)) {
-        const kept = headers.filter(({ name }) => !DROPPED_HEADERS.test(name));
-        const freshUntil = Date.now() + 1000 * lifetime(byName(headers));
-        this.#store(key, { headers: kept, body, freshUntil, variant: variantOf(headers, sent) });
-      }
-      return ["continueRequest"];
-    };
+      tools.on(end, ({ requestId }: Received) => tab.withCookie.delete(requestId));
     tools.on("Fetch.requestPaused", async (paused: Paused) => {
       // If a transfer breaks off, the browser notices that itself. If the page has left, nobody waits for the answer.
-      const [method, fields] = await answer(paused).catch(() => ["continueRequest", {}] as const);
-      await tools.send(`Fetch.${method}`, { requestId: paused.requestId, ...fields }).catch(() => {});
+      const { method, parameters } = await this.#answer(tab, paused).catch(() => CONTINUE);
+      await tools.send(`Fetch.${method}`, { requestId: paused.requestId, ...parameters }).catch(() => {});
     });
     const stages = (resourceType: string) => [{ resourceType }, { resourceType, requestStage: "Response" }];
     await tools.send("Network.enable", { maxTotalBufferSize: 0, maxResourceBufferSize: 0 });
     await tools.send("Fetch.enable", { patterns: RESOURCE_TYPES.flatMap(stages) });
+  }
+
+  /** Decides how a request goes on that is paused before it is sent, or before its response is read. */
+  async #answer(tab: Tab, paused: Paused): Promise<Command> {
+    const { requestId, request, responseStatusCode: status, responseHeaders: headers = [] } = paused;
+    const key = `${tab.exit()} ${request.url}`;
+    const sent = lowerCase(request.headers);
+    const staleFile = tab.staleFiles.get(requestId);
+    tab.staleFiles.delete(requestId);
+    if (request.method !== "GET" || sent.range || sent.authorization) return CONTINUE;
+    const isBeforeRequest = status === undefined && !paused.responseErrorReason;
+    if (isBeforeRequest) return this.#lookUp(tab, paused, key, sent);
+    if (staleFile && status === 304) return serve(this.#store(key, refreshed(staleFile, headers)));
+    if (status === 200 && mayShare(byName(headers))) await this.#storeResponse(tab, paused, key, sent);
+    return CONTINUE;
+  }
+
+  /** Serves a fresh file, or makes the request for an expired one conditional. `sent` has the request's headers. */
+  #lookUp(tab: Tab, { requestId, request }: Paused, key: string, sent: Fields): Command {
+    const file = this.#files.get(key);
+    if (!file || file.variant !== variantOf(file.headers, sent)) return CONTINUE;
+    if (Date.now() < file.freshUntil) return serve(this.#store(key, file));
+    // A request with an Origin gets no conditional header, because CORS would need the site's permission for that.
+    if (sent.origin) return CONTINUE;
+    const conditions = conditionsOf(file.headers);
+    if (conditions.length === 0) return CONTINUE;
+    tab.staleFiles.set(requestId, file);
+    const usual = Object.entries(request.headers).map(([name, value]) => ({ name, value }));
+    return { method: "continueRequest", parameters: { headers: [...usual, ...conditions] } };
+  }
+
+  /** Reads the body of a response, and stores it unless it is too large or the response sets a cookie. */
+  async #storeResponse(tab: Tab, paused: Paused, key: string, sent: Fields): Promise<void> {
+    const { requestId, networkId, responseHeaders: headers = [] } = paused;
+    const { body, base64Encoded } = await tab.tools.send("Fetch.getResponseBody", { requestId });
+    if (!base64Encoded || body.length > MAX_FILE_BYTES || tab.withCookie.has(networkId)) return;
+    const kept = headers.filter(({ name }) => !DROPPED_HEADERS.test(name));
+    const freshUntil = Date.now() + 1000 * lifetime(byName(headers));
+    this.#store(key, { headers: kept, body, freshUntil, variant: variantOf(headers, sent) });
   }
 
   /** Stores a file as the latest one, and drops the oldest ones if the cache is too large. */
@@ -142,8 +165,14 @@ function sizeOf(key: string, { body, headers }: File): number {
 }
 
 /** Returns the command that answers a request with a stored file. */
-function serve({ headers, body }: File): [string, object] {
-  return ["fulfillRequest", { responseCode: 200, responseHeaders: headers, body }];
+function serve({ headers, body }: File): Command {
+  return { method: "fulfillRequest", parameters: { responseCode: 200, responseHeaders: headers, body } };
+}
+
+/** Returns an expired file with a new lifetime, after a 304 with these headers has confirmed it. */
+function refreshed(file: File, headers: Header[]): File {
+  const freshUntil = Date.now() + 1000 * lifetime({ ...byName(file.headers), age: "0", ...byName(headers) });
+  return { ...file, freshUntil };
 }
 
 function lowerCase(headers: Record<string, string>): Fields {

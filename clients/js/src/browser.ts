@@ -23,6 +23,7 @@ const MAX_RELOADS = 3;
 
 export type { BrowserPage };
 export type Navigation = { url: string; method: string };
+type BrowserReply = Reply<BrowserResponse | null>;
 type GotoOptions = { waitUntil?: unknown; timeout?: number };
 
 /**
@@ -49,94 +50,137 @@ interface Hooks extends Pick<Sender<Navigation, unknown>, "defer" | "isOfCrawler
 
 /** Makes `page.goto` wait for a turn, report the response, and retry. */
 export function takeTurns(page: BrowserPage, turns: Turns<Navigation>, hooks: Hooks): void {
-  let { place } = hooks;
-  const goto = page.goto.bind(page);
-  const closed = new AbortController();
-  const events = page as BrowserPage & NodeJS.EventEmitter;
-  const documents = new Documents(events);
+  const tab = new Tab(page, turns, hooks);
+  page.goto = (url, options) => tab.goto(url, options);
+}
+
+/** Carries out the navigations of one browser page. */
+class Tab {
+  /** The library's own `goto`, which takes no turn. */
+  readonly #plainGoto: BrowserPage["goto"];
+  readonly #closed = new AbortController();
+  readonly #documents: Documents;
+  /** Resolves when the cache is attached, or has turned out not to work in this browser. */
+  readonly #cacheReady: Promise<void>;
+  /** The place for the first navigation. Later ones have none. */
+  #place?: Place;
   /** The exit of the present attempt, which selects the files of the cache. */
-  let exit = "";
+  #exit = "";
   /** The URL of the last attempt of the present `goto`. */
-  let shown: string | undefined;
-  // Only Chromium offers what the cache needs.
-  const caching = hooks.cache.attach(page, () => exit).catch(() => {});
-  /** Converts the browser's response into a `Reply`. */
-  const read = async (value: BrowserResponse | null): Promise<Reply<BrowserResponse | null>> => {
-    const head = { status: value?.status() ?? 304, headers: value?.headers() ?? {} };
-    const body = needsBody(head) ? await documents.source(value) : "";
-    // A page has no content while its script is taking it elsewhere.
-    const rendered = turns.options.rule ? await page.content().catch(() => "") : "";
-    const wasRedirected = page.url() !== new URL(shown ?? "about:blank").href;
-    return { url: page.url(), ...head, body, rendered, value, wasRedirected };
-  };
-  /** Waits while a refused page reloads itself, and returns the last response. */
-  const follow = async (first: BrowserResponse | null, options?: GotoOptions) => {
-    let value = first;
-    for (let reloads = 0; ; reloads++) {
-      const reply = await read(value);
-      const { isGood, block } = turns.judge(reply);
-      const wasReplaced = !reply.body && needsBody(reply) && value !== documents.latest;
-      const mayBeChallenge = block ? ["browser", "either"].includes(block.helps) : !asksToWait(reply);
-      const mayPass = !isGood && mayBeChallenge;
-      const mayReload = (mayPass || wasReplaced) && reloads < MAX_RELOADS;
-      let next: BrowserResponse | undefined;
-      if (value && mayReload) next = await documents.next(value, closed.signal);
-      if (!next) return { ...reply, hasFailedChallenge: hooks.retriesChallenges };
-      await waitForLoad(page, options);
-      value = next;
-    }
-  };
-  /** Throws if a redirect has led to a URL that cannot be leased, because no other exit would help. */
-  const checkRedirect = () => {
-    if (documents.requestedUrl?.startsWith("http")) hostOf(documents.requestedUrl);
-  };
-  events.once("close", () => closed.abort(new Error("the page was closed")));
-  page.goto = async (url, options) => {
+  #attemptedUrl?: string;
+
+  constructor(
+    private readonly page: BrowserPage,
+    private readonly turns: Turns<Navigation>,
+    private readonly hooks: Hooks,
+  ) {
+    const events = page as BrowserPage & NodeJS.EventEmitter;
+    this.#place = hooks.place;
+    this.#plainGoto = page.goto.bind(page);
+    this.#documents = new Documents(events);
+    // Only Chromium offers what the cache needs.
+    this.#cacheReady = hooks.cache.attach(page, () => this.#exit).catch(() => {});
+    events.once("close", () => this.#closed.abort(new Error("the page was closed")));
+  }
+
+  /** Loads a page with all its attempts. It replaces the library's `goto`. */
+  async goto(url: string, options?: GotoOptions): Promise<BrowserResponse | null> {
     check(URL.canParse(url), "page.goto needs a whole URL, such as https://shop.example.com/");
-    if (!/^https?:/i.test(url)) return goto(url, options);
-    shown = undefined;
-    const send = async ({ url }: Navigation, user: string, exitName: string) => {
-      // The tab is cleared, or else a URL with a fragment would only scroll, and an old error page would look new.
-      if (shown || page.url().startsWith("chrome-error:")) await goto("about:blank");
-      await Promise.all([hooks.prepare(user), caching]);
-      shown = url;
-      exit = exitName;
-      documents.forget();
-      const value = await goto(url, options).catch(async (error) => {
-        // Chromium shows its error page a moment later, which would interrupt the next navigation.
-        for (let waited = 0; isNetworkError(error) && waited < ERROR_PAGE_MS; waited += POLL_MS) {
-          if (page.url().startsWith("chrome-error:")) break;
-          await sleep(POLL_MS);
-        }
-        checkRedirect();
-        const { latest } = documents;
-        if (`${error}`.includes("ERR_HTTP_RESPONSE_CODE_FAILURE") && latest && latest.status() >= 400) return latest;
-        throw error;
-      });
-      checkRedirect();
-      return follow(documents.parsed ?? value, options);
-    };
-    // An error is "local" if it says nothing about the exit or the site. That includes a timeout after the document
-    // has come, which is the fault of something else that the page loads.
-    const isLocal = (error: Error) => {
-      if (error.name === "TimeoutError") return documents.latest?.status() === 200;
-      return !isNetworkError(error) && error.name !== "LeaseError";
-    };
+    if (!/^https?:/i.test(url)) return this.#plainGoto(url, options);
+    this.#attemptedUrl = undefined;
     const sender = {
-      send,
-      isLocal,
-      defer: hooks.defer,
-      isOfCrawler: hooks.isOfCrawler,
-      place,
+      send: (request: Navigation, user: string, exit: string) => this.#send(request.url, user, exit, options),
+      isLocal: (error: Error) => this.#isLocal(error),
+      defer: this.hooks.defer,
+      isOfCrawler: this.hooks.isOfCrawler,
+      place: this.#place,
       browser: true,
-      signal: closed.signal,
+      signal: this.#closed.signal,
     };
-    place = undefined;
-    const reply = await turns.load({ url, method: "GET" }, sender);
+    this.#place = undefined;
+    const reply = await this.turns.load({ url, method: "GET" }, sender);
     // The caller must not take the page of a control request for its own.
-    if (shown !== url) await goto("about:blank");
+    if (this.#attemptedUrl !== url) await this.#plainGoto("about:blank");
     return reply.value && Object.assign(reply.value, { block: reply.block });
-  };
+  }
+
+  /** Makes one attempt at a page, with the proxy user name and the exit of its turn. */
+  async #send(url: string, user: string, exit: string, options?: GotoOptions): Promise<BrowserReply> {
+    // The tab is cleared, or else a URL with a fragment would only scroll, and an old error page would look new.
+    if (this.#attemptedUrl || this.#showsErrorPage()) await this.#plainGoto("about:blank");
+    await Promise.all([this.hooks.prepare(user), this.#cacheReady]);
+    this.#attemptedUrl = url;
+    this.#exit = exit;
+    this.#documents.forget();
+    const response = await this.#plainGoto(url, options).catch((error) => this.#recover(error));
+    this.#checkRedirect();
+    return this.#followReloads(this.#documents.parsed ?? response, options);
+  }
+
+  /** Returns the response if `goto` has only failed for an error status without a body. Otherwise it throws. */
+  async #recover(error: unknown): Promise<BrowserResponse> {
+    if (isNetworkError(error)) {
+      // Chromium shows its error page a moment later, which would interrupt the next navigation.
+      for (let waited = 0; waited < ERROR_PAGE_MS && !this.#showsErrorPage(); waited += POLL_MS) await sleep(POLL_MS);
+    }
+    this.#checkRedirect();
+    const { latest } = this.#documents;
+    if (`${error}`.includes("ERR_HTTP_RESPONSE_CODE_FAILURE") && latest && latest.status() >= 400) return latest;
+    throw error;
+  }
+
+  /** Waits while a refused page reloads itself, and returns the last response. */
+  async #followReloads(first: BrowserResponse | null, options?: GotoOptions): Promise<BrowserReply> {
+    let response = first;
+    for (let reloads = 0; ; reloads++) {
+      const reply = await this.#read(response);
+      const mayReload = this.#mayReload(reply) && reloads < MAX_RELOADS;
+      let next: BrowserResponse | undefined;
+      if (response && mayReload) next = await this.#documents.next(response, this.#closed.signal);
+      if (!next) return { ...reply, hasFailedChallenge: this.hooks.retriesChallenges };
+      await waitForLoad(this.page, options);
+      response = next;
+    }
+  }
+
+  /** Whether another document may follow: this one may be a challenge, or was replaced before we could read it. */
+  #mayReload(reply: BrowserReply): boolean {
+    const { isGood, block } = this.turns.judge(reply);
+    const wasReplaced = !reply.body && needsBody(reply) && reply.value !== this.#documents.latest;
+    if (wasReplaced) return true;
+    if (isGood) return false;
+    return block ? ["browser", "either"].includes(block.helps) : !asksToWait(reply);
+  }
+
+  /** Converts the browser's response into a `Reply`. */
+  async #read(response: BrowserResponse | null): Promise<BrowserReply> {
+    const { page } = this;
+    const head = { status: response?.status() ?? 304, headers: response?.headers() ?? {} };
+    const body = needsBody(head) ? await this.#documents.source(response) : "";
+    // A page has no content while its script is taking it elsewhere.
+    const rendered = this.turns.options.rule ? await page.content().catch(() => "") : "";
+    const wasRedirected = page.url() !== new URL(this.#attemptedUrl ?? "about:blank").href;
+    return { url: page.url(), ...head, body, rendered, value: response, wasRedirected };
+  }
+
+  #showsErrorPage(): boolean {
+    return this.page.url().startsWith("chrome-error:");
+  }
+
+  /** Throws if a redirect has led to a URL that cannot be leased, because no other exit would help. */
+  #checkRedirect(): void {
+    const { requestedUrl } = this.#documents;
+    if (requestedUrl?.startsWith("http")) hostOf(requestedUrl);
+  }
+
+  /**
+   * Whether an error says nothing about the exit or the site. That includes a timeout after the document has come,
+   * which is the fault of something else that the page loads.
+   */
+  #isLocal(error: Error): boolean {
+    if (error.name === "TimeoutError") return this.#documents.latest?.status() === 200;
+    return !isNetworkError(error) && error.name !== "LeaseError";
+  }
 }
 
 /**

@@ -93,7 +93,8 @@ export function noteCookiesOfRefusal(jar: object, sent: Headers, lines: string[]
 
 /** Whether this header, which comes from this jar, has a cookie that is not from a refusal. */
 export function mayHaveLogin(jar: object | undefined, header: string | undefined): boolean {
-  return parseHeader(header).some(({ name }) => !(jar && namesFromRefusals.get(jar)?.has(name)));
+  const fromRefusals = jar && namesFromRefusals.get(jar);
+  return parseHeader(header).some(({ name }) => !fromRefusals?.has(name));
 }
 
 /** A refusal that was passed to the program, so that it can store the cookies. */
@@ -115,6 +116,19 @@ interface CookieRefusal {
   /** The attempts at the page, including this one. */
   attempts: number;
   hasHostServed: boolean;
+}
+
+/** Whether a page that was called too early for the cookie of this offer goes back to the program too. */
+function mayJoin(offer: Offer, { hasHostServed, attempts }: CookieRefusal): boolean {
+  const programHasJar = offer.returnedAt !== undefined;
+  const areRetriesHopeless = !hasHostServed && attempts >= ATTEMPTS_WITHOUT_JAR;
+  return programHasJar || areRetriesHopeless;
+}
+
+/** A further offer needs a program with a jar, and a last offer that has helped or was long ago. */
+function mayOfferAgain(last: Offer): boolean {
+  if (!last.returnedAt) return false;
+  return last.hasHelped || seconds() > last.at + TRY_AGAIN_SECONDS;
 }
 
 /** What one host has shown about the cookies of its refusals. */
@@ -148,21 +162,18 @@ export class HostCookies {
   }
 
   /** Decides whether the program gets this refusal, because only it can store the cookies and send them. */
-  offer({ cookies, exit, pageBeganAt, attempts, hasHostServed }: CookieRefusal): boolean {
-    const lastOffer = this.#offer;
-    if (lastOffer && pageBeganAt < (lastOffer.returnedAt ?? lastOffer.at)) {
+  offer(refusal: CookieRefusal): boolean {
+    let offer = this.#offer;
+    if (offer && refusal.pageBeganAt < (offer.returnedAt ?? offer.at)) {
       // This page was called before the program had the cookie, so our retries would never send it.
-      const isHopeless = !hasHostServed && attempts >= ATTEMPTS_WITHOUT_JAR;
-      if (lastOffer.returnedAt === undefined && !isHopeless) return false;
+      if (!mayJoin(offer, refusal)) return false;
     } else {
-      // A further offer needs a program with a jar, and a last offer that has helped or was long ago.
-      const mayOfferAgain =
-        lastOffer?.returnedAt && (lastOffer.hasHelped || seconds() > lastOffer.at + TRY_AGAIN_SECONDS);
-      const isDue = !lastOffer || mayOfferAgain;
-      if (!isDue || cookies.every(({ name }) => this.#routineNames.has(name))) return false;
-      this.#offer = { at: seconds(), exit, cookies: new Recent(MAX_COOKIES) };
+      if (offer && !mayOfferAgain(offer)) return false;
+      if (refusal.cookies.every(({ name }) => this.#routineNames.has(name))) return false;
+      offer = { at: seconds(), exit: refusal.exit, cookies: new Recent(MAX_COOKIES) };
+      this.#offer = offer;
     }
-    for (const cookie of cookies) this.#offer?.cookies.set(format(cookie), true);
+    for (const cookie of refusal.cookies) offer.cookies.set(format(cookie), true);
     return true;
   }
 

@@ -23,6 +23,14 @@ const MAX_SITES = 1000;
 /** After a waiting site has got its lease, the queue of sites that wait for leases counts as moving for this long. */
 const MOVING_SECONDS = 10;
 
+/** The line of one site, with what it is sorted by. */
+interface Row {
+  site: SiteLog;
+  state: State;
+  line: string;
+  requests: number;
+}
+
 type Write = (line: string, isProblem: boolean) => void;
 let usersLog: Write | undefined;
 /** A program that has turned off the warnings of Node.js gets no other lines on stderr either. */
@@ -75,17 +83,16 @@ export class CrawlLog {
     status = 200,
     proxy?: string,
   ): void {
-    const [site, minute] = this.#site(host, started);
+    const { site, minute } = this.#activate(host, started);
     site.succeed(exit, started, seconds());
-    for (const counts of [minute, site.total, this.#minute, this.#total])
-      counts.succeed(exit, proxy, limit, isPage, status);
+    for (const counts of this.#allCounts(site, minute)) counts.succeed(exit, proxy, limit, isPage, status);
   }
 
   /** Counts a request that has failed, and writes a line at once if it shows a new problem. */
   fail(host: string, started: number, exit: string | undefined, failure: Failure): void {
-    const [site, minute] = this.#site(host, started);
+    const { site, minute } = this.#activate(host, started);
     site.fail(exit, failure, started, seconds());
-    for (const counts of [minute, site.total, this.#minute, this.#total]) counts.fail(exit, failure);
+    for (const counts of this.#allCounts(site, minute)) counts.fail(exit, failure);
     if (site.outage()) this.#announce(site, minute);
     else if (failure.kind === "ProxyError" && !this.#hasNamedProxy) {
       this.#hasNamedProxy = true;
@@ -98,22 +105,22 @@ export class CrawlLog {
    * so.
    */
   suspect(host: string, started: number): void {
-    const [site, minute] = this.#site(host, started);
+    const { site, minute } = this.#activate(host, started);
     minute.isSuspect = true;
     site.total.isSuspect = true;
   }
 
   /** Records that requests get no proxy for this reason. Without a reason, they have not ended for a long time. */
   wait(host: string, reason?: string): void {
-    const [site, minute] = this.#site(host, seconds());
+    const { site, minute } = this.#activate(host, seconds());
     site.wait(reason, seconds());
     if (reason) this.#announce(site, minute);
   }
 
   /** Records that one of our own limits has held this host back from `started` until now. */
   holdBack(host: string, started: number, limit: OwnLimit): void {
-    const [site, minute] = this.#site(host, started);
-    for (const counts of [minute, site.total, this.#minute, this.#total]) {
+    const { site, minute } = this.#activate(host, started);
+    for (const counts of this.#allCounts(site, minute)) {
       counts.ownLimits.add(limit, Math.max(started, counts.since), seconds());
     }
     if (isOfPool(limit)) this.#leaseQueue = { limit, movedAt: seconds() };
@@ -130,9 +137,9 @@ export class CrawlLog {
 
   /** Counts a page that has reached its deadline. */
   expire(host: string, started: number): void {
-    const [site, minute] = this.#site(host, started);
+    const { site, minute } = this.#activate(host, started);
     site.wait(undefined, seconds());
-    for (const counts of [minute, site.total, this.#minute, this.#total]) counts.expired++;
+    for (const counts of this.#allCounts(site, minute)) counts.expired++;
   }
 
   /**
@@ -145,12 +152,14 @@ export class CrawlLog {
     const own = counts?.requests ? counts.ownLimits.worst(seconds() - counts.since) : this.limitOfLine;
     const limit = own && `the crawl is limited by ${describeLimit(own)}`;
     const reason = cause ?? limit ?? "other requests or the site's rate hold it back";
-    const key = !cause && own ? own.by : `${host} ${hasFailed}`;
+    // An own limit is explained once for all hosts.
+    const key = own && !cause ? own.by : `${host} ${hasFailed}`;
     if (this.#longWaits.size >= FEW_LINES || this.#longWaits.has(key)) return;
     this.#longWaits.add(key);
     const line = `a request for ${host} has waited for ${LONG_WAIT} seconds, because ${reason}. ${advice}`;
-    const hasOwnWarning = counts?.blocked;
-    this.#write(line, (hasFailed || !this.#total.pages) && !hasOwnWarning);
+    const isWorrying = hasFailed || !this.#total.pages;
+    const hasBlockWarning = Boolean(counts?.blocked);
+    this.#write(line, isWorrying && !hasBlockWarning);
   }
 
   keepsRefusing(host: string): boolean {
@@ -190,7 +199,7 @@ export class CrawlLog {
   }
 
   /** Returns the log of a site and its counts of this minute, and starts the timer if the crawl was idle. */
-  #site(host: string, started: number): [SiteLog, Counts] {
+  #activate(host: string, started: number): { site: SiteLog; minute: Counts } {
     if (!this.#timer) {
       this.#total.since = Math.min(this.#total.since, started);
       this.#minute.since = started;
@@ -199,7 +208,12 @@ export class CrawlLog {
     const site = this.#sites.get(host) ?? new SiteLog(host, started);
     this.#sites.set(host, site);
     site.minute ??= new Counts(Math.max(this.#minute.since, site.total.since));
-    return [site, site.minute];
+    return { site, minute: site.minute };
+  }
+
+  /** Returns the counts that an event adds to: those of its site and of all sites, for this minute and in total. */
+  #allCounts(site: SiteLog, minute: Counts): Counts[] {
+    return [minute, site.total, this.#minute, this.#total];
   }
 
   /**
@@ -217,39 +231,35 @@ export class CrawlLog {
   }
 
   /** Writes the lines of these sites, the worst first, and returns the state of each. */
-  #writeSites(sites: SiteLog[], total: Counts): { site: SiteLog; state: State }[] {
+  #writeSites(sites: SiteLog[], total: Counts): Row[] {
     const isSummary = total === this.#total;
     const rows = sites.map((site) => {
-      const counts = (!isSummary && site.minute) || site.total;
-      const { state, line } = site.describe(counts, seconds());
-      return { site, state, line, rank: STATES.indexOf(state), requests: counts.requests };
+      const counts = isSummary ? site.total : (site.minute ?? site.total);
+      return { site, ...site.describe(counts, seconds()), requests: counts.requests };
     });
-    rows.sort((first, second) => {
-      const byName = first.site.host < second.site.host ? -1 : 1;
-      return first.rank - second.rank || second.requests - first.requests || byName;
-    });
+    rows.sort(worstFirst);
     let shown = rows;
     if (rows.length > FEW_LINES) {
       // Many sites get one line with their total, and only the worst of them keep a line of their own.
-      const problems = rows.filter(({ state }) => isProblem(state)).length;
-      const until = isSummary ? Math.max(...sites.map(({ ended }) => ended)) : seconds();
-      const hosts = rows.length === MAX_SITES ? `at least ${rows.length} hosts` : `${rows.length} hosts`;
-      const start = isSummary ? `Summary of ${hosts}` : hosts;
-      const own = total.ownLimits.worst(until - total.since);
-      const limit = own ? ` The speed is limited by ${describeLimit(own)}.` : "";
-      // Each host alone may have too few pages to show that its error pages are a problem.
-      const ofStatuses = total.judgeStatuses(this.#total);
-      let verdict = `${problems || "None"} of them ${problems > 1 ? "have" : "has"} a problem.${limit}`;
-      if (ofStatuses) verdict = ofStatuses.verdict;
-      else if (!total.pages && !problems) verdict = NO_PAGES;
-      this.#write(
-        `${start}: ${total.figures(until, isSummary).join(", ")}. ${verdict}`,
-        Boolean(problems || ofStatuses),
-      );
+      this.#writeTotal(rows, total);
       shown = rows.slice(0, FEW_LINES).filter(({ state }) => state !== "healthy");
     }
     for (const { state, line } of shown) this.#write(line, isProblem(state));
     return rows;
+  }
+
+  /** Writes one line for all these sites together. */
+  #writeTotal(rows: Row[], total: Counts): void {
+    const isSummary = total === this.#total;
+    const until = isSummary ? Math.max(...rows.map(({ site }) => site.ended)) : seconds();
+    const hosts = rows.length === MAX_SITES ? `at least ${rows.length} hosts` : `${rows.length} hosts`;
+    const subject = isSummary ? `Summary of ${hosts}` : hosts;
+    const problems = rows.filter(({ state }) => isProblem(state)).length;
+    // Each host alone may have too few pages to show that its error pages are a problem.
+    const statusProblem = total.judgeStatuses(this.#total);
+    const verdict = statusProblem ? statusProblem.verdict : verdictOfTotal(total, problems, until);
+    const figures = total.figures(until, isSummary).join(", ");
+    this.#write(`${subject}: ${figures}. ${verdict}`, problems > 0 || Boolean(statusProblem));
   }
 
   /**
@@ -261,6 +271,21 @@ export class CrawlLog {
     else if (isProblem && !this.#isOver) warn(line);
     else if (!IS_QUIET && (isProblem || this.#total.requests >= FEW_REQUESTS)) console.error("%s", line);
   }
+}
+
+/** Orders sites by their state, then by their requests, and then by name. */
+function worstFirst(first: Row, second: Row): number {
+  if (first.state !== second.state) return STATES.indexOf(first.state) - STATES.indexOf(second.state);
+  if (first.requests !== second.requests) return second.requests - first.requests;
+  return first.site.host < second.site.host ? -1 : 1;
+}
+
+/** Says how many sites have a problem, and which own limit has slowed the crawl down. */
+function verdictOfTotal(total: Counts, problems: number, until: number): string {
+  if (!total.pages && !problems) return NO_PAGES;
+  const own = total.ownLimits.worst(until - total.since);
+  const limit = own ? ` The speed is limited by ${describeLimit(own)}.` : "";
+  return `${problems || "None"} of them ${problems > 1 ? "have" : "has"} a problem.${limit}`;
 }
 
 /**

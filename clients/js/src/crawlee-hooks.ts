@@ -19,6 +19,14 @@ export const RUN_ENDED = new Error("the crawler has stopped while this page was 
 /** Stands for the status of a request that has no response yet. */
 const NAVIGATING = 0;
 
+/** What we know about a request that we retry ourselves. */
+interface OwnRetries {
+  /** NAVIGATING, or else the status of the refusal that has outlasted our retries. */
+  status: number;
+  /** The request's `loadedUrl` at that time. */
+  loadedUrl?: string;
+}
+
 // These types have the parts of Crawlee 3 and 4 that the hooks use.
 export interface Context {
   request: {
@@ -57,10 +65,12 @@ export interface Hooks {
 }
 
 function outcomeOf({ response }: Context): { status: number; isBlock: boolean } {
-  const status =
-    typeof response?.status === "function" ? response.status() : (response?.status ?? response?.statusCode);
-  const headers = response?.headers instanceof Headers ? Object.fromEntries(response.headers) : response?.headers;
-  return { status: status ?? 0, isBlock: Boolean(response?.block || (headers && BLOCK_HEADER in headers)) };
+  if (!response) return { status: 0, isBlock: false };
+  // The status is a method in browsers, `statusCode` in got, and `status` in fetch.
+  const status = typeof response.status === "function" ? response.status() : (response.status ?? response.statusCode);
+  const headers = response.headers instanceof Headers ? Object.fromEntries(response.headers) : response.headers;
+  const hasBlockHeader = headers && BLOCK_HEADER in headers;
+  return { status: status ?? 0, isBlock: Boolean(response.block || hasBlockHeader) };
 }
 
 /** Describes the forwarder as Crawlee describes the proxy of a `ProxyConfiguration`. */
@@ -70,13 +80,34 @@ export function proxyInfoOf(forwarder: Forwarder, { session }: Context): object 
   return { url: forwarder.proxyUrl(username), hostname, port, username, password, sessionId: session?.id };
 }
 
+/** Whether an error would fail every page, and so has to end the crawl. */
+function endsCrawl(error: Error, hasHadResponse: boolean): boolean {
+  if (!(error instanceof LeaseError)) return false;
+  // A refused lease ends the crawl only before the first response, when the pool or the permission must be wrong.
+  // Later, it more likely means that one host is not allowed.
+  if (error.reason === "LeaseRefused") return !hasHadResponse;
+  return FATAL_REASONS.includes(error.reason);
+}
+
+/** Whether this error means that we have given the page up, and comes neither from the handler nor from the browser. */
+function isGivenUp(context: Context, error: Error, retries: OwnRetries): boolean {
+  // Crawlee 3 sets loadedUrl once it has accepted the status, so a later error is one of the program's handler.
+  if (retries.loadedUrl !== context.request.loadedUrl) return false;
+  if (!("page" in context)) return true;
+  // A browser may also have crashed, or waited too long for an image.
+  const isOurs = error instanceof LeaseError || error instanceof DOMException;
+  const wasRefused = retries.status !== NAVIGATING;
+  return isOurs || wasRefused || isNetworkError(error);
+}
+
 /**
  * Whether Crawlee should retry a page that we have given up. That can help only if it sends another request than we
  * did, because the program's errorHandler changes it, or because Crawlee has dropped a session with its cookies.
  */
 async function deservesRetry({ request, response, session }: Context, status: number, error: Error, given: Hooks) {
   const wasRedirected = response?.redirected || response?.redirectUrls?.length;
-  const mayHaveHadEffect = /^(POST|PATCH)$/.test(request.method) && (wasRedirected || ![403, 429].includes(status));
+  const wasRejectedAtOnce = !wasRedirected && [403, 429].includes(status);
+  const mayHaveHadEffect = /^(POST|PATCH)$/.test(request.method) && !wasRejectedAtOnce;
   if (mayHaveHadEffect || error instanceof LeaseError) return false;
   if (given.errorHandler) return true;
   if (!session || session.isUsable()) return false;
@@ -86,7 +117,7 @@ async function deservesRetry({ request, response, session }: Context, status: nu
 /** Gives each attempt the navigation's timeout, and keeps Crawlee from repeating our retries. */
 export function hooks(given: Hooks, timeoutMs: number, renewals: Renewals, robots?: RobotsFiles): Hooks {
   /** The requests that are navigating, with the status NAVIGATING, and those that were refused. */
-  const retriedByUs = new WeakMap<object, { status: number; loadedUrl?: string }>();
+  const retriedByUs = new WeakMap<object, OwnRetries>();
   const mark = ({ request }: Context, status: number) => {
     retriedByUs.set(request, { status, loadedUrl: request.loadedUrl });
   };
@@ -135,22 +166,16 @@ export function hooks(given: Hooks, timeoutMs: number, renewals: Renewals, robot
     postNavigationHooks: [afterNavigation, ...(given.postNavigationHooks ?? []), afterProgramsHooks],
     async errorHandler(context, error) {
       if (error === RUN_ENDED) return;
-      if (error instanceof LeaseError && FATAL_REASONS.includes(error.reason)) throw error;
-      // A refused lease ends the crawl only before the first response, when the pool or the permission must be wrong.
-      // Later, it more likely means that one host is not allowed.
-      if (error instanceof LeaseError && error.reason === "LeaseRefused" && !hasHadResponse) throw error;
+      if (endsCrawl(error, hasHadResponse)) throw error;
       const { request } = context;
-      const wasInterrupted = interrupted.delete(request);
-      const marked = wasInterrupted ? undefined : retriedByUs.get(request);
+      const retries = retriedByUs.get(request);
+      const hasHookFailed = interrupted.has(request);
       retriedByUs.delete(request);
-      // The rest decides whether we have given the page up, in which case Crawlee must not retry it.
-      // A browser may also have crashed, or waited too long for an image.
-      const isOurs = error instanceof LeaseError || error instanceof DOMException;
-      const isOfExitOrSite = isOurs || marked?.status || isNetworkError(error);
-      const isOfBrowser = "page" in context && !isOfExitOrSite;
-      // Crawlee 3 sets loadedUrl once it has accepted the status, so a later error is one of the program's handler.
-      const isGivenUp = marked && marked.loadedUrl === request.loadedUrl && !isOfBrowser;
-      if (isGivenUp && !(await deservesRetry(context, marked.status, error, given))) request.noRetry = true;
+      interrupted.delete(request);
+      if (retries && !hasHookFailed && isGivenUp(context, error, retries)) {
+        const mayRetry = await deservesRetry(context, retries.status, error, given);
+        if (!mayRetry) request.noRetry = true;
+      }
       return given.errorHandler?.(context, error);
     },
   };

@@ -86,6 +86,21 @@ export interface Crawl {
 
 type Jar = Sender<GotRequest, GotResponse>["jar"];
 
+/** How Crawlee 3 has asked for a page. */
+interface Call {
+  /** Whether it has called `stream`, as it does for navigations, and not `sendRequest`. */
+  isStream: boolean;
+  jar?: Jar;
+  onRedirect?: OnRedirect;
+}
+
+/** What all attempts at one page share. */
+interface Loading extends Call {
+  signal?: AbortSignal;
+  /** With the option throwHttpErrors, got throws for each refusal. Only the error of the last one reaches the program. */
+  httpErrors: WeakMap<GotResponse, Error>;
+}
+
 /** The jars of the sessions that keep the cookies of their navigations. */
 const sessionJars = new WeakSet<object>();
 
@@ -137,47 +152,54 @@ export function wrapClient3(client: Client3, options: LeaseOptions, crawl: Crawl
     return cookie ? { ...request, headers: withCookieHeader(request.headers, cookie) } : request;
   }
 
-  /** Loads a page with all its attempts and redirects, and returns it as got would. */
-  async function load({ signal, ...given }: GotRequest, isStream: boolean, jar?: Jar, onRedirect?: OnRedirect) {
+  /** Whether the program gets a stream before its body has come. */
+  function staysUnread(reply: Reply<unknown>, { onRedirect }: Call): boolean {
+    if (isDownload(reply)) return true;
     // Only the streamHandler of FileDownload has no `onRedirect`. Its text is read first only if it could show a ban.
     const streamsText = !onRedirect && !crawl.hasRule;
-    const staysUnread = (reply: Reply<unknown>) => {
-      if (isDownload(reply)) return true;
-      return streamsText && reply.status < 300 && !needsBody(reply);
+    return streamsText && reply.status < 300 && !needsBody(reply);
+  }
+
+  /** Sends one request through the exit of this user name, without following redirects. */
+  async function sendOnce(
+    loading: Loading,
+    request: GotRequest,
+    user: string,
+    deadline?: AbortSignal,
+  ): Promise<Reply<GotResponse>> {
+    const { isStream, httpErrors } = loading;
+    const gotOptions = {
+      throwHttpErrors: false,
+      ...request,
+      proxyUrl: turns.forwarder.proxyUrl(user),
+      followRedirect: false,
+      isStream,
+      responseType: request.responseType === "buffer" ? "buffer" : "text",
+      timeout: { request: isStream ? timeoutMs : Math.max(timeoutMs, SEND_REQUEST_MS), ...request.timeout },
+      signal: anySignal(loading.signal, deadline),
     };
-    // With the option throwHttpErrors, got throws for each refusal. Only the error of the last one reaches the program.
+    const sending = isStream ? client.stream(gotOptions) : client.sendRequest(gotOptions);
+    const value = await sending.catch((error: GotError) => {
+      if (error.name !== "HTTPError" || !error.response) throw error;
+      httpErrors.set(error.response, error);
+      return error.response;
+    });
+    const setCookies = [value.headers["set-cookie"] ?? []].flat();
+    const reply = { url: request.url, status: value.statusCode, headers: value.headers, setCookies, value };
+    if (!isStream || httpErrors.has(value)) return { ...reply, body: value.body };
+    if (staysUnread(reply, loading) && !turns.findBlock(reply))
+      return { ...reply, discard: () => value.stream.destroy() };
+    return { ...reply, body: await buffer(value.stream) };
+  }
+
+  /** Loads a page with all its attempts and redirects, and returns it as got would. */
+  async function load({ signal, ...given }: GotRequest, call: Call) {
+    const { isStream, jar, onRedirect } = call;
     const httpErrors = new WeakMap<GotResponse, Error>();
-    const send = async (
-      request: GotRequest,
-      user: string,
-      _exit: string,
-      deadline?: AbortSignal,
-    ): Promise<Reply<GotResponse>> => {
-      const fixed = { proxyUrl: turns.forwarder.proxyUrl(user), followRedirect: false, isStream };
-      const responseType = request.responseType === "buffer" ? "buffer" : "text";
-      const timeout = { request: isStream ? timeoutMs : Math.max(timeoutMs, SEND_REQUEST_MS), ...request.timeout };
-      const sent = {
-        throwHttpErrors: false,
-        ...request,
-        ...fixed,
-        responseType,
-        timeout,
-        signal: anySignal(signal, deadline),
-      };
-      const value = await (isStream ? client.stream(sent) : client.sendRequest(sent)).catch((error: GotError) => {
-        if (error.name !== "HTTPError" || !error.response) throw error;
-        httpErrors.set(error.response, error);
-        return error.response;
-      });
-      const setCookies = [value.headers["set-cookie"] ?? []].flat();
-      const reply = { url: request.url, status: value.statusCode, headers: value.headers, setCookies, value };
-      if (!isStream || httpErrors.has(value)) return { ...reply, body: value.body };
-      if (staysUnread(reply) && !turns.findBlock(reply)) return { ...reply, discard: () => value.stream.destroy() };
-      return { ...reply, body: await buffer(value.stream) };
-    };
+    const loading = { ...call, signal, httpErrors };
     const checkProxy = ({ url }: GotRequest) => (isStream ? checkStream : checkSend)(new URL(url).protocol);
     const follow = async (chain: GotRequest[], reply: Reply<GotResponse>) => {
-      const next = await nextRequest(chain, reply, (next, response) => onRedirect?.(response, next));
+      const next = await nextRequest(chain, reply, (planned, response) => onRedirect?.(response, planned));
       if (next) await checkProxy(next);
       return next;
     };
@@ -188,13 +210,13 @@ export function wrapClient3(client: Client3, options: LeaseOptions, crawl: Crawl
     // Only navigations are streams. A handler keeps its place, so that no more handlers run than Crawlee allows.
     const place = isStream ? newPlace() : undefined;
     const sender: Sender<GotRequest, GotResponse> = {
-      send,
+      send: (attempted, user, _exit, deadline) => sendOnce(loading, attempted, user, deadline),
       follow,
       isolate,
       jar,
       renew,
       keepCookies,
-      signsAgain: (request) => Boolean(request[ORIGIN]),
+      signsAgain: (attempted) => Boolean(attempted[ORIGIN]),
       signal: stop,
       place,
       isOfCrawler: true,
@@ -213,7 +235,7 @@ export function wrapClient3(client: Client3, options: LeaseOptions, crawl: Crawl
     checkProxy: isBrowser ? checkSend : checkStream,
     async getFile(url: string) {
       const request = { url, method: "GET", headers: {}, timeout: { request: timeoutMs } };
-      const { statusCode, headers, body } = await load(request, false).catch((error: GotError) => {
+      const { statusCode, headers, body } = await load(request, { isStream: false }).catch((error: GotError) => {
         // A loop returns its last redirect, which for robots.txt means that there is no file.
         if (error.name === "MaxRedirectsError" && error.response) return error.response;
         throw error;
@@ -228,7 +250,8 @@ export function wrapClient3(client: Client3, options: LeaseOptions, crawl: Crawl
         throw TAKEN;
       }
       if (request.cookieJar) sessionJars.add(request.cookieJar);
-      return load(request, true, request.cookieJar && "Library", onRedirect).catch((cause: GotError) => {
+      const jar = request.cookieJar ? "Library" : undefined;
+      return load(request, { isStream: true, jar, onRedirect }).catch((cause: GotError) => {
         // Crawlee would put the time of its own timer into this sentence, and we have set that to days.
         if (cause.name !== "TimeoutError" || cause.code !== "ETIMEDOUT") throw cause;
         throw new Error(`request timed out after ${(request.timeout?.request ?? timeoutMs) / 1000} seconds.`, {
@@ -237,8 +260,17 @@ export function wrapClient3(client: Client3, options: LeaseOptions, crawl: Crawl
       });
     },
     // Crawlee's client for got ignores the jar of `sendRequest`, so only the program can send a cookie back.
-    sendRequest: (request: GotRequest) => load(request, false, "Program"),
+    sendRequest: (request: GotRequest) => load(request, { isStream: false, jar: "Program" }),
   };
+}
+
+/** A request of Crawlee 4 with the options that were given for it, and the fields that the loop reads. */
+type Request4 = { url: string; method: string; headers: Record<string, string>; request: Request; given: Options4 };
+
+/** Returns a request without its session and its jar, which may add a login. */
+function isolate4(page: Request4): Request4 {
+  const request = new Request(page.url, { method: page.method, headers: page.headers, redirect: "manual" });
+  return { ...page, request, given: { ignoreTlsErrors: page.given.ignoreTlsErrors } };
 }
 
 /**
@@ -249,11 +281,22 @@ export function wrapClient4(
   options: LeaseOptions,
   { timeoutMs, newPlace }: Crawl,
 ): Client4 & LeasedClient {
-  type Request4 = { url: string; method: string; headers: Record<string, string>; request: Request; given: Options4 };
   const turns = new Turns<Request4>(options);
   const checkProxy = proxyCheck(client, async (url, proxyUrl, signal) =>
     client.sendRequest(new Request(url), { proxyUrl, signal }),
   );
+
+  /** Sends one request through the exit of this user name, and reads its body unless it is a download. */
+  async function sendOnce({ request, given }: Request4, user: string, signal?: AbortSignal): Promise<Reply<Response>> {
+    const proxyUrl = turns.forwarder.proxyUrl(user);
+    const timeoutMillis = given.timeoutMillis ?? timeoutMs;
+    const value = await client.sendRequest(request.clone(), { ...given, proxyUrl, timeoutMillis, signal });
+    const headers = Object.fromEntries(value.headers);
+    const reply = { url: value.url, status: value.status, headers, setCookies: value.headers.getSetCookie(), value };
+    if (isDownload(reply) && !turns.findBlock(reply)) return { ...reply, discard: () => value.body?.cancel() };
+    return { ...reply, body: Buffer.from(await value.arrayBuffer()) };
+  }
+
   return {
     checkProxy,
     async getFile(url, ignoreTlsErrors) {
@@ -262,40 +305,13 @@ export function wrapClient4(
     },
     async sendRequest(request, { signal, ...given } = {}) {
       await checkProxy(new URL(request.url).protocol);
-      const send = async (
-        { request, given }: Request4,
-        user: string,
-        _exit: string,
-        deadline?: AbortSignal,
-      ): Promise<Reply<Response>> => {
-        const fixed = { proxyUrl: turns.forwarder.proxyUrl(user), timeoutMillis: given.timeoutMillis ?? timeoutMs };
-        const value = await client.sendRequest(request.clone(), {
-          ...given,
-          ...fixed,
-          signal: anySignal(signal, deadline),
-        });
-        const headers = Object.fromEntries(value.headers);
-        const reply = {
-          url: value.url,
-          status: value.status,
-          headers,
-          setCookies: value.headers.getSetCookie(),
-          value,
-        };
-        if (isDownload(reply) && !turns.findBlock(reply)) return { ...reply, discard: () => value.body?.cancel() };
-        return { ...reply, body: Buffer.from(await value.arrayBuffer()) };
-      };
-      const isolate = (page: Request4): Request4 => {
-        const request = new Request(page.url, { method: page.method, headers: page.headers, redirect: "manual" });
-        return { ...page, request, given: { ignoreTlsErrors: page.given.ignoreTlsErrors } };
-      };
       const headers = Object.fromEntries(request.headers);
       const page = { url: request.url, method: request.method, headers, request, given };
       // Only navigations have a signal, unless a handler passes its own.
       const place = signal && newPlace();
-      const reply = await turns.load(page, {
-        send,
-        isolate,
+      const reply = await turns.load<Response>(page, {
+        send: (attempted, user, _exit, deadline) => sendOnce(attempted, user, anySignal(signal, deadline)),
+        isolate: isolate4,
         // The client itself stores and adds the cookies at each attempt.
         jar: given.session || given.cookieJar ? "Library" : undefined,
         signal,

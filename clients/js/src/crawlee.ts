@@ -82,28 +82,20 @@ export function leaseCrawler<O, C, Configuration = never>(
   crawlerOptions?: NoInfer<O>,
   configuration?: NoInfer<Configuration>,
 ): C {
-  // Refuse the crawlers and options with which a request could bypass the forwarder.
   const given: Options = crawlerOptions ?? {};
   check(!given.proxyConfiguration, "leave out proxyConfiguration, because the crawler uses the forwarder");
-  check(type.name !== "BasicCrawler", `BasicCrawler is not supported. ${USE_ANOTHER}`);
-  const classes: string[] = [];
-  for (let parent = type; parent; parent = Object.getPrototypeOf(parent)) classes.push(parent.name);
-  for (const name of classes) check(!UNSUPPORTED.includes(name), `${name} is not supported. ${USE_ANOTHER}`);
+  const classes = classNamesOf(type);
+  checkSupported(classes);
   checkOptions(options);
   // A bundler may add to the name of a class.
   const isBrowser = "launchContext" in given || classes.some((name) => /^_?BrowserCrawler\d*$/.test(name));
   // These are Crawlee's own defaults.
   const defaultSeconds = isBrowser ? 60 : 30;
   const timeoutMs = Math.min(1000 * (given.navigationTimeoutSecs ?? defaultSeconds), UNLIMITED_MS);
-  // Crawlee 4 refuses a launchContext beside a pool that the user has built.
-  const launch = isBrowser &&
-    !given.browserPool && { launchContext: { useIncognitoPages: true, ...given.launchContext } };
-  check(
-    !launch || launch.launchContext.useIncognitoPages,
-    "leave out useIncognitoPages: each page needs its own context",
-  );
+  const launch = isBrowser ? launchOptions(given) : {};
 
   // Create the crawler with our hooks, and wrap its HTTP client and its browser pages.
+  // `get` is called only later, when `leased` exists.
   const get = (url: string) => leased.getFile(url, given.ignoreTlsErrors ?? true);
   const { respectRobotsTxtFile: respect } = given;
   const userAgent = typeof respect === "object" ? respect?.userAgent : undefined;
@@ -151,6 +143,36 @@ export function leaseCrawler<O, C, Configuration = never>(
     }
   });
   leaseLists(crawler, get);
+  wrapRun(crawler, leased, crawl);
+  return crawler;
+}
+
+/** Returns the name of a class, followed by those of its ancestors. */
+function classNamesOf(type: { name: string }): string[] {
+  const names = [type.name];
+  for (let parent = Object.getPrototypeOf(type); parent; parent = Object.getPrototypeOf(parent))
+    names.push(parent.name);
+  return names;
+}
+
+/** Refuses the crawlers whose requests could bypass the forwarder. */
+function checkSupported(classes: string[]): void {
+  // All crawlers inherit from BasicCrawler, so only the class itself is refused.
+  check(classes[0] !== "BasicCrawler", `BasicCrawler is not supported. ${USE_ANOTHER}`);
+  for (const name of classes) check(!UNSUPPORTED.includes(name), `${name} is not supported. ${USE_ANOTHER}`);
+}
+
+/** Returns the options that give each page of a browser a context of its own. */
+function launchOptions(given: Options): Pick<Options, "launchContext"> {
+  // Crawlee 4 refuses a launchContext beside a pool that the user has built.
+  if (given.browserPool) return {};
+  const launchContext = { useIncognitoPages: true, ...given.launchContext };
+  check(launchContext.useIncognitoPages, "leave out useIncognitoPages: each page needs its own context");
+  return { launchContext };
+}
+
+/** Makes `run` check first that the HTTP client uses proxies, and abort the waiting pages at its end. */
+function wrapRun(crawler: Crawler, leased: LeasedClient, crawl: Crawl): void {
   const run = crawler.run.bind(crawler);
   crawler.run = async (...parameters) => {
     // Each request checks this too, but then the whole queue would fail page by page.
@@ -162,7 +184,6 @@ export function leaseCrawler<O, C, Configuration = never>(
       crawl.runEnd = newRunEnd();
     });
   };
-  return crawler;
 }
 
 /** Returns the controller that aborts the waiting pages at the end of a run. */

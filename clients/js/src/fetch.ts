@@ -47,6 +47,16 @@ function isInvalidRequest(error: unknown): boolean {
   return INVALID_REQUEST.test(`${code}`) || message === "bad port";
 }
 
+/** Combines the arguments of `fetch` into one request, without their signal. */
+function parseArguments(input: string | URL | Request, init: FetchInit): Request {
+  // The classes of undici and those of Node.js do not recognise each other.
+  const isUndici = input instanceof undici.Request || init.body instanceof undici.FormData;
+  const RequestClass = isUndici ? (undici.Request as typeof Request) : Request;
+  // The referrer is copied, because the constructor resets it if it gets any options.
+  const { referrer, referrerPolicy } = input as Request;
+  return new RequestClass(input, { referrer, referrerPolicy, ...init, signal: null });
+}
+
 /** Returns a `fetch` that sends every request through a leased proxy. It does not have to be closed. */
 export function leaseFetch({ concurrency = 16, timeout = 60, tls, ...options }: FetchOptions = {}) {
   check("compose" in undici.Dispatcher.prototype, "this version of undici is too old. Install undici 6.21, 7 or 8");
@@ -141,27 +151,18 @@ export function leaseFetch({ concurrency = 16, timeout = 60, tls, ...options }: 
   return async function fetch(input: string | URL | Request, options?: FetchInit): Promise<Response> {
     const init = options ?? {};
     check(!init.dispatcher, "leave out dispatcher, because every request goes through the forwarder");
-    // The classes of undici and those of Node.js do not recognise each other.
-    const isUndici = input instanceof undici.Request || init.body instanceof undici.FormData;
-    // The referrer is copied, because the constructor resets it if it gets any options.
-    const { referrer, referrerPolicy } = input as Request;
-    const RequestClass = isUndici ? (undici.Request as typeof Request) : Request;
-    const given = new RequestClass(input, {
-      referrer,
-      referrerPolicy,
-      ...init,
-      signal: null,
-    });
-    const source = init.signal ?? (input as Request).signal;
+    const given = parseArguments(input, init);
+    const callersSignal = init.signal ?? (input as Request).signal;
     // Each request gets a signal of its own that follows the caller's. Thousands of requests may share that one, and
     // Node.js would warn about the number of its listeners.
-    const signal = source ? AbortSignal.any([source]) : undefined;
+    const signal = callersSignal ? AbortSignal.any([callersSignal]) : undefined;
     if (!/^https?:/.test(given.url)) return fetchLocally(given, signal);
+    const { referrer, referrerPolicy } = input as Request;
     const { cache, credentials, integrity, mode } = given;
-    const settings = { referrer, referrerPolicy, ...init, cache, credentials, integrity, mode, signal: source };
+    const settings = { referrer, referrerPolicy, ...init, cache, credentials, integrity, mode, signal: callersSignal };
     const sender = {
       send: (request: HttpRequest, user: string, _exit: string, deadline?: AbortSignal) =>
-        send(request, user, { ...settings, signal: anySignal(source, deadline) }),
+        send(request, user, { ...settings, signal: anySignal(callersSignal, deadline) }),
       isLocal: isInvalidRequest,
       jar: "Program" as const,
       follow: (chain: HttpRequest[], reply: Reply<undici.Response>) => nextRequest(chain, reply, given.redirect),

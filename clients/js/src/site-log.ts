@@ -5,7 +5,7 @@
 // has worked before, which tests an exit. This is a port of `site_log.py` of the Python client, and both pass
 // testing/log-cases.json.
 import { ExitsSeen, type LoneStatus, MAX_EXITS, PagesByExit } from "./exit-counts.js";
-import { describeLimit, limitsExits, OwnLimits } from "./own-limits.js";
+import { describeLimit, limitsExits, type OwnLimit, OwnLimits } from "./own-limits.js";
 import { Recent } from "./recent.js";
 
 /** The time without a good request after which a site is failing. */
@@ -98,9 +98,10 @@ const NO_OTHER_EXIT = "No other proxy has been tried for these pages.";
 
 /** Fills in the verdict of a state. `isOfOneExit` says that only one of the exits in `tried` has shown the problem. */
 function verdictOf(state: State, facts: object, isOfOneExit: boolean, tried: ExitsSeen): string {
-  const ofOneExit = isOfOneExit && THROUGH_ONE_EXIT[state];
-  const verdict = (ofOneExit || VERDICTS[state]).replace(/\{(\w+)\}/g, (_, name) => `${Reflect.get(facts, name)}`);
-  return ofOneExit && tried.isOne ? `${verdict} ${NO_OTHER_EXIT}` : verdict;
+  const fill = (template: string) => template.replace(/\{(\w+)\}/g, (_, name) => `${Reflect.get(facts, name)}`);
+  const oneExitTemplate = THROUGH_ONE_EXIT[state];
+  if (!isOfOneExit || !oneExitTemplate) return fill(VERDICTS[state]);
+  return tried.isOne ? `${fill(oneExitTemplate)} ${NO_OTHER_EXIT}` : fill(oneExitTemplate);
 }
 
 export function isProblem(state: State): boolean {
@@ -291,7 +292,7 @@ export class SiteLog {
   tried = new ExitsSeen();
   lastProxy = "";
   /** The refusals in a row of each exit, up to BANNED. */
-  readonly #exits = new Recent<string, Failure[]>(MAX_EXITS);
+  readonly #refusalsByExit = new Recent<string, Failure[]>(MAX_EXITS);
   /** When the latest successful request began. */
   #workedFrom = -Infinity;
   /** When each exit first failed after its last success. */
@@ -322,7 +323,7 @@ export class SiteLog {
     this.tried = new ExitsSeen();
     this.#workedFrom = Math.max(this.#workedFrom, started);
     if (!exit) return;
-    this.#exits.set(exit, []);
+    this.#refusalsByExit.set(exit, []);
     this.#failedAt.delete(exit);
   }
 
@@ -331,25 +332,36 @@ export class SiteLog {
     this.#endRequest(now);
     this.tried.add(exit);
     this.lastProxy = failure.proxy;
-    const depth = DEPTH[failure.kind];
+    this.#endEarlierStreaks(DEPTH[failure.kind]);
+    const isPageSuspect = mayBePagesFault(failure);
+    const exitFailsSince = this.#failedAt.get(exit ?? "") ?? now;
+    // At the end of a crawl, only bad pages and banned exits may be left. They say nothing about the whole site.
+    const followsLastSuccess = Math.min(started, exitFailsSince) >= this.#workedFrom;
+    const concernsSite = failure.kind === "ProxyError" || (followsLastSuccess && !isPageSuspect);
+    if (!this.total.pages || concernsSite) this.#extendStreak(exit, failure, now);
+    if (!exit || isPageSuspect) return;
+    this.#failedAt.set(exit, exitFailsSince);
+    if (failure.kind === "Forbidden" && !failure.isRetry) this.#addRefusal(exit, failure);
+  }
+
+  /** Ends the streaks that have come less far than `depth`. If one of them was an outage, that of `depth` ends too. */
+  #endEarlierStreaks(depth: number): void {
     const endsOutage = this.#streaks.slice(0, depth).some((streak) => streak && streak.length >= SUSPECT_STREAK);
     this.#streaks.fill(undefined, 0, endsOutage ? depth + 1 : depth);
-    const { kind, isRetry, lacksControl } = failure;
-    const lacksTunnel = kind === "ProxyError" || kind === "NoTunnel";
-    const mayBePagesFault = isRetry && !lacksControl && !lacksTunnel;
-    const failedAt = this.#failedAt.get(exit ?? "") ?? now;
-    // At the end of a crawl, only bad pages and banned exits may be left. They say nothing about the whole site.
-    const concernsSite = kind === "ProxyError" || (Math.min(started, failedAt) >= this.#workedFrom && !mayBePagesFault);
-    if (!this.total.pages || concernsSite) {
-      const { since = now, length = 0, exits = new ExitsSeen() } = this.#streaks[depth] ?? {};
-      this.#streaks[depth] = { since, until: now, length: length + 1, last: failure, exits: exits.add(exit) };
-    }
-    if (!exit || mayBePagesFault) return;
-    this.#failedAt.set(exit, failedAt);
-    if (kind !== "Forbidden" || isRetry) return;
-    // An exit that has never worked counts as banned at once.
-    const earlierRefusals = this.#exits.get(exit) ?? Array(BANNED).fill(failure);
-    this.#exits.set(exit, [...earlierRefusals, failure].slice(-BANNED));
+  }
+
+  /** Adds a failure to the streak of its depth, or begins that streak. */
+  #extendStreak(exit: string | undefined, failure: Failure, now: number): void {
+    const depth = DEPTH[failure.kind];
+    const { since = now, length = 0, exits = new ExitsSeen() } = this.#streaks[depth] ?? {};
+    exits.add(exit);
+    this.#streaks[depth] = { since, until: now, length: length + 1, last: failure, exits };
+  }
+
+  /** Counts a refusal towards the ban of an exit. An exit that has never worked counts as banned at once. */
+  #addRefusal(exit: string, failure: Failure): void {
+    const earlierRefusals = this.#refusalsByExit.get(exit) ?? Array(BANNED).fill(failure);
+    this.#refusalsByExit.set(exit, [...earlierRefusals, failure].slice(-BANNED));
   }
 
   /** Whether the site has refused every request for a while, even if that may be due to the rate. */
@@ -360,69 +372,83 @@ export class SiteLog {
 
   /** Returns the failures if the site gets no page any more. `isOver` says that the crawl has ended. */
   outage(isOver = false): DepthStreak | undefined {
-    const { pages, lost, requests, limit } = this.total;
-    for (const streak of this.#streaks.flatMap((streak) => streak ?? [])) {
-      const { since, until, length, last } = streak;
-      // Proxies that fail soon count as unhealthy, so the wait for another one belongs to their outage.
-      const seconds = (last.kind === "ProxyError" ? this.ended : until) - since;
-      const isPacedRefusal = last.kind === "Forbidden" && limit;
-      const isLimit = ["RateLimited", "Busy"].includes(last.kind) || last.block || isPacedRefusal;
-      const patience = isLimit && pages ? MAX_PAUSE : FAILING_SECONDS;
-      if (length >= SUSPECT_STREAK && seconds >= patience) return streak;
-    }
-    const hasLost = lost && requests >= SUSPECT_STREAK;
-    return !pages && (isOver || hasLost) ? this.#streaks.at(-1) : undefined;
+    const lasting = this.#streaks.find((streak) => streak && this.#isOutage(streak));
+    if (lasting) return lasting;
+    // A site that has never served a page needs no long streak, once the crawl is over or has lost a page.
+    if (this.total.pages) return undefined;
+    const hasLostPage = this.total.lost > 0 && this.total.requests >= SUSPECT_STREAK;
+    return isOver || hasLostPage ? this.#streaks.at(-1) : undefined;
+  }
+
+  /** Whether a streak has enough failures, and has lasted long enough, to be an outage. */
+  #isOutage({ since, until, length, last }: DepthStreak): boolean {
+    // Proxies that fail soon count as unhealthy, so the wait for another one belongs to their outage.
+    const end = last.kind === "ProxyError" ? this.ended : until;
+    const isPacedRefusal = last.kind === "Forbidden" && this.total.limit;
+    const mayBeDueToRate = ["RateLimited", "Busy"].includes(last.kind) || last.block || isPacedRefusal;
+    const patience = mayBeDueToRate && this.total.pages ? MAX_PAUSE : FAILING_SECONDS;
+    return length >= SUSPECT_STREAK && end - since >= patience;
   }
 
   /** Returns the state of the site and its line, for a minute or for the whole crawl. */
   describe(counts: Counts, now: number): { state: State; line: string } {
     const isSummary = counts === this.total;
-    const outage = this.outage(isSummary);
-    const failure = outage?.last;
-    const bans = [...this.#exits.values()].flatMap((refusals) => refusals[BANNED - 1] ?? []);
-    const banned = bans.length;
-    const ofStatuses = counts.judgeStatuses(this.total);
-    const state = failure ? stateOf(failure) : this.#state(counts, banned, ofStatuses?.state);
-    // The line begins with the figures.
     const until = isSummary ? this.ended : now;
-    const figures = counts.figures(until, isSummary, !failure);
+    const outage = this.outage(isSummary);
+    const bans = this.#bans();
+    const statusProblem = counts.judgeStatuses(this.total);
+    const state = outage ? stateOf(outage.last) : this.#state(counts, bans.length, statusProblem?.state);
+
+    const figures = counts.figures(until, isSummary, !outage);
     const { by = "", requestsPerSecond = 0 } = counts.limit ?? {};
     if (by.endsWith("PerExit")) figures.push(`limit ${rounded(requestsPerSecond)}/s for each proxy`);
-    if (banned && !failure) figures.push(`${banned} of ${this.#exits.size} banned (${bans.at(-1)?.name})`);
-    // The verdict of the state follows.
-    const otherExitsHelp = banned > 0 && 2 * banned <= this.#exits.size;
-    const usualBlock = 2 * counts.blocked > counts.refused && !otherExitsHelp && counts.block;
-    const block = state === "mostlyBanned" ? bans.at(-1)?.block : usualBlock;
-    const facts: Record<string, unknown> = {
-      ...(failure ?? counts.lastLost),
-      limit: AT_LIMIT[by] ?? AT_LIMIT.SiteTotal,
+    if (bans.length && !outage)
+      figures.push(`${bans.length} of ${this.#refusalsByExit.size} banned (${bans.at(-1)?.name})`);
+    const start = `${isSummary ? "Summary of " : ""}${this.host}: ${figures.join(", ")}.`;
+
+    const usualVerdict =
+      state === statusProblem?.state ? statusProblem.verdict : this.#verdict(state, counts, outage, bans);
+    const verdict = refineVerdict(usualVerdict, state, counts, counts.ownLimits.worst(until - counts.since));
+    // The state `noProxy` has an empty verdict.
+    return { state, line: [start, verdict, ...this.#remarks(state, counts)].filter(Boolean).join(" ") };
+  }
+
+  /** Returns the last refusal of each exit that counts as banned. */
+  #bans(): Failure[] {
+    return [...this.#refusalsByExit.values()].flatMap((refusals) => refusals[BANNED - 1] ?? []);
+  }
+
+  /** Returns the verdict of a state, with its placeholders filled in. */
+  #verdict(state: State, counts: Counts, outage: DepthStreak | undefined, bans: Failure[]): string {
+    const block = this.#blockToName(state, counts, bans);
+    const facts = {
+      ...(outage?.last ?? counts.lastLost),
+      limit: AT_LIMIT[counts.limit?.by ?? ""] ?? AT_LIMIT.SiteTotal,
       advice: block ? ` with ${block}` : ", so crawl it more gently or use other proxies.",
     };
-    const failedThrough = outage?.exits ?? counts.failedThrough;
-    const tried = outage ? this.tried : counts.tried;
-    let verdict =
-      state === ofStatuses?.state ? ofStatuses.verdict : verdictOf(state, facts, failedThrough.isOne, tried);
-    // A crawl without a problem may get a more specific verdict, such as the setting of ours that slows it down.
-    const own = counts.ownLimits.worst(until - counts.since);
-    const lacksExits = state === "atLimit" && own && limitsExits(own);
-    const isHealthy = state === "healthy" || lacksExits;
-    if (isHealthy && !counts.pages) {
-      verdict = NO_PAGES;
-    } else if (isHealthy && own) {
-      verdict = `The crawl is healthy. Its speed is limited by ${describeLimit(own)}.`;
-    } else if (state === "healthy" && counts.expired) {
-      verdict = FEW_EXPIRED;
-    } else if (state === "manyExpired" && own) {
-      verdict += ` The speed is limited by ${describeLimit(own)}.`;
+    if (outage) return verdictOf(state, facts, outage.exits.isOne, this.tried);
+    return verdictOf(state, facts, counts.failedThrough.isOne, counts.tried);
+  }
+
+  /** Returns the block whose advice replaces the general one, if any. */
+  #blockToName(state: State, counts: Counts, bans: Failure[]): string | undefined {
+    if (state === "mostlyBanned") return bans.at(-1)?.block;
+    const areMostRefusalsBlocks = 2 * counts.blocked > counts.refused;
+    const otherExitsHelp = bans.length > 0 && 2 * bans.length <= this.#refusalsByExit.size;
+    return areMostRefusalsBlocks && !otherExitsHelp ? counts.block : undefined;
+  }
+
+  /** Returns the sentences that follow the verdict. */
+  #remarks(state: State, counts: Counts): string[] {
+    const remarks: string[] = [];
+    const isAtLearnedRate = state === "atLimit" && counts.limit?.by?.startsWith("Site");
+    if (isAtLearnedRate && !this.total.refused) remarks.push(RATE_OF_OTHERS);
+    if (counts.isSuspect && state !== "suspect") remarks.push(VERDICTS.suspect);
+    if (this.waitsFor) {
+      const verb = this.ended > this.#waitedAt ? "have waited" : "are waiting";
+      remarks.push(`Requests ${verb} for a proxy: ${this.waitsFor}`);
     }
-    // Further remarks end the line.
-    const isAtLearnedRate = state === "atLimit" && by.startsWith("Site");
-    const origin = isAtLearnedRate && !this.total.refused && RATE_OF_OTHERS;
-    const suspicion = counts.isSuspect && state !== "suspect" && VERDICTS.suspect;
-    const verb = this.ended > this.#waitedAt ? "have waited" : "are waiting";
-    const wait = this.waitsFor && `Requests ${verb} for a proxy: ${this.waitsFor}`;
-    const start = `${isSummary ? "Summary of " : ""}${this.host}: ${figures.join(", ")}.`;
-    return { state, line: [start, verdict, origin, suspicion, wait].filter(Boolean).join(" ") };
+    return remarks;
   }
 
   /** Returns the worst state that applies to a site without an outage. */
@@ -430,7 +456,7 @@ export class SiteLog {
     const isAtLimit = counts.heldBack > MANY_HELD_BACK * counts.pages;
     if (this.waitsFor) return "noProxy";
     if (!counts.requests && !counts.expired) return "stalled";
-    if (banned >= SUSPECT_STREAK && 2 * banned > this.#exits.size) return "mostlyBanned";
+    if (banned >= SUSPECT_STREAK && 2 * banned > this.#refusalsByExit.size) return "mostlyBanned";
     if (counts.lost > MANY_LOST * counts.pages) return "manyLost";
     if (counts.isMany(counts.errors)) return "manyErrors";
     if (counts.isMany(counts.refused) && !isAtLimit) return "manyRefusals";
@@ -439,6 +465,23 @@ export class SiteLog {
     if (counts.isSuspect) return "suspect";
     return isAtLimit ? "atLimit" : "healthy";
   }
+}
+
+/** Whether a failure may be due to its page: the page has failed before, while the site has served others. */
+function mayBePagesFault({ kind, isRetry, lacksControl }: Failure): boolean {
+  const lacksTunnel = kind === "ProxyError" || kind === "NoTunnel";
+  return Boolean(isRetry) && !lacksControl && !lacksTunnel;
+}
+
+/** Returns a more specific verdict if there is one, such as one that names `own`, our setting that slows the crawl. */
+function refineVerdict(verdict: string, state: State, counts: Counts, own: OwnLimit | undefined): string {
+  const lacksExits = state === "atLimit" && own && limitsExits(own);
+  const isHealthy = state === "healthy" || lacksExits;
+  if (isHealthy && !counts.pages) return NO_PAGES;
+  if (isHealthy && own) return `The crawl is healthy. Its speed is limited by ${describeLimit(own)}.`;
+  if (state === "healthy" && counts.expired) return FEW_EXPIRED;
+  if (state === "manyExpired" && own) return `${verdict} The speed is limited by ${describeLimit(own)}.`;
+  return verdict;
 }
 
 /** Returns the state of a site whose outage has ended with this failure. */

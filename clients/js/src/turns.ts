@@ -4,6 +4,9 @@
 // attempts, and a "hop" is a request that follows a redirect. A "control request" repeats a request that has worked
 // before, to show whether the exit or the page is at fault. An "anonymous" one has no login, so that the forwarder can
 // compare exits with it. A `Place` is a page's right to be one of those that load at a time.
+//
+// To follow a page, read `#load`. In each turn, `#send` sends a request, and `#handle` passes its result to `#accept` or
+// `#reject`. These report it, and get the next turn. A page without a good response ends in `#giveUp`.
 import { setTimeout as sleep } from "node:timers/promises";
 import {
   type Attempt,
@@ -103,6 +106,36 @@ function isInLine({ reason, causes }: LeaseError): boolean {
   return isShortage && Boolean(crawlLog.limitOfLine);
 }
 
+/** Moves a page to the request that its turn is for, and returns the chain that ends with that request. */
+function planChain<R extends PageRequest, T>(page: PageState<R, T>): R[] {
+  const { turn, refused } = page;
+  if (turn.action === "Fetch") page.start = page.next;
+  if (!refused) return page.next;
+  // A control request is about the request that has failed.
+  if (turn.action === "Control") return refused.chain;
+  const repeatsFailedHop = turn.action === "Follow" && page.next === page.start;
+  if (repeatsFailedHop) page.next = refused.chain;
+  return page.next;
+}
+
+/** Returns the forwarder's error if waiting may remove it, and throws for any other. */
+function temporaryError(error: unknown, target: string): LeaseError {
+  if (!(error instanceof LeaseError)) throw error;
+  // An invalid request means a bad host, because that is the only field that comes from the program.
+  if (error.reason === "InvalidRequest") throw new BadUrlError(`the forwarder refuses ${target} (${error.message})`);
+  if (!TEMPORARY_REASON.test(error.reason)) throw error;
+  const isPermanent = error.causes.length > 0 && error.causes.every((cause) => PERMANENT_CAUSES.includes(cause));
+  if (isPermanent) throw error;
+  return error;
+}
+
+/** Adds the forwarder's message to a library's error, because libraries drop the details of a refused tunnel. */
+function addDetails(error: Error, message: string): void {
+  // Programs recognise the network errors of fetch by their exact message, and look for details in the cause.
+  const detailed = error instanceof TypeError && error.cause instanceof Error ? error.cause : error;
+  Reflect.set(detailed, "message", `${detailed.message} (${message})`);
+}
+
 function pause(milliseconds: number, signal?: AbortSignal): Promise<void> {
   return sleep(milliseconds, undefined, { signal }).catch(() => signal?.throwIfAborted());
 }
@@ -198,7 +231,7 @@ export class Turns<R extends PageRequest> {
     asking.idempotent = IDEMPOTENT_METHODS.includes(first.method);
     await place?.enter(asking.target, signal);
     const stall = setInterval(() => crawlLog.wait(asking.target), STALLED_MS).unref();
-    const turn = await this.#take(asking).catch((error) => {
+    const turn = await this.#takeTurn(asking).catch((error) => {
       clearInterval(stall);
       throw error;
     });
@@ -222,11 +255,8 @@ export class Turns<R extends PageRequest> {
 
   /** Sends what the turn asks for: the page's own request, or a control request. */
   async #send<T>(page: PageState<R, T>): Promise<Exchange<R, T>> {
-    const { sender, asking, turn, behind } = page;
-    if (turn.action === "Fetch") page.start = page.next;
-    const repeatsHop = turn.action === "Follow" && page.next === page.start;
-    if (repeatsHop && page.refused) page.next = page.refused.chain;
-    const planned = turn.action === "Control" ? (page.refused?.chain ?? page.next) : page.next;
+    const { sender, asking, turn } = page;
+    const planned = planChain(page);
     let request = planned.at(-1) as R;
     const host = hostOf(request.url);
 
@@ -240,17 +270,13 @@ export class Turns<R extends PageRequest> {
 
     const started = seconds();
     const followsFailure = Boolean(page.refused);
-    asking.sendsSince = started;
-    page.isRefusalStale ||= !isControl && !IDEMPOTENT_METHODS.includes(request.method);
-    let attempt = await this.#attempt(control ?? request, turn, sender, asking.deadline, behind?.block);
-    asking.sendsSince = undefined;
+    if (!isControl && !IDEMPOTENT_METHODS.includes(request.method)) page.isRefusalStale = true;
+    let attempt = await this.#timedAttempt(page, control ?? request, started);
     if (!isControl && this.#repeatsWithCookie(request, attempt, sender)) {
       // The forwarder hears only of the second response, so that it does not blame the exit for the first.
       await pause(1000 * (attempt.report.retryAfterSeconds ?? 0), sender.signal);
       request = await this.#renew(request, sender, asking);
-      asking.sendsSince = seconds();
-      attempt = await this.#attempt(request, turn, sender, asking.deadline, behind?.block);
-      asking.sendsSince = undefined;
+      attempt = await this.#timedAttempt(page, request, seconds());
       this.#cookiesOf(host).noteRepeat(Boolean(attempt.isGood));
     }
     page.usedRequests.add(request);
@@ -264,10 +290,19 @@ export class Turns<R extends PageRequest> {
     return { ...sent, attempt, challenge, isForProgram };
   }
 
+  /** Makes an attempt in the page's turn. If it throws, `sendsSince` stays set, for the report of the interruption. */
+  async #timedAttempt<T>(page: PageState<R, T>, request: R, started: number): Promise<Attempt<T>> {
+    const { sender, asking, turn, behind } = page;
+    asking.sendsSince = started;
+    const attempt = await this.#attempt(request, turn, sender, asking.deadline, behind?.block);
+    asking.sendsSince = undefined;
+    return attempt;
+  }
+
   /** Returns the page if the program gets this response. Otherwise the page has a new turn, or has given its turn back. */
   async #handle<T>(page: PageState<R, T>, exchange: Exchange<R, T>): Promise<Loaded<R, T> | undefined> {
-    const { sender, asking, refused } = page;
-    const { turn, request, attempt, isControl } = exchange;
+    const { sender, refused } = page;
+    const { request, attempt, isControl } = exchange;
     const isReplay = exchange.isRepetition && !sender.signsAgain?.(request);
     if (isReplay && refused && isRejectedReplay(request, refused, attempt)) {
       // Only the program can sign the request again, so it gets the failure that it would have got without us.
@@ -276,7 +311,7 @@ export class Turns<R extends PageRequest> {
     }
     const ownReply = isControl ? undefined : attempt.reply;
     if (ownReply) {
-      const isOffered = this.#offerCookie(request, attempt, turn, sender, asking, page.attempts);
+      const isOffered = this.#offerCookie(page, exchange);
       if (isOffered) {
         await this.#finish(page);
         return marked(ownReply, exchange.chain);
@@ -359,7 +394,7 @@ export class Turns<R extends PageRequest> {
     const canRepeat = request.method === "GET" && reply.status === 200 && reply.body !== undefined;
     const worksOnce = isSigned(request) && !sender.signsAgain?.(request);
     const isTypical = !turn.fallback && !isRobotsTxt(request);
-    if (canRepeat && !worksOnce && isTypical) this.#remember(host, request);
+    if (canRepeat && !worksOnce && isTypical) this.#rememberControl(host, request);
     if (sender.jar === "Program") this.#followProgramsJar(request, reply, turn);
     if (!turn.fallback) this.#lookForUnknownBlock(request, turn, reply, sender.browser);
   }
@@ -374,7 +409,7 @@ export class Turns<R extends PageRequest> {
     const retry = SAFE_METHODS.includes(exchange.request.method);
     const fields = { id: page.turn.id, ...exchange.attempt.report, retry, target: asking.target };
     const redirect = asking.target + new URL(hop.url).pathname.slice(0, MAX_PATH_LENGTH);
-    page.turn = await this.#ask(asking, fields, { redirect }).catch((error) => this.#take(asking, error));
+    page.turn = await this.#ask(asking, fields, { redirect }).catch((error) => this.#takeTurn(asking, error));
   }
 
   /** Discards the response to a control request or a failed one, and lets the forwarder say how the page goes on. */
@@ -401,7 +436,7 @@ export class Turns<R extends PageRequest> {
   async #reportAndAskAgain<T>(page: PageState<R, T>, exchange: Exchange<R, T>, refused: Attempt<T>): Promise<void> {
     const { sender, asking, turn } = page;
     const { browser } = sender;
-    const { host, request, attempt, challenge } = exchange;
+    const { host, request, attempt } = exchange;
     page.next = page.start;
     asking.target = hostOf((page.start.at(-1) as R).url);
     await sender.place?.enter(asking.target, sender.signal);
@@ -410,23 +445,27 @@ export class Turns<R extends PageRequest> {
     const retry = !page.behind && (idempotent || hadNoEffect);
     const fields = { id: turn.id, ...attempt.report, retry, browser, control: retry && this.#controls.has(host) };
     const mayBeOutage = !refused.reply && performance.now() < page.outageEnd;
-    const impatient = !sender.isOfCrawler && this.options.wait === undefined;
-    // These fields are as new as anonymousControl, and an older forwarder would refuse them.
-    const newest = turn.anonymousControl && {
-      anonymousControl: true,
-      impatient,
-      badCertificate: isBadCertificate(attempt.error),
-    };
-    const offered = { hop: turn.hop, ...newest, frontPage: (this.forwarder.knowsFrontPage && !browser) || undefined };
-    const newFields = {
-      idempotent,
+    const newFields = this.#newFieldsOfFailure(sender, exchange);
+    const restart = (error: unknown) => this.#restart(page, error, { retry, mayBeOutage });
+    page.turn = await this.#ask(asking, fields, newFields, page.countFailure).catch(restart);
+  }
+
+  /** Returns the fields of a failure's report that not every forwarder knows. An older one would refuse them. */
+  #newFieldsOfFailure<T>(sender: Sender<R, T>, { turn, request, attempt, challenge }: Exchange<R, T>): object {
+    const fields: Record<string, unknown> = {
+      idempotent: IDEMPOTENT_METHODS.includes(request.method),
       robotsTxt: isRobotsTxt(request),
       block: attempt.block?.name,
       challenge,
-      ...offered,
+      hop: turn.hop,
     };
-    const restart = (error: unknown) => this.#restart(page, error, { retry, mayBeOutage });
-    page.turn = await this.#ask(asking, fields, newFields, page.countFailure).catch(restart);
+    if (turn.anonymousControl) {
+      fields.anonymousControl = true;
+      fields.impatient = !sender.isOfCrawler && this.options.wait === undefined;
+      fields.badCertificate = isBadCertificate(attempt.error);
+    }
+    if (this.forwarder.knowsFrontPage && !sender.browser) fields.frontPage = true;
+    return fields;
   }
 
   /** Takes a new turn after the forwarder has answered a report with an error, or stops the page. */
@@ -441,21 +480,29 @@ export class Turns<R extends PageRequest> {
     const givesUp = !retry || page.restarts > MAX_RESTARTS;
     page.countFailure?.({ action: givesUp ? "Stop" : "Fetch" });
     if (givesUp) return { ...page.turn, action: "Stop" };
-    return this.#take(page.asking, error.reason === "UnknownTurn" ? undefined : error);
+    return this.#takeTurn(page.asking, error.reason === "UnknownTurn" ? undefined : error);
   }
 
   /** Ends the turn of a page that an error, a signal or its deadline has interrupted. */
   #reportInterruption<T>(page: PageState<R, T>): Promise<unknown> {
     const { asking, turn } = page;
     const { deadline, sendsSince } = asking;
-    // The proxy may hang, so the forwarder hears of a request that the deadline has cut off.
-    const hasHadTime = sendsSince && seconds() > sendsSince + (this.options.deadline ?? 0) / 2;
-    const report = sendsSince ? { result: "Error", retry: false, cutOff: turn.anonymousControl && hasHadTime } : {};
-    if (deadline.hasPassed && hasHadTime) {
-      const failure = { kind: "NoResponse", proxy: proxyOf(turn), answer: "no response within the deadline" } as const;
-      crawlLog.fail(asking.target, sendsSince, addressOf(turn, this.forwarder.hasSession), failure);
-    }
     if (!deadline.hasPassed) return this.#finish(page);
+    let report = {};
+    if (sendsSince) {
+      // The proxy may hang, so the forwarder hears of a request that the deadline has cut off. The request counts as
+      // failed only if it has had more than half of the page's time.
+      const hasHadTime = seconds() > sendsSince + (this.options.deadline ?? 0) / 2;
+      report = { result: "Error", retry: false, cutOff: turn.anonymousControl && hasHadTime };
+      if (hasHadTime) {
+        const failure = {
+          kind: "NoResponse",
+          proxy: proxyOf(turn),
+          answer: "no response within the deadline",
+        } as const;
+        crawlLog.fail(asking.target, sendsSince, addressOf(turn, this.forwarder.hasSession), failure);
+      }
+    }
     return Promise.race([this.#finish(page, report), sleep(LAST_REPORT_MS, undefined, { ref: false })]);
   }
 
@@ -482,12 +529,7 @@ export class Turns<R extends PageRequest> {
       const text = `your rule still says ${report.result} for this page of ${asking.target}, whose status is ${reply.status}`;
       throw new LeaseError("PageRefused", text);
     }
-    // Libraries and browsers drop the details of a refused tunnel.
-    if (turn.message && error instanceof Error && !(error instanceof LeaseError)) {
-      // Programs recognise the network errors of fetch by their exact message, and look for details in the cause.
-      const detailed = error instanceof TypeError && error.cause instanceof Error ? error.cause : error;
-      Reflect.set(detailed, "message", `${detailed.message} (${turn.message})`);
-    }
+    if (turn.message && error instanceof Error && !(error instanceof LeaseError)) addDetails(error, turn.message);
     throw error;
   }
 
@@ -521,8 +563,8 @@ export class Turns<R extends PageRequest> {
    * Ends a page that has stayed a block page. The program may answer the challenge itself, so it gets the page that it
    * would get without the table of blocks.
    */
-  async #giveUpBlock<T>(page: Loaded<R, T>, block: Block, wasRetried: boolean, sender: Sender<R, T>, asking: Asking) {
-    const { chain } = page;
+  async #giveUpBlock<T>(loaded: Loaded<R, T>, block: Block, wasRetried: boolean, sender: Sender<R, T>, asking: Asking) {
+    const { chain } = loaded;
     const request = chain.at(-1) as R;
     const host = hostOf(request.url);
     const extent = this.#controls.has(host) && !crawlLog.keepsRefusing(host) ? "somePages" : "everyExit";
@@ -531,8 +573,8 @@ export class Turns<R extends PageRequest> {
       const text = `${host} answers this page with ${block.title} (${block.name})`;
       throw Object.assign(new LeaseError("PageRefused", text), { block: block.name });
     }
-    const hop = await sender.follow?.(chain, page);
-    return hop ? this.#load(hop, sender, asking, { chain, block }) : page;
+    const hop = await sender.follow?.(chain, loaded);
+    return hop ? this.#load(hop, sender, asking, { chain, block }) : loaded;
   }
 
   /** Compares a good response with those of other exits. */
@@ -574,21 +616,17 @@ export class Turns<R extends PageRequest> {
   }
 
   /** Asks for a turn until there is an exit. `error` is the forwarder's answer if a report has asked already. */
-  async #take(asking: Asking, error?: unknown): Promise<Turn> {
+  async #takeTurn(asking: Asking, error?: unknown): Promise<Turn> {
     const { target, signal } = asking;
     let askedAt = Infinity;
     const start = performance.now();
     while (true) {
       if (error) {
-        // An invalid request means a bad host, because that is the only field that comes from the program.
-        const isBadHost = error instanceof LeaseError && error.reason === "InvalidRequest";
-        if (isBadHost) throw new BadUrlError(`the forwarder refuses ${target} (${(error as LeaseError).message})`);
-        if (!(error instanceof LeaseError && TEMPORARY_REASON.test(error.reason))) throw error;
-        const isPermanent = error.causes.length > 0 && error.causes.every((cause) => PERMANENT_CAUSES.includes(cause));
+        const temporary = temporaryError(error, target);
         const startLimit = this.forwarder.hasAnswered ? Infinity : START_SECONDS;
         const patience = Math.min(this.options.wait ?? Infinity, startLimit);
-        if (isPermanent || performance.now() - start >= 1000 * patience) throw error;
-        asking.obstacle = isInLine(error) ? undefined : error.message;
+        if (performance.now() - start >= 1000 * patience) throw temporary;
+        asking.obstacle = isInLine(temporary) ? undefined : temporary.message;
         if (asking.obstacle && this.forwarder.hasAnswered) crawlLog.wait(target, asking.obstacle);
         // A page that only queues for a lease skips the pause, so that it is asking when its lease comes.
         const mayHurry = !asking.obstacle && performance.now() > askedAt + ASK_AGAIN_MS;
@@ -686,8 +724,13 @@ export class Turns<R extends PageRequest> {
     const key = `${new URL(failed.url).origin} ${Boolean(frontPage)}`;
     let request = chosen.get(key);
     if (!request) {
-      const page = frontPage ? undefined : (this.#nextControl(hostOf(failed.url)) ?? failed);
-      const anonymous = page && SAFE_METHODS.includes(page.method) ? withoutLogin(page) : frontPageOf(failed);
+      let anonymous: R;
+      if (frontPage) {
+        anonymous = frontPageOf(failed);
+      } else {
+        const model = this.#nextControl(hostOf(failed.url)) ?? failed;
+        anonymous = SAFE_METHODS.includes(model.method) ? withoutLogin(model) : frontPageOf(failed);
+      }
       request = sender.isolate?.(anonymous) ?? anonymous;
       chosen.set(key, request);
     }
@@ -709,7 +752,7 @@ export class Turns<R extends PageRequest> {
   }
 
   /** Whether the program gets a refusal at once, so that its own jar can store the new cookies. */
-  #offerCookie<T>(request: R, attempt: Attempt<T>, turn: Turn, sender: Sender<R, T>, asking: Asking, attempts: number) {
+  #offerCookie<T>({ sender, asking, attempts }: PageState<R, T>, { request, attempt, turn }: Exchange<R, T>): boolean {
     const cookies = sender.jar === "Program" ? askedCookies(request, attempt) : [];
     if (!cookies.length) return false;
     const host = hostOf(request.url);
@@ -732,7 +775,7 @@ export class Turns<R extends PageRequest> {
   }
 
   /** Keeps a good request for later control requests. */
-  #remember(host: string, request: R): void {
+  #rememberControl(host: string, request: R): void {
     this.#controls.set(host, [request, ...(this.#controls.get(host) ?? [])].slice(0, CONTROL_PAGES));
   }
 

@@ -20,13 +20,15 @@ const MAX_LOCATION_LENGTH = 200;
 /** The bounds for a "marker", which is a text by which a rule can recognise the block page. */
 const MIN_MARKER_LENGTH = 4;
 const MAX_MARKER_LENGTH = 60;
+/** Stands for the status of a page whose body is missing or too large. */
+const NOT_COMPARABLE = 0;
 const LOGIN_ADVICE =
   ' If your crawl logs in, the site may tie the login to one proxy, so set the option session: "NAME" to keep that proxy.';
 
 /** What a response looks like, as far as we compare it with others. Those with the same key look the same. */
 interface Look {
   key: string;
-  /** The HTTP status, or 0 if the response cannot be compared. */
+  /** The HTTP status, or NOT_COMPARABLE. */
   status: number;
   /** The URL that a redirect names, without its query, and the host and path to which it leads. */
   location?: string;
@@ -73,7 +75,7 @@ function lookOf(url: string, { status, headers }: Head, whole?: Buffer | string)
   if (status >= 300 && status < 400) return lookOfRedirect(url, status, `${headers.location ?? ""}`);
   if (status !== 200) return { key: `${status}`, status };
   const body = smallBody(whole);
-  if (!body) return { key: "", status: 0 };
+  if (!body) return { key: "", status: NOT_COMPARABLE };
   const { pathname } = new URL(url);
   const start = body.toString("latin1", 0, 2 * COMPARED_LENGTH);
   // A block page may quote the path and an ID, so the path and all hexadecimal digits are removed before hashing.
@@ -89,17 +91,26 @@ function quote(text: string): string {
 }
 
 /** Returns what an exit keeps getting, and a rule that matches it. */
-function describe({ status, location, isFollowed, body }: Look, marker: string): [string, string] {
+function describe({ status, location, isFollowed, body }: Look, marker: string): { what: string; rule: string } {
   if (location) {
     const field = isFollowed ? "url" : "headers";
     const value = isFollowed ? "url" : "String(headers.location)";
     const rule = `({ ${field} }) => ${value}.split("?")[0] === ${quote(location)}`;
-    return [`a redirect to ${quote(location)} for different URLs`, rule];
+    return { what: `a redirect to ${quote(location)} for different URLs`, rule };
   }
-  if (!body) return [`status ${status}`, `({ status }) => status === ${status}`];
+  if (!body) return { what: `status ${status}`, rule: `({ status }) => status === ${status}` };
   // Larger pages were not compared, so they may have the marker too.
   const test = marker ? `text.length <= ${MAX_BODY_BYTES} && text.includes(${quote(marker)})` : "!text";
-  return ["the same body for different URLs", `({ status, text }) => status === ${status} && ${test}`];
+  return { what: "the same body for different URLs", rule: `({ status, text }) => status === ${status} && ${test}` };
+}
+
+/** Tells the user what a proxy keeps getting from a host, and which rule would recognise it. */
+function warnOfAnswer(proxy: string, host: string, look: Look, marker: string): void {
+  const { what, rule } = describe(look, marker);
+  const start = `${proxy} keeps getting ${what} from ${host}, but other exits do not.`;
+  const mayBeLogin = look.body || look.target || look.status === 401;
+  const advice = mayBeLogin ? LOGIN_ADVICE : "";
+  warn(`${start}${advice} If that answer is a ban, set this option:\nrule: ${rule} && "Banned"`);
 }
 
 /** Returns the topic of an answer: "body", "redirect" or its status. The user gets one warning for each topic. */
@@ -131,35 +142,48 @@ export class UnknownBlocks {
   /** Adds one answer, and warns if its exit has got enough equal ones while other exits got pages. */
   #add(exit: string, proxy: string, url: string, look: Look): void {
     const { key, status, target, body } = look;
-    const redirects = this.#targets.size ? this.#targets.get(hostAndPath(url)) : undefined;
-    if (target) this.#targets.set(target, (this.#targets.get(target) ?? 0) + 1);
-    else if (redirects || (status >= 300 && status < 400)) {
+    const redirectsToUrl = this.#targets.size ? this.#targets.get(hostAndPath(url)) : undefined;
+    if (target) {
+      this.#targets.set(target, (this.#targets.get(target) ?? 0) + 1);
+    } else if (redirectsToUrl || (status >= 300 && status < 400)) {
       // This answer is not compared. The target of several redirects does not even count as a page, because it may be
       // the block page.
-      if (status === 304 || (redirects === 1 && status < 300)) this.#pages++;
+      if (status === 304 || (redirectsToUrl === 1 && status < 300)) this.#pages++;
       return;
     }
-    const { kind, length, otherPages } = this.#continueStreak(exit, url, look);
-    const earlier = this.#samples.get(key);
-    if (body && (this.#samples.size || length > 1)) this.#samples.set(key, body);
+    const streak = this.#continueStreak(exit, url, look);
+    // The previous body of this kind is read before the new one replaces it, because a marker must be in both.
+    const previousBody = this.#samples.get(key);
+    const keepsSamples = this.#samples.size > 0 || streak.length > 1;
+    if (body && keepsSamples) this.#samples.set(key, body);
+
     const topic = topicOf(look);
-    if (this.#told.get(topic) === key) crawlLog.suspect(new URL(url).hostname, seconds());
-    const neededLength = ANSWER_STREAK * (1 + kind.ended);
-    if (!status || this.#told.has(topic) || length < neededLength) return;
-    const otherPagesSince = this.#pages - kind.pages - otherPages;
-    if (otherPagesSince < ANSWER_STREAK || (body && this.#isUsual(kind))) return;
-    const marker = body?.length ? this.#findMarker(body, key, earlier) : "";
+    if (this.#told.has(topic)) {
+      if (this.#told.get(topic) === key) crawlLog.suspect(new URL(url).hostname, seconds());
+      return;
+    }
+    if (!this.#looksLikeBlock(streak, look)) return;
+    const marker = body?.length ? this.#findMarker(body, key, previousBody) : "";
     if (marker === undefined) {
       // No rule could tell this body from the others, so a much longer streak must come before we search again.
-      kind.ended++;
+      streak.kind.ended++;
       return;
     }
     this.#told.set(topic, key);
-    crawlLog.suspect(new URL(url).hostname, seconds());
-    const [what, rule] = describe(look, marker);
-    const start = `${proxy} keeps getting ${what} from ${new URL(url).hostname}, but other exits do not.`;
-    const login = body || target || status === 401 ? LOGIN_ADVICE : "";
-    warn(`${start}${login} If that answer is a ban, set this option:\nrule: ${rule} && "Banned"`);
+    const { hostname } = new URL(url);
+    crawlLog.suspect(hostname, seconds());
+    warnOfAnswer(proxy, hostname, look, marker);
+  }
+
+  /** Whether an exit has got this answer often enough in a row, while other exits have got enough other pages. */
+  #looksLikeBlock({ kind, length, otherPages }: AnswerStreak, { status, body }: Look): boolean {
+    if (status === NOT_COMPARABLE) return false;
+    const neededLength = ANSWER_STREAK * (1 + kind.ended);
+    if (length < neededLength) return false;
+    const otherPagesSince = this.#pages - kind.pages - otherPages;
+    if (otherPagesSince < ANSWER_STREAK) return false;
+    const isUsualBody = body && this.#isUsual(kind);
+    return !isUsualBody;
   }
 
   /** Adds an answer to the run of equal ones that its exit has got, or begins a new run. */
@@ -172,7 +196,7 @@ export class UnknownBlocks {
     }
     this.#streaks.set(exit, streak);
     this.#kinds.set(key, streak.kind);
-    if (!status || status === 200) {
+    if (status === NOT_COMPARABLE || status === 200) {
       this.#pages++;
       streak.kind.pages++;
     }
@@ -203,8 +227,9 @@ export class UnknownBlocks {
     const others = [...this.#samples].filter(([other]) => other !== key);
     const start = body.toString("utf8", 0, 2 * COMPARED_LENGTH);
     const texts = [...start.matchAll(/<(?:title|h1|h2|p)\b[^<>]*>([^<]+)/gi)].map(([, text = ""]) => text);
-    const found = [...texts, ...start.split(/[<>]/)]
-      .flatMap((text) => text.split(/[\r\n]|(?<!\S)\S*[\d/]\S*/))
+    // The texts are cut at line breaks, and at each word that has a digit or a slash.
+    const pieces = [...texts, ...start.split(/[<>]/)].flatMap((text) => text.split(/[\r\n]|(?<!\S)\S*[\d/]\S*/));
+    const found = pieces
       .map((piece) => piece.trim().slice(0, MAX_MARKER_LENGTH))
       .filter((marker) => marker.length >= MIN_MARKER_LENGTH && earlier.includes(marker))
       .find((marker) => !others.some(([, sample]) => sample.includes(marker)));
