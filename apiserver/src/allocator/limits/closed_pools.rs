@@ -120,9 +120,9 @@ impl RefusedPool {
         }
         let is_lasting = self.of_all_clients.is_lasting(now, patience)
             || self.of_reporting_clients.is_lasting(now, patience);
-        let earlier_cause = self.closure_for(is_plain).map(|closure| closure.cause);
-        let new_cause = proof.filter(|_| is_lasting);
-        if let Some(cause) = earlier_cause.or(new_cause) {
+        if let Some(earlier) = self.closure_for(is_plain) {
+            self.close(earlier.cause, now, patience);
+        } else if is_lasting && let Some(cause) = proof {
             self.close(cause, now, patience);
         }
     }
@@ -131,9 +131,13 @@ impl RefusedPool {
     /// so they cannot end a trial. For them, the pool counts as open once tunnels have carried responses during the
     /// trial.
     pub(crate) fn closure_for(&self, is_plain: bool) -> Option<Closure> {
-        let last_tunnels = self.of_all_clients.interrupted_at.filter(|_| is_plain);
-        self.closure
-            .filter(|it| last_tunnels.is_none_or(|at| at < it.next_trial))
+        let closure = self.closure?;
+        let last_tunnels = self.of_all_clients.interrupted_at;
+        let has_tunnels_in_trial = last_tunnels.is_some_and(|at| at >= closure.next_trial);
+        if is_plain && has_tunnels_in_trial {
+            return None;
+        }
+        Some(closure)
     }
 
     /// Closes the pool until its next trial, unless it is closed already.

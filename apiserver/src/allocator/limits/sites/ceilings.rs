@@ -20,7 +20,10 @@ const DIVISION_SECONDS: f64 = 1.0;
 impl Site {
     /// The lowest ceiling of the exit of a lease, for all its leases together.
     pub(super) fn ceiling_of_exit(&self, holder: &Holder) -> Option<f64> {
-        holder.lease.exit.as_ref()?;
+        let is_gateway = holder.lease.exit.is_none();
+        if is_gateway {
+            return None;
+        }
         self.scopes_of(&holder.lease.namespace, &holder.lease.proxy_namespace)
             .filter_map(|(_, scope)| scope.limits.ceiling_per_exit)
             .min_by(f64::total_cmp)
@@ -31,7 +34,8 @@ impl Site {
         let Holder { lease, held, .. } = self.holders.get(uid)?;
         let mut scopes = self.scopes_of(&lease.namespace, &lease.proxy_namespace);
         let has_ceiling = lease.keeps_pace && scopes.any(|(_, scope)| scope.limits.has_ceiling());
-        Some(held.most()).filter(|rate| has_ceiling && rate.is_finite())
+        let rate = held.most();
+        (has_ceiling && rate.is_finite()).then_some(rate)
     }
 
     /// The name of the lease that holds most of a ceiling, if it is in the same namespace as this one.
@@ -55,12 +59,25 @@ impl Site {
         Claim { wanted, ..claim }
     }
 
-    /// Adds the claim of a holder to the cached divisions if `sign` is 1, or removes it if `sign` is -1. Callers remove
-    /// the claim before they change the holder, and add it again afterwards.
-    pub(super) fn count_claim(&mut self, uid: &str, sign: f64) {
-        let Some(holder) = self.holders.get(uid).filter(|_| !self.divisions.is_empty()) else {
+    /// Removes the claim of a holder from the cached divisions. This must come before each change of the holder.
+    pub(super) fn remove_claim(&mut self, uid: &str) {
+        self.count_claim(uid, -1.0);
+    }
+
+    /// Adds the claim of a holder to the cached divisions. This must follow each change of the holder.
+    pub(super) fn add_claim(&mut self, uid: &str) {
+        self.count_claim(uid, 1.0);
+    }
+
+    /// Counts the claim of a holder in each division that concerns it. `sign` is 1 to add it, and -1 to remove it.
+    fn count_claim(&mut self, uid: &str, sign: f64) {
+        if self.divisions.is_empty() {
+            return;
+        }
+        let Some(holder) = self.holders.get(uid) else {
             return;
         };
+        // The divisions are taken out meanwhile, because `claim_of_total` borrows the whole site.
         let mut divisions = std::mem::take(&mut self.divisions);
         for (namespace, division) in &mut divisions {
             if holder.shares_ceiling_of(namespace) {
@@ -83,22 +100,27 @@ impl Site {
         let ceilings = scopes.filter_map(|(name, it)| Some((Arc::clone(name), it.limits.ceiling?)));
         for (namespace, rate) in ceilings.collect::<Vec<_>>() {
             let division = self.divisions.get(&namespace);
-            if division.is_some_and(|it| it.fits(rate)) {
-                continue;
+            let is_up_to_date = division.is_some_and(|it| it.fits(rate));
+            if !is_up_to_date {
+                self.divide_ceiling(namespace, rate);
             }
-            let claims: Vec<_> = self
-                .holders
-                .values()
-                .filter(|it| it.shares_ceiling_of(&namespace))
-                .map(|it| self.claim_of_total(it, &namespace))
-                .collect();
-            #[cfg(test)]
-            {
-                self.sorted_claims += claims.len();
-            }
-            self.divisions
-                .insert(namespace, Division::new(rate, &claims));
         }
+    }
+
+    /// Computes and caches the division of the ceiling that `namespace` has set for all exits together.
+    fn divide_ceiling(&mut self, namespace: Arc<str>, ceiling: f64) {
+        let claims: Vec<_> = self
+            .holders
+            .values()
+            .filter(|it| it.shares_ceiling_of(&namespace))
+            .map(|it| self.claim_of_total(it, &namespace))
+            .collect();
+        #[cfg(test)]
+        {
+            self.sorted_claims += claims.len();
+        }
+        self.divisions
+            .insert(namespace, Division::new(ceiling, &claims));
     }
 
     /// The rate that each ceiling leaves to a lease. [`Self::divide_ceilings`] must be called first.

@@ -30,6 +30,8 @@ const RATE_MEMORY: f64 = 7.0 * 24.0 * 3600.0;
 const WAVE_SECONDS: f64 = 30.0;
 /// The seconds of refusals without a success after which the status says that the host refuses every exit.
 const CLOSED_SECONDS: f64 = 5.0;
+/// The longest pause, in seconds, for which a lease does not look for another exit.
+const SHORT_PAUSE_SECONDS: f64 = 1.0;
 /// While no exit works, leases stop moving on to other exits once they have left this number of refused ones.
 const MAX_LEFT_EXITS: usize = 16;
 /// The seconds within which an unexplained refusal of an exit must come again to teach a rate.
@@ -102,6 +104,15 @@ pub(super) struct Reporter<'a> {
     pub(super) rotates: bool,
 }
 
+/// A time in which the host has refused requests, and none has worked.
+#[derive(Clone, Copy, Debug)]
+struct Closed {
+    /// The time of the first refusal.
+    since: f64,
+    /// The end of the longest `Retry-After` since then.
+    until: f64,
+}
+
 #[derive(Debug)]
 pub(super) struct Host {
     pub(super) learner: Learner,
@@ -112,9 +123,8 @@ pub(super) struct Host {
     last_cure: f64,
     /// When the refusals of the last banned exit began.
     last_ban: f64,
-    /// While no request has worked since a refusal: the time of the first such refusal, and the end of the longest
-    /// `Retry-After` since then.
-    closed: Option<(f64, f64)>,
+    /// It is set by [`Self::refuse`], and cleared by the next success.
+    closed: Option<Closed>,
 }
 
 impl Host {
@@ -193,15 +203,7 @@ impl Host {
         self.learner.count_status(sent, refusal.status);
         let evidence = refusal.evidence.unwrap_or_default();
         if visitor.exit.pause().is_none() {
-            // This is the first refusal after a success. If nothing explains it, it counts as a rate limit only when it
-            // is repeated, because waiting also cures an outage.
-            let is_repeated = now < visitor.cured_at + REPEATED_SECONDS;
-            let is_limit = !evidence.unexplained || evidence.has_passed || is_repeated;
-            let wants_cycle = self.learner.count_refusal(sent, now);
-            let is_wanted = wants_cycle && !self.learner.is_chance(refusal.status);
-            let teaches = is_limit && is_wanted && sent.stretch.seconds > 0.0;
-            visitor.refused_rate_at = teaches.then_some(sent.told_at);
-            visitor.has_witness = false;
+            self.count_first_refusal(visitor, sent, refusal, now);
         }
         if evidence.has_passed {
             if let Some(cycle) = visitor.exit.pass(now) {
@@ -209,18 +211,15 @@ impl Host {
             }
             return Verdict::Continues;
         }
-        // A single page may ask everybody to wait for an hour. So a `Retry-After` above `MAX_PAUSE` is ignored at the
-        // first refusal, unless the holder has decided that this is a rate limit.
-        let is_first = refusal.evidence.is_some() && visitor.exit.pause().is_none();
-        let retry_after = refusal
-            .retry_after
-            .filter(|wait| *wait <= MAX_PAUSE || !is_first)
-            .unwrap_or_default();
+        let retry_after = believed_retry_after(visitor, refusal);
         let pause = pause_visitor(visitor, retry_after, now, patience);
-        let (_, until) = self.closed.get_or_insert((now, now));
-        *until = until.max(now + retry_after.as_secs_f64());
+        let closed = self.closed.get_or_insert(Closed {
+            since: now,
+            until: now,
+        });
+        closed.until = closed.until.max(now + retry_after.as_secs_f64());
 
-        // Decide whether the exit needs a cooldown.
+        // Decide whether the exit needs a cooldown. Without evidence, the holder has decided that this is a rate limit.
         let has_run_out = now >= pause.began + patience;
         let needs_cooldown = if refusal.evidence.is_some() {
             has_run_out && self.is_to_blame(visitor, pause, refusal, now)
@@ -228,41 +227,68 @@ impl Host {
             let is_own_fault = self.works(now) || sent.exits <= 1.0;
             retry_after > MAX_PAUSE || (has_run_out && is_own_fault)
         };
-        if needs_cooldown && visitor.has_witness && evidence.unexplained {
+        let is_proved_ban = needs_cooldown && visitor.has_witness && evidence.unexplained;
+        if is_proved_ban {
             self.last_ban = self.last_ban.max(pause.began);
         }
-        // At the end of an outage, other exits work too. So a witness counts only if the exit is refused once more.
+        // At the end of an outage, other exits work too. So a new witness is noted only after the decision, and counts
+        // if the exit is refused once more.
         let is_new_witness = evidence.other_exit_worked && !visitor.has_witness;
-        visitor.has_witness |= is_new_witness;
+        if is_new_witness {
+            visitor.has_witness = true;
+        }
+
+        let next_request_decides = has_run_out && is_new_witness;
         if needs_cooldown {
             Verdict::Cooldown
-        } else if (has_run_out && is_new_witness) || self.has_tried_enough() {
+        } else if next_request_decides || self.has_tried_enough() {
             Verdict::Continues
         } else if has_run_out {
             Verdict::Closed
-        } else if pause.ends - pause.began > 1.0 {
+        } else if pause.ends - pause.began > SHORT_PAUSE_SECONDS {
             Verdict::Waits
         } else {
             Verdict::Continues
         }
     }
 
+    /// Counts the first refusal of an exit after a success, and notes whether it will teach a rate once it is cured.
+    fn count_first_refusal(
+        &mut self,
+        visitor: &mut Visitor,
+        sent: &Sent<'_>,
+        refusal: Refusal,
+        now: f64,
+    ) {
+        // If nothing explains the refusal, it counts as a rate limit only when it is repeated, because waiting also
+        // cures an outage.
+        let evidence = refusal.evidence.unwrap_or_default();
+        let is_repeated = now < visitor.cured_at + REPEATED_SECONDS;
+        let is_limit = !evidence.unexplained || evidence.has_passed || is_repeated;
+        let wants_cycle = self.learner.count_refusal(sent, now);
+        let is_chance = self.learner.is_chance(refusal.status);
+        let counts_requests = sent.stretch.seconds > 0.0;
+        let teaches_rate = is_limit && wants_cycle && !is_chance && counts_requests;
+        visitor.refused_rate_at = teaches_rate.then_some(sent.told_at);
+        visitor.has_witness = false;
+    }
+
     /// Pauses an exit for a refusal that is reported after the lease has left it. Such a refusal teaches no rate, and
     /// proves no ban.
     pub(super) fn pause_exit(&mut self, exit: &str, refusal: Refusal, now: f64, patience: f64) {
         self.last_refusal = now;
-        if refusal.evidence.is_none_or(|it| !it.has_passed) {
-            let known = self.visitors.remove(exit);
-            let (exit, mut visitor) = known.unwrap_or_else(|| (exit.into(), Visitor::new(now)));
-            visitor.has_witness &= visitor.exit.pause().is_some();
-            pause_visitor(
-                &mut visitor,
-                refusal.retry_after.unwrap_or_default(),
-                now,
-                patience,
-            );
-            self.visitors.insert(exit, visitor);
+        if refusal.evidence.is_some_and(|it| it.has_passed) {
+            return;
         }
+        let known = self.visitors.remove(exit);
+        let (name, mut visitor) = known.unwrap_or_else(|| (exit.into(), Visitor::new(now)));
+        let is_first_refusal = visitor.exit.pause().is_none();
+        if is_first_refusal {
+            visitor.has_witness = false;
+        }
+        let retry_after = refusal.retry_after.unwrap_or_default();
+        pause_visitor(&mut visitor, retry_after, now, patience);
+        self.visitors.insert(name, visitor);
     }
 
     /// Whether the host refuses this exit because of its address. While other exits work, a witness proves that. While
@@ -296,13 +322,13 @@ impl Host {
     /// request will teach a rate. If `with_bans` is set, the exits that look banned follow, because their next request
     /// would prove the ban. In a large pool, rotation alone would return to these exits too late.
     pub(super) fn due_exits(&self, with_bans: bool, now: f64) -> impl Iterator<Item = &Arc<str>> {
-        let revisited = || self.visitors.leased().filter_map(|it| it.exit.pause());
-        let with_bans = with_bans && revisited().take(MAX_REVISITS).count() < MAX_REVISITS;
+        let leased_pauses = self.visitors.leased().filter_map(|it| it.exit.pause());
+        let revisits_bans = with_bans && leased_pauses.take(MAX_REVISITS).count() < MAX_REVISITS;
+        // While no exit works, a return would prove nothing.
         let most_limited = if self.works(now) { MAX_DUE_EXITS } else { 0 };
-        let most_banned = if with_bans { most_limited } else { 0 };
-        let due = |looks_like_limit| self.visitors.due(looks_like_limit, now);
-        let rate_limited = due(true).take(most_limited);
-        let banned = due(false).take(most_banned);
+        let most_banned = if revisits_bans { most_limited } else { 0 };
+        let rate_limited = self.visitors.due_rate_limited(now).take(most_limited);
+        let banned = self.visitors.due_banned(now).take(most_banned);
         rate_limited.chain(banned)
     }
 
@@ -381,30 +407,56 @@ impl Host {
     /// Forgets the exits that have not reported for a long time. Returns whether anything is left to remember.
     pub(super) fn forget_old(&mut self, now: f64) -> bool {
         self.visitors.retain(|Visitor { exit, .. }| {
-            now < exit.last_report + exit.pause().map_or(EXIT_MEMORY, |_| REFUSED_EXIT_MEMORY)
+            let exit_memory = match exit.pause() {
+                Some(_) => REFUSED_EXIT_MEMORY,
+                None => EXIT_MEMORY,
+            };
+            now < exit.last_report + exit_memory
         });
-        let rate = self.learner.learned().rate;
-        let is_recent = now < self.last_refusal + rate.map_or(EXIT_MEMORY, |_| RATE_MEMORY);
-        let has_refused_exit = || {
-            self.visitors.left_pauses().next().is_some()
-                || self.visitors.leased().any(|it| it.exit.pause().is_some())
+        let host_memory = match self.learner.learned().rate {
+            Some(_) => RATE_MEMORY,
+            None => EXIT_MEMORY,
         };
-        is_recent || has_refused_exit() || self.closed.is_some_and(|(_, until)| now < until)
+        let was_refused_recently = now < self.last_refusal + host_memory;
+        let asks_to_wait = self.closed.is_some_and(|it| now < it.until);
+        was_refused_recently || self.has_refused_exit() || asks_to_wait
     }
 
+    fn has_refused_exit(&self) -> bool {
+        self.visitors.left_pauses().next().is_some()
+            || self.visitors.leased().any(|it| it.exit.pause().is_some())
+    }
+
+    /// What the status says about the host. It shows as closed only if that is current and has lasted for a while.
     pub(super) fn state(&self, name: &Arc<str>, now: f64) -> HostState {
-        let closed = self.closed.filter(|(since, until)| {
-            let is_current = now < until.max(self.last_refusal + MAX_PAUSE.as_secs_f64());
-            is_current && until.max(self.last_refusal) >= since + CLOSED_SECONDS
+        let closed = self.closed.filter(|it| {
+            let is_current = now < it.until.max(self.last_refusal + MAX_PAUSE.as_secs_f64());
+            let has_lasted = it.until.max(self.last_refusal) >= it.since + CLOSED_SECONDS;
+            is_current && has_lasted
         });
         HostState {
             name: Arc::clone(name),
             learned: self.learner.learned(),
             last_change: self.learner.last_change,
             last_refusal: self.last_refusal,
-            closed_since: closed.map(|(since, _)| since),
-            closed_until: closed.map(|(_, until)| until).filter(|until| now < *until),
+            closed_since: closed.map(|it| it.since),
+            closed_until: closed.map(|it| it.until).filter(|until| now < *until),
         }
+    }
+}
+
+/// The `Retry-After` of a refusal, or zero if it has none or is not believed.
+///
+/// A single page may ask everybody to wait for an hour. So a time above [`MAX_PAUSE`] is ignored at the first refusal,
+/// unless the holder has decided that this is a rate limit.
+fn believed_retry_after(visitor: &Visitor, refusal: Refusal) -> Duration {
+    let retry_after = refusal.retry_after.unwrap_or_default();
+    let is_first_refusal = visitor.exit.pause().is_none();
+    let is_undecided = refusal.evidence.is_some();
+    if retry_after > MAX_PAUSE && is_first_refusal && is_undecided {
+        Duration::ZERO
+    } else {
+        retry_after
     }
 }
 

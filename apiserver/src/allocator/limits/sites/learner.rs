@@ -200,6 +200,54 @@ enum Overload {
     AllExits,
 }
 
+/// How long the rate is held until the next trial.
+#[derive(Clone, Copy, Debug)]
+enum Hold {
+    /// The limit is still being searched, so the next trial comes soon and begins with a large step.
+    Short,
+    Long,
+}
+
+/// The refusals beyond the tolerated ones (a CUSUM test). Each refusal adds to them, and each success takes a little
+/// away. When there are enough, the rate is lowered.
+#[derive(Clone, Copy, Debug, Default)]
+struct Excess {
+    refusals: f64,
+    /// The sum of the cycles of those refusals.
+    cycles: Stretch,
+}
+
+/// A limit for all exits together, as it was when it was found.
+#[derive(Clone, Copy, Debug, Default)]
+struct TotalLimit {
+    rate: f64,
+    exits: f64,
+}
+
+/// A rate that a trial has proved, and when it did.
+#[derive(Clone, Copy, Debug)]
+struct Raise {
+    at: f64,
+    rate: f64,
+}
+
+/// The successes that a host grants at any rate, and that therefore prove nothing in a trial.
+#[derive(Clone, Copy, Debug)]
+struct Allowance {
+    /// The requests that idle exits get through before their first refusal.
+    at_once: f64,
+    /// The part of those that the learned rate does not explain. A token bucket lets such a burst pass. A window has
+    /// none, but refuses only when it is full.
+    burst: f64,
+}
+
+/// The learner of one host. These events move it from one [`State`] to the next:
+///
+/// - Refusals that waiting has cured lower the rate, which is then held ([`Self::count_cycle`]). If that has been in
+///   vain too often, the rate is given up instead.
+/// - Successes begin a trial when the hold is over, and raise the rate during the trial ([`Self::count_successes`]).
+/// - A refusal ends the trial, and the rate is held again ([`Self::count_refusal`]). So it is if the trial's rate is
+///   not used.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Learner {
     learned: Learned,
@@ -208,28 +256,31 @@ pub(super) struct Learner {
     pub(super) last_change: Option<(f64, RateChange)>,
     /// The cycle of an idle exit, which shows how much the host accepts at once.
     first_cycle: Stretch,
-    /// The refusals beyond the tolerated ones (a CUSUM test).
-    excess: f64,
-    /// The sum of the cycles of those refusals.
-    excess_cycles: Stretch,
+
+    // What decides whether the rate is lowered.
+    excess: Excess,
+    /// When the last lowering took effect. The reports about paces from before it are outdated.
     lowered_at: Option<f64>,
     /// The requests at the present rate.
     since_change: Tally,
     /// The rate at which the last trial was refused. It is cleared when a later trial comes close to that rate.
     too_fast: Option<f64>,
+
+    // What decides whether refusals are random.
     /// How often the rate was lowered since the host was last calm.
     vain_lowerings: f64,
     /// The lowest rate of an exit that those lowerings have led to.
     lowest_rate: Option<f64>,
     /// The requests since the first of those lowerings.
     since_calm: Tally,
+
+    // What decides whether the limit is one for all exits together.
     /// The number of trials in a row that have backfired, as [`SHARED_TRIALS`] explains.
-    shared_trials: u32,
-    /// The total rate and the number of exits when the limit was found to be one for all exits.
-    shared: (f64, f64),
-    /// When a trial last raised the rate, and to which rate. It is cleared when that trial backfires or the next one
-    /// begins.
-    raised: Option<(f64, f64)>,
+    backfired_trials: u32,
+    /// It matters only while [`Learned::is_total`].
+    total_limit: TotalLimit,
+    /// It is cleared when its trial backfires or the next one begins.
+    last_raise: Option<Raise>,
     overload: Overload,
     /// The server errors beyond the tolerated ones.
     server_errors: f64,
@@ -238,17 +289,22 @@ pub(super) struct Learner {
 impl Learner {
     /// Creates a learner from stored values. A stored rate is not taken as proved, so it is tested soon.
     pub(super) fn restored(learned: Learned, change: Option<(f64, RateChange)>, now: f64) -> Self {
-        let until = now + MIN_LONG_HOLD;
-        let holding = learned.rate.map(|_| State::Holding {
-            until,
-            step: FIRST_STEP,
-        });
+        let state = match learned.rate {
+            Some(_) => State::Holding {
+                until: now + MIN_LONG_HOLD,
+                step: FIRST_STEP,
+            },
+            None => State::Unlimited,
+        };
         Self {
             learned,
-            state: holding.unwrap_or_default(),
+            state,
             last_change: change,
             first_cycle: Stretch::default().plus(learned.burst, learned.pause_seconds),
-            shared: (learned.rate.unwrap_or_default(), f64::INFINITY),
+            total_limit: TotalLimit {
+                rate: learned.rate.unwrap_or_default(),
+                exits: f64::INFINITY,
+            },
             ..Self::default()
         }
     }
@@ -272,7 +328,7 @@ impl Learner {
     /// Whether the rate may change soon, so that holders should report often.
     pub(super) fn is_searching(&self, now: f64) -> bool {
         match self.state {
-            State::Unlimited => self.excess > 0.0,
+            State::Unlimited => self.excess.refusals > 0.0,
             State::Holding { until, .. } => until < now + SHORT_HOLD,
             State::Trying(_) => true,
         }
@@ -287,30 +343,39 @@ impl Learner {
             return;
         }
         self.since_change.successes += successes;
-        self.excess -= successes * self.tolerated_share();
-        if self.excess <= 0.0 {
-            self.excess = 0.0;
-            self.excess_cycles = Stretch::default();
+        self.excess.refusals -= successes * self.tolerated_share();
+        if self.excess.refusals <= 0.0 {
+            self.excess = Excess::default();
         }
-        if self.since_change.successes >= CALM_SUCCESSES * (1.0 + self.since_change.refusals) {
+        if self.is_calm() {
             self.vain_lowerings = 0.0;
             self.lowest_rate = None;
         }
-        if self
+        let is_random_share_old = self
             .last_change
-            .is_none_or(|(at, _)| now > at + RANDOM_SECONDS)
-        {
+            .is_none_or(|(at, _)| now > at + RANDOM_SECONDS);
+        if is_random_share_old {
             self.learned.random_share = 0.0;
         }
-        match (&self.state, self.learned.rate) {
-            (&State::Holding { until, step }, Some(rate))
-                if now >= until && sent.held_back && successes > 0.0 =>
-            {
-                self.begin_trial(rate, step, sent.exit, now);
+
+        let Some(rate) = self.learned.rate else {
+            return;
+        };
+        match self.state {
+            State::Unlimited => {},
+            State::Holding { until, step } => {
+                let wants_higher_rate = sent.held_back && successes > 0.0;
+                if now >= until && wants_higher_rate {
+                    self.begin_trial(rate, step, sent.exit, now);
+                }
             },
-            (State::Trying(_), Some(rate)) => self.follow_trial(rate, sent, now),
-            _ => {},
+            State::Trying(_) => self.follow_trial(rate, sent, now),
         }
+    }
+
+    /// Whether the present rate has had [`CALM_SUCCESSES`], and as many again for each of its refusals.
+    fn is_calm(&self) -> bool {
+        self.since_change.successes >= CALM_SUCCESSES * (1.0 + self.since_change.refusals)
     }
 
     /// Whether the last refusals have said that the server cannot keep up with all exits together.
@@ -330,43 +395,64 @@ impl Learner {
         if is_server_error(status) {
             self.server_errors = (self.server_errors + 1.0).min(2.0 * EXCESS_SERVER_ERRORS);
         }
-        self.overload = match &self.overload {
-            _ if !matches!(status, Some(502 | 504)) || self.is_chance(status) => Overload::No,
-            _ if sent.exits <= 1.0 => Overload::AllExits,
-            Overload::No => Overload::OneExit(Arc::clone(sent.exit)),
-            Overload::OneExit(exit) if exit == sent.exit => return,
-            Overload::OneExit(_) | Overload::AllExits => Overload::AllExits,
+        let says_overloaded = matches!(status, Some(502 | 504)) && !self.is_chance(status);
+        if !says_overloaded {
+            self.overload = Overload::No;
+            return;
+        }
+        let is_only_exit = sent.exits <= 1.0;
+        let came_through_other_exit = match &self.overload {
+            Overload::No => false,
+            Overload::OneExit(exit) => exit != sent.exit,
+            Overload::AllExits => true,
         };
+        if is_only_exit || came_through_other_exit {
+            self.overload = Overload::AllExits;
+        } else if self.overload == Overload::No {
+            self.overload = Overload::OneExit(Arc::clone(sent.exit));
+        }
     }
 
     /// Counts the first refusal of an exit after a success. Returns whether the caller should pass the cycle to
     /// [`Self::count_cycle`] when the exit works again.
     pub(super) fn count_refusal(&mut self, sent: &Sent<'_>, now: f64) -> bool {
         self.since_calm.refusals += 1.0;
-        if let (State::Trying(trial), Some(rate)) = (&self.state, self.learned.rate)
+        if let State::Trying(trial) = &self.state
             && trial.includes(sent.exit)
+            && let Some(rate) = self.learned.rate
         {
-            // The trial has failed. The search goes on if that narrows the limit down, and leaves a wide gap.
-            let narrows_limit = self
-                .too_fast
-                .is_none_or(|refused| trial.rate < refused * MAX_LOWERING_FACTOR);
-            let is_searching = narrows_limit && trial.rate > rate * CLOSE_ENOUGH;
-            self.too_fast = Some(trial.rate);
+            let refused_rate = trial.rate;
+            // Without a scout, all exits were told the rate of the trial, so its end lowers the rate of each.
             if trial.scout.is_none() {
                 self.note_lowering(now);
             }
-            if self.is_overloaded() {
-                let rate = (rate * OVERLOAD_LOWERING_FACTOR).max(MIN_RATE);
-                self.set_rate(rate, RateChange::Refused, sent.exits, now);
-            }
-            self.hold(is_searching && !self.is_overloaded(), sent.exits, now);
+            self.end_refused_trial(rate, refused_rate, sent.exits, now);
             return false;
         }
-        let is_current = !self.is_outdated(sent.told_at);
-        if is_current {
-            self.since_change.refusals += 1.0;
+        if self.is_outdated(sent.told_at) {
+            return false;
         }
-        is_current
+        self.since_change.refusals += 1.0;
+        true
+    }
+
+    /// Returns to the learned `rate`, or goes below it if the server is overloaded. The search goes on if the trial has
+    /// narrowed the limit down, and still leaves a wide gap.
+    fn end_refused_trial(&mut self, rate: f64, refused_rate: f64, exits: f64, now: f64) {
+        let narrows_limit = self
+            .too_fast
+            .is_none_or(|earlier| refused_rate < earlier * MAX_LOWERING_FACTOR);
+        let leaves_wide_gap = refused_rate > rate * CLOSE_ENOUGH;
+        self.too_fast = Some(refused_rate);
+        if self.is_overloaded() {
+            let lower_rate = (rate * OVERLOAD_LOWERING_FACTOR).max(MIN_RATE);
+            self.set_rate(lower_rate, RateChange::Refused, exits, now);
+            self.hold(Hold::Long, exits, now);
+        } else if narrows_limit && leaves_wide_gap {
+            self.hold(Hold::Short, exits, now);
+        } else {
+            self.hold(Hold::Long, exits, now);
+        }
     }
 
     /// Remembers how much the host has accepted from an idle exit that kept no rate.
@@ -392,27 +478,37 @@ impl Learner {
             .wait
             .max(self.learned.pause_seconds * MIN_LOWERING_FACTOR);
         // A refusal without a pause costs little.
-        self.excess += if cycle.wait > 0.0 { 1.0 } else { 0.5 };
+        self.excess.refusals += if cycle.wait > 0.0 { 1.0 } else { 0.5 };
         let whole = cycle.whole();
-        self.excess_cycles = self.excess_cycles.plus(whole.successes, whole.seconds);
-        // A limit refuses most exits at about the same time, and chance does not.
-        let needed = if self.learned.rate.is_none() || self.learned.random_share > 0.0 {
-            (exits / 2.0).clamp(MIN_EXCESS_REFUSALS, MAX_EXCESS_REFUSALS)
-                + 100.0 * self.learned.random_share
-        } else {
-            MIN_EXCESS_REFUSALS
-        };
-        let is_long = self.is_long(cycle);
-        if !is_long && self.excess < needed {
+        self.excess.cycles = self.excess.cycles.plus(whole.successes, whole.seconds);
+        if self.has_long_wait(cycle) {
+            self.lower(cycle, exits, now);
             return;
         }
-        if self.vain_lowerings >= VAIN_LOWERINGS && !is_long {
-            self.tolerate(now);
+        if self.excess.refusals < self.excess_that_lowers(exits) {
+            return;
+        }
+        if self.vain_lowerings >= VAIN_LOWERINGS {
+            self.give_up_rate(now);
         } else {
             self.lower(cycle, exits, now);
         }
     }
 
+    /// The number of excess refusals at which the rate is lowered.
+    fn excess_that_lowers(&self, exits: f64) -> f64 {
+        let may_be_chance = self.learned.rate.is_none() || self.learned.random_share > 0.0;
+        if !may_be_chance {
+            return MIN_EXCESS_REFUSALS;
+        }
+        // A limit refuses most exits at about the same time, and chance does not.
+        let for_exits = (exits / 2.0).clamp(MIN_EXCESS_REFUSALS, MAX_EXCESS_REFUSALS);
+        let random_percent = 100.0 * self.learned.random_share;
+        for_exits + random_percent
+    }
+
+    /// Makes all paces that were told so far outdated, and also those that are told while an overloaded server empties
+    /// its queue.
     fn note_lowering(&mut self, now: f64) {
         let drain = if self.is_overloaded() {
             OVERLOAD_DRAIN_SECONDS
@@ -428,7 +524,7 @@ impl Learner {
     }
 
     /// Whether a refusal has cost enough waiting to lower the rate by itself.
-    fn is_long(&self, cycle: Cycle) -> bool {
+    fn has_long_wait(&self, cycle: Cycle) -> bool {
         let rate = self.learned.rate.unwrap_or(f64::INFINITY);
         cycle.wait >= LONG_WAIT.max(LONG_WAIT_TURNS / rate)
     }
@@ -442,85 +538,108 @@ impl Learner {
     }
 
     /// How many exits share the learned rate.
-    fn scale(&self, exits: f64) -> f64 {
+    fn sharing_exits(&self, exits: f64) -> f64 {
         if self.learned.is_total { exits } else { 1.0 }
     }
 
-    /// Lowers the rate to a little below what the host has accepted in the cycles of the excess refusals.
+    /// Lowers the rate to a little below what the host has accepted in the cycles of the excess refusals. `last` is the
+    /// latest of these cycles.
     fn lower(&mut self, last: Cycle, exits: f64, now: f64) {
-        let is_long = self.is_long(last);
+        // First judge the old rate, because `set_rate` replaces it and resets its tally.
+        let has_long_wait = self.has_long_wait(last);
         // One refusal may be chance, however soon it comes.
         self.since_change.refusals -= 1.0;
         let is_far_off = self.since_change.share() > HIGH_SHARE + self.tolerated_share();
-        let accepted = self.excess_cycles.rate() * MARGIN;
-        let per_exit = if let Some(old) = self.learned.rate.map(|it| it / self.scale(exits)) {
-            let least = if is_far_off || is_long {
-                STEEP_LOWERING_FACTOR
-            } else {
-                MIN_LOWERING_FACTOR
-            };
-            accepted.clamp(old * least, old * MAX_LOWERING_FACTOR)
-        } else if last.follows_refusal {
-            // A window that is still nearly full lets only a few requests pass between two pauses.
-            let Stretch { successes, seconds } = self.first_cycle;
-            accepted.max(self.excess_cycles.plus(successes, seconds).rate() * MARGIN)
+        let least_factor = if is_far_off || has_long_wait {
+            STEEP_LOWERING_FACTOR
         } else {
-            accepted
+            MIN_LOWERING_FACTOR
         };
+        let per_exit = self.lowered_rate_per_exit(last, least_factor, exits);
         // A refusal within the first intervals of a slow rate may be one of a request that did not keep it yet.
         let is_early = self
             .lowered_at
             .is_some_and(|at| last.refused_at < at + LONG_WAIT_TURNS / per_exit);
-        let is_searching = is_far_off || is_early || self.learned.rate.is_none();
-        // If the exits cannot all keep a rate that one of them has proved, the limit is not one for each address.
-        let has_backfired = |&mut (at, proved): &mut (f64, f64)| {
-            now < at + SHARED_SECONDS && per_exit < proved * SHARED_FALL && !is_long
+        let is_first_rate = self.learned.rate.is_none();
+        let hold = if is_far_off || is_early || is_first_rate {
+            Hold::Short
+        } else {
+            Hold::Long
         };
-        if exits > 1.0 {
-            let blamed_trial = self.raised.take_if(has_backfired);
-            if blamed_trial.is_some() {
-                self.shared_trials += 1;
-            }
+
+        // Then decide whether the limit is one for all exits together.
+        if exits > 1.0 && !has_long_wait {
+            self.count_backfired_trial(per_exit, now);
         }
-        let mut cause = RateChange::Refused;
-        if self.shared_trials >= SHARED_TRIALS && !self.learned.is_total {
+        let is_newly_total = self.backfired_trials >= SHARED_TRIALS && !self.learned.is_total;
+        if is_newly_total || self.is_overloaded() {
             self.learned.is_total = true;
-            self.shared = (per_exit * exits, exits);
-            cause = RateChange::SharedByExits;
-        } else if self.is_overloaded() {
-            self.learned.is_total = true;
-            self.shared = (per_exit * exits, exits);
+            self.total_limit = TotalLimit {
+                rate: per_exit * exits,
+                exits,
+            };
         }
-        self.set_rate(
-            (per_exit * self.scale(exits)).max(MIN_RATE),
-            cause,
-            exits,
-            now,
-        );
+        let cause = if is_newly_total {
+            RateChange::SharedByExits
+        } else {
+            RateChange::Refused
+        };
+
+        let rate = (per_exit * self.sharing_exits(exits)).max(MIN_RATE);
+        self.set_rate(rate, cause, exits, now);
+        self.count_vain_lowering(per_exit, is_far_off);
+        self.note_lowering(now);
+        self.too_fast = None;
+        self.excess = Excess::default();
+        self.hold(hold, exits, now);
+    }
+
+    /// The rate of one exit after a lowering. If there is an old rate, the new one is at least `least_factor` times that.
+    fn lowered_rate_per_exit(&self, last: Cycle, least_factor: f64, exits: f64) -> f64 {
+        let accepted = self.excess.cycles.rate() * MARGIN;
+        if let Some(rate) = self.learned.rate {
+            let old = rate / self.sharing_exits(exits);
+            return accepted.clamp(old * least_factor, old * MAX_LOWERING_FACTOR);
+        }
+        if last.follows_refusal {
+            // A window that is still nearly full lets only a few requests pass between two pauses.
+            let Stretch { successes, seconds } = self.first_cycle;
+            let with_first_cycle = self.excess.cycles.plus(successes, seconds);
+            return accepted.max(with_first_cycle.rate() * MARGIN);
+        }
+        accepted
+    }
+
+    /// Counts the last trial as backfired if the rate has to fall to `per_exit` soon after it. If the exits cannot all
+    /// keep a rate that one of them has proved, the limit is not one for each address.
+    fn count_backfired_trial(&mut self, per_exit: f64, now: f64) {
+        let Some(raise) = self.last_raise else {
+            return;
+        };
+        if now < raise.at + SHARED_SECONDS && per_exit < raise.rate * SHARED_FALL {
+            self.last_raise = None;
+            self.backfired_trials += 1;
+        }
+    }
+
+    /// Counts a lowering to the rate `per_exit` as vain. It stays counted until the host is calm or accepts a trial.
+    fn count_vain_lowering(&mut self, per_exit: f64, was_far_off: bool) {
         if self.vain_lowerings == 0.0 {
             self.since_calm = Tally::default();
         }
         // A rate that returns to where it has been was only raised too far.
         if self.lowest_rate.is_none_or(|lowest| per_exit < lowest) {
             self.lowest_rate = Some(per_exit);
-            self.vain_lowerings += if is_far_off { 0.5 } else { 1.0 };
+            self.vain_lowerings += if was_far_off { 0.5 } else { 1.0 };
         }
-        self.note_lowering(now);
-        self.too_fast = None;
-        self.excess = 0.0;
-        self.excess_cycles = Stretch::default();
-        self.hold(is_searching, exits, now);
     }
 
-    /// Adopts a new rate. If a limit for all exits together has drifted by [`SHARED_DRIFT`], it is taken as one for
-    /// each exit again.
+    /// Adopts a new rate. If a limit for all exits together has drifted, it is taken as one for each exit again.
     fn set_rate(&mut self, mut rate: f64, cause: RateChange, exits: f64, now: f64) {
-        let (rate_then, exits_then) = self.shared;
-        let falls_with_exits = cause == RateChange::Refused && exits * SHARED_DRIFT < exits_then;
-        let has_drifted = falls_with_exits || rate > rate_then * SHARED_DRIFT;
-        if self.learned.is_total && has_drifted && !self.is_overloaded() {
+        if self.has_total_limit_drifted(rate, cause, exits) {
             self.learned.is_total = false;
-            self.shared_trials = SHARED_TRIALS - 1;
+            // One more trial that backfires is enough to return to a limit for all exits.
+            self.backfired_trials = SHARED_TRIALS - 1;
             rate /= exits;
             self.too_fast = None;
             self.state = State::Holding {
@@ -529,33 +648,50 @@ impl Learner {
             };
         }
         // The burst is what an idle exit got through beyond the requests that the rate explains.
-        let running = (self.first_cycle.seconds - self.learned.pause_seconds).max(0.0);
-        self.learned.burst =
-            (self.first_cycle.successes - rate / self.scale(exits) * running).max(1.0);
+        let sending_seconds = (self.first_cycle.seconds - self.learned.pause_seconds).max(0.0);
+        let explained = rate / self.sharing_exits(exits) * sending_seconds;
+        self.learned.burst = (self.first_cycle.successes - explained).max(1.0);
         self.learned.rate = Some(rate);
         self.last_change = Some((now, cause));
         self.since_change = Tally::default();
     }
 
+    /// Whether a limit for all exits together must be tested again at this new rate, as [`SHARED_DRIFT`] explains.
+    fn has_total_limit_drifted(&self, rate: f64, cause: RateChange, exits: f64) -> bool {
+        if !self.learned.is_total || self.is_overloaded() {
+            return false;
+        }
+        let found = self.total_limit;
+        let falls_with_exits = cause == RateChange::Refused && exits * SHARED_DRIFT < found.exits;
+        let has_risen = rate > found.rate * SHARED_DRIFT;
+        falls_with_exits || has_risen
+    }
+
     /// Keeps the present rate, and plans the next trial.
-    fn hold(&mut self, is_searching: bool, exits: f64, now: f64) {
-        let total = self.learned.rate.unwrap_or_default() * exits / self.scale(exits);
-        let calm = (CALM_SUCCESSES / total).clamp(MIN_LONG_HOLD, MAX_LONG_HOLD);
-        let (seconds, step) = if is_searching {
-            (SHORT_HOLD, FIRST_STEP * STEP_GROWTH)
-        } else {
-            let for_pause = HOLD_FOR_PAUSE * self.learned.pause_seconds / exits;
-            (calm.max(for_pause), FIRST_STEP)
+    fn hold(&mut self, hold: Hold, exits: f64, now: f64) {
+        self.state = match hold {
+            Hold::Short => State::Holding {
+                until: now + SHORT_HOLD,
+                step: FIRST_STEP * STEP_GROWTH,
+            },
+            Hold::Long => State::Holding {
+                until: now + self.long_hold_seconds(exits),
+                step: FIRST_STEP,
+            },
         };
-        self.state = State::Holding {
-            until: now + seconds,
-            step,
-        };
+    }
+
+    /// The seconds until the host is calm, or more if the pause after a refused trial is expensive.
+    fn long_hold_seconds(&self, exits: f64) -> f64 {
+        let total_rate = self.learned.rate.unwrap_or_default() * exits / self.sharing_exits(exits);
+        let until_calm = (CALM_SUCCESSES / total_rate).clamp(MIN_LONG_HOLD, MAX_LONG_HOLD);
+        let for_pause = HOLD_FOR_PAUSE * self.learned.pause_seconds / exits;
+        until_calm.max(for_pause)
     }
 
     /// Gives up the rate, because lowering it has not helped. The host is taken to refuse a share of the requests at
     /// any rate.
-    fn tolerate(&mut self, now: f64) {
+    fn give_up_rate(&mut self, now: f64) {
         *self = Self {
             learned: Learned {
                 random_share: self.since_calm.share().min(MAX_RANDOM_SHARE),
@@ -566,11 +702,12 @@ impl Learner {
         };
     }
 
+    /// Begins a trial from the learned `rate`. `exit` becomes the scout, unless the rate is that of all exits.
     fn begin_trial(&mut self, rate: f64, step: f64, exit: &Arc<str>, now: f64) {
         // The rate of the last trial has held, so it has not got other exits refused.
-        if self.raised.is_some() {
-            self.raised = None;
-            self.shared_trials = 0;
+        if self.last_raise.is_some() {
+            self.last_raise = None;
+            self.backfired_trials = 0;
         }
         let max_step = if self.is_overloaded() {
             OVERLOAD_MAX_STEP
@@ -592,9 +729,7 @@ impl Learner {
 
     /// Raises the rate as far as the trial has proved it, and takes the next step if this one has lasted long enough.
     fn follow_trial(&mut self, rate: f64, sent: &Sent<'_>, now: f64) {
-        // A token bucket lets a burst pass beyond its rate. A window has none, but refuses only when it is full.
-        let at_once = self.first_cycle.successes * self.scale(sent.exits);
-        let burst = (at_once - rate * self.first_cycle.seconds).max(1.0);
+        let allowance = self.allowance(rate, sent.exits);
         let least_seconds = if self.is_overloaded() {
             OVERLOAD_STEP_SECONDS
         } else {
@@ -606,47 +741,44 @@ impl Learner {
         if !trial.includes(sent.exit) {
             // The lease of the scout may have ended.
             if now > trial.last_report + MIN_LONG_HOLD {
-                self.hold(true, sent.exits, now);
+                self.hold(Hold::Short, sent.exits, now);
             }
             return;
         }
-        trial.last_report = now;
-        trial.of_step.successes += sent.stretch.successes;
-        trial.of_all_steps.successes += sent.stretch.successes;
+        trial.add_successes(sent.stretch.successes, now);
         let step = trial.of_step.until(now);
-        let all = trial.of_all_steps.until(now);
-        let has_filled_window = step.successes > at_once || step.seconds > MAX_PAUSE.as_secs_f64();
+        let has_filled_window =
+            step.successes > allowance.at_once || step.seconds > MAX_PAUSE.as_secs_f64();
         if !has_filled_window || step.seconds < least_seconds {
             return;
         }
-        // Find the rate that the successes of this step, or of the whole trial, have proved.
-        let rate_without_burst = |sent: Stretch| sent.plus(-burst, 0.0).rate();
-        // A host that refuses the second request at once has no burst behind which a few too fast ones could hide.
-        let is_strict = at_once <= 1.0 && step.successes >= STEP_BURSTS;
-        let of_step = if is_strict {
-            step.rate()
-        } else {
-            rate_without_burst(step)
+
+        // This must come before the next step, which raises the rate of the trial and resets its progress.
+        let proved = trial.proved_rate(allowance, now);
+        let (needed_bursts, hold_if_unused) = match self.too_fast {
+            Some(_) => (2.0 * STEP_BURSTS, Hold::Long),
+            None => (STEP_BURSTS, Hold::Short),
         };
-        let of_all = rate_without_burst(all);
-        let proved = of_step.max(of_all).min(trial.rate) * MARGIN;
-        let bursts = if self.too_fast.is_some() {
-            2.0 * STEP_BURSTS
-        } else {
-            STEP_BURSTS
-        };
-        // The trial ends if the crawler does not use its rate. Two requests are added, because the step may have begun
-        // just after one request, and end just before another.
-        if step.plus(2.0, 0.0).rate() < USED_PART * trial.rate {
-            self.hold(self.too_fast.is_none(), sent.exits, now);
-        } else if step.successes >= bursts * burst {
+        if trial.is_rate_unused(now) {
+            self.hold(hold_if_unused, sent.exits, now);
+        } else if step.successes >= needed_bursts * allowance.burst {
             trial.take_step(&mut self.too_fast, now);
         }
         if proved * MARGIN > rate {
-            self.raised = Some((now, proved));
+            self.last_raise = Some(Raise {
+                at: now,
+                rate: proved,
+            });
             self.vain_lowerings = 0.0;
             self.set_rate(proved, RateChange::Accepted, sent.exits, now);
         }
+    }
+
+    /// The allowance of the exits that share the learned `rate`.
+    fn allowance(&self, rate: f64, exits: f64) -> Allowance {
+        let at_once = self.first_cycle.successes * self.sharing_exits(exits);
+        let burst = (at_once - rate * self.first_cycle.seconds).max(1.0);
+        Allowance { at_once, burst }
     }
 }
 
@@ -659,6 +791,34 @@ fn is_server_error(status: Option<u16>) -> bool {
 impl Trial {
     fn includes(&self, exit: &str) -> bool {
         self.scout.as_deref().is_none_or(|scout| scout == exit)
+    }
+
+    fn add_successes(&mut self, successes: f64, now: f64) {
+        self.last_report = now;
+        self.of_step.successes += successes;
+        self.of_all_steps.successes += successes;
+    }
+
+    /// The rate that the successes of this step, or of the whole trial, have proved.
+    fn proved_rate(&self, allowance: Allowance, now: f64) -> f64 {
+        let rate_without_burst = |sent: Stretch| sent.plus(-allowance.burst, 0.0).rate();
+        let step = self.of_step.until(now);
+        // A host that refuses the second request at once has no burst behind which a few too fast ones could hide.
+        let is_strict = allowance.at_once <= 1.0 && step.successes >= STEP_BURSTS;
+        let by_step = if is_strict {
+            step.rate()
+        } else {
+            rate_without_burst(step)
+        };
+        let by_all_steps = rate_without_burst(self.of_all_steps.until(now));
+        by_step.max(by_all_steps).min(self.rate) * MARGIN
+    }
+
+    /// Whether the crawler sends too slowly to test the rate of this step.
+    fn is_rate_unused(&self, now: f64) -> bool {
+        // Two requests are added, because the step may have begun just after one request, and end just before another.
+        let used_rate = self.of_step.until(now).plus(2.0, 0.0).rate();
+        used_rate < USED_PART * self.rate
     }
 
     /// Raises the rate of the trial. If a refused rate `too_fast` is well above it, the new rate is the geometric mean

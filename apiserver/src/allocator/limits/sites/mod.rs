@@ -273,14 +273,17 @@ impl Sites {
         let Some(site) = self.by_domain.get_mut(&*domain_key(domain)) else {
             return PaceOutcome::default();
         };
-        let lease = site.lease(uid).filter(|lease| lease.exit.is_some());
-        let namespace = refusal.and(lease).map(|lease| Arc::clone(&lease.namespace));
-        let can_pause = match namespace {
-            Some(namespace) => start_learning(site, &mut self.learning, &namespace),
-            None => false,
-        };
         // At a gateway, or if the namespace learns too many sites, no exit can pause, and the refusal is left out.
-        let observed = site.observe(uid, report, refusal.filter(|_| can_pause), now, patience);
+        let mut can_pause = false;
+        if refusal.is_some()
+            && let Some(lease) = site.lease(uid)
+            && lease.exit.is_some()
+        {
+            let namespace = Arc::clone(&lease.namespace);
+            can_pause = start_learning(site, &mut self.learning, &namespace);
+        }
+        let pausing_refusal = if can_pause { refusal } else { None };
+        let observed = site.observe(uid, report, pausing_refusal, now, patience);
         // Without pauses, nothing shows that an unexplained refusal is a ban.
         let is_explained = |refusal: Refusal| refusal.evidence.is_none_or(|it| !it.unexplained);
         let needs_cooldown = !can_pause && refusal.is_some_and(is_explained);
@@ -317,10 +320,12 @@ impl Sites {
             let now = now.as_secs_f64();
             let scope = site.scope(&lease.namespace);
             let name = scope.host_of_lease(&lease.host, lease.is_whole_domain);
-            if let Some((_, host)) = scope.host_for_report(&name, true, now) {
+            let is_refusal = true;
+            if let Some((_, host)) = scope.host_for_report(&name, is_refusal, now) {
                 host.pause_exit(exit, refusal, now, patience);
             }
-            site.count(&lease, 0, true, now);
+            let successes = 0;
+            site.count(&lease, successes, is_refusal, now);
         }
     }
 
@@ -399,7 +404,7 @@ impl Sites {
     /// Whether the learner is trying a higher rate on the exit of a lease. A gap in its requests would end that
     /// trial.
     pub(crate) fn makes_trial(&self, domain: &str, uid: &str) -> bool {
-        self.site(domain).and_then(|site| site.makes_trial(uid)) == Some(true)
+        self.site(domain).is_some_and(|site| site.makes_trial(uid))
     }
 
     /// How long a lease would wait for its first request through another exit.

@@ -107,11 +107,13 @@ impl Scope {
     /// domain counts for the busiest host, which it probably crawls too, unless the domain itself has an entry.
     pub(super) fn host_of_lease(&self, host: &Arc<str>, is_whole_domain: bool) -> Arc<str> {
         let is_unknown = is_whole_domain && !self.hosts.contains_key(host);
-        let busiest = self
-            .busiest
-            .as_ref()
-            .filter(|name| is_unknown && name.as_ref() != OTHER_HOSTS);
-        Arc::clone(busiest.unwrap_or(host))
+        if is_unknown
+            && let Some(busiest) = &self.busiest
+            && &**busiest != OTHER_HOSTS
+        {
+            return Arc::clone(busiest);
+        }
+        Arc::clone(host)
     }
 
     pub(super) fn host(&self, name: &str) -> Option<&Host> {
@@ -126,11 +128,14 @@ impl Scope {
         is_refusal: bool,
         now: f64,
     ) -> Option<(Arc<str>, &mut Host)> {
-        let has_entry = self.hosts.contains_key(name) || self.hosts.len() < MAX_HOSTS;
-        let name: Arc<str> = if has_entry { name } else { OTHER_HOSTS }.into();
+        let has_room = self.hosts.contains_key(name) || self.hosts.len() < MAX_HOSTS;
+        let name: Arc<str> = if has_room { name } else { OTHER_HOSTS }.into();
         if !self.hosts.contains_key(&name) {
-            let inherited = self.hosts.get(OTHER_HOSTS).map(|it| it.state(&name, now));
-            let state = inherited.or_else(|| is_refusal.then(HostState::default))?;
+            let state = match self.hosts.get(OTHER_HOSTS) {
+                Some(other_hosts) => other_hosts.state(&name, now),
+                None if is_refusal => HostState::default(),
+                None => return None,
+            };
             self.hosts.insert(Arc::clone(&name), Host::new(&state, now));
             self.busiest.get_or_insert_with(|| Arc::clone(&name));
         }

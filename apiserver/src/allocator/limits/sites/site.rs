@@ -45,7 +45,8 @@ pub(super) struct Site {
     /// When the last request may have started on each exit that a lease has left. The next lease on that exit
     /// waits until its rate allows another request.
     left_at: HashMap<Arc<str>, f64>,
-    /// By the namespace of the ceiling. Every change of a holder must be counted in them, with [`Self::count_claim`].
+    /// By the namespace of the ceiling. They contain the claim of each holder, so every change of a holder must stand
+    /// between [`Self::remove_claim`] and [`Self::add_claim`].
     pub(super) divisions: HashMap<Arc<str>, Division>,
     /// When the divisions were last dropped.
     pub(super) divided_at: f64,
@@ -86,7 +87,9 @@ impl Site {
         if self.holders.contains_key(uid) {
             return;
         }
-        if let Some(exit) = lease.exit.as_ref().filter(|_| lease.keeps_pace) {
+        if lease.keeps_pace
+            && let Some(exit) = &lease.exit
+        {
             let uids = self.on_exit.entry(Arc::clone(exit)).or_default();
             uids.push(Arc::clone(uid));
             let scope = self.scopes.get_mut(&lease.namespace).into_iter();
@@ -108,11 +111,11 @@ impl Site {
             overdue: 0.0,
         };
         self.holders.insert(Arc::clone(uid), holder);
-        self.count_claim(uid, 1.0);
+        self.add_claim(uid);
     }
 
     pub(super) fn leave(&mut self, uid: &str, now: f64) {
-        self.count_claim(uid, -1.0);
+        self.remove_claim(uid);
         let Some(holder) = self.holders.remove(uid) else {
             return;
         };
@@ -135,27 +138,39 @@ impl Site {
 
     /// Moves a lease to another exit. Its share of the ceilings is free until its next pace.
     pub(super) fn change_exit(&mut self, uid: &Arc<str>, lease: SiteLease, now: f64) {
-        let holder = self.holders.get_mut(uid);
-        let kept = holder.map(|it| (it.hosts.take(), it.last_batch));
+        // These two describe the crawler and not the exit, so they move with the lease.
+        let (hosts, last_batch) = match self.holders.get_mut(uid) {
+            Some(holder) => (holder.hosts.take(), holder.last_batch),
+            None => (None, None),
+        };
         self.leave(uid, now);
         self.join(uid, lease, HeldRate::Rate(0.0));
         if let Some(holder) = self.holders.get_mut(uid) {
-            (holder.hosts, holder.last_batch) = kept.unwrap_or_default();
+            holder.hosts = hosts;
+            holder.last_batch = last_batch;
         }
     }
 
     /// Whether the learner is trying a higher rate on the exit of a lease.
-    pub(super) fn makes_trial(&self, uid: &str) -> Option<bool> {
-        let lease = self.lease(uid)?;
-        let exit = lease.exit.as_ref()?;
-        let mut hosts = self.scopes.get(&lease.namespace)?.hosts.values();
-        Some(hosts.any(|host| host.learner.is_scout(exit)))
+    pub(super) fn makes_trial(&self, uid: &str) -> bool {
+        let Some(lease) = self.lease(uid) else {
+            return false;
+        };
+        let Some(exit) = &lease.exit else {
+            return false;
+        };
+        self.hosts_of(lease)
+            .any(|(_, host)| host.learner.is_scout(exit))
     }
 
-    /// When a lease could start its first request through another exit, at its present rate.
+    /// When a lease could start its first request through another exit, at its present rate. It is `None` if the
+    /// earlier use of that exit does not matter.
     pub(super) fn turn_on(&self, uid: &str, exit: &str) -> Option<f64> {
         let (rate, limit) = self.holders.get(uid)?.lowest_rate()?;
-        Some(self.left_at.get(exit)? + rate.recip()).filter(|_| limit.yields_to_more_exits())
+        if !limit.yields_to_more_exits() {
+            return None;
+        }
+        Some(self.left_at.get(exit)? + rate.recip())
     }
 
     pub(super) fn lease(&self, uid: &str) -> Option<&SiteLease> {
@@ -209,24 +224,29 @@ impl Site {
         };
         // The refusal belongs to the host that is marked as refused, or else to the first one.
         let refused_position = reports.iter().position(|host| host.refused).unwrap_or(0);
+        let from = Reporter {
+            uid,
+            exit,
+            told_at,
+            rotates: lease.rotates,
+        };
         for (position, counts) in reports.iter().enumerate() {
-            let refusal = refusal.filter(|_| position == refused_position);
-            let Some((name, host)) = scope.host_for_report(&counts.name, refusal.is_some(), now)
+            let host_refusal = if position == refused_position {
+                refusal
+            } else {
+                None
+            };
+            let Some((name, host)) =
+                scope.host_for_report(&counts.name, host_refusal.is_some(), now)
             else {
                 continue;
             };
-            let from = Reporter {
-                uid,
-                exit,
-                told_at,
-                rotates: lease.rotates,
-            };
-            let before = host.learner.learned().rate;
-            let verdict = host.observe(from, counts, refusal, now, patience);
-            if refusal.is_some() {
+            let rate_before = host.learner.learned().rate;
+            let verdict = host.observe(from, counts, host_refusal, now, patience);
+            if host_refusal.is_some() {
                 observed.verdict = verdict;
             }
-            if host.learner.learned().rate != before {
+            if host.learner.learned().rate != rate_before {
                 observed.changes.push(host.state(&name, now));
             }
         }
@@ -248,27 +268,11 @@ impl Site {
         report: &PaceReport,
         now: f64,
     ) -> Option<(SiteLease, f64)> {
-        self.count_claim(uid, -1.0);
+        self.remove_claim(uid);
         let holder = self.holders.get_mut(uid)?;
-        // A report confirms the last pace by repeating its serial number. Only then is an earlier, higher rate given
-        // up.
-        let confirmed = holder
-            .told
-            .as_ref()
-            .filter(|(pace, _)| Some(pace.serial) == report.serial);
-        let told_at = confirmed.map_or(f64::NEG_INFINITY, |(_, at)| *at);
+        let told_at = confirm_pace(holder, report);
         let kept = report.requests_per_second.map(|rate| rate.0);
-        if confirmed.is_some() {
-            holder.held = holder
-                .told_rate()
-                .map_or(HeldRate::Unlimited, HeldRate::Rate);
-        } else if matches!(holder.held, HeldRate::AtMost(_)) {
-            holder.held = kept.map_or(HeldRate::Unlimited, HeldRate::Rate);
-        }
-        let seconds = match (&holder.told, report.milliseconds) {
-            (Some((_, at)), 0) if report.tunnels.is_some() => now - at,
-            (_, covered) => Duration::from_millis(covered).as_secs_f64(),
-        };
+        let seconds = covered_seconds(holder, report, now);
         let turns = report.successes.saturating_add(report.tunnels.unwrap_or(0));
         let sent = Stretch::default().plus(turns.into(), seconds);
         holder.is_unpaced |= report.tunnels.is_some();
@@ -294,7 +298,7 @@ impl Site {
         for (_, scope) in self.scopes.iter_mut().filter(|(name, _)| lease.is_in(name)) {
             holder.last_batch = Some(scope.speed.add(batch));
         }
-        self.count_claim(uid, 1.0);
+        self.add_claim(uid);
         Some((lease, told_at))
     }
 
@@ -320,23 +324,25 @@ impl Site {
             .own_host(holder)
             .zip(holder.lease.exit.as_ref())
             .and_then(|(host, exit)| host.learner.rate_for(exit));
+        // A small site caches no divisions.
         if self.holders.len() <= FEW_HOLDERS {
             self.divisions = HashMap::new();
         }
-        self.count_claim(uid, -1.0);
+        self.remove_claim(uid);
         let holder = self.holders.get_mut(uid)?;
         holder.told = pace.clone().map(|pace| (pace, now));
         holder.most_of_exit = learned;
         holder.report_due = pace
             .as_ref()
             .map(|it| now + f64::from(it.report_after_milliseconds) / 1000.0);
+        // Until a report confirms the new pace, the holder may still use its old rate.
         holder.held = match (holder.held, holder.told_rate()) {
             (unconfirmed @ HeldRate::AtMost(_), _) => unconfirmed,
             (_, None) => HeldRate::Unlimited,
             (HeldRate::Rate(held), Some(told)) => HeldRate::Rate(held.max(told)),
             (HeldRate::Unlimited, Some(told)) => HeldRate::Rate(told),
         };
-        self.count_claim(uid, 1.0);
+        self.add_claim(uid);
         pace
     }
 
@@ -344,44 +350,46 @@ impl Site {
     fn pace(&self, uid: &str, holder: &Holder, serial: i64, now: f64) -> Option<Pace> {
         let lease = &holder.lease;
         let scopes = || self.scopes_of(&lease.namespace, &lease.proxy_namespace);
-        if self.hosts_of(lease).next().is_none()
-            && scopes().all(|(_, it)| it.limits == SiteLimits::default())
-        {
+        let has_hosts = self.hosts_of(lease).next().is_some();
+        let has_limits = scopes().any(|(_, it)| it.limits != SiteLimits::default());
+        if !has_hosts && !has_limits {
             return None;
         }
-        let own_host = self
-            .own_host(holder)
-            .map(|host| self.host_pace(uid, holder, host, now))
-            .unwrap_or_default();
+        let own_host = match self.own_host(holder) {
+            Some(host) => self.host_pace(uid, holder, host, now),
+            None => HostPace::default(),
+        };
         let learned = own_host
             .requests_per_second
             .map(|it| it.0)
             .zip(own_host.limited_by);
-        let rate = lowest(learned.into_iter().chain(self.shares_of_ceilings(holder)));
-        let first_turn = self.first_turn(holder, self.ceiling_of_exit(holder)) - now;
+        let strictest = lowest(learned.into_iter().chain(self.shares_of_ceilings(holder)));
+        let rate = strictest.map(|(rate, _)| rate);
+        let until_first_turn = self.first_turn(holder, self.ceiling_of_exit(holder)) - now;
 
         let mut pace = Pace::default();
         pace.serial = serial;
-        pace.requests_per_second = rate.map(|(rate, _)| rounded_down(rate));
-        pace.limited_by = rate.map(|(_, limit)| limit);
+        pace.requests_per_second = rate.map(rounded_down);
+        pace.limited_by = strictest.map(|(_, limit)| limit);
         pace.under_ceiling = scopes().any(|(_, scope)| scope.limits.ceiling.is_some());
         let wait = own_host
             .wait_milliseconds
             .unwrap_or(0)
-            .max(milliseconds(first_turn));
+            .max(milliseconds(until_first_turn));
         (pace.pause_milliseconds, pace.wait_milliseconds) =
             pause_and_wait(lease, own_host.pause_milliseconds, wait);
         if pace.requests_per_second == Some(Rate(0.0)) {
             pace.held_by = self.largest_holder(holder);
         }
-        for (name, host) in self.hosts_of(lease).filter(|_| lease.exit.is_some()) {
-            let mut listed = self.host_pace(uid, holder, host, now);
-            listed.name = (**name).into();
-            pace.hosts.push(listed);
+        if lease.exit.is_some() {
+            for (name, host) in self.hosts_of(lease) {
+                let mut listed = self.host_pace(uid, holder, host, now);
+                listed.name = (**name).into();
+                pace.hosts.push(listed);
+            }
         }
 
-        pace.report_after_milliseconds =
-            self.time_to_report(uid, holder, &pace, rate.map(|(rate, _)| rate), now);
+        pace.report_after_milliseconds = self.time_to_report(uid, holder, &pace, rate, now);
         Some(pace)
     }
 
@@ -416,24 +424,17 @@ impl Site {
             REPORT_AT_ONCE
         } else if holder.demand.is_idle() && !is_refused() {
             REPORT_RARELY
-        } else if is_shared || is_refused() || self.makes_trial(uid) == Some(true) {
+        } else if is_shared || is_refused() || self.makes_trial(uid) {
             REPORT_SOON
         } else {
-            // A large list with a slow rate would otherwise send more reports than requests.
-            let interval = pace
-                .hosts
-                .iter()
-                .filter_map(|host| host.requests_per_second)
-                .map(|rate| rate.0)
-                .reduce(f64::max)
-                .map_or(0.0, f64::recip);
             let is_searching = hosts().any(|host| host.learner.is_searching(now));
             let shortest = if is_searching {
                 REPORT_SOON
             } else {
                 REPORT_LATER
             };
-            interval.clamp(shortest, REPORT_RARELY)
+            // A large list with a slow rate would otherwise send more reports than requests.
+            shortest_turn(pace).clamp(shortest, REPORT_RARELY)
         };
         let seconds = wanted.max(shares::number(self.holders.len()) / REPORTS_PER_SECOND);
         let after_pause = if is_divided {
@@ -446,13 +447,14 @@ impl Site {
 
     /// The host whose rate and pause are those of the whole lease. A holder that tells hosts apart has none.
     fn own_host(&self, holder: &Holder) -> Option<&Host> {
-        let scope = self
-            .scopes
-            .get(&holder.lease.namespace)
-            .filter(|_| holder.hosts.is_none())?;
+        if holder.hosts.is_some() {
+            return None;
+        }
+        let scope = self.scopes.get(&holder.lease.namespace)?;
         scope.host(&scope.host_of_lease(&holder.lease.host, holder.lease.is_whole_domain))
     }
 
+    /// The rate and the pause of a lease for one host. At a gateway, it has neither.
     fn host_pace(&self, uid: &str, holder: &Holder, host: &Host, now: f64) -> HostPace {
         let mut pace = HostPace::default();
         if let Some(exit) = &holder.lease.exit {
@@ -473,13 +475,15 @@ impl Site {
     /// When a lease may send its first request. A new lease keeps the interval of `rate` from the last request of the
     /// lease that had its exit before.
     fn first_turn(&self, holder: &Holder, rate: Option<f64>) -> f64 {
-        let left_at = holder
-            .lease
-            .exit
-            .as_ref()
-            .and_then(|it| self.left_at.get(it));
-        let waiting = left_at.zip(rate).filter(|_| holder.told.is_none());
-        waiting.map_or(f64::MIN, |(left_at, rate)| left_at + rate.recip())
+        let is_new = holder.told.is_none();
+        if is_new
+            && let Some(rate) = rate
+            && let Some(exit) = &holder.lease.exit
+            && let Some(left_at) = self.left_at.get(exit)
+        {
+            return left_at + rate.recip();
+        }
+        f64::MIN
     }
 
     /// The holders that keep pace on the same exit as `holder`, including itself.
@@ -504,36 +508,53 @@ impl Site {
             return Some(RateLimit::SiteTotal);
         }
         let learned = scope.hosts.values().map(|host| host.learner.learned());
-        let total = learned
+        let learned_total = learned
             .filter(|it| it.is_total)
             .filter_map(|it| it.rate)
             .reduce(f64::min);
-        if total.is_none() && scope.limits.ceiling.is_none() {
+        let ceiling = scope.limits.ceiling;
+        if learned_total.is_none() && ceiling.is_none() {
             return None;
         }
+        let taken = self.taken_rate(namespace, learned_total, now);
+        let is_reached = |limit: f64| taken >= REACHED_PART * limit;
+        if ceiling.is_some_and(is_reached) {
+            Some(RateLimit::Ceiling)
+        } else if learned_total.is_some_and(is_reached) {
+            Some(RateLimit::SiteTotal)
+        } else {
+            None
+        }
+    }
+
+    /// The rate that the leases in the scope of `namespace` take together. `learned_total` is the rate that this
+    /// namespace has learned for all exits together.
+    fn taken_rate(&self, namespace: &str, learned_total: Option<f64>, now: f64) -> f64 {
         let holders = || self.holders.values().filter(|it| it.lease.is_in(namespace));
         let rate_taken_by = |holder: &Holder| match holder.lowest_rate() {
             Some((rate, _)) if holder.demand.wants_more || !holder.is_reporting(now) => rate,
             _ => holder.demand.used,
         };
-        // While shares move, nobody holds a part of the limit. A holder that waits for its share shows that it is reached.
-        let awaited = holders().filter_map(|holder| {
-            holder
-                .limited_by(now)
-                .filter(|it| !it.yields_to_more_exits())?;
+        let taken_by_all: f64 = holders().map(rate_taken_by).sum();
+        // While shares move, nobody holds a part of the limit. So if a holder waits for its share of a limit, all of
+        // that limit counts as taken.
+        let awaited_limits = holders().filter_map(|holder| {
+            let limit = holder.limited_by(now)?;
+            if limit.yields_to_more_exits() {
+                return None;
+            }
             let lease = &holder.lease;
             let scopes = self.scopes_of(&lease.namespace, &lease.proxy_namespace);
             let ceilings = scopes.filter_map(|(_, scope)| scope.limits.ceiling);
-            let total = total.filter(|_| *lease.namespace == *namespace);
-            ceilings.chain(total).min_by(f64::total_cmp)
+            // A learned rate binds only the leases of the namespace itself, and not others on its proxies.
+            let learned = if *lease.namespace == *namespace {
+                learned_total
+            } else {
+                None
+            };
+            ceilings.chain(learned).min_by(f64::total_cmp)
         });
-        let taken_by_all: f64 = holders().map(rate_taken_by).sum();
-        let taken = awaited.fold(taken_by_all, f64::max);
-        let ceiling = scope.limits.ceiling;
-        [(ceiling, RateLimit::Ceiling), (total, RateLimit::SiteTotal)]
-            .into_iter()
-            .find(|(rate, _)| rate.is_some_and(|rate| taken >= REACHED_PART * rate))
-            .map(|(_, limit)| limit)
+        awaited_limits.fold(taken_by_all, f64::max)
     }
 
     /// Notes how overdue the report of each holder is, and forgets old exits, hosts and scopes.
@@ -577,6 +598,47 @@ impl Site {
             refusals: scope.refusals,
         })
     }
+}
+
+/// Updates the rate that a holder holds from its report. Returns when it was told the pace that the report confirms,
+/// or minus infinity if it confirms none.
+///
+/// A report confirms the last pace by repeating its serial number. Only then is an earlier, higher rate given up.
+fn confirm_pace(holder: &mut Holder, report: &PaceReport) -> f64 {
+    let held = |rate: Option<f64>| rate.map_or(HeldRate::Unlimited, HeldRate::Rate);
+    if let Some((pace, told_at)) = &holder.told
+        && Some(pace.serial) == report.serial
+    {
+        let told_at = *told_at;
+        holder.held = held(holder.told_rate());
+        return told_at;
+    }
+    // The first report after a restart says which rate the earlier process has given.
+    if matches!(holder.held, HeldRate::AtMost(_)) {
+        holder.held = held(report.requests_per_second.map(|rate| rate.0));
+    }
+    f64::NEG_INFINITY
+}
+
+/// The seconds that a report covers. A report of tunnels that names no time covers the time since the last pace.
+fn covered_seconds(holder: &Holder, report: &PaceReport, now: f64) -> f64 {
+    if report.milliseconds == 0
+        && report.tunnels.is_some()
+        && let Some((_, told_at)) = &holder.told
+    {
+        return now - told_at;
+    }
+    Duration::from_millis(report.milliseconds).as_secs_f64()
+}
+
+/// The seconds between two requests to the fastest host of a pace, or 0 if no host has a rate.
+fn shortest_turn(pace: &Pace) -> f64 {
+    pace.hosts
+        .iter()
+        .filter_map(|host| host.requests_per_second)
+        .map(|rate| rate.0)
+        .reduce(f64::max)
+        .map_or(0.0, f64::recip)
 }
 
 /// The fields `pauseMilliseconds` and `waitMilliseconds` of a pace. Most holders get the longer of the two times as

@@ -101,9 +101,21 @@ impl Visitors {
             .filter_map(|(_, exit)| self.get(exit)?.exit.pause())
     }
 
+    /// The exits that look rate-limited, and to which a crawl should return now.
+    pub(super) fn due_rate_limited(&self, now: f64) -> impl Iterator<Item = &Arc<str>> {
+        let looks_like_limit = true;
+        self.due(looks_like_limit, now)
+    }
+
+    /// The exits that look banned, and to which a crawl should return now.
+    pub(super) fn due_banned(&self, now: f64) -> impl Iterator<Item = &Arc<str>> {
+        let looks_like_limit = false;
+        self.due(looks_like_limit, now)
+    }
+
     /// The refused exits to which a crawl should return now, beginning with the one that has waited longest.
     /// `looks_like_limit` selects either those that look rate-limited or those that look banned.
-    pub(super) fn due(&self, looks_like_limit: bool, now: f64) -> impl Iterator<Item = &Arc<str>> {
+    fn due(&self, looks_like_limit: bool, now: f64) -> impl Iterator<Item = &Arc<str>> {
         let first = Revisit {
             looks_like_limit,
             due_at: Duration::ZERO,
