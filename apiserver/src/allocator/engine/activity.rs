@@ -30,6 +30,9 @@ const SPARE_BATCHES: usize = 1000;
 /// A namespace, one of its sites, and the last failures there.
 pub(crate) type Activity = (Arc<str>, SiteActivity, LastFailures);
 
+/// A namespace and one of its sites.
+type NamespaceAndSite = (Arc<str>, Arc<str>);
+
 #[derive(Default)]
 pub(crate) struct LastFailures {
     pub(crate) of_proxy: Option<LastFailure>,
@@ -126,33 +129,35 @@ impl State {
         &mut self,
         namespace: &str,
         denied: &[DeniedLease],
-    ) -> BTreeMap<(Arc<str>, Arc<str>), SiteFacts> {
+    ) -> BTreeMap<NamespaceAndSite, SiteFacts> {
         let now = self.now.as_secs_f64();
         self.recent_requests.forget_old(now);
         let mut sites = BTreeMap::<_, SiteFacts>::new();
         let is_wanted =
             |crawler_namespace: &str| namespace.is_empty() || crawler_namespace == namespace;
-        let key = |crawler_namespace: &Arc<str>, site: Option<&Arc<str>>| {
-            let site =
-                site.filter(|site| is_wanted(crawler_namespace) && &***site != ALL_TARGETS)?;
+        // The key of a site that is listed. It is `None` in other namespaces, and for leases without a target.
+        let listed_key = |crawler_namespace: &Arc<str>, site: Option<&Arc<str>>| {
+            let site = site?;
+            if !is_wanted(crawler_namespace) || &**site == ALL_TARGETS {
+                return None;
+            }
             Some((Arc::clone(crawler_namespace), Arc::clone(site)))
         };
         for (crawler_namespace, site, record) in self.recent_requests.iter() {
-            if let Some(key) = key(crawler_namespace, Some(site)) {
+            if let Some(key) = listed_key(crawler_namespace, Some(site)) {
                 let facts = sites.entry(key).or_default();
                 facts.leases.insert(record.pool.clone(), 0);
             }
         }
         for lease in self.leases.iter().filter(|it| !it.releasing) {
-            let Some(key) = key(&lease.key.namespace, lease.target.as_ref()) else {
+            let Some(key) = listed_key(&lease.key.namespace, lease.target.as_ref()) else {
                 continue;
             };
             if let Some(info) = lease.proxy.and_then(|id| self.proxies.get(id)?.info()) {
-                let of_namespace = || Candidates::Namespace(Arc::clone(&info.namespace));
-                let pool = info
-                    .pool
-                    .clone()
-                    .map_or_else(of_namespace, Candidates::Pool);
+                let pool = match &info.pool {
+                    Some(pool) => Candidates::Pool(pool.clone()),
+                    None => Candidates::Namespace(Arc::clone(&info.namespace)),
+                };
                 let facts = sites.entry(key).or_default();
                 *facts.leases.entry(pool).or_default() += 1;
                 let last = self.recent_requests.last_batches.get(&lease.key.uid);
@@ -162,7 +167,7 @@ impl State {
             }
         }
         for DeniedLease { request, .. } in denied {
-            if let Some(key) = key(&request.namespace, request.target.as_ref()) {
+            if let Some(key) = listed_key(&request.namespace, request.target.as_ref()) {
                 sites.entry(key).or_default().wanted = Some(Arc::clone(request));
             }
         }
@@ -176,7 +181,7 @@ impl State {
     fn add_failures(
         &self,
         namespace: &Arc<str>,
-        sites: &mut BTreeMap<(Arc<str>, Arc<str>), SiteFacts>,
+        sites: &mut BTreeMap<NamespaceAndSite, SiteFacts>,
     ) {
         let now = self.now.as_secs_f64();
         for owner in [FailureOwner::Proxy, FailureOwner::Host] {
@@ -245,6 +250,7 @@ fn lasting_cooldowns<'a>(
 }
 
 impl PoolExits {
+    /// Counts the proxies of a pool and their cooldowns, as they apply to the leases of `namespace`.
     fn read(state: &mut impl LockedState, namespace: &str, pool: &Candidates) -> Self {
         let mut exits = Self::default();
         for chunk in state.proxies.candidates(pool).chunks(PROXIES_PER_LOCK) {
@@ -266,20 +272,18 @@ impl PoolExits {
     }
 
     /// Writes into `shown` how many proxies there are, how many work for its site, and how many the site has banned.
-    fn count(&self, shown: &mut SiteActivity, bad_exits: Option<&SiteExits>) {
-        let cooldowns = [&shown.site, ALL_TARGETS]
-            .into_iter()
-            .filter_map(|site| self.cooldowns.get(site))
-            .flatten();
-        let bad = bad_exits
-            .into_iter()
-            .flat_map(SiteExits::results)
-            .filter(|(_, result)| matches!(result, BadResult::Banned | BadResult::Failed))
-            .map(|(exit, result)| (exit, result == BadResult::Banned));
-        // The exits that do not work for the site, each with whether a ban is the cause.
-        let mut unfit = HashMap::<_, bool>::new();
-        for (exit, is_ban) in cooldowns.map(|(exit, is_ban)| (exit, *is_ban)).chain(bad) {
-            *unfit.entry(exit).or_default() |= is_ban;
+    fn show_proxies(&self, shown: &mut SiteActivity, bad_exits: Option<&SiteExits>) {
+        // The exits that do not work for the site, each with whether a ban is among the causes.
+        let mut unfit = HashMap::<&Arc<str>, bool>::new();
+        for target in [shown.site.as_str(), ALL_TARGETS] {
+            for (exit, is_ban) in self.cooldowns.get(target).into_iter().flatten() {
+                *unfit.entry(exit).or_default() |= *is_ban;
+            }
+        }
+        for (exit, result) in bad_exits.into_iter().flat_map(SiteExits::results) {
+            if matches!(result, BadResult::Banned | BadResult::Failed) {
+                *unfit.entry(exit).or_default() |= result == BadResult::Banned;
+            }
         }
         let mut working = self.usable;
         let mut banned = 0;
@@ -300,6 +304,28 @@ fn number(count: usize) -> i32 {
     i32::try_from(count).unwrap_or(i32::MAX)
 }
 
+/// Writes into `shown` how fast its site is crawled, and how it has answered.
+fn show_requests(
+    shown: &mut SiteActivity,
+    record: &SiteRequests,
+    last_batches: Vec<Batch>,
+    now: f64,
+) {
+    let rates = record.speed.per_second(last_batches, now);
+    let rounded = |rate: f64| Rate((rate * 1000.0).round() / 1000.0);
+    shown.pages_per_second = rounded(rates.pages);
+    shown.tunnels_per_second = rounded(rates.tunnels);
+    shown.error_pages_per_second = rounded(rates.error_pages);
+    shown.refusals_per_second = rounded(rates.refusals);
+    shown.errors_per_second = rounded(rates.errors);
+    let age = record
+        .last_page
+        .and_then(|at| std::time::Duration::try_from_secs_f64(now - at).ok());
+    shown.seconds_since_page = age.and_then(|it| it.as_secs().try_into().ok());
+    shown.refused_with = record.refused_with.recent(now);
+    shown.error_statuses = record.error_statuses.recent(now);
+}
+
 /// Lists the activity at each site of a namespace, or of all namespaces if `namespace` is empty. Each pool is read
 /// once, however many sites use it.
 pub(crate) fn list(
@@ -314,13 +340,21 @@ pub(crate) fn list(
         let mut shown = SiteActivity::default();
         shown.site = site.to_string();
         shown.leases = number(facts.leases.values().sum());
-        let wanted = facts.wanted.filter(|_| shown.leases == 0);
-        let reason = wanted.as_ref().and_then(|it| state.wait_reason(it));
-        shown.wait_reason = reason.map(Into::into);
-        // The pool to show is the one that a lease waits for, or else the one with most leases.
-        let busiest = facts.leases.into_iter().max_by_key(|(_, leases)| *leases);
-        let of_wanted = wanted.map(|it| it.candidates.clone());
-        let Some(pool) = of_wanted.or_else(|| busiest.map(|(pool, _)| pool)) else {
+        // A lease that waits or was denied matters only while the site has no lease with a proxy.
+        let wanted = if shown.leases == 0 {
+            facts.wanted
+        } else {
+            None
+        };
+        // The pool to show is the one that such a lease wants, or else the one with most leases.
+        let pool = if let Some(request) = wanted {
+            shown.wait_reason = state.wait_reason(&request).map(Into::into);
+            request.candidates.clone()
+        } else if let Some((busiest, _)) =
+            facts.leases.into_iter().max_by_key(|(_, leases)| *leases)
+        {
+            busiest
+        } else {
             continue;
         };
         pool.namespace().clone_into(&mut shown.pool_namespace);
@@ -331,22 +365,14 @@ pub(crate) fn list(
             .entry((Arc::clone(&namespace), pool))
             .or_insert_with_key(|(namespace, pool)| PoolExits::read(state, namespace, pool));
         let bad_exits = state.proxies.bad_exits().of_site(&namespace, &site);
-        exits.count(&mut shown, bad_exits);
+        exits.show_proxies(&mut shown, bad_exits);
         if let Some(record) = state.recent_requests.get(&namespace, &site) {
-            let now = state.now.as_secs_f64();
-            let rates = record.speed.per_second(facts.last_batches, now);
-            let rounded = |rate: f64| Rate((rate * 1000.0).round() / 1000.0);
-            shown.pages_per_second = rounded(rates.pages);
-            shown.tunnels_per_second = rounded(rates.tunnels);
-            shown.error_pages_per_second = rounded(rates.error_pages);
-            shown.refusals_per_second = rounded(rates.refusals);
-            shown.errors_per_second = rounded(rates.errors);
-            let age = record
-                .last_page
-                .and_then(|at| std::time::Duration::try_from_secs_f64(now - at).ok());
-            shown.seconds_since_page = age.and_then(|it| it.as_secs().try_into().ok());
-            shown.refused_with = record.refused_with.recent(now);
-            shown.error_statuses = record.error_statuses.recent(now);
+            show_requests(
+                &mut shown,
+                record,
+                facts.last_batches,
+                state.now.as_secs_f64(),
+            );
         }
         all.push((namespace, shown, facts.failures));
     }

@@ -52,6 +52,22 @@ impl RefusalReport {
     pub(super) fn shared_history(&self) -> HistoryKey {
         shared_history(&self.exit, &self.target, &self.proxy_namespace)
     }
+
+    /// Monotonic time until which the site wants to get no requests.
+    pub(super) fn wanted_end(&self) -> Duration {
+        self.used_until + self.retry_after
+    }
+}
+
+/// A refusal as the history of its exit has recorded it.
+#[derive(Clone, Copy)]
+struct RecordedRefusal {
+    /// Whether its cooldown applies to everybody.
+    shared: bool,
+    /// Whether it was reported before, so that the report only extends its cooldown.
+    is_repeated: bool,
+    level: u32,
+    cooldown_end: Duration,
 }
 
 impl State {
@@ -71,6 +87,7 @@ impl State {
             ..
         } = report;
         self.end_cooldowns(now);
+        // The history is asked before this report changes it.
         let histories = [
             report.shared_history(),
             private_history(exit, target, lease_namespace),
@@ -79,7 +96,7 @@ impl State {
             self.ban_history
                 .is_repeated(key, *refusal, report.used_until)
         });
-        let wanted_end = report.used_until + report.retry_after;
+        let wanted_end = report.wanted_end();
         let extends_cooldown = histories
             .iter()
             .all(|key| wanted_end > self.ban_history.cooldown_end(key).max(now) + MIN_EXTENSION);
@@ -90,18 +107,16 @@ impl State {
             self.add_bad_exit(&exit_key(exit, target, lease_namespace), BadResult::Banned);
         }
         if is_repeated && !extends_cooldown {
-            return self.confirm_ban(report, random);
+            return self.add_missing_ban(report, random);
         }
+
         // The cooldown is shared, unless the reporter has reached its limit on foreign bans.
         self.count_restored_cooldowns();
         let pools = self.limited_pools(report);
         let shared = self.report_limit.try_add(&pools, now);
+
         let [for_all, for_namespace] = histories;
-        let (history, namespace) = if shared {
-            (for_all, &report.proxy_namespace)
-        } else {
-            (for_namespace, lease_namespace)
-        };
+        let history = if shared { for_all } else { for_namespace };
         let (level, cooldown_end) = if is_repeated {
             let level = self.ban_history.extend(history, *refusal, wanted_end);
             (level, wanted_end)
@@ -110,38 +125,65 @@ impl State {
                 .add(history, *refusal, report.retry_after, now, random)
         };
         if shared {
-            for (exit, _) in &pools {
-                self.report_limit.extend(exit, cooldown_end);
+            for (reported_exit, _) in &pools {
+                self.report_limit.extend(reported_exit, cooldown_end);
             }
         }
-        // An earlier cooldown of the exit for this target is merged into the new one.
-        let key = CooldownKey::for_exit(namespace, exit, target, shared);
-        let earlier = self.proxies.cooldowns().get(&key);
-        let earlier_cause = earlier
-            .filter(|_| is_repeated)
-            .and_then(|earlier| earlier.cause);
-        let ends_at = earlier.map_or(cooldown_end, |earlier| earlier.ends_at.max(cooldown_end));
-        let owner_ban = earlier.and_then(|earlier| earlier.owner_ban.clone());
-        let tenant_ban = earlier.and_then(|earlier| earlier.tenant_ban.clone());
-        let owner_ban = self.count_owner_ban(report, owner_ban, is_repeated, random);
-        let tenant_ban = if shared {
-            self.count_tenant_ban(report, tenant_ban, is_repeated, random)
-        } else {
-            None
-        };
-        let cooldown = Cooldown {
-            ends_at,
-            key,
-            exit: Arc::clone(exit),
-            target: Arc::clone(target),
+        let recorded = RecordedRefusal {
             shared,
-            cause: earlier_cause.or(Some((*refusal, level))),
-            reporter: Some(Arc::clone(lease_namespace)),
-            owner_ban,
-            tenant_ban,
+            is_repeated,
+            level,
+            cooldown_end,
         };
+        Some(self.start_reported_cooldown(report, recorded, random))
+    }
+
+    /// Starts the cooldown for a report, and returns it. An earlier cooldown of the exit for this target is merged into
+    /// the new one.
+    fn start_reported_cooldown(
+        &mut self,
+        report: &RefusalReport,
+        recorded: RecordedRefusal,
+        random: f64,
+    ) -> Cooldown {
+        let RecordedRefusal {
+            shared,
+            is_repeated,
+            level,
+            cooldown_end,
+        } = recorded;
+        let namespace = if shared {
+            &report.proxy_namespace
+        } else {
+            &report.lease_namespace
+        };
+        let mut cooldown = Cooldown {
+            key: CooldownKey::for_exit(namespace, &report.exit, &report.target, shared),
+            exit: Arc::clone(&report.exit),
+            target: Arc::clone(&report.target),
+            ends_at: cooldown_end,
+            shared,
+            cause: Some((report.refusal, level)),
+            reporter: Some(Arc::clone(&report.lease_namespace)),
+            owner_ban: None,
+            tenant_ban: None,
+        };
+        let earlier = self.proxies.cooldowns().get(&cooldown.key);
+        if let Some(earlier) = earlier {
+            cooldown.ends_at = earlier.ends_at.max(cooldown_end);
+            if is_repeated && earlier.cause.is_some() {
+                cooldown.cause = earlier.cause;
+            }
+        }
+        let earlier_owner_ban = earlier.and_then(|it| it.owner_ban.clone());
+        let earlier_tenant_ban = earlier.and_then(|it| it.tenant_ban.clone());
+        cooldown.owner_ban = self.record_owner_ban(report, earlier_owner_ban, is_repeated, random);
+        if shared {
+            cooldown.tenant_ban =
+                self.record_tenant_ban(report, earlier_tenant_ban, is_repeated, random);
+        }
         self.start_cooldown(cooldown.clone());
-        Some(cooldown)
+        cooldown
     }
 
     /// Whether the exit is already in cooldown for [`MAX_REPORTED_TARGETS`] because of the reporter.
@@ -247,20 +289,21 @@ impl State {
 
 /// The key of the bans that count for everybody who leases the proxies of a namespace.
 fn shared_history(exit: &Arc<str>, target: &Arc<str>, proxy_namespace: &Arc<str>) -> HistoryKey {
-    history(exit, target, proxy_namespace, true)
+    HistoryKey {
+        exit: Arc::clone(exit),
+        target: Arc::clone(target),
+        namespace: Arc::clone(proxy_namespace),
+        shared: true,
+    }
 }
 
 /// The key of the bans that count only for the leases of one namespace.
 fn private_history(exit: &Arc<str>, target: &Arc<str>, lease_namespace: &Arc<str>) -> HistoryKey {
-    history(exit, target, lease_namespace, false)
-}
-
-fn history(exit: &Arc<str>, target: &Arc<str>, namespace: &Arc<str>, shared: bool) -> HistoryKey {
     HistoryKey {
         exit: Arc::clone(exit),
         target: Arc::clone(target),
-        namespace: Arc::clone(namespace),
-        shared,
+        namespace: Arc::clone(lease_namespace),
+        shared: false,
     }
 }
 
@@ -368,13 +411,14 @@ impl State {
     }
 }
 
+/// The key of the bans that have caused a cooldown.
 fn history_of(cooldown: &Cooldown) -> HistoryKey {
-    history(
-        &cooldown.exit,
-        &cooldown.target,
-        &cooldown.key.namespace,
-        cooldown.shared,
-    )
+    HistoryKey {
+        exit: Arc::clone(&cooldown.exit),
+        target: Arc::clone(&cooldown.target),
+        namespace: Arc::clone(&cooldown.key.namespace),
+        shared: cooldown.shared,
+    }
 }
 
 /// The stored records that let the history of bans survive a restart. `wall` is the present time on the wall clock.

@@ -4,7 +4,7 @@
 use super::State;
 use super::choice::{Choice, Ground};
 use super::decision_log::log_exceeded_quota;
-use super::session_choice::SessionGrant;
+use super::session_choice::{SessionGrant, SessionProxies};
 use crate::allocator::limits::quotas::{self, ExceededQuota};
 use crate::allocator::model::lease::NewLease;
 use crate::allocator::model::proxy_info::{ProxyId, ProxyInfo};
@@ -66,7 +66,8 @@ impl State {
         request: &LeaseRequest,
         new: &NewLease,
     ) -> Option<Decision<(ProxyInfo, SessionGrant)>> {
-        Some(match self.decide(request, new, true)? {
+        let is_dry_run = true;
+        Some(match self.decide(request, new, is_dry_run)? {
             Decision::Granted(id) => {
                 let info = self.proxies.get(id)?.info()?.clone();
                 Decision::Granted((info, self.preview_session(request, id)))
@@ -94,7 +95,7 @@ impl State {
             .chain(lease.holdback.paced_until)
             .min();
         self.forget_old_results(&lease.request.namespace);
-        let [own, substitute] = self.session_proxies(lease.request);
+        let SessionProxies { own, substitute } = self.session_proxies(lease.request);
         if let Some(id) = self.proxies.choose_among(lease, &own) {
             return Some(Ground::SessionExit.of(id));
         }

@@ -21,7 +21,7 @@ use crate::allocator::model::constraints::{Candidates, SessionKey};
 use crate::allocator::model::counts::Counts;
 use crate::allocator::model::denial::{Denial, NO_CANDIDATES};
 use crate::allocator::model::pool_info::PoolKey;
-use crate::allocator::model::proxy_info::{Lifecycle, ProxyId};
+use crate::allocator::model::proxy_info::{Lifecycle, ProxyId, ProxyInfo};
 use crate::allocator::model::request::LeaseRequest;
 use crate::allocator::rules::{Reason, Shortage, limits_leases_per_target};
 
@@ -169,14 +169,14 @@ impl WantedSites {
         is_extra: bool,
     ) {
         let site = self.by_target.entry(target.cloned()).or_default();
-        let visitors = site.visitors;
+        let visitors_before = site.visitors;
         site.add(namespace, 1);
         if proxy.info().is_none_or(limits_leases_per_target) {
             site.add_visitors(session, Some(proxy.exit()), 1);
         }
         if is_extra {
             site.extra_leases += 1;
-            site.extra_visitors += site.visitors - visitors;
+            site.extra_visitors += site.visitors - visitors_before;
         }
     }
 
@@ -211,6 +211,7 @@ impl WantedSites {
         };
         let waiting = add(self, Field::Waiting);
         let denied = add(self, Field::Denied);
+        // This must be read before the leases that were denied for a cooldown are added.
         let largest_target_wanted = self.most_visitors();
         let denied_in_cooldown = add(self, Field::DeniedInCooldown);
         UnservedLeases {
@@ -252,10 +253,30 @@ pub(crate) fn of_pool(
         .map(|(request, leases)| (request.clone(), leases))
         .collect();
     let members = state.proxies.candidates(&candidates);
-    let (mut sites, crawls) = count_active(state, &members, &mut demand);
+    let ActiveLeases { mut sites, crawls } = count_active(state, &members, &mut demand);
+    let mut groups = group_unserved(state, pool, &waiting, denied, &mut demand);
+    count_beyond_help(&groups, &mut demand);
+    // Count all unserved leases, and then only those for which the pool should grow.
+    demand.all = sites.clone().add_unserved(&groups, EqualLeases::field);
+    state.pause();
+    demand.extra = sites.remove_extras();
+    keep_needed(state, &mut groups, crawls, &mut demand);
+    demand.for_scaling = sites.add_unserved(&groups, EqualLeases::field_for_scaling);
+    demand.proxies_wanted_with_cooldown = proxies_with_cooldown(state, &members, &demand, sites);
+    demand
+}
 
-    // Find out what each waiting or denied lease lacks. The two maps cache the results for equal leases.
+/// Finds out what each waiting or denied lease lacks, and counts the reasons of the denied ones in `demand`. `waiting`
+/// has each request with the number of leases that make it.
+fn group_unserved<'a>(
+    state: &mut impl LockedState,
+    pool: &PoolKey,
+    waiting: &'a [(LeaseRequest, usize)],
+    denied: &'a [DeniedLease],
+    demand: &mut PoolDemand,
+) -> Vec<EqualLeases<'a>> {
     let mut groups = Vec::new();
+    // These two maps cache the results for equal leases.
     let mut shortages = HashMap::new();
     let mut limits = HashMap::new();
     let mut is_at_site_limit = |state: &State, request: &LeaseRequest| {
@@ -268,7 +289,7 @@ pub(crate) fn of_pool(
             })
         })
     };
-    for (request, leases) in &waiting {
+    for (request, leases) in waiting {
         let shortage = if state.needs_own_exit(request) {
             None
         } else {
@@ -303,7 +324,11 @@ pub(crate) fn of_pool(
         }
         state.pause();
     }
-    // Count the leases that a larger pool would not help.
+    groups
+}
+
+/// Counts the unserved leases that a larger pool would not help.
+fn count_beyond_help(groups: &[EqualLeases<'_>], demand: &mut PoolDemand) {
     let leases_with = |shortage| {
         let groups = groups.iter().filter(|group| group.shortage == shortage);
         groups.map(|group| group.leases).sum()
@@ -314,14 +339,6 @@ pub(crate) fn of_pool(
         group.is_at_site_limit && group.shortage.is_some_and(|it| it != Shortage::Mismatch)
     });
     demand.at_site_limit = at_site_limit.map(|group| group.leases).sum();
-    // Count all unserved leases, and then only those for which the pool should grow.
-    demand.all = sites.clone().add_unserved(&groups, EqualLeases::field);
-    state.pause();
-    demand.extra = sites.remove_extras();
-    keep_needed(state, &mut groups, crawls, &mut demand);
-    demand.for_scaling = sites.add_unserved(&groups, EqualLeases::field_for_scaling);
-    demand.proxies_wanted_with_cooldown = proxies_with_cooldown(state, &members, &demand, sites);
-    demand
 }
 
 /// Removes from `groups` the leases that their crawl does not need, and those that will get the exit of an extra
@@ -332,7 +349,7 @@ fn keep_needed(
     mut crawls: Crawls,
     demand: &mut PoolDemand,
 ) {
-    let mut unclaimed = demand.extra;
+    let mut unclaimed_extras = demand.extra;
     groups.retain_mut(|group| {
         let request = group.request;
         group.leases = crawls.count_needed(
@@ -342,11 +359,11 @@ fn keep_needed(
             group.leases,
         );
         if group.field_for_scaling() == Some(Field::Waiting) {
-            let served_by_extras = group.leases.min(unclaimed);
+            let served_by_extras = group.leases.min(unclaimed_extras);
             if served_by_extras > 0 {
                 if state.would_get(request, &crawls.offered) {
                     group.leases -= served_by_extras;
-                    unclaimed -= served_by_extras;
+                    unclaimed_extras -= served_by_extras;
                 }
                 state.pause();
             }
@@ -358,26 +375,63 @@ fn keep_needed(
     });
 }
 
-/// Counts the members and their leases, and returns the sites and the crawls of these leases. `members` is sorted.
+/// The sites and the crawls of the leases that have a slot in a pool.
+#[derive(Default)]
+struct ActiveLeases {
+    sites: WantedSites,
+    crawls: Crawls,
+}
+
+impl ActiveLeases {
+    /// Adds the waiting leases for which a slot of one of these members is reserved. `members` is sorted.
+    fn add_reserved(&mut self, state: &State, members: &[ProxyId]) {
+        for (request, id) in state.waiting.reserved() {
+            if members.binary_search(&id).is_ok()
+                && let Some(proxy) = state.proxies.get(id)
+            {
+                let target = request.target.as_ref();
+                let session = request.session_key();
+                let needed = self.crawls.count_needed(
+                    state,
+                    request.crawl.as_ref(),
+                    request.host.as_deref(),
+                    1,
+                );
+                let is_extra = needed == 0;
+                self.sites
+                    .add_active(target, &request.namespace, session, proxy, is_extra);
+            }
+        }
+    }
+
+    /// Adds the leases that have this proxy.
+    fn add_leases_of(&mut self, state: &State, id: ProxyId, proxy: &TrackedProxy) {
+        let leases = state.leases.on_proxy(id, None);
+        for lease in leases.filter_map(|(uid, _)| state.leases.get(uid)) {
+            let target = lease.target.as_ref();
+            let session = lease.session.clone();
+            let needed =
+                self.crawls
+                    .count_needed(state, lease.crawl.as_ref(), lease.host.as_deref(), 1);
+            let is_extra = needed == 0;
+            self.sites
+                .add_active(target, &lease.key.namespace, session, proxy, is_extra);
+            // A crawl with extra leases may give up any of its leases, and not only those that were counted last.
+            if state.leases.is_extra(lease) {
+                self.crawls.add_offered(id, target);
+            }
+        }
+    }
+}
+
+/// Counts the members and their leases in `demand`, and returns these leases. `members` is sorted.
 fn count_active(
     state: &mut impl LockedState,
     members: &[ProxyId],
     demand: &mut PoolDemand,
-) -> (WantedSites, Crawls) {
-    let mut sites = WantedSites::default();
-    let mut crawls = Crawls::default();
-    for (request, id) in state.waiting.reserved() {
-        if members.binary_search(&id).is_ok()
-            && let Some(proxy) = state.proxies.get(id)
-        {
-            let target = request.target.as_ref();
-            let session = request.session_key();
-            let needed =
-                crawls.count_needed(state, request.crawl.as_ref(), request.host.as_deref(), 1);
-            let is_extra = needed == 0;
-            sites.add_active(target, &request.namespace, session, proxy, is_extra);
-        }
-    }
+) -> ActiveLeases {
+    let mut active = ActiveLeases::default();
+    active.add_reserved(state, members);
     let mut exits = HashSet::new();
     let mut has_limited = false;
     let mut has_unlimited = false;
@@ -387,44 +441,44 @@ fn count_active(
                 continue;
             };
             demand.active += proxy.usage().used_slots();
-            let leases = state.leases.on_proxy(*id, None);
-            for lease in leases.filter_map(|(uid, _)| state.leases.get(uid)) {
-                let target = lease.target.as_ref();
-                let session = lease.session.clone();
-                let needed =
-                    crawls.count_needed(state, lease.crawl.as_ref(), lease.host.as_deref(), 1);
-                let is_extra = needed == 0;
-                sites.add_active(target, &lease.key.namespace, session, proxy, is_extra);
-                if state.leases.is_extra(lease) {
-                    crawls.add_offered(*id, target);
-                }
-            }
+            active.add_leases_of(state, *id, proxy);
             let Some(info) = proxy.info() else {
                 continue;
             };
-            has_limited |= limits_leases_per_target(info);
-            has_unlimited |= !limits_leases_per_target(info);
-            let reason = match (info.accepting, info.lifecycle) {
-                (Ok(()), _) => {
-                    demand.leasable += 1;
-                    demand.capacity += info.max_leases;
-                    let is_new_exit = exits.insert(Arc::clone(proxy.exit()));
-                    if !is_new_exit {
-                        demand.duplicate_exits += 1;
-                    }
-                    continue;
-                },
-                (Err(_), Lifecycle::Starting) => STARTING,
-                (Err(_), Lifecycle::Surplus) => Reason::Surplus.name(),
-                (Err(_), Lifecycle::Deleting) => DELETING,
-                (Err(refusal), Lifecycle::InService) => refusal.reason(),
-            };
-            *demand.not_leasable.entry(reason).or_default() += 1;
+            if limits_leases_per_target(info) {
+                has_limited = true;
+            } else {
+                has_unlimited = true;
+            }
+            if let Some(reason) = why_not_leasable(info) {
+                *demand.not_leasable.entry(reason).or_default() += 1;
+                continue;
+            }
+            demand.leasable += 1;
+            demand.capacity += info.max_leases;
+            let is_new_exit = exits.insert(Arc::clone(proxy.exit()));
+            if !is_new_exit {
+                demand.duplicate_exits += 1;
+            }
         }
         state.pause();
     }
-    sites.limits_new_leases = has_limited || !has_unlimited;
-    (sites, crawls)
+    // An empty pool counts as limited.
+    active.sites.limits_new_leases = has_limited || !has_unlimited;
+    active
+}
+
+/// The key of a member in [`PoolDemand::not_leasable`]; `None` if it accepts leases.
+fn why_not_leasable(info: &ProxyInfo) -> Option<&'static str> {
+    let Err(not_accepting) = info.accepting else {
+        return None;
+    };
+    Some(match info.lifecycle {
+        Lifecycle::Starting => STARTING,
+        Lifecycle::Surplus => Reason::Surplus.name(),
+        Lifecycle::Deleting => DELETING,
+        Lifecycle::InService => not_accepting.reason(),
+    })
 }
 
 /// What a waiting lease lacks. It is the shortage of the [`main_reason`] that the lease would get if it were denied

@@ -108,39 +108,43 @@ pub(crate) fn review(
     Ok(verdicts)
 }
 
-/// Builds the denial for a lease that has found no proxy. In a large pool, it checks only the proxies of the lease's
-/// session if no others are accepted, and shares one result among the leases that are denied for the same reasons.
+/// Builds the denial for a lease that has found no proxy.
 pub(crate) fn denial(
     state: &mut impl LockedState,
     request: &LeaseRequest,
 ) -> Result<Denial, NoDenial> {
     let size = state.proxies.size_of(&request.candidates);
-    // Only a large pool needs the shortcuts below.
-    let lease = if size >= MIN_CANDIDATES {
-        Some(state.lease_facts(request))
+    let mut denial = if size >= MIN_CANDIDATES {
+        count_reasons_in_large_pool(state, request, size)?
     } else {
-        None
-    };
-    let mut denial = match lease.filter(|lease| !lease.is_blocked) {
-        Some(LeaseFacts {
-            exits: AcceptedExits::Only(of_session),
-            ..
-        }) => count_reasons(
-            state,
-            request,
-            &of_session,
-            size.saturating_sub(of_session.len()),
-        )?,
-        Some(lease) if is_denied_like_any_other(state, &lease) => {
-            count_all_reasons(state, &for_any_site_and_exit(request))?
-        },
-        Some(_) | None => count_all_reasons(state, request)?,
+        count_all_reasons(state, request)?
     };
     if denial.candidates == 0 && state.session_facts(request).is_blocked {
         denial.counts.insert(Reason::SiteBlocked.name(), 0);
     }
     denial.expected_at = state.expected_at(request, &denial);
     Ok(denial)
+}
+
+/// Counts the reasons in a pool of `size` proxies with two shortcuts. It checks only the proxies of the lease's session
+/// if no others are accepted, and shares one result among the leases that are denied for the same reasons.
+fn count_reasons_in_large_pool(
+    state: &mut impl LockedState,
+    request: &LeaseRequest,
+    size: usize,
+) -> Result<Denial, NoDenial> {
+    let lease = state.lease_facts(request);
+    if lease.is_blocked {
+        return count_all_reasons(state, request);
+    }
+    if let AcceptedExits::Only(of_session) = &lease.exits {
+        let other_exits = size.saturating_sub(of_session.len());
+        return count_reasons(state, request, of_session, other_exits);
+    }
+    if is_denied_like_any_other(state, &lease) {
+        return count_all_reasons(state, &for_any_site_and_exit(request));
+    }
+    count_all_reasons(state, request)
 }
 
 /// Whether the pool is full, and neither the site nor the session of the lease adds a reason. Such leases share one

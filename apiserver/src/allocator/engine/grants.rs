@@ -69,7 +69,8 @@ impl State {
             Some(_) => return Err(WritePending),
             None => {},
         }
-        let Some(decision) = self.decide(request, new, false) else {
+        let is_dry_run = false;
+        let Some(decision) = self.decide(request, new, is_dry_run) else {
             return Ok(None);
         };
         let lease = new.tracked(request, self.now + new.ttl);
@@ -77,11 +78,11 @@ impl State {
             Decision::Granted(id) => {
                 self.proxies.count_paced_grant(request, self.now);
                 self.assign_session(request, id);
-                let lease = TrackedLease {
+                let bound = TrackedLease {
                     proxy: Some(id),
                     ..lease
                 };
-                let granted = self.take_slot(id, lease, Effect::Grant(new.key.clone()));
+                let granted = self.take_slot(id, bound, Effect::Grant(new.key.clone()));
                 Decision::Granted(Box::new(granted.ok_or(WritePending)?))
             },
             Decision::Waits => {
@@ -157,7 +158,8 @@ impl State {
         self.proxies
             .add_lease(id, lease.target.as_ref(), &lease.key.namespace);
         self.count_visit(id, lease.target.as_ref(), &lease.key.namespace);
-        let session = lease.session.clone();
+        // These are read now, because the index takes the lease. Only a lease in the index can join its site.
+        let session_key = lease.session.clone();
         let has_limit = lease.target.as_ref().is_some_and(|it| self.sites.has(it));
         let uid_if_limited = has_limit.then(|| Arc::clone(&lease.key.uid));
         let host_has_worked = self.host_has_worked(&lease);
@@ -170,7 +172,7 @@ impl State {
             None => None,
         };
         let write = self.write_record(id, effect)?;
-        let (session, session_write) = match session {
+        let (session, session_write) = match session_key {
             Some(key) => self.grant_to_session(&key, id),
             None => (SessionGrant::default(), None),
         };

@@ -1,15 +1,15 @@
-//! Tracks the bans because of which the operator may replace a proxy of a pool with `replaceBanned`. Only bans count
-//! that were reported from the proxy's own namespace, or from one that its pool trusts.
+//! Tells the operator which proxies a site has banned, so that a pool with `replaceBanned` can replace them.
 //!
-//! The *owner* is the namespace of the proxy, and a *tenant* is any other namespace that leases it.
+//! Replacing a machine costs money, so not every report may cause it. The *owner* of a proxy is its namespace, and any
+//! other namespace that leases it is a *tenant*. Only the bans of the owner count, and those of the tenants that the
+//! pool trusts.
 //!
-//! An exit has one cooldown for a site, which rate limits and other namespaces can prolong. So the cooldown also records
-//! how long it would last because of the owner's bans alone, and because of one tenant's. Whether the pool trusts that tenant
-//! is decided when the bans are read, so a change of the pool also applies to the bans that exist.
+//! The end of a cooldown cannot tell the operator how long such a ban lasts, because an exit has only one cooldown for
+//! a site. If the owner reports a ban of 10 minutes and an untrusted tenant prolongs the cooldown to an hour, only the
+//! 10 minutes count. So a cooldown also holds two bans with ends of their own: the owner's, and one tenant's.
 //!
-//! A tenant's ban is recorded only in a cooldown of the owner's namespace that names the tenant as its reporter, so the owner
-//! sees the site and the tenant anyway. A tenant may put only a limited number of exits in cooldown for everybody. Its
-//! further cooldowns apply only to itself, and replace no proxy.
+//! The first half of this file records these bans, and the second half lists them. Trust is checked when they are
+//! listed, so a change of the pool also applies to the bans that exist.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -38,7 +38,11 @@ impl RefusalReport {
     /// The uid of the proxy, if the report is a ban that another address could avoid.
     fn replaceable_proxy(&self) -> Option<&Arc<str>> {
         let is_ban = self.refusal == BanKind::Banned;
-        self.banned_proxy.as_ref().filter(|_| is_ban)
+        if is_ban {
+            self.banned_proxy.as_ref()
+        } else {
+            None
+        }
     }
 
     fn is_from_owner(&self) -> bool {
@@ -46,106 +50,134 @@ impl RefusalReport {
     }
 
     fn shared_cooldown_key(&self) -> CooldownKey {
-        CooldownKey::for_exit(&self.proxy_namespace, &self.exit, &self.target, true)
+        let shared = true;
+        CooldownKey::for_exit(&self.proxy_namespace, &self.exit, &self.target, shared)
     }
 }
 
-/// Reports.
+/// Returns a ban that was reported again, with the later of its own end and the end that the report asks for.
+fn prolonged(ban: ReportedBan, report: &RefusalReport) -> ReportedBan {
+    let ends_at = ban.ends_at.max(report.wanted_end());
+    ReportedBan { ends_at, ..ban }
+}
+
+/// Recording bans. Every `random` is between 0 and 1, and varies the length of a new ban.
 impl State {
-    /// Counts a report, and returns the owner's ban for its cooldown. `known` is the one that the cooldown has now.
-    pub(super) fn count_owner_ban(
+    /// Records the report if it is a ban of the owner. Returns the owner's ban that the cooldown should hold in place
+    /// of `known`.
+    pub(super) fn record_owner_ban(
         &mut self,
         report: &RefusalReport,
         known: Option<ReportedBan>,
         is_repeated: bool,
         random: f64,
     ) -> Option<ReportedBan> {
-        let Some(uid) = report
-            .replaceable_proxy()
-            .filter(|_| report.is_from_owner())
-        else {
+        let Some(proxy_uid) = report.replaceable_proxy() else {
             return known;
         };
-        Some(self.count_ban(report, uid, known.filter(|_| is_repeated), random))
+        if !report.is_from_owner() {
+            return known;
+        }
+        if is_repeated && let Some(ban) = known {
+            return Some(prolonged(ban, report));
+        }
+        Some(self.record_new_ban(report, proxy_uid, random))
     }
 
-    /// Counts a report, and returns the tenant's ban for its shared cooldown. `known` is the one that the cooldown
-    /// has now. A trusted tenant's ban stays while it lasts, whatever other tenants report.
-    pub(super) fn count_tenant_ban(
+    /// Records the report if it is a ban of a tenant. Returns the tenant and the ban that the cooldown should hold in
+    /// place of `known`.
+    ///
+    /// This is only for a shared cooldown. That is in the owner's namespace and names its reporter, so the ban reveals
+    /// nothing new to the owner. Once a tenant has started too many of those, its cooldowns apply only to itself, and
+    /// replace no proxy.
+    pub(super) fn record_tenant_ban(
         &mut self,
         report: &RefusalReport,
         known: Option<(Arc<str>, ReportedBan)>,
         is_repeated: bool,
         random: f64,
     ) -> Option<(Arc<str>, ReportedBan)> {
-        let Some(uid) = report
-            .replaceable_proxy()
-            .filter(|_| !report.is_from_owner())
-        else {
+        let Some(proxy_uid) = report.replaceable_proxy() else {
             return known;
         };
-        let reporter = &report.lease_namespace;
-        let must_stay = known.as_ref().is_some_and(|(tenant, ban)| {
-            tenant != reporter && ban.ends_at > self.now && self.is_trusted(&ban.proxy_uid, tenant)
-        });
-        if must_stay {
+        if report.is_from_owner() {
             return known;
         }
-        let repeated = known.filter(|(tenant, _)| is_repeated && tenant == reporter);
-        let ban = self.count_ban(report, uid, repeated.map(|(_, ban)| ban), random);
+        let reporter = &report.lease_namespace;
+        if let Some((tenant, ban)) = known {
+            if tenant == *reporter {
+                if is_repeated {
+                    return Some((tenant, prolonged(ban, report)));
+                }
+            } else if self.must_stay(&tenant, &ban) {
+                return Some((tenant, ban));
+            }
+        }
+        let ban = self.record_new_ban(report, proxy_uid, random);
         Some((Arc::clone(reporter), ban))
     }
 
-    /// Returns the ban of a report. `repeated` is the same ban, if the report's namespace has already reported it.
-    fn count_ban(
+    /// Whether no other tenant may displace this ban, because it still lasts and may replace its proxy.
+    fn must_stay(&self, tenant: &str, ban: &ReportedBan) -> bool {
+        ban.ends_at > self.now && self.is_uid_replaced_if_banned(&ban.proxy_uid, tenant)
+    }
+
+    /// Adds a new ban to the history of the exit and to the visits of the proxy, and returns it.
+    fn record_new_ban(
         &mut self,
         report: &RefusalReport,
-        uid: &Arc<str>,
-        repeated: Option<ReportedBan>,
+        proxy_uid: &Arc<str>,
         random: f64,
     ) -> ReportedBan {
         let now = self.now;
-        let wanted_end = report.used_until + report.retry_after;
-        if let Some(known) = repeated {
-            let ends_at = known.ends_at.max(wanted_end);
-            return ReportedBan { ends_at, ..known };
-        }
-        let cooldown = if report.is_from_owner() || self.is_trusted(uid, &report.lease_namespace) {
-            let history = report.shared_history();
-            self.ban_history.add_owner_ban(&history, random)
-        } else {
-            self.ban_history.first_ban_cooldown(random)
-        };
-        let id = self.proxies.id(uid);
-        let visits = id.and_then(|id| self.visits(id, &report.lease_namespace));
+        let reporter = &report.lease_namespace;
+        // Only the bans of the owner and of trusted tenants get longer each time.
+        let length =
+            if report.is_from_owner() || self.is_uid_replaced_if_banned(proxy_uid, reporter) {
+                let history = report.shared_history();
+                self.ban_history.add_owner_ban(&history, random)
+            } else {
+                self.ban_history.first_ban_cooldown(random)
+            };
+        let id = self.proxies.id(proxy_uid);
+        let visits = id.and_then(|id| self.visits(id, reporter));
         let refused_at_once = match visits {
             Some(visits) => visits.add_ban(&report.target, now),
             None => false,
         };
         ReportedBan {
-            ends_at: wanted_end.max(now + cooldown),
-            proxy_uid: Arc::clone(uid),
+            ends_at: report.wanted_end().max(now + length),
+            proxy_uid: Arc::clone(proxy_uid),
             refused_at_once,
         }
     }
 
-    /// Records a ban whose cooldown an earlier report has started, for example one of another namespace, or one of a 429.
-    /// Returns the changed cooldown.
-    pub(super) fn confirm_ban(&mut self, report: &RefusalReport, random: f64) -> Option<Cooldown> {
-        report.replaceable_proxy()?;
+    /// Adds a ban to a cooldown that an earlier report has started without it, for example one of another namespace, or
+    /// one of a 429. Returns the changed cooldown, or `None` if nothing was missing.
+    pub(super) fn add_missing_ban(
+        &mut self,
+        report: &RefusalReport,
+        random: f64,
+    ) -> Option<Cooldown> {
+        let proxy_uid = report.replaceable_proxy()?;
+        let reporter = &report.lease_namespace;
         let key = report.shared_cooldown_key();
         let known = self.proxies.cooldowns().get(&key)?;
         let is_missing = if report.is_from_owner() {
             known.owner_ban.is_none()
         } else {
-            known.tenant_ban.is_none() && known.reporter.as_ref() == Some(&report.lease_namespace)
+            known.tenant_ban.is_none() && known.reporter.as_ref() == Some(reporter)
         };
         if !is_missing {
             return None;
         }
         let mut cooldown = known.clone();
-        cooldown.owner_ban = self.count_owner_ban(report, cooldown.owner_ban, true, random);
-        cooldown.tenant_ban = self.count_tenant_ban(report, cooldown.tenant_ban, true, random);
+        let ban = self.record_new_ban(report, proxy_uid, random);
+        if report.is_from_owner() {
+            cooldown.owner_ban = Some(ban);
+        } else {
+            cooldown.tenant_ban = Some((Arc::clone(reporter), ban));
+        }
         self.start_cooldown(cooldown.clone());
         Some(cooldown)
     }
@@ -171,23 +203,26 @@ impl State {
 
     /// Whether the proxy's pool replaces the members for which this namespace reports bans.
     pub(super) fn is_replaced_if_banned(&self, id: ProxyId, namespace: &str) -> bool {
-        let key = self
-            .proxies
-            .get(id)
-            .and_then(|it| it.info()?.pool.as_ref())
-            .filter(|key| *key.namespace == *namespace || self.trusts(key, namespace));
-        key.and_then(|key| self.proxies.pool(key))
-            .is_some_and(|pool| pool.replaces_banned)
+        let info = self.proxies.get(id).and_then(TrackedProxy::info);
+        let Some(pool) = info.and_then(|info| info.pool.as_ref()) else {
+            return false;
+        };
+        let is_owner = *pool.namespace == *namespace;
+        if is_owner || self.pool_trusts(pool, namespace) {
+            self.proxies.pool(pool).is_some_and(|it| it.replaces_banned)
+        } else {
+            false
+        }
     }
 
-    /// Whether the bans that this namespace reports may replace the proxy with this uid. A proxy that is gone trusts
-    /// nobody.
-    fn is_trusted(&self, proxy_uid: &str, namespace: &str) -> bool {
+    /// [`Self::is_replaced_if_banned`] for the proxy with this uid. It is `false` if that proxy is gone.
+    fn is_uid_replaced_if_banned(&self, proxy_uid: &str, namespace: &str) -> bool {
         let id = self.proxies.id(proxy_uid);
         id.is_some_and(|id| self.is_replaced_if_banned(id, namespace))
     }
 
-    fn trusts(&self, pool: &PoolKey, tenant: &str) -> bool {
+    /// Whether a tenant is among the `trustedNamespaces` of a pool.
+    fn pool_trusts(&self, pool: &PoolKey, tenant: &str) -> bool {
         let mut trusted = self.trusted_namespaces.get(pool).into_iter().flatten();
         trusted.any(|name| name == tenant)
     }
@@ -203,13 +238,14 @@ impl State {
     /// The first visits of a proxy to each site. They are kept only if the bans of this namespace may replace the
     /// proxy.
     fn visits(&mut self, id: ProxyId, namespace: &str) -> Option<&mut Visits> {
-        let counts = self.is_replaced_if_banned(id, namespace);
-        let proxy = self.proxies.get_mut(id).filter(|_| counts)?;
-        Some(proxy.visits_mut())
+        if !self.is_replaced_if_banned(id, namespace) {
+            return None;
+        }
+        self.proxies.get_mut(id).map(TrackedProxy::visits_mut)
     }
 }
 
-/// What the operator reads.
+/// Listing bans for the operator.
 impl State {
     /// The bans that may replace a pool's members, sorted by member and site, and the number of those that untrusted
     /// namespaces have reported.
@@ -224,29 +260,42 @@ impl State {
             };
             let mut counted = Vec::new();
             for cooldown in self.owner_cooldowns(proxy) {
-                let lasts = |ban: &&ReportedBan| !self.time_left(cooldown, ban).is_zero();
-                let of_tenant = cooldown.tenant_ban.as_ref();
-                let trusted = of_tenant.filter(|(tenant, _)| self.trusts(pool, tenant));
-                let candidates = trusted
-                    .map(|(_, ban)| ban)
-                    .into_iter()
-                    .chain(&cooldown.owner_ban);
-                match candidates.filter(lasts).max_by_key(|ban| ban.ends_at) {
-                    Some(ban) => {
-                        counted.push(CountedBan {
-                            site: &cooldown.target,
-                            ban,
-                            time_left: self.time_left(cooldown, ban),
-                        });
-                    },
-                    None if of_tenant.is_some_and(|(_, ban)| lasts(&ban)) => ignored += 1,
-                    None => {},
+                if let Some(ban) = self.counted_ban(pool, cooldown) {
+                    counted.push(ban);
+                } else if self.has_lasting_tenant_ban(cooldown) {
+                    ignored += 1;
                 }
             }
             bans.extend(self.describe_bans(id, proxy, &counted, blocks_any));
         }
         bans.sort_by(|a, b| (&a.member, &a.site).cmp(&(&b.member, &b.site)));
         (bans, ignored)
+    }
+
+    /// The ban of a cooldown that may replace a member of `pool`: the owner's or a trusted tenant's, whichever ends
+    /// later. It is `None` if neither still lasts.
+    fn counted_ban<'a>(&self, pool: &PoolKey, cooldown: &'a Cooldown) -> Option<CountedBan<'a>> {
+        let of_trusted_tenant = match &cooldown.tenant_ban {
+            Some((tenant, ban)) if self.pool_trusts(pool, tenant) => Some(ban),
+            Some(_) | None => None,
+        };
+        let ban = [of_trusted_tenant, cooldown.owner_ban.as_ref()]
+            .into_iter()
+            .flatten()
+            .filter(|ban| !self.time_left(cooldown, ban).is_zero())
+            .max_by_key(|ban| ban.ends_at)?;
+        Some(CountedBan {
+            site: &cooldown.target,
+            ban,
+            time_left: self.time_left(cooldown, ban),
+        })
+    }
+
+    fn has_lasting_tenant_ban(&self, cooldown: &Cooldown) -> bool {
+        let Some((_, ban)) = &cooldown.tenant_ban else {
+            return false;
+        };
+        !self.time_left(cooldown, ban).is_zero()
     }
 
     fn time_left(&self, cooldown: &Cooldown, ban: &ReportedBan) -> Duration {
@@ -266,9 +315,9 @@ impl State {
             return Vec::new();
         }
         let is_banned = |site: &str| bans.iter().any(|counted| counted.site == site);
-        let need = self.find_need(id, proxy, is_banned);
+        let reason_to_keep = self.reason_to_keep(id, proxy, is_banned);
         let (_, name) = proxy.namespace_and_name();
-        let described = bans.iter().map(|counted| {
+        let member_bans = bans.iter().map(|counted| {
             let CountedBan {
                 site,
                 ban,
@@ -276,15 +325,23 @@ impl State {
             } = counted;
             let mut described = MemberBan::default();
             described.member = name.to_string();
-            described.site = (*site != ALL_TARGETS).then(|| (*site).to_owned());
+            described.site = if *site == ALL_TARGETS {
+                None
+            } else {
+                Some((*site).to_owned())
+            };
             described.seconds_left = u32::try_from(time_left.as_secs()).unwrap_or(u32::MAX);
+            // The ban was reported for an earlier proxy with the same exit.
             described.inherited = ban.proxy_uid != *proxy.uid();
             described.refused_at_once = ban.refused_at_once && !described.inherited;
-            let is_blocked = self.is_kept_away(proxy, site, blocks_any);
-            described.kept_for = is_blocked.then_some(KeptFor::SiteBlocked).or(need);
+            described.kept_for = if self.is_kept_away(proxy, site, blocks_any) {
+                Some(KeptFor::SiteBlocked)
+            } else {
+                reason_to_keep
+            };
             described
         });
-        described.collect()
+        member_bans.collect()
     }
 
     /// The cooldowns in the namespace of a proxy that cover it.
@@ -301,7 +358,7 @@ impl State {
     }
 
     /// Returns why a banned proxy must stay, if a session or a lease in any namespace still needs its address.
-    fn find_need(
+    fn reason_to_keep(
         &self,
         id: ProxyId,
         proxy: &TrackedProxy,
@@ -310,28 +367,34 @@ impl State {
         if self.proxies.has_sessions(proxy) {
             return Some(KeptFor::Session);
         }
-        self.leases
+        let serves_other_site = self
+            .leases
             .on_proxy(id, None)
             .filter_map(|(uid, _)| self.leases.get(uid))
-            .any(|lease| !is_banned(lease.target.as_deref().unwrap_or(ALL_TARGETS)))
-            .then_some(KeptFor::OtherSite)
+            .any(|lease| !is_banned(lease.target.as_deref().unwrap_or(ALL_TARGETS)));
+        serves_other_site.then_some(KeptFor::OtherSite)
     }
 
     /// Whether the owner keeps a proxy away from a site, with a block, with `deniedTargets` or with a cooldown of their own.
     /// A ban that names no site may come from any site.
     fn is_kept_away(&self, proxy: &TrackedProxy, site: &str, blocks_any: bool) -> bool {
         let (owner, _) = proxy.namespace_and_name();
-        let is_any = site == ALL_TARGETS;
-        let is_blocked = if is_any {
+        let is_any_site = site == ALL_TARGETS;
+        let is_blocked = if is_any_site {
             blocks_any
         } else {
             let mut limits = self.sites.limits(site, owner, owner);
             limits.any(|limits| limits.blocked)
         };
+        if is_blocked {
+            return true;
+        }
         let mut denied = proxy.info().into_iter().flat_map(|it| &it.denied_targets);
-        let mut requested = self.owner_cooldowns(proxy).filter(|it| it.is_requested());
-        is_blocked
-            || denied.any(|entry| target::is_within(site, entry))
-            || requested.any(|it| is_any || [site, ALL_TARGETS].contains(&&*it.target))
+        if denied.any(|entry| target::is_within(site, entry)) {
+            return true;
+        }
+        let covers_site = |target: &str| is_any_site || target == site || target == ALL_TARGETS;
+        self.owner_cooldowns(proxy)
+            .any(|cooldown| cooldown.is_requested() && covers_site(&cooldown.target))
     }
 }

@@ -30,24 +30,38 @@ impl State {
             namespace: Arc::clone(&request.namespace),
             domain: request.target.clone()?,
         };
-        let has_session = |pool: &&PoolKey| {
-            request.session.as_ref().is_some_and(|session| {
-                let record = self.sessions.get(&session.in_pool(pool).key);
-                record.is_some_and(|record| {
-                    let must_keep_exit = session.required || record.targets.contains(&site.domain);
-                    must_keep_exit && !record.exit.is_replaced
-                })
-            })
+        let mut pools = request.pools.iter();
+        if let Some(pool) = pools.find(|pool| self.keeps_session_exit_in(request, &site, pool)) {
+            return Some(pool);
+        }
+        for pool in cheaper {
+            if !self.update_and_check_closed(&site, pool) {
+                return Some(pool);
+            }
+        }
+        Some(last)
+    }
+
+    /// Whether the session of a lease has an exit in this pool that it must keep for the site.
+    fn keeps_session_exit_in(
+        &self,
+        request: &LeaseRequest,
+        site: &SiteKey,
+        pool: &PoolKey,
+    ) -> bool {
+        let Some(session) = &request.session else {
+            return false;
         };
-        let of_session = request.pools.iter().find(has_session);
-        of_session
-            .or_else(|| cheaper.iter().find(|pool| !self.is_closed(&site, pool)))
-            .or(Some(last))
+        let Some(record) = self.sessions.get(&session.in_pool(pool).key) else {
+            return false;
+        };
+        let must_keep_exit = session.required || record.targets.contains(&site.domain);
+        must_keep_exit && !record.exit.is_replaced
     }
 
     /// Whether a pool is closed for a site. This also closes a pool whose exits are all banned, because it gets no
     /// more requests that could close it.
-    fn is_closed(&mut self, site: &SiteKey, pool: &PoolKey) -> bool {
+    fn update_and_check_closed(&mut self, site: &SiteKey, pool: &PoolKey) -> bool {
         let now = self.now.as_secs_f64();
         let patience = self.patience_seconds();
         let Some(refused) = self.closed_pools.get_mut(site, pool) else {
@@ -93,9 +107,11 @@ impl State {
         let has_no_page =
             counts.seen_successes() == 0 && (counts.traffic.ok > 0 || counts.refusals > 0);
         let follows_closure = has_no_page && request.session.is_none();
-        self.choose_pool(request).is_some_and(|chosen| {
-            cheaper.any(|pool| pool == chosen) || (follows_closure && !is_present(chosen))
-        })
+        let Some(chosen) = self.choose_pool(request) else {
+            return false;
+        };
+        let is_chosen_cheaper = cheaper.any(|pool| pool == chosen);
+        is_chosen_cheaper || (follows_closure && !is_present(chosen))
     }
 
     /// Whether this pool can serve the lease, now or later. An empty pool can, because it may grow. A pool whose
@@ -124,9 +140,10 @@ impl State {
         let has_seen_change =
             self.closed_pools
                 .observe(site, pool, seen, now, self.patience_seconds());
-        // `is_closed` also closes the pool if this report has banned its last exit.
-        let was_refused = self.is_refused(site, pool, false);
-        let is_closed = self.is_closed(site, pool);
+        // This must be read first, because the next step closes the pool if this report has banned its last exit.
+        let is_plain = false;
+        let was_refused = self.is_refused(site, pool, is_plain);
+        let is_closed = self.update_and_check_closed(site, pool);
         let has_changed = has_seen_change || (is_closed && !was_refused);
         if has_changed {
             self.move_waiters();

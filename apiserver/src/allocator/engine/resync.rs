@@ -10,6 +10,7 @@ use std::time::Duration;
 use super::State;
 use crate::allocator::index::record_write::{Binding, Effect};
 use crate::allocator::limits::sites::HeldRate;
+use crate::allocator::model::constraints::LeaseConstraints;
 use crate::allocator::model::disposition::LeaseDisposition;
 use crate::allocator::model::grants_record::GrantsRecord;
 use crate::allocator::model::lease::{LeaseKey, StoredLease, StoredState, TrackedLease};
@@ -23,6 +24,27 @@ pub struct Resync {
     /// Uids of proxies, each with the leases of its failed writes.
     pub proxies: Vec<(Arc<str>, Vec<LeaseKey>)>,
     pub leases: BTreeSet<LeaseKey>,
+}
+
+/// Where the store has a lease, as seen from the proxy whose write has failed.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum StoredPlace {
+    ThisProxy,
+    OtherProxy,
+    Queue,
+    /// The lease has ended, or was never stored.
+    Nowhere,
+}
+
+impl StoredPlace {
+    fn of(lease: Option<&StoredLease>, proxy_uid: &str) -> Self {
+        match lease.map(|lease| &lease.state) {
+            Some(StoredState::Bound(on)) if **on == *proxy_uid => Self::ThisProxy,
+            Some(StoredState::Bound(_)) => Self::OtherProxy,
+            Some(StoredState::Pending(..)) => Self::Queue,
+            Some(StoredState::Ended) | None => Self::Nowhere,
+        }
+    }
 }
 
 impl State {
@@ -90,40 +112,10 @@ impl State {
         // The leases that the store has on another proxy than memory does, or back in the queue.
         let mut moved = Vec::new();
         for effect in failed.effects {
-            let Some(key) = effect.lease() else {
-                continue;
-            };
-            if let Effect::Arrive(arrival) = &effect {
-                self.proxies.unreserve_slot(id, &arrival.request);
-                let lease = stored.get(key).copied();
-                self.rejoin_site(&key.uid, lease.and_then(|it| it.share_of_ceiling));
-                moved.extend(lease.filter(
-                    |it| matches!(&it.state, StoredState::Bound(proxy_uid) if *proxy_uid == uid),
-                ));
-                continue;
-            }
-            match stored.get(key).map(|lease| &lease.state) {
-                Some(StoredState::Bound(on)) if *on == uid => self.keep_slot(id, key),
-                // The lease has moved to another proxy.
-                Some(StoredState::Bound(_)) if matches!(effect, Effect::Release(_)) => {
-                    if !self.has_left(&key.uid, id) {
-                        moved.extend(stored.get(key).copied());
-                    }
-                },
-                Some(StoredState::Pending(..)) => {
-                    match effect {
-                        Effect::Bind(binding) => self.undo_binding(*binding),
-                        // The lease gave up its proxy and waits for another one.
-                        Effect::Release(key) => {
-                            self.forget_lease(&key.uid);
-                            moved.extend(stored.get(&key).copied());
-                        },
-                        Effect::Grant(_) | Effect::Arrive(_) | Effect::Limits => {},
-                    }
-                },
-                Some(StoredState::Bound(_) | StoredState::Ended) | None => {
-                    self.forget_lease(&key.uid);
-                },
+            let stored_lease = effect.lease().and_then(|key| stored.get(key).copied());
+            let has_moved = self.correct_failed_write(id, &uid, effect, stored_lease);
+            if has_moved {
+                moved.extend(stored_lease);
             }
         }
         for lease in moved {
@@ -137,6 +129,51 @@ impl State {
             }
         }
         self.mark_endpoint_urgent(id);
+    }
+
+    /// Corrects what a failed write of this proxy has done in memory. `stored` is the lease of that write, as the store
+    /// has it. Returns whether the lease has moved, so that the caller must pass it to [`Self::sync_lease`].
+    fn correct_failed_write(
+        &mut self,
+        id: ProxyId,
+        proxy_uid: &str,
+        effect: Effect,
+        stored: Option<&StoredLease>,
+    ) -> bool {
+        let Some(key) = effect.lease() else {
+            return false;
+        };
+        let place = StoredPlace::of(stored, proxy_uid);
+        // An arriving lease still counts for its old proxy, and has only a reservation here.
+        if let Effect::Arrive(arrival) = &effect {
+            self.proxies.unreserve_slot(id, &arrival.request);
+            self.rejoin_site(&key.uid, stored.and_then(|it| it.share_of_ceiling));
+            return place == StoredPlace::ThisProxy;
+        }
+        let is_release = matches!(effect, Effect::Release(_));
+        match place {
+            StoredPlace::ThisProxy => {
+                self.keep_slot(id, key);
+                false
+            },
+            // The lease has moved to another proxy, which memory may know already.
+            StoredPlace::OtherProxy if is_release => !self.has_left(&key.uid, id),
+            // The lease gave up its proxy and waits for another one.
+            StoredPlace::Queue if is_release => {
+                self.forget_lease(&key.uid);
+                true
+            },
+            StoredPlace::Queue => {
+                if let Effect::Bind(binding) = effect {
+                    self.undo_binding(*binding);
+                }
+                false
+            },
+            StoredPlace::OtherProxy | StoredPlace::Nowhere => {
+                self.forget_lease(&key.uid);
+                false
+            },
+        }
     }
 
     /// Lets a lease keep its slot, because the store has the lease on this proxy.
@@ -185,7 +222,6 @@ impl State {
             share_of_ceiling,
             shown_disposition,
         } = stored;
-        let uid = Arc::clone(&key.uid);
         let lease = TrackedLease {
             key,
             proxy: None,
@@ -209,46 +245,59 @@ impl State {
         match state {
             StoredState::Ended => self.observe_missing_lease(&lease.key),
             StoredState::Pending(constraints, wait) => {
-                if known.is_none_or(|lease| !lease.committed) {
-                    let lease = TrackedLease {
-                        expires_at: now + wait,
-                        shown_disposition: LeaseDisposition::Keep,
-                        ..lease
-                    };
-                    self.enqueue(lease, LeaseRequest::of(&constraints));
-                } else {
-                    self.leases
-                        .update(&uid, |known| known.pod_uid = lease.pod_uid);
-                    // The transaction that binds it may have failed before it was sent.
-                    self.unreserve(&uid);
-                }
+                self.sync_waiting_lease(lease, &constraints, now + wait);
             },
-            StoredState::Bound(proxy) => {
-                let proxy = self.proxies.get_or_insert(&proxy);
-                let mut lease = TrackedLease {
-                    proxy: Some(proxy),
-                    ..lease
-                };
-                if let Some(known) = known.filter(|known| known.proxy == Some(proxy)) {
-                    lease.releasing = known.releasing;
-                    // The lease may have left the proxy and come back since it was read.
-                    lease.token = lease.token.max(known.token);
-                    lease.drain_deadline = known.drain_deadline;
-                    if known.renewed_at == lease.renewed_at {
-                        lease.expires_at = known.expires_at;
-                    }
-                } else {
-                    self.forget_lease(&uid);
-                    self.proxies
-                        .add_lease(proxy, lease.target.as_ref(), &lease.key.namespace);
-                    let batches = &mut self.recent_requests.last_batches;
-                    batches.entry(Arc::clone(&uid)).or_default();
-                }
-                self.leases.insert(lease);
-                self.join_site(&uid, HeldRate::restored(share_of_ceiling));
-                self.work.conditions.insert(proxy);
-            },
+            StoredState::Bound(proxy_uid) => self.sync_bound_lease(lease, &proxy_uid),
         }
+    }
+
+    /// Updates a lease that waits according to the store. If it is new to the queue, it may wait until `waits_until`.
+    fn sync_waiting_lease(
+        &mut self,
+        mut lease: TrackedLease,
+        constraints: &LeaseConstraints,
+        waits_until: Duration,
+    ) {
+        let uid = &lease.key.uid;
+        let is_known = self.leases.get(uid).is_some_and(|known| known.committed);
+        if is_known {
+            let pod_uid = lease.pod_uid;
+            self.leases.update(uid, |known| known.pod_uid = pod_uid);
+            // The transaction that binds it may have failed before it was sent.
+            self.unreserve(uid);
+        } else {
+            lease.expires_at = waits_until;
+            lease.shown_disposition = LeaseDisposition::Keep;
+            self.enqueue(lease, LeaseRequest::of(constraints));
+        }
+    }
+
+    /// Updates a lease that has this proxy according to the store.
+    fn sync_bound_lease(&mut self, mut lease: TrackedLease, proxy_uid: &Arc<str>) {
+        let uid = Arc::clone(&lease.key.uid);
+        let proxy = self.proxies.get_or_insert(proxy_uid);
+        lease.proxy = Some(proxy);
+        let known = self.leases.get(&uid);
+        if let Some(known) = known.filter(|known| known.proxy == Some(proxy)) {
+            lease.releasing = known.releasing;
+            // The lease may have left the proxy and come back since it was read.
+            lease.token = lease.token.max(known.token);
+            lease.drain_deadline = known.drain_deadline;
+            if known.renewed_at == lease.renewed_at {
+                lease.expires_at = known.expires_at;
+            }
+        } else {
+            self.forget_lease(&uid);
+            self.proxies
+                .add_lease(proxy, lease.target.as_ref(), &lease.key.namespace);
+            // An empty entry says that it is unknown since when the next report of the lease counts.
+            let batches = &mut self.recent_requests.last_batches;
+            batches.entry(Arc::clone(&uid)).or_default();
+        }
+        let held = HeldRate::restored(lease.share_of_ceiling);
+        self.leases.insert(lease);
+        self.join_site(&uid, held);
+        self.work.conditions.insert(proxy);
     }
 
     /// Forgets a lease that has ended or that the store does not have, unless its grant is still being written.

@@ -34,10 +34,14 @@ impl State {
         proxy: &ProxyFacts<'_>,
         target_free_at: &mut TargetFreeAt,
     ) -> Option<Duration> {
+        if reason == Reason::BudgetSpent {
+            return Some(self.next_budgets_at);
+        }
+        // The end of this reason depends on the whole pool, so `with_shares` computes it.
+        if reason == Reason::AboveFairShare {
+            return None;
+        }
         let is_timed = match reason.ended_by() {
-            _ if reason == Reason::BudgetSpent => return Some(self.next_budgets_at),
-            // The end of this reason depends on the whole pool, so `with_shares` computes it.
-            _ if reason == Reason::AboveFairShare => false,
             EndedBy::ReleaseInPool | EndedBy::ReleaseForTarget | EndedBy::Time => true,
             EndedBy::AnyRelease | EndedBy::Recovery | EndedBy::Repair | EndedBy::Nothing => false,
         };
@@ -59,9 +63,8 @@ impl State {
             },
         };
         let cooldown_end = proxy.cooldown_end(target.as_deref(), namespace);
-        Some(slot_free.max(target_free))
-            .max(cooldown_end)
-            .max(lease.holdback.paced_until)
+        let other_ends = cooldown_end.into_iter().chain(lease.holdback.paced_until);
+        Some(other_ends.fold(slot_free.max(target_free), Duration::max))
     }
 
     /// When `number` leases for a target will have ended on the proxies of an exit.
@@ -149,21 +152,29 @@ pub(super) fn with_shares(
 ) -> Result<Option<Duration>, WritePending> {
     let now = state.now;
     let holdback = state.proxies.holdback(request, now);
-    // The lease needs both: one proxy that it may use, and enough free slots in the pool for the other shares.
-    let mut one_free = denial.free_at.filter(|_| holdback.missing_exits <= 1);
+    // The lease needs both: one proxy that it may use, and enough free slots in the pool for the other shares. If several
+    // exits must become free for its target, the time of the first one says nothing.
+    let mut one_free = if holdback.missing_exits <= 1 {
+        denial.free_at
+    } else {
+        None
+    };
     if holdback.missing_slots == 0 {
         return Ok(one_free);
     }
-    let enough_free = nth_end_of_all(state, &request.candidates, holdback.missing_slots);
-    if enough_free.is_some_and(|end| end <= now) {
+    let Some(enough_free) = nth_end_of_all(state, &request.candidates, holdback.missing_slots)
+    else {
+        return Ok(None);
+    };
+    // These leases are about to expire.
+    if enough_free <= now {
         return Err(WritePending);
     }
+    // A proxy that only the share of slots excludes is free already.
     if denial.counts.contains_key(Reason::AboveFairShare.name()) && holdback.missing_exits == 0 {
         one_free = Some(holdback.paced_until.unwrap_or(now));
     }
-    Ok(one_free
-        .zip(enough_free)
-        .map(|(one, enough)| one.max(enough)))
+    Ok(one_free.map(|at| at.max(enough_free)))
 }
 
 /// When `number` leases on these proxies will have ended.
@@ -229,8 +240,10 @@ impl EarliestEnds {
 
     /// The latest of the collected ends; `None` if there were fewer than `number` leases.
     fn last(&self) -> Option<Duration> {
-        let is_complete = self.ends.len() == self.number;
-        self.ends.peek().copied().filter(|_| is_complete)
+        if self.ends.len() != self.number {
+            return None;
+        }
+        self.ends.peek().copied()
     }
 }
 

@@ -101,16 +101,7 @@ impl State {
         if let Some(waiter) = waiter {
             self.waiting.move_to_front(&waiter);
         }
-        let idle = Duration::from_millis(offer.idle_milliseconds.into());
-        let domain = request.target.as_deref().unwrap_or_default();
-        self.sites
-            .set_last_request(domain, uid, self.now.saturating_sub(idle));
-        let counts = offer.traffic;
-        if offer.slow {
-            self.count_bad_result(uid, BadResult::Slow);
-        } else if i64::from(counts.traffic.ok) > i64::from(counts.refusals) {
-            self.count_good_result(uid, GoodResult::WholeVisit);
-        }
+        self.record_end_of_visit(uid, request, offer);
         let Move::Exchange(next) = decision else {
             return Ok(Move::GiveWay);
         };
@@ -118,6 +109,21 @@ impl State {
         let is_on_trial = offer.can_retry && self.bad_exit_key(uid, next).is_some();
         let exchange = self.exchange(uid, next, request, is_on_trial)?;
         Ok(Move::Exchange(Some(exchange)))
+    }
+
+    /// Records when a lease has last used the exit that it is about to leave, and how well that exit has worked.
+    fn record_end_of_visit(&mut self, uid: &str, request: &LeaseRequest, offer: RotationRequest) {
+        let idle = Duration::from_millis(offer.idle_milliseconds.into());
+        let domain = request.target.as_deref().unwrap_or_default();
+        self.sites
+            .set_last_request(domain, uid, self.now.saturating_sub(idle));
+        let pages = i64::from(offer.traffic.traffic.ok);
+        let refusals = i64::from(offer.traffic.refusals);
+        if offer.slow {
+            self.count_bad_result(uid, BadResult::Slow);
+        } else if pages > refusals {
+            self.count_good_result(uid, GoodResult::WholeVisit);
+        }
     }
 
     fn log_plan(&self, uid: &str, plan: Plan, waiter: Option<&str>) {
@@ -188,12 +194,34 @@ impl State {
             let next = self.choose_spare(facts, |_| true)?;
             return Some(Plan::Exchange(Ground::InsteadOfSurplus.of(next)));
         }
-        let Some(domain) = request.target.as_deref().filter(|_| spreads && !is_gateway) else {
-            return Some(Plan::Stay(
-                ASK_AGAIN,
-                "a lease does not rotate without a target, at a gateway, or with leasePolicy Pack",
-            ));
+        let can_rotate = spreads && !is_gateway;
+        let domain = match request.target.as_deref() {
+            Some(domain) if can_rotate => domain,
+            Some(_) | None => {
+                return Some(Plan::Stay(
+                    ASK_AGAIN,
+                    "a lease does not rotate without a target, at a gateway, or with leasePolicy Pack",
+                ));
+            },
         };
+        if let Some(stay) = self.plan_to_stay_for_now(uid, &request.namespace, domain, offer) {
+            return Some(stay);
+        }
+        let next = self.choose_for_exchange(uid, facts, offer)?;
+        Some(match self.wait_for(uid, request, next.proxy) {
+            Some(wait) => Plan::Stay(wait, "the next exit could not send yet"),
+            None => Plan::Exchange(next),
+        })
+    }
+
+    /// The plan for a lease that rotates, but should not exchange its exit just now; `None` if it may.
+    fn plan_to_stay_for_now(
+        &self,
+        uid: &str,
+        namespace: &str,
+        domain: &str,
+        offer: RotationRequest,
+    ) -> Option<Plan> {
         if offer.only_if_needed {
             return Some(Plan::Stay(
                 Duration::ZERO,
@@ -206,17 +234,13 @@ impl State {
                 "its exit is trying a higher rate",
             ));
         }
-        if let Some(wait) = self.exchanges.wait(&request.namespace, self.now) {
+        if let Some(wait) = self.exchanges.wait(namespace, self.now) {
             return Some(Plan::Stay(
                 wait,
                 "its namespace has had its exchanges of this second",
             ));
         }
-        let next = self.choose_for_exchange(uid, facts, offer)?;
-        Some(match self.wait_for(uid, request, next.proxy) {
-            Some(wait) => Plan::Stay(wait, "the next exit could not send yet"),
-            None => Plan::Exchange(next),
-        })
+        None
     }
 
     /// The proxy to which a rotating lease moves. It gets a bad exit only to test whether that has recovered, or if its
@@ -233,30 +257,42 @@ impl State {
             .candidate(request, self.leases.get(uid)?.proxy?)?;
         let on_present_exit = present.leases;
         let is_trial_due = offer.can_retry && !offer.slow && self.is_trial_due(request);
-        // First comes a refused exit whose next request will tell a rate limit from a ban, then the trial of a bad exit,
-        // and then a good exit with fewer leases than the present one.
-        let mut best = self.choose_due(facts).map(|id| Ground::Due.of(id));
-        if best.is_none() && is_trial_due {
-            best = self.choose_bad(facts).map(|id| Ground::Trial.of(id));
-        }
-        if best.is_none() {
-            best = self
-                .choose_spare(facts, |it| !it.is_bad && it.leases < on_present_exit)
-                .map(|id| Ground::BestSpare.of(id));
-        }
-        let waits_for_rate = !offer.slow
-            && self
-                .sites
-                .waits_for_rate(request.target.as_ref()?, uid, self.now);
-        let takes_bad_exit = waits_for_rate
-            && best.is_none_or(|best| self.wait_for(uid, request, best.proxy).is_some());
-        if !takes_bad_exit {
+        let best = self.choose_next_in_turn(facts, on_present_exit, is_trial_due);
+        if offer.slow {
             return best;
         }
-        self.choose_bad(facts)
-            .filter(|id| self.wait_for(uid, request, *id).is_none())
-            .map(|id| Ground::BadButReady.of(id))
-            .or(best)
+        let domain = request.target.as_ref()?;
+        if !self.sites.waits_for_rate(domain, uid, self.now) {
+            return best;
+        }
+        let is_best_ready = best.is_some_and(|it| self.wait_for(uid, request, it.proxy).is_none());
+        if is_best_ready {
+            return best;
+        }
+        match self.choose_bad(facts) {
+            Some(bad) if self.wait_for(uid, request, bad).is_none() => {
+                Some(Ground::BadButReady.of(bad))
+            },
+            Some(_) | None => best,
+        }
+    }
+
+    /// Chooses a refused exit whose next request will tell a rate limit from a ban, or else the trial of a bad exit, or
+    /// else a good exit with fewer leases than `on_present_exit`.
+    fn choose_next_in_turn(
+        &mut self,
+        facts: &LeaseFacts<'_>,
+        on_present_exit: usize,
+        is_trial_due: bool,
+    ) -> Option<Choice> {
+        if let Some(due) = self.choose_due(facts) {
+            return Some(Ground::Due.of(due));
+        }
+        if is_trial_due && let Some(bad) = self.choose_bad(facts) {
+            return Some(Ground::Trial.of(bad));
+        }
+        let spare = self.choose_spare(facts, |it| !it.is_bad && it.leases < on_present_exit)?;
+        Some(Ground::BestSpare.of(spare))
     }
 
     /// The best spare proxy that `is_wanted` accepts, and whose exit the site does not refuse.

@@ -37,6 +37,13 @@ pub struct SessionGrant {
     pub moved: Option<SessionMove>,
 }
 
+/// The candidates of a lease that have one of the two exits of its session.
+#[derive(Default)]
+pub(super) struct SessionProxies {
+    pub(super) own: Vec<ProxyId>,
+    pub(super) substitute: Vec<ProxyId>,
+}
+
 impl SessionExit {
     fn of(proxy: &TrackedProxy) -> Option<Self> {
         let info = proxy.info()?;
@@ -65,16 +72,25 @@ impl State {
     }
 
     /// The candidates that have the exit of the session, and those that have its substitute.
-    pub(super) fn session_proxies(&mut self, request: &LeaseRequest) -> [Vec<ProxyId>; 2] {
+    pub(super) fn session_proxies(&mut self, request: &LeaseRequest) -> SessionProxies {
         let session = request.session.as_ref();
         let Some(record) = session.and_then(|session| self.sessions.get(&session.key)) else {
-            return Default::default();
+            return SessionProxies::default();
         };
-        [Some(&record.exit), record.substitute.as_ref()].map(|exit| {
-            exit.filter(|exit| !exit.is_replaced)
-                .map(|exit| self.proxies.candidates_with_exit(exit, &request.candidates))
-                .unwrap_or_default()
-        })
+        let mut with_exit = |exit: &SessionExit| {
+            if exit.is_replaced {
+                Vec::new()
+            } else {
+                self.proxies.candidates_with_exit(exit, &request.candidates)
+            }
+        };
+        let own = with_exit(&record.exit);
+        let substitute = record
+            .substitute
+            .as_ref()
+            .map(with_exit)
+            .unwrap_or_default();
+        SessionProxies { own, substitute }
     }
 
     /// Whether the lease accepts only the exit that its session has, so that more proxies would not help it.
@@ -89,7 +105,10 @@ impl State {
         if !session.is_some_and(|session| session.waits) {
             return Vec::new();
         }
-        let [mut own, mut substitute] = self.session_proxies(request);
+        let SessionProxies {
+            mut own,
+            mut substitute,
+        } = self.session_proxies(request);
         let lease = LeaseFacts {
             request,
             is_blocked: false,
@@ -126,8 +145,13 @@ impl State {
             .session
             .as_ref()
             .is_some_and(|session| session.waits);
-        let record = self.session_record(request).filter(|_| waits);
-        let Some((record, proxy)) = record.zip(self.proxies.facts(own)) else {
+        if !waits {
+            return false;
+        }
+        let Some(record) = self.session_record(request) else {
+            return false;
+        };
+        let Some(proxy) = self.proxies.facts(own) else {
             return false;
         };
         let has_cooldown_for = |target| proxy.cooldown_end(target, &request.namespace).is_some();
@@ -151,45 +175,12 @@ impl State {
 
     /// What the rules need to know of a lease, if neither fair shares nor pacing hold it back.
     pub(super) fn session_facts<'a>(&mut self, request: &'a LeaseRequest) -> LeaseFacts<'a> {
-        let [own, substitute] = self.session_proxies(request);
-        let has_lease = |id: &ProxyId| {
-            request.session.as_ref().is_some_and(|session| {
-                self.leases
-                    .has_session_lease(&session.key, *id, request.target.as_ref())
-                    || self.waiting.has_session_slot(request, *id)
-            })
-        };
-        let shared = [&own, &substitute]
-            .into_iter()
-            .filter(|proxies| proxies.iter().any(has_lease))
-            .flatten()
-            .copied()
-            .collect();
-        // No session moves because the watch has not delivered its proxy yet.
-        let is_unknown = |record: &SessionRecord| {
-            let proxy = self.proxies.by_uid(&record.exit.proxy_uid);
-            !record.exit.is_replaced && proxy.is_some_and(TrackedProxy::is_unknown)
-        };
-        let exits = if own.is_empty() && self.session_record(request).is_some_and(is_unknown) {
-            AcceptedExits::Only(own)
-        } else if !self.requires_own_exit(request) {
-            match self.awaited_proxies(request) {
-                awaited if awaited.is_empty() => AcceptedExits::Any,
-                awaited => AcceptedExits::Only(awaited),
-            }
-        } else if own.is_empty() {
-            AcceptedExits::Gone
-        } else {
-            AcceptedExits::Only(own)
-        };
+        let proxies = self.session_proxies(request);
+        let shared = self.proxies_on_used_exits(request, &proxies);
+        let exits = self.accepted_exits(request, proxies.own);
         LeaseFacts {
             request,
-            is_blocked: request.target.as_ref().is_some_and(|domain| {
-                let owner = request.candidates.namespace();
-                self.sites
-                    .limits(domain, &request.namespace, owner)
-                    .any(|limits| limits.blocked)
-            }),
+            is_blocked: self.is_site_blocked(request),
             spent_pools: self
                 .spent_budgets
                 .get(&request.namespace)
@@ -200,6 +191,69 @@ impl State {
             earlier_leases: None,
             holdback: Holdback::default(),
         }
+    }
+
+    /// Those proxies of a session on whose exit it already has a lease or a reserved slot for the target.
+    fn proxies_on_used_exits(
+        &self,
+        request: &LeaseRequest,
+        proxies: &SessionProxies,
+    ) -> Vec<ProxyId> {
+        let Some(session) = &request.session else {
+            return Vec::new();
+        };
+        let has_lease = |id: &ProxyId| {
+            self.leases
+                .has_session_lease(&session.key, *id, request.target.as_ref())
+                || self.waiting.has_session_slot(request, *id)
+        };
+        [&proxies.own, &proxies.substitute]
+            .into_iter()
+            .filter(|of_one_exit| of_one_exit.iter().any(has_lease))
+            .flatten()
+            .copied()
+            .collect()
+    }
+
+    /// The exits that a lease accepts. `own` are the candidates that have the exit of its session.
+    fn accepted_exits(&mut self, request: &LeaseRequest, own: Vec<ProxyId>) -> AcceptedExits {
+        // No session moves because the watch has not delivered its proxy yet. Until then, the lease accepts nothing.
+        if own.is_empty() && self.is_session_proxy_unknown(request) {
+            return AcceptedExits::Only(Vec::new());
+        }
+        if self.requires_own_exit(request) {
+            return if own.is_empty() {
+                AcceptedExits::Gone
+            } else {
+                AcceptedExits::Only(own)
+            };
+        }
+        let awaited = self.awaited_proxies(request);
+        if awaited.is_empty() {
+            AcceptedExits::Any
+        } else {
+            AcceptedExits::Only(awaited)
+        }
+    }
+
+    /// Whether the session wants to keep a proxy that the watch has not delivered since the server started.
+    fn is_session_proxy_unknown(&self, request: &LeaseRequest) -> bool {
+        let Some(record) = self.session_record(request) else {
+            return false;
+        };
+        let proxy = self.proxies.by_uid(&record.exit.proxy_uid);
+        !record.exit.is_replaced && proxy.is_some_and(TrackedProxy::is_unknown)
+    }
+
+    /// Whether the namespace of a lease, or that of its candidates, blocks its target.
+    fn is_site_blocked(&self, request: &LeaseRequest) -> bool {
+        let Some(domain) = &request.target else {
+            return false;
+        };
+        let owner = request.candidates.namespace();
+        self.sites
+            .limits(domain, &request.namespace, owner)
+            .any(|limits| limits.blocked)
     }
 
     /// The record of the session once a lease has this proxy, and whether the session then moves for good.
@@ -230,9 +284,7 @@ impl State {
             if !self.needs_substitute(request, id) {
                 record.substitute = None;
             }
-        } else if let [own, _] = self.session_proxies(request)
-            && own.is_empty()
-        {
+        } else if self.session_proxies(request).own.is_empty() {
             let reason = if record.exit.is_replaced {
                 session_moved::EXIT_REPLACED
             } else {

@@ -103,13 +103,12 @@ impl State {
     /// ceiling.
     pub(crate) fn share_of_ceiling(&self, uid: &str) -> Option<Rate> {
         let lease = self.leases.get(uid)?;
+        if let Some(share) = self.sites.share_of_ceiling(lease.target.as_ref()?, uid) {
+            return Some(share);
+        }
         // After a start, a lease joins its site only when its proxy is known. Until then, the stored share applies.
-        let known = self.sites.share_of_ceiling(lease.target.as_ref()?, uid);
-        known.or_else(|| {
-            lease
-                .share_of_ceiling
-                .filter(|_| self.site_lease(lease).is_none())
-        })
+        let stored = lease.share_of_ceiling?;
+        self.site_lease(lease).is_none().then_some(stored)
     }
 
     pub(crate) fn pace(&mut self, uid: &str) -> Option<Pace> {

@@ -25,6 +25,18 @@ pub(super) struct ServingOrder {
     position: Position,
 }
 
+/// What one call of [`State::serve_waiting`] keeps track of.
+#[derive(Default)]
+struct Serving {
+    /// The number of proxies that were looked at for each namespace.
+    examined: HashMap<Arc<str>, usize>,
+    /// The leases that are left for a later call, because their namespace has reached [`MAX_EXAMINED`].
+    postponed: BTreeMap<ServingOrder, QueueKey>,
+    /// The leases for which the log says why no proxy is free. It does so only when they arrive, and not after each
+    /// release.
+    to_explain: Vec<Position>,
+}
+
 impl State {
     /// Makes a change at the monotonic time `now`, and gives what it has freed to waiting leases.
     pub(crate) fn update<R>(&mut self, now: Duration, change: impl FnOnce(&mut Self) -> R) -> R {
@@ -48,64 +60,69 @@ impl State {
             self.next_paced_grant = None;
             self.proxies.set_capacity_freed();
         }
-        let mut examined: HashMap<Arc<str>, usize> = HashMap::new();
-        let mut postponed = BTreeMap::new();
-        // The log says only once why no proxy is free for a lease, and not after each release.
-        let to_explain = if decision_log::is_enabled() {
-            self.arrived.clone()
-        } else {
-            Vec::new()
-        };
-        // Each round tries the next lease of `untried`. When that is empty, it is refilled if capacity was freed, and
-        // otherwise the leases that have just arrived are tried. A namespace that reaches `MAX_EXAMINED` is postponed.
-        while !self.is_restoring && self.waiting.has_unserved() {
-            let Some((order, queue)) = self.untried.pop_first() else {
-                // A lease that is served can change what others of its session accept.
-                let is_capacity_freed = self.proxies.take_capacity_freed();
-                if is_capacity_freed {
-                    self.untried = self.first_waiters();
-                    self.arrived.clear();
-                    postponed.clear();
-                } else if postponed.is_empty() && !self.arrived.is_empty() {
-                    // There may be a free slot that no other waiting lease accepts.
-                    let position = self.arrived.remove(0);
-                    self.try_reserve(position, to_explain.contains(&position));
-                } else {
-                    break;
-                }
-                continue;
-            };
-            let position = order.position;
-            if !self.proxies.has_free_slots(&queue) {
-                continue;
-            }
-            // The namespace may have reached its share since this lease was sorted. The lease then moves back.
-            if !order.has_share && self.proxies.has_share(&queue.candidates, &queue.namespace) {
-                let later = ServingOrder {
-                    has_share: true,
-                    position,
-                };
-                self.untried.insert(later, queue);
-                continue;
-            }
-            let examined = examined.entry(Arc::clone(&queue.namespace)).or_default();
-            if *examined >= MAX_EXAMINED {
-                postponed.insert(order, queue);
-                continue;
-            }
-            let before = self.proxies.examined();
-            self.try_reserve(position, to_explain.contains(&position));
-            *examined += self.proxies.examined() - before;
-            if let Some(next) = self.waiting.next_after(&queue, position) {
-                let next_order = self.serving_order(&queue, next);
-                self.untried.insert(next_order, queue);
-            }
+        let mut serving = Serving::default();
+        if decision_log::is_enabled() {
+            serving.to_explain.clone_from(&self.arrived);
         }
-        self.untried.append(&mut postponed);
+        while !self.is_restoring && self.waiting.has_unserved() {
+            if let Some((order, queue)) = self.untried.pop_first() {
+                self.try_next_of_queue(order, queue, &mut serving);
+                continue;
+            }
+            // Everybody was tried. Begin again if capacity was freed, which also happens during this loop: a lease
+            // that is served can change what others of its session accept.
+            let is_capacity_freed = self.proxies.take_capacity_freed();
+            if is_capacity_freed {
+                self.untried = self.first_waiters();
+                self.arrived.clear();
+                serving.postponed.clear();
+                continue;
+            }
+            // A lease that has just arrived may accept a free slot that no other one accepts. But it must not pass the
+            // postponed ones.
+            if self.arrived.is_empty() || !serving.postponed.is_empty() {
+                break;
+            }
+            let position = self.arrived.remove(0);
+            self.try_reserve(position, serving.to_explain.contains(&position));
+        }
+        self.untried.append(&mut serving.postponed);
         // Older leases are still untried, so those that have just arrived are tried in the next round.
         if !self.arrived.is_empty() {
             self.arrived.clear();
             self.proxies.set_capacity_freed();
+        }
+    }
+
+    /// Tries the lease of a queue whose turn it is, and puts the next lease of that queue into `untried`.
+    fn try_next_of_queue(&mut self, order: ServingOrder, queue: QueueKey, serving: &mut Serving) {
+        let position = order.position;
+        if !self.proxies.has_free_slots(&queue) {
+            return;
+        }
+        // The namespace may have reached its share since this lease was sorted. The lease then moves back.
+        if !order.has_share && self.proxies.has_share(&queue.candidates, &queue.namespace) {
+            let later = ServingOrder {
+                has_share: true,
+                position,
+            };
+            self.untried.insert(later, queue);
+            return;
+        }
+        let examined = serving
+            .examined
+            .entry(Arc::clone(&queue.namespace))
+            .or_default();
+        if *examined >= MAX_EXAMINED {
+            serving.postponed.insert(order, queue);
+            return;
+        }
+        let before = self.proxies.examined();
+        self.try_reserve(position, serving.to_explain.contains(&position));
+        *examined += self.proxies.examined() - before;
+        if let Some(next) = self.waiting.next_after(&queue, position) {
+            let next_order = self.serving_order(&queue, next);
+            self.untried.insert(next_order, queue);
         }
     }
 

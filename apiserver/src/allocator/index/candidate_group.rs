@@ -201,27 +201,47 @@ impl CandidateGroup {
         limits: &ExitLimits,
     ) {
         let general = self.general_rank(id, proxy);
+        // The rankings are taken out meanwhile, because the checks below borrow the whole group.
         let mut rankings = std::mem::take(&mut self.free_by_class);
         rankings.retain(|class, ranking| {
             if !is_affected(class) {
                 return true;
             }
-            let needed = self.may_skip(class, MIN_SKIPPED_TO_KEEP, limits)
-                && !(class.spreads && self.is_unused(ranking));
-            if needed {
-                let rank = general
-                    .filter(|_| limits.may_serve(class, id, proxy))
-                    .map(|(scheme, rank)| (scheme, limits.rank_for(class, proxy, rank)));
-                ranking.set(id, rank);
+            if !self.needs_ranking(class, ranking, limits) {
+                return false;
             }
-            needed
+            let class_rank = match general {
+                Some((scheme, rank)) if limits.may_serve(class, id, proxy) => {
+                    Some((scheme, limits.rank_for(class, proxy, rank)))
+                },
+                Some(_) | None => None,
+            };
+            ranking.set(id, class_rank);
+            true
         });
         self.free_by_class = rankings;
     }
 
+    /// Whether a class should keep its ranking. In a large group, leases that spread always profit from one, so theirs
+    /// is dropped once nobody uses it.
+    fn needs_ranking(
+        &self,
+        class: &LeaseClass,
+        ranking: &RankedProxies,
+        limits: &ExitLimits,
+    ) -> bool {
+        if class.spreads && self.is_unused(ranking) {
+            return false;
+        }
+        self.may_skip(class, MIN_SKIPPED_TO_KEEP, limits)
+    }
+
     /// The rank of a member without regard to the target; `None` if it has no free slot.
     pub(super) fn general_rank(&self, id: ProxyId, proxy: &TrackedProxy) -> Option<(Scheme, Rank)> {
-        let info = proxy.info.as_ref().filter(|_| proxy.has_free_slot())?;
+        if !proxy.has_free_slot() {
+            return None;
+        }
+        let info = proxy.info.as_ref()?;
         let last_release = proxy.last_release(None);
         let rank = Rank::new(
             self.policy,

@@ -198,6 +198,7 @@ impl ProxyIndex {
         }
     }
 
+    /// Searches a group once, in the ranking of the class if there is one, and otherwise in the general one.
     fn find_best(
         &self,
         id: GroupId,
@@ -214,14 +215,16 @@ impl ProxyIndex {
             Search::Complete => usize::MAX,
             Search::Short => MAX_SEARCHED,
         };
-        let ranking = group.ranking(class);
-        let ranks = ranking.unwrap_or(&group.free).iter(lease.request.schemes);
-        match ranking {
-            Some(_) => Self::find_first(ranks.take(most), can_take),
-            None => self.compare(group, class, ranks.take(most), can_take),
+        if let Some(ranking) = group.ranking(class) {
+            let ranks = ranking.iter(lease.request.schemes).take(most);
+            Self::find_first(ranks, can_take)
+        } else {
+            let ranks = group.free.iter(lease.request.schemes).take(most);
+            self.compare(group, class, ranks, can_take)
         }
     }
 
+    /// Chooses from the ranking of a class, in which the first proxy that the lease can take is the best.
     fn find_first(
         ranks: impl Iterator<Item = Rank>,
         can_take: impl Fn(ProxyId) -> bool,
@@ -251,15 +254,16 @@ impl ProxyIndex {
         let mut found = SearchResult::default();
         let mut best: Option<Rank> = None;
         let mut compared = 0;
-        for sorted in ranks {
-            if best.is_some_and(|best| best.precedes(&sorted)) {
+        for general in ranks {
+            // The ranks are sorted, so no later proxy could be better either.
+            if best.is_some_and(|best| best.precedes(&general)) {
                 break;
             }
             found.inspected += 1;
-            let Some(proxy) = self.proxies.get(&sorted.proxy) else {
+            let Some(proxy) = self.proxies.get(&general.proxy) else {
                 continue;
             };
-            let rank = self.limits.rank_for(class, proxy, sorted);
+            let rank = self.limits.rank_for(class, proxy, general);
             // The rank is compared first, because `can_take` costs much more.
             if best.is_none_or(|best| rank < best) {
                 if !can_take(rank.proxy) {
@@ -275,18 +279,15 @@ impl ProxyIndex {
             }
             compared += 1;
             let is_unused = proxy.last_release(target) == 0;
-            let is_good_enough = if class.spreads {
-                if !is_unused {
-                    found.skipped += 1;
-                }
-                // The first lease for a site takes any proxy that has not served it. In a crawl of many sites, most
-                // sites need only that one lease, and proxies soon forget which sites they have served.
-                let is_first_lease = is_unused && group.targets.get(target) == 0;
-                rank.site_use == SiteUse::default() || is_first_lease || compared >= MAX_SEARCHED
+            if class.spreads && !is_unused {
+                found.skipped += 1;
+            }
+            let most_compared = if class.spreads {
+                MAX_SEARCHED
             } else {
-                is_unused || target.is_none() || compared >= MAX_COMPARED
+                MAX_COMPARED
             };
-            if is_good_enough {
+            if compared >= most_compared || is_good_enough(group, class, &rank, is_unused) {
                 break;
             }
         }
@@ -332,11 +333,13 @@ impl ProxyIndex {
         let mut inspected = 0;
         for rank in ranking.iter(SchemeSet::ALL) {
             inspected += 1;
-            let can_serve = |proxy: &&TrackedProxy| self.limits.may_serve(class, rank.proxy, proxy);
-            let free = self.get(rank.proxy).filter(can_serve);
-            exits.extend(free.map(|proxy| &proxy.exit));
-            let info = free.and_then(|proxy| proxy.info.as_ref());
-            let is_gateway = info.is_some_and(ProxyInfo::is_gateway);
+            let mut is_gateway = false;
+            if let Some(proxy) = self.get(rank.proxy)
+                && self.limits.may_serve(class, rank.proxy, proxy)
+            {
+                exits.insert(&proxy.exit);
+                is_gateway = proxy.info().is_some_and(ProxyInfo::is_gateway);
+            }
             if is_gateway || exits.len() >= enough || inspected >= MAX_COUNTED {
                 return (enough, inspected);
             }
@@ -374,4 +377,22 @@ impl ProxyIndex {
             !groups.is_empty()
         });
     }
+}
+
+/// Whether a choice may stop at a proxy with this rank. `is_unused` says that the proxy remembers no lease for the
+/// target.
+fn is_good_enough(
+    group: &CandidateGroup,
+    class: &LeaseClass,
+    rank: &Rank,
+    is_unused: bool,
+) -> bool {
+    let target = class.target.as_deref();
+    if !class.spreads {
+        return is_unused || target.is_none();
+    }
+    // The first lease for a site takes any proxy that has not served it. In a crawl of many sites, most sites need
+    // only that one lease, and proxies soon forget which sites they have served.
+    let is_first_lease = is_unused && group.targets.get(target) == 0;
+    rank.site_use == SiteUse::default() || is_first_lease
 }
