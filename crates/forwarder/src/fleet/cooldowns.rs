@@ -160,14 +160,17 @@ impl Cooldowns {
         found
     }
 
+    /// Changes the cooldowns of a namespace, which counts as listed from now on, and notifies all receivers.
+    fn change(&self, namespace: &str, edit: impl FnOnce(&mut NamespaceCooldowns)) {
+        self.by_namespace
+            .send_modify(|known| edit(known.entry(namespace.to_owned()).or_default()));
+    }
+
     /// Keeps the cooldowns of one namespace up to date.
     async fn watch(self: Arc<Self>, namespace: String) {
         let api = Api::namespaced(self.client.clone(), &namespace);
         let mut events = watch_decoded::<ProxyCooldown>(api, &watcher::Config::default(), &[]);
-        let change = |edit: &mut dyn FnMut(&mut NamespaceCooldowns)| {
-            self.by_namespace
-                .send_modify(|known| edit(known.entry(namespace.clone()).or_default()));
-        };
+        // A list is collected here, and replaces the known cooldowns only when it is complete.
         let mut listed = NamespaceCooldowns::default();
         let mut has_warned = false;
         while let Some(event) = events.next().await {
@@ -175,17 +178,17 @@ impl Cooldowns {
                 Ok(watcher::Event::Init) => listed = NamespaceCooldowns::default(),
                 Ok(watcher::Event::InitApply(cooldown)) => listed.set(cooldown, Presence::Exists),
                 Ok(watcher::Event::InitDone) => {
-                    change(&mut |known| *known = std::mem::take(&mut listed));
+                    self.change(&namespace, |known| *known = std::mem::take(&mut listed));
                 },
                 Ok(watcher::Event::Apply(cooldown)) => {
-                    change(&mut |known| known.set(cooldown.clone(), Presence::Exists));
+                    self.change(&namespace, |known| known.set(cooldown, Presence::Exists));
                 },
                 Ok(watcher::Event::Delete(cooldown)) => {
-                    change(&mut |known| known.set(cooldown.clone(), Presence::Deleted));
+                    self.change(&namespace, |known| known.set(cooldown, Presence::Deleted));
                 },
                 Err(error) => {
                     // The namespace now counts as listed, so that no lease waits for it.
-                    change(&mut |_| {});
+                    self.change(&namespace, |_| {});
                     let is_list = matches!(error, watcher::Error::InitialListFailed(_));
                     if is_list && !has_warned {
                         has_warned = true;

@@ -90,6 +90,40 @@ enum Blame {
     Nobody,
 }
 
+/// What follows from a [`ConnectError`].
+struct Judgement {
+    /// What the client is told.
+    refusal: ForwarderRefusal,
+    blame: Blame,
+    /// What has happened, without the names of the destination and the proxy.
+    problem: String,
+}
+
+impl Judgement {
+    /// A judgement whose refusal says all that there is to say.
+    fn of_refusal(refusal: ForwarderRefusal, blame: Blame) -> Self {
+        let problem = refusal.to_string();
+        Self {
+            refusal,
+            blame,
+            problem,
+        }
+    }
+
+    /// How the rule for failures, which decides about the retries of a client of `/turn`, sees the failure.
+    fn retry_kind(&self, is_surely_proxy_fault: bool) -> retry::Kind {
+        match self.blame {
+            Blame::Nobody if self.refusal.kind != RefusalKind::TooManyConnections => {
+                retry::Kind::NoResponse
+            },
+            Blame::Path if !is_surely_proxy_fault => retry::Kind::NoTunnel,
+            Blame::Proxy | Blame::Credentials | Blame::Path | Blame::Lease | Blame::Nobody => {
+                retry::Kind::ProxyError
+            },
+        }
+    }
+}
+
 /// Opens a tunnel.
 pub(crate) struct Tunnel;
 
@@ -132,16 +166,21 @@ pub(crate) async fn connect<A: ConnectAttempt>(
     let pinned = pin(fleet, &mut caller, to)?;
     let key = caller.route_key(fleet, to);
     let began_at = fleet.clock.elapsed();
-    let usage = match pinned {
+    let first_exit = match pinned {
         Some(usage) => Ok(usage),
         None => take_turn(fleet, &key, connection).await,
     };
-    let (refusal, exit) = match usage {
+    let (refusal, last_exit) = match first_exit {
         Err(refusal) => (refusal, None),
         Ok(mut usage) => {
-            let result = fail_over(&mut usage, &key, connection, attempt).await;
+            let mut result = fail_over(&mut usage, &key, connection, attempt).await;
             usage.has_error_page = result.is_err();
-            match result.or_else(|refusal| attempt.take_error_page().ok_or(refusal)) {
+            if result.is_err()
+                && let Some(error_page) = attempt.take_error_page()
+            {
+                result = Ok(error_page);
+            }
+            match result {
                 Ok(output) => {
                     usage.set_open(to, connection.client_port);
                     return Ok((usage, output));
@@ -154,7 +193,7 @@ pub(crate) async fn connect<A: ConnectAttempt>(
         connection,
         began_at,
         &key.selection,
-        exit.as_deref(),
+        last_exit.as_deref(),
         &refusal,
     );
     Err(refusal)
@@ -172,7 +211,8 @@ async fn fail_over<A: ConnectAttempt>(
     let mut failed_paths = Vec::new();
     let mut tried_exits = 1;
     loop {
-        let (refusal, blame) = match try_exit(usage, to, attempt, tried_exits == 1).await {
+        let is_first_exit = tried_exits == 1;
+        let (refusal, blame) = match try_exit(usage, to, attempt, is_first_exit).await {
             Ok(output) => return Ok(output),
             Err(failed) => failed,
         };
@@ -202,6 +242,7 @@ async fn fail_over<A: ConnectAttempt>(
         *usage = match Box::pin(take_turn(&usage.fleet, key, next_attempt)).await {
             Ok(next) if !failed_paths.contains(&next.visit.lease) => next,
             Err(no_lease) if blame == Blame::Lease => return Err(no_lease),
+            // There is no other exit, so the client hears of the failure of the last one.
             Ok(_) | Err(_) => return Err(refusal),
         };
         usage.fleet.monitor.count_retry();
@@ -231,48 +272,39 @@ async fn try_exit<A: ConnectAttempt>(
             Err(failure) => failure,
         };
         let is_timeout = matches!(failure, ConnectError::ProxyTimeout);
-        // A 402 comes from a vendor whose account is used up, or from a site that wants payment for the page.
-        let may_be_paid_page = matches!(
-            &failure,
-            ConnectError::ErrorPage(it) if it.status() == Some(StatusCode::PAYMENT_REQUIRED)
-        );
+        let may_be_paid_page = is_error_page_402(&failure);
         let is_surely_proxy_fault = names_proxy_fault(&failure);
-        let (refusal, blame, problem) = Box::pin(judge(usage, &grant, to, failure)).await;
-        let may_work_now = match blame {
-            _ if is_repeated => false,
-            Blame::Credentials => Box::pin(usage.exit.refresh_credentials(&grant)).await,
-            Blame::Proxy => {
-                is_first_exit && !is_timeout && usage.visit.key.selection.session.is_some()
-            },
-            Blame::Path | Blame::Lease | Blame::Nobody => false,
-        };
-        if may_work_now && attempt.may_repeat() {
-            is_repeated = true;
-            continue;
+        let judgement = Box::pin(judge(usage, &grant, to, failure)).await;
+        // See whether the same exit is worth a second try.
+        let mut has_new_credentials = false;
+        if !is_repeated {
+            if judgement.blame == Blame::Credentials {
+                has_new_credentials = Box::pin(usage.exit.refresh_credentials(&grant)).await;
+            }
+            let has_session = usage.visit.key.selection.session.is_some();
+            let would_move_session =
+                judgement.blame == Blame::Proxy && has_session && is_first_exit;
+            let is_worth_repeating = has_new_credentials || (would_move_session && !is_timeout);
+            if is_worth_repeating && attempt.may_repeat() {
+                is_repeated = true;
+                continue;
+            }
         }
-        let kind = match blame {
-            Blame::Nobody if refusal.kind != RefusalKind::TooManyConnections => {
-                retry::Kind::NoResponse
-            },
-            Blame::Path if !is_surely_proxy_fault => retry::Kind::NoTunnel,
-            Blame::Proxy | Blame::Credentials | Blame::Path | Blame::Lease | Blame::Nobody => {
-                retry::Kind::ProxyError
-            },
-        };
+        // The exit has failed for good.
+        let kind = judgement.retry_kind(is_surely_proxy_fault);
         usage.note_connection_failure();
         usage.note_failure(
             to,
             kind,
             attempt.failure_status(),
-            problem,
+            judgement.problem,
             may_be_paid_page,
         );
-        let has_new_credentials = may_work_now && blame == Blame::Credentials;
         if has_new_credentials {
             // The attempt must not be repeated, but the proxy will probably accept the next one, so it is not blamed.
-            return Err((refusal, Blame::Nobody));
+            return Err((judgement.refusal, Blame::Nobody));
         }
-        return Err((refusal, blame));
+        return Err((judgement.refusal, judgement.blame));
     }
 }
 
@@ -311,6 +343,12 @@ pub(crate) async fn dial_proxy(
     }
 }
 
+/// Whether plain HTTP has got a 402. It comes from a vendor whose account is used up, or from a site that wants payment for
+/// the page.
+fn is_error_page_402(failure: &ConnectError) -> bool {
+    matches!(failure, ConnectError::ErrorPage(it) if it.status() == Some(StatusCode::PAYMENT_REQUIRED))
+}
+
 /// Whether the proxy has answered with a status that it would give for any site.
 fn names_proxy_fault(failure: &ConnectError) -> bool {
     let (ConnectError::Dial(error) | ConnectError::ErrorPage(error)) = failure else {
@@ -323,22 +361,11 @@ fn names_proxy_fault(failure: &ConnectError) -> bool {
 
 /// Returns what to tell the client, who is to blame, and what has happened. A site can make a proxy close its connection, so
 /// the proxy is tested before it is blamed for that.
-async fn judge(
-    usage: &Usage,
-    grant: &Grant,
-    to: &Destination,
-    failure: ConnectError,
-) -> (ForwarderRefusal, Blame, String) {
+async fn judge(usage: &Usage, grant: &Grant, to: &Destination, failure: ConnectError) -> Judgement {
     let (kind, blame, mut problem) = match failure {
-        ConnectError::Invalid(refusal) => {
-            return (refusal.clone(), Blame::Nobody, refusal.to_string());
-        },
+        ConnectError::Invalid(refusal) => return Judgement::of_refusal(refusal, Blame::Nobody),
         ConnectError::ExitWorsened => {
-            return (
-                lease_has_ended(),
-                Blame::Lease,
-                lease_has_ended().to_string(),
-            );
+            return Judgement::of_refusal(lease_has_ended(), Blame::Lease);
         },
         ConnectError::ProxyTimeout => {
             let problem = "the proxy does not answer";
@@ -383,22 +410,29 @@ async fn judge(
         "{} through proxy {}: {problem}",
         to.target, grant.proxy.name
     );
-    (kind.because(text), blame, problem)
+    Judgement {
+        refusal: kind.because(text),
+        blame,
+        problem,
+    }
 }
 
 /// Returns what to tell the client after an error of the proxy, and who is to blame.
 fn judge_dial_error(error: &proxy_dial::Error) -> (RefusalKind, Blame) {
     // The account at the vendor is used up, whatever the site.
     let is_used_up = error.status() == Some(StatusCode::PAYMENT_REQUIRED);
-    match (error, error.fault()) {
-        (proxy_dial::Error::Connect(error), _) if is_our_limit(error) => {
-            (RefusalKind::TooManyConnections, Blame::Nobody)
-        },
-        (_, fault) if is_used_up || fault == Fault::Proxy => {
-            (RefusalKind::ProxyUnreachable, Blame::Proxy)
-        },
-        (_, Fault::Credentials) => (RefusalKind::ProxyAuthFailed, Blame::Credentials),
-        (_, Fault::Proxy | Fault::Target) => (RefusalKind::TargetUnreachable, Blame::Path),
+    if matches!(error, proxy_dial::Error::Connect(cause) if is_our_limit(cause)) {
+        return (RefusalKind::TooManyConnections, Blame::Nobody);
+    }
+    let fault = if is_used_up {
+        Fault::Proxy
+    } else {
+        error.fault()
+    };
+    match fault {
+        Fault::Proxy => (RefusalKind::ProxyUnreachable, Blame::Proxy),
+        Fault::Credentials => (RefusalKind::ProxyAuthFailed, Blame::Credentials),
+        Fault::Target => (RefusalKind::TargetUnreachable, Blame::Path),
     }
 }
 

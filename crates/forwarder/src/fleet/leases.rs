@@ -97,13 +97,13 @@ async fn create(
         if !order.unwanted_proxies.contains(&grant.proxy.uid) {
             break;
         }
-        let answer = "another connection through this proxy has just failed";
-        let failure = order
-            .spec
-            .target
-            .as_ref()
-            .map(|host| Failure::new(FailureOwner::Proxy, host, answer));
-        let mut spec = failure.map(failure_report).unwrap_or_default();
+        let mut spec = match &order.spec.target {
+            Some(host) => {
+                let answer = "another connection through this proxy has just failed";
+                failure_report(Failure::new(FailureOwner::Proxy, host, answer))
+            },
+            None => LeaseReportSpec::default(),
+        };
         spec.then = Some(AfterReport::Replace);
         lease.report(&grant, spec).await?;
         let Ok(other) = tokio::time::timeout(REPLACE_TIMEOUT, lease.proxy()).await else {
@@ -287,9 +287,12 @@ pub(super) fn await_replacement(fleet: &Arc<Fleet>, id: LeaseId) {
         }
         // A browser would send its next turn through a tunnel on the old exit.
         let visit = exit.turns.lock().visit.clone();
-        if let Some(visit) = visit.filter(|_| exit.spec.session.is_some()) {
+        if let Some(visit) = visit
+            && exit.spec.session.is_some()
+        {
             exit.close_tunnels(Some(&visit.to.domain));
         }
+        // The guard comes first, so that the lease is released if the plan no longer wants it.
         let unclaimed = Unclaimed(Some(Arc::clone(&exit.lease)));
         let Some(request) = table.state.record_replacement(id, exit.spec.clone(), now) else {
             return;

@@ -6,17 +6,19 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use crawl_api::lease_report::LeaseReportStatus;
 use crawl_api::pace::{MAX_PAUSE, PaceReport};
 use crawl_api::target;
 use lease_client::{
-    AfterReport, LeaseReportSpec, RateRefusal, ReportResult, RequestCounts, Traffic,
+    AfterReport, LeaseReportSpec, Pacer, RateRefusal, ReportResult, RequestCounts, Traffic,
 };
 use serde_json::{Value, json};
 
+use super::exit::Exit;
 use super::leases::{await_replacement, to_monotonic};
-use super::shared::Fleet;
+use super::shared::{Fleet, Table};
 use super::usage::{Caller, choose_exit};
-use crate::plan::{Connection, LeaseId, ReportedConnection, SiteCooldown};
+use crate::plan::{Connection, LeaseId, ReportedConnection, SiteCooldown, Visit};
 use crate::refusal::ForwarderRefusal;
 
 /// What a client has sent to `/report` or `/rotate`.
@@ -32,6 +34,19 @@ pub(crate) struct Report {
     pub(crate) is_rotation: bool,
 }
 
+/// The lease that has the exit of a visit now.
+struct PresentLease {
+    id: LeaseId,
+    exit: Arc<Exit>,
+}
+
+/// What has come of a report at the server.
+struct Outcome {
+    status: LeaseReportStatus,
+    /// Whether the site's connections have to leave the exit.
+    leaves_exit: bool,
+}
+
 /// Keeps a lease from being released while its report is on its way.
 struct Reporting<'a> {
     fleet: &'a Fleet,
@@ -43,12 +58,6 @@ impl Drop for Reporting<'_> {
         self.fleet
             .update(|table, _| table.state.end_report(self.lease));
     }
-}
-
-/// Whether the site asks for a wait that a pause of the exit can cover.
-fn is_short_rate_limit(spec: &LeaseReportSpec) -> bool {
-    let asked_seconds = u64::from(spec.retry_after_seconds.unwrap_or(0));
-    spec.result == ReportResult::RateLimited && asked_seconds <= MAX_PAUSE.as_secs()
 }
 
 /// Passes a report on to the server, and returns the body of the response for the client. If the API does not take the
@@ -81,59 +90,30 @@ pub(crate) async fn report(
     };
     let (present, visited_exit) = {
         let mut table = fleet.table.lock();
-        let present = table
-            .state
-            .find_present_lease(&visit)
-            .and_then(|id| Some((id, Arc::clone(table.exits.get(&id)?))));
-        if let Some((id, _)) = &present {
-            table.state.begin_report(*id);
+        let present = find_present_lease(&table, &visit);
+        if let Some(lease) = &present {
+            table.state.begin_report(lease.id);
         }
         (present, table.exits.get(&visit.lease).cloned())
     };
-    let _reporting = present
-        .as_ref()
-        .map(|(id, _)| Reporting { fleet, lease: *id });
+    let _reporting = present.as_ref().map(|it| Reporting {
+        fleet,
+        lease: it.id,
+    });
     // Send the report to the server.
     let result = report.spec.result;
-    let mut leaves_exit = report.spec.then == Some(AfterReport::Replace);
-    let mut spec = LeaseReportSpec {
+    let spec = LeaseReportSpec {
         target: report.spec.target.or_else(|| domain.clone()),
         binding: Some(visit.exit.binding.clone()),
         only_bans: (result == ReportResult::Banned).then_some(true),
         ..report.spec
     };
-    let status = if let Some((id, exit)) = &present {
-        if matches!(result, ReportResult::Banned | ReportResult::RateLimited) {
-            spec.in_traffic = Some(true);
-            if !exit.sees_refusals.load(Ordering::Relaxed) {
-                exit.count(RequestCounts::new(Traffic::default(), 1));
-            }
-        }
-        let pacer = domain.as_deref().and_then(|domain| exit.pacer_for(domain));
-        // After a rate limit, an exit that can pause does so. Its lease leaves it only if the server starts a cooldown.
-        match pacer.filter(|pacer| result == ReportResult::RateLimited && pacer.can_pause()) {
-            Some(pacer) => {
-                let refusal = RateRefusal::new(spec.http_status, spec.retry_after_seconds);
-                let is_new = pacer.record_refusal(pacer.latest_turn(), refusal);
-                fleet.publish_pace(*id, pacer);
-                let mut status = pacer.wait_for_answer().await;
-                status.counted &= is_new;
-                leaves_exit = status.rest_until.is_some();
-                status
-            },
-            None => exit.lease.report(&exit.grant(), spec).await?,
-        }
-    } else {
-        // No lease has the exit any more. If it was only exchanged, a rate limit pauses it as it would have before.
-        let has_pace = fleet.config.lease.keeps_pace != Some(false)
-            && domain.as_deref() == visit.site.as_deref().or(Some(&visit.to.domain));
-        let may_pause = has_pace && is_short_rate_limit(&spec);
-        if may_pause && fleet.table.lock().state.has_rotated(&visit) {
-            spec.pace = Some(PaceReport::default());
-            spec.then = None;
-            leaves_exit = false;
-        }
-        fleet.leases.report(&visit.exit.lease, spec).await?
+    let Outcome {
+        status,
+        leaves_exit,
+    } = match &present {
+        Some(lease) => report_present_exit(fleet, lease, domain.as_deref(), spec).await?,
+        None => report_past_exit(fleet, &visit, domain.as_deref(), spec).await?,
     };
     // Apply the server's answer: remember the cooldown, which ends at `rest_until`, and leave the exit.
     fleet.monitor.count_report(result);
@@ -145,9 +125,9 @@ pub(crate) async fn report(
         fleet.update(|table, _| table.state.record_cooldown(&visit, &cooldown));
     }
     if leaves_exit {
-        if let Some((id, exit)) = &present {
-            await_replacement(fleet, *id);
-            exit.close_tunnels(domain.as_deref());
+        if let Some(lease) = &present {
+            await_replacement(fleet, lease.id);
+            lease.exit.close_tunnels(domain.as_deref());
         }
         if let Some(exit) = visited_exit {
             exit.close_tunnels(domain.as_deref());
@@ -162,4 +142,88 @@ pub(crate) async fn report(
         "counted": status.counted,
         "restUntil": status.rest_until,
     }))
+}
+
+fn find_present_lease(table: &Table, visit: &Visit) -> Option<PresentLease> {
+    let id = table.state.find_present_lease(visit)?;
+    let exit = Arc::clone(table.exits.get(&id)?);
+    Some(PresentLease { id, exit })
+}
+
+/// Sends a report about an exit that one of our leases still has. After a rate limit, the exit pauses if it can.
+async fn report_present_exit(
+    fleet: &Fleet,
+    present: &PresentLease,
+    domain: Option<&str>,
+    mut spec: LeaseReportSpec,
+) -> Result<Outcome, ForwarderRefusal> {
+    let exit = &present.exit;
+    if matches!(
+        spec.result,
+        ReportResult::Banned | ReportResult::RateLimited
+    ) {
+        spec.in_traffic = Some(true);
+        if !exit.sees_refusals.load(Ordering::Relaxed) {
+            let refusals = 1;
+            exit.count(RequestCounts::new(Traffic::default(), refusals));
+        }
+    }
+    if let Some(pacer) = domain.and_then(|domain| exit.pacer_for(domain))
+        && spec.result == ReportResult::RateLimited
+        && pacer.can_pause()
+    {
+        let refusal = RateRefusal::new(spec.http_status, spec.retry_after_seconds);
+        return Ok(pause_exit(fleet, present.id, pacer, refusal).await);
+    }
+    let leaves_exit = spec.then == Some(AfterReport::Replace);
+    let status = exit.lease.report(&exit.grant(), spec).await?;
+    Ok(Outcome {
+        status,
+        leaves_exit,
+    })
+}
+
+/// Pauses an exit after a rate limit, and waits for the server's answer to the pacer. The lease leaves the exit only if the
+/// server starts a cooldown.
+async fn pause_exit(fleet: &Fleet, lease: LeaseId, pacer: &Pacer, refusal: RateRefusal) -> Outcome {
+    let is_new = pacer.record_refusal(pacer.latest_turn(), refusal);
+    fleet.publish_pace(lease, pacer);
+    let mut status = pacer.wait_for_answer().await;
+    if !is_new {
+        status.counted = false;
+    }
+    let leaves_exit = status.rest_until.is_some();
+    Outcome {
+        status,
+        leaves_exit,
+    }
+}
+
+/// Sends a report about an exit that none of our leases has any more. If the exit was only exchanged, a rate limit pauses
+/// it as it would have before.
+async fn report_past_exit(
+    fleet: &Fleet,
+    visit: &Visit,
+    domain: Option<&str>,
+    mut spec: LeaseReportSpec,
+) -> Result<Outcome, ForwarderRefusal> {
+    let visited_site = visit.site.as_deref().unwrap_or(&visit.to.domain);
+    let has_pace = fleet.config.lease.keeps_pace != Some(false) && domain == Some(visited_site);
+    let may_pause = has_pace && is_short_rate_limit(&spec);
+    if may_pause && fleet.table.lock().state.has_rotated(visit) {
+        spec.pace = Some(PaceReport::default());
+        spec.then = None;
+    }
+    let leaves_exit = spec.then == Some(AfterReport::Replace);
+    let status = fleet.leases.report(&visit.exit.lease, spec).await?;
+    Ok(Outcome {
+        status,
+        leaves_exit,
+    })
+}
+
+/// Whether the site asks for a wait that a pause of the exit can cover.
+fn is_short_rate_limit(spec: &LeaseReportSpec) -> bool {
+    let asked_seconds = u64::from(spec.retry_after_seconds.unwrap_or(0));
+    spec.result == ReportResult::RateLimited && asked_seconds <= MAX_PAUSE.as_secs()
 }

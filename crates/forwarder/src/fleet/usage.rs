@@ -18,7 +18,7 @@ use super::exit::{
     Exit, GENERATION_MARK, MOVED_HEADER, PAID_PAGE_MARK, SeenFailure, is_header_value,
 };
 use super::hosts::Extent;
-use super::shared::{Fleet, Reply};
+use super::shared::{Fleet, Reply, Table};
 use super::tunnel_comparison::watch_tunnels;
 use crate::destination::Destination;
 use crate::monitor::ConnectionRecord;
@@ -145,16 +145,12 @@ pub(super) fn pin(
         return Ok(None);
     };
     let is_for_paid_page = name.ends_with(PAID_PAGE_MARK);
-    let name = name.split(GENERATION_MARK).next().unwrap_or_default();
+    let exit_name = name.split(GENERATION_MARK).next().unwrap_or_default();
     let table = fleet.table.lock();
-    let is_named = |exit: &&Arc<Exit>| exit.headers.first().is_some_and(|(_, own)| own == name);
-    let exit = table.exits.values().find(is_named);
-    let latest_turn =
-        exit.and_then(|exit| Some((exit.turns.lock().visit.clone()?, Arc::clone(exit))));
-    let (visit, exit) = latest_turn.ok_or_else(|| {
-        RefusalKind::UnknownExit
-            .because("no recent turn has had this user name: ask /turn for a new one")
-    })?;
+    let Some((visit, exit)) = find_latest_turn(&table, exit_name) else {
+        return Err(RefusalKind::UnknownExit
+            .because("no recent turn has had this user name: ask /turn for a new one"));
+    };
     caller.selection.clone_from(&visit.key.selection);
     let may_carry = if to.domain == visit.to.domain {
         exit.covers_connection(&to.domain)
@@ -177,6 +173,18 @@ pub(super) fn pin(
     usage.is_pinned = true;
     usage.is_for_paid_page = is_for_paid_page;
     Ok(Some(usage))
+}
+
+/// Finds the exit with this name, and the visit of its latest turn. An exit's name is the value of its first header.
+fn find_latest_turn(table: &Table, exit_name: &str) -> Option<(Arc<Visit>, Arc<Exit>)> {
+    let is_named = |exit: &&Arc<Exit>| {
+        exit.headers
+            .first()
+            .is_some_and(|(_, own)| own == exit_name)
+    };
+    let exit = table.exits.values().find(is_named)?;
+    let visit = exit.turns.lock().visit.clone()?;
+    Some((visit, Arc::clone(exit)))
 }
 
 pub(super) fn lease_has_ended() -> ForwarderRefusal {
@@ -251,25 +259,32 @@ impl Usage {
         } else {
             self.note_connection_success();
         }
-        match (result_of(status), block) {
-            _ if self.is_reported() || self.has_error_page => {},
-            (_, Some(block)) => {
-                self.exit.count_refusal();
-                self.fleet
-                    .name_block(&self.exit, &self.visit.to.host, block);
-            },
-            (ReportResult::Ok, None) => self.exit.count_page(Some(status)),
-            (ReportResult::RateLimited | ReportResult::Banned | ReportResult::Error, None) => {
-                self.exit.count_refusal();
-            },
-        }
-        if block.is_none() && !self.has_error_page && result_of(status) != ReportResult::Ok {
-            self.fleet
-                .name_status(&self.exit, &self.visit.to.host, status);
+        // A proxy's own page has already been counted as an error.
+        if !self.has_error_page {
+            self.count_site_response(status, block);
         }
         if let Some(record) = &mut self.record {
             record.status = Some(status);
             record.block = block;
+        }
+    }
+
+    /// Counts a response of the site for the lease, unless the report of a turn will, and names a refusal to the server.
+    fn count_site_response(&self, status: u16, block: Option<BlockName>) {
+        let host = &self.visit.to.host;
+        let has_good_status = result_of(status) == ReportResult::Ok;
+        if !self.is_reported() {
+            if let Some(block) = block {
+                self.exit.count_refusal();
+                self.fleet.name_block(&self.exit, host, block);
+            } else if has_good_status {
+                self.exit.count_page(Some(status));
+            } else {
+                self.exit.count_refusal();
+            }
+        }
+        if block.is_none() && !has_good_status {
+            self.fleet.name_status(&self.exit, host, status);
         }
     }
 
@@ -379,8 +394,9 @@ impl Usage {
 
     /// Counts a failed connection, unless the report of its turn will.
     pub(super) fn count_error(&self) {
+        let is_counted_here = !self.is_reported();
         self.exit.count_traffic(Traffic {
-            errors: (!self.is_reported()).into(),
+            errors: is_counted_here.into(),
             ..Traffic::default()
         });
     }

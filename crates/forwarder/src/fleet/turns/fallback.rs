@@ -22,10 +22,13 @@ const WAIT_CAUSE: &str = "FallbackPool";
 /// The wait for a fallback pool after which a page tries its own pool again.
 const LONGEST_WAIT: Duration = Duration::from_mins(1);
 
-/// How the attempts through one pool have ended.
-enum FallbackEnd {
+/// How the attempts through one fallback pool, or through all of them, have ended.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum FallbackEnd {
     Came,
+    /// The page has used its attempts there, or will never get a lease.
     Failed,
+    /// The page has waited for a lease in vain, and tries its own pool again.
     NoLease,
 }
 
@@ -59,38 +62,29 @@ impl Attempts {
         last.is_some_and(|at| self.fleet.clock.elapsed() < at + MAX_PAUSE)
     }
 
-    /// Tries the fallback pools in their order, after the failure `cause`. Returns `true` if the page has failed in all of
-    /// them, `false` if it has got no lease in one, and `None` if it has come or has ended.
-    pub(super) async fn fall_back(&mut self, cause: &Reported) -> Option<bool> {
+    /// Tries the page through the fallback pools after the failure `cause`, and records how that has ended.
+    pub(super) async fn fall_back(&mut self, cause: &Reported) -> Option<FallbackEnd> {
         let grant = cause.exit.grant();
         let has_fallback_worked = grant
             .fallback_pools
             .iter()
             .any(|pool| self.has_recent_page(pool));
-        // Each pool begins with an empty list of tried leases. The list of the page's own pool is restored afterwards.
-        let own_tried = std::mem::take(&mut self.tried);
-        let mut end = FallbackEnd::Failed;
-        for pool in &grant.fallback_pools {
-            end = self.try_pool(pool, cause).await?;
-            self.tried.clear();
-            if !matches!(end, FallbackEnd::Failed) {
-                break;
-            }
-        }
-        self.lasting_tried = own_tried.len();
-        self.tried = own_tried;
-        if matches!(end, FallbackEnd::NoLease) {
-            return Some(false);
+        let end = self.try_pools(&grant.fallback_pools, cause).await?;
+        if end == FallbackEnd::NoLease {
+            return Some(end);
         }
         let now = self.now();
-        let has_come = matches!(end, FallbackEnd::Came);
+        let has_come = end == FallbackEnd::Came;
         self.retries
             .end_fallback(&mut cause.host.lock().rule, now, has_come);
         if !has_come {
-            return Some(true);
+            return Some(end);
         }
         self.last_answer = None;
-        let is_own_pool_failing = !self.has_recent_page(grant.pool.as_deref()?);
+        let is_own_pool_failing = grant
+            .pool
+            .as_deref()
+            .is_some_and(|pool| !self.has_recent_page(pool));
         // The fallback pool must have worked before this page too, because a single page may only show that an outage of
         // the site has ended.
         if has_fallback_worked && is_own_pool_failing && cause.attempt.kind != Kind::RateLimited {
@@ -100,7 +94,24 @@ impl Attempts {
             );
             self.report_fallback(cause).await;
         }
-        None
+        Some(end)
+    }
+
+    /// Tries the pools in their order, for as long as the page fails in each.
+    async fn try_pools(&mut self, pools: &[String], cause: &Reported) -> Option<FallbackEnd> {
+        // Each pool begins with an empty list of tried leases. The list of the page's own pool is restored afterwards.
+        let own_tried = std::mem::take(&mut self.tried);
+        let mut end = FallbackEnd::Failed;
+        for pool in pools {
+            end = self.try_pool(pool, cause).await?;
+            self.tried.clear();
+            if end != FallbackEnd::Failed {
+                break;
+            }
+        }
+        self.lasting_tried = own_tried.len();
+        self.tried = own_tried;
+        Some(end)
     }
 
     /// Tries the page through one fallback pool, until it comes or has used its attempts there.
@@ -182,10 +193,11 @@ impl Attempts {
             let text = error.to_string();
             self.fleet.log.warn(&error.reason(), &text);
             let fields = json!({"message": text, "error": text});
-            refusal = match self.await_lease(Some(pool), fields).await? {
-                Err(refusal) if !is_final(&refusal) => refusal,
+            match self.await_lease(Some(pool), fields).await? {
+                Err(next) if !is_final(&next) => refusal = next,
+                // The next turn gets the lease, or finds out that there will be none.
                 Ok(()) | Err(_) => return Some(true),
-            };
+            }
         }
         Some(false)
     }

@@ -41,6 +41,14 @@ pub(super) struct Suspect {
     last: Reported,
 }
 
+/// A failure that counts against an exit. The two requests are the same, unless the culprit was redirected to the refusal.
+struct Fault<'a> {
+    /// The request whose exit is to blame.
+    culprit: &'a Reported,
+    /// The request that got the refusal.
+    refusal: &'a Reported,
+}
+
 impl Attempts {
     /// Records that the page has come, and blames the exits through which it has failed before.
     pub(super) async fn succeed(&mut self, last: &Reported) {
@@ -51,38 +59,41 @@ impl Attempts {
             .lock()
             .state
             .end_inherited_backoff(last.lease);
-        // Each entry has the request whose exit is to blame, and the request that got the refusal.
-        let mut blamed = Vec::new();
-        for Suspect {
-            redirects,
-            last: refused,
-        } in &self.suspects
-        {
-            let Some(step) = self.find_unneeded_redirect(redirects) else {
+        // First find the attempts that have failed behind a redirect which the page does not need.
+        let mut faults = Vec::new();
+        for suspect in &self.suspects {
+            let Some(redirect) = self.find_unneeded_redirect(&suspect.redirects) else {
                 continue;
             };
-            // The page has come without this redirect, so the exit that fetched its target is not at fault.
-            self.retries.strikes.withdraw(&refused.attempt);
-            step.host.lock().rule.blame(&step.attempt, self.now());
-            blamed.push((step, refused));
+            // The exit that fetched the redirect's target is not at fault, so its strike goes before the rule sees it.
+            self.retries.strikes.withdraw(&suspect.last.attempt);
+            redirect
+                .host
+                .lock()
+                .rule
+                .blame(&redirect.attempt, self.now());
+            faults.push(Fault {
+                culprit: redirect,
+                refusal: &suspect.last,
+            });
         }
-        let strikes = {
+        // Then let the rule say which of the remaining strikes count against their exits.
+        let blamed_strikes = {
             let host = &mut self.host.lock().rule;
             self.fleet.with_backoff(last.lease, |lease| {
                 self.retries.succeed(host, lease, &last.attempt)
             })
         };
-        // With --no-pace, the rule takes each exit for a gateway, but the lease still leaves one that was refused.
-        let is_unpaced = |it: &Reported| {
-            it.exit.pacer.is_none() && self.retries.strikes.all().contains(&it.attempt)
-        };
-        let refusals = self.suspects.iter().map(|it| &it.last);
-        blamed.extend(
-            refusals
-                .filter(|it| strikes.contains(&&it.attempt) || is_unpaced(it))
-                .map(|refusal| (refusal, refusal)),
-        );
-        for (culprit, refusal) in blamed {
+        for suspect in &self.suspects {
+            let refusal = &suspect.last;
+            if blamed_strikes.contains(&&refusal.attempt) || self.is_unpaced_strike(refusal) {
+                faults.push(Fault {
+                    culprit: refusal,
+                    refusal,
+                });
+            }
+        }
+        for Fault { culprit, refusal } in faults {
             if let Some(block) = refusal.report.response.block {
                 self.fleet
                     .warn_of_block(&self.to.host, block, Extent::SomeExits);
@@ -94,6 +105,12 @@ impl Attempts {
             let has_page_come = true;
             self.blame(culprit, refusal, has_page_come).await;
         }
+    }
+
+    /// Whether a request is a strike through an exit without a pace. With `--no-pace`, the rule takes each exit for a
+    /// gateway and blames none, but the lease still leaves one that was refused.
+    fn is_unpaced_strike(&self, failed: &Reported) -> bool {
+        failed.exit.pacer.is_none() && self.retries.strikes.all().contains(&failed.attempt)
     }
 
     /// Returns the first redirect of a failed attempt that the successful attempt has not had.
@@ -125,33 +142,7 @@ impl Attempts {
     /// Gathers the evidence about a failed attempt, lets the rule decide, and pauses or leaves the exit if it says so.
     /// Returns `None` if the client has gone.
     pub(super) async fn fail(&mut self, mut usage: Usage, last: &mut Reported) -> Option<Decision> {
-        let retries_challenge = Box::pin(self.retries_challenge(&usage, last)).await?;
-        if retries_challenge {
-            self.log_decision(
-                last,
-                "treats a challenge as a refusal, because another exit may get none",
-            );
-            last.attempt.is_challenge = false;
-            last.attempt.has_login = false;
-        }
-        last.attempt.is_pausing = last.has_paused();
-        last.attempt.exit_serves_others = self
-            .failed_tunnels
-            .iter()
-            .any(|(proxy, at)| self.fleet.hosts.lock().has_worked_since(proxy, *at));
-        // Run the tests that the rule asks for: a tunnel to the probe target, a comparison of exits, a control request.
-        let needs_connect = Retries::needs_control_connect(&self.host.lock().rule, &last.attempt);
-        if needs_connect && !control_connect(&self.fleet.config, &usage.exit.grant()).await {
-            self.log_decision(
-                last,
-                "blames the proxy, because it opens no tunnel to its own probe target either",
-            );
-            last.attempt.kind = Kind::ProxyError;
-            self.client.failure = last.describe_failure();
-        }
-        last.attempt.tie = self.tie(&usage);
-        last.exit.turns.lock().can_omit_login = last.attempt.can_omit_login;
-        last.attempt.has_better_exit = self.finds_better_exit(&mut usage, last).await?;
+        self.gather_evidence(&mut usage, last).await?;
         let needs_control = self
             .retries
             .needs_control(&self.host.lock().rule, &last.attempt);
@@ -172,12 +163,60 @@ impl Attempts {
         if !last.attempt.has_session {
             last.attempt.other_leases = self.other_leases(last);
         }
-        // Let the rule decide, and carry out its decision.
+        Some(self.decide_and_act(last, control.as_ref()).await)
+    }
+
+    /// Completes the facts in `last.attempt`, with the tests that come before a control request. Returns `None` if the
+    /// client has gone.
+    async fn gather_evidence(&mut self, usage: &mut Usage, last: &mut Reported) -> Option<()> {
+        let retries_challenge = Box::pin(self.retries_challenge(usage, last)).await?;
+        if retries_challenge {
+            self.log_decision(
+                last,
+                "treats a challenge as a refusal, because another exit may get none",
+            );
+            last.attempt.is_challenge = false;
+            last.attempt.has_login = false;
+        }
+        last.attempt.is_pausing = last.has_paused();
+        last.attempt.exit_serves_others = self
+            .failed_tunnels
+            .iter()
+            .any(|(proxy, at)| self.fleet.hosts.lock().has_worked_since(proxy, *at));
+        self.test_proxy_if_suspected(usage, last).await;
+        last.attempt.tie = self.tie(usage);
+        last.exit.turns.lock().can_omit_login = last.attempt.can_omit_login;
+        last.attempt.has_better_exit = self.finds_better_exit(usage, last).await?;
+        Some(())
+    }
+
+    /// Asks the proxy for a tunnel to its probe target, if the rule wants that test. If it fails, the attempt becomes an
+    /// error of the proxy.
+    async fn test_proxy_if_suspected(&mut self, usage: &Usage, last: &mut Reported) {
+        let needs_test = Retries::needs_control_connect(&self.host.lock().rule, &last.attempt);
+        if !needs_test {
+            return;
+        }
+        let opens_tunnel = control_connect(&self.fleet.config, &usage.exit.grant()).await;
+        if !opens_tunnel {
+            self.log_decision(
+                last,
+                "blames the proxy, because it opens no tunnel to its own probe target either",
+            );
+            last.attempt.kind = Kind::ProxyError;
+            self.client.failure = last.describe_failure();
+        }
+    }
+
+    /// Lets the rule decide about a failed attempt and its control request, and carries the decision out for the exit.
+    async fn decide_and_act(&mut self, last: &Reported, control: Option<&Reported>) -> Decision {
+        let control_attempt = control.map(|it| &it.attempt);
         let (decision, proxy_failures) = {
             let host = &mut self.host.lock().rule;
             self.fleet.with_backoff(last.lease, |lease| {
-                let control = control.as_ref().map(|it| &it.attempt);
-                let decision = self.retries.fail(host, lease, &last.attempt, control);
+                let decision = self
+                    .retries
+                    .fail(host, lease, &last.attempt, control_attempt);
                 (decision, lease.failures)
             })
         };
@@ -190,14 +229,14 @@ impl Attempts {
             let has_page_come = false;
             self.blame(last, last, has_page_come).await;
         }
-        // If the proxy is at fault, the report quotes its answer to the control request.
-        let described = control
-            .as_ref()
-            .filter(|_| decision.owner == Owner::Proxy)
-            .unwrap_or(last);
-        let failure = self.warn_of_failure(described, decision, proxy_failures);
+        let failure = if decision.owner == Owner::Proxy {
+            // The report quotes the proxy's answer to the control request, if there was one.
+            self.record_proxy_failure(control.unwrap_or(last), proxy_failures)
+        } else {
+            self.warn_of_failure(last, decision)
+        };
         self.report(last, failure, decision.leaves_exit()).await;
-        Some(decision)
+        decision
     }
 
     /// Remembers a failed attempt. If it has got a response, its redirects may have been refusals too.
@@ -232,16 +271,9 @@ impl Attempts {
     }
 
     /// Logs a failing host or a block, and returns what the server should hear.
-    fn warn_of_failure(
-        &mut self,
-        last: &Reported,
-        decision: Decision,
-        proxy_failures: u32,
-    ) -> Option<Failure> {
+    fn warn_of_failure(&self, last: &Reported, decision: Decision) -> Option<Failure> {
         let block = last.report.response.block;
-        if decision.owner == Owner::Proxy {
-            return self.record_proxy_failure(last, proxy_failures);
-        } else if decision.owner != Owner::Host && block.is_none() {
+        if decision.owner != Owner::Host && block.is_none() {
             return None;
         }
         let name = &self.to.host;
@@ -364,18 +396,18 @@ impl Attempts {
         evidence.has_passed = culprit.exit.turns.lock().worked_from >= Some(culprit.at);
         evidence.other_exit_worked = has_page_come && !evidence.has_passed;
         if let Some(pacer) = culprit.pacer() {
-            let refusal = RateRefusal::new(response.status, response.retry_after);
-            pacer.record_refusal(
-                culprit.turn.unwrap_or_default(),
-                refusal.with_evidence(evidence).with_block(response.block),
-            );
-            return self.fleet.publish_pace(culprit.lease, pacer);
+            let rate_refusal = RateRefusal::new(response.status, response.retry_after)
+                .with_evidence(evidence)
+                .with_block(response.block);
+            pacer.record_refusal(culprit.turn.unwrap_or_default(), rate_refusal);
+            self.fleet.publish_pace(culprit.lease, pacer);
+            return;
         }
         // A session leaves its exit only after what looks like a ban.
         let may_move = self.selection.session.is_none()
             || (kind == Kind::Forbidden && !self.requires_own_exit());
-        self.report(culprit, None, may_move && !evidence.has_passed)
-            .await;
+        let leaves_exit = may_move && !evidence.has_passed;
+        self.report(culprit, None, leaves_exit).await;
     }
 
     /// Tells the server about a failure, if there is one, and asks for another exit if `leaves_exit` is set. Neither starts
@@ -410,9 +442,10 @@ pub(super) async fn wait_for_control(usage: &mut Usage, refused: &Reported) -> b
     let Some(pacer) = &refused.exit.pacer else {
         return true;
     };
-    let mut turn = pin!(pacer.wait_in_line(true));
+    let is_retry = true;
+    let mut next_turn = pin!(pacer.wait_in_line(is_retry));
     while !refused.has_paused() {
-        if let Ok(turn) = tokio::time::timeout(LOOK_INTERVAL, &mut turn).await {
+        if let Ok(turn) = tokio::time::timeout(LOOK_INTERVAL, &mut next_turn).await {
             usage.turn = turn;
             return turn.is_some();
         }

@@ -26,6 +26,7 @@ use tokio::sync::oneshot;
 
 use self::client::Client;
 use self::explain::WaitCause;
+use self::fallback::FallbackEnd;
 use self::judge::Suspect;
 pub(crate) use self::own::{AfterFirstAttempt, OwnTurns};
 use self::reported::{Reported, TurnPurpose};
@@ -35,7 +36,7 @@ use super::usage::{Caller, Usage};
 use crate::destination::Destination;
 use crate::plan::LeaseId;
 use crate::refusal::{ForwarderRefusal, RefusalKind};
-use crate::retry::{self, DEFAULT_RETRIES, Retries};
+use crate::retry::{self, DEFAULT_RETRIES, Decision, Retries};
 use crate::turn_request::TurnRequest;
 use crate::user::Selection;
 
@@ -72,7 +73,7 @@ async fn find_answer(
             .because("send /turn with your own user name, not with that of a turn"));
     }
     // If the request reports a turn, the task of that page answers, unless the page has ended.
-    let page = match &request.id {
+    let page_task = match &request.id {
         Some(id) => fleet.table.lock().turns.remove(id),
         None => None,
     };
@@ -80,16 +81,15 @@ async fn find_answer(
         .response
         .result
         .is_some_and(|it| it != ReportResult::Ok);
-    if page.is_none() && reports_failure {
-        return Err(RefusalKind::UnknownTurn
-            .because("this turn is over: ask for a new one, and repeat the page"));
-    }
-    if let Some(page) = page {
-        let (reply, answer) = oneshot::channel();
-        drop(page.send((request.clone(), reply)));
-        if let Ok(answer) = answer.await {
+    if let Some(page_task) = page_task {
+        let (reply, answered) = oneshot::channel();
+        drop(page_task.send((request.clone(), reply)));
+        if let Ok(answer) = answered.await {
             return answer;
         }
+    } else if reports_failure {
+        return Err(RefusalKind::UnknownTurn
+            .because("this turn is over: ask for a new one, and repeat the page"));
     }
     // Start the task of a new page, if the client has asked for one.
     let stop = json!({"action": "Stop"});
@@ -206,7 +206,7 @@ impl Attempts {
         self.fleet.clock.elapsed().as_secs_f64()
     }
 
-    /// Makes one attempt at the page, and prepares the next one.
+    /// Makes one attempt at the page. Returns `Some` if another one follows, and `None` if the page has ended.
     async fn attempt(&mut self) -> Option<()> {
         let (mut usage, mut last) = match self.load(None).await? {
             Ok(loaded) => loaded,
@@ -228,19 +228,28 @@ impl Attempts {
         }
         let decision = Box::pin(self.fail(usage, &mut last)).await?;
         if decision.falls_back {
-            let has_had_attempts = Box::pin(self.fall_back(&last)).await?;
-            if !has_had_attempts {
-                return Some(());
+            match Box::pin(self.fall_back(&last)).await? {
+                FallbackEnd::Came => return None,
+                FallbackEnd::NoLease => return Some(()),
+                FallbackEnd::Failed => {},
             }
         }
-        self.not_before = last.at + Duration::from_secs_f64(decision.delay?);
-        let is_hop = last.report.response.can_repeat_hop && !self.redirects.is_empty();
+        // Without a delay, the rule has given the page up.
+        let delay = decision.delay?;
+        self.not_before = last.at + Duration::from_secs_f64(delay);
+        self.choose_restart(&last, decision);
+        Some(())
+    }
+
+    /// Lets the next attempt begin at the last hop, if it need not go back to the first URL.
+    fn choose_restart(&mut self, last: &Reported, decision: Decision) {
+        let is_repeatable_hop = last.report.response.can_repeat_hop && !self.redirects.is_empty();
+        let has_no_response = last.attempt.redirected_exit.is_none();
         if decision.repeats_hop {
             self.restart = NextStart::HopThroughRedirectedExit;
-        } else if is_hop && last.attempt.redirected_exit.is_none() && !decision.falls_back {
+        } else if is_repeatable_hop && has_no_response && !decision.falls_back {
             self.restart = NextStart::Hop;
         }
-        Some(())
     }
 
     /// Has the client request the page and follow its redirects, perhaps through a fallback pool. Returns the last request.
@@ -273,11 +282,10 @@ impl Attempts {
             };
             self.restart = NextStart::FirstUrl;
             let reported = self.hand_over(&usage, purpose).await?;
-            let Some(to) = reported
-                .redirects_to()
-                .filter(|_| self.redirects.len() < MAX_REDIRECTS)
-            else {
-                return Some(Ok((usage, reported)));
+            let may_follow = self.redirects.len() < MAX_REDIRECTS;
+            let to = match reported.redirects_to() {
+                Some(to) if may_follow => to,
+                Some(_) | None => return Some(Ok((usage, reported))),
             };
             if repeats_hop {
                 self.retries.begin_next_hop();
@@ -292,8 +300,10 @@ impl Attempts {
     fn note_failure(&mut self, last: &Reported) {
         // A proxy's failure says nothing about the page, so only the next attempt avoids that lease.
         self.tried.truncate(self.lasting_tried);
-        let leases = self.redirects.iter().chain([last]).map(|it| it.lease);
-        self.tried.extend(leases.enumerate());
+        let requests = self.redirects.iter().chain([last]);
+        for (redirects_before, request) in requests.enumerate() {
+            self.tried.push((redirects_before, request.lease));
+        }
         if last.attempt.kind != retry::Kind::ProxyError {
             self.lasting_tried = self.tried.len();
         }

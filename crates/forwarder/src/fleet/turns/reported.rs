@@ -9,18 +9,18 @@ use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 use std::time::Duration;
 
-use lease_client::{Pacer, Traffic, Turn};
+use lease_client::{Grant, Pacer, Traffic, Turn};
 use serde_json::{Value, json};
 
 use super::Attempts;
 use super::comparison::TestPage;
 use crate::destination::Destination;
-use crate::fleet::exit::{Exit, GENERATION_MARK, PAID_PAGE_MARK};
+use crate::fleet::exit::{Exit, GENERATION_MARK, PAID_PAGE_MARK, SeenFailure};
 use crate::fleet::hosts::SharedHost;
 use crate::fleet::usage::Usage;
 use crate::plan::{Bottleneck, LeaseId};
 use crate::retry::{Attempt, Kind, Success};
-use crate::turn_request::TurnRequest;
+use crate::turn_request::{Response, TurnRequest};
 use crate::user::EXIT_KEY;
 
 /// What the client is to request in a turn.
@@ -34,6 +34,19 @@ pub(super) enum TurnPurpose<'a> {
     Control(&'a Reported),
     /// A request that compares exits, and so must not show the session's login.
     AnonymousControl(TestPage),
+}
+
+/// How a request has ended, according to both the client and the forwarder.
+struct Outcome {
+    kind: Kind,
+    status: Option<u16>,
+    /// What the proxy or the site has answered.
+    answer: String,
+    is_block: bool,
+    /// Whether a redirect has led to the page's present request.
+    was_redirected: bool,
+    /// Whether that is so, and this response is a redirect too.
+    is_redirected_too: bool,
 }
 
 /// A request whose response the client has reported.
@@ -75,10 +88,11 @@ impl Reported {
     pub(super) fn redirects_to(&self) -> Option<&Destination> {
         let report = &self.report;
         let follows = report.redirect.is_some() && !report.response.is_last_attempt;
-        report
-            .next
-            .as_ref()
-            .filter(|_| follows && self.attempt.kind == Kind::Ok)
+        if follows && self.attempt.kind == Kind::Ok {
+            report.next.as_ref()
+        } else {
+            None
+        }
     }
 
     /// Describes a request without a response for the log of the client, which cannot see what the proxy has answered.
@@ -105,7 +119,7 @@ impl Reported {
 }
 
 impl Attempts {
-    /// Gives the client its turn, and waits for the report.
+    /// Gives the client its turn, and waits for the report. Returns `None` if the client has gone or has not used the turn.
     pub(super) async fn hand_over(
         &mut self,
         usage: &Usage,
@@ -113,96 +127,30 @@ impl Attempts {
     ) -> Option<Reported> {
         let exit = &usage.exit;
         let visit = &usage.visit;
-        let pacer = exit.pacer.as_deref();
         let began_at = self.fleet.clock.elapsed();
         let generation = exit.turns.lock().begin(visit);
-        let answer = self.describe_turn(usage, purpose, generation);
-        let report = self.client.exchange(answer).await;
+        let description = self.describe_turn(usage, purpose, generation);
+        let report = self.client.exchange(description).await;
+        // The turn has to be ended even if no report has come.
         let response = report.as_ref().map(|it| it.response).unwrap_or_default();
         let seen_failure = exit.turns.lock().end(&self.to.domain, began_at, response);
-        // Work out how the request has ended. Without a result, the client has gone or has not used the turn.
-        let result = response.result?;
+        let (Some(report), Some(result)) = (report, response.result) else {
+            return None;
+        };
         self.fleet.monitor.count_report(result);
-        let was_redirected = self.was_redirected || !self.redirects.is_empty();
-        // If a page that has worked is now redirected too, it has probably met the same refusal.
-        let is_redirected =
-            was_redirected && matches!(response.status, Some(301..=303 | 307 | 308));
-        let tested = if let TurnPurpose::Control(tested) = purpose {
-            Some(tested)
-        } else {
-            None
-        };
         let has_hidden_402 = seen_failure.as_ref().is_some_and(|it| it.may_be_paid_page);
-        // The forwarder's own observation counts first, then the failure that a redirected control request repeats.
-        let (kind, status, answer) = match (seen_failure, tested.filter(|_| is_redirected)) {
-            (Some(failure), _) => (failure.kind, None, failure.answer),
-            (None, Some(page)) => (page.attempt.kind, page.attempt.status, page.answer.clone()),
-            (None, None) => (response.kind(), response.status, response.quote()),
-        };
-        // Gather what the rule needs to know about the exit and the host.
+        let outcome = self.find_outcome(response, seen_failure, purpose);
         let at = self.fleet.clock.elapsed();
         let grant = exit.grant();
-        let has_rate = pacer.is_some_and(Pacer::has_learned_rate);
-        let is_gateway = !pacer.is_some_and(Pacer::can_pause);
-        let is_own_host = exit.spec.target.as_ref() == Some(&self.to.host);
-        let has_served_others = has_rate || (grant.host_has_worked && is_own_host);
-        if has_served_others {
-            self.host
-                .lock()
-                .rule
-                .breaker
-                .note_success(Success::Elsewhere);
-        }
-        let jitter_thousandths = u16::try_from(RandomState::new().hash_one(at) % 1000).ok()?;
-        let is_block = response.block.is_some()
-            || tested.is_some_and(|it| is_redirected && it.attempt.is_block);
-        // Without TLS, a site's 502 may have been taken for that of the proxy.
-        let has_response = response.status.is_some() && kind != Kind::ProxyError;
-        let redirect = self
-            .redirects
-            .last()
-            .filter(|_| response.can_repeat_hop && has_response);
-        // Each lease on a gateway counts as an exit of its own.
-        let exit_name = if is_gateway {
-            visit.exit.name()
-        } else {
-            visit.exit.address().to_owned()
-        };
-        let mut attempt = Attempt {
-            exit: exit_name,
-            kind,
-            started: began_at.as_secs_f64(),
-            ended: at.as_secs_f64(),
-            status,
-            retry_after: status.and(response.retry_after).unwrap_or(0).into(),
-            is_block,
-            is_challenge: response.is_challenge,
-            redirected_exit: redirect.map(|it| it.attempt.exit.clone()),
-            is_redirected_too: is_redirected,
-            was_redirected,
-            is_bad_certificate: response.is_bad_certificate && kind == Kind::NoResponse,
-            is_impatient: response.is_impatient,
-            is_post: response.is_post,
-            is_robots_txt: response.is_robots_txt,
-            is_gateway,
-            has_session: self.selection.session.is_some(),
-            has_login: response.is_challenge && self.fleet.config.keeps_one_exit(),
-            can_omit_login: response.can_compare_exits(),
-            has_rate,
-            has_control_page: response.has_control_page,
-            has_fallback: grant.pool.is_some() && !grant.fallback_pools.is_empty(),
-            may_repeat: !response.is_last_attempt,
-            dead_hosts: self.fleet.hosts.lock().count_dead(at.as_secs_f64()),
-            jitter: f64::from(jitter_thousandths) / 1000.0,
-            ..Attempt::default()
-        };
+        self.note_if_host_serves_others(exit, &grant);
+        let mut attempt = self.build_attempt(usage, &grant, response, &outcome, began_at, at);
         if !matches!(purpose, TurnPurpose::AnonymousControl(_)) {
             attempt.streak = exit.turns.lock().update_streak(&self.to.domain, &attempt);
         }
         let reported = Reported {
-            report: report?,
+            report,
             attempt,
-            answer,
+            answer: outcome.answer,
             has_hidden_402,
             began_at,
             at,
@@ -217,6 +165,113 @@ impl Attempts {
         self.count(&reported);
         self.client.failure = reported.describe_failure();
         Some(reported)
+    }
+
+    /// Works out how a request has ended. A failure that the forwarder has seen itself says more than the client's report.
+    fn find_outcome(
+        &self,
+        response: Response,
+        seen_failure: Option<SeenFailure>,
+        purpose: TurnPurpose<'_>,
+    ) -> Outcome {
+        let was_redirected = self.was_redirected || !self.redirects.is_empty();
+        let is_redirected_too =
+            was_redirected && matches!(response.status, Some(301..=303 | 307 | 308));
+        // If a page that has worked is now redirected too, it has probably met the same refusal as the page that has failed.
+        let same_refusal = if is_redirected_too && let TurnPurpose::Control(failed) = purpose {
+            Some(failed)
+        } else {
+            None
+        };
+        let (kind, status, answer) = if let Some(failure) = seen_failure {
+            (failure.kind, None, failure.answer)
+        } else if let Some(failed) = same_refusal {
+            (
+                failed.attempt.kind,
+                failed.attempt.status,
+                failed.answer.clone(),
+            )
+        } else {
+            (response.kind(), response.status, response.quote())
+        };
+        Outcome {
+            kind,
+            status,
+            answer,
+            is_block: response.block.is_some()
+                || same_refusal.is_some_and(|it| it.attempt.is_block),
+            was_redirected,
+            is_redirected_too,
+        }
+    }
+
+    /// Tells the host's circuit breaker if the server knows that the host has served other crawls.
+    fn note_if_host_serves_others(&self, exit: &Exit, grant: &Grant) {
+        let has_rate = exit.pacer.as_deref().is_some_and(Pacer::has_learned_rate);
+        let is_own_host = exit.spec.target.as_ref() == Some(&self.to.host);
+        if has_rate || (grant.host_has_worked && is_own_host) {
+            let mut host = self.host.lock();
+            host.rule.breaker.note_success(Success::Elsewhere);
+        }
+    }
+
+    /// Gathers what the rule for failures needs to know about a request, its exit and its host.
+    fn build_attempt(
+        &self,
+        usage: &Usage,
+        grant: &Grant,
+        response: Response,
+        outcome: &Outcome,
+        began_at: Duration,
+        ended_at: Duration,
+    ) -> Attempt {
+        let pacer = usage.exit.pacer.as_deref();
+        let is_gateway = !pacer.is_some_and(Pacer::can_pause);
+        // Without TLS, a site's 502 may have been taken for that of the proxy.
+        let has_response = response.status.is_some() && outcome.kind != Kind::ProxyError;
+        let redirected_exit = if response.can_repeat_hop && has_response {
+            self.redirects.last().map(|it| it.attempt.exit.clone())
+        } else {
+            None
+        };
+        // Each lease on a gateway counts as an exit of its own.
+        let exit_name = if is_gateway {
+            usage.visit.exit.name()
+        } else {
+            usage.visit.exit.address().to_owned()
+        };
+        let retry_after = match outcome.status {
+            Some(_) => response.retry_after.unwrap_or(0),
+            None => 0,
+        };
+        Attempt {
+            exit: exit_name,
+            kind: outcome.kind,
+            started: began_at.as_secs_f64(),
+            ended: ended_at.as_secs_f64(),
+            status: outcome.status,
+            retry_after: retry_after.into(),
+            is_block: outcome.is_block,
+            is_challenge: response.is_challenge,
+            redirected_exit,
+            is_redirected_too: outcome.is_redirected_too,
+            was_redirected: outcome.was_redirected,
+            is_bad_certificate: response.is_bad_certificate && outcome.kind == Kind::NoResponse,
+            is_impatient: response.is_impatient,
+            is_post: response.is_post,
+            is_robots_txt: response.is_robots_txt,
+            is_gateway,
+            has_session: self.selection.session.is_some(),
+            has_login: response.is_challenge && self.fleet.config.keeps_one_exit(),
+            can_omit_login: response.can_compare_exits(),
+            has_rate: pacer.is_some_and(Pacer::has_learned_rate),
+            has_control_page: response.has_control_page,
+            has_fallback: grant.pool.is_some() && !grant.fallback_pools.is_empty(),
+            may_repeat: !response.is_last_attempt,
+            dead_hosts: self.fleet.hosts.lock().count_dead(ended_at.as_secs_f64()),
+            jitter: draw_jitter(ended_at),
+            ..Attempt::default()
+        }
     }
 
     /// Whether this exit belongs to a fallback pool.
@@ -286,64 +341,106 @@ impl Attempts {
         })
     }
 
-    /// Counts a response for the lease, its pace and the plan.
+    /// Counts a request for the lease, its pace and the plan, which decides about leases.
     fn count(&self, reported: &Reported) {
-        let exit = &reported.exit;
         let attempt = &reported.attempt;
-        let is_ok = attempt.kind == Kind::Ok;
-        let has_no_tunnel = matches!(attempt.kind, Kind::ProxyError | Kind::NoTunnel);
-        if is_ok {
-            exit.count_page(attempt.status);
-        } else if has_no_tunnel || attempt.kind == Kind::NoResponse {
-            exit.count_traffic(Traffic {
-                errors: 1,
-                ..Traffic::default()
-            });
-        } else {
-            exit.count_refusal();
-        }
-        if let Some(block) = reported.report.response.block {
-            self.fleet.name_block(exit, &self.to.host, block);
-        }
-        if let Some(pacer) = exit.pacer.as_ref().filter(|_| reported.turn.is_some()) {
-            pacer.set_counts_pages();
-            if reported.report.response.is_of_browser {
-                pacer.record_uncounted_requests();
-            }
-        }
-        let can_retry =
-            attempt.may_repeat && !(attempt.is_gateway || attempt.is_post || self.is_post);
+        self.count_for_lease(reported);
+        count_for_pace(reported);
+        let is_post = attempt.is_post || self.is_post;
+        let can_retry = attempt.may_repeat && !attempt.is_gateway && !is_post;
         let is_retry = self.last_answer.is_some();
         self.fleet
             .table
             .lock()
             .state
             .record_attempt(reported.lease, attempt, is_retry, can_retry);
-        if has_no_tunnel {
+        match attempt.kind {
+            // The request has not reached the site.
+            Kind::ProxyError | Kind::NoTunnel => {},
+            Kind::Ok => self.count_accepted(reported),
+            Kind::NoResponse
+            | Kind::ServerError
+            | Kind::Forbidden
+            | Kind::RateLimited
+            | Kind::Busy => {
+                self.count_refused(reported);
+            },
+        }
+    }
+
+    /// Adds a request to the usage that its lease reports to the server.
+    fn count_for_lease(&self, reported: &Reported) {
+        let exit = &reported.exit;
+        match reported.attempt.kind {
+            Kind::Ok => exit.count_page(reported.attempt.status),
+            Kind::ProxyError | Kind::NoTunnel | Kind::NoResponse => exit.count_traffic(Traffic {
+                errors: 1,
+                ..Traffic::default()
+            }),
+            Kind::ServerError | Kind::Forbidden | Kind::RateLimited | Kind::Busy => {
+                exit.count_refusal()
+            },
+        }
+        if let Some(block) = reported.report.response.block {
+            self.fleet.name_block(exit, &self.to.host, block);
+        }
+    }
+
+    /// Records that the site has accepted a request. Unless the response is a redirect, the page has come.
+    fn count_accepted(&self, reported: &Reported) {
+        let fleet = &self.fleet;
+        let refused_at = None;
+        fleet
+            .table
+            .lock()
+            .state
+            .record_response(reported.lease, refused_at);
+        if reported.report.redirect.is_some() {
             return;
         }
-        let refused_at = (!is_ok).then_some(reported.at);
+        reported.record_success();
+        fleet
+            .hosts
+            .lock()
+            .record_success(&reported.proxy, reported.attempt.started);
+        self.record_page(reported);
+        fleet.table.lock().state.record_page(reported.lease);
+        if let Some(pacer) = &reported.exit.pacer {
+            fleet.announce_success(reported.lease, pacer);
+        }
+    }
+
+    /// Records that the site has refused a request, or has not answered it.
+    fn count_refused(&self, reported: &Reported) {
+        let exit = &reported.exit;
+        let refused_at = Some(reported.at);
         self.fleet
             .table
             .lock()
             .state
             .record_response(reported.lease, refused_at);
-        // A rotating gateway changes its address only with the connection.
-        let wants_new_address = !is_ok && attempt.is_gateway && !attempt.keeps_exit();
+        // A rotating gateway changes its address only with the connection, and a new generation makes the client open one.
+        let wants_new_address = reported.attempt.is_gateway && !reported.attempt.keeps_exit();
         if wants_new_address && exit.grant().exit_ip.is_none() {
             exit.turns.lock().generation += 1;
         }
-        if is_ok && reported.report.redirect.is_none() {
-            reported.record_success();
-            self.fleet
-                .hosts
-                .lock()
-                .record_success(&reported.proxy, attempt.started);
-            self.record_page(reported);
-            self.fleet.table.lock().state.record_page(reported.lease);
-            if let Some(pacer) = &exit.pacer {
-                self.fleet.announce_success(reported.lease, pacer);
-            }
+    }
+}
+
+/// Tells the pacer of a paced request that its turns are pages, and whether a browser has sent further requests for them.
+fn count_for_pace(reported: &Reported) {
+    if let Some(pacer) = &reported.exit.pacer
+        && reported.turn.is_some()
+    {
+        pacer.set_counts_pages();
+        if reported.report.response.is_of_browser {
+            pacer.record_uncounted_requests();
         }
     }
+}
+
+/// Returns a random number from 0 to 1. Each `RandomState` has other keys, so it does not matter what is hashed.
+fn draw_jitter(now: Duration) -> f64 {
+    let thousandths = u16::try_from(RandomState::new().hash_one(now) % 1000).unwrap_or_default();
+    f64::from(thousandths) / 1000.0
 }

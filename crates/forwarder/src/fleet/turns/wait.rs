@@ -148,7 +148,7 @@ impl Attempts {
                 None => self.client.resume().await?,
             }
             let Some(taken) = self.client.unless_gone(finder.wait_in_line()).await? else {
-                continue;
+                continue; // Something has got in the way.
             };
             match taken {
                 // The turn has come too late, so the page gives it back and begins another round.
@@ -182,21 +182,26 @@ impl Attempts {
             let namespace = own_pool.and_then(|it| it.namespace.clone());
             selection.pool = Some(PoolRef { name, namespace });
         }
-        let needs_other = pool.is_some() || self.needs_other_lease();
-        let tried_for_this_hop = self
-            .tried
-            .iter()
-            .filter(|(redirects, _)| needs_other && *redirects == self.redirects.len())
-            .map(|(_, lease)| *lease)
-            .collect();
-        let repeats_through_same_exit = self.restart == NextStart::HopThroughRedirectedExit;
-        let redirect = self.redirects.last().filter(|_| repeats_through_same_exit);
+        let mut tried_for_this_hop = Vec::new();
+        if pool.is_some() || self.needs_other_lease() {
+            for (redirects_before, lease) in &self.tried {
+                if *redirects_before == self.redirects.len() {
+                    tried_for_this_hop.push(*lease);
+                }
+            }
+        }
+        let preferred_exit = match self.restart {
+            NextStart::HopThroughRedirectedExit => {
+                self.redirects.last().map(|it| it.address.clone())
+            },
+            NextStart::FirstUrl | NextStart::Hop => None,
+        };
         NextRequest {
             key: RouteKey::new(selection, &self.to.domain),
             to: self.to.clone(),
             client_port: self.client_port,
             tried: tried_for_this_hop,
-            preferred_exit: redirect.map(|it| it.address.clone()),
+            preferred_exit,
             can_retry: !self.is_post,
         }
     }
@@ -280,11 +285,14 @@ impl Attempts {
         while !asking.is_finished() {
             self.client.pause(POLL_INTERVAL, fields.clone()).await?;
         }
-        // The usage keeps the lease from giving way until the client is ready.
-        let usage = asking.await.ok()?;
-        if usage.is_ok() {
-            self.client.resume().await?;
+        match asking.await.ok()? {
+            Ok(usage) => {
+                // The usage keeps the lease from giving way until the client is ready.
+                self.client.resume().await?;
+                drop(usage);
+                Some(Ok(()))
+            },
+            Err(refusal) => Some(Err(refusal)),
         }
-        Some(usage.map(drop))
     }
 }
