@@ -107,6 +107,14 @@ struct Rank {
     order: u64,
 }
 
+/// Orders the leases of a route that spreads. The least one is the best.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Standing {
+    /// It is a good lease on the exit that the connection prefers.
+    Preferred,
+    Ranked(Rank),
+}
+
 /// Returns the best lease of a route for a new connection.
 ///
 /// A route that spreads its connections takes the lease whose pace allows the connection first. Among equal ones it takes
@@ -118,7 +126,8 @@ pub(super) fn choose<'a>(
     to: &Destination,
     now: Duration,
 ) -> Option<Choice<'a>> {
-    choose_for_retry(state, route, Connection::new(to, 0), now)
+    let any_port = 0;
+    choose_for_retry(state, route, Connection::new(to, any_port), now)
 }
 
 /// Returns the best lease for a connection whose page may already have failed through some leases.
@@ -128,61 +137,80 @@ pub(super) fn choose_for_retry<'a>(
     connection: Connection<'_>,
     now: Duration,
 ) -> Option<Choice<'a>> {
-    let to = connection.to;
-    let tried = connection.tried.unwrap_or_default();
-    let own = state.leases_in(&route.leases);
-    let borrowed = state.leases_in(&route.borrowed);
-    let candidates = own
-        .map(|lease| (lease, Fitness::Good))
-        .chain(borrowed.map(|lease| (lease, Fitness::Borrowed)));
-    let choices = candidates.filter_map(|((id, lease), at_best)| {
-        let mut fitness = compute_fitness(route, lease, to, now)?.max(at_best);
-        let is_untested = lease.status.is_on_trial && !lease.has_worked;
-        if is_untested && !connection.can_retry && fitness != Fitness::Offered {
-            fitness = fitness.max(Fitness::OnTrial);
-        }
+    let own = state.leases_in(&route.leases).filter_map(|(id, lease)| {
+        let fitness = compute_fitness_for(route, lease, connection, now)?;
         Some(Choice { id, lease, fitness })
     });
-    let spreads = state.settings.spreads(&route.key);
+    let borrowed = state.leases_in(&route.borrowed).filter_map(|(id, lease)| {
+        let fitness = compute_fitness_for(route, lease, connection, now)?.max(Fitness::Borrowed);
+        Some(Choice { id, lease, fitness })
+    });
+    let choices = own.chain(borrowed);
+    if state.settings.spreads(&route.key) {
+        choices.min_by_key(|choice| rank_for_spreading(state, route, choice, connection, now))
+    } else {
+        choices.min_by_key(rank_for_staying)
+    }
+}
+
+/// Like [`compute_fitness`], but it also keeps a connection that cannot be retried away from an exit that is on trial.
+fn compute_fitness_for(
+    route: &Route,
+    lease: &Lease,
+    connection: Connection<'_>,
+    now: Duration,
+) -> Option<Fitness> {
+    let fitness = compute_fitness(route, lease, connection.to, now)?;
+    let is_untested = lease.status.is_on_trial && !lease.has_worked;
+    if is_untested && !connection.can_retry && fitness != Fitness::Offered {
+        return Some(fitness.max(Fitness::OnTrial));
+    }
+    Some(fitness)
+}
+
+/// Ranks a lease of a route that does not spread. A detour comes before the main lease, and a later lease before an
+/// earlier one.
+fn rank_for_staying(choice: &Choice<'_>) -> Rank {
+    Rank {
+        fitness: choice.fitness,
+        wait: Duration::ZERO,
+        is_in_doubt: false,
+        is_main: !choice.lease.is_detour,
+        load: 0,
+        order: u64::MAX - choice.id.0,
+    }
+}
+
+/// Ranks a lease of a route that spreads its connections.
+fn rank_for_spreading(
+    state: &State,
+    route: &Route,
+    choice: &Choice<'_>,
+    connection: Connection<'_>,
+    now: Duration,
+) -> Standing {
+    let Choice { id, lease, fitness } = *choice;
+    if fitness.is_good() && connection.preferred_exit == Some(lease.exit.address()) {
+        return Standing::Preferred;
+    }
+    let rotates = state.settings.rotates;
+    let doubts = count_doubts(id, lease, connection.tried.unwrap_or_default(), now);
+    let mut rank = Rank {
+        fitness,
+        wait: lease.wait_for_turn(connection.to, now) + RETRY_PATIENCE * doubts,
+        is_in_doubt: lease.refused_at.is_some_and(|at| now < at + DOUBT_TIME),
+        is_main: false,
+        load: if rotates { 0 } else { lease.open_connections },
+        order: lease.last_connection,
+    };
     // Retries add leases to a route. A client that sends one request at a time must not alternate between them, because
     // it may have logged in. So it stays on the oldest one.
-    let prefers_oldest =
-        route.is_reported_crawl() && connection.tried.is_none() && !state.settings.rotates;
-    choices.min_by_key(|Choice { id, lease, fitness }| {
-        if !spreads {
-            return Some(Rank {
-                fitness: *fitness,
-                wait: Duration::ZERO,
-                is_in_doubt: false,
-                is_main: !lease.is_detour,
-                load: 0,
-                order: u64::MAX - id.0, // The latest lease comes first.
-            });
-        }
-        if fitness.is_good() && connection.preferred_exit == Some(lease.exit.address()) {
-            return None; // This sorts before all other leases.
-        }
-        let load = if state.settings.rotates {
-            0
-        } else {
-            lease.open_connections
-        };
-        let doubts = count_doubts(*id, lease, tried, now);
-        let is_in_doubt =
-            !prefers_oldest && lease.refused_at.is_some_and(|at| now < at + DOUBT_TIME);
-        Some(Rank {
-            fitness: *fitness,
-            wait: lease.wait_for_turn(to, now) + RETRY_PATIENCE * doubts,
-            is_in_doubt,
-            is_main: false,
-            load,
-            order: if prefers_oldest {
-                id.0
-            } else {
-                lease.last_connection
-            },
-        })
-    })
+    let prefers_oldest = route.is_reported_crawl() && connection.tried.is_none() && !rotates;
+    if prefers_oldest {
+        rank.is_in_doubt = false;
+        rank.order = id.0;
+    }
+    Standing::Ranked(rank)
 }
 
 /// Counts the reasons to doubt that a page will come through a lease, after it has failed through those in `tried`.
@@ -247,7 +275,8 @@ pub(super) fn is_held_back(state: &State, route: &Route, now: Duration) -> bool 
 pub(super) fn count_present_need(state: &State, route: &Route, now: Duration) -> usize {
     let in_use = state.leases_in(&route.leases).map(|(_, lease)| {
         let awaits_turn = lease.pace.is_some_and(|pace| now < pace.next_turn);
-        lease.open_connections.max(awaits_turn.into())
+        let at_least = usize::from(awaits_turn);
+        lease.open_connections.max(at_least)
     });
     let most_leases = state.settings.leases_with_extras;
     let waiting = state.waiting_in(route.id).take(most_leases).count();
@@ -263,6 +292,7 @@ pub(super) fn count_recent_need(state: &State, route: &Route, now: Duration) -> 
     if state.settings.rotates || has_fixed_exits {
         return route.total_connections;
     }
+    // Entry n says when the route last needed n + 1 leases, so the recent entries come first, and their number is the need.
     route
         .needed_at
         .partition_point(|at| now < *at + state.settings.release_after)

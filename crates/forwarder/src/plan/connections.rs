@@ -45,8 +45,11 @@ pub(super) fn plan_connections(state: &State, now: Duration) -> Vec<Action> {
     let mut actions = Vec::new();
     let mut changed_route = None;
     for (&(route_id, id), connection) in &state.waiting {
-        let route = state.routes.get(&route_id);
-        let Some(route) = route.filter(|_| changed_route != Some(route_id)) else {
+        // The connections are sorted by their routes, so it is enough to remember the last route that has changed.
+        if changed_route == Some(route_id) {
+            continue;
+        }
+        let Some(route) = state.routes.get(&route_id) else {
             continue;
         };
         match judge(state, route, connection, now) {
@@ -76,62 +79,95 @@ fn judge(
     now: Duration,
 ) -> ConnectionVerdict {
     let to = &connection.to;
-    let settings = &state.settings;
-    // First see whether a lease that the route has will do.
     let waited = now.saturating_sub(connection.since);
-    let best = choose_for_retry(state, route, connection.connection(), now);
-    // The connection's page has failed through all leases, so it waits a little for one that it has not tried.
-    let needs_other = waited < SHORT_WAIT && lacks_untried_exit(state, route, &connection.tried);
-    match best {
-        Some(_) if needs_other => {},
-        Some(Choice { lease, fitness, .. }) if fitness.is_good() => {
+    let Some(best) = choose_for_retry(state, route, connection.connection(), now) else {
+        return judge_without_lease(state, route, to, waited, now);
+    };
+    // If the connection's page has failed through all leases, it waits a little for one that it has not tried.
+    let needs_untried = waited < SHORT_WAIT && lacks_untried_exit(state, route, &connection.tried);
+    if !needs_untried && let Some(verdict) = judge_by_best_lease(state, route, best, waited, now) {
+        return verdict;
+    }
+    // The best lease is only a last resort, so the connection gets it only if no new lease comes soon.
+    match find_request(state, route, to, now) {
+        Some(request) if needs_untried || prefers_to_wait(state, connection, request, now) => {
+            ConnectionVerdict::Wait
+        },
+        None if may_ask_for_lease(state, route, to, now) => {
+            ConnectionVerdict::Ask(purpose_for(state, route, to, now))
+        },
+        Some(_) | None => ConnectionVerdict::Serve,
+    }
+}
+
+/// Decides about a connection by the best lease that its route has. Returns `None` if it should try to get a new lease.
+fn judge_by_best_lease(
+    state: &State,
+    route: &Route,
+    best: Choice<'_>,
+    waited: Duration,
+    now: Duration,
+) -> Option<ConnectionVerdict> {
+    let settings = &state.settings;
+    let verdict = match best.fitness {
+        Fitness::Good | Fitness::Borrowed => {
             if !expects_spare_lease(state, route, now) {
-                return ConnectionVerdict::Serve;
-            }
-            // Each lease gets one connection, and the others wait for the spare lease.
-            return if lease.total_connections == 0 {
+                ConnectionVerdict::Serve
+            } else if best.lease.total_connections == 0 {
+                // Each lease gets one connection, and the others wait for the spare lease.
                 ConnectionVerdict::ServeAlone
             } else {
                 ConnectionVerdict::Wait
-            };
-        },
-        Some(choice) if choice.fitness == Fitness::Offered => return ConnectionVerdict::Wait,
-        Some(choice) if choice.fitness == Fitness::Paused && waited < settings.wait => {
-            return ConnectionVerdict::Wait;
-        },
-        Some(choice) if choice.fitness == Fitness::Paused || settings.requires_own_exit(route) => {
-            return ConnectionVerdict::Serve;
-        },
-        Some(_) => {},
-        None => {
-            if let Some(refusal) = refuse_other_host(state, route, to, now) {
-                return ConnectionVerdict::Refuse(refusal);
             }
         },
-    }
-    // Otherwise the connection needs a new lease, for which the route may have asked already.
-    let shared_request = state
-        .requests_of(route)
-        .find(|request| is_for(state, route, request, to, now));
-    let Some(request) = shared_request else {
-        return if count_useless_leases(state, route, to, now) < MAX_USELESS_LEASES {
-            ConnectionVerdict::Ask(purpose_for(state, route, to, now))
-        } else if best.is_some() {
+        Fitness::Paused if waited >= settings.wait => ConnectionVerdict::Serve,
+        Fitness::Paused | Fitness::Offered => ConnectionVerdict::Wait,
+        Fitness::Draining | Fitness::OnTrial | Fitness::Avoided | Fitness::Failed => {
+            if !settings.requires_own_exit(route) {
+                return None;
+            }
             ConnectionVerdict::Serve
-        } else {
-            ConnectionVerdict::Refuse(
-                RefusalKind::NoProxyAvailable.because("each new lease has excluded this host"),
-            )
-        };
+        },
     };
-    if best.is_some() {
-        return if needs_other || prefers_to_wait(state, connection, request, now) {
-            ConnectionVerdict::Wait
-        } else {
-            ConnectionVerdict::Serve
-        };
+    Some(verdict)
+}
+
+/// Decides about a connection that no lease of its route can carry.
+fn judge_without_lease(
+    state: &State,
+    route: &Route,
+    to: &Destination,
+    waited: Duration,
+    now: Duration,
+) -> ConnectionVerdict {
+    if let Some(refusal) = refuse_other_host(state, route, to, now) {
+        return ConnectionVerdict::Refuse(refusal);
     }
-    wait_or_refuse(state, route, request, waited, now)
+    if let Some(request) = find_request(state, route, to, now) {
+        return wait_or_refuse(state, route, request, waited, now);
+    }
+    if may_ask_for_lease(state, route, to, now) {
+        return ConnectionVerdict::Ask(purpose_for(state, route, to, now));
+    }
+    ConnectionVerdict::Refuse(
+        RefusalKind::NoProxyAvailable.because("each new lease has excluded this host"),
+    )
+}
+
+/// Returns the request with which the route already asks for the lease that this destination needs.
+fn find_request<'a>(
+    state: &'a State,
+    route: &'a Route,
+    to: &Destination,
+    now: Duration,
+) -> Option<&'a Request> {
+    state
+        .requests_of(route)
+        .find(|request| is_for(state, route, request, to, now))
+}
+
+fn may_ask_for_lease(state: &State, route: &Route, to: &Destination, now: Duration) -> bool {
+    count_useless_leases(state, route, to, now) < MAX_USELESS_LEASES
 }
 
 /// Decides about a connection that no lease can carry, and whose route has asked for one.
@@ -179,22 +215,23 @@ fn prefers_to_wait(
         return asked_for < SHORT_WAIT;
     }
     let may_wait = !request.is_hopeless(wait) && now < connection.since + wait;
-    let other_proxy_works = || {
-        state.all_leases().any(|(_, route, lease)| {
-            let is_of_pool = route.key.selection.pool == request.spec.pool_ref
-                && !state.settings.has_other_labels(&request.spec, &route.key);
-            let works =
-                lease.is_healthy() && !state.failed_proxies.contains_key(&lease.exit.proxy.uid);
-            is_of_pool && works
-        })
-    };
     match connection.retry {
         None => false,
         Some(RetryCause::ProxyFailed) => {
-            may_wait && (asked_for < SHORT_WAIT || other_proxy_works())
+            may_wait && (asked_for < SHORT_WAIT || has_working_proxy(state, request))
         },
         Some(RetryCause::ProxyUnsuitable) => may_wait && asked_for < SHORT_WAIT,
     }
+}
+
+/// Whether one of our leases is on a working proxy that this request could get.
+fn has_working_proxy(state: &State, request: &Request) -> bool {
+    state.all_leases().any(|(_, route, lease)| {
+        let is_of_pool = route.key.selection.pool == request.spec.pool_ref
+            && !state.settings.has_other_labels(&request.spec, &route.key);
+        let works = lease.is_healthy() && !state.failed_proxies.contains_key(&lease.exit.proxy.uid);
+        is_of_pool && works
+    })
 }
 
 /// The healthy lease of a route that serves all its hosts, as far as cooldowns and target lists allow them.
@@ -217,22 +254,22 @@ fn refuse_other_host(
     to: &Destination,
     now: Duration,
 ) -> Option<ForwarderRefusal> {
-    route.key.selection.site.as_ref()?;
+    let names_site = route.key.selection.site.is_some();
+    if !names_site {
+        return None;
+    }
     let lease = main_lease(state, route, now)?;
     let host = &to.host;
     let proxy = &lease.exit.proxy.name;
-    let cooldown_end = lease.cooldown_end(Some(&to.domain), now);
     let is_allowed = (lease.status.allows)(host);
-    if is_allowed && cooldown_end.is_none() {
-        return None;
-    }
-    let Some(end) = cooldown_end.filter(|_| is_allowed) else {
+    if !is_allowed {
         let text =
             format!("the target lists of proxy {proxy}, which this site uses, exclude {host}");
         let denial = LeaseDenial::new([Reason::TargetNotAllowed], None);
         return Some(ForwarderRefusal::denied(denial, &text));
-    };
-    let seconds = end.saturating_sub(now).as_secs() + 1;
+    }
+    let cooldown_end = lease.cooldown_end(Some(&to.domain), now)?;
+    let seconds = cooldown_end.saturating_sub(now).as_secs() + 1;
     let text = format!(
         "proxy {proxy}, which this site uses, is in cooldown for {host} for another {seconds} s"
     );
@@ -269,9 +306,12 @@ pub(super) fn is_for(
         Purpose::Spare => false,
         Purpose::Detour => request.to.domain == to.domain,
         Purpose::Needed | Purpose::Replacement => {
-            purpose_for(state, route, to, now) == Purpose::Needed
-                || (route.needs_lease_for(&to.domain)
-                    && request.spec.target.as_deref().map(target::domain_of) == Some(&to.domain))
+            if purpose_for(state, route, to, now) == Purpose::Needed {
+                return true;
+            }
+            // A site that needs a lease of its own can share a request that has it as its target.
+            let requested_site = request.spec.target.as_deref().map(target::domain_of);
+            route.needs_lease_for(&to.domain) && requested_site == Some(&to.domain)
         },
     }
 }

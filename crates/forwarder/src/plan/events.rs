@@ -59,6 +59,13 @@ pub(crate) enum Arrival {
     Waits(RouteId, ConnectionId),
 }
 
+/// A lease that a new connection can have without waiting for the plan.
+struct ReadyLease {
+    id: LeaseId,
+    /// Whether the connection's route should ask for a spare lease.
+    route_grows: bool,
+}
+
 /// What we know of the leases that wait for a pool in other namespaces.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Demand {
@@ -79,29 +86,12 @@ impl State {
     ) -> Result<Arrival, ForwarderRefusal> {
         let route_id = self.find_or_add_route(key, now)?;
         self.count_arrival(route_id, connection, now);
-        let tried = connection.tried.unwrap_or_default();
-        // Without rotation, the second connection to a site does not wait for the second lease. Many sites get no third.
-        let connections_before_wait = if self.settings.rotates || !tried.is_empty() {
-            1
-        } else {
-            2
-        };
-        let chosen = self.routes.get(&route_id).and_then(|route| {
-            let choice = choose_for_retry(self, route, connection, now)?;
-            let grows = is_growth_due(self, route, now);
-            // Nearly always a route neither grows nor has a request, and then nothing more has to be looked at.
-            let waits_for_spare = (grows || !route.requests.is_empty())
-                && choice.lease.total_connections >= connections_before_wait
-                && expects_spare_lease(self, route, now);
-            let waits = waits_for_spare || lacks_untried_exit(self, route, tried);
-            (choice.fitness.is_good() && !waits).then_some((choice.id, grows))
-        });
-        if let Some((lease, needs_plan)) = chosen
-            && let Some(admission) = self.admit(route_id, lease, connection, now)
+        if let Some(ready) = self.find_ready_lease(route_id, connection, now)
+            && let Some(admission) = self.admit(route_id, ready.id, connection, now)
         {
             return Ok(Arrival::Admitted {
                 admission,
-                needs_plan,
+                needs_plan: ready.route_grows,
             });
         }
         self.log_wait(route_id, connection, now);
@@ -110,13 +100,46 @@ impl State {
             to: connection.to.clone(),
             client_port: connection.client_port,
             retry: connection.retry,
-            tried: tried.to_vec(),
+            tried: connection.tried.unwrap_or_default().to_vec(),
             preferred_exit: connection.preferred_exit.map(str::to_owned),
             can_retry: connection.can_retry,
             since: now,
         };
         self.waiting.insert((route_id, id), waiting);
         Ok(Arrival::Waits(route_id, id))
+    }
+
+    /// Returns the best lease for a new connection, if that is a good one and no better one is worth a wait.
+    fn find_ready_lease(
+        &self,
+        route_id: RouteId,
+        connection: Connection<'_>,
+        now: Duration,
+    ) -> Option<ReadyLease> {
+        let route = self.routes.get(&route_id)?;
+        let choice = choose_for_retry(self, route, connection, now)?;
+        let tried = connection.tried.unwrap_or_default();
+        if !choice.fitness.is_good() || lacks_untried_exit(self, route, tried) {
+            return None;
+        }
+        // Without rotation, the second connection to a site does not wait for the second lease. Many sites get no third.
+        let connections_before_wait = if self.settings.rotates || !tried.is_empty() {
+            1
+        } else {
+            2
+        };
+        let route_grows = is_growth_due(self, route, now);
+        // Nearly always a route neither grows nor has a request, and then nothing more has to be looked at.
+        let waits_for_spare = (route_grows || !route.requests.is_empty())
+            && choice.lease.total_connections >= connections_before_wait
+            && expects_spare_lease(self, route, now);
+        if waits_for_spare {
+            return None;
+        }
+        Some(ReadyLease {
+            id: choice.id,
+            route_grows,
+        })
     }
 
     /// Counts a new connection for its route, and records how many leases the route needs now.
@@ -133,7 +156,10 @@ impl State {
         if connection.tried.is_some() {
             route.reported_sites.insert(connection.to.domain.clone());
         }
-        route.may_have_logged_in |= route.reported_sites.is_empty();
+        // We do not see the responses of a client that does not use `/turn`, so any of them may be a login.
+        if route.reported_sites.is_empty() {
+            route.may_have_logged_in = true;
+        }
         if connection.retry.is_none() {
             route.total_connections += 1;
         }
@@ -187,45 +213,15 @@ impl State {
         lease.total_connections += 1;
         lease.last_connection = number;
         lease.reserve_turn(to, now);
-        // Find out whether the site last saw this session at another exit.
         let mut moved_from = None;
         if route.has_session() {
-            let mut visits = route.visits.iter().map(|record| &record.visit);
-            let at_site = visits.find(|visit| visit.to.domain == to.domain);
-            let earlier = at_site
-                .map(|visit| &visit.exit)
-                .or(route.session_exit.as_ref());
-            moved_from = earlier
-                .filter(|exit| !exit.is_same_exit(&lease.exit))
-                .cloned();
+            // This has to come before the new visit is recorded.
+            moved_from = find_left_exit(route, &lease.exit, to);
             if !lease.is_detour {
                 route.session_exit = Some(Arc::clone(&lease.exit));
             }
         }
-        // Find or create the record of the visit, and move it to the front.
-        let position = route.visits.iter().position(|record| {
-            record.visit.lease == lease_id && record.visit.to.domain == to.domain
-        });
-        let existing = position.and_then(|index| route.visits.remove(index));
-        let mut record = existing.unwrap_or_else(|| VisitRecord {
-            visit: Arc::new(Visit {
-                route: route_id,
-                key: Arc::clone(&route.key),
-                site: route.site.clone(),
-                lease: lease_id,
-                exit: Arc::clone(&lease.exit),
-                to: to.clone(),
-            }),
-            open_connections: 0,
-            began_at: now,
-            ended_at: now,
-            has_rotated: false,
-        });
-        record.open_connections += 1;
-        record.began_at = now;
-        let visit = Arc::clone(&record.visit);
-        route.visits.truncate(MAX_VISITS - 1);
-        route.visits.push_front(record);
+        let visit = record_visit(route, lease_id, &lease.exit, to, now);
         self.client_ports
             .insert(connection.client_port, Arc::clone(&visit));
         Some(Admission {
@@ -275,14 +271,14 @@ impl State {
         to: &Destination,
         now: Duration,
     ) -> bool {
-        let route = self.routes.get_mut(&visit.route);
-        let may_move = |route: &&mut Route| {
-            !route.has_session()
-                && (self.settings.rotates || route.site.as_deref() == Some(&to.domain))
-        };
-        let Some(route) = route.filter(may_move) else {
+        let Some(route) = self.routes.get_mut(&visit.route) else {
             return false;
         };
+        let is_own_site = route.site.as_deref() == Some(&to.domain);
+        let may_move = !route.has_session() && (self.settings.rotates || is_own_site);
+        if !may_move {
+            return false;
+        }
         route.failed_paths.retain(|path| now < path.until);
         route.failed_paths.truncate(MAX_FAILED_PATHS - 1);
         route.failed_paths.push_front(FailedPath {
@@ -305,6 +301,60 @@ impl State {
             paths.retain(|path| path.proxy_uid != *uid || path.target != to.target);
         }
     }
+}
+
+/// Returns the exit at which a site last saw the session of a route, unless that is the same as `present`. For a new site,
+/// the session's last exit counts.
+fn find_left_exit(
+    route: &Route,
+    present: &ExitIdentity,
+    to: &Destination,
+) -> Option<Arc<ExitIdentity>> {
+    let mut visits = route.visits.iter().map(|record| &record.visit);
+    let earlier = match visits.find(|visit| visit.to.domain == to.domain) {
+        Some(visit) => &visit.exit,
+        None => route.session_exit.as_ref()?,
+    };
+    if earlier.is_same_exit(present) {
+        return None;
+    }
+    Some(Arc::clone(earlier))
+}
+
+/// Counts a connection for the visit of this lease and site, which is created if need be, and makes that the route's latest
+/// visit.
+fn record_visit(
+    route: &mut Route,
+    lease: LeaseId,
+    exit: &Arc<ExitIdentity>,
+    to: &Destination,
+    now: Duration,
+) -> Arc<Visit> {
+    let position = route
+        .visits
+        .iter()
+        .position(|record| record.visit.lease == lease && record.visit.to.domain == to.domain);
+    let existing = position.and_then(|index| route.visits.remove(index));
+    let mut record = existing.unwrap_or_else(|| VisitRecord {
+        visit: Arc::new(Visit {
+            route: route.id,
+            key: Arc::clone(&route.key),
+            site: route.site.clone(),
+            lease,
+            exit: Arc::clone(exit),
+            to: to.clone(),
+        }),
+        open_connections: 0,
+        began_at: now,
+        ended_at: now,
+        has_rotated: false,
+    });
+    record.open_connections += 1;
+    record.began_at = now;
+    let visit = Arc::clone(&record.visit);
+    route.visits.truncate(MAX_VISITS - 1);
+    route.visits.push_front(record);
+    visit
 }
 
 /// Answers of the server about our own leases.
@@ -385,20 +435,22 @@ impl State {
         let Some(request) = self.requests.get_mut(&id) else {
             return;
         };
-        let route = request.route;
-        if let Some(route) = self.routes.get_mut(&route).filter(|_| refusal.is_blocked()) {
+        let route_id = request.route;
+        if refusal.is_blocked()
+            && let Some(route) = self.routes.get_mut(&route_id)
+        {
             // The block of a site revokes its own leases, but not those that it has borrowed.
             route.borrowed.clear();
             route.may_be_blocked = true;
         }
+        request.step = Step::Denied;
         if request.purpose == Purpose::Spare {
-            request.step = Step::Denied;
             if !waits_for_share {
                 self.remove_request(id);
             }
-            return self.pause_growth(route, now);
+            self.pause_growth(route_id, now);
+            return;
         }
-        request.step = Step::Denied;
         request.wait.denial.clone_from(&refusal.denial);
         request.wait.answered_at = now;
         request.refusal = Some(refusal);
@@ -471,16 +523,18 @@ impl State {
                 lease.status.cooldowns.push(cooldown.clone());
             }
         }
+        let Some(site) = &cooldown.site else {
+            return;
+        };
         // The sessions on this exit need a detour now, and should not first wait for a slot on the exit itself. The
         // reporter needs none if a lease of it is replaced.
-        let reporter_returns = self.would_return_to(reported);
-        let others = self.routes.values_mut().filter(|route| {
-            let own = route.session_exit.as_ref();
-            (route.id != reported.route || reporter_returns)
-                && own.is_some_and(|own| own.is_same_exit(exit))
-        });
-        for route in others {
-            if let Some(site) = &cooldown.site {
+        let reporter_leaves = !self.would_return_to(reported);
+        for route in self.routes.values_mut() {
+            if route.id == reported.route && reporter_leaves {
+                continue;
+            }
+            let session_exit = route.session_exit.as_ref();
+            if session_exit.is_some_and(|own| own.is_same_exit(exit)) {
                 route.detour_sites.push((site.clone(), cooldown.until));
             }
         }

@@ -31,9 +31,11 @@ const SLOW_ANSWER: Duration = Duration::from_secs(1);
 
 /// Whether the pool would deny a lease for any site, until some lease is released.
 fn is_pool_full(denial: &LeaseDenial) -> bool {
-    let mut ends = denial.reasons.iter().map(|it| it.ended_by());
-    denial.is_ended_by(EndedBy::ReleaseInPool)
-        && !ends.any(|it| matches!(it, EndedBy::Time | EndedBy::ReleaseForTarget))
+    let depends_on_site = denial
+        .reasons
+        .iter()
+        .any(|it| matches!(it.ended_by(), EndedBy::Time | EndedBy::ReleaseForTarget));
+    denial.is_ended_by(EndedBy::ReleaseInPool) && !depends_on_site
 }
 
 /// Returns the server's answer that the pool is full, unless that is older than [`FULL_TIME`].
@@ -131,15 +133,13 @@ impl State {
         let key = &self.routes.get(&request.route)?.key;
         if !key.is_shared() {
             return bottleneck_of(request);
-        } else if request.purpose != Purpose::Needed {
+        }
+        if request.purpose != Purpose::Needed {
             return None;
         }
         let line = self.lines.entry(key.selection.clone()).or_default();
         if request.step == Step::Asking {
-            line.is_api_slow = now >= request.asked_at + SLOW_ANSWER;
-            if let Some(full) = refusal.filter(|it| it.denial.as_ref().is_some_and(is_pool_full)) {
-                line.full = Some((full.clone(), now));
-            }
+            record_create(line, request, refusal, now);
         }
         // The leases that wait for a full pool can use up a quota, which is then not the real limit.
         let fills_quota = request.wait.is_for_quota() && recent_denial(line, now).is_some();
@@ -151,6 +151,21 @@ impl State {
             // Without a session, leases rotate and soon free an exit, so maxLeasesPerTarget is not worth naming.
             bottleneck_of(request).filter(|it| *it != Bottleneck::LeasesPerTarget)
         }
+    }
+}
+
+/// Records how long the answer to the create of a request has taken, and whether it says that the pool is full.
+fn record_create(
+    line: &mut Line,
+    request: &Request,
+    refusal: Option<&ForwarderRefusal>,
+    now: Duration,
+) {
+    line.is_api_slow = now >= request.asked_at + SLOW_ANSWER;
+    if let Some(refusal) = refusal
+        && refusal.denial.as_ref().is_some_and(is_pool_full)
+    {
+        line.full = Some((refusal.clone(), now));
     }
 }
 

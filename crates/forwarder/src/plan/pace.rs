@@ -51,22 +51,22 @@ impl State {
         let route = self.routes.get(self.route_ids.get(key)?)?;
         let Some(best) = choose_for_retry(self, route, connection, now) else {
             let request = self.requests_of(route).find(|it| it.refusal.is_some())?;
-            let obstacle = if is_for_release(&request.wait) {
-                Obstacle::Full
+            let refusal = request.refusal.clone()?;
+            return Some(if is_for_release(&request.wait) {
+                Obstacle::Full(refusal)
             } else {
-                Obstacle::Denied
-            };
-            return request.refusal.clone().map(obstacle);
+                Obstacle::Denied(refusal)
+            });
         };
         let backoff = best.lease.backoff_left(now);
         if !backoff.is_zero() {
             return Some(Obstacle::Backoff(backoff, Arc::clone(&best.lease.exit)));
         }
-        let pause = best
-            .lease
-            .pace?
-            .stopped_until
-            .checked_sub(now + SHORT_PAUSE)?;
+        let stopped_until = best.lease.pace?.stopped_until;
+        if stopped_until < now + SHORT_PAUSE {
+            return None;
+        }
+        let pause = stopped_until.saturating_sub(now + SHORT_PAUSE);
         (pause < MAX_PAUSE).then(|| Obstacle::Pause(pause, Arc::clone(&best.lease.exit)))
     }
 
@@ -76,8 +76,11 @@ impl State {
         id: LeaseId,
         has_waited_for_pace: bool,
     ) -> Option<Bottleneck> {
-        let (route, lease) = self.leases.get_mut(&id)?;
-        let route = self.routes.get(route)?;
+        let (route_id, lease) = self.leases.get_mut(&id)?;
+        let route = self.routes.get(route_id)?;
+        if let Some(bottleneck) = lease.waited_for.take() {
+            return Some(bottleneck);
+        }
         let settings = &self.settings;
         // Only offers find the free exits for extra leases.
         let most_leases = if lease.status.can_rotate {
@@ -89,26 +92,18 @@ impl State {
             has_waited_for_pace && lease.pace.is_some_and(|it| !it.is_shared_by_exits);
         let lacks_leases =
             is_held_by_exit && route.key.is_shared() && route.leases.len() >= most_leases;
-        let waited_for = lease.waited_for.take();
-        waited_for.or_else(|| lacks_leases.then_some(Bottleneck::LeasesPerSite))
+        lacks_leases.then_some(Bottleneck::LeasesPerSite)
     }
 
     /// Ends the backoff of the lease or request that has replaced this lease, because a page has been loaded through the
     /// old lease after all.
     pub(crate) fn end_inherited_backoff(&mut self, id: LeaseId) {
-        let leases = self
-            .leases
-            .values_mut()
-            .map(|(_, it)| (it.replaces, &mut it.backoff));
-        let requests = self
-            .requests
-            .values_mut()
-            .map(|it| (it.replaces, &mut it.backoff));
-        let successor = leases
-            .chain(requests)
-            .find(|(replaces, _)| *replaces == Some(id));
-        if let Some((_, backoff)) = successor {
-            backoff.reset();
+        let mut leases = self.leases.values_mut().map(|(_, lease)| lease);
+        let mut requests = self.requests.values_mut();
+        if let Some(lease) = leases.find(|it| it.replaces == Some(id)) {
+            lease.backoff.reset();
+        } else if let Some(request) = requests.find(|it| it.replaces == Some(id)) {
+            request.backoff.reset();
         }
     }
 
@@ -140,11 +135,13 @@ impl State {
 
     /// Records a response that a client has reported. `refused_at` is its time if it was a refusal.
     pub(crate) fn record_response(&mut self, id: LeaseId, refused_at: Option<Duration>) {
-        let Some((route, lease)) = self.leases.get_mut(&id) else {
+        let Some((route_id, lease)) = self.leases.get_mut(&id) else {
             return;
         };
-        if let Some(route) = self.routes.get_mut(route) {
-            route.may_have_logged_in |= refused_at.is_none();
+        if refused_at.is_none()
+            && let Some(route) = self.routes.get_mut(route_id)
+        {
+            route.may_have_logged_in = true;
         }
         lease.refused_at = refused_at;
     }
@@ -190,11 +187,11 @@ impl State {
 
     /// Records the pace of a lease. A route with a pace borrows no leases.
     pub(crate) fn update_pace(&mut self, id: LeaseId, pace: Option<Outlook>) {
-        let Some((route, lease)) = self.leases.get_mut(&id) else {
+        let Some((route_id, lease)) = self.leases.get_mut(&id) else {
             return;
         };
         lease.pace = pace;
-        if let Some(route) = self.routes.get_mut(route) {
+        if let Some(route) = self.routes.get_mut(route_id) {
             let mut leases = route.leases.iter().filter_map(|id| self.leases.get(id));
             route.is_paced = leases.any(|(_, lease)| lease.pace.is_some());
             if route.is_paced {

@@ -46,21 +46,39 @@ impl State {
         selection: Selection,
         reported: ReportedConnection<'_>,
     ) -> Result<(Arc<Visit>, Option<String>), ForwarderRefusal> {
-        // A port identifies the connection.
-        if let Some(port) = reported.client_port {
-            let visit = self
-                .client_ports
-                .get(&port)
-                .filter(|visit| visit.key.selection == selection && reported.has_exit_of(visit))
-                .ok_or_else(|| unknown_port(port))?;
-            let visited_site = visit.site.as_deref().unwrap_or(&visit.to.domain);
-            let is_for_all_sites = reported.is_rotation && !visit.key.is_shared();
-            let domain = reported
-                .domain
-                .or_else(|| (!is_for_all_sites).then_some(visited_site));
-            return Ok((Arc::clone(visit), domain.map(str::to_owned)));
+        match reported.client_port {
+            Some(port) => self.find_by_port(&selection, reported, port),
+            None => self.find_by_site(selection, reported),
         }
-        // Without a port, find the route, and then its latest visit that fits the report.
+    }
+
+    /// Finds the visit of the latest connection from a client's port, and the domain that the report concerns.
+    fn find_by_port(
+        &self,
+        selection: &Selection,
+        reported: ReportedConnection<'_>,
+        port: u16,
+    ) -> Result<(Arc<Visit>, Option<String>), ForwarderRefusal> {
+        let visit = self
+            .client_ports
+            .get(&port)
+            .filter(|visit| visit.key.selection == *selection && reported.has_exit_of(visit))
+            .ok_or_else(|| unknown_port(port))?;
+        let is_for_all_sites = reported.is_rotation && !visit.key.is_shared();
+        let domain = match reported.domain {
+            Some(named) => Some(named),
+            None if is_for_all_sites => None,
+            None => Some(visit.site.as_deref().unwrap_or(&visit.to.domain)),
+        };
+        Ok((Arc::clone(visit), domain.map(str::to_owned)))
+    }
+
+    /// Finds the route of a report without a port, its latest visit that fits, and the domain that the report concerns.
+    fn find_by_site(
+        &self,
+        selection: Selection,
+        reported: ReportedConnection<'_>,
+    ) -> Result<(Arc<Visit>, Option<String>), ForwarderRefusal> {
         let key = RouteKey::new(selection, reported.domain.unwrap_or_default());
         if key.is_shared() && reported.domain.is_none() {
             return Err(needs_target());
@@ -76,20 +94,7 @@ impl State {
             None => Some(only_site(route).ok_or_else(needs_target)?),
             named => named,
         };
-        let records = || {
-            route
-                .visits
-                .iter()
-                .filter(|record| reported.has_exit_of(&record.visit))
-        };
-        // With a site in the user name, all hosts belong to it.
-        let is_to_site = |record: &&VisitRecord| {
-            domain == Some(&record.visit.to.domain) && domain != route.site.as_deref()
-        };
-        let latest = records()
-            .find(is_to_site)
-            .or_else(|| records().next())
-            .ok_or_else(unknown_exit)?;
+        let latest = find_latest_visit(route, reported, domain).ok_or_else(unknown_exit)?;
         if self.settings.spreads(&key) && reported.exit.is_none() {
             self.refuse_if_ambiguous(route, latest)?;
         }
@@ -127,14 +132,22 @@ impl State {
     /// route may have got a later lease on the same exit.
     pub(crate) fn find_present_lease(&self, visit: &Visit) -> Option<LeaseId> {
         if let Some((_, lease)) = self.leases.get(&visit.lease) {
-            return (lease.offer != Some(OfferStep::Sent)).then_some(visit.lease);
+            let may_have_left = lease.offer == Some(OfferStep::Sent);
+            return if may_have_left {
+                None
+            } else {
+                Some(visit.lease)
+            };
         }
         let route = self.routes.get(&visit.route)?;
         // Two leases on a gateway have the same exit only if they have the same session.
         let is_comparable = route.has_session() || visit.exit.ip.is_some();
+        if !is_comparable || has_replaced_since(route, visit) {
+            return None;
+        }
         let mut leases = self.leases_in(&route.leases);
         let (id, _) = leases.find(|(_, lease)| lease.exit.is_same_exit(&visit.exit))?;
-        (is_comparable && route.last_replaced < Some(visit.lease)).then_some(id)
+        Some(id)
     }
 
     /// Whether the lease of a visit has exchanged that exit, or is about to. Call it only if [`Self::find_present_lease`]
@@ -166,11 +179,36 @@ impl State {
     /// Whether the session of a visit has no lease now, and would get the same exit again.
     pub(crate) fn would_return_to(&self, visit: &Visit) -> bool {
         self.routes.get(&visit.route).is_some_and(|route| {
-            route.has_session()
-                && route.leases.is_empty()
-                && route.last_replaced < Some(visit.lease)
+            route.has_session() && route.leases.is_empty() && !has_replaced_since(route, visit)
         })
     }
+}
+
+/// Returns the route's latest visit to this domain through the reported exit, or else its latest visit to any domain.
+fn find_latest_visit<'a>(
+    route: &'a Route,
+    reported: ReportedConnection<'_>,
+    domain: Option<&str>,
+) -> Option<&'a VisitRecord> {
+    let mut through_exit = route
+        .visits
+        .iter()
+        .filter(|record| reported.has_exit_of(&record.visit));
+    // With a site in the user name, all hosts belong to it, so any visit is one to that site.
+    if domain == route.site.as_deref() {
+        return through_exit.next();
+    }
+    let to_domain = through_exit
+        .clone()
+        .find(|record| domain == Some(&record.visit.to.domain));
+    to_domain.or_else(|| through_exit.next())
+}
+
+/// Whether the lease of this visit, or a later lease of its route, has given up its exit.
+fn has_replaced_since(route: &Route, visit: &Visit) -> bool {
+    route
+        .last_replaced
+        .is_some_and(|replaced| replaced >= visit.lease)
 }
 
 /// Returns the site of the user name, or the only one that the session has visited.

@@ -52,21 +52,32 @@ pub(super) fn plan_requests(state: &State, now: Duration) -> Vec<Action> {
                 now,
             ));
         }
-        is_first_for_quota &= !request.wait.is_for_quota();
+        if request.wait.is_for_quota() {
+            is_first_for_quota = false;
+        }
     }
-    let growing = state
-        .routes
-        .values()
-        .filter(|route| is_growth_due(state, route, now));
-    actions.extend(growing.filter_map(|route| {
-        let waiting = state.waiting_in(route.id).map(|waiting| &waiting.to);
-        let visited = route.visits.iter().map(|record| &record.visit.to);
-        let to = visited.chain(waiting).next()?;
-        Some(Action::Ask(route.id, Purpose::Spare, to.clone()))
-    }));
+    actions.extend(
+        state
+            .routes
+            .values()
+            .filter_map(|route| plan_growth(state, route, now)),
+    );
     actions.extend(plan_line(state));
     actions.extend(plan_other_check(state, now));
     actions
+}
+
+/// Asks for a spare lease if the route should grow. It is for the latest destination that the route has visited, or else
+/// for that of its oldest waiting connection.
+fn plan_growth(state: &State, route: &Route, now: Duration) -> Option<Action> {
+    if !is_growth_due(state, route, now) {
+        return None;
+    }
+    let to = match route.visits.front() {
+        Some(record) => &record.visit.to,
+        None => &state.waiting_in(route.id).next()?.to,
+    };
+    Some(Action::Ask(route.id, Purpose::Spare, to.clone()))
 }
 
 /// Returns the next step of one request. `is_first_for_quota` says that no older request waits for a quota.
@@ -79,24 +90,10 @@ fn plan_step(
     now: Duration,
 ) -> Option<Action> {
     if request.purpose == Purpose::Spare {
-        return match request.step {
-            Step::InLine | Step::Asking => None,
-            Step::Denied => Some(Action::Queue(id)),
-            Step::Queued => {
-                let why = "it is a spare one, and the site has had no new connection for a while";
-                (now >= route.used_at + SHARE_WAIT).then_some(Action::Cancel(id, why))
-            },
-        };
+        return plan_spare_step(route, id, request, now);
     }
     let wait = &request.wait;
-    let since_answer = now.saturating_sub(wait.answered_at);
-    let needs_target = request.spec.target.is_none()
-        && wait
-            .denial
-            .as_ref()
-            .is_some_and(|denial| denial.has(Reason::TargetNotAllowed));
-    if request.step == Step::Denied && needs_target {
-        // A proxy with allowedTargets takes no lease without a target.
+    if request.step == Step::Denied && needs_target(request) {
         return Some(Action::AskAgainWithTarget(id));
     }
     if let Some(lenders) = find_lenders(state, route, id, request, now) {
@@ -108,6 +105,7 @@ fn plan_step(
     let stays_out_of_queue = request.step == Step::Denied && !has_reason_to_queue;
     if request.is_hopeless(state.settings.wait) || stays_out_of_queue {
         let why = "its refusal will not end within --wait";
+        let since_answer = now.saturating_sub(wait.answered_at);
         return (since_answer >= REFUSAL_LIFETIME).then_some(Action::Cancel(id, why));
     }
     match request.step {
@@ -116,20 +114,51 @@ fn plan_step(
         },
         Step::InLine | Step::Asking => None,
         Step::Denied if wait.is_for_quota() => {
-            // A lease that waits counts towards the quota, too. So the oldest request tries again, and the others follow it.
-            // A request also asks again once the server has had time to process a release that was made for it.
-            let has_room = wait
-                .freed_at
-                .is_some_and(|at| wait.answered_at < at + SERVER_DELAY && now >= at + SERVER_DELAY);
-            let is_due = is_first_for_quota && since_answer >= 2 * SERVER_DELAY;
-            (has_room || is_due).then_some(Action::AskAgain(id))
+            may_fit_quota(wait, is_first_for_quota, now).then_some(Action::AskAgain(id))
         },
         Step::Denied => Some(Action::Queue(id)),
         Step::Queued => {
-            let due = check_time(wait, request.refusal.is_some(), state.requests.len())?;
+            let has_answer = request.refusal.is_some();
+            let due = check_time(wait, has_answer, state.requests.len())?;
             (due <= now).then_some(Action::Check(WaiterId::Own(id)))
         },
     }
+}
+
+/// Returns the next step of a request for a spare lease, for which no connection waits.
+fn plan_spare_step(
+    route: &Route,
+    id: RequestId,
+    request: &Request,
+    now: Duration,
+) -> Option<Action> {
+    match request.step {
+        Step::Denied => Some(Action::Queue(id)),
+        Step::Queued if now >= route.used_at + SHARE_WAIT => Some(Action::Cancel(
+            id,
+            "it is a spare one, and the site has had no new connection for a while",
+        )),
+        Step::InLine | Step::Asking | Step::Queued => None,
+    }
+}
+
+/// Whether a request was denied for its lack of a target. A proxy with `allowedTargets` takes no lease without one.
+fn needs_target(request: &Request) -> bool {
+    let denial = request.wait.denial.as_ref();
+    request.spec.target.is_none() && denial.is_some_and(|it| it.has(Reason::TargetNotAllowed))
+}
+
+/// Whether a request that a quota has denied should ask again now.
+fn may_fit_quota(wait: &Wait, is_first_for_quota: bool, now: Duration) -> bool {
+    // If a lease was released for the request, it asks once more when the server has had time to process that.
+    if let Some(freed_at) = wait.freed_at {
+        let processed_at = freed_at + SERVER_DELAY;
+        if wait.answered_at < processed_at && now >= processed_at {
+            return true;
+        }
+    }
+    // A lease that waits counts towards the quota, too. So only the oldest request keeps trying, and the others follow it.
+    is_first_for_quota && now.saturating_sub(wait.answered_at) >= 2 * SERVER_DELAY
 }
 
 /// Whether the route still needs the lease that it has asked for.
@@ -215,15 +244,11 @@ fn plan_other_check(state: &State, now: Duration) -> Option<Action> {
             .all_leases()
             .any(|(_, route, lease)| is_candidate(state, pool, route, lease))
     };
-    let due = state.other_waiters.iter().filter_map(|(name, other)| {
-        let wait = &other.wait;
-        let due = check_time(
-            wait,
-            wait.answered_at > wait.since,
-            state.other_waiters.len(),
-        )?;
-        (due <= now && concerns_us(other)).then_some((due, name))
+    let overdue = state.other_waiters.iter().filter_map(|(name, other)| {
+        let has_answer = other.wait.answered_at > other.wait.since;
+        let due_at = check_time(&other.wait, has_answer, state.other_waiters.len())?;
+        (due_at <= now && concerns_us(other)).then_some((due_at, name))
     });
-    let (_, name) = due.min()?;
+    let (_, name) = overdue.min()?;
     Some(Action::Check(WaiterId::Other(name.clone())))
 }

@@ -110,9 +110,15 @@ impl<'a> Waiter<'a> {
     }
 
     fn of_request(id: RequestId, request: &'a Request) -> Self {
+        let returns_slots = true;
         Self {
             route: Some(request.route),
-            ..Self::new(WaiterId::Own(id), &request.spec, true, &request.wait)
+            ..Self::new(
+                WaiterId::Own(id),
+                &request.spec,
+                returns_slots,
+                &request.wait,
+            )
         }
     }
 
@@ -281,42 +287,73 @@ fn is_in_the_way(
     lease: &Lease,
     now: Duration,
 ) -> bool {
-    let wait = waiter.wait;
     let is_own = waiter.route == Some(route.id);
-    // A crawl that uses `/turn` keeps offering its exits to the server, which itself passes them on to other clients.
-    let rotates_in_crawl = route.is_reported_crawl() && lease.status.can_rotate;
-    let is_in_use = lease.idle_for(now) < Some(MIN_IDLE_FOR_OTHERS);
-    let is_shared_out_by_server = rotates_in_crawl && is_in_use && waiter.route.is_none();
-    if !lease.is_in_contact || is_shared_out_by_server {
+    if !lease.is_in_contact {
         return false;
     }
-    if wait.is_for_quota() {
+    let is_other_client = waiter.route.is_none();
+    if is_other_client && is_shared_out_by_server(route, lease, now) {
+        return false;
+    }
+    if waiter.wait.is_for_quota() {
         // Any lease of another route frees the quota. A session's main lease may also make room for the session's extra
         // lease for one site.
         return !is_own || (route.site.is_none() && lease.is_healthy());
     }
-    // Otherwise the lease must hold a slot that the waiter lacks, on a proxy that the waiter can use and would accept.
-    let holds_the_limit = wait.is_ended_by(EndedBy::ReleaseInPool)
-        || (wait.is_ended_by(EndedBy::ReleaseForTarget) && waiter.has_site_of(lease));
+    holds_wanted_slot(waiter, route, lease)
+        && !is_proxy_unwanted(state, waiter, lease, now)
+        && can_use_proxy(state, waiter, route, lease, now)
+}
+
+/// Whether a lease belongs to an active crawl that uses `/turn`. Such a crawl keeps offering its exits to the server,
+/// which itself passes them on to other clients.
+fn is_shared_out_by_server(route: &Route, lease: &Lease, now: Duration) -> bool {
+    let is_in_use = lease
+        .idle_for(now)
+        .is_none_or(|idle| idle < MIN_IDLE_FOR_OTHERS);
+    route.is_reported_crawl() && lease.status.can_rotate && is_in_use
+}
+
+/// Whether a lease counts towards the limit that makes the waiter wait. A route gives up a lease for its own request only
+/// if that is for another site, which needs a lease of its own.
+fn holds_wanted_slot(waiter: &Waiter<'_>, route: &Route, lease: &Lease) -> bool {
+    let is_same_site = waiter.has_site_of(lease);
+    let counts_towards_limit = waiter.wait.is_ended_by(EndedBy::ReleaseInPool)
+        || (waiter.wait.is_ended_by(EndedBy::ReleaseForTarget) && is_same_site);
+    if !counts_towards_limit {
+        return false;
+    }
+    if waiter.route != Some(route.id) {
+        return true;
+    }
+    !is_same_site && waiter.site.is_some_and(|site| route.needs_lease_for(site))
+}
+
+/// Whether the waiter has no use for the proxy of a lease, because it is draining or failing, or is not that of its session.
+fn is_proxy_unwanted(state: &State, waiter: &Waiter<'_>, lease: &Lease, now: Duration) -> bool {
+    let wants_other_proxy =
+        waiter.had_other_proxy(lease) && now < waiter.wait.since + TRUST_SESSION_PROXY;
     let waiting_route = waiter.route.and_then(|id| state.routes.get(&id));
+    let is_avoided = waiting_route.is_some_and(|waiting| {
+        lease.has_failed || waiting.avoids(&lease.exit.proxy.uid, None, now)
+    });
+    lease.status.is_draining || wants_other_proxy || is_avoided
+}
+
+/// Whether the server could give the proxy of a lease to the waiter, as far as pool, cooldowns and spec say.
+fn can_use_proxy(
+    state: &State,
+    waiter: &Waiter<'_>,
+    route: &Route,
+    lease: &Lease,
+    now: Duration,
+) -> bool {
     let fits_spec = |spec: &ProxyLeaseSpec| {
         let host = spec.target.as_deref();
         spec.schemes.contains(&lease.status.scheme)
             && !state.settings.has_other_labels(spec, &route.key)
             && host.is_none_or(|host| (lease.status.allows)(host))
     };
-    let is_known_elsewhere =
-        waiter.had_other_proxy(lease) && now < wait.since + TRUST_SESSION_PROXY;
-    let is_avoided = waiting_route.is_some_and(|waiting| {
-        lease.has_failed || waiting.avoids(&lease.exit.proxy.uid, None, now)
-    });
-    let is_for_other_site =
-        !waiter.has_site_of(lease) && waiter.site.is_some_and(|site| route.needs_lease_for(site));
-    let blocks_waiter = holds_the_limit && (!is_own || is_for_other_site);
-    let is_unwanted = lease.status.is_draining || is_known_elsewhere || is_avoided;
-    if !blocks_waiter || is_unwanted {
-        return false;
-    }
     is_candidate(state, waiter.pool, route, lease)
         && lease.cooldown_end(waiter.site, now).is_none()
         && waiter.spec.is_none_or(fits_spec)
@@ -358,30 +395,32 @@ fn compute_cost(
     waiter: &Waiter<'_>,
     route: &Route,
     lease: &Lease,
-    alternative: Option<Alternative>,
+    mut alternative: Option<Alternative>,
     now: Duration,
 ) -> Option<Cost> {
     // If the waiter is for the same site, borrowing is no alternative, because it would get around that site's limit.
-    let alternative =
-        alternative.filter(|found| *found == Alternative::OwnLease || !waiter.has_site_of(lease));
-    let is_paused = lease.paused_at.is_some();
+    if alternative == Some(Alternative::BorrowedLease) && waiter.has_site_of(lease) {
+        alternative = None;
+    }
     if let Some(idle) = lease.idle_for(now) {
-        let min_idle = if waiter.returns_slots || alternative.is_some() {
-            MIN_IDLE
-        } else {
-            MIN_IDLE_FOR_OTHERS
-        };
         if alternative == Some(Alternative::OwnLease) {
             return Some(Cost::IdleSpare);
-        } else if idle >= min_idle || (is_paused && min_idle == MIN_IDLE) {
-            let is_shared = route.key.is_shared();
-            return Some(if is_shared {
+        }
+        let is_small_loss = waiter.returns_slots || alternative.is_some();
+        let is_idle_enough = if is_small_loss {
+            idle >= MIN_IDLE || lease.paused_at.is_some()
+        } else {
+            idle >= MIN_IDLE_FOR_OTHERS
+        };
+        if is_idle_enough {
+            return Some(if route.key.is_shared() {
                 Cost::IdleShared
             } else {
                 Cost::IdleNeeded
             });
         }
     }
+    // The lease has connections, or has had one so recently that it counts as busy.
     match alternative {
         // The waiter's session probably wants another proxy, so this lease's open tunnels are not put at risk for it.
         Some(_) if waiter.had_other_proxy(lease) => None,

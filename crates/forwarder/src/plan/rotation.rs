@@ -51,6 +51,32 @@ const MAX_OFFERS: usize = 32;
 /// before it got another one.
 const MIN_WAIT_TO_GIVE_WAY: Duration = Duration::from_secs(15);
 
+/// Why a lease wants another exit for its own sake.
+#[derive(Clone, Copy)]
+enum Wish {
+    SlowPages,
+    LongWait,
+    UsedUp,
+}
+
+impl Wish {
+    fn describe(self) -> Why {
+        match self {
+            Self::SlowPages => "its pages are slow",
+            Self::LongWait => "connections wait for the pace, and its next turn is far away",
+            Self::UsedUp => "it has used this exit enough",
+        }
+    }
+}
+
+/// A lease that may begin an offer now.
+struct Candidate<'a> {
+    id: LeaseId,
+    lease: &'a Lease,
+    /// Whether an exchange would save the route's connections a long wait for the lease's next turn.
+    skips_wait: bool,
+}
+
 /// Returns at most one action for each route, which continues an offer or begins one.
 pub(super) fn plan_rotation(state: &State, now: Duration) -> Vec<Action> {
     state
@@ -97,10 +123,10 @@ fn build_request(
 /// Sends the offer of a lease that has become idle after its dry run, or ends the offer if that takes too long.
 fn continue_offer(state: &State, route: &Route, now: Duration) -> Option<Action> {
     state.leases_in(&route.leases).find_map(|(id, lease)| {
-        let OfferStep::Emptying {
+        let Some(OfferStep::Emptying {
             until,
             only_if_needed,
-        } = lease.offer?
+        }) = lease.offer
         else {
             return None;
         };
@@ -134,16 +160,22 @@ fn needs_fresh_exits(state: &State, route: &Route, now: Duration) -> bool {
     let most_leases = route.available_exits.min(state.settings.leases_with_extras);
     let can_grow =
         route.next_growth.is_none() && route.leases.len() + route.requests.len() < most_leases;
-    let is_ready = |lease: &&Lease| {
+    if can_grow {
+        return false;
+    }
+    let can_send_now = |lease: &&Lease| {
         lease.offer.is_none() && lease.pace.is_none_or(|pace| pace.next_turn <= now)
     };
-    let ready = leases().filter(is_ready).count();
-    let is_short = route.finds_exits && ready < route.leases.len() / READY_SHARE;
-    let is_waiting = leases()
+    let ready = leases().filter(can_send_now).count();
+    let will_soon_wait = route.finds_exits && ready < route.leases.len() / READY_SHARE;
+    // Another exit helps only against a pace that each exit has for itself.
+    let mut own_paces = leases()
         .filter_map(|lease| lease.pace)
-        .filter(|pace| !pace.is_shared_by_exits)
-        .any(|pace| is_short || now + pace.interval < pace.next_turn);
-    is_waiting && !can_grow
+        .filter(|pace| !pace.is_shared_by_exits);
+    own_paces.any(|pace| {
+        let has_queue = now + pace.interval < pace.next_turn;
+        has_queue || will_soon_wait
+    })
 }
 
 /// Whether a lease is in a state in which it may begin an offer.
@@ -154,8 +186,31 @@ fn can_offer(route: &Route, lease: &Lease, now: Duration) -> bool {
     can_exchange && is_free && is_active
 }
 
-/// Chooses the lease of a route that offers its exit next, if any is due.
+/// Lets a lease of a route begin an offer, if one is due. A lease without a wish offers its exit in case others need it.
 fn begin_offer(state: &State, route: &Route, now: Duration) -> Option<Action> {
+    let candidate = choose_candidate(state, route, now)?;
+    let lease = candidate.lease;
+    let is_spare = is_spare(state, candidate.id, route, now);
+    let wish = find_wish(&candidate, is_spare, now);
+    let only_if_needed = wish.is_none() || must_stay(lease) || state.settings.leases_per_site == 1;
+    // A lease that would skip a wait is idle. If it is spare too, it needs no dry run.
+    let offers_at_once = is_spare && candidate.skips_wait;
+    let offer = Offer {
+        route: route.id,
+        lease: candidate.id,
+        request: build_request(state, route, lease, only_if_needed),
+        is_dry_run: !offers_at_once,
+    };
+    let why = wish.map_or("others may need the exit", Wish::describe);
+    Some(Action::Offer(offer, why))
+}
+
+/// Chooses the lease of a route that offers its exit next.
+fn choose_candidate<'a>(
+    state: &'a State,
+    route: &'a Route,
+    now: Duration,
+) -> Option<Candidate<'a>> {
     let leases = || state.leases_in(&route.leases);
     let most_offers = if route.finds_exits {
         (route.leases.len() / 2).clamp(1, MAX_OFFERS)
@@ -164,54 +219,59 @@ fn begin_offer(state: &State, route: &Route, now: Duration) -> Option<Action> {
     };
     let offering = leases().filter(|(_, it)| it.offer.is_some()).count();
     let emptying = leases().filter(|(_, it)| it.is_emptying()).count();
-    if now < route.next_offer || offering - emptying >= most_offers {
+    let awaiting_answer = offering - emptying;
+    if now < route.next_offer || awaiting_answer >= most_offers {
         return None;
     }
-    let needs_fresh_exits = needs_fresh_exits(state, route, now);
-    // Whether an exchange would save the lease a long wait for its next turn.
-    let skips_wait = |lease: &Lease| {
-        let is_far = lease.pace.is_some_and(|it| it.next_turn > now + LONG_WAIT);
-        let is_between_uses = is_idle(route, lease, now) && lease.total_connections > 0;
-        needs_fresh_exits && is_far && is_between_uses
-    };
-    // Choose the lease.
-    let due = leases().filter(|(_, lease)| {
-        let shortest_visit = if lease.began_as_spare {
-            SHORTEST_VISIT_OF_SPARE
-        } else {
-            SHORTEST_VISIT
-        };
+    let wants_exchanges = needs_fresh_exits(state, route, now);
+    let due = leases().filter_map(|(id, lease)| {
+        // A lease that has to be emptied first must also count the others that are being emptied.
         let has_room = offering < most_offers || is_idle(route, lease, now);
-        let has_stayed_enough = now >= lease.granted_at + shortest_visit || skips_wait(lease);
-        can_offer(route, lease, now) && has_room && has_stayed_enough
+        if !has_room || !can_offer(route, lease, now) {
+            return None;
+        }
+        let skips_wait = wants_exchanges && is_far_from_next_turn(route, lease, now);
+        let is_due = skips_wait || has_stayed_enough(lease, now);
+        is_due.then_some(Candidate {
+            id,
+            lease,
+            skips_wait,
+        })
     });
     // Leases that would skip a wait come first, and then the one whose offer is most overdue.
-    let (id, lease) = due.min_by_key(|(_, lease)| (!skips_wait(lease), lease.next_offer))?;
-    // Decide whether it wants another exit itself, or offers its exit only in case others need it.
-    let is_spare = is_spare(state, id, route, now);
+    due.min_by_key(|it| (!it.skips_wait, it.lease.next_offer))
+}
+
+/// Whether a lease has been used, is idle now, and has a long wait for its next turn.
+fn is_far_from_next_turn(route: &Route, lease: &Lease, now: Duration) -> bool {
+    let is_far = lease.pace.is_some_and(|it| it.next_turn > now + LONG_WAIT);
+    is_far && is_idle(route, lease, now) && lease.total_connections > 0
+}
+
+/// Whether a lease has been on its exit for the shortest time of a visit.
+fn has_stayed_enough(lease: &Lease, now: Duration) -> bool {
+    let shortest_visit = if lease.began_as_spare {
+        SHORTEST_VISIT_OF_SPARE
+    } else {
+        SHORTEST_VISIT
+    };
+    now >= lease.granted_at + shortest_visit
+}
+
+/// Returns why a lease wants another exit, if it does.
+fn find_wish(candidate: &Candidate<'_>, is_spare: bool, now: Duration) -> Option<Wish> {
+    let lease = candidate.lease;
     let holds_up_nobody = is_spare || lease.open_connections <= 1;
-    let is_used_up = (lease.total_connections >= VISIT_CONNECTIONS && holds_up_nobody)
-        || now >= lease.granted_at + LONGEST_VISIT;
-    let wish: Option<Why> = if lease.times.is_slow {
-        Some("its pages are slow")
-    } else if skips_wait(lease) {
-        Some("connections wait for the pace, and its next turn is far away")
-    } else if is_used_up {
-        Some("it has used this exit enough")
+    let has_had_connections = lease.total_connections >= VISIT_CONNECTIONS && holds_up_nobody;
+    if lease.times.is_slow {
+        Some(Wish::SlowPages)
+    } else if candidate.skips_wait {
+        Some(Wish::LongWait)
+    } else if has_had_connections || now >= lease.granted_at + LONGEST_VISIT {
+        Some(Wish::UsedUp)
     } else {
         None
-    };
-    let only_if_needed = wish.is_none() || must_stay(lease) || state.settings.leases_per_site == 1;
-    let offer = Offer {
-        route: route.id,
-        lease: id,
-        request: build_request(state, route, lease, only_if_needed),
-        is_dry_run: !(is_spare && skips_wait(lease)),
-    };
-    Some(Action::Offer(
-        offer,
-        wish.unwrap_or("others may need the exit"),
-    ))
+    }
 }
 
 /// Says for the debug log how the server has answered an offer.
@@ -240,7 +300,9 @@ impl State {
         let Some((route, lease)) = self.leases.get_mut(&id) else {
             return;
         };
-        lease.had_single_attempt |= !can_retry;
+        if !can_retry {
+            lease.had_single_attempt = true;
+        }
         let Some(Route { page_times, .. }) = self.routes.get_mut(route) else {
             return;
         };
@@ -259,33 +321,43 @@ impl State {
         let Some(route) = self.routes.get_mut(&offer.route) else {
             return;
         };
-        let free = answer.and_then(|it| it.free_exits.try_into().ok());
-        route.available_exits = route.leases.len() + free.unwrap_or(0);
+        // Remember what the answer says about the pool.
+        let free_exits = answer.and_then(|it| it.free_exits.try_into().ok());
+        route.available_exits = route.leases.len() + free_exits.unwrap_or(0);
         let outcome = answer.map(|it| it.outcome);
-        let wait = self.settings.wait;
+        let has_other_exit = outcome == Some(RotationOutcome::Exchanged);
         if !offer.request.only_if_needed {
-            route.finds_exits = outcome == Some(RotationOutcome::Exchanged);
+            route.finds_exits = has_other_exit;
         }
-        let may_give_way =
-            !offer.is_dry_run || route.leases.len() > 1 || wait >= MIN_WAIT_TO_GIVE_WAY;
-        let leaves = outcome == Some(RotationOutcome::Exchanged)
-            || (outcome == Some(RotationOutcome::GaveWay) && may_give_way);
-        if leaves && !offer.is_dry_run {
-            for record in &mut route.visits {
-                record.has_rotated |= record.visit.lease == offer.lease;
-            }
-        } else if let Some((_, lease)) = self.leases.get_mut(&offer.lease) {
-            // After a successful dry run, the lease is emptied for the real offer. Otherwise its offer has ended.
-            let last_turn = lease.pace.unwrap_or_default().next_turn;
-            lease.offer = leaves.then_some(OfferStep::Emptying {
-                until: last_turn.clamp(now, now + wait) + EMPTYING_TIME,
-                only_if_needed: offer.request.only_if_needed,
-            });
-            lease.next_offer = now + SHORTEST_VISIT;
-        }
-        if !leaves {
+        // After a dry run, a route can still decline to give its last exit to a waiting lease.
+        let wait = self.settings.wait;
+        let declines = offer.is_dry_run && route.leases.len() <= 1 && wait < MIN_WAIT_TO_GIVE_WAY;
+        let gives_way = outcome == Some(RotationOutcome::GaveWay) && !declines;
+        let keeps_exit = !has_other_exit && !gives_way;
+        if keeps_exit {
             let pause = answer.map(|it| Duration::from_millis(it.retry_after_milliseconds.into()));
             route.next_offer = now + pause.unwrap_or(MAX_PAUSE).clamp(MIN_PAUSE, MAX_PAUSE);
+            if let Some(lease) = self.lease_mut(offer.lease) {
+                lease.offer = None;
+                lease.next_offer = now + SHORTEST_VISIT;
+            }
+        } else if offer.is_dry_run {
+            // The server would take the exit, so the lease is emptied for the real offer.
+            if let Some(lease) = self.lease_mut(offer.lease) {
+                let last_turn = lease.pace.unwrap_or_default().next_turn;
+                lease.offer = Some(OfferStep::Emptying {
+                    until: last_turn.clamp(now, now + wait) + EMPTYING_TIME,
+                    only_if_needed: offer.request.only_if_needed,
+                });
+                lease.next_offer = now + SHORTEST_VISIT;
+            }
+        } else {
+            // The lease has left its exit.
+            for record in &mut route.visits {
+                if record.visit.lease == offer.lease {
+                    record.has_rotated = true;
+                }
+            }
         }
     }
 }

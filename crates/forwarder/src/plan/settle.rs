@@ -135,7 +135,7 @@ impl State {
             Action::Queue(id) => {
                 self.requests.get_mut(&id)?.step = Step::Queued;
                 let wait_seconds = self.settings.lease.wait_seconds.max(MIN_QUEUE_SECONDS);
-                self.order(id, wait_seconds, now)
+                self.order_lease(id, wait_seconds, now)
             },
             Action::Check(waiter) => self.check(waiter, now),
             Action::Borrow(id, lenders) => {
@@ -201,8 +201,9 @@ impl State {
 
     /// Gives a waiting connection the best lease of its route.
     fn serve(&mut self, route: RouteId, id: ConnectionId, now: Duration) -> Option<Effect> {
-        let waiting = self.waiting.get(&(route, id))?;
-        let lease = choose_for_retry(self, self.routes.get(&route)?, waiting.connection(), now)?.id;
+        // If there is no lease after all, the connection must stay among those that wait.
+        let wanted = self.waiting.get(&(route, id))?.connection();
+        let lease = choose_for_retry(self, self.routes.get(&route)?, wanted, now)?.id;
         let waiting = self.waiting.remove(&(route, id))?;
         let connection = Connection {
             tried: None,
@@ -223,14 +224,16 @@ impl State {
         let route = self.routes.get(&route_id)?;
         let is_first_lease = purpose == Purpose::Needed && route.leases.is_empty();
         let joins_line = is_first_lease && route.key.is_shared() && self.has_many_sites();
+        // Some detours are only for a site that needs a lease of its own, and can stay on the session's exit.
         let leaves_exit = purpose == Purpose::Detour && !route.needs_lease_for(&to.domain);
-        let session_exit = if leaves_exit {
+        let expected_exit = if leaves_exit {
             let mut visits = route.visits.iter().map(|record| &record.visit);
             let at_site = visits.find(|visit| visit.to.domain == to.domain);
             at_site.map(|visit| &visit.exit)
         } else {
             route.session_exit.as_ref()
         };
+        let session_proxy = expected_exit.map(|exit| exit.proxy.uid.clone());
         let has_usable_lease = choose(self, route, &to, now).is_some();
         let request = Request {
             backoff: LeaseBackoff::default(),
@@ -243,7 +246,7 @@ impl State {
             asked_at: now,
             refusal: None,
             wanted_until: if has_usable_lease { now + LINGER } else { now },
-            wait: Wait::new(now, session_exit.map(|exit| exit.proxy.uid.clone())),
+            wait: Wait::new(now, session_proxy),
         };
         if leaves_exit {
             let sites = &mut self.routes.get_mut(&route_id)?.detour_sites;
@@ -281,7 +284,7 @@ impl State {
         request.step = Step::Asking;
         request.asked_at = now;
         let wait_seconds = 0;
-        self.order(id, wait_seconds, now)
+        self.order_lease(id, wait_seconds, now)
     }
 
     /// Returns the spec of a new lease, from the forwarder's settings and the route's user name.
@@ -298,22 +301,24 @@ impl State {
             spec.selector.get_or_insert_default().match_labels = Some(selection.labels);
         }
         // A session's main lease does not take its first host as the target, because a browser begins with its own services.
-        let has_target = route.key.is_shared() || purpose == Purpose::Detour;
-        spec.target = has_target.then(|| to.host.clone()).or(selection.site);
+        spec.target = if route.key.is_shared() || purpose == Purpose::Detour {
+            Some(to.host.clone())
+        } else {
+            selection.site
+        };
+        let is_required = self.settings.requires_own_exit(route);
         // The server gives a session its dead proxy again until the probes fail, and `Replace` would move the session for
         // good. So the substitute for a proxy that has failed is a lease without the session.
-        let is_required = self.settings.requires_own_exit(route);
-        let mut leases = self.leases_in(&route.leases);
-        let needs_substitute = !is_required
-            && leases.any(|(_, lease)| {
-                lease.has_failed && !lease.is_retired && !lease.status.is_draining
-            });
-        spec.session = selection.session.filter(|_| !needs_substitute);
-        if spec.session.is_none() {
+        let is_substitute = !is_required && self.has_failed_lease(route);
+        if selection.session.is_some() && !is_substitute {
+            spec.session = selection.session;
+            spec.session_waits = if is_required { None } else { Some(true) };
+        } else {
+            spec.session = None;
             spec.session_policy = None;
             spec.session_ttl_seconds = None;
+            spec.session_waits = None;
         }
-        spec.session_waits = (spec.session.is_some() && !is_required).then_some(true);
         if let Some(prefix) = &self.settings.crawl_prefix
             && self.settings.spreads(&route.key)
             && purpose != Purpose::Detour
@@ -325,24 +330,36 @@ impl State {
         spec
     }
 
+    /// Whether a route still uses a lease whose proxy has failed, while the server takes that proxy for healthy.
+    fn has_failed_lease(&self, route: &Route) -> bool {
+        self.leases_in(&route.leases)
+            .any(|(_, lease)| lease.has_failed && !lease.is_retired && !lease.status.is_draining)
+    }
+
     /// Returns the effect that creates the lease of a request.
-    fn order(&self, id: RequestId, wait_seconds: i32, now: Duration) -> Option<Effect> {
+    fn order_lease(&self, id: RequestId, wait_seconds: i32, now: Duration) -> Option<Effect> {
         let request = self.requests.get(&id)?;
         let route = self.routes.get(&request.route)?;
         // The first lease of a route takes any proxy, because a failed one is better than none.
         let is_choosy = !route.leases.is_empty() && request.spec.session.is_none();
-        let unwanted = self.failed_proxies.keys().filter(|_| is_choosy);
+        let unwanted_proxies = if is_choosy {
+            self.failed_proxies.keys().cloned().collect()
+        } else {
+            Vec::new()
+        };
+        // A spare lease counts as demand if it enters the queue, or if connections wait for the pace and it is no extra one.
         let is_extra = route.leases.len() >= self.settings.leases_without_extras();
+        let is_demand = request.purpose != Purpose::Spare
+            || wait_seconds != 0
+            || (!is_extra && is_held_back(self, route, now));
         let order = LeaseOrder {
             spec: ProxyLeaseSpec {
                 wait_seconds,
                 ..request.spec.clone()
             },
-            is_spare: request.purpose == Purpose::Spare
-                && wait_seconds == 0
-                && (is_extra || !is_held_back(self, route, now)),
+            is_spare: !is_demand,
             session_proxy: request.wait.session_proxy.clone(),
-            unwanted_proxies: unwanted.cloned().collect(),
+            unwanted_proxies,
         };
         Some(Effect::Create(id, Box::new(order)))
     }

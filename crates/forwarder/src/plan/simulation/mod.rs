@@ -32,6 +32,8 @@ use super::{Demand, Settings};
 use crate::destination::Destination;
 
 const SHOP: &str = "shop.example";
+/// A pause in milliseconds that is longer than any test, so that a client connects only once.
+const ENDLESS_PAUSE: Range<u64> = 900_000..900_001;
 
 fn seeds() -> Range<u64> {
     let given = std::env::var_os("FORWARDER_SEEDS");
@@ -68,10 +70,15 @@ fn keep_alive(habit: Habit) -> Habit {
 
 /// A client of the shop with its own session.
 fn account(number: usize) -> Habit {
+    // Some accounts are never idle, and others are idle most of the time.
+    let longest_pause_millis = match number % 3 {
+        0 => 1,
+        1 => 300,
+        _ => 3000,
+    };
     Habit {
         session: Some(format!("account-{number}")),
-        // The pauses are milliseconds. Some accounts are never idle, and others are idle most of the time.
-        pause: 0..[1, 300, 3000][number % 3],
+        pause: 0..longest_pause_millis,
         ..shop_crawler()
     }
 }
@@ -127,6 +134,7 @@ fn eight_accounts_a_crawl_and_a_second_forwarder_share_six_slots_through_a_drain
             leases.all(|lease| lease.proxy != Some(drained)),
             "seed {seed}: the drain hangs"
         );
+        // The shop bans one of the other two proxies.
         let banned = (drained + world.rng.random_range(1..3)) % 3;
         world.server.proxies[banned].banned_by.push(SHOP.to_owned());
         // The forwarders learn of the ban before the next connection.
@@ -302,11 +310,12 @@ fn a_burst_and_a_sequence_of_connections_spread_over_all_exits() {
     for seed in seeds() {
         for (clients, seconds) in [(20, 3), (1, 10)] {
             let mut world = World::new(seed, Server::new(4, 2), &[settings()]);
-            // With rotation, a sequence has one exit at a time.
-            world.server.knows_rotation &= clients > 1;
-            let habit = if clients > 1 {
+            let is_burst = clients > 1;
+            let habit = if is_burst {
                 keep_alive(shop_crawler())
             } else {
+                // With rotation, a sequence has one exit at a time.
+                world.server.knows_rotation = false;
                 shop_crawler()
             };
             for _ in 0..clients {
@@ -316,10 +325,10 @@ fn a_burst_and_a_sequence_of_connections_spread_over_all_exits() {
             let exits: Vec<_> = world
                 .clients
                 .iter()
-                .flat_map(|client| &client.exits)
+                .flat_map(|client| client.exits.iter().copied())
                 .collect();
             for proxy in 0..4 {
-                let share = exits.iter().filter(|exit| ***exit == proxy).count();
+                let share = exits.iter().filter(|exit| **exit == proxy).count();
                 // Each of the four exits has at least a sixth of the connections.
                 assert!(share * 6 >= exits.len(), "seed {seed}: {exits:?}");
             }
@@ -429,9 +438,10 @@ fn a_crawl_of_many_sites_has_few_creates_under_way_and_remembers_a_full_pool() {
     let mut world = World::new(0, Server::new(5, 2), &[patient]);
     world.takes_turns = true;
     world.latency = Duration::from_secs(2);
-    for site in other_sites(150) {
+    let sites = 150;
+    for site in other_sites(sites) {
         let one_page = Habit {
-            pause: 900_000..900_001, // This is longer than the test, so the client connects only once.
+            pause: ENDLESS_PAUSE,
             ..crawler(&[site])
         };
         world.add_client(0, one_page);
@@ -442,7 +452,7 @@ fn a_crawl_of_many_sites_has_few_creates_under_way_and_remembers_a_full_pool() {
         assert!(requests.filter(|it| it.step != Step::InLine).count() <= MAX_UNDER_WAY);
     }
     // On average, a site needs fewer than one and a half creates.
-    assert!(world.forwarders[0].creates < 150 * 3 / 2);
+    assert!(world.forwarders[0].creates < sites * 3 / 2);
     world.finish();
 }
 
@@ -462,12 +472,19 @@ fn during_an_outage_new_sites_use_the_leases_that_there_are() {
     }
 }
 
+/// What the rate of a site applies to.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum RateFor {
+    EachExit,
+    AllExits,
+}
+
 /// Twenty clients crawl a site whose leases get one turn a second, in a pool of ten exits.
-fn paced_crawl(is_shared_by_exits: bool) -> World {
+fn paced_crawl(rate_for: RateFor) -> World {
     let mut world = World::new(0, Server::new(10, 2), &[settings()]);
     let mut pace = Outlook::default();
     pace.interval = Duration::from_secs(1);
-    pace.is_shared_by_exits = is_shared_by_exits;
+    pace.is_shared_by_exits = rate_for == RateFor::AllExits;
     world.pace = Some(pace);
     for _ in 0..20 {
         world.add_client(0, shop_crawler());
@@ -479,8 +496,8 @@ fn paced_crawl(is_shared_by_exits: bool) -> World {
 #[test]
 fn a_crawl_that_waits_for_its_pace_gets_more_exits_only_if_they_help() {
     // With a rate for each exit, the crawl takes all ten. With one rate for all exits together, one lease is enough.
-    for (is_shared_by_exits, leases) in [(false, 10), (true, 1)] {
-        let world = paced_crawl(is_shared_by_exits);
+    for (rate_for, leases) in [(RateFor::EachExit, 10), (RateFor::AllExits, 1)] {
+        let world = paced_crawl(rate_for);
         assert_eq!(world.server.leases.len(), leases);
         world.finish();
     }
@@ -507,7 +524,7 @@ fn connections_avoid_an_exit_that_pauses() {
 
 #[test]
 fn a_retry_takes_the_turn_that_follows_the_refusal_of_another_page() {
-    let mut world = paced_crawl(false);
+    let mut world = paced_crawl(RateFor::EachExit);
     let state = &mut world.forwarders[0].state;
     let now = world.now;
     let leases: Vec<_> = state.leases.keys().copied().collect();
@@ -539,7 +556,7 @@ fn a_retry_takes_the_turn_that_follows_the_refusal_of_another_page() {
 
 #[test]
 fn a_page_that_comes_after_its_lease_has_left_the_exit_ends_the_backoff() {
-    let mut world = paced_crawl(true);
+    let mut world = paced_crawl(RateFor::AllExits);
     let state = &mut world.forwarders[0].state;
     let now = world.now;
     let id = *state.leases.keys().next().unwrap();

@@ -12,7 +12,9 @@ use lease_client::Outlook;
 
 use super::server::Server;
 use super::world::{Habit, World, settings};
-use super::{SHOP, account, add_stranger, count_exits, keep_alive, seeds, shop_crawler};
+use super::{
+    ENDLESS_PAUSE, SHOP, account, add_stranger, count_exits, keep_alive, seeds, shop_crawler,
+};
 use crate::plan::Settings;
 
 /// Returns a world with one forwarder, `exits` proxies of two slots each, and `clients` crawlers of the shop.
@@ -79,7 +81,7 @@ fn after_a_peak_a_sequence_of_connections_has_one_lease_and_still_spreads() {
             world.add_client(
                 0,
                 Habit {
-                    pause: 900_000..900_001,
+                    pause: ENDLESS_PAUSE,
                     ..shop_crawler()
                 },
             );
