@@ -124,6 +124,13 @@ impl Pipe {
     }
 }
 
+/// What one poll of both directions has shown.
+struct Progress {
+    /// The number of directions that have ended. After a read error, both count as ended.
+    ended: usize,
+    has_moved_bytes: bool,
+}
+
 /// Returns when both directions have ended, or one side has reset its connection. `early` is what the client has sent already.
 /// `count` gets the numbers of bytes that were sent and received since its last call.
 pub(crate) async fn relay(
@@ -138,42 +145,51 @@ pub(crate) async fn relay(
         ..Pipe::default()
     };
     let mut down = Pipe::default();
-    // Returns how many directions have ended, and whether bytes have moved.
-    let mut step = |context: &mut Context<'_>| {
+    let mut poll_both = |context: &mut Context<'_>| {
         let results = [
             up.poll(context, client, proxy),
             down.poll(context, proxy, client),
         ];
         let sent = std::mem::take(&mut up.bytes);
         let received = std::mem::take(&mut down.bytes);
-        let has_moved = sent + received > 0;
-        if has_moved {
+        let has_moved_bytes = sent + received > 0;
+        if has_moved_bytes {
             count(sent, received);
         }
-        if results
-            .iter()
-            .any(|result| matches!(result, Poll::Ready(Err(_))))
-        {
-            return (BOTH_DIRECTIONS, has_moved);
+        let is_reset = results.iter().any(|it| matches!(it, Poll::Ready(Err(_))));
+        let ended = if is_reset {
+            BOTH_DIRECTIONS
+        } else {
+            results.iter().filter(|it| it.is_ready()).count()
+        };
+        Progress {
+            ended,
+            has_moved_bytes,
         }
-        let ended = results.iter().filter(|result| result.is_ready()).count();
-        (ended, has_moved)
     };
     // While both directions are open, there is no time limit.
-    let mut ended = poll_fn(|context| match step(context) {
-        (0, _) => Poll::Pending,
-        (ended, _) => Poll::Ready(ended),
+    let mut ended = poll_fn(|context| {
+        let progress = poll_both(context);
+        if progress.ended > 0 {
+            Poll::Ready(progress.ended)
+        } else {
+            Poll::Pending
+        }
     })
     .await;
-    // Once one has ended, the other must keep moving bytes.
+    // Once one has ended, the other must keep moving bytes. Each time that it does, the time limit begins anew.
     while ended < BOTH_DIRECTIONS {
-        let progress = poll_fn(|context| match step(context) {
-            (1, false) => Poll::Pending,
-            (ended, _) => Poll::Ready(ended),
+        let next_change = poll_fn(|context| {
+            let progress = poll_both(context);
+            if progress.has_moved_bytes || progress.ended == BOTH_DIRECTIONS {
+                Poll::Ready(progress.ended)
+            } else {
+                Poll::Pending
+            }
         });
         // Boxed, so that the timer takes no memory while both directions are open.
-        let progress = Box::pin(tokio::time::timeout(HALF_CLOSED_TIMEOUT, progress));
-        ended = progress.await.unwrap_or(BOTH_DIRECTIONS);
+        let limited = Box::pin(tokio::time::timeout(HALF_CLOSED_TIMEOUT, next_change));
+        ended = limited.await.unwrap_or(BOTH_DIRECTIONS);
     }
 }
 

@@ -132,17 +132,18 @@ fn parse_report(path: ReportPath, query: &str, body: &[u8]) -> Result<Report, St
         }
     }
     check_result_of_block(spec.block.is_some(), result)?;
-    spec.result = result.unwrap_or(if is_rotation {
-        ReportResult::Ok
+    if is_rotation {
+        spec.result = ReportResult::Ok;
+        spec.then = Some(AfterReport::Replace);
     } else {
-        ReportResult::Banned
-    });
-    let replaces = is_rotation
-        || matches!(
+        spec.result = result.unwrap_or(ReportResult::Banned);
+        if matches!(
             spec.result,
             ReportResult::Banned | ReportResult::RateLimited
-        );
-    spec.then = replaces.then_some(AfterReport::Replace);
+        ) {
+            spec.then = Some(AfterReport::Replace);
+        }
+    }
     Ok(report)
 }
 
@@ -159,8 +160,10 @@ fn parse_turn(query: &str, body: &[u8]) -> Result<TurnRequest, String> {
                 .parse::<bool>()
                 .map_err(|_| format!("{name} must be true or false"))
         };
+        if seen_names.contains(&name) {
+            return Err(format!("{name} is given twice"));
+        }
         match name.as_str() {
-            _ if seen_names.contains(&name) => return Err(format!("{name} is given twice")),
             "target" => {
                 let host = parse_site(&value).map_err(|error| format!("target {error}"))?;
                 request.next =
@@ -195,36 +198,45 @@ fn parse_turn(query: &str, body: &[u8]) -> Result<TurnRequest, String> {
         }
         seen_names.push(name);
     }
-    let Response {
-        result,
-        status,
-        block,
-        ..
-    } = *response;
-    response.result = result.or_else(|| status.map(result_of));
-    check_result_of_block(block.is_some(), result)?;
-    match block {
-        Some(_) if status.is_none() => {
-            return Err("block needs the httpStatus of the block page".into());
-        },
-        Some(block) => response.set_block(block, challenge.unwrap_or_else(|| is_challenge(block))),
-        None if challenge == Some(true) => {
-            return Err("challenge needs the name of the challenge in block".into());
-        },
-        None => {},
+    complete_response(response, challenge)?;
+    check_turn(&request)?;
+    Ok(request)
+}
+
+/// Derives the result of a response from its status or its block. `challenge` is the client's field of that name.
+fn complete_response(response: &mut Response, challenge: Option<bool>) -> Result<(), &'static str> {
+    // This checks the result that the client has given, so it comes before the one that follows from the status.
+    check_result_of_block(response.block.is_some(), response.result)?;
+    if response.result.is_none() {
+        response.result = response.status.map(result_of);
     }
-    if request.id.is_none() && (request.next.is_none() || response.result.is_some()) {
+    let Some(block) = response.block else {
+        if challenge == Some(true) {
+            return Err("challenge needs the name of the challenge in block");
+        }
+        return Ok(());
+    };
+    if response.status.is_none() {
+        return Err("block needs the httpStatus of the block page");
+    }
+    response.set_block(block, challenge.unwrap_or_else(|| is_challenge(block)));
+    Ok(())
+}
+
+/// Checks that a request either names a turn or only asks for one, and that a redirect is complete.
+fn check_turn(request: &TurnRequest) -> Result<(), &'static str> {
+    let has_target = request.next.is_some();
+    let only_asks = has_target && request.response.result.is_none();
+    if request.id.is_none() && !only_asks {
         return Err(
-            "ask for a turn with target=HOST, and report its response with the id= of the answer"
-                .into(),
+            "ask for a turn with target=HOST, and report its response with the id= of the answer",
         );
     }
-    if request.redirect.is_some()
-        && (request.next.is_none() || response.result != Some(ReportResult::Ok))
-    {
-        return Err("redirect needs the httpStatus of the redirect, and its host in target".into());
+    let can_follow = has_target && request.response.result == Some(ReportResult::Ok);
+    if request.redirect.is_some() && !can_follow {
+        return Err("redirect needs the httpStatus of the redirect, and its host in target");
     }
-    Ok(request)
+    Ok(())
 }
 
 fn parse_block(text: &str) -> Result<BlockName, String> {

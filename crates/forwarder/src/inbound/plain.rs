@@ -174,13 +174,7 @@ impl Requests<'_> {
             Err(NoSiteResponse::Stale) => Err("the proxy has closed the connection"),
             Err(NoSiteResponse::Refused(refusal)) => {
                 self.client.fleet.record_refusal(&refusal);
-                let mut response = text_response(format!("{refusal}\n"));
-                headers::add(response.headers_mut(), refusal.headers());
-                *response.status_mut() = refusal.status();
-                if let Ok(reason) = ReasonPhrase::try_from(refusal.reason()) {
-                    response.extensions_mut().insert(reason);
-                }
-                Ok(response)
+                Ok(refusal_response(&refusal))
             },
         }
     }
@@ -191,7 +185,7 @@ impl Requests<'_> {
         mut request: Request<Incoming>,
     ) -> Result<Response<Body>, NoSiteResponse> {
         if let Some(selection) = &self.control {
-            return self.control(selection.clone(), request).await;
+            return self.answer_control(selection.clone(), request).await;
         }
         let to = destination(&request)?;
         let authorization = request.headers().get(header::PROXY_AUTHORIZATION);
@@ -199,26 +193,37 @@ impl Requests<'_> {
             .client
             .access()
             .of_header(authorization.map(HeaderValue::as_bytes))?;
-        let is_connect = request.method() == Method::CONNECT;
-        match (is_connect, to.is_control()?) {
-            (false, false) => self.forward(selection, &to, request).await,
-            (false, true) => self.control(selection, request).await,
-            (true, is_control) => {
-                let mut response = text_response(String::new());
-                let afterwards = if is_control {
-                    Afterwards::Control(selection)
-                } else {
-                    let (usage, proxy) = self.client.open_tunnel(selection, &to).await?;
-                    headers::add(response.headers_mut(), usage.headers());
-                    Afterwards::Tunnel(usage, Box::new(proxy))
-                };
-                *self.afterwards.lock() = Some((hyper::upgrade::on(&mut request), afterwards));
-                Ok(response)
-            },
+        if request.method() == Method::CONNECT {
+            self.accept_tunnel(selection, &to, &mut request).await
+        } else if to.is_control()? {
+            self.answer_control(selection, request).await
+        } else {
+            self.forward(selection, &to, request).await
         }
     }
 
-    async fn control(
+    /// Answers a CONNECT, and notes that the connection becomes a tunnel after this response.
+    async fn accept_tunnel(
+        &self,
+        selection: Selection,
+        to: &Destination,
+        request: &mut Request<Incoming>,
+    ) -> Result<Response<Body>, NoSiteResponse> {
+        let is_control = to.is_control()?;
+        let mut response = text_response(String::new());
+        let afterwards = if is_control {
+            Afterwards::Control(selection)
+        } else {
+            let (usage, proxy) = self.client.open_tunnel(selection, to).await?;
+            headers::add(response.headers_mut(), usage.headers());
+            Afterwards::Tunnel(usage, Box::new(proxy))
+        };
+        *self.afterwards.lock() = Some((hyper::upgrade::on(request), afterwards));
+        Ok(response)
+    }
+
+    /// Answers a request to the forwarder itself.
+    async fn answer_control(
         &self,
         selection: Selection,
         request: Request<Incoming>,
@@ -253,7 +258,7 @@ impl Requests<'_> {
             return Ok(response);
         }
         let is_upgrade = headers::wants_upgrade(request.headers());
-        let client_upgrade = is_upgrade.then(|| hyper::upgrade::on(&mut request));
+        let mut client_upgrade = is_upgrade.then(|| hyper::upgrade::on(&mut request));
         let body_bytes = usize::try_from(request.body().size_hint().lower());
         let sent = headers::count_bytes(request.headers()) + body_bytes.unwrap_or_default();
         let idle = self.upstream.lock().take();
@@ -261,16 +266,20 @@ impl Requests<'_> {
         let exchange = Arc::clone(&self.exchange);
         let mut forwarding =
             Forwarding::new(request, idle, exchange, fleet.config.finds_known_blocks);
-        let caller = self.client.caller(selection.clone());
-        let mut turns = OwnTurns::new(fleet, caller, to, forwarding.has_login())
-            .filter(|_| forwarding.is_safe() && !is_upgrade);
+        let mut turns = if forwarding.is_safe() && !is_upgrade {
+            let caller = self.client.caller(selection.clone());
+            OwnTurns::new(fleet, caller, to, forwarding.has_login())
+        } else {
+            None
+        };
         let ExitResponse {
             usage,
             mut response,
             upstream,
         } = Box::pin(self.load(selection, to, &mut forwarding, sent, turns.as_mut())).await?;
-        let client_upgrade =
-            client_upgrade.filter(|_| response.status() == StatusCode::SWITCHING_PROTOCOLS);
+        if response.status() != StatusCode::SWITCHING_PROTOCOLS {
+            client_upgrade = None;
+        }
         *response.headers_mut() = headers::passed_on(response.headers(), client_upgrade.is_some());
         *response.version_mut() = Version::HTTP_11;
         headers::add(response.headers_mut(), usage.headers());
@@ -306,46 +315,57 @@ impl Requests<'_> {
         sent: usize,
         mut turns: Option<&mut OwnTurns>,
     ) -> Result<ExitResponse, NoSiteResponse> {
-        // `kept` is the result that the client gets, unless a retry does better.
-        let mut kept = self.send(selection, to, forwarding).await;
-        let mut report = self.describe(&kept);
-        let may_be_of_site = kept.as_ref().err().is_none_or(NoSiteResponse::may_be_cut);
-        let usage = kept.as_mut().ok().map(|it| &mut it.usage);
-        let next = match &mut turns {
-            Some(turns) if may_be_of_site => turns.begin(report, usage).await,
-            Some(_) | None => AfterFirstAttempt::Respond,
+        let mut first = self.send(selection, to, forwarding).await;
+        let mut report = self.describe(&first);
+        let may_be_of_site = match &first {
+            Ok(_) => true,
+            Err(failure) => failure.may_be_cut(),
         };
-        if let Ok(answer) = &mut kept {
+        let mut next = AfterFirstAttempt::Respond;
+        if may_be_of_site && let Some(turns) = &mut turns {
+            let usage = first.as_mut().ok().map(|it| &mut it.usage);
+            next = turns.begin(report, usage).await;
+        }
+        // This comes after `begin`, which may make the request a turn. A turn's report then counts the response.
+        if let Ok(answer) = &mut first {
             answer.count_head(sent);
         }
-        let Some(turns) = turns.filter(|_| !matches!(next, AfterFirstAttempt::Respond)) else {
-            return kept;
+        let Some(turns) = turns else {
+            return first;
         };
-        if let Ok(answer) = &mut kept {
+        if matches!(next, AfterFirstAttempt::Respond) {
+            return first;
+        }
+        if let Ok(answer) = &mut first {
             // Read the body now, because its connection closes if the lease leaves this exit during the retries.
             answer.response.body_mut().read_if_small().await;
         }
         if let AfterFirstAttempt::TestWithoutLogin(same_exit) = next {
             let mut anonymous = forwarding.without_login();
-            let result = Box::pin(self.send(same_exit, to, &mut anonymous)).await;
-            report = self.describe(&result);
-            if let Ok(mut answer) = result {
+            let tested = Box::pin(self.send(same_exit, to, &mut anonymous)).await;
+            report = self.describe(&tested);
+            if let Ok(mut answer) = tested {
                 answer.count_head(sent);
                 answer.discard();
             }
         }
-        while let Some(selection) = turns.retry(report).await {
+        // `kept` is the result that the client gets, unless a retry does better.
+        let mut kept = first;
+        while let Some(next_exit) = turns.retry(report).await {
             self.client.fleet.monitor.count_retry();
-            let mut result = self.send(selection, to, forwarding).await;
-            report = self.describe(&result);
-            if let Ok(answer) = &mut result {
-                answer.count_head(sent);
-                if kept.is_err() || report.result == Some(ReportResult::Ok) {
-                    std::mem::swap(&mut kept, &mut result);
-                }
-            }
-            if let Ok(answer) = result {
+            let retried = self.send(next_exit, to, forwarding).await;
+            report = self.describe(&retried);
+            let Ok(mut answer) = retried else {
+                continue;
+            };
+            answer.count_head(sent);
+            let is_better = kept.is_err() || report.result == Some(ReportResult::Ok);
+            if !is_better {
                 answer.discard();
+                continue;
+            }
+            if let Ok(worse) = std::mem::replace(&mut kept, Ok(answer)) {
+                worse.discard();
             }
         }
         kept
@@ -431,6 +451,17 @@ fn destination(request: &Request<Incoming>) -> Result<Destination, ForwarderRefu
                 .because("this is a proxy: set it as the proxy of your client"))
         },
     }
+}
+
+/// Returns the response with which the forwarder itself refuses a request.
+fn refusal_response(refusal: &ForwarderRefusal) -> Response<Body> {
+    let mut response = text_response(format!("{refusal}\n"));
+    headers::add(response.headers_mut(), refusal.headers());
+    *response.status_mut() = refusal.status();
+    if let Ok(reason) = ReasonPhrase::try_from(refusal.reason()) {
+        response.extensions_mut().insert(reason);
+    }
+    response
 }
 
 fn text_response(text: String) -> Response<Body> {

@@ -154,12 +154,7 @@ impl Forwarding {
                 Err(failure) => return Err(failure),
             }
         }
-        let idle = self.idle.take().filter(|idle| {
-            let tunnel_to = idle.tunnel_to.as_ref();
-            idle.exit.as_ptr() == Arc::as_ptr(&usage.exit)
-                && tunnel_to.is_none_or(|target| *target == to.target)
-        });
-        if let Some(mut idle) = idle
+        if let Some(mut idle) = self.idle.take().filter(|idle| idle.leads_to(usage, to))
             && idle.sender.ready().await.is_ok()
         {
             return Ok(idle);
@@ -169,12 +164,8 @@ impl Forwarding {
         Upstream::start(usage, connection, tunnel_to).await
     }
 
-    /// Builds the request that is sent. `proxy` is `None` in a tunnel, where the site itself reads the request.
-    fn build_request(
-        &mut self,
-        to: &Destination,
-        proxy: Option<&Grant>,
-    ) -> Result<Request<RequestBody>, ConnectError> {
+    /// Builds the head that is sent. `proxy` is `None` in a tunnel, where the site itself reads the request.
+    fn build_head(&self, to: &Destination, proxy: Option<&Grant>) -> Result<Parts, ConnectError> {
         let invalid =
             || ConnectError::Invalid(RefusalKind::InvalidRequest.because("the URL is invalid"));
         let mut head = self.head.clone();
@@ -196,6 +187,11 @@ impl Forwarding {
             let value = proxy_dial::basic_auth(credentials).map_err(ConnectError::Dial)?;
             head.headers.insert(header::PROXY_AUTHORIZATION, value);
         }
+        Ok(head)
+    }
+
+    /// Joins a head with the client's body, which it takes, and lets the interim responses reach the client.
+    fn attach_body(&mut self, head: Parts) -> Request<RequestBody> {
         let expect = head.headers.get(header::EXPECT);
         let waits =
             expect.is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"100-continue"));
@@ -214,7 +210,26 @@ impl Forwarding {
                 (status, _) => exchange.send_interim(&build_interim(status, response.headers())),
             }
         });
-        Ok(request)
+        request
+    }
+
+    /// Keeps the proxy's own page, for the case that no other exit does better, and returns the failure that it means.
+    fn keep_error_page(
+        &mut self,
+        usage: &Usage,
+        grant: &Grant,
+        response: Response<ReadAhead>,
+        upstream: Upstream,
+    ) -> ConnectError {
+        self.may_repeat = self.is_safe();
+        let error = quote(&response, grant);
+        // A client of `/turn` would report a 402 as a success, so it gets our own error if it may repeat the request.
+        let looks_like_success = result_of(response.status().as_u16()) == ReportResult::Ok;
+        let is_hidden = self.may_repeat && usage.is_reported() && looks_like_success;
+        if !is_hidden {
+            self.error_page = Some(Box::new((response, upstream)));
+        }
+        ConnectError::ErrorPage(error)
     }
 }
 
@@ -230,8 +245,10 @@ impl ConnectAttempt for Forwarding {
         self.error_page = None;
         // Send the request, and wait for the head of the response.
         let mut upstream = self.open(usage, grant, to).await?;
-        let proxy = upstream.tunnel_to.is_none().then_some(grant);
-        let request = self.build_request(to, proxy)?;
+        // In a tunnel, only the site can answer. Otherwise the response may be the proxy's own.
+        let proxy_may_answer = upstream.tunnel_to.is_none();
+        let head = self.build_head(to, proxy_may_answer.then_some(grant))?;
+        let request = self.attach_body(head);
         self.may_repeat = false;
         let limit = if self.has_body {
             RESPONSE_TIMEOUT_WITH_UPLOAD
@@ -246,7 +263,7 @@ impl ConnectAttempt for Forwarding {
             Ok(Err(error)) => {
                 return Err(ConnectError::NoResponse {
                     problem: chain(&error).to_string(),
-                    suspects_proxy: proxy.is_some() && !error.is_parse(),
+                    suspects_proxy: proxy_may_answer && !error.is_parse(),
                 });
             },
             Err(elapsed) => return Err(no_response(&elapsed)),
@@ -254,7 +271,7 @@ impl ConnectAttempt for Forwarding {
         // Find out whether the response comes from the site or from the proxy.
         let status = response.status();
         let fields = response.headers();
-        let has_wrong_credentials = proxy.is_some()
+        let has_wrong_credentials = proxy_may_answer
             && Box::pin(refuses_credentials(usage, grant, to, status, fields)).await;
         if has_wrong_credentials {
             // The proxy has not passed the request on.
@@ -263,14 +280,14 @@ impl ConnectAttempt for Forwarding {
         }
         if status == StatusCode::PROXY_AUTHENTICATION_REQUIRED {
             // The 407 may still be the proxy's: a vendor that limits connections may have had one free for the test above.
-            if proxy.is_some() && usage.is_reported() {
+            if proxy_may_answer && usage.is_reported() {
                 return Err(ConnectError::ErrorPage(quote(&response, grant)));
             }
             let problem = "the site has answered 407, which a client would take for a challenge of the forwarder";
             return Err(no_response(&problem));
         }
         upstream.is_new = false;
-        let is_of_proxy = proxy.is_some() && names_proxy_as_author(status, fields);
+        let is_of_proxy = proxy_may_answer && names_proxy_as_author(status, fields);
         if self.finds_known_blocks && !is_of_proxy {
             response = Box::pin(look_for_block(response)).await;
         }
@@ -278,23 +295,16 @@ impl ConnectAttempt for Forwarding {
             return Ok(ForwardingOutcome::Response(Box::new((response, upstream))));
         }
         // Vendors answer 402 when an account is used up.
-        let is_used_up = status == StatusCode::PAYMENT_REQUIRED && !usage.is_for_paid_page;
-        let is_proxy_error = proxy.is_some() && (is_of_proxy || is_used_up);
-        if !is_proxy_error {
-            usage.record_response(status, response.headers());
-            if proxy.is_some() {
-                usage.note_unsigned_response(to, status.as_u16());
-            }
-            return Ok(ForwardingOutcome::Response(Box::new((response, upstream))));
+        let is_used_up =
+            proxy_may_answer && status == StatusCode::PAYMENT_REQUIRED && !usage.is_for_paid_page;
+        if is_of_proxy || is_used_up {
+            return Err(self.keep_error_page(usage, grant, response, upstream));
         }
-        self.may_repeat = self.is_safe();
-        let error = quote(&response, grant);
-        // A client of `/turn` would report a 402 as a success, so it gets our own error if it may repeat the request.
-        let is_hidden = self.may_repeat
-            && usage.is_reported()
-            && result_of(status.as_u16()) == ReportResult::Ok;
-        self.error_page = (!is_hidden).then(|| Box::new((response, upstream)));
-        Err(ConnectError::ErrorPage(error))
+        usage.record_response(status, response.headers());
+        if proxy_may_answer {
+            usage.note_unsigned_response(to, status.as_u16());
+        }
+        Ok(ForwardingOutcome::Response(Box::new((response, upstream))))
     }
 
     fn may_repeat(&self) -> bool {
@@ -348,7 +358,8 @@ async fn refuses_credentials(
     fields: &HeaderMap,
 ) -> bool {
     let is_challenge = status == StatusCode::PROXY_AUTHENTICATION_REQUIRED;
-    if !is_challenge && (status != StatusCode::UNAUTHORIZED || grant.credentials.is_none()) {
+    let may_be_wrong_password = status == StatusCode::UNAUTHORIZED && grant.credentials.is_some();
+    if !is_challenge && !may_be_wrong_password {
         return false;
     }
     match dial_proxy(usage, grant, Some(to)).await {
@@ -372,7 +383,8 @@ fn names_proxy_as_author(status: StatusCode, fields: &HeaderMap) -> bool {
 fn build_interim(status: StatusCode, fields: &HeaderMap) -> Vec<u8> {
     let reason = status.canonical_reason().unwrap_or_default();
     let mut head = format!("HTTP/1.1 {} {reason}\r\n", status.as_u16()).into_bytes();
-    for (name, value) in &headers::passed_on(fields, false) {
+    let is_upgrade = false;
+    for (name, value) in &headers::passed_on(fields, is_upgrade) {
         head.extend([name.as_str().as_bytes(), b": ", value.as_bytes(), b"\r\n"].concat());
     }
     head.extend(b"\r\n");
@@ -380,6 +392,17 @@ fn build_interim(status: StatusCode, fields: &HeaderMap) -> Vec<u8> {
 }
 
 impl Upstream {
+    /// Whether it goes through the exit of `usage`, and can reach this destination.
+    fn leads_to(&self, usage: &Usage, to: &Destination) -> bool {
+        let is_same_exit = self.exit.as_ptr() == Arc::as_ptr(&usage.exit);
+        is_same_exit
+            && self
+                .tunnel_to
+                .as_ref()
+                .is_none_or(|target| *target == to.target)
+    }
+
+    /// Begins to speak HTTP on a connection, in a task that ends with the exit.
     async fn start(
         usage: &Usage,
         connection: Connection,

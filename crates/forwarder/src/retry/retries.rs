@@ -138,11 +138,12 @@ impl Retries {
         let is_outage = host.has_tripped_breaker() && attempt.kind != Kind::ProxyError;
         let owner = if is_outage { Owner::Host } else { row.owner };
         let limit = self.find_limit(host, attempt, owner);
-        let delay = self
-            .delay(host, attempt, row.retry)
-            .filter(|_| limit.is_none());
+        let delay = match limit {
+            Some(_) => None,
+            None => self.find_delay(host, attempt, row.retry),
+        };
         let next = match delay {
-            Some(delay) => self.retry(host, attempt, control, &Row { owner, ..row }, delay),
+            Some(delay) => self.plan_retry(host, attempt, control, &Row { owner, ..row }, delay),
             None => self.last_resort(host, attempt, owner),
         };
         let move_cause = if row.owner == Owner::Proxy {
@@ -272,21 +273,24 @@ impl Retries {
 
     /// Returns what the records and the control request say about an attempt.
     fn evidence(&self, host: &Host, attempt: &Attempt, control: Option<&Attempt>) -> Evidence {
-        let (blames_exit, others_work) = match control {
-            // This control request proves nothing, so the page counts as the cause only once it has had its retries.
-            Some(control) if may_be_used_link(attempt, control) => {
-                (false, self.tries >= self.limit)
+        let is_last_strike = self.strikes.would_be_last(host, attempt);
+        match control {
+            None => Evidence {
+                blames_exit: self.blames_exit_at_once(host, attempt),
+                others_work: self.strikes.have_others_worked(host, attempt),
+                is_last_strike,
             },
-            Some(control) => (control.kind != Kind::Ok, control.kind == Kind::Ok),
-            None => (
-                self.blames_exit_at_once(host, attempt),
-                self.strikes.have_others_worked(host, attempt),
-            ),
-        };
-        Evidence {
-            blames_exit,
-            others_work,
-            is_last_strike: self.strikes.would_be_last(host, attempt),
+            // This control request proves nothing, so the page counts as the cause only once it has had its retries.
+            Some(control) if may_be_used_link(attempt, control) => Evidence {
+                blames_exit: false,
+                others_work: self.tries >= self.limit,
+                is_last_strike,
+            },
+            Some(control) => Evidence {
+                blames_exit: control.kind != Kind::Ok,
+                others_work: control.kind == Kind::Ok,
+                is_last_strike,
+            },
         }
     }
 
@@ -440,7 +444,7 @@ impl Retries {
     }
 
     /// Returns the seconds until the next attempt, or `None` if there is none.
-    fn delay(&self, host: &Host, attempt: &Attempt, retry: Retry) -> Option<f64> {
+    fn find_delay(&self, host: &Host, attempt: &Attempt, retry: Retry) -> Option<f64> {
         let random_pause = 1.0 + 2.0 * attempt.jitter;
         let asked = attempt.asked_pause();
         // The backoff for a failing host heeds `Retry-After` only from the second try on.
@@ -462,7 +466,7 @@ impl Retries {
     }
 
     /// Decides whether a retry goes to the fallback pools, repeats only the last hop, or begins at the first URL.
-    fn retry(
+    fn plan_retry(
         &mut self,
         host: &mut Host,
         attempt: &Attempt,

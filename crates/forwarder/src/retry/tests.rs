@@ -37,10 +37,10 @@ fn parse_state<T: std::fmt::Debug + Default>(states: [T; 2], name: &Value) -> T 
 }
 
 /// Builds an attempt of this kind from the fields of a step.
-fn request(step: &Value, exit: &str, kind: &Value, (started, ended): (f64, f64)) -> Attempt {
+fn request(step: &Value, exit: &str, kind_name: &Value, started: f64, ended: f64) -> Attempt {
     let (kind, status) = KINDS
         .into_iter()
-        .find(|(it, _)| *kind == format!("{it:?}"))
+        .find(|(it, _)| *kind_name == format!("{it:?}"))
         .unwrap();
     Attempt {
         exit: exit.to_owned(),
@@ -79,14 +79,39 @@ fn request(step: &Value, exit: &str, kind: &Value, (started, ended): (f64, f64))
 
 /// Plays a comparison of exits with the results that the step gives for it.
 fn is_other_better(step: &Value, failed: &Attempt) -> bool {
-    let times = (failed.ended, failed.ended);
+    let now = failed.ended;
     let kind = step.get("otherExit").unwrap_or_else(|| &step["kind"]);
-    let mut other = request(step, "other", kind, times);
+    let mut other = request(step, "other", kind, now, now);
     other.status = number(&step["otherStatus"]).or(other.status);
     let own = step
         .get("ownExit")
-        .map(|kind| request(step, &failed.exit, kind, times));
+        .map(|kind| request(step, &failed.exit, kind, now, now));
     does_better(&other, own.as_ref().unwrap_or(failed))
+}
+
+/// The names of the page, the exit and the lease of a step.
+struct Names {
+    page: String,
+    exit: String,
+    lease: String,
+}
+
+impl Names {
+    /// Reads the names. `round` counts the repetitions of the step, and replaces `#` in the names of pages and exits.
+    fn of(step: &Value, round: u32) -> Self {
+        let name_in = |key: &str| {
+            step[key]
+                .as_str()
+                .unwrap_or("")
+                .replace('#', &round.to_string())
+        };
+        let exit = name_in("exit");
+        Self {
+            page: name_in("page"),
+            lease: step["lease"].as_str().unwrap_or(&exit).to_owned(),
+            exit,
+        }
+    }
 }
 
 /// The state of one case.
@@ -103,83 +128,114 @@ struct Run {
 }
 
 impl Run {
-    /// Plays a step, and returns what the rule has decided. `round` counts its repetitions, and replaces `#` in names.
-    fn step(&mut self, step: &Value, round: u32) -> Value {
-        let name_in = |key: &str| {
-            step[key]
-                .as_str()
-                .unwrap_or("")
-                .replace('#', &round.to_string())
-        };
-        let name = name_in("page");
-        let exit = name_in("exit");
-        let used = number(&step["usedRetries"]).unwrap_or(0);
-        let new_page = Retries::new(self.retries, used);
-        let first = self
-            .first_steps
-            .entry(name.clone())
-            .or_insert_with(|| step.clone());
-        let host = &mut self.host;
-        let page = self.pages.entry(name).or_insert(new_page);
-        let lease = self
-            .leases
-            .entry(step["lease"].as_str().unwrap_or(&exit).to_owned())
-            .or_default();
+    fn new(case: &Value) -> Self {
+        let mut host = Host::new(case["patience"].as_f64().unwrap_or(RETRY_DEADLINE));
+        if case["hostHasWorked"] == true {
+            host.breaker.note_success(Success::Elsewhere);
+        }
+        Self {
+            host,
+            now: 0.0,
+            retries: number(&case["retries"]).unwrap_or(DEFAULT_RETRIES),
+            pages: HashMap::new(),
+            first_steps: HashMap::new(),
+            leases: HashMap::new(),
+            streaks: HashMap::new(),
+        }
+    }
+
+    /// Plays a step once, and returns what the rule has decided.
+    fn play(&mut self, step: &Value, names: &Names) -> Value {
+        if !self.pages.contains_key(&names.page) {
+            self.add_page(step, &names.page);
+        }
         self.now += step["after"].as_f64().unwrap_or(DEFAULT_SECONDS);
         // Two kinds of step are no request: the end of a page's fallback, and the question how long a page must wait.
         if !step["fallback"].is_null() {
-            page.end_fallback(host, self.now, step["fallback"] == "Ok");
+            let page = self.pages.get_mut(&names.page).unwrap();
+            page.end_fallback(&mut self.host, self.now, step["fallback"] == "Ok");
             return json!({});
         }
         if step["kind"].is_null() {
-            return json!({"wait": host.take_turn(self.now)});
+            return json!({"wait": self.host.take_turn(self.now)});
         }
-        // Build the request, and compare exits if the rule asks for that.
+        let mut sent = self.send(step, names);
+        let compares = needs_comparison(&self.host, &sent);
+        if compares {
+            self.streak_mut(&names.exit).note_comparison(sent.ended);
+            sent.has_better_exit = is_other_better(step, &sent);
+        }
+        let mut decided = if sent.kind == Kind::Ok {
+            self.succeed(names, &sent)
+        } else {
+            self.fail(step, names, &sent)
+        };
+        decided["compares"] = compares.into();
+        decided
+    }
+
+    fn add_page(&mut self, first_step: &Value, name: &str) {
+        let used = number(&first_step["usedRetries"]).unwrap_or(0);
+        self.pages
+            .insert(name.to_owned(), Retries::new(self.retries, used));
+        self.first_steps.insert(name.to_owned(), first_step.clone());
+    }
+
+    fn streak_mut(&mut self, exit: &str) -> &mut ExitStreak {
+        self.streaks.entry(exit.to_owned()).or_default()
+    }
+
+    /// Lets the request of a step take its time, and counts its result in the streak of its exit.
+    fn send(&mut self, step: &Value, names: &Names) -> Attempt {
         let started = self.now;
         self.now += step["seconds"].as_f64().unwrap_or(DEFAULT_SECONDS);
-        let mut sent = request(step, &exit, &step["kind"], (started, self.now));
+        let mut sent = request(step, &names.exit, &step["kind"], started, self.now);
         sent.status = number(&step["status"]).or(sent.status);
-        sent.was_redirected = first["wasRedirected"] == true;
-        sent.is_post = first["isPost"] == true;
-        let streak = self.streaks.entry(exit.clone()).or_default();
+        let first_step = &self.first_steps[&names.page];
+        sent.was_redirected = first_step["wasRedirected"] == true;
+        sent.is_post = first_step["isPost"] == true;
+        let streak = self.streak_mut(&names.exit);
         if sent.kind == Kind::Ok && !sent.is_error_page() {
             *streak = ExitStreak::default();
         } else {
             streak.add(started);
         }
         sent.streak = *streak;
-        let compares = needs_comparison(host, &sent);
-        if compares {
-            streak.note_comparison(self.now);
-            sent.has_better_exit = is_other_better(step, &sent);
+        sent
+    }
+
+    /// Tells the rule about a request that has worked, and returns what follows from it.
+    fn succeed(&mut self, names: &Names, sent: &Attempt) -> Value {
+        let lease = self.leases.entry(names.lease.clone()).or_default();
+        let strikes = self.pages[&names.page].succeed(&mut self.host, lease, sent);
+        let blamed: Vec<_> = strikes.iter().map(|it| &it.exit).collect();
+        json!({"blamed": blamed, "leavesExit": sent.has_better_exit})
+    }
+
+    /// Plays the control request of a step, which follows after a gap.
+    fn send_control(&mut self, step: &Value, exit: &str) -> Attempt {
+        self.now += 2.0 * DEFAULT_SECONDS;
+        let started = self.now - DEFAULT_SECONDS;
+        let control = request(step, exit, &step["control"], started, self.now);
+        if control.kind == Kind::Ok {
+            *self.streak_mut(exit) = ExitStreak::default();
         }
-        if sent.kind == Kind::Ok {
-            let blamed: Vec<_> = page
-                .succeed(host, lease, &sent)
-                .iter()
-                .map(|it| &it.exit)
-                .collect();
-            return json!({"blamed": blamed, "compares": compares, "leavesExit": sent.has_better_exit});
-        }
-        // The request has failed. Play the control request if the rule asks for one, and let the rule decide.
-        let needs_control_connect = Retries::needs_control_connect(host, &sent);
-        let needs_control = page.needs_control(host, &sent);
-        let mut control = None;
-        if needs_control && step["control"].is_string() {
-            self.now += 2.0 * DEFAULT_SECONDS;
-            control = Some(request(
-                step,
-                &exit,
-                &step["control"],
-                (self.now - DEFAULT_SECONDS, self.now),
-            ));
-        }
-        if control.as_ref().is_some_and(|it| it.kind == Kind::Ok) {
-            *streak = ExitStreak::default();
-        }
-        let decision = page.fail(host, lease, &sent, control.as_ref());
+        control
+    }
+
+    /// Lets the rule decide about a request that has failed, after a control request if it asks for one.
+    fn fail(&mut self, step: &Value, names: &Names, sent: &Attempt) -> Value {
+        let needs_control_connect = Retries::needs_control_connect(&self.host, sent);
+        let needs_control = self.pages[&names.page].needs_control(&self.host, sent);
+        let control = if needs_control && step["control"].is_string() {
+            Some(self.send_control(step, &names.exit))
+        } else {
+            None
+        };
+        let page = self.pages.get_mut(&names.page).unwrap();
+        let lease = self.leases.entry(names.lease.clone()).or_default();
+        let decision = page.fail(&mut self.host, lease, sent, control.as_ref());
         json!({
-            "compares": compares,
             "needsControlConnect": needs_control_connect,
             "needsControl": needs_control,
             "owner": format!("{:?}", decision.owner),
@@ -193,6 +249,21 @@ impl Run {
     }
 }
 
+/// Returns a step with the defaults of its case for the fields that it lacks.
+fn with_defaults(step: &Value, case: &Value) -> Value {
+    let mut fields = case["defaults"].as_object().cloned().unwrap_or_default();
+    fields.extend(step.as_object().cloned().unwrap());
+    Value::Object(fields)
+}
+
+/// Turns a number into whole millionths, so that numbers are compared to six decimal places. Other values stay as they are.
+fn rounded(value: &Value) -> Value {
+    match value.as_f64() {
+        Some(exact) => json!((exact * 1e6).round()),
+        None => value.clone(),
+    }
+}
+
 #[test]
 fn the_rule_passes_the_shared_cases() {
     let file: Value =
@@ -201,34 +272,15 @@ fn the_rule_passes_the_shared_cases() {
         if case["onlyPython"] == true {
             continue;
         }
-        let mut run = Run {
-            host: Host::new(case["patience"].as_f64().unwrap_or(RETRY_DEADLINE)),
-            now: 0.0,
-            retries: number(&case["retries"]).unwrap_or(DEFAULT_RETRIES),
-            pages: HashMap::new(),
-            first_steps: HashMap::new(),
-            leases: HashMap::new(),
-            streaks: HashMap::new(),
-        };
-        if case["hostHasWorked"] == true {
-            run.host.breaker.note_success(Success::Elsewhere);
-        }
+        let mut run = Run::new(case);
         for (index, given) in case["steps"].as_array().unwrap().iter().enumerate() {
-            let mut step = case["defaults"].as_object().cloned().unwrap_or_default();
-            step.extend(given.as_object().cloned().unwrap());
-            let step = Value::Object(step);
+            let step = with_defaults(given, case);
             let mut seen = Value::Null;
             for round in 0..number(&step["repeat"]).unwrap_or(1) {
-                seen = run.step(&step, round);
+                seen = run.play(&step, &Names::of(&step, round));
             }
             seen["isOpen"] = run.host.has_tripped_breaker().into();
             seen["fallbackAttempts"] = run.host.fallback_attempts(run.now).into();
-            // Numbers are compared to six decimal places.
-            let rounded = |value: &Value| {
-                value
-                    .as_f64()
-                    .map_or_else(|| value.clone(), |it| json!((it * 1e6).round()))
-            };
             for (key, expected) in step["expect"].as_object().into_iter().flatten() {
                 assert_eq!(
                     seen.get(key).map(rounded),
