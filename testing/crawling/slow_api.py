@@ -6,6 +6,7 @@ import math
 import random
 import ssl
 from base64 import b64decode
+from contextlib import closing
 from dataclasses import dataclass
 from pathlib import Path
 from urllib.parse import urlsplit
@@ -31,11 +32,25 @@ class Faults:
 def _has_exchange(body: bytes) -> bool:
     """Whether a request, or an item of its batch, asks to exchange the exit of a lease for another one."""
     request = json.loads(body or b"{}")
-    items = request.get("items", [{"body": request}])
+    batch_of_one = [{"body": request}]
+    items = request.get("items", batch_of_one)
     return any("rotation" in item["body"].get("spec", {}) and not item.get("dryRun") for item in items)
 
 
+def _delay_of_request(faults: Faults, path: str) -> float:
+    is_report = urlsplit(path).path.endswith(("/report", "/renew"))
+    return faults.report_delay if is_report else 0
+
+
+def _delay_of_answer(faults: Faults, request_body: bytes) -> float:
+    if _has_exchange(request_body) and faults.exchange_delay:
+        return faults.exchange_delay
+    return faults.answer_delay
+
+
 class SlowApi:
+    """The relay. It takes plain HTTP on loopback, and opens one connection to kube-apiserver for each of its own."""
+
     def __init__(self, web: Web, kubeconfig: Path, faults: Faults) -> None:
         """Writes a kubeconfig with which the crawler uses the relay."""
         #: The requests that the server has not answered yet.
@@ -54,33 +69,40 @@ class SlowApi:
         config["clusters"][0]["cluster"] = {"server": f"http://127.0.0.1:{port}"}
         kubeconfig.write_text(json.dumps(config))
 
-    async def _serve(self, client: asyncio.StreamReader, to_client: asyncio.StreamWriter) -> None:
-        server, to_server = await asyncio.open_connection(self._server.hostname, self._server.port, ssl=self._tls)
-        try:
+    async def _serve(self, from_client: asyncio.StreamReader, to_client: asyncio.StreamWriter) -> None:
+        """Relays the requests of one connection, until it becomes a watch or loses an answer."""
+        from_server, to_server = await asyncio.open_connection(self._server.hostname, self._server.port, ssl=self._tls)
+        with closing(to_server):
             while True:
-                method, path, headers, body = await _read(client)
-                now = asyncio.get_running_loop().time()
-                self._free_at = max(self._free_at + 1 / self._faults.requests_per_second, now)
-                await asyncio.sleep(self._free_at - now)
+                method, path, headers, body = await _read(from_client)
+                request_line = f"{method} {path} HTTP/1.1"
+                await self._wait_in_queue()
                 if "watch=" in path:
-                    _write(to_server, f"{method} {path} HTTP/1.1", headers, body)
-                    await asyncio.gather(_copy(client, to_server), _copy(server, to_client))
+                    _write(to_server, request_line, headers, body)
+                    await asyncio.gather(_copy(from_client, to_server), _copy(from_server, to_client))
                     return
-                faults = Faults() if method == "GET" or "dryRun=" in path else self._faults
-                exchange_delay = faults.exchange_delay if _has_exchange(body) else 0
-                answer_delay = exchange_delay or faults.answer_delay
-                is_report = urlsplit(path).path.endswith(("/report", "/renew"))
+
+                changes_nothing = method == "GET" or "dryRun=" in path
+                faults = Faults() if changes_nothing else self._faults
+                request_delay = _delay_of_request(faults, path)
+                answer_delay = _delay_of_answer(faults, body)
+
                 self.pending += 1
                 try:
-                    await asyncio.sleep(faults.report_delay if is_report else 0)
-                    _write(to_server, f"{method} {path} HTTP/1.1", headers, body)
-                    _, status, headers, body = await _read(server)
+                    await asyncio.sleep(request_delay)
+                    _write(to_server, request_line, headers, body)
+                    _, status, answer_headers, answer_body = await _read(from_server)
                 finally:
                     self.pending -= 1
+
                 if self._random.random() < faults.dropped_share:
                     self.dropped += 1
                     return
                 await asyncio.sleep(answer_delay)
-                _write(to_client, f"HTTP/1.1 {status} Status", headers, body)
-        finally:
-            to_server.close()
+                _write(to_client, f"HTTP/1.1 {status} Status", answer_headers, answer_body)
+
+    async def _wait_in_queue(self) -> None:
+        """Spaces the requests of all connections, so that they keep to `requests_per_second`."""
+        now = asyncio.get_running_loop().time()
+        self._free_at = max(self._free_at + 1 / self._faults.requests_per_second, now)
+        await asyncio.sleep(self._free_at - now)

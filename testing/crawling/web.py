@@ -16,7 +16,9 @@ from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
+from functools import partial
 from ipaddress import ip_address
+from typing import NamedTuple
 from urllib.parse import urlsplit
 
 from cryptography import x509
@@ -34,6 +36,20 @@ EXITS = [f"127.0.{1 + WORKER}.{number}" for number in range(1, 7)]
 DIRECT = "127.0.0.1"
 CAPTCHA = (200, {}, "Solve this captcha")
 FORBIDDEN = (403, {}, "Forbidden")
+#: Every site refuses the paths that begin like this.
+_ALWAYS_REFUSED = {
+    "/forbidden": FORBIDDEN,
+    "/captcha": CAPTCHA,
+    "/limited": (429, {}, "Slow down"),
+    "/crash": (500, {}, "Oops"),
+}
+
+
+def _refusal_of_path(path):
+    for beginning, refusal in _ALWAYS_REFUSED.items():
+        if path.startswith(beginning):
+            return refusal
+    return None
 
 
 @dataclass
@@ -79,14 +95,9 @@ class Site:
     broken: set = field(default_factory=set)
 
     def respond(self, visit):
+        """Records the visit, and returns its response. So `policy` finds the visit at the end of `visits`."""
         self.visits.append(visit)
-        always = {
-            "/forbidden": FORBIDDEN,
-            "/captcha": CAPTCHA,
-            "/limited": (429, {}, "Slow down"),
-            "/crash": (500, {}, "Oops"),
-        }
-        refusal = self.policy(visit) or next((always[start] for start in always if visit.path.startswith(start)), None)
+        refusal = self.policy(visit) or _refusal_of_path(visit.path)
         visit.was_refused = refusal is not None
         return refusal or self.page or (200, {}, f"Hello, {visit.address}.")
 
@@ -100,10 +111,12 @@ class Site:
 
     def break_first(self, status):
         """Makes the proxy of the first exit that is used answer with this status, in place of the site."""
-        first = {}
+        first_exit = None
 
         def proxy_error(exit):
-            first_exit = first.setdefault("exit", exit)
+            nonlocal first_exit
+            if first_exit is None:
+                first_exit = exit
             return status if exit == first_exit else None
 
         self.proxy_error = proxy_error
@@ -116,13 +129,14 @@ class Site:
         """
         requests = Counter()
         bans = {}
-        odd = itertools.cycle(["inf", "nan", "-1", "soon", "1e999"])
-        kinds = [lambda: FORBIDDEN, lambda: CAPTCHA, lambda: (429, {"Retry-After": next(odd)}, "Slow down")]
+        odd_waits = itertools.cycle(["inf", "nan", "-1", "soon", "1e999"])
+        # Each kind of ban is a function that returns the next response. The last one is used first.
+        unused_bans = [lambda: FORBIDDEN, lambda: CAPTCHA, lambda: (429, {"Retry-After": next(odd_waits)}, "Slow down")]
 
         def policy(visit):
             requests[visit.address] += 1
-            if requests[visit.address] == allowance + 1 and kinds:
-                bans[visit.address] = kinds.pop()
+            if requests[visit.address] == allowance + 1 and unused_bans:
+                bans[visit.address] = unused_bans.pop()
             if visit.address in bans:
                 return bans[visit.address]()
             return FORBIDDEN if visit.path == "/robots.txt" else None
@@ -140,8 +154,10 @@ class Web:
         threading.Thread(target=self._loop.run_forever, daemon=True).start()
         self._servers = []
         self._tasks = set()
+        #: The site at each pair of an address and a port.
         self._sites = {}
         self._hosts = (str(ip_address(f"127.{10 + WORKER}.0.1") + number) for number in itertools.count())
+        #: The URL to which the proxies take each pair of a host name and a port.
         self._names = {}
         #: The certificate of all sites, in PEM. It is valid for shop.example.com.
         self._tls, self.certificate, _ = self_signed()
@@ -164,26 +180,8 @@ class Web:
     def site(self):
         """Starts a new site on an address of its own, with HTTP and HTTPS."""
         site = Site(self.new_host())
-
-        async def serve(reader, writer):
-            while True:
-                method, path, headers, body = await _read(reader)
-                address = writer.get_extra_info("peername")[0]
-                latency = site.latency(address)
-                if latency:
-                    await asyncio.sleep(latency)
-                    if reader.at_eof() or writer.is_closing():
-                        return
-                status, fields, text = site.respond(Visit(address, method, path, headers, body))
-                has_refusal_delay = status >= 400 and site.refusal_delay is not None
-                await asyncio.sleep(site.refusal_delay if has_refusal_delay else site.delay)
-                connection = fields.get("Connection") or headers.get("connection", "keep-alive")
-                _respond(writer, status, {**fields, "Connection": connection}, text)
-                if connection == "close":
-                    return
-
         for scheme, tls in (("http", None), ("https", self._tls)):
-            port = self._listen(serve, site.host, tls)
+            port = self._listen(partial(_serve_site, site), site.host, tls)
             self._sites[site.host, port] = site
             setattr(site, scheme, f"{scheme}://{site.host}:{port}")
         return site
@@ -204,62 +202,17 @@ class Web:
         """Starts a proxy and returns its URL. `exit_for` gets a user name, and chooses its exit for one connection."""
 
         async def serve(reader, writer):
-            exits = {}
-            # A connection to a site is kept as long as that of the client, because a new one costs more than a request.
-            kept = {}
-
-            def close_kept(_task):
-                for _, to_site in kept.values():
-                    to_site.close()
-
-            asyncio.current_task().add_done_callback(close_kept)
-            while True:
-                method, target, headers, body = await _read(reader)
-                login = headers.pop("proxy-authorization", "")[len("Basic ") :]
-                user, _, password = b64decode(login).decode().partition(":")
-                if password != PASSWORD:
-                    _respond(writer, 407, {"Proxy-Authenticate": 'Basic realm="proxy"'}, "Log in")
-                    continue
-                if user not in exits:
-                    exits[user] = exit_for(user)
-                exit = exits[user]
-                url = urlsplit(f"//{target}" if method == "CONNECT" else target)
-                named = self._names.get((url.hostname, url.port or 80))
-                if named:
-                    url = urlsplit(named + url.path)
-                elif url.hostname[-1].isalpha():
-                    _respond(writer, 502, {}, "Unknown host")
-                    continue
-                if not ip_address(url.hostname).is_loopback:
-                    return
-                site = self._sites.get((url.hostname, url.port))
-                status = site.proxy_error(exit) if site else None
-                if status:
-                    site.proxy_errors += 1
-                    site.broken.add(exit)
-                    _respond(writer, status, {}, "The proxy is broken")
-                    continue
-                address = site.host if site else url.hostname
-                route = exit, address, url.port
-                if route in kept:
-                    from_site, to_site = kept.pop(route)
-                else:
-                    from_site, to_site = await asyncio.open_connection(address, url.port, local_addr=(exit, 0))
-                if method == "CONNECT":
-                    await asyncio.sleep(site.tunnel_delay if site else 0)
-                    writer.write(b"HTTP/1.1 200 OK\r\n\r\n")
-                    counts = site.bytes if site else Counter()
-                    await asyncio.gather(_copy(reader, to_site, counts, exit), _copy(from_site, writer, counts, exit))
-                    return
-                _write(to_site, f"{method} {url.path} HTTP/1.1", headers, body)
-                _, status, fields, body = await _read(from_site)
-                if site and fields.get("connection") == "keep-alive":
-                    kept[route] = from_site, to_site
-                else:
-                    to_site.close()
-                _write(writer, f"HTTP/1.1 {status} Status", fields, body)
+            await _ProxyConnection(self, exit_for, reader, writer).serve()
 
         return f"http://me:{PASSWORD}@{host}:{self._listen(serve, host)}"
+
+    def _look_up(self, url):
+        """Returns the URL with an IP address in place of its host name, or None if that name is unknown."""
+        site_url = self._names.get((url.hostname, url.port or 80))
+        if site_url:
+            return urlsplit(site_url + url.path)
+        has_host_name = url.hostname[-1].isalpha()
+        return None if has_host_name else url
 
     def _listen(self, serve, host, tls=None):
         """Calls `serve` for each connection to a free port of this host, and returns the port."""
@@ -277,18 +230,148 @@ class Web:
         return server.sockets[0].getsockname()[1]
 
 
+async def _serve_site(site, reader, writer):
+    """Answers the requests of one connection to the site."""
+    while True:
+        method, path, headers, body = await _read(reader)
+        address = writer.get_extra_info("peername")[0]
+        latency = site.latency(address)
+        if latency:
+            await asyncio.sleep(latency)
+            if reader.at_eof() or writer.is_closing():
+                return
+        status, response_headers, text = site.respond(Visit(address, method, path, headers, body))
+        has_refusal_delay = status >= 400 and site.refusal_delay is not None
+        await asyncio.sleep(site.refusal_delay if has_refusal_delay else site.delay)
+        connection = response_headers.get("Connection") or headers.get("connection", "keep-alive")
+        _respond(writer, status, {**response_headers, "Connection": connection}, text)
+        if connection == "close":
+            return
+
+
+class _Route(NamedTuple):
+    """The two ends of a proxy's connection to a server."""
+
+    exit: str
+    address: str
+    port: int
+
+
+class _ProxyConnection:
+    """A client's connection to a fake proxy. It carries plain requests, until a CONNECT turns it into a tunnel.
+
+    The target may also be a server on loopback that is no `Site`, such as that of the probes. `site` is None then.
+    """
+
+    def __init__(self, web, exit_for, reader, writer):
+        self._web = web
+        self._exit_for = exit_for
+        self._from_client = reader
+        self._to_client = writer
+        self._exit_by_user = {}
+        #: The reader and writer for each route that is idle. A new connection would cost more than a request.
+        self._idle = {}
+
+    async def serve(self):
+        asyncio.current_task().add_done_callback(lambda _: self._close_idle())
+        while True:
+            method, target, headers, body = await _read(self._from_client)
+            user, password = _pop_login(headers)
+            if password != PASSWORD:
+                _respond(self._to_client, 407, {"Proxy-Authenticate": 'Basic realm="proxy"'}, "Log in")
+                continue
+            exit = self._exit_of(user)
+
+            url = self._web._look_up(_parse_target(method, target))
+            if url is None:
+                _respond(self._to_client, 502, {}, "Unknown host")
+                continue
+            if not ip_address(url.hostname).is_loopback:
+                return
+            site = self._web._sites.get((url.hostname, url.port))
+
+            error_status = site.proxy_error(exit) if site else None
+            if error_status:
+                site.proxy_errors += 1
+                site.broken.add(exit)
+                _respond(self._to_client, error_status, {}, "The proxy is broken")
+                continue
+
+            route = _Route(exit, site.host if site else url.hostname, url.port)
+            if method == "CONNECT":
+                await self._tunnel(route, site)
+                return
+            await self._forward(route, site, f"{method} {url.path} HTTP/1.1", headers, body)
+
+    def _exit_of(self, user):
+        """A user name keeps its exit for as long as this connection lasts."""
+        if user not in self._exit_by_user:
+            self._exit_by_user[user] = self._exit_for(user)
+        return self._exit_by_user[user]
+
+    async def _connect(self, route):
+        if route in self._idle:
+            return self._idle.pop(route)
+        return await asyncio.open_connection(route.address, route.port, local_addr=(route.exit, 0))
+
+    async def _tunnel(self, route, site):
+        """Copies bytes in both directions until the tunnel ends, and counts them for the site."""
+        from_site, to_site = await self._connect(route)
+        await asyncio.sleep(site.tunnel_delay if site else 0)
+        self._to_client.write(b"HTTP/1.1 200 OK\r\n\r\n")
+        counts = site.bytes if site else Counter()
+        await asyncio.gather(
+            _copy(self._from_client, to_site, counts, route.exit),
+            _copy(from_site, self._to_client, counts, route.exit),
+        )
+
+    async def _forward(self, route, site, request_line, headers, body):
+        """Passes one plain request on, and its response back."""
+        from_site, to_site = await self._connect(route)
+        _write(to_site, request_line, headers, body)
+        _, status, response_headers, response_body = await _read(from_site)
+        if site and response_headers.get("connection") == "keep-alive":
+            self._idle[route] = from_site, to_site
+        else:
+            to_site.close()
+        _write(self._to_client, f"HTTP/1.1 {status} Status", response_headers, response_body)
+
+    def _close_idle(self):
+        for _, to_site in self._idle.values():
+            to_site.close()
+
+
+def _pop_login(headers):
+    """Removes the proxy's login from the headers, and returns its user name and password. Both may be empty."""
+    encoded = headers.pop("proxy-authorization", "")[len("Basic ") :]
+    user, _, password = b64decode(encoded).decode().partition(":")
+    return user, password
+
+
+def _parse_target(method, target):
+    """Parses the target of a request to a proxy, which is HOST:PORT in a CONNECT, and otherwise a whole URL."""
+    return urlsplit(f"//{target}" if method == "CONNECT" else target)
+
+
 async def _read(reader):
     """Reads a request or a response. Returns the first two words of its first line, its headers and its body."""
     first, *lines = (await reader.readuntil(b"\r\n\r\n")).decode("latin-1").strip().split("\r\n")
     headers = {name.lower(): value.strip() for name, _, value in (line.partition(":") for line in lines)}
     body = await reader.readexactly(int(headers.pop("content-length", 0)))
     is_chunked = headers.pop("transfer-encoding", None)
-    while is_chunked:
-        size = int(await reader.readline(), 16)
-        body += (await reader.readexactly(size + 2))[:size]
-        if size == 0:
-            break
+    if is_chunked:
+        body += await _read_chunks(reader)
     return *first.split()[:2], headers, body
+
+
+async def _read_chunks(reader):
+    body = b""
+    while True:
+        size = int(await reader.readline(), 16)
+        chunk_and_line_end = await reader.readexactly(size + len(b"\r\n"))
+        body += chunk_and_line_end[:size]
+        if size == 0:
+            return body
 
 
 def _write(writer, first, headers, body):

@@ -144,7 +144,8 @@ class Case:
         if self.closed:
             return 90
         outages = sum(outage.seconds for outage in (self.outage, self.vendor_outage) if outage)
-        return outages + (300 if self.rate_limit or self.capacity or self.is_broad else 180)
+        is_slow = self.rate_limit or self.capacity or self.is_broad
+        return outages + (300 if is_slow else 180)
 
 
 #: Adds one failure to a case, and returns its description. It returns None if the failure does not suit the case.
@@ -244,8 +245,9 @@ def forbidden_pages(case: Case, chance: Random) -> str:
 def rate_limit(case: Case, chance: Random) -> str:
     # All exits together may send a few requests a second, so that the crawl meets the limit and still ends soon.
     rate = chance.uniform(0.5, 2) if case.is_gateway else max(0.2, chance.uniform(4, 10) / case.exits)
-    kinds = [answers.TOO_MANY, answers.TOO_MANY_FOR_NOW, answers.FORBIDDEN, answers.UNAVAILABLE, answers.CUT]
-    limit = RateLimit(rate, chance.choice([None, 1, 2, 5]), chance.choice(kinds))
+    burst = chance.choice([None, 1, 2, 5])
+    refusals = [answers.TOO_MANY, answers.TOO_MANY_FOR_NOW, answers.FORBIDDEN, answers.UNAVAILABLE, answers.CUT]
+    limit = RateLimit(rate, burst, chance.choice(refusals))
     case.rate_limit = limit
     kind = f"burst {limit.burst}" if limit.burst else "window"
     return f"{limit.answer} above {rate:.1f} a second ({kind})"
@@ -289,14 +291,16 @@ def dead_proxies(case: Case, chance: Random) -> str | None:
 
 def vendor_outage(case: Case, chance: Random) -> str:
     answer = _vendor_answer(case, chance, answers.VENDOR_OUTAGES)
-    case.vendor_outage = _outage(case, chance, answer, chance.choice([0, chance.randint(1, 80)]))
+    after_pages = chance.choice([0, chance.randint(1, 80)])
+    case.vendor_outage = _outage(case, chance, answer, after_pages)
     return str(case.vendor_outage)
 
 
 def connection_limit(case: Case, chance: Random) -> str:
     answer = _vendor_answer(case, chance, answers.TOO_MANY_CONNECTIONS)
     case.max_connections = chance.randint(4, 10)
-    case.vendor_outage = Outage(answer, 0, chance.choice([chance.randint(20, 60), LONGEST_OUTAGE]))
+    seconds = chance.choice([chance.randint(20, 60), LONGEST_OUTAGE])
+    case.vendor_outage = Outage(answer, after_pages=0, seconds=seconds)
     return f"above {case.max_connections} connections, {case.vendor_outage}"
 
 
@@ -310,6 +314,7 @@ class Theme(NamedTuple):
     may_be_long: bool = False
 
 
+# A behaviour that a list has several times is that much more likely to be drawn.
 NOTHING = [nothing]
 REFUSALS = [banned_exits, block_page, forbidden_pages, rate_limit, overload, random_errors]
 MAYBE_REFUSALS = NOTHING * 4 + REFUSALS
@@ -355,6 +360,7 @@ def draw(seed: int) -> Case:
 
 
 def draw_from(theme: Theme, seed: int, client: str) -> Case:
+    """Draws a case of this theme. Any change to the order of the draws gives every seed another case."""
     chance = Random(seed)
     scheme = "https" if chance.random() < 0.8 else "http"
     software = [one for one in answers.SOFTWARE if scheme == "https" or one.no_name.shows_its_author]
@@ -367,21 +373,22 @@ def draw_from(theme: Theme, seed: int, client: str) -> Case:
         software=chance.choice(software),
         may_be_long=theme.may_be_long,
     )
-
-    def add(choices: Sequence[Behaviour]) -> tuple[Behaviour, str]:
-        """Draws behaviours until one suits the case, and returns it with its description."""
-        while True:
-            behaviour = chance.choice(choices)
-            trait = behaviour(case, chance)
-            if trait is not None:
-                return behaviour, trait
-
-    _, case.proxy_trait = add(theme.proxies)
-    first, trait = add(theme.site)
-    if trait:
-        case.site_traits.append(trait)
+    _, case.proxy_trait = _add_one_of(theme.proxies, case, chance)
+    first_behaviour, first_trait = _add_one_of(theme.site, case, chance)
+    if first_trait:
+        case.site_traits.append(first_trait)
     # The site does not get the same failure twice.
-    _, trait = add([second for second in theme.second_site if second is not first or second is nothing])
-    if trait:
-        case.site_traits.append(trait)
+    others = [other for other in theme.second_site if other is not first_behaviour or other is nothing]
+    _, second_trait = _add_one_of(others, case, chance)
+    if second_trait:
+        case.site_traits.append(second_trait)
     return case
+
+
+def _add_one_of(choices: Sequence[Behaviour], case: Case, chance: Random) -> tuple[Behaviour, str]:
+    """Draws behaviours until one has added its failure to the case, and returns that one with its description."""
+    while True:
+        behaviour = chance.choice(choices)
+        trait = behaviour(case, chance)
+        if trait is not None:
+            return behaviour, trait

@@ -26,7 +26,7 @@ from ..node import write_program
 from ..system import TIMEOUT, administer, pod, reserve_port, wait_for
 from .cases import Case
 from .network import Network
-from .site import text_of
+from .site import Entry, text_of
 
 HERE = Path(__file__).resolve().parent
 #: With this variable, the benchmark measures the clients of another release.
@@ -142,14 +142,16 @@ def _ask_server(case: Case, crawl: Crawl, pool: str) -> None:
     gates.py looks at them only if the site refuses nothing or everything, so other cases are skipped.
     """
     site = crawl.network.site
-    if case.site_traits and not case.closed:
+    refuses_only_some_requests = case.site_traits and not case.closed
+    if refuses_only_some_requests:
         return
     _read_rate(crawl)
     # A review also shows the short cooldowns after a replacement, which have no ProxyCooldown.
     spec = {"poolRef": {"name": pool}, "target": site.hosts[0]}
     review = administer("POST", "leasereviews", {"apiVersion": GROUP_VERSION, "kind": "LeaseReview", "spec": spec})
     verdicts = review["status"].get("proxies", [])
-    crawl.cooldowns |= {_address(one["proxy"]["name"]) for one in verdicts if one.get("reason") == "InCooldown"}
+    in_cooldown = [verdict["proxy"]["name"] for verdict in verdicts if verdict.get("reason") == "InCooldown"]
+    crawl.cooldowns |= {_address(proxy) for proxy in in_cooldown}
     demand = administer("GET", f"leasedemands/{pool}")["status"]["forScaling"]
     if demand["waiting"] or demand["denied"]:
         crawl.demand_times.append(site.now)
@@ -162,18 +164,18 @@ def _pool(case: Case, network: Network) -> Iterator[str]:
     gateway = {"maxLeases": 100, "exit": GATEWAY_EXITS[case.pool]} if case.is_gateway else {}
     source = {"listFrom": {"secretRef": {"name": name, "key": "proxies"}}}
     spec = {"external": source, "template": {"spec": {"mode": "External", **gateway}}}
-    items = [
-        ("secrets", "v1", {"kind": "Secret", "stringData": {"proxies": "\n".join(network.proxy_urls)}}),
-        ("proxypools", "crawl.example.com/v1alpha1", {"kind": "ProxyPool", "spec": spec}),
-    ]
+    secret = {"kind": "Secret", "stringData": {"proxies": "\n".join(network.proxy_urls)}}
+
+    def create_until_end(resource: str, version: str, fields: dict[str, Any]) -> None:
+        administer("POST", resource, {"apiVersion": version, "metadata": {"name": name}, **fields}, version)
+        stack.callback(administer, "DELETE", f"{resource}/{name}", version=version)
 
     def is_ready() -> bool:
         return administer("GET", f"leasedemands/{name}").get("status", {}).get("leasable") == case.exits
 
     with ExitStack() as stack:
-        for resource, version, item in items:
-            administer("POST", resource, {"apiVersion": version, "metadata": {"name": name}, **item}, version)
-            stack.callback(administer, "DELETE", f"{resource}/{name}", version=version)
+        create_until_end("secrets", "v1", secret)
+        create_until_end("proxypools", "crawl.example.com/v1alpha1", {"kind": "ProxyPool", "spec": spec})
         wait_for(f"the proxies of the pool {name}", is_ready, 2 * TIMEOUT + case.exits)
         yield name
 
@@ -189,11 +191,15 @@ def _logs(crawl: Crawl, folder: Path) -> Iterator[IO[str]]:
             yield log
     finally:
         crawl.log = file.read_text(errors="replace")
-        for name, entries in (("site.log", network.site.log), ("proxies.log", network.log)):
-            start = time.strftime("%X", time.localtime(time.time() - max(0, network.site.now)))
-            lines = [f"Seconds since {start}, exit, target and answer:", *sorted(entries, key=lambda entry: entry.at)]
-            (folder / name).write_text("".join(f"{line}\n" for line in lines))
+        _write_entries(folder / "site.log", network.site.log, network.site.now)
+        _write_entries(folder / "proxies.log", network.log, network.site.now)
         (folder / "pages.jsonl").write_text("".join(f"{json.dumps(page)}\n" for page in crawl.results.values()))
+
+
+def _write_entries(file: Path, entries: list[Entry], seconds_since_start: float) -> None:
+    start = time.strftime("%X", time.localtime(time.time() - max(0, seconds_since_start)))
+    lines = [f"Seconds since {start}, exit, target and answer:", *sorted(entries, key=lambda entry: entry.at)]
+    file.write_text("".join(f"{line}\n" for line in lines))
 
 
 @contextmanager
@@ -239,6 +245,13 @@ def _node_program() -> Path:
     return program
 
 
+def _crawler_command(client: str, job_file: Path) -> list[Any]:
+    if client == "fetch":
+        with _packing:
+            return ["node", _node_program(), job_file]
+    return [sys.executable, "-m", f"{__package__}.crawlers", job_file]
+
+
 def _run(
     crawl: Crawl,
     job: dict[str, Any],
@@ -247,16 +260,14 @@ def _run(
     time_limit: float,
     sample: Callable[[], None],
 ) -> None:
-    """Runs the job's crawler until it ends or reaches the time limit, and fills `crawl`. Calls `sample` about once a
-    second.
+    """Runs the job's crawler until it ends or reaches the time limit, and fills `crawl`.
+
+    It calls `sample` about once a second.
     """
     site = crawl.network.site
     job_file = Path(log.name).with_name("job.json")
     job_file.write_text(json.dumps(job | {"urls": site.urls}))
-    command = [sys.executable, "-m", f"{__package__}.crawlers", job_file]
-    if job["client"] == "fetch":
-        with _packing:
-            command = ["node", _node_program(), job_file]
+    command = _crawler_command(job["client"], job_file)
     # Parsing the system's CA certificates takes long, and no crawl uses them.
     environment = environment | {"PYTHONPATH": f"{SOURCE}:{TESTING}", "SSL_CERT_FILE": os.devnull}
 
@@ -276,12 +287,23 @@ def _run(
         while reader.is_alive() and site.now < time_limit:
             reader.join(SAMPLE_SECONDS)
             sample()
-        is_complete = len(crawl.results) == len(site.urls)
-        crawl.was_stopped = reader.is_alive() and not is_complete
-        crawl.exit_status = 0 if reader.is_alive() else process.wait()
-        last_result_at = max((result["at"] for result in list(crawl.results.values())), default=math.inf)
-        crawl.seconds = last_result_at if is_complete else min(site.now, time_limit)
+        _record_end(crawl, process, reader, time_limit)
+        # The reader ends when the crawler's output does.
         process.terminate()
         reader.join(10)
         process.kill()
         reader.join()
+
+
+def _record_end(crawl: Crawl, process: subprocess.Popen[str], reader: threading.Thread, time_limit: float) -> None:
+    """Notes how and when the crawl has ended. `reader` is still alive if the crawler has reached the time limit."""
+    site = crawl.network.site
+    has_all_results = len(crawl.results) == len(site.urls)
+    crawl.was_stopped = reader.is_alive() and not has_all_results
+    crawl.exit_status = 0 if reader.is_alive() else process.wait()
+    if has_all_results:
+        # This is a copy, because the reader may still be running.
+        results = list(crawl.results.values())
+        crawl.seconds = max((result["at"] for result in results), default=math.inf)
+    else:
+        crawl.seconds = min(site.now, time_limit)

@@ -19,6 +19,10 @@ CLOSED_SECONDS = 60
 RECOVERY_SECONDS = 45
 #: The least number of requests that any client sends at a time when it is at full speed.
 LEAST_CONCURRENCY = 8
+#: Our crawl should reach this share of the speed of the crawl that it is compared with.
+LEAST_RELATIVE_SPEED = 0.9
+#: The most attempts for a page that the site refuses, on average.
+MOST_ATTEMPTS = 2
 #: How the libraries and the system say that nothing listens on a port.
 CONNECTION_REFUSED = r"connection ?(was )?refused|ECONNREFUSED"
 
@@ -39,33 +43,42 @@ def judge(case: Case, ours: Crawl, round_robin: Crawl, unblocked: Crawl | None =
     if not case.site_traits:
         findings += _site_that_refuses_nothing(case, ours, round_robin)
     if case.vendor_outage:
-        findings += _vendor_outage(case, ours)
+        findings += _quotes_of_vendor(case, ours)
+        findings += _recovery_from_vendor_outage(case, ours)
     if case.closed:
         findings += _closed_host(case, ours)
     if case.block:
         findings += _known_block(case, ours, unblocked)
-    is_much_slower = ours.seconds > 1.5 * round_robin.seconds
-    if case.is_broad and not case.vendor_outage and is_much_slower:
-        text = f"{ours.seconds / round_robin.seconds:.1f} times the time of round robin"
-        findings.append(Finding(text, is_gate=False, is_about_time=True))
+    if case.is_broad and not case.vendor_outage:
+        findings += _broad_crawl(ours, round_robin)
     if case.forbidden_share and len(case.site_traits) == 1:
-        site = ours.network.site
-        # This includes control requests, which repeat a good page to test an exit.
-        cost = (len(site.log) - len(site.served)) / len(site.forbidden)
-        if cost > 2.5:
-            findings.append(Finding(f"{cost:.1f} requests for each forbidden page", is_gate=False))
+        findings += _only_forbidden_pages(ours)
     return findings
 
 
+def _missed_time_goal(text: str) -> Finding:
+    return Finding(text, is_gate=False, is_about_time=True)
+
+
+def _attempts_per_page(crawl: Crawl) -> float:
+    """Only the site's log counts, because a request that a proxy has failed to deliver does not burden the host."""
+    site = crawl.network.site
+    return len(site.log) / len(site.urls)
+
+
+def _working_exits_in_cooldown(crawl: Crawl) -> set[str]:
+    return crawl.cooldowns - crawl.network.dead
+
+
 def _every_case(case: Case, ours: Crawl, round_robin: Crawl) -> Iterator[Finding]:
+    """Checks that no page is lost, that both crawlers end well, and that no password is shown."""
     if ours.lost > round_robin.lost:
         yield Finding(f"pages lost: {ours.lost}, more than with round robin")
     elif ours.lost:
-        has_outage = case.vendor_outage or case.outage
-        is_gate = bool(has_outage or case.is_broad or case.block)
-        yield Finding(f"pages lost: {ours.lost}", is_gate)
+        must_lose_no_page = bool(case.vendor_outage or case.outage or case.is_broad or case.block)
+        yield Finding(f"pages lost: {ours.lost}", is_gate=must_lose_no_page)
     if ours.was_stopped and not case.closed:
-        yield Finding("stopped at the time limit", is_gate=False, is_about_time=True)
+        yield _missed_time_goal("stopped at the time limit")
     for name, crawl in (("our crawler", ours), ("round robin", round_robin)):
         if crawl.exit_status:
             yield Finding(f"{name} ended with status {crawl.exit_status}")
@@ -74,48 +87,59 @@ def _every_case(case: Case, ours: Crawl, round_robin: Crawl) -> Iterator[Finding
 
 
 def _site_that_refuses_nothing(case: Case, ours: Crawl, round_robin: Crawl) -> Iterator[Finding]:
+    """Checks that the failures of the proxies are not blamed on the site, and do not slow the crawl down."""
     # A single exit cannot tell its own cuts from those of the site.
-    is_gate = case.pool != "1" and not case.vendor_outage
+    is_clear_case = case.pool != "1" and not case.vendor_outage
     if ours.learned_rate:
-        yield Finding(f"learned a rate of {ours.learned_rate:.2f}", is_gate)
-    cooldowns = ours.cooldowns - ours.network.dead
+        yield Finding(f"learned a rate of {ours.learned_rate:.2f}", is_gate=is_clear_case)
+    cooldowns = _working_exits_in_cooldown(ours)
     if cooldowns:
-        yield Finding(f"{len(cooldowns)} working exits in cooldown", is_gate)
-    if is_gate:
+        yield Finding(f"{len(cooldowns)} working exits in cooldown", is_gate=is_clear_case)
+    if is_clear_case:
         speed = round_robin.seconds / ours.seconds
-        if speed < 0.9:
-            yield Finding(f"{speed:.0%} of the speed of round robin", is_gate=False, is_about_time=True)
+        if speed < LEAST_RELATIVE_SPEED:
+            yield _missed_time_goal(f"{speed:.0%} of the speed of round robin")
 
 
-def _vendor_outage(case: Case, ours: Crawl) -> Iterator[Finding]:
-    """Checks that the log quotes the vendor's answer, and that the crawl regains full speed soon after the outage."""
-    site = ours.network.site
-    answer = case.vendor_outage.answer
+def _expected_quotes(answer: answers.Answer, scheme: str) -> dict[str, str]:
+    """Returns the parts of a vendor's answer that the log must have: a name for each, and a pattern that finds it."""
     if answer == answers.NO_LISTENER:
-        quotes = {"refused connection": CONNECTION_REFUSED}
-    else:
-        # Over plain HTTP, Scrapy shows no reason phrase to a middleware.
-        status = f"{answer.status} {answer.reason}" if case.scheme == "https" else str(answer.status)
-        quotes = {f'"{text}"': rf"\b{re.escape(text)}\b" for text in (status, answer.code) if text}
+        return {"refused connection": CONNECTION_REFUSED}
+    # Over plain HTTP, Scrapy shows no reason phrase to a middleware.
+    status = f"{answer.status} {answer.reason}" if scheme == "https" else str(answer.status)
+    return {f'"{text}"': rf"\b{re.escape(text)}\b" for text in (status, answer.code) if text}
+
+
+def _quotes_of_vendor(case: Case, ours: Crawl) -> Iterator[Finding]:
+    """Checks that the log quotes the vendor's answer, if the crawl has met the outage at all."""
+    answer = case.vendor_outage.answer
     # The target "*" means that a proxy has closed its port, which affects all hosts.
-    was_met = any(entry.answer == answer and entry.target in ("*", *site.hosts) for entry in ours.network.log)
-    for name, pattern in quotes.items():
-        if was_met and not re.search(pattern, ours.log, re.IGNORECASE):
-            yield Finding(f"the vendor's {name} is not in the log")
-    end = site.end_of(case.vendor_outage)
-    if case.site_traits or ours.seconds <= end:
+    targets = ("*", *ours.network.site.hosts)
+    was_met = any(entry.answer == answer and entry.target in targets for entry in ours.network.log)
+    if not was_met:
         return
-    pages_left = len(site.good) - sum(at < end for at in site.served.values())
+    for name, pattern in _expected_quotes(answer, case.scheme).items():
+        if not re.search(pattern, ours.log, re.IGNORECASE):
+            yield Finding(f"the vendor's {name} is not in the log")
+
+
+def _recovery_from_vendor_outage(case: Case, ours: Crawl) -> Iterator[Finding]:
+    """Checks that the crawl regains full speed soon after the outage, unless the site slows it down too."""
+    site = ours.network.site
+    outage_end = site.end_of(case.vendor_outage)
+    if case.site_traits or ours.seconds <= outage_end:
+        return
+    pages_left = len(site.good) - sum(at < outage_end for at in site.served.values())
     seconds_at_full_speed = pages_left * case.page_seconds / LEAST_CONCURRENCY
-    delay = ours.seconds - end - seconds_at_full_speed
+    delay = ours.seconds - outage_end - seconds_at_full_speed
     if delay > RECOVERY_SECONDS:
-        yield Finding(f"full speed only {delay:.0f} s after the outage", is_gate=False, is_about_time=True)
+        yield _missed_time_goal(f"full speed only {delay:.0f} s after the outage")
 
 
 def _known_block(case: Case, ours: Crawl, unblocked: Crawl | None) -> Iterator[Finding]:
-    site = ours.network.site
+    """Checks that the log names the block page, that the program does not get it as data, and that it costs little."""
     block = case.block
-    was_met = any(entry.answer == block for entry in site.log)
+    was_met = any(entry.answer == block for entry in ours.network.site.log)
     is_named = block.code in ours.log or block.title in ours.log
     if was_met and not is_named:
         yield Finding(f"the log does not name {block.code}")
@@ -124,24 +148,24 @@ def _known_block(case: Case, ours: Crawl, unblocked: Crawl | None) -> Iterator[F
         yield Finding(f"block pages as data: {ours.false_pages}")
     if unblocked:
         speed = unblocked.seconds / ours.seconds
-        if speed < 0.9:
-            yield Finding(f"{speed:.0%} of the speed through the other exits", is_gate=False, is_about_time=True)
+        if speed < LEAST_RELATIVE_SPEED:
+            yield _missed_time_goal(f"{speed:.0%} of the speed through the other exits")
     if case.rate_limit and case.rate_limit.answer == block:
-        attempts = len(site.log) / len(site.urls)
-        if attempts > 2:
+        attempts = _attempts_per_page(ours)
+        if attempts > MOST_ATTEMPTS:
             yield Finding(f"{attempts:.2f} attempts a page", is_gate=False)
 
 
 def _closed_host(case: Case, ours: Crawl) -> Iterator[Finding]:
-    site = ours.network.site
+    """Checks that the pages fail soon and with few attempts, and cause neither cooldowns nor new machines."""
     if ours.was_stopped or ours.seconds > CLOSED_SECONDS:
-        text = f"{len(ours.results)} of {len(site.urls)} pages ended in {ours.seconds:.0f} s"
+        text = f"{len(ours.results)} of {len(ours.network.site.urls)} pages ended in {ours.seconds:.0f} s"
         yield Finding(text, is_about_time=True)
-    # Only the site's log counts, because a request that a proxy has failed to deliver does not burden the host.
-    attempts = len(site.log) / len(site.urls)
-    if attempts > 1.2:
-        yield Finding(f"{attempts:.2f} attempts a page", is_gate=attempts > 2)
-    cooldowns = ours.cooldowns - ours.network.dead
+    attempts = _attempts_per_page(ours)
+    goal_for_attempts = 1.2
+    if attempts > goal_for_attempts:
+        yield Finding(f"{attempts:.2f} attempts a page", is_gate=attempts > MOST_ATTEMPTS)
+    cooldowns = _working_exits_in_cooldown(ours)
     if cooldowns:
         yield Finding(f"{len(cooldowns)} exits in cooldown")
     times = ours.demand_times
@@ -149,3 +173,18 @@ def _closed_host(case: Case, ours: Crawl) -> Iterator[Finding]:
         # An AutoScaler may rightly replace dead proxies.
         text = f"demand for a machine between {times[0]:.0f} and {times[-1]:.0f} s"
         yield Finding(text, is_gate=not case.dead_proxies)
+
+
+def _broad_crawl(ours: Crawl, round_robin: Crawl) -> Iterator[Finding]:
+    """Checks that a crawl of many hosts takes at most half as long again as with round robin."""
+    if ours.seconds > 1.5 * round_robin.seconds:
+        yield _missed_time_goal(f"{ours.seconds / round_robin.seconds:.1f} times the time of round robin")
+
+
+def _only_forbidden_pages(ours: Crawl) -> Iterator[Finding]:
+    """Checks that a forbidden page costs few requests, including those that repeat a good page to test an exit."""
+    site = ours.network.site
+    cost = (len(site.log) - len(site.served)) / len(site.forbidden)
+    goal_for_cost = 2.5
+    if cost > goal_for_cost:
+        yield Finding(f"{cost:.1f} requests for each forbidden page", is_gate=False)

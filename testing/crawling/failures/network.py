@@ -7,18 +7,17 @@ import asyncio
 import itertools
 import secrets
 import socket
+import ssl
 import string
 import threading
 import time
-from base64 import b64decode
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
+from contextlib import closing, suppress
 from functools import partial
 from ipaddress import ip_address
 from typing import Self
-from urllib.parse import urlsplit
 
-from ..web import PASSWORD, WORKER, _copy, _read, _write, self_signed
+from ..web import PASSWORD, WORKER, _copy, _parse_target, _pop_login, _read, _write, self_signed
 from . import answers
 from .answers import Answer
 from .cases import Case
@@ -38,8 +37,10 @@ def _is_loopback(host: str) -> bool:
 
 
 class Network(Proxies):
-    """Serves the site and the proxies of a case. Everything works until `start` is called, so that the pool can become
-    ready.
+    """Serves the site and the proxies of a case, in a thread of its own. Use it in a `with` statement.
+
+    Everything works until `start` is called, so that the pool can become ready. A proxy is named by its address. The
+    base class decides what fails, with `listens`, `vendor_failure`, `refusal` and `cuts`.
     """
 
     def __init__(self, case: Case) -> None:
@@ -75,27 +76,37 @@ class Network(Proxies):
         asyncio.run_coroutine_threadsafe(self._open_and_close_ports(), self._loop).result()
 
     async def _run(self) -> None:
+        """The network's thread. It serves the site, and keeps the proxies' ports up to date until the network ends."""
         self._loop = asyncio.get_running_loop()
         self._ports_lock = asyncio.Lock()
-        tls = self_signed()[0] if self.case.scheme == "https" else None
-        site = await asyncio.start_server(partial(_connection, self.site.serve), "127.0.0.1", 0, ssl=tls, backlog=512)
-        self._site_address = site.sockets[0].getsockname()
+        site_server = await self._start_site()
+        self._site_address = site_server.sockets[0].getsockname()
         for address in self.addresses:
-            # The port stays bound while the proxy is down, so that nobody else gets it.
-            reservation = socket.socket()
-            self._reservations.append(reservation)
-            reservation.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-            reservation.bind((address, 0))
-            self._ports[address] = reservation.getsockname()[1]
-            self.proxy_urls.append(f"http://me:{PASSWORD}@{address}:{self._ports[address]}")
+            port = self._reserve_port(address)
+            self._ports[address] = port
+            self.proxy_urls.append(f"http://me:{PASSWORD}@{address}:{port}")
         while not self._is_over.is_set():
             await self._open_and_close_ports()
             self._is_ready.set()
             await asyncio.sleep(TICK_SECONDS)
-        for server in (site, *self._servers.values()):
+        for server in (site_server, *self._servers.values()):
             server.close()
         # Python complains about each connection that is cancelled before its first step.
         self._loop.set_exception_handler(lambda *_: None)
+
+    async def _start_site(self) -> asyncio.Server:
+        tls = None
+        if self.case.scheme == "https":
+            tls, _, _ = self_signed()
+        return await _listen(self.site.serve, "127.0.0.1", 0, tls)
+
+    def _reserve_port(self, address: str) -> int:
+        """Binds a free port for a proxy. It stays bound while the proxy is down, so that nobody else gets it."""
+        reservation = socket.socket()
+        self._reservations.append(reservation)
+        reservation.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        reservation.bind((address, 0))
+        return reservation.getsockname()[1]
 
     async def _open_and_close_ports(self) -> None:
         """Makes exactly the proxies listen that should do so now. A vendor that is down also closes its tunnels."""
@@ -104,52 +115,63 @@ class Network(Proxies):
                 for writer in self._connections:
                     writer.transport.abort()
             for proxy, port in self._ports.items():
-                listens = self.listens(proxy)
-                if listens and proxy not in self._servers:
-                    serve = partial(_connection, partial(self._serve, proxy))
-                    self._servers[proxy] = await asyncio.start_server(serve, proxy, port, backlog=512)
-                elif not listens and proxy in self._servers:
+                should_listen = self.listens(proxy)
+                is_listening = proxy in self._servers
+                if should_listen and not is_listening:
+                    self._servers[proxy] = await _listen(partial(self._serve, proxy), proxy, port)
+                elif is_listening and not should_listen:
                     self._servers.pop(proxy).close()
                     self.log.append(Entry(self.site.now, proxy, "*", answers.NO_LISTENER))
 
     async def _serve(self, proxy: str, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        """Serves a client's connection to a proxy. It ends with the first refusal, or with the end of its tunnel."""
         asyncio.current_task().add_done_callback(lambda _: self._connections.discard(writer))
-        # The exit of each user name on this connection.
-        exits: dict[str, str] = {}
+        exit_by_user: dict[str, str] = {}
         while True:
             method, target, headers, body = await _read(reader)
-            login = headers.pop("proxy-authorization", "")[len("Basic ") :]
-            user, _, password = b64decode(login).decode().partition(":")
-            url = urlsplit(f"//{target}" if method == "CONNECT" else target)
-            other_connections = 0 if writer in self._connections else len(self._connections)
-            refusal = self.refusal(proxy, other_connections) if password == PASSWORD else answers.LOG_IN
+            user, password = _pop_login(headers)
+            url = _parse_target(method, target)
+
+            refusal = self._refusal_of_request(proxy, password, writer)
             if refusal:
                 self.log.append(Entry(self.site.now, proxy, url.hostname, refusal))
-                return await _refuse(writer, refusal)
+                await _refuse(writer, refusal)
+                return
             self._connections.add(writer)
-            if user not in exits:
-                exits[user] = self.exit(proxy, user)
-            exit = exits[user]
-            route = self._route(url.hostname, url.port or 80, exit)
-            if isinstance(route, Answer):
-                return await _refuse(writer, route)
+
+            if user not in exit_by_user:
+                exit_by_user[user] = self.exit(proxy, user)
+            exit = exit_by_user[user]
+            address_or_error = self._route(url.hostname, url.port or 80, exit)
+            if isinstance(address_or_error, Answer):
+                await _refuse(writer, address_or_error)
+                return
             await asyncio.sleep(CONNECT_SECONDS)
-            from_site, to_site = await asyncio.open_connection(*route, local_addr=(exit, 0))
-            to_client = _ToClient(writer, partial(self.cuts, proxy, url.hostname))
-            try:
+            from_site, to_site = await asyncio.open_connection(*address_or_error, local_addr=(exit, 0))
+
+            # What comes from the site goes through this writer, so that a flaky proxy can cut it.
+            flaky_writer = _FlakyWriter(writer, partial(self.cuts, proxy, url.hostname))
+            with closing(to_site):
                 if method == "CONNECT":
                     writer.write(b"HTTP/1.1 200 Connection established\r\n\r\n")
-                    await asyncio.gather(_copy(reader, to_site), _copy(from_site, to_client))
-                    return None
+                    await asyncio.gather(_copy(reader, to_site), _copy(from_site, flaky_writer))
+                    return
                 path = url._replace(scheme="", netloc="").geturl()
                 _write(to_site, f"{method} {path} HTTP/1.1", headers, body)
                 try:
-                    _, status, fields, body = await _read(from_site)
+                    _, status, response_headers, response_body = await _read(from_site)
                 except (OSError, EOFError):
-                    return await _refuse(writer, self.case.software.no_response)
-                _write(to_client, f"HTTP/1.1 {status} Status", fields, body)
-            finally:
-                to_site.close()
+                    await _refuse(writer, self.case.software.no_response)
+                    return
+                _write(flaky_writer, f"HTTP/1.1 {status} Status", response_headers, response_body)
+
+    def _refusal_of_request(self, proxy: str, password: str, connection: asyncio.StreamWriter) -> Answer | None:
+        """Returns the proxy's answer if it refuses a request before it has tried to reach the site."""
+        if password != PASSWORD:
+            return answers.LOG_IN
+        # The vendor's limit on connections does not apply to one that it has already accepted.
+        is_accepted = connection in self._connections
+        return self.refusal(proxy, other_connections=0 if is_accepted else len(self._connections))
 
     def _route(self, host: str, port: int, exit: str) -> tuple[str, int] | Answer:
         """Where the proxy connects to, or else its answer. Besides the site, it reaches only probe targets."""
@@ -162,7 +184,7 @@ class Network(Proxies):
         return self._site_address
 
 
-class _ToClient:
+class _FlakyWriter:
     """Passes on what the site sends, but may cut the connection in the middle of it."""
 
     def __init__(self, writer: asyncio.StreamWriter, cuts: Callable[[], bool]) -> None:
@@ -181,14 +203,20 @@ class _ToClient:
 
 
 async def _refuse(writer: asyncio.StreamWriter, answer: Answer) -> None:
+    """Sends the proxy's answer after the usual delay. An answer without a status sends nothing."""
     await asyncio.sleep(CONNECT_SECONDS)
     challenge = {"Proxy-Authenticate": 'Basic realm="proxy"'} if answer.status == 407 else {}
     if answer.status:
         send(writer, answer, Connection="close", **challenge)
 
 
-async def _connection(serve: Serve, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-    # When a network ends, its connections are cancelled.
-    with suppress(OSError, EOFError, asyncio.CancelledError):
-        await serve(reader, writer)
-    writer.close()
+async def _listen(serve: Serve, host: str, port: int, tls: ssl.SSLContext | None = None) -> asyncio.Server:
+    """Starts a server that calls `serve` for each connection, and closes the connection afterwards."""
+
+    async def serve_and_close(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        # When a network ends, its connections are cancelled.
+        with suppress(OSError, EOFError, asyncio.CancelledError):
+            await serve(reader, writer)
+        writer.close()
+
+    return await asyncio.start_server(serve_and_close, host, port, ssl=tls, backlog=512)
