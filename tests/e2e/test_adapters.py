@@ -40,6 +40,7 @@ from crawl_leases.requests import LeaseSession
 
 pytestmark = pytest.mark.filterwarnings("ignore:Unverified HTTPS")
 LIBRARIES = ["requests", "httpx", "async httpx", "aiohttp", "crawlee", "curl_cffi", "async curl_cffi"]
+SYNC_LIBRARIES = ["requests", "httpx", "curl_cffi"]
 each_library = pytest.mark.parametrize("library", LIBRARIES)
 TOO_MANY = (429, {"Retry-After": "1"}, "Slow down")
 
@@ -52,62 +53,80 @@ async def async_captcha(response):
     return "Banned" if b"captcha" in await response.read() else None
 
 
+def _new_session(library, pool, **options):
+    """Returns the library's session with our adapter, and with a rule that takes a captcha for a ban."""
+    match library:
+        case "requests":
+            return LeaseSession(pool, rule=captcha, **options)
+        case "httpx":
+            return httpx.Client(transport=LeaseTransport(pool, verify=False, rule=captcha, **options))
+        case "async httpx":
+            return httpx.AsyncClient(transport=AsyncLeaseTransport(pool, verify=False, rule=captcha, **options))
+        case "aiohttp":
+            return lease_session(LeaseMiddleware(pool, rule=async_captcha, **options))
+        case "crawlee":
+            return LeaseHttpClient(pool, impit={"verify": False}, rule=async_captcha, **options)
+        case "curl_cffi":
+            return CurlSession(pool, verify=False, rule=captcha, **options)
+        case "async curl_cffi":
+            return AsyncLeaseSession(pool, verify=False, rule=captcha, **options)
+
+
+@contextmanager
+def entered(library, session, runner):
+    """Enters the session with `with` or, on the runner's event loop, with `async with`, as its library needs."""
+    stack = AsyncExitStack()
+    if library in SYNC_LIBRARIES:
+        open_session = stack.enter_context(session)
+    else:
+        open_session = runner.run(stack.enter_async_context(session))
+    try:
+        yield open_session
+    finally:
+        runner.run(stack.aclose())
+
+
+async def _send(library, session, method, url, body):
+    """Sends one request, and returns its status code. With a synchronous library, it blocks its event loop."""
+    match library:
+        case "async curl_cffi":
+            return (await session.request(method, url, data=body)).status_code
+        case "requests" | "curl_cffi":
+            return session.request(method, url, data=body, verify=False).status_code
+        case "httpx":
+            return session.request(method, url, content=body, follow_redirects=True).status_code
+        case "async httpx":
+            return (await session.request(method, url, content=body, follow_redirects=True)).status_code
+        case "aiohttp":
+            return (await session.request(method, url, data=body, ssl=False)).status
+        case "crawlee":
+            return (await session.send_request(url, method=method, payload=body)).status_code
+
+
+async def _get_in_parallel(library, session, urls):
+    calls = [_send(library, session, "GET", url, body=None) for url in urls]
+    if library in SYNC_LIBRARIES:
+        # These calls block, so each gets a thread with an event loop of its own.
+        calls = [asyncio.to_thread(asyncio.run, call) for call in calls]
+    return await asyncio.gather(*calls)
+
+
 @contextmanager
 def client(library, pool, **options):
-    """Yields a function that sends a GET, or a POST if it gets a body, and returns the status code.
+    """Yields a function `fetch` that works alike with every library. `options` are those of the adapter.
 
-    Given a list of URLs, the function fetches them in parallel and returns all status codes.
+    - `fetch(url)` sends a GET, and returns its status code.
+    - `fetch(url, body)` does the same with a POST.
+    - `fetch([url, ...])` sends GETs in parallel, and returns a list of status codes.
     """
-    with asyncio.Runner() as runner:
-        stack = AsyncExitStack()
-        match library:
-            case "requests":
-                session = LeaseSession(pool, rule=captcha, **options)
-            case "httpx":
-                session = httpx.Client(transport=LeaseTransport(pool, verify=False, rule=captcha, **options))
-            case "async httpx":
-                session = httpx.AsyncClient(transport=AsyncLeaseTransport(pool, verify=False, rule=captcha, **options))
-            case "aiohttp":
-                session = lease_session(LeaseMiddleware(pool, rule=async_captcha, **options))
-            case "crawlee":
-                session = LeaseHttpClient(pool, impit={"verify": False}, rule=async_captcha, **options)
-            case "curl_cffi":
-                session = CurlSession(pool, verify=False, rule=captcha, **options)
-            case "async curl_cffi":
-                session = AsyncLeaseSession(pool, verify=False, rule=captcha, **options)
-        is_sync = library in ("requests", "httpx", "curl_cffi")
-        session = stack.enter_context(session) if is_sync else runner.run(stack.enter_async_context(session))
+    with asyncio.Runner() as runner, entered(library, _new_session(library, pool, **options), runner) as session:
 
-        async def fetch(method, url, body):
-            match library:
-                case "async curl_cffi":
-                    return (await session.request(method, url, data=body)).status_code
-                case "requests" | "curl_cffi":
-                    return session.request(method, url, data=body, verify=False).status_code
-                case "httpx":
-                    return session.request(method, url, content=body, follow_redirects=True).status_code
-                case "async httpx":
-                    return (await session.request(method, url, content=body, follow_redirects=True)).status_code
-                case "aiohttp":
-                    return (await session.request(method, url, data=body, ssl=False)).status
-                case "crawlee":
-                    return (await session.send_request(url, method=method, payload=body)).status_code
-
-        async def fetch_all(urls):
-            calls = [fetch("GET", url, None) for url in urls]
-            if is_sync:
-                calls = [asyncio.to_thread(asyncio.run, call) for call in calls]
-            return await asyncio.gather(*calls)
-
-        def run(url, body=None):
+        def fetch(url, body=None):
             if isinstance(url, list):
-                return runner.run(fetch_all(url))
-            return runner.run(fetch("POST" if body else "GET", url, body))
+                return runner.run(_get_in_parallel(library, session, url))
+            return runner.run(_send(library, session, "POST" if body else "GET", url, body))
 
-        try:
-            yield run
-        finally:
-            runner.run(stack.aclose())
+        yield fetch
 
 
 def shows_password(error, log=""):
@@ -133,11 +152,13 @@ def test_bans_bad_pages_and_broken_proxies_are_told_apart(library, shop, monkeyp
         shop.proxy_error = lambda exit: None
         assert fetch(f"{shop.http}/crash", b"payment") == 500
     # The banned exit may get its turn again after a pause. A POST that it refuses is not carried out, and is retried.
-    assert sum(visit.body == b"payment" and visit.address != shop.addresses()[0] for visit in shop.visits) == 1
-    assert cooldowns(shop) <= {shop.addresses()[0], *(shop.broken if pace else ())}
+    banned = shop.addresses()[0]
+    assert sum(visit.body == b"payment" and visit.address != banned for visit in shop.visits) == 1
     if pace:
+        assert cooldowns(shop) <= {banned, *shop.broken}
         wait_for_refusal(shop)
     else:
+        assert cooldowns(shop) <= {banned}
         wait_for("the cooldown", lambda: cooldowns(shop))
     assert DIRECT not in shop.addresses()
     assert not any("authorization" in name for visit in shop.visits for name in visit.headers)
@@ -191,6 +212,7 @@ def test_a_refusal_at_a_gateway_costs_only_its_own_connection(library, shop):
     with client(library, "rotating", max_leases=1, requests_per_proxy=2) as fetch:
 
         def fetch_two():
+            """Fetches two pages at once, and returns the addresses that the site has seen meanwhile."""
             earlier = len(shop.visits)
             assert fetch(pages(shop.https, 2)) == [200, 200]
             return {visit.address for visit in shop.visits[earlier:]}

@@ -9,7 +9,7 @@ import gzip
 import json
 import logging
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import AsyncExitStack, contextmanager
+from contextlib import contextmanager
 from typing import NamedTuple
 
 import httpx
@@ -20,7 +20,7 @@ from crawling.run import crawl, pages
 from crawling.system import cooldowns, kubectl, wait_for
 from crawling.usage import usage
 from crawling.web import EXITS
-from test_adapters import each_library
+from test_adapters import each_library, entered
 from test_fallback import CHEAP, paid_paths, two_pools
 
 from crawl_leases import PageRefused
@@ -66,59 +66,75 @@ def block_first(shop, name, count=2, **options):
     shop.policy = policy
 
 
+def serve_robots_txt(shop, response):
+    """Gives every exit this response for robots.txt. The site's policy stays for all other paths."""
+    usual = shop.policy
+    shop.policy = lambda visit: response if visit.path == "/robots.txt" else usual(visit)
+
+
+def new_session(library, pool, **options):
+    """Returns the library's session with our adapter, which has no rule."""
+    # Only the adapters for curl_cffi raise an exception for a block page by default.
+    curl_options = {"raise_refused": False} | options
+    match library:
+        case "requests":
+            return LeaseSession(pool, **options)
+        case "httpx":
+            return httpx.Client(transport=LeaseTransport(pool, verify=False, **options))
+        case "async httpx":
+            return httpx.AsyncClient(transport=AsyncLeaseTransport(pool, verify=False, **options))
+        case "aiohttp":
+            return lease_session(LeaseMiddleware(pool, **options))
+        case "crawlee":
+            return LeaseHttpClient(pool, impit={"verify": False}, **options)
+        case "curl_cffi":
+            return CurlSession(pool, verify=False, **curl_options)
+        case "async curl_cffi":
+            return AsyncLeaseSession(pool, verify=False, **curl_options)
+
+
+async def send(library, session, method, url, headers, stream):
+    """Sends one request. The mark is read before the body, as by a program that decides whether to read a stream."""
+    match library:
+        case "requests":
+            response = session.request(method, url, headers=headers, verify=False, stream=stream)
+            return Fetched(response.lease_block, response.raw.read() if stream else response.content)
+        case "httpx":
+            request = session.build_request(method, url, headers=headers)
+            response = session.send(request, stream=stream, follow_redirects=True)
+            assert response.is_stream_consumed != stream
+            return Fetched(response.lease_block, response.read())
+        case "async httpx":
+            request = session.build_request(method, url, headers=headers)
+            response = await session.send(request, stream=stream, follow_redirects=True)
+            assert response.is_stream_consumed != stream
+            return Fetched(response.lease_block, await response.aread())
+        case "aiohttp":
+            response = await session.request(method, url, headers=headers, ssl=False)
+            return Fetched(response.lease_block, await response.content.read() if stream else await response.read())
+        case "curl_cffi":
+            response = session.request(method, url, headers=headers, stream=stream)
+            return Fetched(response.lease_block, b"".join(response.iter_content()) if stream else response.content)
+        case "async curl_cffi":
+            response = await session.request(method, url, headers=headers, stream=stream)
+            return Fetched(response.lease_block, await response.acontent() if stream else response.content)
+        case "crawlee" if stream:
+            async with session.stream(url) as response:
+                return Fetched(response.lease_block, b"".join([chunk async for chunk in response.read_stream()]))
+        case "crawlee":
+            response = await session.send_request(url, method=method, headers=headers)
+            return Fetched(response.lease_block, await response.read())
+
+
 @contextmanager
 def client(library, pool="six", **options):
     """Yields a function that sends a request, and returns the mark and the body of its response."""
-    with asyncio.Runner() as runner:
-        stack = AsyncExitStack()
-        match library:
-            case "requests":
-                session = LeaseSession(pool, **options)
-            case "httpx":
-                session = httpx.Client(transport=LeaseTransport(pool, verify=False, **options))
-            case "async httpx":
-                session = httpx.AsyncClient(transport=AsyncLeaseTransport(pool, verify=False, **options))
-            case "aiohttp":
-                session = lease_session(LeaseMiddleware(pool, **options))
-            case "crawlee":
-                session = LeaseHttpClient(pool, impit={"verify": False}, **options)
-            case "curl_cffi" | "async curl_cffi":
-                kind = CurlSession if library == "curl_cffi" else AsyncLeaseSession
-                session = kind(pool, verify=False, **{"raise_refused": False} | options)
-        is_sync = library in ("requests", "httpx", "curl_cffi")
-        session = stack.enter_context(session) if is_sync else runner.run(stack.enter_async_context(session))
+    with asyncio.Runner() as runner, entered(library, new_session(library, pool, **options), runner) as session:
 
-        async def fetch(url, method="GET", headers=None, *, stream=False):
-            match library:
-                case "requests":
-                    response = session.request(method, url, headers=headers, verify=False, stream=stream)
-                    return response.lease_block, response.raw.read() if stream else response.content
-                case "httpx" | "async httpx":
-                    request = session.build_request(method, url, headers=headers)
-                    sent = session.send(request, stream=stream, follow_redirects=True)
-                    response = sent if is_sync else await sent
-                    assert response.is_stream_consumed != stream
-                    return response.lease_block, response.read() if is_sync else await response.aread()
-                case "aiohttp":
-                    response = await session.request(method, url, headers=headers, ssl=False)
-                    return response.lease_block, await (response.content if stream else response).read()
-                case "curl_cffi":
-                    response = session.request(method, url, headers=headers, stream=stream)
-                    return response.lease_block, b"".join(response.iter_content()) if stream else response.content
-                case "async curl_cffi":
-                    response = await session.request(method, url, headers=headers, stream=stream)
-                    return response.lease_block, await response.acontent() if stream else response.content
-                case "crawlee" if stream:
-                    async with session.stream(url) as response:
-                        return response.lease_block, b"".join([chunk async for chunk in response.read_stream()])
-                case "crawlee":
-                    response = await session.send_request(url, method=method, headers=headers)
-                    return response.lease_block, await response.read()
+        def fetch(url, method="GET", headers=None, *, stream=False):
+            return runner.run(send(library, session, method, url, headers, stream))
 
-        try:
-            yield lambda *arguments, **options: Fetched(*runner.run(fetch(*arguments, **options)))
-        finally:
-            runner.run(stack.aclose())
+        yield fetch
 
 
 def is_good(result):
@@ -174,7 +190,8 @@ def test_an_unchanged_spider_gets_all_pages_and_caches_no_block(name, packed, sh
         run = crawl(tmp_path, urls, **UNCHANGED, HTTPCACHE_ENABLED=True, HTTPCACHE_IGNORE_MISSING=is_offline)
         assert run.parsed == set(run.results) == set(urls)
         assert all("Hello" in page["text"] and "lease_block" not in page["meta"] for page in run.results.values())
-        assert (f"'crawl_leases/block/{name}'" in run.log) != is_offline
+        has_met_block = f"'crawl_leases/block/{name}'" in run.log
+        assert has_met_block == (not is_offline)
 
 
 @pytest.mark.group("more-crawls")
@@ -193,8 +210,7 @@ def test_scrapy_marks_or_replaces_a_block_page_that_an_earlier_crawl_has_cached(
 @pytest.mark.parametrize(("name", "raises"), [("anubis", None), ("vercel", True), ("google", None)])
 def test_a_spider_whose_exits_are_all_blocked_gets_one_warning_and_marks(name, raises, shop, tmp_path):
     block_first(shop, name, len(EXITS))
-    blocked = shop.policy
-    shop.policy = lambda visit: (200, {}, "User-agent: *") if visit.path == "/robots.txt" else blocked(visit)
+    serve_robots_txt(shop, (200, {}, "User-agent: *"))
     settings = UNCHANGED | {"CRAWL_LEASES_RAISE_REFUSED": raises, "ROBOTSTXT_OBEY": True}
     # This setting must have no effect here, because it concerns only the bans that the spider's own rule finds.
     settings["CRAWL_LEASES_RAISE_PAGE_REFUSED"] = True
@@ -203,7 +219,8 @@ def test_a_spider_whose_exits_are_all_blocked_gets_one_warning_and_marks(name, r
     assert len((tmp_path / "results.jsonl").read_text().splitlines()) == 200
     assert all(("_IgnoredPage" in result.get("error", "")) == bool(raises) for result in run.results.values())
     first, *others = [line for line in run.log.splitlines() if "[crawl_leases] WARNING" in line]
-    assert f"({name}) through every exit" in first and "200 pages failed" in others[-1], first
+    assert f"({name}) through every exit" in first, first
+    assert "200 pages failed" in others[-1], first
     assert all("The site answers every request with" in line for line in others), others
     assert sum(visit.path.startswith("/page") for visit in shop.visits) <= 400, "at most two attempts a page"
     assert cooldowns(shop) == set()
@@ -214,8 +231,9 @@ def test_a_spider_whose_exits_are_all_blocked_gets_one_warning_and_marks(name, r
 @each_library
 def test_the_last_response_has_a_mark_unless_the_program_wants_an_exception(library, shop):
     shop.page = block_page("amazon")
+    _, _, body = shop.page
     with client(library, retries=1) as fetch:
-        assert fetch(shop.https) == ("amazon", shop.page[2])
+        assert fetch(shop.https) == Fetched(mark="amazon", body=body)
     with client(library, retries=1, raise_refused=True) as fetch, pytest.raises(PageRefused, match="amazon") as raised:
         fetch(shop.https)
     assert raised.value.block == "amazon"
@@ -223,7 +241,7 @@ def test_the_last_response_has_a_mark_unless_the_program_wants_an_exception(libr
     assert len(shop.visits) == 4, "each of the two clients has made one retry"
     for options in ({"known_blocks": False}, {"pace": False}, {"rule": lambda _: "OK"}):
         with client(library, raise_refused=True, **options) as fetch:
-            assert fetch(shop.https) == (None, shop.page[2])
+            assert fetch(shop.https) == Fetched(mark=None, body=body)
     assert cooldowns(shop) == set()
 
 
@@ -232,10 +250,14 @@ def test_the_last_response_has_a_mark_unless_the_program_wants_an_exception(libr
 def test_a_stream_stays_unread(library, shop):
     """A stream gets no mark, because that would need its body. Only aiohttp has a short body in its buffer anyway."""
     shop.page = block_page("amazon")
+    _, _, short_body = shop.page
+    long_body = short_body + b" " * 1_000_000
+    mark_of_short_stream = "amazon" if library == "aiohttp" else None
     with client(library, retries=0) as fetch:
-        assert fetch(shop.https, stream=True) == ("amazon" if library == "aiohttp" else None, shop.page[2])
-        shop.page = 200, {"Transfer-Encoding": "chunked"}, shop.page[2] + b" " * 1_000_000
-        assert fetch(shop.https, stream=True) == fetch(shop.https) == (None, shop.page[2])
+        assert fetch(shop.https, stream=True) == Fetched(mark_of_short_stream, short_body)
+        shop.page = 200, {"Transfer-Encoding": "chunked"}, long_body
+        assert fetch(shop.https, stream=True) == Fetched(mark=None, body=long_body)
+        assert fetch(shop.https) == Fetched(mark=None, body=long_body)
 
 
 def require_pass(shop, name):
@@ -288,7 +310,8 @@ def test_a_crawl_answers_a_challenge_through_the_exit_that_got_it_and_stays_ther
         assert fetch(shop.https).mark == "aws-waf"
         assert len(shop.addresses()) == len(shop.visits) == 3
         for _ in range(2):
-            assert is_good(fetch(f"{shop.https}/answer")) and is_good(fetch(shop.https, headers=cookie))
+            assert is_good(fetch(f"{shop.https}/answer"))
+            assert is_good(fetch(shop.https, headers=cookie))
             passes.clear()
             assert fetch(shop.https, headers=cookie).mark == "aws-waf"
     # The third attempt got the last challenge, and the six requests of the loop have all used its exit.
@@ -318,7 +341,8 @@ def test_a_visitors_cookie_does_not_keep_a_crawl_on_an_exit_whose_challenges_it_
 def test_a_crawl_that_has_logged_in_keeps_its_challenged_exit(shop):
     cookie = {"Cookie": "user=1"}
     with client("requests") as fetch:
-        assert is_good(fetch(shop.https, "POST")) and is_good(fetch(shop.https, headers=cookie))
+        assert is_good(fetch(shop.https, "POST"))
+        assert is_good(fetch(shop.https, headers=cookie))
         block_first(shop, "aws-waf", 1)
         assert [fetch(url, headers=cookie).mark for url in pages(shop.https, 5)] == ["aws-waf"] * 5
     assert len(shop.addresses()) == 1
@@ -344,8 +368,8 @@ def test_a_transport_around_that_for_httpx_can_still_read_the_raw_body(shop):
 @pytest.mark.parametrize("robots", [None, (200, {"Set-Cookie": "visitor=1"}, "")], ids=["challenged", "cookie"])
 def test_robots_txt_does_not_keep_a_spider_on_a_blocked_exit(robots, shop, tmp_path):
     block_first(shop, "aws-waf")
-    blocked = shop.policy
-    shop.policy = lambda visit: (visit.path == "/robots.txt" and robots) or blocked(visit)
+    if robots:
+        serve_robots_txt(shop, robots)
     [url] = pages(shop.https, 1)
     run = crawl(tmp_path, [url], **UNCHANGED, ROBOTSTXT_OBEY=True)
     assert "Hello" in run.results[url]["text"]
@@ -388,8 +412,12 @@ def test_only_probes_go_to_a_fallback_pool_unless_it_gets_the_page(web, shop, se
 
     shop.policy = policy
     with two_pools(web) as pool, LeaseSession(pool.cheap) as session, ThreadPoolExecutor(4) as threads:
-        assert section == "/" or session.get(f"{shop.http}/home").ok
+        if section != "/":
+            assert session.get(f"{shop.http}/home").ok
         marks = [response.lease_block for response in threads.map(session.get, pages(shop.http, 40))]
-    assert marks == [None if helps else "cloudflare-challenge"] * 40
-    assert helps or len(set(paid_paths(shop))) <= 10
+    if helps:
+        assert marks == [None] * 40
+    else:
+        assert marks == ["cloudflare-challenge"] * 40
+        assert len(set(paid_paths(shop))) <= 10
     assert cooldowns(shop) == set()

@@ -95,7 +95,7 @@ def run_in_node(program, urls, check):
 
 def block_page(name):
     page = BLOCKS[name]["blockPages"][0]
-    headers = {name.title(): value for name, value in page["headers"].items()}
+    headers = {key.title(): value for key, value in page["headers"].items()}
     return page["status"], headers | FOR_A_YEAR, page["body"]
 
 
@@ -140,7 +140,9 @@ def test_the_recipe_for_a_browser_works(web, shop):
     command = [sys.executable, "-c", with_installed_chromium(recipe).replace('"eu"', '"six"')]
     environment = {**os.environ, "PYTHONPATH": str(REPOSITORY / "clients/python/src")}
     output = subprocess.check_output(command, env=environment, text=True, timeout=300)
-    assert output == f"Hello, {shop.addresses()[0]}.\n" and shop.addresses()[0] in EXITS
+    exit = shop.addresses()[0]
+    assert output == f"Hello, {exit}.\n"
+    assert exit in EXITS
 
 
 @pytest.mark.needs("chromium")
@@ -271,11 +273,19 @@ WALLS = {
 }
 
 
+def sites_with_walls(web):
+    """Returns a new site for each of WALLS."""
+    sites = []
+    for arguments in WALLS.values():
+        site = web.site()
+        put_up_wall(site, **arguments)
+        sites.append(site)
+    return sites
+
+
 @pytest.mark.needs("chromium")
 def test_the_tabs_of_an_async_browser_pass_challenges_that_reload_themselves(web, shop):
-    sites = {kind: web.site() for kind in WALLS}
-    for kind, site in sites.items():
-        put_up_wall(site, **WALLS[kind])
+    sites = sites_with_walls(web)
     require_pass(shop, 403, "cf-mitigated")
 
     async def load(context, site):
@@ -289,10 +299,10 @@ def test_the_tabs_of_an_async_browser_pass_challenges_that_reload_themselves(web
             with pytest.raises(ConfigurationError, match="needs alease_context"):
                 lease_context(browser)
             context = await alease_context(browser, "six")
-            await asyncio.gather(*(load(context, site) for site in (shop, *sites.values())))
+            await asyncio.gather(*(load(context, site) for site in (shop, *sites)))
 
     asyncio.run(main())
-    for site in (shop, *sites.values()):
+    for site in (shop, *sites):
         assert len(requests_for(site, "/")) == 2
         assert usage(site)["pages"] == 1
         assert usage(site)["refusals"] == 0
@@ -320,35 +330,33 @@ def test_bans_of_a_browser_that_has_one_proxy_are_all_about_its_exit(shop, caplo
             assert proxy.exit_ip
             proxy.banned(status=403)
         (banned,) = wait_for("the cooldown", lambda: cooldowns(shop))
-        assert banned in first and proxy.playwright["server"] != first
+        assert banned in first
+        assert proxy.playwright["server"] != first
     assert "the browser still uses" in caplog.text
 
 
 @pytest.mark.needs("chromium")
 @pytest.mark.parametrize("include_page", [False, True])
 def test_scrapy_takes_the_response_after_a_reload_in_the_browser(web, shop, tmp_path, include_page):
-    sites = {kind: web.site() for kind in WALLS}
-    for kind, site in sites.items():
-        put_up_wall(site, **WALLS[kind])
+    sites = sites_with_walls(web)
     meta = {"playwright": True, "playwright_include_page": include_page}
     handlers = {"https": "scrapy_playwright.handler.ScrapyPlaywrightDownloadHandler"}
-    urls = [(site.https, meta) for site in sites.values()]
+    urls = [(site.https, meta) for site in sites]
     done = crawl(tmp_path, urls, DOWNLOAD_HANDLERS=handlers, PLAYWRIGHT_LAUNCH_OPTIONS=launch_arguments())
-    for site in sites.values():
+    for site in sites:
         result = done.results[f"{site.https}/"]
-        assert "Hello" in result["text"] and len(requests_for(site, "/")) == 2
+        assert "Hello" in result["text"]
+        assert len(requests_for(site, "/")) == 2
         assert ("playwright_page" in result["meta"]) == include_page
 
 
 @pytest.mark.needs("chromium", "npm")
 @in_node
 def test_a_browser_passes_challenges_that_reload_themselves_in_node(web, shop, program):
-    sites = {kind: web.site() for kind in WALLS}
-    for kind, site in sites.items():
-        put_up_wall(site, **WALLS[kind])
+    sites = sites_with_walls(web)
     check = 'assert.equal(response.status(), 200); assert.match(await page.innerText("body"), /^Hello/);'
-    run_in_node(program, [site.https for site in sites.values()], check)
-    assert [len(requests_for(site, "/")) for site in sites.values()] == [2] * len(sites)
+    run_in_node(program, [site.https for site in sites], check)
+    assert [len(requests_for(site, "/")) for site in sites] == [2] * len(sites)
 
 
 @pytest.mark.needs("chromium", "npm")
@@ -371,17 +379,22 @@ def test_pages_of_a_browser_share_only_public_files_and_only_on_one_exit_in_node
         shared = {"/app.js": FOR_A_YEAR}
         personal = {}
     share_files(shop, shared | personal)
+    is_crawler = program is NODE_CRAWLER
     check = 'assert.equal(await page.title(), "été");'
-    if program is NODE_CRAWLER:
+    if is_crawler:
+        # Each page appends a "1" to its local storage, so a single one shows that it has begun empty.
         check += 'assert.equal(await page.evaluate("localStorage.visits = (localStorage.visits ?? ``) + 1"), "1");'
     run_in_node(program, pages(shop.https, PAGES), check)
     print("downloads:", downloads(shop, "/app.js"))
+
+    # The crawler loads two pages at a time, which may both miss the file.
+    most_downloads_per_exit = 2 if is_crawler else 1
     for path in shared:
-        # The crawler loads two pages at a time, which may both miss the file.
-        counts = downloads(shop, path)
-        most = 2 if program is NODE_CRAWLER else 1
-        assert set(counts) == set(shop.addresses()) and max(counts.values()) <= most, path
+        downloads_by_exit = downloads(shop, path)
+        assert set(downloads_by_exit) == set(shop.addresses()), path
+        assert max(downloads_by_exit.values()) <= most_downloads_per_exit, path
+    # Every page asks for all other files. For /checked.js, it only asks whether that has changed.
     for path in (shared | personal).keys() - {"/app.js"}:
         assert len(requests_for(shop, path)) == PAGES, path
-    if program is NODE_CRAWLER:
+    if is_crawler:
         assert not any("cookie" in visit.headers for visit in shop.visits if visit.path.startswith("/page"))

@@ -12,7 +12,7 @@ import pytest
 from crawling.run import crawl, pages
 from crawling.system import administer, kubectl, wait_for
 from crawling.usage import usage
-from test_adapters import TOO_MANY, each_library
+from test_adapters import SYNC_LIBRARIES, TOO_MANY, each_library
 from test_released import write_kubeconfig
 
 from crawl_leases import Client, lease
@@ -56,69 +56,78 @@ def assert_true_counts(sites):
         assert counted["refusals"] == counted["errors"] == 0, kind
 
 
-@asynccontextmanager
-async def client(library):
-    """Yields a function that gets a page, or uploads `body`. With `streams`, it uses streams where the library can.
+def new_session(library):
+    """Returns the library's session with our adapter, to be entered with `with` or `async with`.
 
     The adapters have no rule, so most libraries read the body only after our adapter has returned the response.
     """
-
-    async def with_requests(url, body, streams):
-        data = iter([body]) if body and streams else body
-        return session.request("PUT" if body else "GET", url, data=data, stream=streams, verify=False).content
-
-    async def with_httpx(url, body, streams):
-        return session.request("PUT" if body else "GET", url, content=iter([body]) if body and streams else body)
-
-    async def parts(body):
-        yield body
-
-    async def with_async_httpx(url, body, streams):
-        await session.request("PUT" if body else "GET", url, content=parts(body) if body and streams else body)
-
-    async def with_aiohttp(url, body, streams):
-        data = parts(body) if body and streams else body
-        await (await session.request("PUT" if body else "GET", url, data=data, ssl=False)).read()
-
-    async def with_crawlee(url, body, streams):
-        if not streams:
-            return await session.send_request(url, method="PUT" if body else "GET", payload=body)
-        async with session.stream(url, method="PUT" if body else "GET", payload=body) as response:
-            return [chunk async for chunk in response.read_stream()]
-
-    async def with_curl_cffi(url, body, streams):
-        content = iter([body]) if body and streams else body
-        response = session.request("PUT" if body else "GET", url, content=content, stream=streams)
-        return list(response.iter_content()) if streams else None
-
-    async def with_async_curl_cffi(url, body, streams):
-        content = parts(body) if body and streams else body
-        response = await session.request("PUT" if body else "GET", url, content=content, stream=streams)
-        return await response.acontent() if streams else None
-
     match library:
         # Without a browser's large keys, the resumed handshakes of curl are much smaller than our estimate.
         case "curl_cffi":
-            with CurlSession("six", verify=False, impersonate="chrome") as session:
-                yield with_curl_cffi
+            return CurlSession("six", verify=False, impersonate="chrome")
         case "async curl_cffi":
-            async with AsyncLeaseSession("six", verify=False, impersonate="chrome") as session:
-                yield with_async_curl_cffi
+            return AsyncLeaseSession("six", verify=False, impersonate="chrome")
         case "requests":
-            with LeaseSession("six") as session:
-                yield with_requests
+            return LeaseSession("six")
         case "httpx":
-            with httpx.Client(transport=LeaseTransport("six", verify=False)) as session:
-                yield with_httpx
+            return httpx.Client(transport=LeaseTransport("six", verify=False))
         case "async httpx":
-            async with httpx.AsyncClient(transport=AsyncLeaseTransport("six", verify=False)) as session:
-                yield with_async_httpx
+            return httpx.AsyncClient(transport=AsyncLeaseTransport("six", verify=False))
         case "aiohttp":
-            async with lease_session(LeaseMiddleware("six")) as session:
-                yield with_aiohttp
+            return lease_session(LeaseMiddleware("six"))
         case "crawlee":
-            async with LeaseHttpClient("six", impit={"verify": False}) as session:
-                yield with_crawlee
+            return LeaseHttpClient("six", impit={"verify": False})
+
+
+@asynccontextmanager
+async def open_session(library):
+    if library in SYNC_LIBRARIES:
+        with new_session(library) as session:
+            yield session
+    else:
+        async with new_session(library) as session:
+            yield session
+
+
+def as_stream(library, body):
+    """Returns the body as the kind of iterator that the library can upload."""
+
+    async def async_parts():
+        yield body
+
+    return iter([body]) if library in SYNC_LIBRARIES else async_parts()
+
+
+async def transfer(library, session, url, body, *, streams):
+    """Gets a page, or uploads `body`, and reads the response. With `streams`, it uses streams where the library can."""
+    method = "PUT" if body else "GET"
+    upload = as_stream(library, body) if body and streams else body
+    match library:
+        case "requests":
+            response = session.request(method, url, data=upload, stream=streams, verify=False)
+            _ = response.content
+        case "httpx":
+            session.request(method, url, content=upload)
+        case "async httpx":
+            await session.request(method, url, content=upload)
+        case "aiohttp":
+            response = await session.request(method, url, data=upload, ssl=False)
+            await response.read()
+        # Crawlee streams only the response.
+        case "crawlee" if streams:
+            async with session.stream(url, method=method, payload=body) as response:
+                async for _ in response.read_stream():
+                    pass
+        case "crawlee":
+            await session.send_request(url, method=method, payload=body)
+        case "curl_cffi":
+            response = session.request(method, url, content=upload, stream=streams)
+            if streams:
+                list(response.iter_content())
+        case "async curl_cffi":
+            response = await session.request(method, url, content=upload, stream=streams)
+            if streams:
+                await response.acontent()
 
 
 @each_library
@@ -126,11 +135,11 @@ def test_an_adapter_counts_the_bytes_on_the_wire(library, web):
     sites = sites_with(web, RESPONSES | {"upload": None})
 
     async def main():
-        async with client(library) as fetch:
+        async with open_session(library) as session:
             for kind, site in sites.items():
                 for number, url in enumerate(pages(site.https, PAGES)):
                     body = PACKED if kind == "upload" else None
-                    await fetch(url, body, streams=number % 2 == 0)
+                    await transfer(library, session, url, body, streams=number % 2 == 0)
 
     asyncio.run(main())
     assert_true_counts(sites)
@@ -178,23 +187,30 @@ def test_a_single_lease_counts_what_its_program_reports(shop):
     assert +usage(shop) == {"pages": 3, "refusals": 2, "errors": 1, "bytes": 4321}
 
 
-@pytest.mark.group("slow")
-@pytest.mark.parametrize("subresources", [["renew", "report"], ["renew"]], ids=["named", "no reports"])
-def test_a_role_that_may_not_send_batches_counts_each_request_once(shop, tmp_path, subresources):
-    name = f"narrow-{uuid.uuid4().hex[:8]}"
+def create_narrow_account(name, subresources, folder):
+    """Creates an account that may use these subresources only for the lease `name`, and returns its kubeconfig."""
     version = "rbac.authorization.k8s.io/v1"
+    group = {"apiGroups": ["leases.crawl.example.com"]}
+    of_one_lease = [f"proxyleases/{subresource}" for subresource in subresources]
     rules = [
-        {"resources": ["proxyleases"], "verbs": ["create", "get", "delete"]},
-        {"resources": [f"proxyleases/{sub}" for sub in subresources], "verbs": ["create"], "resourceNames": [name]},
+        group | {"resources": ["proxyleases"], "verbs": ["create", "get", "delete"]},
+        group | {"resources": of_one_lease, "verbs": ["create"], "resourceNames": [name]},
     ]
-    rules = [{"apiGroups": ["leases.crawl.example.com"], **rule} for rule in rules]
     binding = {"roleRef": {"kind": "Role", "name": name}, "subjects": [{"kind": "ServiceAccount", "name": name}]}
     administer("POST", "serviceaccounts", {"metadata": {"name": name}}, "v1")
     administer("POST", "roles", {"metadata": {"name": name}, "rules": rules}, version)
     administer("POST", "rolebindings", {"metadata": {"name": name}, **binding}, version)
-    kubeconfig = write_kubeconfig(tmp_path, kubectl("create", "token", name).strip())
+    kubeconfig = write_kubeconfig(folder, kubectl("create", "token", name).strip())
     can_lease = ["kubectl", "auth", "can-i", "create", "proxyleases", "--quiet", "--kubeconfig", kubeconfig]
     wait_for("the role", lambda: subprocess.run(can_lease).returncode == 0)
+    return kubeconfig
+
+
+@pytest.mark.group("slow")
+@pytest.mark.parametrize("subresources", [["renew", "report"], ["renew"]], ids=["named", "no reports"])
+def test_a_role_that_may_not_send_batches_counts_each_request_once(shop, tmp_path, subresources):
+    name = f"narrow-{uuid.uuid4().hex[:8]}"
+    kubeconfig = create_narrow_account(name, subresources, tmp_path)
     with lease("six", target=shop.host, name=name, ttl=10, client=Client(kubeconfig)) as proxy:
         proxy.ok(bytes=1)
         proxy.ok(bytes=20)

@@ -34,12 +34,20 @@ IMPERSONATE = {"DOWNLOAD_HANDLERS": {"http": HANDLER, "https": HANDLER}}
 META = {"impersonate": "chrome", "impersonate_args": {"verify": False}}
 
 
+def unchanged(result):
+    return result
+
+
 @contextmanager
 def client(kind, pool, **arguments):
-    """Yields the session, and a function that waits for the result of one of its methods."""
+    """Yields the session and a function `run`, so that `run(session.get(url))` is the response with both kinds."""
     with asyncio.Runner() as runner:
-        session = (LeaseSession if kind == "sync" else AsyncLeaseSession)(pool, verify=False, **arguments)
-        run = (lambda result: result) if kind == "sync" else runner.run
+        if kind == "sync":
+            session = LeaseSession(pool, verify=False, **arguments)
+            run = unchanged
+        else:
+            session = AsyncLeaseSession(pool, verify=False, **arguments)
+            run = runner.run
         try:
             yield session, run
         finally:
@@ -92,18 +100,26 @@ def test_options_cookies_and_redirects_work_as_without_the_adapter(kind, web, sh
     def observe(session, run):
         """Sends the request, and returns all that the program and the sites can see of it."""
         session.cookies.set("gone", "1", domain=shop.host)
-        arguments.get("content", io.BytesIO()).seek(0)
+        if "content" in arguments:
+            arguments["content"].seek(0)
         response = run(session.request(method, "/start", {"page": 2}, **arguments))
-        for visit in shop.visits + other.visits:
-            visit.headers["cookie"] = sorted(visit.headers.get("cookie", "").split("; "))
-        visits = [(visit.method, visit.path, visit.headers, visit.body) for visit in shop.visits + other.visits]
+        visits = shop.visits + other.visits
         shop.visits = []
         other.visits = []
-        history = [(hop.url, hop.status_code) for hop in response.history]
-        return response.url, response.status_code, response.redirect_count, history, dict(session.cookies), visits
+        for visit in visits:
+            # The order of the cookies does not matter.
+            visit.headers["cookie"] = sorted(visit.headers.get("cookie", "").split("; "))
+        return {
+            "url": response.url,
+            "status": response.status_code,
+            "redirects": response.redirect_count,
+            "history": [(hop.url, hop.status_code) for hop in response.history],
+            "cookies": dict(session.cookies),
+            "visits": [(visit.method, visit.path, visit.headers, visit.body) for visit in visits],
+        }
 
     with curl_cffi.Session(verify=False, proxy=web.static[0], **settings) as plain:
-        expected = observe(plain, lambda result: result)
+        expected = observe(plain, unchanged)
     with client(kind, "six", **settings) as (session, run):
         assert observe(session, run) == expected
     expected_pages = 1 if arguments.get("allow_redirects", True) else 0
@@ -155,6 +171,7 @@ def test_threads_share_the_tunnels_and_close_ends_them_all(vendor, shop, streams
     tunnels = []
     one_at_a_time = threading.Lock()
     everybody = threading.Barrier(8)
+    # This counts each tunnel, and lets it through because it returns None.
     vendor.answer = lambda: tunnels.append(1)
     with ThreadPoolExecutor(8) as threads:
         with LeaseSession("vendor", verify=False) as session:
@@ -183,16 +200,18 @@ def test_closing_a_stream_ends_its_download(kind, web, shop):
 
 @each_kind
 def test_no_argument_or_variable_bypasses_the_lease(kind, shop, monkeypatch):
-    for name in ("no_proxy", "NO_PROXY"):
-        monkeypatch.setenv(name, "*")
-    refused = [{"proxy": shop.http}, {"proxies": {"all": ""}}, {"allow_redirects": "safe"}]
-    for arguments in [*refused, {"retry": 2}, {"curl_options": {CurlOpt.NOPROXY: "*"}}]:
-        with pytest.raises(ConfigurationError, match=next(iter(arguments))), client(kind, "six", **arguments):
+    for variable in ("no_proxy", "NO_PROXY"):
+        monkeypatch.setenv(variable, "*")
+    refused_everywhere = {"proxy": shop.http, "proxies": {"all": ""}, "allow_redirects": "safe"}
+    refused_for_session = refused_everywhere | {"retry": 2, "curl_options": {CurlOpt.NOPROXY: "*"}}
+    refused_for_request = refused_everywhere | {"content_callback": print}
+    for name, value in refused_for_session.items():
+        with pytest.raises(ConfigurationError, match=name), client(kind, "six", **{name: value}):
             pass
     with client(kind, "six") as (session, run):
-        for arguments in [*refused, {"content_callback": print}]:
-            with pytest.raises(ConfigurationError, match=next(iter(arguments))):
-                run(session.get(shop.http, **arguments))
+        for name, value in refused_for_request.items():
+            with pytest.raises(ConfigurationError, match=name):
+                run(session.get(shop.http, **{name: value}))
         with pytest.raises(ConfigurationError, match="WebSocket"):
             session.ws_connect(f"ws://{shop.host}")
         assert run(session.get(shop.https)).ok

@@ -9,7 +9,7 @@ import threading
 import uuid
 from base64 import b64encode
 from collections.abc import Callable, Iterator
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
@@ -91,8 +91,44 @@ def crawl_with_forwarder(pool: str, site: Site, kubeconfig: Path, stop: threadin
             worker.result()
 
 
+def start_spider(pool: str, site: Site, kubeconfig: Path, folder: Path) -> Run:
+    settings = {
+        "CRAWL_LEASES_POOL": pool,
+        "CRAWL_LEASES_MAX": LEASES,
+        "CRAWL_LEASES_ROTATE": True,
+        "CRAWL_LEASES_TTL": SHORT_TTL,
+        "CONCURRENT_REQUESTS": LEASES,
+        "LOG_LEVEL": "INFO",
+    }
+    # Only the spider's process gets this kubeconfig. The test's own requests do not pass the slow API.
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("KUBECONFIG", str(kubeconfig))
+        return Run(folder, pages(site.https, SCRAPY_PAGES), **settings)
+
+
+def wait_for_more_exits(sites: dict[str, Site], earlier: dict[str, int], crawlers: list[Future[None]]) -> None:
+    """Waits until each site has seen more exits than in `earlier`. Raises the error of a crawler that fails."""
+
+    def has_more_exits(client: str) -> bool:
+        for crawler in crawlers:
+            if crawler.done():
+                crawler.result()
+        return exits_used(sites[client]) > earlier[client]
+
+    for client in sites:
+        wait_for(f"a new exit of {client}", partial(has_more_exits, client))
+
+
+def assert_usage_is_exact(sites: dict[str, Site]) -> None:
+    seen = {client: {"pages": len(site.visits), "bytes": site.bytes.total()} for client, site in sites.items()}
+    seen["scrapy"]["bytes"] = pytest.approx(seen["scrapy"]["bytes"], rel=SCRAPY_BYTES_ERROR)
+    # The plus sign drops the counts that are zero.
+    counted = {client: dict(+usage(site)) for client, site in sites.items()}
+    assert counted == seen
+
+
 @pytest.fixture
-def crawl(web: Web, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Crawl]:
+def crawl(web: Web, tmp_path: Path) -> Iterator[Crawl]:
     """Yields a function that runs the three crawlers, and checks that the usage equals what their sites have seen.
 
     Before and after each of its `steps`, it waits until the crawlers have changed an exit.
@@ -103,45 +139,31 @@ def crawl(web: Web, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator
         site.delay = PAGE_SECONDS
 
     def run(faults: Faults, steps: list[Callable[[], None]]) -> SlowApi:
-        def wait_for_new_exits(earlier: dict[str, int]) -> None:
-            def has_changed(client: str) -> bool:
-                # A crawler that has failed raises its error here.
-                for thread in others:
-                    if thread.done():
-                        thread.result()
-                return exits_used(sites[client]) > earlier[client]
-
-            # While every answer is late, only a program that asks for another exit is sure to get one.
-            clients = ["lease"] if faults.answer_delay or faults.report_delay else sites
-            for client in clients:
-                wait_for(f"a new exit of {client}", partial(has_changed, client))
+        # While every answer is late, only a program that asks for another exit is sure to get one.
+        is_always_late = faults.answer_delay or faults.report_delay
+        sure_to_move = {"lease": sites["lease"]} if is_always_late else sites
 
         kubeconfig = tmp_path / "kubeconfig"
         stop = threading.Event()
         api = SlowApi(web, kubeconfig, faults)
-        settings = {"CRAWL_LEASES_POOL": pool, "CRAWL_LEASES_MAX": LEASES, "CRAWL_LEASES_ROTATE": True}
-        settings |= {"CRAWL_LEASES_TTL": SHORT_TTL, "CONCURRENT_REQUESTS": LEASES, "LOG_LEVEL": "INFO"}
-        with monkeypatch.context() as patch:
-            patch.setenv("KUBECONFIG", str(kubeconfig))
-            spider = Run(tmp_path, pages(sites["scrapy"].https, SCRAPY_PAGES), **settings)
+        spider = start_spider(pool, sites["scrapy"], kubeconfig, tmp_path)
+        # The end of the block first stops the two threads, and then waits until the spider has all its pages.
         with spider, ThreadPoolExecutor() as threads, ExitStack() as stack:
             stack.callback(stop.set)
-            others = [
+            crawlers = [
                 threads.submit(crawl_with_lease, pool, sites["lease"], kubeconfig, stop),
                 threads.submit(crawl_with_forwarder, pool, sites["forwarder"], kubeconfig, stop),
             ]
-            wait_for_new_exits(dict.fromkeys(sites, LEASES))
+            wait_for_more_exits(sure_to_move, dict.fromkeys(sites, LEASES), crawlers)
             for step in steps:
                 step()
-                wait_for_new_exits({client: exits_used(site) for client, site in sites.items()})
+                exits_so_far = {client: exits_used(site) for client, site in sites.items()}
+                wait_for_more_exits(sure_to_move, exits_so_far, crawlers)
             sites["scrapy"].delay = 0
-        for thread in others:
-            thread.result()
+        for crawler in crawlers:
+            crawler.result()
         wait_for("the late requests", lambda: not api.pending)
-
-        wire = {client: {"pages": len(site.visits), "bytes": site.bytes.total()} for client, site in sites.items()}
-        wire["scrapy"]["bytes"] = pytest.approx(wire["scrapy"]["bytes"], rel=SCRAPY_BYTES_ERROR)
-        assert {client: dict(+usage(site)) for client, site in sites.items()} == wire
+        assert_usage_is_exact(sites)
         return api
 
     pool = f"exact-{uuid.uuid4().hex[:8]}"
@@ -153,20 +175,21 @@ def crawl(web: Web, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator
 
 
 def test_counts_are_exact_if_answers_take_six_seconds(crawl: Crawl) -> None:
-    crawl(Faults(answer_delay=6), [])
+    crawl(Faults(answer_delay=6), steps=[])
 
 
 def test_counts_are_exact_if_exchanges_take_six_seconds(crawl: Crawl) -> None:
-    crawl(Faults(exchange_delay=6), [])
+    crawl(Faults(exchange_delay=6), steps=[])
 
 
 def test_counts_are_exact_if_reports_arrive_late(crawl: Crawl) -> None:
-    crawl(Faults(report_delay=6), [])
+    crawl(Faults(report_delay=6), steps=[])
 
 
 def test_counts_are_exact_if_answers_are_dropped(crawl: Crawl) -> None:
     # The empty steps make the crawl last for two more changes of exits.
-    assert crawl(Faults(dropped_share=0.3), [lambda: None] * 2).dropped
+    api = crawl(Faults(dropped_share=0.3), steps=[lambda: None] * 2)
+    assert api.dropped > 0
 
 
 @pytest.mark.alone
@@ -176,4 +199,4 @@ def test_counts_are_exact_over_a_new_start_of_the_server(crawl: Crawl, gently: b
         with killed("lease-apiserver", gently=gently):
             pass
 
-    crawl(Faults(), [start_again] * 2)
+    crawl(Faults(), steps=[start_again] * 2)

@@ -95,13 +95,20 @@ def test_only_a_client_that_opts_in_gets_a_turn_through_an_exit_outside_its_sess
             return session.post("http://px.invalid/turn", json=fields).json()
 
         good_page = turn(target=shop.host)
-        turns = [turn(id=good_page["id"], httpStatus=200, target=shop.host)]
-        challenge = {"httpStatus": 403, "block": "cloudflare-challenge", "control": True}
+        first = turn(id=good_page["id"], httpStatus=200, target=shop.host)
+        # The client reports a challenge for every turn, until the forwarder tells it to stop.
+        turns = [first]
         while turns[-1]["action"] != "Stop":
-            offered = {"anonymousControl": True} if opts_in and turns[-1].get("anonymousControl") else {}
-            turns.append(turn(id=turns[-1]["id"], **challenge, **offered))
-    assert any(given.get("anonymous") for given in turns) == opts_in
-    assert {given["exit"] for given in turns[:-1] if not given.get("anonymous")} == {turns[0]["exit"]}
+            latest = turns[-1]
+            report = {"httpStatus": 403, "block": "cloudflare-challenge", "control": True}
+            if opts_in and latest.get("anonymousControl"):
+                report["anonymousControl"] = True
+            turns.append(turn(id=latest["id"], **report))
+    has_anonymous_turn = any(given.get("anonymous") for given in turns)
+    assert has_anonymous_turn == opts_in
+    *before_stop, _ = turns
+    exits_with_identity = {given["exit"] for given in before_stop if not given.get("anonymous")}
+    assert exits_with_identity == {first["exit"]}
 
 
 @pytest.mark.group("more-crawls")

@@ -126,17 +126,31 @@ def test_a_session_keeps_its_peer_in_an_outage(web, shop, peer_tests, caplog, br
     assert NEW_ID not in caplog.text
 
 
+def curl(forwarder: str, url: str) -> str:
+    """Fetches the URL in a session that is named after its host, and returns the headers and the page.
+
+    Unlike requests, curl also shows the headers of a refused tunnel.
+    """
+    session = urlsplit(url).hostname
+    command = ["curl", "-isk", "--noproxy", "", "--proxy", forwarder, "--proxy-user", f"{session}:any", url]
+    return subprocess.run(command, capture_output=True).stdout.decode()
+
+
 @pytest.mark.group("more-crawls")
 def test_scrapy_and_the_forwarder_leave_a_dead_peer_unless_it_is_required(web, shop, tmp_path, capfd):
     """They run side by side, because each needs 15 seconds."""
+    # Each client has a site of its own, whose host also names its session. That of the spider is `shop`.
     tunnelled, plain, kept = (web.site() for _ in range(3))
 
-    def get(forwarder: str, site: Site) -> str:
-        """Returns the headers and the page. Unlike requests, curl shows those of a refused tunnel."""
-        command = ["curl", "-isk", "--noproxy", "", "--proxy", forwarder, "--proxy-user", f"{site.host}:any"]
-        return subprocess.run(
-            [*command, site.http if site is plain else site.https], capture_output=True
-        ).stdout.decode()
+    def kill_peer_at_second_visit(_visit):
+        if len(shop.visits) == 2:
+            gateway.kill_peer(shop)
+
+    def two_have_moved_and_one_is_refused() -> bool:
+        tunnelled_output = curl(usual, tunnelled.https)
+        plain_output = curl(usual, plain.http)
+        kept_output = curl(strict, kept.https)
+        return "Hello" in tunnelled_output and "Hello" in plain_output and "--session-policy required" in kept_output
 
     shop.page = (200, {"Connection": "close"}, "Hello")
     urls = [(url, {"lease_account": "spider"}) for url in pages(shop.https, 5)]
@@ -145,25 +159,19 @@ def test_scrapy_and_the_forwarder_leave_a_dead_peer_unless_it_is_required(web, s
         connect(gateway.pool) as usual,
         connect(gateway.pool, "--session-policy=required") as strict,
     ):
-
-        def kill_peer_at_second_visit(_visit):
-            if len(shop.visits) == 2:
-                gateway.kill_peer(shop)
-
         shop.policy = kill_peer_at_second_visit
-        clients = [(usual, tunnelled), (usual, plain), (strict, kept)]
-        for forwarder, site in clients:
-            assert "Hello" in get(forwarder, site)
-            gateway.kill_peer(site)
-
-        def have_ended() -> bool:
-            *pages, refusal = [get(forwarder, site) for forwarder, site in clients]
-            return all("Hello" in page for page in pages) and "--session-policy required" in refusal
-
+        assert "Hello" in curl(usual, tunnelled.https)
+        gateway.kill_peer(tunnelled)
+        assert "Hello" in curl(usual, plain.http)
+        gateway.kill_peer(plain)
+        assert "Hello" in curl(strict, kept.https)
+        gateway.kill_peer(kept)
         with Run(tmp_path, urls, CRAWL_LEASES_POOL=gateway.pool) as run:
-            wait_for("the new IDs", have_ended, MOVE_TIMEOUT)
-    # The spider's comparison has reached the site through a third address.
-    assert [len(site.addresses()) for site in (shop, tunnelled, plain, kept)] == [3, 2, 2, 1]
+            wait_for("the new IDs", two_have_moved_and_one_is_refused, MOVE_TIMEOUT)
+    assert len(shop.addresses()) == 3, "the spider's old peer, the one that it was compared with, and its new one"
+    assert len(tunnelled.addresses()) == 2
+    assert len(plain.addresses()) == 2
+    assert len(kept.addresses()) == 1
     assert len(run.parsed) == len(urls)
     assert run.log.count(NEW_ID) == 1
     log = capfd.readouterr().err

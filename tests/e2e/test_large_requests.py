@@ -33,6 +33,12 @@ ROOM = 3 * 1024 * 1024 - 1000
 VALUES = 11_900
 MAX_GROWTH_MB = 100
 MAX_RESPONSE_BYTES = 512 * 1024
+#: `NESTED_LISTS` and `NESTED_OBJECTS` have this number of values, each within the one before.
+DEPTH = 50
+NESTED_LISTS = "[" * DEPTH + "]" * DEPTH
+NESTED_OBJECTS = '{"":' * (DEPTH - 1) + "0" + "}" * (DEPTH - 1)
+INVALID_LABEL = '"!"'
+BATCH_PATH = "proxyleases/_batch/report"
 
 
 class Request(NamedTuple):
@@ -42,11 +48,19 @@ class Request(NamedTuple):
     body: str
 
 
+def list_of(items: list[str]) -> str:
+    return "[" + ",".join(items) + "]"
+
+
+def with_field(key: str, value: str) -> str:
+    """Returns a JSON object with this one field."""
+    return f'{{"{key}":{value}}}'
+
+
 def repeated(item: str, count: int = 0) -> str:
     """A list that has the item `count` times, or as often as a body has room for."""
     most_that_fit = ROOM // (len(item) + len(","))
-    items = ",".join([item] * (count or most_that_fit))
-    return f"[{items}]"
+    return list_of([item] * (count or most_that_fit))
 
 
 def keyed(value: str, count: int, prefix: str = "!") -> str:
@@ -54,6 +68,10 @@ def keyed(value: str, count: int, prefix: str = "!") -> str:
     label.
     """
     return "{" + ",".join(f'"{prefix}{n}":{value}' for n in range(count)) + "}"
+
+
+def long_invalid_labels() -> str:
+    return keyed(INVALID_LABEL, VALUES, prefix="!" * 240)
 
 
 def lease(selector: str = "{}", labels: str = "{}") -> str:
@@ -78,67 +96,108 @@ def patch(body: str, media_type: str) -> Request:
 def batch(spec: str) -> Request:
     """Returns a request with 256 reports that all have this spec."""
     item = f'{{"name":"large","subresource":"report","body":{{"spec":{spec}}}}}'
-    return Request("POST", "proxyleases/_batch/report", JSON, f'{{"items":{repeated(item, 256)}}}')
+    return Request("POST", BATCH_PATH, JSON, with_field("items", repeated(item, 256)))
 
 
-def requests() -> Iterator[tuple[str, Request]]:
-    """Yields named hostile requests. Most shapes come as large as a body may be, and just within `VALUES`."""
-    # Each of these has 50 values, which are nested in each other.
-    lists = "[" * 50 + "]" * 50
-    objects = '{"":' * 49 + "0" + "}" * 49
+def large_selectors() -> Iterator[tuple[str, Request]]:
+    """Creates and applies leases with huge selectors. Most come as large as a body may be, and just within `VALUES`."""
     hundred_fields = keyed("0", 100).strip("{}")
     each_field_twice = "{" + hundred_fields + "," + hundred_fields + "}"
+    objects_with_long_keys = NESTED_OBJECTS.replace('""', json.dumps("k" * 240))
+    huge_key = "k" * 3_000_000
     selectors = {
-        "200,000 invalid values": expression(repeated('"!"', 200_000)),
-        "11,900 invalid values": expression(repeated('"!"', VALUES)),
+        "200,000 invalid values": expression(repeated(INVALID_LABEL, 200_000)),
+        "11,900 invalid values": expression(repeated(INVALID_LABEL, VALUES)),
         "3 MiB of zeros": expression(repeated("0")),
-        "3 MiB of nested lists": expression(repeated(lists)),
-        "3 MiB of nested objects": expression(repeated(objects)),
-        "11,900 nested objects": keyed(objects, VALUES // 50),
-        "11,900 nested objects with long keys": keyed(objects.replace('""', f'"{"k" * 240}"'), VALUES // 50),
-        "200,000 invalid labels": keyed('"!"', 200_000),
-        "11,900 long invalid labels": keyed('"!"', VALUES, "!" * 240),
-        "duplicates below a long key": f'{{"{"k" * 3_000_000}":{each_field_twice}}}',
+        "3 MiB of nested lists": expression(repeated(NESTED_LISTS)),
+        "3 MiB of nested objects": expression(repeated(NESTED_OBJECTS)),
+        "11,900 nested objects": keyed(NESTED_OBJECTS, VALUES // DEPTH),
+        "11,900 nested objects with long keys": keyed(objects_with_long_keys, VALUES // DEPTH),
+        "200,000 invalid labels": keyed(INVALID_LABEL, 200_000),
+        "11,900 long invalid labels": long_invalid_labels(),
+        "duplicates below a long key": with_field(huge_key, each_field_twice),
     }
     for name, selector in selectors.items():
         yield f"create, {name}", create(lease(selector))
         yield f"apply, {name}", patch(lease(selector), APPLY)
-    yield "merge patch, long labels", patch(lease(labels=keyed('"!"', VALUES, "!" * 240)), MERGE_PATCH)
-    yield "apply, long labels", patch(lease(labels=keyed('"!"', VALUES, "!" * 240)), APPLY)
-    yield "review", Request("POST", "leasereviews", JSON, f'{{"spec":{{"selector":{keyed("0", 200_000)}}}}}')
-    yield "renewal", Request("POST", "proxyleases/large/renew", JSON, f'{{"spec":{repeated(lists)}}}')
-    yield "delete", Request("DELETE", "proxyleases/large", JSON, f'{{"dryRun":{repeated(lists)}}}')
-    yield "strict", Request("POST", "proxyleases?fieldValidation=Strict", JSON, keyed("0", 100, "k" * 30_000))
-    values = ",".join(f"-{n}" for n in range(1000))
-    yield "query", Request("GET", f"proxyleases?labelSelector={'k' * 63}+in+({values})", JSON, "")
-    add = '{"op":"add","path":"/spec/selector","value":%s}'
-    copy = '{"op":"copy","from":"/spec/selector","path":"/spec/selector/-"}'
-    yield "JSON patch, nested lists", patch(f"[{add % repeated(lists)}]", JSON_PATCH)
-    # Each of the 30 copies would double the selector. The slice drops the opening bracket of their list.
-    yield "JSON patch, copies", patch(f"[{add % lists},{repeated(copy, 30)[1:]}", JSON_PATCH)
-    yield "batch, nested objects", batch(f'{{"result":{repeated(objects, 48)}}}')
-    yield "batch, 39,000 nested objects", batch(f'{{"result":{repeated(objects, 3)}}}')
-    yield "batch, long unknown fields", batch(keyed("0", 100, "k" * 110))
-    yield "YAML, zeros", create(f"spec: {repeated('0')}", YAML)
-    yield "YAML, nested lists", create(repeated(lists), YAML)
-    yield "YAML, a list as a key", create(f"? {repeated(lists)}\n: 0", YAML)
-    yield "YAML, merge key", create(f"<<: {keyed('[[]]', 80_000).replace(':', ': ')}", YAML)
-    merged = keyed("[[]]", 21_000).replace(":", ": ")
-    yield "YAML, merge key in a batch", Request("POST", "proxyleases/_batch/report", YAML, f"<<: {merged}")
-    merged = keyed("[[]]", 10_000).replace(":", ": ")
-    yield "YAML, nested merge keys", create(f"{'{<<: ' * 50}{merged}{'}' * 50}", YAML)
-    yield (
-        "YAML, merged aliases",
-        create(f"a: &a {keyed('[[]]', 3000).replace(':', ': ')}\n<<: {repeated('*a ', 90)}", YAML),
-    )
-    merged = keyed("[[]]", 290, "k" * 800).replace(":", ": ")
-    yield "YAML, nested merge keys within their limit", create(f"{'{<<: ' * 58}{merged}{'}' * 58}", YAML)
-    key = "[" * 60 + repeated("0", 64_000) + "]" * 60
-    yield "YAML, a deep key in a batch", Request("POST", "proxyleases/_batch/report", YAML, f"? {key}\n: 0")
-    yield "YAML, comments", create("a:\n" + "#\n" * (ROOM // 2) + "  - ]", YAML)
-    yield "YAML, aliases", patch(lease(f"{{a: &a {'x' * 1_000_000}, b: {repeated('*a ', 60)}}}"), APPLY)
-    anchors = "".join(f"&a{n} [" for n in range(50))
-    yield "YAML, nested anchors", create(f"{anchors}{repeated('x' * 60, VALUES)}{']' * 50}", YAML)
+
+
+def other_verbs() -> Iterator[tuple[str, Request]]:
+    """Puts the large part into the other places that a client can reach."""
+    with_long_labels = lease(labels=long_invalid_labels())
+    yield "merge patch, long labels", patch(with_long_labels, MERGE_PATCH)
+    yield "apply, long labels", patch(with_long_labels, APPLY)
+
+    review = with_field("spec", with_field("selector", keyed("0", 200_000)))
+    yield "review", Request("POST", "leasereviews", JSON, review)
+    yield "renewal", Request("POST", "proxyleases/large/renew", JSON, with_field("spec", repeated(NESTED_LISTS)))
+    yield "delete", Request("DELETE", "proxyleases/large", JSON, with_field("dryRun", repeated(NESTED_LISTS)))
+
+    long_unknown_fields = keyed("0", 100, prefix="k" * 30_000)
+    yield "strict", Request("POST", "proxyleases?fieldValidation=Strict", JSON, long_unknown_fields)
+
+    longest_key = "k" * 63
+    invalid_values = ",".join(f"-{n}" for n in range(1000))
+    yield "query", Request("GET", f"proxyleases?labelSelector={longest_key}+in+({invalid_values})", JSON, "")
+
+
+def json_patches() -> Iterator[tuple[str, Request]]:
+    def set_selector(value: str) -> str:
+        return '{"op":"add","path":"/spec/selector","value":' + value + "}"
+
+    double_selector = '{"op":"copy","from":"/spec/selector","path":"/spec/selector/-"}'
+    yield "JSON patch, nested lists", patch(list_of([set_selector(repeated(NESTED_LISTS))]), JSON_PATCH)
+    yield "JSON patch, copies", patch(list_of([set_selector(NESTED_LISTS)] + [double_selector] * 30), JSON_PATCH)
+
+
+def batches() -> Iterator[tuple[str, Request]]:
+    yield "batch, nested objects", batch(with_field("result", repeated(NESTED_OBJECTS, 48)))
+    yield "batch, 39,000 nested objects", batch(with_field("result", repeated(NESTED_OBJECTS, 3)))
+    yield "batch, long unknown fields", batch(keyed("0", 100, prefix="k" * 110))
+
+
+def yaml_documents() -> Iterator[tuple[str, Request]]:
+    """Uses what only YAML has: `?` starts a complex key, `<<` merges a mapping, and `*a` repeats the anchor `&a`."""
+
+    def mapping(count: int, prefix: str = "!") -> str:
+        return keyed("[[]]", count, prefix).replace(":", ": ")
+
+    def nested_merges(innermost: str, depth: int) -> str:
+        return "{<<: " * depth + innermost + "}" * depth
+
+    yield "YAML, zeros", create("spec: " + repeated("0"), YAML)
+    yield "YAML, nested lists", create(repeated(NESTED_LISTS), YAML)
+    yield "YAML, a list as a key", create(f"? {repeated(NESTED_LISTS)}\n: 0", YAML)
+    yield "YAML, merge key", create(f"<<: {mapping(80_000)}", YAML)
+    yield "YAML, merge key in a batch", Request("POST", BATCH_PATH, YAML, f"<<: {mapping(21_000)}")
+    yield "YAML, nested merge keys", create(nested_merges(mapping(10_000), depth=50), YAML)
+
+    many_aliases = repeated("*a ", 90)
+    yield "YAML, merged aliases", create(f"a: &a {mapping(3000)}\n<<: {many_aliases}", YAML)
+
+    few_long_keys = mapping(290, prefix="k" * 800)
+    yield "YAML, nested merge keys within their limit", create(nested_merges(few_long_keys, depth=58), YAML)
+
+    deep_key = "[" * 60 + repeated("0", 64_000) + "]" * 60
+    yield "YAML, a deep key in a batch", Request("POST", BATCH_PATH, YAML, f"? {deep_key}\n: 0")
+
+    comment_lines = "#\n" * (ROOM // 2)
+    yield "YAML, comments", create(f"a:\n{comment_lines}  - ]", YAML)
+
+    aliases_of_long_text = "{a: &a " + "x" * 1_000_000 + ", b: " + repeated("*a ", 60) + "}"
+    yield "YAML, aliases", patch(lease(aliases_of_long_text), APPLY)
+
+    opening_anchors = "".join(f"&a{n} [" for n in range(DEPTH))
+    yield "YAML, nested anchors", create(opening_anchors + repeated("x" * 60, VALUES) + "]" * DEPTH, YAML)
+
+
+def requests() -> Iterator[tuple[str, Request]]:
+    """Yields each request that the server must refuse, with a name for the test's output."""
+    yield from large_selectors()
+    yield from other_verbs()
+    yield from json_patches()
+    yield from batches()
+    yield from yaml_documents()
 
 
 def send(request: Request) -> tuple[int, bytes]:
@@ -197,7 +256,7 @@ def test_no_refused_request_takes_much_memory():
 
 
 def test_kubectl_shows_the_first_causes_and_counts_the_others():
-    manifest = lease(expression(repeated('"!"', 200)))
+    manifest = lease(expression(repeated(INVALID_LABEL, 200)))
     created = subprocess.run(
         ["kubectl", "create", "-f", "-"], input=manifest, text=True, capture_output=True, check=False
     )

@@ -30,24 +30,44 @@ class Mail:
 
     def __init__(self, site, last_page=12):
         self.last_page = last_page
-        #: By number of a page: the statuses and headers of its next responses to the user who has logged in.
+        #: By number of a page: an iterator over the statuses and headers of its next responses after a login.
         self.failures = {}
-        self._addresses = {}
+        #: A login is the client's token, or else a cookie that the site has set.
+        self._address_by_login = {}
         site.policy = self._respond
         site.delay = 0.05
 
     def _respond(self, visit):
-        token = visit.headers.get("authorization")
         if visit.path == "/login":
-            login = token or f"sid={len(self._addresses)}"
-            self._addresses[login] = visit.address
-            return 200, {} if token else {"Set-Cookie": login}, "welcome /page/1"
+            return self._log_in(visit)
         number = int(visit.path.rpartition("/")[2])
         link = f"/page/{number + 1}" if number < self.last_page else ""
-        if self._addresses.get(token or visit.headers.get("cookie")) != visit.address:
+        if not self._is_logged_in(visit):
             return 200, {}, f"form {link}"
-        status, headers = next(self.failures.get(number, iter(())), (200, {}))
-        return status, headers, f"{'page' if status == 200 else status} {link}"
+        failure = next(self.failures[number], None) if number in self.failures else None
+        if failure:
+            status, headers = failure
+            return status, headers, f"{status} {link}"
+        return 200, {}, f"page {link}"
+
+    def _log_in(self, visit):
+        token = visit.headers.get("authorization")
+        if token:
+            self._address_by_login[token] = visit.address
+            return 200, {}, "welcome /page/1"
+        cookie = f"sid={len(self._address_by_login)}"
+        self._address_by_login[cookie] = visit.address
+        return 200, {"Set-Cookie": cookie}, "welcome /page/1"
+
+    def _is_logged_in(self, visit):
+        login = visit.headers.get("authorization") or visit.headers.get("cookie")
+        return self._address_by_login.get(login) == visit.address
+
+
+def assert_is_still_logged_in(session, shop, mail):
+    """Checks that the session gets all pages of the site, and never the login form."""
+    kinds = {session.get(url).text.split()[0] for url in pages(shop.http, mail.last_page)}
+    assert kinds == {"page"}
 
 
 def members(session):
@@ -105,12 +125,12 @@ def test_it_gets_every_page_that_its_own_exit_can_get(shop, library, options):
 @pytest.mark.parametrize("errors", [[502], [502] * 3, [503] * 8], ids=["once", "restart", "outage"])
 def test_it_stays_after_errors_that_may_come_from_its_proxy(shop, errors):
     mail = Mail(shop)
-    count = len(errors)
-    errors = iter(errors)
-    shop.proxy_error = lambda _: next(errors, None) if len(shop.visits) == 4 else None
+    remaining = iter(errors)
+    # The errors come after the login and three pages.
+    shop.proxy_error = lambda _: next(remaining, None) if len(shop.visits) == 4 else None
     with Worker("requests", shop.http, "six", retries=1) as worker:
         assert Counter(worker.wait()) == {"welcome": 1, "page": mail.last_page}
-    assert shop.proxy_errors == count
+    assert shop.proxy_errors == len(errors)
 
 
 @pytest.mark.group("more-crawls")
@@ -174,7 +194,7 @@ def test_it_may_log_in_after_it_has_waited_for_a_rate(shop):
     with LeaseSession("six") as session:
         wait_for("two exits", lambda: all(map(session.get, pages(shop.http, 4))) and len(shop.addresses()) > 1)
         session.post(f"{shop.http}/login")
-        assert {session.get(url).text[:4] for url in pages(shop.http, mail.last_page)} == {"page"}
+        assert_is_still_logged_in(session, shop, mail)
 
 
 @pytest.mark.group("more-crawls")
@@ -189,7 +209,7 @@ def test_it_may_log_in_after_parallel_requests_and_is_warned_of_later_ones(shop,
     with LeaseSession("six") as session:
         wait_for("two exits", fetch_in_parallel)
         session.post(f"{shop.http}/login")
-        assert {session.get(url).text[:4] for url in pages(shop.http, mail.last_page)} == {"page"}
+        assert_is_still_logged_in(session, shop, mail)
         assert "give it a session" not in caplog.text
         wait_for("two exits", fetch_in_parallel)
     assert caplog.text.count("give it a session") == 1
@@ -204,7 +224,7 @@ def test_it_keeps_the_exit_through_which_its_login_was_retried(shop):
         session.post(f"{shop.http}/login")
         # Without a pause, the first exit would get the next request.
         wait_for("the end of the pause", lambda: all(member.turn < monotonic() for member in members(session)))
-        assert {session.get(url).text[:4] for url in pages(shop.http, mail.last_page)} == {"page"}
+        assert_is_still_logged_in(session, shop, mail)
 
 
 @pytest.mark.group("more-crawls")
@@ -279,11 +299,15 @@ def test_a_crawl_with_a_cookie_leaves_a_banned_exit_and_loses_no_page(shop, opti
     ids=["ignores-cookies", "rotate", "parallel"],
 )
 def test_other_crawls_take_turns_on_a_site_that_sets_cookies(shop, monkeypatch, sends_cookie, threads, options):
-    def fetch(url):
-        while not other.done():
+    def crawl_until_second_has_its_page(url):
+        while not page_of_second.done():
             if not sends_cookie:
                 first.cookies.clear()
             assert first.get(url).ok
+
+    def fetch_once_and_release():
+        with second:
+            return second.get(shop.http)
 
     monkeypatch.setattr(rotation, "SHORTEST_VISIT", 0.3)
     shop.page = (200, {"Set-Cookie": "visitor=1"}, "page")
@@ -291,14 +315,10 @@ def test_other_crawls_take_turns_on_a_site_that_sets_cookies(shop, monkeypatch, 
     with (
         LeaseSession("one", **options) as first,
         LeaseSession("one", wait=30) as second,
-        ThreadPoolExecutor(1 + threads) as pool,
+        ThreadPoolExecutor(1 + threads) as executor,
     ):
-
-        def fetch_once():
-            with second:
-                return second.get(shop.http)
-
+        # The first crawl takes the only exit.
         first.get(shop.http)
-        other = pool.submit(fetch_once)
-        list(pool.map(fetch, pages(shop.http, threads)))
-        assert other.result().ok
+        page_of_second = executor.submit(fetch_once_and_release)
+        list(executor.map(crawl_until_second_has_its_page, pages(shop.http, threads)))
+        assert page_of_second.result().ok

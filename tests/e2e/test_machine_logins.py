@@ -4,11 +4,10 @@ A binding is one assignment of a proxy to a lease, and has a rising number, its 
 machine's key. The operator sends the machine signed lists with the last token given out, the tokens that are still
 live, and the denied sites. A probe's login reaches only one host.
 
-So `send_list(3, (2,))` says that the tokens 1 to 3 have been given out, and that only 2 is still live. The service is
-the program beside squid that receives the lists.
+So `send_list(last=3, live=(2,))` says that the tokens 1 to 3 have been given out, and that only 2 is still live. The
+service is the program beside squid that receives the lists.
 """
 
-import functools
 import itertools
 import json
 import os
@@ -62,8 +61,15 @@ def lease(token: int, uid: str = UID) -> Login:
     return binding_login(KEY, uid, token)
 
 
+def valid_list(uid: str, **fields: Any) -> bytes:
+    """Returns a list that is signed with the machine's key. The fields are those of `login_list`."""
+    return signed_list(KEY, login_list(uid, **fields))
+
+
 def needs_squid(test: Callable) -> Callable:
-    return functools.reduce(lambda marked, mark: mark(marked), SQUID_MARKS, test)
+    for mark in SQUID_MARKS:
+        test = mark(test)
+    return test
 
 
 class Page(BaseHTTPRequestHandler):
@@ -296,7 +302,7 @@ def test_a_login_that_is_missing_or_not_signed_gets_407(machine: Machine) -> Non
 
 
 def test_simultaneous_requests_with_one_user_name_get_their_own_verdicts(machine: Machine) -> None:
-    machine.send_list(7, (7,), deniedTargets=[NEWS])
+    machine.send_list(last=7, live=(7,), deniedTargets=[NEWS])
     cases = [(lease(7), SHOP, 200), (Login(lease(7).user, "0" * 32), SHOP, 407), (lease(7), NEWS, 403)] * 100
     with ThreadPoolExecutor(8) as threads:
         answers = list(threads.map(lambda case: machine.statuses(*case[:2]), cases))
@@ -306,7 +312,7 @@ def test_simultaneous_requests_with_one_user_name_get_their_own_verdicts(machine
 def test_a_probe_reaches_only_its_host_whatever_the_list_says(machine: Machine) -> None:
     probe = probe_login(KEY, UID, SHOP)
     assert machine.statuses(probe) == {200}
-    machine.send_list(9, uid=OTHER_UID, deniedTargets=[NEWS], allowedTargets=[SHOP])
+    machine.send_list(last=9, uid=OTHER_UID, deniedTargets=[NEWS], allowedTargets=[SHOP])
     assert machine.statuses(probe_login(KEY, UID, NEWS), NEWS) == {200}
     for spelling in (SHOP.upper(), f"{SHOP}."):
         assert machine.statuses(probe, spelling) == {200}
@@ -320,17 +326,18 @@ def test_every_binding_works_before_the_first_list(machine: Machine) -> None:
 
 
 def test_a_binding_works_if_it_is_live_or_newer_than_the_list(machine: Machine) -> None:
-    # The tokens below are offsets from this large one. The offset `1 - floor` gives the very old token 1.
-    floor = 1798801000000000
-    machine.send_list(floor + 7, (floor + 3, floor + 6))
-    for token, status in {3: 200, 4: 407, 6: 200, 7: 407, 8: 200, 1 - floor: 407}.items():
-        assert machine.statuses(lease(floor + token)) == {status}, token
-    for token in (3, 8):
-        assert machine.statuses(lease(floor + token, OTHER_UID)) == {407}
+    # Real tokens are as large as this one.
+    base = 1798801000000000
+    machine.send_list(last=base + 7, live=(base + 3, base + 6))
+    statuses = {base + 3: 200, base + 4: 407, base + 6: 200, base + 7: 407, base + 8: 200, 1: 407}
+    for token, status in statuses.items():
+        assert machine.statuses(lease(token)) == {status}, token
+    for token in (base + 3, base + 8):
+        assert machine.statuses(lease(token, OTHER_UID)) == {407}
 
 
 def test_each_request_of_a_connection_that_is_kept_alive_is_checked(machine: Machine) -> None:
-    machine.send_list(2, (1, 2), deniedTargets=[NEWS])
+    machine.send_list(last=2, live=(1, 2), deniedTargets=[NEWS])
 
     def status(connection: socket.socket, headers: dict[str, str], host: str = SHOP) -> int:
         with machine.ask(connection, f"GET http://{host}:{machine.site_port}/", headers) as response:
@@ -343,13 +350,13 @@ def test_each_request_of_a_connection_that_is_kept_alive_is_checked(machine: Mac
             assert status(connection, headers, host) == refusal
     with machine.connect() as connection:
         assert status(connection, lease(1).headers()) == 200
-        machine.send_list(2, (2,))
+        machine.send_list(last=2, live=(2,))
         wait_for("the refusal", lambda: status(connection, lease(1).headers()) == 407)
     assert machine.statuses(lease(2)) == {200}
 
 
 def test_a_denied_target_gets_403_with_its_subdomains_and_in_every_spelling(machine: Machine) -> None:
-    machine.send_list(2, (2,), deniedTargets=[NEWS, "127.0.0.1", "::1"])
+    machine.send_list(last=2, live=(2,), deniedTargets=[NEWS, "127.0.0.1", "::1"])
     for host in (NEWS, f"a.b.{NEWS}", NEWS.upper(), f"{NEWS}.", "127.0.0.1", "[::1]", "[0:0:0:0:0:0:0:01]"):
         assert machine.statuses(lease(2), host) == {403}, host
     for host in (SHOP, f"good{NEWS}"):
@@ -360,7 +367,7 @@ def test_a_denied_target_gets_403_with_its_subdomains_and_in_every_spelling(mach
 
 
 def test_only_allowed_targets_work_unless_they_are_denied(machine: Machine) -> None:
-    machine.send_list(1, (1,), allowedTargets=[SHOP, NEWS], deniedTargets=[f"b.{NEWS}"])
+    machine.send_list(last=1, live=(1,), allowedTargets=[SHOP, NEWS], deniedTargets=[f"b.{NEWS}"])
     for host in (SHOP, f"www.{SHOP}", f"{SHOP.upper()}.", NEWS):
         assert machine.statuses(lease(1), host) == {200}, host
     for host in (f"my{SHOP}", "example.com", f"a.b.{NEWS}", "127.0.0.1"):
@@ -369,11 +376,11 @@ def test_only_allowed_targets_work_unless_they_are_denied(machine: Machine) -> N
 
 
 def test_the_next_list_corrects_a_mistake(machine: Machine) -> None:
-    machine.send_list(2, (2,), deniedTargets=[NEWS])
+    machine.send_list(last=2, live=(2,), deniedTargets=[NEWS])
     assert machine.statuses(lease(1)) == {407}
     assert machine.statuses(lease(2), NEWS) == {403}
     assert machine.statuses(lease(2), SHOP) == {200}
-    machine.send_list(2, (1, 2), deniedTargets=[SHOP])
+    machine.send_list(last=2, live=(1, 2), deniedTargets=[SHOP])
     machine.wait_for(200, lease(1), NEWS)
     machine.wait_for(200, lease(2), NEWS)
     machine.wait_for(403, lease(2), SHOP)
@@ -398,8 +405,8 @@ def test_only_the_tunnels_of_ended_bindings_are_closed(
         spared = [keep(machine.tunnel(login)) for login in (lease(2), lease(3), lease(4), probe_login(KEY, UID, SHOP))]
         download = keep(machine.download(lease(2)))
         # The first list ends binding 3 by mistake.
-        machine.send_list(3, (2,))
-        machine.send_list(3, (2, 3))
+        machine.send_list(last=3, live=(2,))
+        machine.send_list(last=3, live=(2, 3))
         assert machine.page_through(ended[0])
         wait_for("the end of the connections", lambda: all(map(is_closed, ended)))
         assert all(map(machine.page_through, spared))
@@ -410,42 +417,42 @@ def test_only_the_tunnels_of_ended_bindings_are_closed(
 
 
 def test_a_list_that_is_not_newer_changes_nothing(machine: Machine) -> None:
-    old = signed_list(KEY, login_list(UID, 10, 1, [1]))
+    old = valid_list(UID, serial=10, last=1, live=[1])
     assert machine.put(old) == receipt(10)
-    assert machine.put(signed_list(KEY, login_list(UID, 20, 2, [2]))) == receipt(20)
+    assert machine.put(valid_list(UID, serial=20, last=2, live=[2])) == receipt(20)
     assert machine.put(old) == receipt(20)
-    assert machine.put(signed_list(KEY, login_list(UID, 20, 2, [1]))) == receipt(20)
-    assert machine.put(signed_list(KEY, login_list(OTHER_UID, 19, 0))) == receipt(20)
+    assert machine.put(valid_list(UID, serial=20, last=2, live=[1])) == receipt(20)
+    assert machine.put(valid_list(OTHER_UID, serial=19, last=0)) == receipt(20)
     assert machine.statuses(lease(1)) == {407}
     assert machine.statuses(lease(2)) == {200}
 
 
 def test_a_newer_list_of_another_proxy_replaces_the_list(machine: Machine) -> None:
-    machine.send_list(5, (5,))
-    machine.send_list(2, (1,), uid=OTHER_UID, future={"field": [1]})
+    machine.send_list(last=5, live=(5,))
+    machine.send_list(last=2, live=(1,), uid=OTHER_UID, future={"field": [1]})
     assert machine.statuses(lease(5)) == {407}
     assert machine.statuses(lease(1, OTHER_UID)) == {200}
     assert machine.statuses(lease(2, OTHER_UID)) == {407}
 
 
 def test_a_list_without_bindings_keeps_only_those_of_the_same_proxy(machine: Machine) -> None:
-    machine.send_list(None)
+    machine.send_list(last=None)
     assert machine.statuses(lease(1)) == {200}
-    machine.send_list(3, (3,))
-    machine.send_list(None, deniedTargets=[NEWS])
+    machine.send_list(last=3, live=(3,))
+    machine.send_list(last=None, deniedTargets=[NEWS])
     assert machine.statuses(lease(2)) == {407}
     assert machine.statuses(lease(3)) == {200}
     assert machine.statuses(lease(3), NEWS) == {403}
-    machine.send_list(None, uid=OTHER_UID)
+    machine.send_list(last=None, uid=OTHER_UID)
     assert machine.statuses(lease(2, OTHER_UID)) == {200}
     assert machine.statuses(lease(4)) == {407}
 
 
 def test_the_list_survives_a_restart(machine: Machine) -> None:
-    old = signed_list(KEY, login_list(UID, 1, 2, [1, 2]))
+    old = valid_list(UID, serial=1, last=2, live=[1, 2])
     assert machine.put(old) == receipt(1)
-    assert machine.put(signed_list(KEY, login_list(UID, 2, 2, [2]))) == receipt(2)
-    assert machine.put(signed_list(KEY, login_list(UID, 3, None, deniedTargets=[NEWS]))) == receipt(3)
+    assert machine.put(valid_list(UID, serial=2, last=2, live=[2])) == receipt(2)
+    assert machine.put(valid_list(UID, serial=3, last=None, deniedTargets=[NEWS])) == receipt(3)
     machine.server.restart()
     assert machine.put(old) == receipt(3)
     assert machine.statuses(lease(1)) == {407}
@@ -454,8 +461,8 @@ def test_the_list_survives_a_restart(machine: Machine) -> None:
 
 
 def test_a_bad_list_is_refused_with_a_reason_and_changes_nothing(machine: Machine) -> None:
-    assert machine.put(signed_list(KEY, login_list(UID, 1, 2, [2]))) == receipt(1)
-    text = login_list(UID, 2, 2, [1])
+    assert machine.put(valid_list(UID, serial=1, last=2, live=[2])) == receipt(1)
+    text = login_list(UID, serial=2, last=2, live=[1])
     changes = [
         {"serial": "2"},
         {"serial": 2.5},
@@ -483,7 +490,7 @@ def test_a_bad_list_is_refused_with_a_reason_and_changes_nothing(machine: Machin
         status, reason = machine.put(body)
         assert status == expected, body[:300]
         assert reason
-    assert machine.put(signed_list(KEY, login_list(UID, 1, 0))) == receipt(1)
+    assert machine.put(valid_list(UID, serial=1, last=0)) == receipt(1)
     assert machine.statuses(lease(1)) == {407}
     assert machine.statuses(lease(2)) == {200}
 
@@ -500,11 +507,11 @@ def test_the_largest_list_is_accepted_whole_or_in_chunks(machine: Machine) -> No
 
 
 def test_only_the_probe_for_that_host_can_send_a_list(machine: Machine) -> None:
-    body = signed_list(KEY, login_list(UID, 9, 9))
+    body = valid_list(UID, serial=9, last=9)
     for login in (probe_login(KEY, UID, SHOP), probe_login(OTHER_KEY, UID, LIST_HOST)):
         assert put_list(machine.server.address, login, body)[0] == 407
     assert put_list(machine.server.address, lease(1), body)[0] == 403
-    assert machine.put(signed_list(KEY, login_list(UID, 1, 0))) == receipt(1)
+    assert machine.put(valid_list(UID, serial=1, last=0)) == receipt(1)
 
 
 # What only squid does
@@ -529,9 +536,42 @@ def test_squid_refuses_private_networks_mail_and_its_own_service(request: pytest
         assert squid.statuses(probe_login(KEY, UID, "10.0.0.1"), "10.0.0.1", 80) == {403}
         assert squid.statuses(probe_login(KEY, UID, "2001:db8::1"), "[2001:DB8:0::0001]", 80) == {200}
         assert squid.statuses(lease(1), *squid.server.service_address) == {403}
-        squid.send_list(1, (1,), deniedTargets=["198.18.0.1"])
+        squid.send_list(last=1, live=(1,), deniedTargets=["198.18.0.1"])
         for spelling in ("3323068417", "0xc6.18.0.1", "198.18.1", "[::ffff:198.18.0.1]", "198.18.0.1."):
             assert squid.statuses(lease(2), spelling, 80) == {403}, spelling
+
+
+def dns_question(query: bytes) -> bytes:
+    """Returns what follows the header of a DNS query: a name that ends with a zero, then its type and class."""
+    header_bytes = 12
+    type_and_class_bytes = 4
+    end_of_name = query.index(0, header_bytes) + 1
+    return query[header_bytes : end_of_name + type_and_class_bytes]
+
+
+def dns_answer(query: bytes) -> bytes:
+    """Answers a question for IPv4 with an A record for 127.0.0.1, and one for IPv6 with no record."""
+    question = dns_question(query)
+    wants_ipv4 = question.endswith(b"\0\1\0\1")
+    records = [bytes.fromhex("c00c 0001 0001 0000003c 0004 7f000001")] if wants_ipv4 else []
+    query_id = query[:2]
+    flags_and_counts = bytes.fromhex(f"8180 0001 {len(records):04x} 0000 0000")
+    return query_id + flags_and_counts + question + b"".join(records)
+
+
+def answer_only_repeated_questions(dns: socket.socket) -> None:
+    """Plays a slow DNS server until all questions have an answer. squid repeats each one after five seconds."""
+    seen = set()
+    answered = set()
+    while True:
+        query, sender = dns.recvfrom(512)
+        question = dns_question(query)
+        if question in seen:
+            dns.sendto(dns_answer(query), sender)
+            answered.add(question)
+        seen.add(question)
+        if answered == seen:
+            return
 
 
 @needs_squid
@@ -545,21 +585,7 @@ def test_a_verdict_that_expires_while_squid_waits_for_dns_still_counts(request: 
         with running_squid(settings=("dns_nameservers 127.0.0.1",)) as squid, ThreadPoolExecutor() as threads:
             line = f"GET http://slow.example.com:{squid.site_port}/"
             status = threads.submit(squid.answer, line, lease(1).headers())
-            # squid repeats a question after five seconds, and only the repetition gets an answer.
-            seen = set()
-            answered = set()
-            while not answered or answered != seen:
-                query, sender = dns.recvfrom(512)
-                # The question follows the header of 12 bytes: a name that ends with a zero, then its type and class.
-                question = query[12 : query.index(0, 12) + 5]
-                if question in seen:
-                    wants_ipv4 = question.endswith(b"\0\1\0\1")
-                    # An A record with 127.0.0.1. The question for IPv6 gets an empty answer.
-                    record = bytes.fromhex("c00c 0001 0001 0000003c 0004 7f000001") if wants_ipv4 else b""
-                    counts = bytes.fromhex(f"8180 0001 {wants_ipv4:04} 0000 0000")
-                    dns.sendto(query[:2] + counts + question + record, sender)
-                    answered.add(question)
-                seen.add(question)
+            answer_only_repeated_questions(dns)
             assert status.result() == 200
 
 
@@ -596,36 +622,36 @@ def test_squid_adds_no_header(squid: Machine) -> None:
 
 @needs_squid
 def test_logins_are_checked_while_the_service_is_down(squid: Machine) -> None:
-    squid.send_list(2, (2,))
+    squid.send_list(last=2, live=(2,))
     squid.server.stop_service()
     for _ in range(15):
-        assert squid.put(signed_list(KEY, login_list(UID, 2**60, 0)))[0] >= 500
+        assert squid.put(valid_list(UID, serial=2**60, last=0))[0] >= 500
     squid.server.start_service()
-    squid.send_list(2, (2,))
+    squid.send_list(last=2, live=(2,))
     squid.server.stop_service()
     squid.server.restart_squid()
     assert squid.statuses(lease(1)) == {407}
     assert squid.statuses(lease(2)) == {200}
     assert squid.statuses(probe_login(KEY, UID, SHOP)) == {200}
     squid.server.start_service()
-    wait_for("a list that arrives", lambda: squid.put(signed_list(KEY, login_list(UID, 2**60, 2))) == receipt(2**60))
+    wait_for("a list that arrives", lambda: squid.put(valid_list(UID, serial=2**60, last=2)) == receipt(2**60))
     squid.wait_for(407, lease(2))
 
 
 @needs_squid
 def test_a_damaged_list_admits_only_probes_until_the_next_one(squid: Machine) -> None:
-    squid.send_list(2, (2,))
+    squid.send_list(last=2, live=(2,))
     squid.server.list_file.write_text("{")
     assert squid.statuses(lease(1)) == {407}
     assert squid.statuses(probe_login(KEY, UID, SHOP)) == {200}
-    squid.send_list(2, (2,))
+    squid.send_list(last=2, live=(2,))
     assert squid.statuses(lease(2)) == {200}
 
 
 @needs_squid
 def test_the_log_has_binding_host_and_bytes_but_no_secret(squid: Machine) -> None:
     """The columns are: time, duration, client, the Proxy's UID, token, host, status, bytes sent and bytes received."""
-    squid.send_list(3, (2, 3))
+    squid.send_list(last=3, live=(2, 3))
     assert squid.statuses(Login(lease(2).user, "wrong")) == {407}
     assert squid.answer(f"GET http://{NEWS}:{squid.site_port}/", lease(1).headers()) == 407
     assert squid.answer(f"GET http://{NEWS}:{squid.site_port}/hidden?hidden", lease(2).headers()) == 200
@@ -666,7 +692,7 @@ def test_the_log_keeps_the_newest_lines_within_its_space() -> None:
 
 @needs_squid
 def test_install_can_be_repeated_with_a_new_key(squid: Machine) -> None:
-    squid.send_list(2, (2,))
+    squid.send_list(last=2, live=(2,))
     squid.server.install(f" {OTHER_KEY}\n")
     assert squid.statuses(lease(2)) == {407}
     assert squid.statuses(binding_login(OTHER_KEY, UID, 1)) == {407}

@@ -1,6 +1,7 @@
 """Tests what the npm package does with known and unknown block pages.
 
-The mark of a response is its header `px-block`, which names the known block that it is.
+Most tests run a small JavaScript program with assertions, against the fake site `shop`. The mark of a response is its
+header `px-block`, which names the known block that it is.
 """
 
 from concurrent.futures import ThreadPoolExecutor
@@ -11,52 +12,82 @@ from crawling.proxy_sites import apply_site
 from crawling.run import pages
 from crawling.system import cooldowns
 from test_forwarder_blocks import block_page, client, wait_until_named
-from test_nodejs import CHEERIO, FETCH, requests_for, run
+from test_nodejs import FETCH, requests_for, run
 
 pytestmark = [pytest.mark.group("node"), pytest.mark.needs("npm")]
 
-#: Each program gets `load(urls, options)`. It returns the mark or the text of each page, or what its error names.
-LOADERS = {
-    "fetch": FETCH
-    + """
-        function load(urls, options) {
-            const fetch = leaseFetch({ tls, ...options });
-            const read = (response) => response.headers.get("px-block") ?? response.text();
-            return Promise.all(urls.map((url) => fetch(url).then(read, (error) => `${error.reason} ${error.block}`)));
-        }""",
-    "crawlee": CHEERIO
-    + """
-        async function load(urls, options = {}, more = {}) {
-            const results = {};
-            await leaseCrawler(CheerioCrawler, options, {
-                minConcurrency: 8,
-                requestHandler: ({ request, response, body }) =>
-                    void (results[request.url] = response.headers["px-block"] ?? `${body}`),
-                failedRequestHandler: ({ request, response }, error) =>
-                    void (results[request.url] = response?.headers["px-block"] ?? `${error.reason} ${error.block}`),
-                ...more,
-            }).run(urls.map((url) => ({ url, uniqueKey: `${Math.random()}` })));
-            return urls.map((url) => results[url]);
-        }""",
-}
-#: Gives a program `warned()`, which returns the package's warnings so far.
+LOAD_WITH_FETCH = """
+    import { leaseFetch } from "crawl-leases/fetch";
+
+    function load(urls, options) {
+        const fetch = leaseFetch({ tls, ...options });
+        const onResponse = async (response) => {
+            const mark = response.headers.get("px-block");
+            return mark === null ? { text: await response.text() } : { mark };
+        };
+        const onError = ({ reason, block }) => ({ reason, block });
+        return Promise.all(urls.map((url) => fetch(url).then(onResponse, onError)));
+    }"""
+LOAD_WITH_CRAWLEE = """
+    import { leaseCrawler } from "crawl-leases/crawlee";
+    import { CheerioCrawler } from "@crawlee/cheerio";
+
+    async function load(urls, options = {}, crawleeOptions = {}) {
+        const results = {};
+        const crawler = leaseCrawler(CheerioCrawler, options, {
+            minConcurrency: 8,
+            requestHandler({ request, response, body }) {
+                const mark = response.headers["px-block"];
+                results[request.url] = mark === undefined ? { text: `${body}` } : { mark };
+            },
+            failedRequestHandler({ request, response }, { reason, block }) {
+                const mark = response?.headers["px-block"];
+                results[request.url] = mark === undefined ? { reason, block } : { mark };
+            },
+            ...crawleeOptions,
+        });
+        // Without a new key, Crawlee would skip a URL that an earlier call has loaded.
+        await crawler.run(urls.map((url) => ({ url, uniqueKey: `${Math.random()}` })));
+        return urls.map((url) => results[url]);
+    }"""
+#: Each of these defines `load(urls, options)`, which returns one of three results for each URL:
+#: `{ text }` for a real page, `{ mark }` for a block page, or `{ reason, block }` from an error.
+LOADERS = {"fetch": LOAD_WITH_FETCH, "crawlee": LOAD_WITH_CRAWLEE}
 WARNINGS = """
-    const warnings = [];
-    process.on("warning", ({ name, message }) => name === "LeaseWarning" && warnings.push(message));
-    // A slow crawl also gets the line of each minute, which begins with its speed.
-    const warned = () => new Promise(setImmediate).then(() => warnings.filter((it) => !it.includes(" pages/s")));"""
-each_library = pytest.mark.parametrize("loader", [WARNINGS + loader for loader in LOADERS.values()], ids=LOADERS)
+    const allWarnings = [];
+    process.on("warning", ({ name, message }) => {
+        if (name === "LeaseWarning") allWarnings.push(message);
+    });
+
+    async function warningsSoFar() {
+        // Node.js emits a warning only in its next tick.
+        await new Promise(setImmediate);
+        // A slow crawl also gets the line of each minute, which begins with its speed.
+        return allWarnings.filter((message) => !message.includes(" pages/s"));
+    }
+
+    async function onlyWarning() {
+        const warnings = await warningsSoFar();
+        assert.equal(warnings.length, 1, warnings.join("\\n"));
+        return warnings[0];
+    }"""
+each_library = pytest.mark.parametrize("library", LOADERS)
+
+
+def run_with(library, forwarder, program, **constants):
+    """Runs a program that may call `load`, `warningsSoFar` and `onlyWarning`. It sees the `constants` as variables."""
+    run(forwarder, WARNINGS + LOADERS[library] + program, **constants)
 
 
 @each_library
 @pytest.mark.parametrize("name", ["aws-waf", "imperva", "google"])
-def test_all_pages_come_although_some_exits_are_blocked(shop, loader, name, capfd):
+def test_all_pages_come_although_some_exits_are_blocked(shop, library, name, capfd):
     shop.ban_first(2, block_page(name))
-    text = """
-        for (const text of await load(urls)) assert.match(text, /^Hello/);
-        assert.deepEqual(await warned(), []);"""
+    program = """
+        for (const page of await load(urls)) assert.match(page.text, /^Hello/);
+        assert.deepEqual(await warningsSoFar(), []);"""
     with connect("six") as forwarder:
-        run(forwarder, loader + text, urls=pages(shop.https, 40))
+        run_with(library, forwarder, program, urls=pages(shop.https, 40))
         wait_until_named(shop, name)
     assert f" banned ({name})" in capfd.readouterr().err
     assert cooldowns(shop) <= set(shop.addresses()[:2])
@@ -65,19 +96,23 @@ def test_all_pages_come_although_some_exits_are_blocked(shop, loader, name, capf
 def test_a_page_leaves_a_blocked_exit_under_a_ceiling(shop):
     apply_site(shop, maxRequestsPerSecond=20)
     shop.ban_first(2, block_page("amazon"))
+    program = """
+        const [page] = await load([site]);
+        assert.match(page.text, /^Hello/);"""
     with connect("six") as forwarder:
-        run(forwarder, LOADERS["fetch"] + "assert.match((await load([site]))[0], /^Hello/);", site=shop.https)
+        run_with("fetch", forwarder, program, site=shop.https)
 
 
 @each_library
-def test_if_every_exit_is_challenged_one_warning_says_so_and_pages_fail_quickly(shop, loader):
+def test_if_every_exit_is_challenged_one_warning_says_so_and_pages_fail_quickly(shop, library):
     shop.policy = lambda _: block_page("kasada")
-    text = """
-        assert.deepEqual(await load(urls), urls.map(() => "kasada"));
-        assert.deepEqual(await load(urls.slice(0, 1), { raiseRefused: true }), ["PageRefused kasada"]);
-        assert.match((await warned()).join("\\n"), /^.*kasada.*every exit.*Only a browser.*$/);"""
+    program = """
+        assert.deepEqual(await load(urls), urls.map(() => ({ mark: "kasada" })));
+        const refused = await load([urls[0]], { raiseRefused: true });
+        assert.deepEqual(refused, [{ reason: "PageRefused", block: "kasada" }]);
+        assert.match(await onlyWarning(), /^.*kasada.*every exit.*Only a browser.*$/);"""
     with connect("six") as forwarder:
-        run(forwarder, loader + text, urls=pages(shop.https, 200))
+        run_with(library, forwarder, program, urls=pages(shop.https, 200))
     assert len(shop.visits) <= 400, "at most two attempts a page"
     assert cooldowns(shop) == set()
 
@@ -85,13 +120,16 @@ def test_if_every_exit_is_challenged_one_warning_says_so_and_pages_fail_quickly(
 @pytest.mark.parametrize(("served", "reach"), [("/", "for some pages, through"), ("/robots.txt", "through")])
 def test_the_warning_says_whether_only_some_pages_are_blocked(shop, capfd, served, reach):
     shop.policy = lambda visit: block_page("imperva") if "page" in visit.path else None
-    text = (
-        FETCH + "const fetch = leaseFetch({ tls }); await fetch(good); await Promise.all(urls.map((it) => fetch(it)));"
-    )
+    program = """
+        const fetch = leaseFetch({ tls });
+        await fetch(good);
+        await Promise.all(urls.map((url) => fetch(url)));"""
     with connect("six") as forwarder:
-        run(forwarder, text, good=shop.https + served, urls=pages(shop.https, 2))
-    of_package_and_forwarder = [line for line in capfd.readouterr().err.splitlines() if " answers with " in line]
-    assert [f"(imperva) {reach} every exit" in line for line in of_package_and_forwarder] == [True, True]
+        run(forwarder, FETCH + program, good=shop.https + served, urls=pages(shop.https, 2))
+    warnings = [line for line in capfd.readouterr().err.splitlines() if " answers with " in line]
+    assert len(warnings) == 2, "one of the package, and one of the forwarder"
+    for warning in warnings:
+        assert f"(imperva) {reach} every exit" in warning
 
 
 def test_if_every_exit_is_blocked_a_client_of_plain_http_gets_marked_pages(shop, capfd):
@@ -110,14 +148,15 @@ def test_if_every_exit_is_blocked_a_client_of_plain_http_gets_marked_pages(shop,
 
 
 @each_library
-def test_a_session_gets_a_challenge_at_once_and_keeps_its_exit(shop, loader, capfd):
+def test_a_session_gets_a_challenge_at_once_and_keeps_its_exit(shop, library, capfd):
     shop.policy = lambda visit: block_page("aws-waf") if "page" in visit.path else None
-    text = """
-        assert.deepEqual(await load(urls, { session: "a" }), urls.map(() => "aws-waf"));
-        assert.match((await load([site], { session: "a" }))[0], /^Hello/);
-        assert.match((await warned()).join("\\n"), /^.*your program gets this page.*$/);"""
+    program = """
+        assert.deepEqual(await load(urls, { session: "a" }), urls.map(() => ({ mark: "aws-waf" })));
+        const [frontPage] = await load([site], { session: "a" });
+        assert.match(frontPage.text, /^Hello/);
+        assert.match(await onlyWarning(), /^.*your program gets this page.*$/);"""
     with connect("six") as forwarder:
-        run(forwarder, loader + text, urls=pages(shop.https, 8), site=shop.https)
+        run_with(library, forwarder, program, urls=pages(shop.https, 8), site=shop.https)
     assert len(shop.visits) == 9, "none of the nine requests was retried"
     assert len(shop.addresses()) == 1
     assert cooldowns(shop) == set()
@@ -126,24 +165,25 @@ def test_a_session_gets_a_challenge_at_once_and_keeps_its_exit(shop, loader, cap
 
 def test_a_function_for_the_log_gets_the_warnings_too(shop):
     shop.page = block_page("aws-waf")
-    text = """
+    program = """
         const lines = [];
         (await import("crawl-leases")).setLog((line) => lines.push(line));
         await load([site], { session: "a" });
-        assert.deepEqual(await warned(), []);
+        assert.deepEqual(await warningsSoFar(), []);
         assert.match(lines[0], /your program gets this page/);"""
     with connect("six") as forwarder:
-        run(forwarder, WARNINGS + LOADERS["fetch"] + text, site=shop.https)
+        run_with("fetch", forwarder, program, site=shop.https)
 
 
 def test_the_rule_and_the_settings_of_the_user_win(shop):
     shop.page = (202, {"x-amzn-waf-action": "challenge"}, "Answer me")
-    text = """
-        assert.deepEqual(await load(urls, { knownBlocks: false }), ["Answer me"]);
-        assert.deepEqual(await load(urls, { rule: ({ status }) => status === 202 && "OK" }), ["Answer me"]);
-        assert.deepEqual(await load(urls, {}, { ignoreHttpErrorStatusCodes: [202] }), ["Answer me"]);"""
+    program = """
+        const asRealPage = [{ text: "Answer me" }];
+        assert.deepEqual(await load(urls, { knownBlocks: false }), asRealPage);
+        assert.deepEqual(await load(urls, { rule: ({ status }) => status === 202 && "OK" }), asRealPage);
+        assert.deepEqual(await load(urls, {}, { ignoreHttpErrorStatusCodes: [202] }), asRealPage);"""
     with connect("six") as forwarder:
-        run(forwarder, LOADERS["crawlee"] + text, urls=[shop.http])
+        run_with("crawlee", forwarder, program, urls=[shop.http])
     assert len(shop.visits) == 3
 
 
@@ -151,15 +191,19 @@ def test_a_blocked_post_is_not_repeated_and_its_response_stays_readable(shop):
     status, headers, body = block_page("aws-waf")
     sorry = {"/order": (status, headers, body), "/search": (302, {"Location": "/sorry/index?continue=a"}, "")}
     shop.policy = lambda visit: sorry.get(visit.path, (429, {}, "Unusual traffic"))
-    text = """
+    program = """
         const post = (path) => leaseFetch({ tls })(site + path, { method: "POST", body: "a", stream: true });
-        for (const [path, name, text] of [["/order", "aws-waf", body], ["/search", "google", "Unusual traffic"]]) {
-            const response = await post(path);
-            assert.deepEqual([response.headers.get("px-block"), await response.text()], [name, text]);
-        }"""
+
+        const order = await post("/order");
+        assert.equal(order.headers.get("px-block"), "aws-waf");
+        assert.equal(await order.text(), body);
+
+        const search = await post("/search");
+        assert.equal(search.headers.get("px-block"), "google");
+        assert.equal(await search.text(), "Unusual traffic");"""
     with connect("six") as forwarder:
-        run(forwarder, FETCH + text, site=shop.https, body=body)
-    assert len(shop.visits) == 3
+        run(forwarder, FETCH + program, site=shop.https, body=body)
+    assert len(shop.visits) == 3, "the two POSTs, and the target of the redirect"
 
 
 def test_a_block_page_is_not_taken_for_an_empty_robots_txt(shop):
@@ -171,8 +215,8 @@ def test_a_block_page_is_not_taken_for_an_empty_robots_txt(shop):
 
     shop.policy = policy
     with connect("six") as forwarder:
-        text = "await load(urls, {}, { respectRobotsTxtFile: true });"
-        run(forwarder, LOADERS["crawlee"] + text, urls=[f"{shop.https}/private", f"{shop.https}/public"])
+        program = "await load(urls, {}, { respectRobotsTxtFile: true });"
+        run_with("crawlee", forwarder, program, urls=[f"{shop.https}/private", f"{shop.https}/public"])
     assert requests_for(shop, "/public")
     assert not requests_for(shop, "/private")
 
@@ -192,14 +236,16 @@ def test_an_unknown_block_causes_a_warning_with_a_rule_that_works(shop, answer, 
 
     shop.policy = policy
     shop.delay = 0.05
-    text = """
+    program = """
         await load(urls, { concurrency: 4 });
-        assert.equal((await warned()).length, 1);
-        const rule = eval((await warned())[0].split("\\nrule: ")[1]);
-        for (const text of await load(urls, { rule })) assert.match(text, /^Hello/);"""
+        // The warning ends with the code of a rule.
+        const [, code] = (await onlyWarning()).split("\\nrule: ");
+        const rule = eval(code);
+        for (const page of await load(urls, { rule })) assert.match(page.text, /^Hello/);"""
     with connect("six", "--keep-exits") as forwarder:
-        run(forwarder, WARNINGS + LOADERS["fetch"] + text, urls=pages(shop.https, 80))
+        run_with("fetch", forwarder, program, urls=pages(shop.https, 80))
     errors = capfd.readouterr().err
     assert "may be block pages" in errors
     status, _, _ = answer
-    assert ("If your crawl logs in" in errors) == (status != 418)
+    may_be_login_page = status in (302, 200)
+    assert ("If your crawl logs in" in errors) == may_be_login_page

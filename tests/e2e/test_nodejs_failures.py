@@ -12,40 +12,53 @@ from crawling.proxy_sites import site_status
 from crawling.run import pages
 from crawling.system import cooldowns, wait_for
 from test_fallback import PAGE, paid_paths, set_budget, two_pools
-from test_nodejs import CHEERIO, FETCH, requests_for, run, started
+from test_nodejs import FETCH, requests_for, run, started
 
 from crawl_leases.requests import LeaseSession
 
 pytestmark = [pytest.mark.group("node"), pytest.mark.needs("npm")]
 
-#: Each program gets `load(urls)`, which returns the status of each page, or the message of its error.
-LOADERS = {
-    "fetch": FETCH
-    + """
-        const fetch = leaseFetch({ tls, concurrency: 2 });
-        const get = (url) => fetch(url).then(({ status }) => status, ({ message }) => message);
-        const load = (urls, each = () => {}) => Promise.all(urls.map((url) => get(url).finally(() => each(url))));""",
-    "crawlee": CHEERIO
-    + """
-        async function load(urls, each = () => {}) {
-            const results = {};
-            let running = 0;
-            await leaseCrawler(CheerioCrawler, {}, {
-                minConcurrency: 2,
-                maxConcurrency: 2,
-                async requestHandler({ request, response }) {
-                    running++;
-                    assert(running <= 2);
-                    results[request.url] = response.statusCode;
-                    await new Promise(setImmediate).then(() => each(request.url)).finally(() => running--);
-                },
-                failedRequestHandler: ({ request, response }, error) =>
-                    void (results[request.url] = response?.statusCode ?? error.message),
-                maxRequestRetries: 0,
-            }).run(urls);
-            return urls.map((url) => results[url]);
-        }""",
-}
+LOAD_WITH_FETCH = """
+    import { leaseFetch } from "crawl-leases/fetch";
+    const fetch = leaseFetch({ tls, concurrency: 2 });
+
+    function load(urls, onDone = () => {}) {
+        const get = (url) => fetch(url).then((response) => response.status, (error) => error.message);
+        return Promise.all(urls.map((url) => get(url).finally(() => onDone(url))));
+    }"""
+LOAD_WITH_CRAWLEE = """
+    import { leaseCrawler } from "crawl-leases/crawlee";
+    import { CheerioCrawler } from "@crawlee/cheerio";
+
+    async function load(urls, onDone = () => {}) {
+        const results = {};
+        let runningHandlers = 0;
+        const crawler = leaseCrawler(CheerioCrawler, {}, {
+            minConcurrency: 2,
+            maxConcurrency: 2,
+            async requestHandler({ request, response }) {
+                runningHandlers++;
+                assert(runningHandlers <= 2);
+                results[request.url] = response.statusCode;
+                try {
+                    // Other handlers may start meanwhile, so that the assertion above would notice too many.
+                    await new Promise(setImmediate);
+                    onDone(request.url);
+                } finally {
+                    runningHandlers--;
+                }
+            },
+            failedRequestHandler({ request, response }, error) {
+                results[request.url] = response?.statusCode ?? error.message;
+            },
+            maxRequestRetries: 0,
+        });
+        await crawler.run(urls);
+        return urls.map((url) => results[url]);
+    }"""
+#: Each of these defines `load(urls, onDone)`, which fetches two pages at a time. It returns the status of each page,
+#: or the message of its error. It calls `onDone` with the URL of each page that has arrived.
+LOADERS = {"fetch": LOAD_WITH_FETCH, "crawlee": LOAD_WITH_CRAWLEE}
 ALL_PAGES_COME = "assert.deepEqual(await load(urls), urls.map(() => 200));"
 PRINT_WARNINGS = 'process.on("warning", ({ message }) => console.log(message));'
 each_library = pytest.mark.parametrize("loader", LOADERS.values(), ids=LOADERS)
@@ -69,35 +82,43 @@ def test_a_page_counts_as_failed_although_the_forwarder_has_gone(capfd):
 def test_the_summary_counts_banned_proxies_without_pacing(shop, capfd):
     shop.ban_first()
     with connect("six", "--no-pace") as forwarder:
-        run(forwarder, LOADERS["fetch"] + ALL_PAGES_COME, urls=pages(shop.https, 10))
+        run(forwarder, LOAD_WITH_FETCH + ALL_PAGES_COME, urls=pages(shop.https, 10))
     assert " banned (403)" in capfd.readouterr().err
 
 
 @pytest.mark.parametrize(("is_dead", "verdict"), [(True, "No proxy gets a page"), (False, "refuses every request")])
 def test_the_log_names_a_site_that_fails_for_the_last_page(shop, capfd, is_dead, verdict):
+    log = ""
+
     def read_log_and_find_verdict():
-        log.append(capfd.readouterr().err)
-        return verdict in "".join(log)
+        nonlocal log
+        log += capfd.readouterr().err
+        return verdict in log
 
-    def fail_with(answer):
-        """Returns a policy that gives this answer after 20 visits, until the log has the verdict."""
-        return lambda _: answer if len(shop.visits) >= 20 and verdict not in "".join(log) else None
+    def is_failing():
+        """The site fails after 20 visits, until the log has the verdict."""
+        return len(shop.visits) >= 20 and verdict not in log
 
-    log = []
     shop.page = (200, {"Connection": "close"}, "Hello")
-    shop.policy = fail_with((403, {}, "Forbidden"))
-    shop.proxy_error = fail_with(503 if is_dead else None)
-    text = LOADERS["fetch"] + "for (const url of urls) assert.deepEqual(await load([url]), [200]);"
+    shop.policy = lambda _: (403, {}, "Forbidden") if is_failing() else None
+    if is_dead:
+        shop.proxy_error = lambda _: 503 if is_failing() else None
+    text = LOAD_WITH_FETCH + "for (const url of urls) assert.deepEqual(await load([url]), [200]);"
     with connect("six") as forwarder, started(forwarder, text, urls=pages(shop.https, 21)):
         wait_for("the verdict", read_log_and_find_verdict)
 
 
 def test_a_redirect_is_no_page_in_the_summary_which_can_be_turned_off(shop, capfd):
     shop.policy = lambda visit: (302, {"Location": "/new"}, "") if "page" in visit.path else None
+
+    def logs_summary(*wrapper):
+        run(forwarder, LOAD_WITH_FETCH + ALL_PAGES_COME, wrapper=wrapper, urls=pages(shop.https, 10))
+        return f"Summary of {shop.host}: 10 pages" in capfd.readouterr().err
+
     with connect("six") as forwarder:
-        for wrapper in ([], ["env", "NODE_NO_WARNINGS=1"], ["env", "NODE_OPTIONS=--no-warnings"]):
-            run(forwarder, LOADERS["fetch"] + ALL_PAGES_COME, wrapper=wrapper, urls=pages(shop.https, 10))
-            assert (f"Summary of {shop.host}: 10 pages" in capfd.readouterr().err) == (not wrapper)
+        assert logs_summary()
+        assert not logs_summary("env", "NODE_NO_WARNINGS=1")
+        assert not logs_summary("env", "NODE_OPTIONS=--no-warnings")
 
 
 @pytest.mark.parametrize(
@@ -105,15 +126,19 @@ def test_a_redirect_is_no_page_in_the_summary_which_can_be_turned_off(shop, capf
 )
 def test_pages_wait_for_a_vendor_and_the_warning_quotes_it(shop, pool, scheme, status):
     shop.proxy_error = lambda _: status if shop.visits else None
-    text = LOADERS["fetch"] + PRINT_WARNINGS + "await load([urls[0]]);" + ALL_PAGES_COME
+    text = LOAD_WITH_FETCH + PRINT_WARNINGS + "await load([urls[0]]);" + ALL_PAGES_COME
     # Without keep-alive, each page needs a tunnel of its own.
     shop.page = (200, {"Connection": "close"}, "Hello")
     with connect(pool) as forwarder, started(forwarder, text, urls=pages(getattr(shop, scheme), 8)) as process:
         assert f"the proxy answers {status} Status" in process.stdout.readline().decode()
-        wait_for("more failures than a page has attempts", lambda: shop.proxy_errors > 16 or pool == "rotating")
+        if pool != "rotating":
+            wait_for("more failures than a page has attempts", lambda: shop.proxy_errors > 16)
         shop.proxy_error = lambda _: None
+    # The first page is loaded twice.
+    loaded_pages = 1 + 8
     # A 402 may be the site's own, so each of the eight pages may get one control request through to it.
-    assert 9 <= len(shop.visits) <= 9 + (8 if status == 402 else 0)
+    most_control_requests = 8 if status == 402 else 0
+    assert loaded_pages <= len(shop.visits) <= loaded_pages + most_control_requests
     assert cooldowns(shop) == set()
     assert site_status(shop).get("refusals") is None
 
@@ -156,8 +181,15 @@ def test_a_page_outlasts_an_outage_that_redirects_every_page(shop):
 
     shop.policy = policy
     with connect("six") as forwarder:
-        text = LOADERS["fetch"] + "await load([site]);" + ALL_PAGES_COME
+        text = LOAD_WITH_FETCH + "await load([site]);" + ALL_PAGES_COME
         run(forwarder, text, site=shop.https, urls=pages(shop.https, 1))
+
+
+def read_until_printed(process, *texts):
+    """Reads the program's output until it has had all of these texts, in any order."""
+    output = ""
+    while not all(text in output for text in texts):
+        output += next(process.stdout).decode()
 
 
 @each_library
@@ -178,10 +210,8 @@ def test_pages_that_wait_for_a_budget_hold_up_no_others(web, shop, loader):
             session.get(shop.http)
         shop.visits.clear()
         with started(forwarder, loader + PRINT_WARNINGS + text, urls=urls) as process:
-            lines = iter(process.stdout)
-            seen = ""
-            while "good\n" not in seen or "budgetPerDay" not in seen:
-                seen += next(lines).decode()
+            # The good pages all arrive while the forbidden ones still wait for the budget.
+            read_until_printed(process, "good\n", "budgetPerDay")
             set_budget(pool, "100")
     # A forbidden page gets two attempts through the fallback pool, after at most six through the cheap one.
     assert set(Counter(paid_paths(shop)).values()) == {2}

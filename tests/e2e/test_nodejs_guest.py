@@ -9,33 +9,45 @@ from test_nodejs import CHEERIO, FETCH, run
 
 pytestmark = [pytest.mark.group("node"), pytest.mark.needs("npm")]
 
-#: One server stands in for the forwarder and the site. Pages wait while `mustWait()`, and `answer` serves them.
+#: A server within the program, which stands in for both the forwarder and the site.
 STAND_IN = """
     import { createServer } from "node:http";
     import { json } from "node:stream/consumers";
     import { setLog } from "crawl-leases";
-    const reports = [];
+
     const warnings = [];
     setLog((line) => warnings.push(line));
+    // What the package has told the forwarder at the end of each turn.
+    const reports = [];
+    // The number of turns that have begun, and how often the package has asked whether it may fetch.
     let turns = 0;
     let polls = 0;
+    // A test replaces these two. Pages wait while the first returns true, and the second serves them.
     let mustWait = () => false;
     let answer = (response) => response.setHeader("content-type", "text/html").end("Hello");
-    const server = createServer(async (request, response) => {
-        if (!request.url.endsWith("/turn")) return answer(response);
-        const { id = `${++turns}`, target, ...report } = await json(request);
-        let action = "Stop";
-        if (target) {
-            polls++;
-            action = mustWait() ? "Wait" : "Fetch";
-        } else {
-            reports.push(report);
+
+    function answerOfForwarder({ id, target, ...report }) {
+        if (id === undefined) {
+            turns++;
+            id = `${turns}`;
         }
-        response.end(JSON.stringify({ action, id, user: "exit=a", seconds: action === "Wait" ? 0.01 : 0 }));
+        const turn = { id, user: "exit=a" };
+        if (!target) {
+            reports.push(report);
+            return { ...turn, action: "Stop", seconds: 0 };
+        }
+        polls++;
+        return mustWait() ? { ...turn, action: "Wait", seconds: 0.01 } : { ...turn, action: "Fetch", seconds: 0 };
+    }
+
+    const server = createServer(async (request, response) => {
+        if (request.url.endsWith("/turn")) response.end(JSON.stringify(answerOfForwarder(await json(request))));
+        else answer(response);
     });
     await new Promise((resolve) => server.listen(0, "127.0.0.1", resolve).unref());
     const forwarder = `http://127.0.0.1:${server.address().port}`;
     const urls = Array.from({ length: 12 }, (_, page) => `${forwarder}/${page}`);"""
+#: The helpers for programs with Crawlee.
 CRAWLER = """
     import { RequestList } from "@crawlee/cheerio";
     // Lets all pages wait from now on, and resolves when each URL has asked for its turn.
@@ -51,6 +63,7 @@ CRAWLER = """
 
 
 def crawl(text, **constants):
+    """Runs a program that may use everything in STAND_IN and CRAWLER, and sees the `constants` as variables."""
     run("", CHEERIO + STAND_IN + CRAWLER + text, **constants)
 
 
@@ -84,12 +97,17 @@ def test_pages_that_wait_when_a_run_is_aborted_stay_in_the_queue():
         const crawler = newCrawler({ requestHandler: ({ request }) => void retryCounts.push(request.retryCount) });
         const allWait = holdUntilAllWait();
         await Promise.all([crawler.run(urls), allWait.then(() => crawler.autoscaledPool.abort())]);
+
+        // Each page may poll twice more, and must then give its turn back.
         const lastPoll = polls + 2 * urls.length;
         mustWait = () => {
             assert(polls <= lastPoll, "the pages go on waiting");
             return true;
         };
-        while (crawler.autoscaledPool.currentConcurrency || !reports.length) await new Promise(setImmediate);
+        const havePagesEnded = () => crawler.autoscaledPool.currentConcurrency === 0 && reports.length > 0;
+        while (!havePagesEnded()) await new Promise(setImmediate);
+
+        // A second run finds all pages in the queue, and none has used up a retry.
         mustWait = () => false;
         await crawler.run([], { purgeRequestQueue: false });
         assert.deepEqual(retryCounts, urls.map(() => 0));""")
@@ -152,6 +170,7 @@ RENAMED = """
     class Renamed extends CheerioCrawler {
         constructor(options) {
             super(options);
+            // These methods go on seeing the real crawler. Everybody else gets the Proxy.
             for (const method of ["run", "_runRequestHandler"]) this[method] = this[method].bind(this);
             const has = (crawler, key) => key !== name && key in crawler;
             return new Proxy(this, { has, get: (crawler, key) => (key === name ? undefined : crawler[key]) });
@@ -173,5 +192,6 @@ def test_a_crawler_that_lacks_another_name_works_with_one_warning(name):
         newCrawler({}, Renamed);
         assert.equal(warnings.length, 1);
         assert.match(warnings[0], RegExp(`has no ${name}, so`));
-        assert.deepEqual([(await crawler.run([urls[0]])).requestsFinished, turns], [1, 1]);"""
+        assert.equal((await crawler.run([urls[0]])).requestsFinished, 1);
+        assert.equal(turns, 1);"""
     crawl(RENAMED + text, name=name)

@@ -14,54 +14,83 @@ from test_nodejs import CHEERIO, FETCH, forwarder, launch_options, run  # noqa: 
 
 pytestmark = [pytest.mark.group("node"), pytest.mark.needs("npm")]
 
-#: `withJar` keeps cookies above a fetch, as fetch-cookie does. `load` returns the statuses of a page's tries.
-PROGRAM = """
+#: The helpers for programs that crawl the fake site `shop` through a real forwarder.
+FETCH_HELPERS = """
     import { CookieJar } from "tough-cookie";
-    const withJar = (fetch, jar = new CookieJar()) => async (url) => {
-        const cookie = await jar.getCookieString(url);
-        const response = await fetch(url, { headers: cookie ? { cookie } : {} });
-        for (const line of response.headers.getSetCookie()) await jar.setCookie(line, url);
-        return response;
-    };
-    async function load(fetch, url, tries) {
-        const { status } = await fetch(url);
-        return status === 200 || tries === 1 ? [status] : [status, ...await load(fetch, url, tries - 1)];
+    const leased = leaseFetch({ tls, deadline: 20 });
+
+    // Keeps cookies above a fetch, as the package fetch-cookie does.
+    function withJar(fetch) {
+        const jar = new CookieJar();
+        return async (url) => {
+            const cookie = await jar.getCookieString(url);
+            const response = await fetch(url, { headers: cookie ? { cookie } : {} });
+            for (const line of response.headers.getSetCookie()) await jar.setCookie(line, url);
+            return response;
+        };
     }
-    const leased = leaseFetch({ tls, deadline: 20 });"""
-#: One server stands in for the forwarder and the site. It answers each report with the next of `script`.
+
+    // Fetches a page until it gets 200, at most `tries` times, and returns the status of each try.
+    async function load(fetch, url, tries) {
+        const statuses = [];
+        while (statuses.length < tries && !statuses.includes(200)) {
+            const response = await fetch(url);
+            statuses.push(response.status);
+        }
+        return statuses;
+    }"""
+#: A server within the program, which stands in for both the forwarder and the site.
 STAND_IN = """
     import { createServer } from "node:http";
     import { text } from "node:stream/consumers";
     import { LeaseError } from "crawl-leases";
+
+    // What the package has told the forwarder about its responses, and the requests that the site has got.
     const reports = [];
     const visits = [];
+    // A test pushes the forwarder's answers to the next reports here.
     const script = [];
+    const stop = { action: "Stop" };
+    const anonymous = { action: "Control", anonymous: true };
+    const frontPage = { ...anonymous, frontPage: true };
     let protocol = 3;
+    // A test replaces this function. It gets a visit, and returns the site's status and headers, or HANG_UP.
     let answer = () => [200, {}];
+    const HANG_UP = [];
+
+    function serveAsForwarder(fields, response) {
+        if (fields.target === "refused.test") {
+            response.writeHead(400, { "proxy-status": 'kubectl-px; details="InvalidRequest: no"' }).end();
+            return;
+        }
+        let next = { action: fields.target ? "Fetch" : "Stop" };
+        const isReport = fields.httpStatus || fields.result;
+        if (isReport) {
+            reports.push(fields);
+            if (script.length > 0) next = script.shift();
+        }
+        response.end(JSON.stringify({ ...next, id: "1", user: "exit=a", protocol }));
+    }
+
+    function serveAsSite(visit, response) {
+        visits.push(visit);
+        const given = answer(visit);
+        if (given === HANG_UP) {
+            response.destroy();
+            return;
+        }
+        const [status, headers] = given;
+        response.writeHead(status, { "content-type": "text/html", ...headers }).end();
+    }
+
     const server = createServer(async (request, response) => {
         const body = await text(request);
-        if (request.url.endsWith("/turn")) {
-            const fields = JSON.parse(body);
-            if (fields.target === "refused.test") {
-                return response.writeHead(400, { "proxy-status": 'kubectl-px; details="InvalidRequest: no"' }).end();
-            }
-            const isReport = fields.httpStatus || fields.result;
-            if (isReport) reports.push(fields);
-            const next = (isReport && script.shift()) || { action: fields.target ? "Fetch" : "Stop" };
-            return response.end(JSON.stringify({ ...next, id: "1", user: "exit=a", protocol }));
-        }
-        const visit = { method: request.method, url: request.url, headers: request.headers, body };
-        visits.push(visit);
-        const [status, headers] = answer(visit);
-        if (status) response.writeHead(status, { "content-type": "text/html", ...headers }).end();
-        else response.destroy();
+        if (request.url.endsWith("/turn")) serveAsForwarder(JSON.parse(body), response);
+        else serveAsSite({ method: request.method, url: request.url, headers: request.headers, body }, response);
     });
     await new Promise((resolve) => server.listen(0, "127.0.0.1", resolve).unref());
     const forwarder = `http://127.0.0.1:${server.address().port}`;
-    const site = "http://shop.test";
-    const stop = { action: "Stop" };
-    const anonymous = { action: "Control", anonymous: true };
-    const frontPage = { ...anonymous, frontPage: true };"""
+    const site = "http://shop.test";"""
 
 
 def require_cookie(shop, status, pages_per_cookie=1000):
@@ -99,7 +128,7 @@ def test_a_jar_above_fetch_gets_the_cookie_of_a_refusal(forwarder, shop, status,
     text = """
         const fetch = withJar(leased);
         for (const url of urls) assert.equal((await load(fetch, url, 2)).at(-1), 200);"""
-    run(forwarder, FETCH + PROGRAM + text, urls=pages(shop.https, 10))
+    run(forwarder, FETCH + FETCH_HELPERS + text, urls=pages(shop.https, 10))
     assert len(shop.visits) == 10 + refused
     assert cooldowns(shop) == set()
 
@@ -110,7 +139,7 @@ def test_pages_that_began_without_the_cookie_get_their_refusals_too(forwarder, s
         const fetch = withJar(leased);
         const statuses = await Promise.all(urls.map((url) => load(fetch, url, 2)));
         assert.deepEqual(statuses, urls.map(() => [429, 200]));"""
-    run(forwarder, FETCH + PROGRAM + text, urls=pages(shop.https, 40))
+    run(forwarder, FETCH + FETCH_HELPERS + text, urls=pages(shop.https, 40))
     assert len(shop.visits) < 100
     assert cooldowns(shop) == set()
 
@@ -128,10 +157,14 @@ def test_a_ban_with_a_cookie_that_always_changes_costs_one_page_at_most(forwarde
     text = """
         const fetch = way.endsWith("jar") ? withJar(leased) : leased;
         const loads = [];
-        for (const url of urls) loads.push(way === "at-once" ? load(fetch, url, 1) : await load(fetch, url, 1));
+        for (const url of urls) {
+            const loading = load(fetch, url, 1);
+            loads.push(loading);
+            if (way !== "at-once") await loading;
+        }
         const lost = (await Promise.all(loads)).filter(([status]) => status !== 200);
         assert(lost.length <= 1, `${lost.length} pages are lost`);"""
-    run(forwarder, FETCH + PROGRAM + text, urls=pages(shop.https, 30), way=way)
+    run(forwarder, FETCH + FETCH_HELPERS + text, urls=pages(shop.https, 30), way=way)
 
 
 @pytest.mark.parametrize("status", [429, 403])
@@ -150,9 +183,13 @@ def test_the_session_of_crawlee_gets_the_cookie_of_a_refusal(forwarder, shop, st
 def test_crawlee_signs_retries_and_control_requests_anew(forwarder, shop, hook):  # noqa: F811
     require_nonce(shop)
     text = """
-        const sign = (target) => void (target.headers = { ...target.headers, "x-nonce": `${Math.random()}` });
-        const prepare = ({ request }, options) =>
-            hook === "got" ? void (options.hooks = { beforeRequest: [sign] }) : sign(request);
+        function sign(target) {
+            target.headers = { ...target.headers, "x-nonce": `${Math.random()}` };
+        }
+        function prepare({ request }, gotOptions) {
+            if (hook === "got") gotOptions.hooks = { beforeRequest: [sign] };
+            else sign(request);
+        }
         const crawler = leaseCrawler(CheerioCrawler, { deadline: 30 }, {
             maxConcurrency: 1, maxRequestRetries: 0, preNavigationHooks: [prepare], requestHandler() {},
         });
@@ -166,9 +203,12 @@ def test_a_program_that_signs_above_fetch_gets_the_failure_that_it_can_retry(for
     require_nonce(shop)
     text = """
         const fetch = (url) => leased(url, { headers: { "x-nonce": `${Math.random()}` } });
-        for (const url of urls) assert.deepEqual(await load(fetch, url, 2), /[49]$/.test(url) ? [500, 200] : [200]);
+        for (const url of urls) {
+            const failsAtFirst = url.endsWith("4") || url.endsWith("9");
+            assert.deepEqual(await load(fetch, url, 2), failsAtFirst ? [500, 200] : [200]);
+        }
         assert.deepEqual(await load(fetch, forbidden, 1), [403]);"""
-    run(forwarder, FETCH + PROGRAM + text, urls=pages(shop.https, 40), forbidden=f"{shop.https}/forbidden")
+    run(forwarder, FETCH + FETCH_HELPERS + text, urls=pages(shop.https, 40), forbidden=f"{shop.https}/forbidden")
     assert cooldowns(shop) == set()
 
 
@@ -197,12 +237,19 @@ def test_crawlee_retries_a_page_whose_hook_fails_when_it_runs_again():
         let runs = 0;
         answer = () => [visits.length === 1 ? 500 : 200];
         script.push({ action: "Retry" });
-        const preNavigationHooks = [() => assert.notEqual(++runs, 2)];
+        function failInSecondRun() {
+            runs++;
+            assert.notEqual(runs, 2);
+        }
+        const preNavigationHooks = [failInSecondRun];
         const crawler = leaseCrawler(CheerioCrawler, { forwarder }, { preNavigationHooks, requestHandler() {} });
-        assert.deepEqual([(await crawler.run([site])).requestsFinished, runs, visits.length], [1, 3, 2]);"""
+        assert.equal((await crawler.run([site])).requestsFinished, 1);
+        assert.equal(runs, 3);
+        assert.equal(visits.length, 2);"""
     run("", CHEERIO + STAND_IN + text)
 
 
+#: Each of these defines `newSender()`, which returns a function that sends a request with the arguments of fetch.
 SENDERS = {
     "fetch": FETCH + "const newSender = () => leaseFetch({ forwarder });",
     "crawlee": CHEERIO
@@ -229,37 +276,57 @@ def test_anonymous_requests_show_no_login_and_repeat_no_post(library):
         };
         const post = { method: "POST", headers, body: "order" };
         const send = newSender();
-        const lines = () => visits.splice(0).map(({ method, url }) => `${method} ${url.replace(site, "")}`);
+        // Returns the visits since the last call.
+        const takeVisits = () => visits.splice(0);
+        const lineOf = ({ method, url }) => `${method} ${url.replace(site, "")}`;
 
-        const redirect = [302, { location: "/elsewhere", "set-cookie": "front=1" }];
-        answer = ({ method }) => (method === "POST" ? [] : redirect);
-        script.push(frontPage, frontPage, stop);
-        await send(`${site}/buy?item=1`, post).catch(() => {});
-        assert.deepEqual([reports[0].frontPage, reports[0].result, reports[0].retry], [true, "Error", false]);
-        assert.equal(reports[1].httpStatus, 302);
-        assert.deepEqual(visits[1], visits[2]);
-        // Crawlee's client gives every GET the length 0.
-        const names = Object.keys(visits[1].headers).filter((name) => visits[1].headers[name] !== "0");
-        assert.deepEqual(names.filter((name) => /^(x-|cookie|auth|content|if-|range)/.test(name)), ["x-language"]);
-        assert.deepEqual(lines(), ["POST /buy?item=1", "GET /", "GET /"]);
+        // The POST gets no response, and the forwarder asks twice for the front page, which redirects.
+        {
+            const redirect = [302, { location: "/elsewhere", "set-cookie": "front=1" }];
+            answer = ({ method }) => (method === "POST" ? HANG_UP : redirect);
+            script.push(frontPage, frontPage, stop);
+            await send(`${site}/buy?item=1`, post).catch(() => {});
+            const [ofPost, ofFrontPage] = reports;
+            assert.equal(ofPost.frontPage, true);
+            assert.equal(ofPost.result, "Error");
+            assert.equal(ofPost.retry, false);
+            assert.equal(ofFrontPage.httpStatus, 302);
 
+            const seen = takeVisits();
+            const [, firstControl, secondControl] = seen;
+            assert.deepEqual(firstControl, secondControl);
+            // Crawlee's client gives every GET the length 0.
+            const names = Object.keys(firstControl.headers).filter((name) => firstControl.headers[name] !== "0");
+            const fromProgram = names.filter((name) => /^(x-|cookie|auth|content|if-|range)/.test(name));
+            assert.deepEqual(fromProgram, ["x-language"]);
+            assert.deepEqual(seen.map(lineOf), ["POST /buy?item=1", "GET /", "GET /"]);
+        }
+
+        // While no page has worked, an anonymous control request asks for the front page too.
         answer = ({ url }) => [url.includes("good") ? 200 : 500];
         script.push(anonymous, anonymous, stop);
         await send(`${site}/buy`, post);
-        assert.deepEqual(lines(), ["POST /buy", "GET /", "GET /"]);
+        assert.deepEqual(takeVisits().map(lineOf), ["POST /buy", "GET /", "GET /"]);
 
-        for (const page of [1, 2, 3]) await send(`${site}/good/${page}`, { headers: { cookie: "user=1" } });
-        lines();
-        script.push(anonymous, anonymous, stop);
-        await send(`${site}/buy`, post);
-        assert.deepEqual(visits[1], visits[2]);
-        assert(visits[1].url.includes("good") && !visits[1].headers.cookie && !visits[1].headers["x-hook"]);
+        // Afterwards it repeats a good page, without that page's cookie and without the program's hook.
+        {
+            for (const page of [1, 2, 3]) await send(`${site}/good/${page}`, { headers: { cookie: "user=1" } });
+            takeVisits();
+            script.push(anonymous, anonymous, stop);
+            await send(`${site}/buy`, post);
+            const [, firstControl, secondControl] = visits;
+            assert.deepEqual(firstControl, secondControl);
+            assert(firstControl.url.includes("good"));
+            assert(!firstControl.headers.cookie);
+            assert(!firstControl.headers["x-hook"]);
+        }
 
         // A forwarder of an earlier release refuses a field that it does not know.
         protocol = 2;
         script.push(stop);
         await send(`${site}/bad`);
-        assert.deepEqual([reports.at(-1).httpStatus, reports.at(-1).frontPage], [500, undefined]);"""
+        assert.equal(reports.at(-1).httpStatus, 500);
+        assert.equal(reports.at(-1).frontPage, undefined);"""
     run("", STAND_IN + SENDERS[library] + text)
 
 
@@ -296,7 +363,11 @@ def test_fetch_throws_a_type_error_for_a_url_that_cannot_be_leased():
 
 def test_crawlee_fails_only_the_request_whose_url_cannot_be_leased():
     text = """
-        answer = ({ url }) => (url.includes("?") ? [302, { location: urls[url.split("?")[1]] }] : [200]);
+        // The page /?N redirects to the bad URL with the index N.
+        answer = ({ url }) => {
+            const [, index] = url.split("?");
+            return index === undefined ? [200] : [302, { location: urls[index] }];
+        };
         const failures = [];
         const crawler = leaseCrawler(CheerioCrawler, { forwarder, deadline: 10 }, {
             respectRobotsTxtFile: true,

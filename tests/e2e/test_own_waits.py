@@ -45,13 +45,18 @@ def test_more_sessions_than_exits_share_leases_and_no_login_moves(shop, caplog):
     shop.page = WITH_COOKIE
     with ExitStack() as stack:
         sessions = [stack.enter_context(LeaseSession("six", wait=20)) for _ in range(10)]
-        # All sessions fetch two pages. In the third round, the first six close instead.
-        for open_from in (0, 0, 6):
-            for number, session in enumerate(sessions):
-                if number >= open_from:
-                    session.get(f"{shop.http}/{number}")
-                else:
-                    session.close()
+
+        def fetch_own_page(number):
+            sessions[number].get(f"{shop.http}/{number}")
+
+        for _ in range(2):
+            for number in range(10):
+                fetch_own_page(number)
+        # The first six sessions have taken the six exits, and the other four share one of them each.
+        for session in sessions[:6]:
+            session.close()
+        for number in range(6, 10):
+            fetch_own_page(number)
         wait_for("the release of the leases that nobody shares", lambda: len(objects("proxyleases")) == 4)
     # Each session has its own path, so ten pairs mean that none has changed its exit.
     assert len({(visit.path, visit.address) for visit in shop.visits}) == 10
@@ -143,6 +148,7 @@ def work():
     submit = _background.submit
 
     def interrupt(coroutine):
+        # This replaces only the next call, with which close() hands its work to the background thread.
         _background.submit = submit
         submit(coroutine)
         while not pool.is_closed:

@@ -62,8 +62,11 @@ def test_an_unchanged_spider_crawls_a_site_behind_a_limiter_and_kubectl_shows_it
     def shown_rate():
         """The rate in the column LEARNED of `kubectl get proxysites`, or None if the site has no row."""
         lines = kubectl("get", "proxysites").splitlines()
-        row = next((line for line in lines if line.startswith(f"{shop.host} ")), None)
-        return row and float(row[lines[0].index("LEARNED") :].split()[0])
+        for line in lines:
+            if line.startswith(f"{shop.host} "):
+                column_start = lines[0].index("LEARNED")
+                return float(line[column_start:].split()[0])
+        return None
 
     with limiter.guarding(shop) as url:
         urls = pages(url, 80)
@@ -150,11 +153,14 @@ def test_a_ceiling_holds_while_crawlers_join_and_are_killed_and_the_server_resta
             return stack.enter_context(Crawler("requests", f"{url}/{name}", **options))
 
         def start_spider(name):
-            options = {"POOL": "six", "TTL": 10, "MAX": 2, "REQUESTS_PER_PROXY": 1}
-            settings = {f"CRAWL_LEASES_{key}": value for key, value in options.items()}
-            return stack.enter_context(
-                Crawler("scrapy", f"{url}/{name}", DOWNLOADER_MIDDLEWARES=MIDDLEWARE, **settings)
-            )
+            settings = {
+                "DOWNLOADER_MIDDLEWARES": MIDDLEWARE,
+                "CRAWL_LEASES_POOL": "six",
+                "CRAWL_LEASES_TTL": 10,
+                "CRAWL_LEASES_MAX": 2,
+                "CRAWL_LEASES_REQUESTS_PER_PROXY": 1,
+            }
+            return stack.enter_context(Crawler("scrapy", f"{url}/{name}", **settings))
 
         first = start_session("first")
         wait_for_pages(limit, 20, "/first/")

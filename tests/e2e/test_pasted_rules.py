@@ -25,10 +25,10 @@ def send_block(shop, block, is_blocked):
             return 200, {}, "<title>Go away</title>"
         if not is_blocked(visit):
             return None
-        page = f"<title>Zugriff für {visit.address} gesperrt</title><p>{visit.path}, ID {len(shop.visits)}</p>"
         if block == "json":
             return 200, {"Content-Type": "application/json"}, f'{{"error": "blocked", "id": {len(shop.visits)}}}'
         if block == "body":
+            page = f"<title>Zugriff für {visit.address} gesperrt</title><p>{visit.path}, ID {len(shop.visits)}</p>"
             return 200, {"Content-Encoding": "gzip"}, gzip.compress(page.encode())
         return 302, {"Location": f"/blocked?from={visit.path}"}, ""
 
@@ -57,17 +57,23 @@ def test_an_adapter_prints_a_rule_that_gets_all_pages(shop, caplog, monkeypatch,
         monkeypatch.setattr(test_adapters, "captcha", rule)
         monkeypatch.setattr(test_adapters, "async_captcha", rule)
 
-    # A crawl of one page at a time keeps its exit, so the last digit of the URL stands in for the exit.
-    add = UnknownBlocks.add
-    monkeypatch.setattr(UnknownBlocks, "add", lambda self, exit, url, look: add(self, url[-1], url, look))
+    # A crawl of one page at a time keeps its exit, but the client finds a block by comparing exits. So the last digit
+    # of the URL stands in for the exit, and the site blocks the "exit" 0.
+    usual_add = UnknownBlocks.add
+
+    def add_with_digit_as_exit(self, _exit, url, look):
+        return usual_add(self, url[-1], url, look)
+
+    monkeypatch.setattr(UnknownBlocks, "add", add_with_digit_as_exit)
     send_block(shop, block, lambda visit: visit.path.endswith("0"))
     use_rule(None)
     with client(library, "six") as fetch:
         for number in range(30):
             fetch(f"{shop.https}/first/{number}/{number % 4}")
-    pasted = {}
-    exec(printed_rule(caplog.text), pasted)
-    use_rule(pasted["is_ban"])
+
+    pasted_names = {}
+    exec(printed_rule(caplog.text), pasted_names)
+    use_rule(pasted_names["is_ban"])
     block_first_exit(shop, block)
     with client(library, "six") as fetch:
         for url in pages(shop.https, 10):

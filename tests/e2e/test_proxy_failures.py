@@ -20,6 +20,8 @@ USED_UP = f"HTTP/1.1 407 TRAFFIC_EXHAUSTED\r\nX-Error-Description: top up {SECRE
 USED_UP += "Content-Length: 0\r\nConnection: close\r\n\r\n"
 #: How logs and errors must quote that response.
 QUOTED = "the proxy answered 407 TRAFFIC_EXHAUSTED (X-Error-Description: top up ***"
+#: An answer that closes the connection without a response.
+CLOSE = ""
 #: An answer that is no complete response, so the client waits for more.
 HANG = "It sends no more than this."
 #: A page waits through this many refusals before any library closes an idle connection by itself. If there are
@@ -33,45 +35,55 @@ class Vendor:
     """A proxy in front of a working one, which can refuse connections for the test's site. It lets probes through."""
 
     def __init__(self, web):
-        #: Returns None, or what to send in place of a tunnel. An empty text closes the connection.
+        #: Returns None to let a connection through, or else what to send, such as USED_UP, CLOSE or HANG.
         self.answer = lambda: None
+        #: The host of the test's site.
         self.host = None
         self.refusals = 0
         #: By host, because a library of an earlier test may still have a connection.
         self._open = Counter()
-        self.urls = [self._relay_to(web, urlsplit(web.static[0]))]
+        self._behind = urlsplit(web.static[0])
+        port = web._listen(self._serve, self._behind.hostname)
+        self.urls = [f"http://me:{PASSWORD}@{self._behind.hostname}:{port}"]
 
     @property
     def open(self):
         """The number of open connections to the test's site."""
         return self._open[self.host]
 
-    def _relay_to(self, web, proxy):
-        async def serve(reader, writer):
-            head = await reader.readuntil(b"\r\n\r\n")
-            is_for_site = f"{self.host}:".encode() in head.partition(b"\r\n")[0]
-            answer = self.answer() if is_for_site else None
-            if answer is not None:
-                self.refusals += 1
-                writer.write(answer.encode())
-                # After an answer, the connection stays open until the client sends something or closes it.
-                await reader.read(1 if answer else 0)
-                return
-            from_proxy, to_proxy = await asyncio.open_connection(proxy.hostname, proxy.port)
-            to_proxy.write(head)
-            host = self.host
-            if is_for_site:
-                self._open[host] += 1
-            await asyncio.gather(_copy(reader, to_proxy), _copy(from_proxy, writer))
-            if is_for_site:
-                self._open[host] -= 1
-
-        return f"http://me:{PASSWORD}@{proxy.hostname}:{web._listen(serve, proxy.hostname)}"
-
     def refuse(self, *answers):
         """Gives the next connections these answers, and lets later ones through."""
-        answers = iter(answers)
-        self.answer = lambda: next(answers, None)
+        remaining = iter(answers)
+        self.answer = lambda: next(remaining, None)
+
+    def allow_one_connection(self):
+        """Refuses a connection while another one is open, but at most MANY times."""
+        self.answer = lambda: USED_UP if self.open and self.refusals < MANY else None
+
+    async def _serve(self, reader, writer):
+        head = await reader.readuntil(b"\r\n\r\n")
+        request_line, _, _ = head.partition(b"\r\n")
+        is_for_site = f"{self.host}:".encode() in request_line
+        answer = self.answer() if is_for_site else None
+        if answer is None:
+            await self._let_through(head, reader, writer, is_counted=is_for_site)
+            return
+        self.refusals += 1
+        writer.write(answer.encode())
+        if answer != CLOSE:
+            # The connection stays open until the client sends something or closes it.
+            await reader.read(1)
+
+    async def _let_through(self, head, reader, writer, *, is_counted):
+        from_proxy, to_proxy = await asyncio.open_connection(self._behind.hostname, self._behind.port)
+        to_proxy.write(head)
+        # The next test may change `self.host` before this connection ends.
+        host = self.host
+        if is_counted:
+            self._open[host] += 1
+        await asyncio.gather(_copy(reader, to_proxy), _copy(from_proxy, writer))
+        if is_counted:
+            self._open[host] -= 1
 
 
 @pytest.fixture(scope="module")
@@ -93,12 +105,13 @@ def vendor(lines, shop):
 
 @each_library
 def test_a_form_outlasts_refused_tunnels_and_arrives_once(library, vendor, shop, caplog):
-    vendor.refuse(USED_UP, "", USED_UP)
+    vendor.refuse(USED_UP, CLOSE, USED_UP)
     with client(library, "vendor", retries=1) as fetch:
         assert fetch(f"{shop.https}/form", b"order") == 200
     assert [visit.body for visit in shop.visits] == [b"order"]
     assert cooldowns(shop) == set()
-    assert ("answered 407" if library == "crawlee" else QUOTED) in caplog.text
+    expected_quote = "answered 407" if library == "crawlee" else QUOTED
+    assert expected_quote in caplog.text
     assert SECRETS[1] not in caplog.text
 
 
@@ -107,7 +120,8 @@ def test_the_exception_quotes_the_vendor(library, vendor, shop):
     vendor.refuse(USED_UP)
     with client(library, "vendor", retries=0) as fetch, pytest.raises(Exception, match="answered 407") as raised:
         fetch(shop.https)
-    assert ("ConnectionError" if "curl_cffi" in library else "Proxy") in type(raised.value).__name__
+    expected_kind = "ConnectionError" if "curl_cffi" in library else "Proxy"
+    assert expected_kind in type(raised.value).__name__
     assert not shows_password(raised.value)
 
 
@@ -117,6 +131,7 @@ def test_a_form_is_not_sent_again_after_a_503_or_a_failed_tunnel_behind_its_redi
     shop.policy = lambda visit: answers.get(visit.body)
     with client(library, "vendor") as fetch:
         assert fetch(f"{shop.http}/form", b"busy") == 503
+        # The vendor refuses one connection after the second form has arrived, which is the tunnel for its redirect.
         vendor.answer = lambda: USED_UP if len(shop.visits) == 2 and not vendor.refusals else None
         # Crawlee cannot retry the redirect alone.
         with suppress(Exception):
@@ -127,7 +142,7 @@ def test_a_form_is_not_sent_again_after_a_503_or_a_failed_tunnel_behind_its_redi
 
 @each_library
 def test_idle_tunnels_make_room_at_a_limit_of_connections(library, vendor, shop):
-    vendor.answer = lambda: USED_UP if vendor.open and vendor.refusals < MANY else None
+    vendor.allow_one_connection()
     with client(library, "vendor") as fetch:
         assert [fetch(shop.https), fetch(shop.http)] == [200, 200]
     assert 0 < vendor.refusals < MANY
@@ -142,7 +157,7 @@ def test_a_response_that_the_caller_keeps_holds_no_tunnel_open(vendor, shop):
 
 @pytest.mark.parametrize("settings", [{}, REACTORLESS], ids=["twisted", "reactorless"])
 def test_scrapy_uses_no_retry_for_a_tunnel_that_is_refused_closed_or_hangs(vendor, shop, tmp_path, settings):
-    vendor.refuse(USED_UP, "", HANG)
+    vendor.refuse(USED_UP, CLOSE, HANG)
     url = f"{shop.https}/form"
     run = crawl(tmp_path, [(url, {"method": "POST"})], **POOL, DOWNLOAD_TIMEOUT=3, RETRY_TIMES=0, **settings)
     assert run.parsed == {url}
@@ -159,7 +174,7 @@ def test_scrapy_gives_the_answer_to_the_errback(vendor, shop, tmp_path):
 
 
 def test_scrapy_closes_idle_tunnels_at_a_limit_of_connections(vendor, shop, tmp_path):
-    vendor.answer = lambda: USED_UP if vendor.open and vendor.refusals < MANY else None
+    vendor.allow_one_connection()
     urls = pages(shop.https, 1) + pages(shop.http, 1)
     assert crawl(tmp_path, urls, CONCURRENT_REQUESTS=1, **POOL).parsed == set(urls)
     assert 0 < vendor.refusals < MANY

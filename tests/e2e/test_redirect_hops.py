@@ -20,7 +20,7 @@ from crawl_leases.httpx import LeaseTransport
 from crawl_leases.requests import LeaseSession
 
 pytestmark = pytest.mark.filterwarnings("ignore:Unverified HTTPS")
-ALL_PAGES_COME = "for (const text of await load(urls, options)) assert.match(text, /^Hello/);"
+ALL_PAGES_COME = "for (const page of await load(urls, options)) assert.match(page.text, /^Hello/);"
 each_failure = pytest.mark.parametrize(("scheme", "status", "times"), [("https", 429, 1), ("http", 502, 2)])
 
 

@@ -136,21 +136,27 @@ def test_without_a_jar_in_reach_the_program_gets_a_new_cookie_once(shop):
     shop.policy = lambda visit: refusal if len(shop.visits) < 8 else None
     with LeaseTransport("six") as transport:
         first, second = (transport.handle_request(httpx.Request("GET", shop.http)) for _ in range(2))
-    assert (first.status_code, first.headers["set-cookie"], second.status_code) == (403, "key=1", 200)
+    assert first.status_code == 403
+    assert first.headers["set-cookie"] == "key=1"
+    assert second.status_code == 200
 
 
 def accept_each_nonce_once(shop):
     """Makes the site refuse a nonce that it has seen before. Pages 1 and 3 also fail twice with 500."""
 
     def nonces(visit):
-        return [visit.headers["x-nonce"]] if "x-nonce" in visit.headers else parse_qs(urlsplit(visit.path).query)["n"]
+        """The nonce in the header of `sign_header`, or else all that `sign_query` has added to the query."""
+        if "x-nonce" in visit.headers:
+            return [visit.headers["x-nonce"]]
+        return parse_qs(urlsplit(visit.path).query)["n"]
 
     def policy(visit):
-        if len(nonces(visit)) > 1 or any(nonces(earlier) == nonces(visit) for earlier in shop.visits[:-1]):
+        has_old_nonce_too = len(nonces(visit)) > 1
+        if has_old_nonce_too or any(nonces(earlier) == nonces(visit) for earlier in shop.visits[:-1]):
             return 403, {}, "This signature was used"
         path = urlsplit(visit.path).path
-        visits = sum(urlsplit(other.path).path == path for other in shop.visits)
-        return (500, {}, "Oops") if path[-1] in "13" and visits <= 2 else None
+        attempt = sum(urlsplit(other.path).path == path for other in shop.visits)
+        return (500, {}, "Oops") if path.endswith(("1", "3")) and attempt <= 2 else None
 
     shop.policy = policy
 
@@ -211,9 +217,13 @@ def test_async_clients_sign_each_attempt(shop):
 
 
 def test_a_middleware_of_scrapy_signs_each_attempt(shop, tmp_path):
-    code = (
-        "import uuid\nclass Signs:\n def process_request(self, request): request.headers['X-Nonce'] = uuid.uuid4().hex"
-    )
+    code = """
+import uuid
+
+class Signs:
+    def process_request(self, request):
+        request.headers["X-Nonce"] = uuid.uuid4().hex
+"""
     (tmp_path / "signs.py").write_text(code)
     accept_each_nonce_once(shop)
     middlewares = {"crawl_leases.scrapy.LeaseMiddleware": 740, "signs.Signs": 800}
@@ -245,13 +255,18 @@ def test_digest_authentication_counts_on(library, shop):
 
     signed = itertools.count()
     shop.policy = policy
-    is_httpx = library == "httpx"
-    session = httpx.Client(transport=LeaseTransport("six")) if is_httpx else LeaseSession("six")
+    if library == "httpx":
+        session = httpx.Client(transport=LeaseTransport("six"))
+        auth = httpx.DigestAuth("me", "secret")
+    else:
+        session = LeaseSession("six")
+        auth = requests.auth.HTTPDigestAuth("me", "secret")
     with session:
-        auth = (httpx.DigestAuth if is_httpx else requests.auth.HTTPDigestAuth)("me", "secret")
         assert session.get(shop.http, auth=auth).status_code == 200
     # `nc` counts the uses of the server's nonce, so the retry must have the next number.
-    assert ["nc=00000002" in visit.headers["authorization"] for visit in shop.visits[1:]] == [False, True]
+    _, crashed, retry = shop.visits
+    assert "nc=00000002" not in crashed.headers["authorization"]
+    assert "nc=00000002" in retry.headers["authorization"]
 
 
 @pytest.mark.parametrize("library", ["requests", "httpx"])

@@ -12,7 +12,7 @@ from crawling.endless import Crawler
 from crawling.node import connect
 from crawling.proxy_sites import apply_site
 from crawling.run import MIDDLEWARE, pages
-from crawling.system import cooldowns, objects, pools, wait_for
+from crawling.system import TIMEOUT, cooldowns, objects, pools, wait_for
 from crawling.web import FORBIDDEN, WORKER, Site
 from test_nodejs import FETCH, run, started
 
@@ -39,20 +39,31 @@ def short_visits(monkeypatch):
 
 
 def fetch(session, url, count=1):
-    """Fetches `count` pages in parallel, and checks that they succeed.
-
-    It returns True, so that `wait_for` can repeat `fetch(...) and CONDITION` until the condition holds.
-    """
+    """Fetches `count` pages in parallel, and checks that they succeed."""
     with ThreadPoolExecutor(count) as threads:
-        assert all(list(threads.map(session.get, pages(url, count))))
-    return True
+        responses = list(threads.map(session.get, pages(url, count)))
+        assert all(response.ok for response in responses)
+
+
+def repeat_until(what, step, condition, timeout=TIMEOUT):
+    """Calls `step` at least once, and again until `condition` returns something true. Returns that value."""
+
+    def step_and_check():
+        step()
+        return condition()
+
+    return wait_for(what, step_and_check, timeout)
+
+
+def lease_count():
+    return len(objects("proxyleases"))
 
 
 def test_a_crawl_with_two_leases_uses_the_whole_pool(shop):
     shop.delay = 0.2
     with LeaseSession(POOL, max_leases=2) as session:
-        wait_for("all exits", lambda: fetch(session, shop.http, 4) and set(shop.addresses()) == set(EXITS))
-        assert len(objects("proxyleases")) == 2
+        repeat_until("all exits", lambda: fetch(session, shop.http, 4), lambda: set(shop.addresses()) == set(EXITS))
+        assert lease_count() == 2
 
 
 @pytest.mark.group("slow", main=["alone"])
@@ -60,10 +71,12 @@ def test_a_crawl_with_two_leases_uses_the_whole_pool(shop):
 def test_a_crawl_that_may_have_logged_in_keeps_its_exit_while_another_rotates(web, shop, options):
     other = web.site()
     with LeaseSession(POOL, **options) as staying, LeaseSession(POOL, rotate=True) as rotating:
-        wait_for(
-            "four exits",
-            lambda: fetch(staying, shop.http) and fetch(rotating, other.http) and len(other.addresses()) >= 4,
-        )
+
+        def fetch_with_both():
+            fetch(staying, shop.http)
+            fetch(rotating, other.http)
+
+        repeat_until("four exits", fetch_with_both, lambda: len(other.addresses()) >= 4)
     assert len(shop.addresses()) == 1
 
 
@@ -79,9 +92,12 @@ def test_the_retries_of_a_bad_page_do_not_move_a_crawl_that_has_logged_in(shop):
 def test_a_crawl_of_one_host_keeps_the_connections_of_the_exits_that_it_returns_to(shop, monkeypatch):
     def returns_to_exit():
         response = session.get(shop.https, verify=False)
-        first_connections = connections_by_exit.setdefault(response.text, response.raw._pool)
-        assert first_connections is response.raw._pool
-        return len(connections_by_exit) > 2 and shop.visits[-1].address == shop.visits[0].address
+        # The page's text names its exit, and `_pool` is urllib3's pool of connections.
+        connections = response.raw._pool
+        first_connections = connections_by_exit.setdefault(response.text, connections)
+        assert connections is first_connections
+        is_at_first_exit = shop.visits[-1].address == shop.visits[0].address
+        return len(connections_by_exit) > 2 and is_at_first_exit
 
     monkeypatch.setattr(routes, "MAX_ROUTES", 0)
     connections_by_exit = {}
@@ -97,14 +113,16 @@ def test_a_session_cannot_rotate():
 def test_a_lease_stays_until_the_program_has_read_a_streamed_body(web, shop):
     other = web.site()
     with LeaseSession(POOL, rotate=True, max_leases=1) as session:
+
+        def fetch_both_sites():
+            fetch(session, shop.http)
+            fetch(session, other.http)
+
         streamed = session.get(shop.http, stream=True)
-        wait_for(
-            "three exits",
-            lambda: fetch(session, shop.http) and fetch(session, other.http) and len(other.addresses()) >= 3,
-        )
+        repeat_until("three exits", fetch_both_sites, lambda: len(other.addresses()) >= 3)
         assert len(shop.addresses()) == 1
         assert "Hello" in streamed.text
-        wait_for("another exit", lambda: fetch(session, shop.http) and len(shop.addresses()) > 1)
+        repeat_until("another exit", lambda: fetch(session, shop.http), lambda: len(shop.addresses()) > 1)
 
 
 @pytest.mark.group("slow")
@@ -123,10 +141,10 @@ def test_a_crawl_that_waits_for_a_rate_takes_extra_leases_and_releases_them(shop
     monkeypatch.setattr(adapter, "MAX_LEASES", 2)
     apply_site(shop, maxRequestsPerSecondPerExit=4)
     with LeaseSession(POOL) as session:
-        wait_for("extra leases", lambda: fetch(session, shop.http, 16) and len(objects("proxyleases")) >= 6)
+        repeat_until("extra leases", lambda: fetch(session, shop.http, 16), lambda: lease_count() >= 6)
         monkeypatch.setattr(surplus, "UNNEEDED_SECONDS", 1)
         shop.delay = 0.3
-        wait_for("their release", lambda: fetch(session, shop.http) and len(objects("proxyleases")) <= 2)
+        repeat_until("their release", lambda: fetch(session, shop.http), lambda: lease_count() <= 2)
 
 
 def test_a_crawl_that_rotates_finds_a_ban(shop):
@@ -134,7 +152,9 @@ def test_a_crawl_that_rotates_finds_a_ban(shop):
     shop.delay = 0.2
     with LeaseSession(POOL, max_leases=2) as session:
         # If the server moves the lease away, it returns to the exit once a minute, so a cooldown needs two minutes.
-        banned = wait_for("the cooldown", lambda: fetch(session, shop.http, 4) and cooldowns(shop), timeout=300)
+        banned = repeat_until(
+            "the cooldown", lambda: fetch(session, shop.http, 4), lambda: cooldowns(shop), timeout=300
+        )
         assert banned == {EXITS[3]}
 
 
@@ -146,7 +166,7 @@ def test_a_crawl_leaves_a_slow_exit_and_the_next_crawl_does_not_get_it(shop, mon
 
     monkeypatch.setattr(speed, "FEWEST_PAGES", 2)
     with LeaseSession(POOL, rotate=True, max_leases=1) as session:
-        wait_for("two exits", lambda: fetch(session, shop.http) and len(shop.addresses()) >= 2)
+        repeat_until("two exits", lambda: fetch(session, shop.http), lambda: len(shop.addresses()) >= 2)
         slow = next(exit for exit in EXITS if exit not in shop.addresses())
         shop.latency = lambda exit: 1.5 if exit == slow else 0
         wait_for("the end of the slow visit", has_left)
@@ -154,6 +174,10 @@ def test_a_crawl_leaves_a_slow_exit_and_the_next_crawl_does_not_get_it(shop, mon
         with LeaseSession(POOL) as session:
             fetch(session, shop.http)
         assert shop.visits[-1].address != slow
+
+
+def leased_exits() -> set[str]:
+    return {item["status"]["exitIP"] for item in objects("proxyleases")}
 
 
 def make_bad_exit(shop: Site) -> str | None:
@@ -171,10 +195,9 @@ def test_a_post_avoids_an_exit_on_trial_unless_no_other_is_free(
 ) -> None:
     def rotates_to_bad_exit() -> bool:
         session.get(shop.http)
-        used = {shop.visits[-1].address}
-        return bad in wait_for(
-            "the next exit", lambda: {item["status"]["exitIP"] for item in objects("proxyleases")} - used
-        )
+        used_exit = shop.visits[-1].address
+        next_exits = wait_for("the next exit", lambda: leased_exits() - {used_exit})
+        return bad in next_exits
 
     monkeypatch.setattr(rotation, "VISIT_REQUESTS", 1)
     bad = make_bad_exit(shop)
@@ -184,13 +207,16 @@ def test_a_post_avoids_an_exit_on_trial_unless_no_other_is_free(
             for _ in EXITS[1:]:
                 others.enter_context(lease(POOL, target=shop.host))
         assert session.post(shop.http).ok
-    assert (bad not in shop.addresses()) == has_other
+    if has_other:
+        assert bad not in shop.addresses()
+    else:
+        assert bad in shop.addresses()
 
 
 @pytest.mark.group("node")
 @pytest.mark.needs("npm")
 def test_a_post_avoids_an_exit_on_trial_in_node(shop: Site) -> None:
-    def hang(exit: str) -> float:
+    def hang_at_bad_exit(exit: str) -> float:
         if exit == bad:
             trials.append(exit)
             return 300
@@ -198,7 +224,7 @@ def test_a_post_avoids_an_exit_on_trial_in_node(shop: Site) -> None:
 
     bad = make_bad_exit(shop)
     trials = list[str]()
-    shop.latency = hang
+    shop.latency = hang_at_bad_exit
     start = FETCH + "const fetch = leaseFetch({ tls });"
     gets = "while ((await fetch(url)).ok);"
     posts = 'for (let n = 0; n < 10; n++) assert.ok((await fetch(url, { method: "POST" })).ok);'
@@ -208,4 +234,5 @@ def test_a_post_avoids_an_exit_on_trial_in_node(shop: Site) -> None:
             run(forwarder, start + posts, url=shop.https)
             assert trials == [bad]
         finally:
+            # This ends the loop of the first program.
             shop.page = 404, {}, "the end"
