@@ -23,7 +23,7 @@ use super::entry::{Entry, EntryError};
 use super::kind_cache::{Change, HistoryLimits, KindCache};
 use crate::error::ApiError;
 use crate::shares::Shares;
-use crate::store::{self, Batch, Compare, Op, Revision, SERVED_PREFIX, Store};
+use crate::store::{self, Batch, Compare, Listing, Op, Revision, SERVED_PREFIX, Store};
 
 /// A key that is written to a new store, so that its revision is not 0.
 const FIRST_KEY: &str = "/internal/begun";
@@ -68,66 +68,69 @@ impl StoreCache {
         store: Arc<dyn Store>,
         limits: HistoryLimits,
     ) -> Result<Arc<Self>, ApiError> {
-        if store.revision() == 0 {
-            // Clients read the resourceVersion 0 as "any state", so the store must be past that revision.
-            let compare = Compare::Version(FIRST_KEY.into(), 0);
-            let op = Op::Put(FIRST_KEY.into(), Bytes::new());
-            store.txn(vec![compare], vec![op]).await?;
-        }
+        write_first_key_if_new(&*store).await?;
         // Load the objects at an earlier revision, and follow the store from there. That fills the history for watches.
-        let from = store.revision().saturating_sub(RELOADED_REVISIONS).max(1);
-        let list_at = |at| store.list(SERVED_PREFIX, Some(at), None, Some(RECORDS_PER_READ));
-        let mut listing = match list_at(from).await {
-            Err(store::Error::Compacted { oldest, .. }) => list_at(oldest).await?,
-            other => other?,
-        };
-        let revision = listing.revision;
+        let first_page = list_at_earlier_revision(&*store).await?;
+        let loaded_revision = first_page.revision;
         let cache = Arc::new(Self {
             kinds: RwLock::new(HashMap::new()),
             stored_bytes: Mutex::default(),
             limits,
-            revision: watch::Sender::new(revision),
+            revision: watch::Sender::new(loaded_revision),
             failure: watch::Sender::new(None),
             writes: TaskTracker::new(),
             store: Arc::clone(&store),
         });
-        // Load the objects page by page.
+        cache.load_objects(first_page).await?;
+        let latest_revision = store.revision();
+        let batches = store.watch(SERVED_PREFIX, loaded_revision);
+        drop(tokio::spawn(follow_store(Arc::downgrade(&cache), batches)));
+        cache.wait_for_replay(latest_revision).await?;
+        Ok(cache)
+    }
+
+    /// Loads the objects of the first page of a list, and then reads and loads its other pages.
+    async fn load_objects(&self, first_page: Listing) -> Result<(), ApiError> {
+        let revision = first_page.revision;
+        let mut page = first_page;
         loop {
-            for record in &listing.records {
+            for record in &page.records {
                 let entry = Entry::decode(&record.key, &record.value, record.mod_revision)
                     .map_err(|e| {
                         ApiError::internal("the store holds an unreadable object", chain(&e))
                     })?;
-                cache.count_stored_bytes(None, Some(&entry));
-                cache.kind(kind_prefix(&record.key)).load(entry);
+                self.update_stored_bytes(None, Some(&entry));
+                self.kind(kind_prefix(&record.key)).load(entry);
             }
-            let Some(last) = listing.records.last().filter(|_| listing.more) else {
-                break;
+            let next_key = match page.records.last() {
+                // The smallest key after the last one is that key followed by a zero byte.
+                Some(last) if page.more => format!("{}\0", last.key),
+                _ => return Ok(()),
             };
-            let next = format!("{}\0", last.key);
-            listing = store
+            page = self
+                .store
                 .list(
                     SERVED_PREFIX,
                     Some(revision),
-                    Some(&next),
+                    Some(&next_key),
                     Some(RECORDS_PER_READ),
                 )
                 .await?;
         }
-        let target = store.revision();
-        let batches = store.watch(SERVED_PREFIX, revision);
-        drop(tokio::spawn(follow_store(Arc::downgrade(&cache), batches)));
-        // Wait until the cache has replayed the history. There is no timeout, because on a busy node that takes longer
-        // than `CATCH_UP_TIMEOUT`.
-        let mut reached = cache.revision.subscribe();
+    }
+
+    /// Waits at the start until the cache has replayed the history up to `revision`. There is no timeout, because on a busy
+    /// node that takes longer than [`CATCH_UP_TIMEOUT`].
+    async fn wait_for_replay(&self, revision: Revision) -> Result<(), ApiError> {
+        let mut reached = self.revision.subscribe();
         tokio::select! {
             biased;
-            cause = cache.wait_for_failure() => {
+            cause = self.wait_for_failure() => {
                 return Err(ApiError::internal("the store cannot be loaded", cause));
             },
-            _ = reached.wait_for(|current| *current >= target) => {},
+            _ = reached.wait_for(|current| *current >= revision) => {},
         }
-        Ok(cache)
+        Ok(())
     }
 
     /// The store behind the cache.
@@ -167,7 +170,7 @@ impl StoreCache {
         self.writes.wait().await;
     }
 
-    /// The cache of the kind with this key prefix.
+    /// The cache of the kind with this key prefix. The first call creates it.
     pub(crate) fn kind(&self, prefix: &str) -> Arc<KindCache> {
         if let Some(kind) = self.kinds.read().get(prefix) {
             return Arc::clone(kind);
@@ -184,31 +187,46 @@ impl StoreCache {
     fn apply(&self, batch: &Batch) -> Result<(), EntryError> {
         let mut by_kind: HashMap<&str, Vec<Arc<Change>>> = HashMap::new();
         // The objects after earlier events of this batch. The caches of the kinds do not have them yet.
-        let mut latest: HashMap<&str, Option<Arc<Entry>>> =
+        let mut changed_in_batch: HashMap<&str, Option<Arc<Entry>>> =
             HashMap::with_capacity(batch.events.len());
         for event in &batch.events {
             let prefix = kind_prefix(&event.key);
-            let previous = latest.get(&*event.key).cloned().unwrap_or_else(|| {
-                let kinds = self.kinds.read();
-                kinds.get(prefix).and_then(|kind| kind.get(&event.key))
-            });
+            let previous = match changed_in_batch.get(&*event.key) {
+                Some(entry) => entry.clone(),
+                None => self.cached_entry(prefix, &event.key),
+            };
             let current = event
                 .current
                 .as_ref()
                 .map(|record| Entry::decode(&record.key, &record.value, record.mod_revision))
                 .transpose()?
                 .map(Arc::new);
-            self.count_stored_bytes(previous.as_deref(), current.as_deref());
+            self.update_stored_bytes(previous.as_deref(), current.as_deref());
             let Some(change) = Change::between(event.revision, previous, current.clone()) else {
                 continue;
             };
             by_kind.entry(prefix).or_default().push(Arc::new(change));
-            latest.insert(&event.key, current);
+            changed_in_batch.insert(&event.key, current);
         }
+        self.advance_kinds(batch.revision, by_kind);
+        // This comes last, because readers that wait for the revision then read the caches of the kinds.
+        self.revision.send_replace(batch.revision);
+        Ok(())
+    }
+
+    /// The cached object of a key, whose kind has this prefix.
+    fn cached_entry(&self, prefix: &str, key: &str) -> Option<Arc<Entry>> {
+        let kinds = self.kinds.read();
+        kinds.get(prefix).and_then(|kind| kind.get(key))
+    }
+
+    /// Gives the cache of each kind its changes. The kinds without changes advance to `revision` too.
+    fn advance_kinds(&self, revision: Revision, mut by_kind: HashMap<&str, Vec<Arc<Change>>>) {
         // This creates the cache of each kind that has none yet.
         for prefix in by_kind.keys() {
             drop(self.kind(prefix));
         }
+        // The kinds are collected first, so that their map is not locked while the changes are applied.
         let kinds: Vec<_> = self
             .kinds
             .read()
@@ -216,13 +234,12 @@ impl StoreCache {
             .map(|(prefix, kind)| (Arc::clone(kind), by_kind.remove(prefix.as_str())))
             .collect();
         for (kind, changes) in kinds {
-            kind.apply(batch.revision, changes.unwrap_or_default());
+            kind.apply(revision, changes.unwrap_or_default());
         }
-        self.revision.send_replace(batch.revision);
-        Ok(())
     }
 
-    fn count_stored_bytes(&self, previous: Option<&Entry>, current: Option<&Entry>) {
+    /// Updates the size of a namespace after an object has changed from `previous` to `current`.
+    fn update_stored_bytes(&self, previous: Option<&Entry>, current: Option<&Entry>) {
         let mut stored = self.stored_bytes.lock();
         if let Some(previous) = previous {
             stored.remove(&previous.namespace, previous.body.len());
@@ -240,7 +257,11 @@ impl StoreCache {
         let bytes_for_objects =
             usize::try_from(self.store.capacity_bytes() / 2).unwrap_or(usize::MAX);
         let stored = self.stored_bytes.lock();
-        (!stored.allows(namespace, 0, bytes_for_objects)).then(|| stored.held_by(namespace))
+        let additional_bytes = 0;
+        if stored.allows(namespace, additional_bytes, bytes_for_objects) {
+            return None;
+        }
+        Some(stored.held_by(namespace))
     }
 
     /// Waits until the cache has every write that any replica acknowledged before this call.
@@ -268,6 +289,27 @@ impl StoreCache {
         }
         let current = *self.revision.borrow();
         Err(ApiError::resource_version_too_large(revision, current))
+    }
+}
+
+/// Moves a new store past the revision 0, because clients read that resourceVersion as "any state".
+async fn write_first_key_if_new(store: &dyn Store) -> Result<(), store::Error> {
+    if store.revision() == 0 {
+        let is_absent = Compare::Version(FIRST_KEY.into(), 0);
+        let put = Op::Put(FIRST_KEY.into(), Bytes::new());
+        store.txn(vec![is_absent], vec![put]).await?;
+    }
+    Ok(())
+}
+
+/// Reads the first page of all objects as they were [`RELOADED_REVISIONS`] ago, or else at the oldest revision that the
+/// store still has.
+async fn list_at_earlier_revision(store: &dyn Store) -> Result<Listing, store::Error> {
+    let wanted = store.revision().saturating_sub(RELOADED_REVISIONS).max(1);
+    let list_at = |at| store.list(SERVED_PREFIX, Some(at), None, Some(RECORDS_PER_READ));
+    match list_at(wanted).await {
+        Err(store::Error::Compacted { oldest, .. }) => list_at(oldest).await,
+        other => other,
     }
 }
 
@@ -308,7 +350,9 @@ impl<T: Send + 'static> Future for SpawnOnDrop<T> {
             return Poll::Pending;
         };
         let polled = future.as_mut().poll(cx);
-        self.0 = polled.is_pending().then_some(future);
+        if polled.is_pending() {
+            self.0 = Some(future);
+        }
         polled
     }
 }

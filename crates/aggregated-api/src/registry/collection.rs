@@ -244,7 +244,7 @@ impl<T: Object> Collection<T> {
         extras: TxnExtras,
     ) -> Result<Outcome, ApiError> {
         let store = Arc::clone(self.cache.store());
-        let write = write(store, Arc::clone(key), read_at, value, extras);
+        let write = run_transaction(store, Arc::clone(key), read_at, value, extras);
         self.cache.run_write(write).await
     }
 
@@ -267,7 +267,7 @@ impl<T: Object> Collection<T> {
 }
 
 /// The transaction of [`Collection::commit`].
-async fn write(
+async fn run_transaction(
     store: Arc<dyn Store>,
     key: Arc<str>,
     read_at: Revision,
@@ -285,17 +285,21 @@ async fn write(
         Some(value) => Op::Put(Arc::clone(&key), value),
         None => Op::Delete(Arc::clone(&key)),
     });
+    // A full etcd rejects every put, but deletions free space. So if the extras of a deletion have puts, it is tried again
+    // without the extras, whose hook is dropped.
     let has_puts = ops.iter().any(|op| matches!(op, Op::Put(..)));
-    let compares_for_retry = (is_deletion && has_puts).then(|| compares.clone());
-    let result = store.txn(compares, ops).await;
-    let outcome = match (result, compares_for_retry) {
-        // A full etcd rejects every put, but deletions free space. So the object is deleted without the extras, whose
-        // hook is dropped.
-        (Err(store::Error::NoSpace), Some(compares)) => {
-            return Ok(store.txn(compares, vec![Op::Delete(key)]).await?);
-        },
-        (outcome, _) => outcome?,
+    let compares_for_retry = if is_deletion && has_puts {
+        Some(compares.clone())
+    } else {
+        None
     };
+    let result = store.txn(compares, ops).await;
+    if matches!(result, Err(store::Error::NoSpace))
+        && let Some(same_compares) = compares_for_retry
+    {
+        return Ok(store.txn(same_compares, vec![Op::Delete(key)]).await?);
+    }
+    let outcome = result?;
     if let (Outcome::Committed(revision), Some(hook)) = (outcome, on_commit) {
         hook.committed(revision);
     }

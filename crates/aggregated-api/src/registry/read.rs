@@ -33,7 +33,16 @@ pub(crate) struct Page {
     pub(crate) remaining: Option<usize>,
 }
 
+/// The result of reading a range from the history of the store.
+struct PastObjects {
+    /// The objects of the page, and at least one more if there is another page.
+    objects: Objects,
+    /// The number of all objects in the range. They are counted only for the first page of a list without selectors.
+    total: Option<usize>,
+}
+
 impl dyn StoredResource + '_ {
+    /// The object of this name, in the state that `read_at` requests or a later one.
     pub(super) async fn read_object(
         &self,
         namespace: &str,
@@ -50,40 +59,25 @@ impl dyn StoredResource + '_ {
     /// A page of the objects in `namespace`, or in all namespaces if it is empty.
     pub(super) async fn read_page(
         &self,
-        namespace: &str,
+        url_namespace: &str,
         options: &ListOptions,
     ) -> Result<Page, ApiError> {
         let namespaced = self.info().namespaced;
-        let selected = options.fields.exact_namespace();
-        let namespace = match selected.filter(|name| path_segment_errors(name).is_empty()) {
+        let namespace = if namespaced && url_namespace.is_empty() {
             // As in kube-apiserver, a field selector for one namespace narrows the range, so that no others are read.
-            Some(selected) if namespaced && namespace.is_empty() => selected,
-            _ => namespace,
+            selected_namespace(options).unwrap_or_default()
+        } else {
+            url_namespace
         };
-        let prefix = self.key_prefix(namespace);
-        let token = options.continue_from.as_ref();
-        // A token with a negative revision continues in the latest state.
-        let read_at = token.map_or(options.read_at, |token| {
-            Revision::try_from(token.rv).map_or(ReadAt::Latest, ReadAt::Exact)
-        });
-        let range = Range {
-            start: format!("{prefix}{}", token.map_or("", |token| &token.start)),
-            prefix,
-            limit: match options.read_at {
-                // As in kube-apiserver, a first page with `resourceVersion=0` ignores the limit.
-                ReadAt::Any if token.is_none() => usize::MAX,
-                ReadAt::Any | ReadAt::Latest | ReadAt::NotOlderThan(_) | ReadAt::Exact(_) => {
-                    options.limit.unwrap_or(usize::MAX)
-                },
-            },
-            options,
-        };
-        let mut page = match (self.page(read_at, &range).await, token) {
-            (Err(error), Some(token)) if error.code() == StatusCode::GONE => {
-                return Err(expired_token(token));
-            },
-            (page, _) => page?,
-        };
+        let range = Range::new(self.key_prefix(namespace), options);
+        let result = self.read_range(state_to_read(options), &range).await;
+        if let Err(error) = &result
+            && error.code() == StatusCode::GONE
+            && let Some(token) = &options.continue_from
+        {
+            return Err(expired_token(token));
+        }
+        let mut page = result?;
         let are_names_unique = !namespace.is_empty() || !namespaced;
         if options.fields.exact_name().is_some() && are_names_unique {
             // No other object can have this name.
@@ -117,7 +111,7 @@ impl dyn StoredResource + '_ {
     }
 
     /// Reads a page from the cache, or from the store if the kind has changed since the requested revision.
-    async fn page(&self, read_at: ReadAt, range: &Range<'_>) -> Result<Page, ApiError> {
+    async fn read_range(&self, read_at: ReadAt, range: &Range<'_>) -> Result<Page, ApiError> {
         self.wait_for(read_at).await?;
         let snapshot = self.kind_cache().snapshot();
         let revision = if let ReadAt::Exact(revision) = read_at {
@@ -126,28 +120,28 @@ impl dyn StoredResource + '_ {
             snapshot.revision
         };
         if snapshot.changed > revision {
-            let (objects, count) = self.objects_at(revision, range).await?;
-            return Ok(range.page(&objects, revision, || count));
+            let past = self.read_from_store(revision, range).await?;
+            return Ok(range.page(&past.objects, revision, || past.total));
         }
-        let count = || Some(range.entries(&snapshot.objects).count());
-        Ok(range.page(&snapshot.objects, revision, count))
+        let count_range = || Some(range.entries(&snapshot.objects).count());
+        Ok(range.page(&snapshot.objects, revision, count_range))
     }
 
-    /// Reads the objects of a range at `revision`: those of the page, and one more to know whether there is another page.
-    /// For the first page of a list without selectors, it also returns the number of all objects in the range.
-    async fn objects_at(
+    /// Reads the objects that a page needs, as they were at `revision`.
+    async fn read_from_store(
         &self,
         revision: Revision,
         range: &Range<'_>,
-    ) -> Result<(Objects, Option<usize>), store::Error> {
-        let needs_count = range.options.continue_from.is_none() && range.options.selects_all();
-        let mut count = 0;
+    ) -> Result<PastObjects, store::Error> {
+        let needs_total = range.options.continue_from.is_none() && range.options.selects_all();
         let records_per_read = range
             .limit
             .saturating_add(1)
             .clamp(MIN_RECORDS_PER_READ, MAX_RECORDS_PER_READ);
         let mut objects = OrdMap::new();
-        let mut selected = 0;
+        let mut all_records = 0;
+        let mut matching_records = 0;
+        let mut has_enough_for_page = false;
         let mut start = range.start.clone();
         loop {
             let store = self.store_cache().store();
@@ -159,30 +153,50 @@ impl dyn StoredResource + '_ {
                     Some(records_per_read),
                 )
                 .await?;
-            count += listing.records.len();
-            // Once the page is full, further records are only counted.
-            let needed = if selected > range.limit {
-                &[]
-            } else {
-                listing.records.as_slice()
-            };
-            for record in needed {
-                let entry = Entry::decode(&record.key, &record.value, record.mod_revision)
-                    .map_err(|e| store::Error::Corrupt(e.to_string()))?;
-                if entry.matches(range.options) {
-                    selected += 1;
+            all_records += listing.records.len();
+            if !has_enough_for_page {
+                for record in &listing.records {
+                    let entry = Entry::decode(&record.key, &record.value, record.mod_revision)
+                        .map_err(|e| store::Error::Corrupt(e.to_string()))?;
+                    if entry.matches(range.options) {
+                        matching_records += 1;
+                    }
+                    objects.insert(Arc::clone(&record.key), Arc::new(entry));
                 }
-                objects.insert(Arc::clone(&record.key), Arc::new(entry));
+                // One object beyond the limit shows that there is another page.
+                has_enough_for_page = matching_records > range.limit;
             }
-            let needs_more = needs_count || selected <= range.limit;
+            if has_enough_for_page && !needs_total {
+                break;
+            }
             match listing.records.last() {
-                Some(last) if listing.more && needs_more => {
-                    start = format!("{}\0", last.key);
-                },
-                _ => return Ok((objects, needs_count.then_some(count))),
+                Some(last) if listing.more => start = key_after(&last.key),
+                _ => break,
             }
         }
+        let total = needs_total.then_some(all_records);
+        Ok(PastObjects { objects, total })
     }
+}
+
+/// The namespace that the field selector requires, if that is a valid name.
+fn selected_namespace(options: &ListOptions) -> Option<&str> {
+    let selected = options.fields.exact_namespace();
+    selected.filter(|name| path_segment_errors(name).is_empty())
+}
+
+/// The state that a list request reads. For a later page, it is the revision in the continue token.
+fn state_to_read(options: &ListOptions) -> ReadAt {
+    let Some(token) = &options.continue_from else {
+        return options.read_at;
+    };
+    // A token with a negative revision continues in the latest state.
+    Revision::try_from(token.rv).map_or(ReadAt::Latest, ReadAt::Exact)
+}
+
+/// The smallest key after `key`, which is that key followed by a zero byte.
+fn key_after(key: &str) -> String {
+    format!("{key}\0")
 }
 
 /// The error 410 for a continue token whose revision is compacted. The error has a new token that continues at the same
@@ -200,11 +214,32 @@ struct Range<'a> {
     prefix: String,
     /// First key of the page.
     start: String,
+    /// The largest number of objects in the page.
     limit: usize,
     options: &'a ListOptions,
 }
 
-impl Range<'_> {
+impl<'a> Range<'a> {
+    /// The range of a request for the keys with this prefix.
+    fn new(prefix: String, options: &'a ListOptions) -> Self {
+        let token = options.continue_from.as_ref();
+        let start = format!("{prefix}{}", token.map_or("", |token| &token.start));
+        // As in kube-apiserver, a first page with `resourceVersion=0` ignores the limit.
+        let ignores_limit = token.is_none() && matches!(options.read_at, ReadAt::Any);
+        let limit = if ignores_limit {
+            usize::MAX
+        } else {
+            options.limit.unwrap_or(usize::MAX)
+        };
+        Self {
+            prefix,
+            start,
+            limit,
+            options,
+        }
+    }
+
+    /// Those of `objects` that are in the range, whether or not they match the selectors.
     fn entries<'o>(&'o self, objects: &'o Objects) -> impl Iterator<Item = &'o Arc<Entry>> {
         let start: Arc<str> = self.start.as_str().into();
         objects
@@ -213,13 +248,13 @@ impl Range<'_> {
             .map(|(_, entry)| entry)
     }
 
-    /// Builds the page. `count` returns the number of objects in the range. It is called only if the continue token does
-    /// not have the number.
+    /// Builds the page. `count_range` returns the number of objects in the range. It is called only if the continue token
+    /// does not have the number.
     fn page(
         &self,
         objects: &Objects,
         revision: Revision,
-        count: impl FnOnce() -> Option<usize>,
+        count_range: impl FnOnce() -> Option<usize>,
     ) -> Page {
         let mut rest = self.entries(objects);
         let mut entries: Vec<Arc<Entry>> = Vec::new();
@@ -231,28 +266,37 @@ impl Range<'_> {
                 entries.push(Arc::clone(entry));
             }
         }
-        let mut page = Page {
+        let mut remaining = None;
+        let mut continue_token = None;
+        let has_next_page = rest.next().is_some();
+        if has_next_page && let Some(last) = entries.last() {
+            // With selectors, the number of the remaining objects is not known.
+            if self.options.selects_all() {
+                let in_range = self.size_from_token().or_else(count_range);
+                remaining = in_range.map(|in_range| in_range.saturating_sub(entries.len()));
+            }
+            continue_token = Some(self.token_after(last, revision, remaining));
+        }
+        Page {
             entries,
             revision,
-            continue_token: None,
-            remaining: None,
-        };
-        if let Some(last) = page.entries.last()
-            && rest.next().is_some()
-        {
-            if self.options.selects_all() {
-                let token = self.options.continue_from.as_ref();
-                let count_with_this_page = token.and_then(|token| token.remaining).or_else(count);
-                page.remaining =
-                    count_with_this_page.map(|count| count.saturating_sub(page.entries.len()));
-            }
-            // The next page begins at the smallest key after the last one, which is that key followed by a zero byte.
-            let relative = last.key.strip_prefix(&self.prefix).unwrap_or_default();
-            let revision = i64::try_from(revision).unwrap_or(i64::MAX);
-            let mut token = ContinueToken::new(revision, format!("{relative}\0"));
-            token.remaining = page.remaining;
-            page.continue_token = Some(token.encode());
+            continue_token,
+            remaining,
         }
-        page
+    }
+
+    /// The number of objects in the range, if the previous page has left it in the continue token.
+    fn size_from_token(&self) -> Option<usize> {
+        let token = self.options.continue_from.as_ref();
+        token.and_then(|token| token.remaining)
+    }
+
+    /// Encodes the continue token for the page that follows the object `last`.
+    fn token_after(&self, last: &Entry, revision: Revision, remaining: Option<usize>) -> String {
+        let relative_key = last.key.strip_prefix(&self.prefix).unwrap_or_default();
+        let signed_revision = i64::try_from(revision).unwrap_or(i64::MAX);
+        let mut token = ContinueToken::new(signed_revision, key_after(relative_key));
+        token.remaining = remaining;
+        token.encode()
     }
 }

@@ -40,7 +40,11 @@ pub(crate) enum WatchEvent<'a> {
     Error(&'a ApiError),
 }
 
-/// The state of one client's watch.
+/// The state of one client's watch. It goes through these phases, and skips those that it does not need:
+///
+/// 1. While `initial` is set, it sends the existing objects. Then it sends their bookmark, if that is due.
+/// 2. While `store_history` is set, it sends old changes from the store.
+/// 3. It sends the changes from the cache, and waits for more. That lasts until the time `end`, a shutdown or an error.
 pub(crate) struct Watcher {
     resource: Arc<dyn StoredResource>,
     clock: Arc<dyn Clock>,
@@ -53,7 +57,7 @@ pub(crate) struct Watcher {
     /// The client has got every event up to this revision.
     sent_until: Revision,
     /// An error that is sent as the only event.
-    error: Option<ApiError>,
+    start_error: Option<ApiError>,
     initial: Option<InitialState>,
     /// Changes that are older than the history in the cache. `None` when all of them are sent.
     store_history: Option<StoreHistory>,
@@ -65,6 +69,7 @@ pub(crate) struct Watcher {
     next_bookmark: Duration,
     /// The revision of the last bookmark. The next one is only sent if the watch has advanced since.
     last_bookmark: Revision,
+    /// Whether the watch has sent an error, or was stopped while it waited for the store.
     ended: bool,
 }
 
@@ -73,6 +78,52 @@ struct InitialState {
     snapshot: Snapshot,
     /// Key of the last object that was sent; at first the prefix.
     after: Arc<str>,
+}
+
+/// Where a watch begins.
+struct Beginning {
+    /// The watch sends the changes after this revision.
+    revision: Revision,
+    initial: Option<InitialState>,
+    /// An error that the client gets as an event.
+    error: Option<ApiError>,
+}
+
+impl Beginning {
+    /// Waits until the cache has the state that the client has requested, and begins there.
+    async fn wait_for(
+        resource: &dyn StoredResource,
+        prefix: &str,
+        options: &ListOptions,
+    ) -> Result<Self, ApiError> {
+        if options.initial_events {
+            // As in kube-apiserver, this error is sent as an event.
+            let error = resource.wait_for(options.read_at).await.err();
+            let snapshot = resource.kind_cache().snapshot();
+            let revision = snapshot.revision;
+            let initial = InitialState {
+                snapshot,
+                after: prefix.into(),
+            };
+            return Ok(Self {
+                revision,
+                initial: Some(initial),
+                error,
+            });
+        }
+        let revision = match options.read_at {
+            ReadAt::NotOlderThan(revision) | ReadAt::Exact(revision) => revision,
+            ReadAt::Latest | ReadAt::Any => {
+                resource.store_cache().wait_until_fresh().await?;
+                resource.kind_cache().snapshot().revision
+            },
+        };
+        Ok(Self {
+            revision,
+            initial: None,
+            error: None,
+        })
+    }
 }
 
 impl Watcher {
@@ -88,42 +139,27 @@ impl Watcher {
         shutdown: CancellationToken,
     ) -> Result<Self, ApiError> {
         let prefix = resource.key_prefix(namespace);
-        let mut error = None;
-        let mut initial = None;
-        let sent_until = if options.initial_events {
-            // As in kube-apiserver, this error is sent as an event.
-            error = resource.wait_for(options.read_at).await.err();
-            let snapshot = resource.kind_cache().snapshot();
-            let revision = snapshot.revision;
-            initial = Some(InitialState {
-                after: prefix.as_str().into(),
-                snapshot,
-            });
-            revision
-        } else {
-            match options.read_at {
-                ReadAt::NotOlderThan(revision) | ReadAt::Exact(revision) => revision,
-                ReadAt::Latest | ReadAt::Any => {
-                    resource.store_cache().wait_until_fresh().await?;
-                    resource.kind_cache().snapshot().revision
-                },
-            }
-        };
+        let Beginning {
+            revision: sent_until,
+            initial,
+            error: start_error,
+        } = Beginning::wait_for(&*resource, &prefix, &options).await?;
         let now = clock.elapsed();
-        let duration = options.watch_timeout.unwrap_or_else(|| {
-            MIN_DURATION + Duration::from_secs(rand::rng().random_range(0..MIN_DURATION.as_secs()))
-        });
-        let end = now + duration;
-        let in_cache = initial.is_some() || resource.kind_cache().has_history_after(sent_until);
-        let store = resource.store_cache().store();
-        let store_history = (!in_cache).then(|| StoreHistory::new(&**store, &prefix, sent_until));
+        let end = now + options.watch_timeout.unwrap_or_else(random_duration);
+        let is_in_cache = initial.is_some() || resource.kind_cache().has_history_after(sent_until);
+        let store_history = if is_in_cache {
+            None
+        } else {
+            let store = resource.store_cache().store();
+            Some(StoreHistory::new(&**store, &prefix, sent_until))
+        };
         Ok(Self {
             store_history,
             is_initial_bookmark_due: options.initial_events && options.bookmarks,
             changed: resource.kind_cache().subscribe(),
             prefix,
             sent_until,
-            error,
+            start_error,
             initial,
             end,
             next_bookmark: next_bookmark(now, end),
@@ -139,12 +175,16 @@ impl Watcher {
     /// Waits for events, and calls `send` for each of them until it returns false or there are no more. If `send` was not
     /// called, the watch has ended.
     pub(crate) async fn next(&mut self, send: &mut impl FnMut(WatchEvent<'_>) -> bool) {
-        if let Some(error) = self.error.take() {
+        if let Some(error) = self.start_error.take() {
             self.fail(&error, send);
         }
         while !self.ended {
-            let sent_initial = self.send_initial(send);
-            if sent_initial {
+            let sent_objects = self.send_initial_objects(send);
+            if sent_objects {
+                return;
+            }
+            if self.is_initial_bookmark_due {
+                self.send_initial_bookmark(send);
                 return;
             }
             if self.store_history.is_some() {
@@ -156,32 +196,37 @@ impl Watcher {
             }
             // This comes before the history is read, so that no change in between is missed.
             self.changed.mark_unchanged();
-            match self.send_changes(send) {
-                Ok(true) => return,
-                Ok(false) => {},
-                Err(oldest) => return self.fail(&too_old(self.sent_until, oldest), send),
+            let sent_from_cache = self.send_from_cache(send);
+            if sent_from_cache {
+                return;
             }
             let now = self.clock.elapsed();
             if now >= self.end {
                 return;
             }
-            if self.options.bookmarks && now >= self.next_bookmark {
-                self.next_bookmark = next_bookmark(now, self.end);
-                if self.sent_until > self.last_bookmark {
-                    let ends_initial_events = false;
-                    return self.send_bookmark(ends_initial_events, send);
-                }
+            let sent_bookmark = self.send_bookmark_if_due(now, send);
+            if sent_bookmark {
+                return;
             }
-            let wake = if self.options.bookmarks {
-                self.end.min(self.next_bookmark)
-            } else {
-                self.end
-            };
-            tokio::select! {
-                () = self.shutdown.cancelled() => return,
-                () = self.clock.sleep(wake.saturating_sub(now)) => {},
-                changed = self.changed.changed() => if changed.is_err() { return },
+            let goes_on = self.wait_for_change_or_timer(now).await;
+            if !goes_on {
+                return;
             }
+        }
+    }
+
+    /// Waits until an object changes, a bookmark is due, or the time of the watch is over. Returns `false` if the server
+    /// shuts down or the cache is gone.
+    async fn wait_for_change_or_timer(&mut self, now: Duration) -> bool {
+        let wake_at = if self.options.bookmarks {
+            self.end.min(self.next_bookmark)
+        } else {
+            self.end
+        };
+        tokio::select! {
+            () = self.shutdown.cancelled() => false,
+            () = self.clock.sleep(wake_at.saturating_sub(now)) => true,
+            changed = self.changed.changed() => changed.is_ok(),
         }
     }
 
@@ -192,52 +237,70 @@ impl Watcher {
         has_started && !self.ended && next.is_ok_and(|next| next.changes.is_empty())
     }
 
+    /// Sends an error, which ends the watch.
     fn fail(&mut self, error: &ApiError, send: &mut impl FnMut(WatchEvent<'_>) -> bool) {
         self.ended = true;
         send(WatchEvent::Error(error));
     }
 
-    fn send_bookmark(
-        &mut self,
-        ends_initial_events: bool,
-        send: &mut impl FnMut(WatchEvent<'_>) -> bool,
-    ) {
+    /// Sends the bookmark that tells the client that it has got all initial events.
+    fn send_initial_bookmark(&mut self, send: &mut impl FnMut(WatchEvent<'_>) -> bool) {
+        self.is_initial_bookmark_due = false;
         self.last_bookmark = self.sent_until;
         send(WatchEvent::Bookmark {
             revision: self.sent_until,
-            ends_initial_events,
+            ends_initial_events: true,
         });
     }
 
-    /// Sends initial events, then their bookmark. Returns whether it sent any.
-    fn send_initial(&mut self, send: &mut impl FnMut(WatchEvent<'_>) -> bool) -> bool {
+    /// If the time for a bookmark has come, schedules the next one, and sends this one unless it would repeat the last.
+    /// Returns whether it was sent.
+    fn send_bookmark_if_due(
+        &mut self,
+        now: Duration,
+        send: &mut impl FnMut(WatchEvent<'_>) -> bool,
+    ) -> bool {
+        let is_due = self.options.bookmarks && now >= self.next_bookmark;
+        if !is_due {
+            return false;
+        }
+        self.next_bookmark = next_bookmark(now, self.end);
+        if self.sent_until <= self.last_bookmark {
+            return false;
+        }
+        self.last_bookmark = self.sent_until;
+        send(WatchEvent::Bookmark {
+            revision: self.sent_until,
+            ends_initial_events: false,
+        });
+        true
+    }
+
+    /// Sends the next initial events, and returns whether it sent any. Clears `initial` once all are sent.
+    fn send_initial_objects(&mut self, send: &mut impl FnMut(WatchEvent<'_>) -> bool) -> bool {
+        let Some(mut initial) = self.initial.take() else {
+            return false;
+        };
         let mut sent_any = false;
-        if let Some(mut initial) = self.initial.take() {
-            let rest = (Bound::Excluded(&initial.after), Bound::Unbounded);
-            let mut resume_after = None;
-            for (key, entry) in initial.snapshot.objects.range::<_, Arc<str>>(rest) {
-                if !key.starts_with(&self.prefix) {
-                    break;
-                }
-                if entry.matches(&self.options) {
-                    sent_any = true;
-                    let wants_more = send(WatchEvent::Object(ChangeKind::Added, entry));
-                    if !wants_more {
-                        resume_after = Some(Arc::clone(key));
-                        break;
-                    }
-                }
+        let mut resume_after = None;
+        let rest = (Bound::Excluded(&initial.after), Bound::Unbounded);
+        for (key, entry) in initial.snapshot.objects.range::<_, Arc<str>>(rest) {
+            if !key.starts_with(&self.prefix) {
+                break;
             }
-            if let Some(after) = resume_after {
-                initial.after = after;
-                self.initial = Some(initial);
+            if !entry.matches(&self.options) {
+                continue;
+            }
+            sent_any = true;
+            let wants_more = send(WatchEvent::Object(ChangeKind::Added, entry));
+            if !wants_more {
+                resume_after = Some(Arc::clone(key));
+                break;
             }
         }
-        if !sent_any && self.is_initial_bookmark_due {
-            self.is_initial_bookmark_due = false;
-            let ends_initial_events = true;
-            self.send_bookmark(ends_initial_events, send);
-            return true;
+        if let Some(after) = resume_after {
+            initial.after = after;
+            self.initial = Some(initial);
         }
         sent_any
     }
@@ -279,31 +342,33 @@ impl Watcher {
         sent_any
     }
 
-    /// Sends changes from the history in the cache. Returns whether it sent any.
-    ///
-    /// # Errors
-    /// The history has dropped some of them. The error is the oldest revision that a watch can start from.
-    fn send_changes(
-        &mut self,
-        send: &mut impl FnMut(WatchEvent<'_>) -> bool,
-    ) -> Result<bool, Revision> {
+    /// Sends changes from the history in the cache, or the error 410 if it has dropped some of them. Returns whether it
+    /// sent anything.
+    fn send_from_cache(&mut self, send: &mut impl FnMut(WatchEvent<'_>) -> bool) -> bool {
         let mut sent_any = false;
         loop {
             let cache = self.resource.kind_cache();
-            let new = cache.changes_after(self.sent_until, CHANGES_PER_READ)?;
+            let new = match cache.changes_after(self.sent_until, CHANGES_PER_READ) {
+                Ok(new) => new,
+                Err(oldest) => {
+                    let error = too_old(self.sent_until, oldest);
+                    self.fail(&error, send);
+                    return true;
+                },
+            };
             for change in &new.changes {
                 self.sent_until = change.revision;
                 if let Some((kind, entry)) = self.visible_change(change) {
                     sent_any = true;
                     let wants_more = send(WatchEvent::Object(kind, &entry));
                     if !wants_more {
-                        return Ok(true);
+                        return true;
                     }
                 }
             }
             self.sent_until = new.revision;
             if sent_any || new.changes.is_empty() {
-                return Ok(sent_any);
+                return sent_any;
             }
         }
     }
@@ -315,25 +380,30 @@ impl Watcher {
         if !entry.key.starts_with(&self.prefix) {
             return None;
         }
-        let deleted = change.kind == ChangeKind::Deleted;
-        let matches = !deleted && entry.matches(&self.options);
-        let previous = change
+        let is_deleted = change.kind == ChangeKind::Deleted;
+        let matches_now = !is_deleted && entry.matches(&self.options);
+        // The client knows the object only if its previous state matched.
+        let known_state = change
             .previous
             .as_ref()
             .filter(|previous| previous.matches(&self.options));
-        // The client knows the object only if its previous state matched.
-        let Some(previous) = previous else {
-            return matches.then(|| (ChangeKind::Added, Arc::clone(entry)));
-        };
-        if matches {
-            Some((ChangeKind::Modified, Arc::clone(entry)))
-        } else if deleted {
-            Some((ChangeKind::Deleted, Arc::clone(entry)))
-        } else {
-            let last_matching = Arc::new(previous.with_revision(change.revision));
-            Some((ChangeKind::Deleted, last_matching))
+        match known_state {
+            None if matches_now => Some((ChangeKind::Added, Arc::clone(entry))),
+            None => None,
+            Some(_) if matches_now => Some((ChangeKind::Modified, Arc::clone(entry))),
+            Some(_) if is_deleted => Some((ChangeKind::Deleted, Arc::clone(entry))),
+            Some(previous) => {
+                let last_matching = Arc::new(previous.with_revision(change.revision));
+                Some((ChangeKind::Deleted, last_matching))
+            },
         }
     }
+}
+
+/// The duration of a watch without `timeoutSeconds`. It is random, so that the clients do not all reconnect at once.
+fn random_duration() -> Duration {
+    let extra_seconds = rand::rng().random_range(0..MIN_DURATION.as_secs());
+    MIN_DURATION + Duration::from_secs(extra_seconds)
 }
 
 /// When the next bookmark is due: after the usual interval, or shortly before the `end` of the watch if that is earlier.

@@ -15,7 +15,8 @@ use crate::auth::{Attributes, require};
 use crate::codec::decode::Decoded;
 use crate::error::ApiError;
 use crate::schema::resource_info::ResourceInfo;
-use crate::schema::scale;
+use crate::schema::scale::{self, ScalePaths};
+use crate::store::Revision;
 
 /// The fields that a manager wants an object to have.
 #[derive(Clone)]
@@ -25,44 +26,55 @@ pub(crate) struct Manifest {
     pub(crate) force: bool,
 }
 
-/// Runs a server-side apply. `create` builds the [`Create`] operation for a missing object, and is `None` if clients
+/// Runs a server-side apply. `make_create` builds the [`Create`] operation for a missing object, and is `None` if clients
 /// cannot create this kind.
 pub(crate) async fn run_apply<'a, T: Object>(
     write: &Write<'_, T>,
     strategy: &dyn UpdateStrategy<T>,
-    create: Option<impl Fn(Decoded) -> Create<'a, T> + Sync>,
+    make_create: Option<impl Fn(Decoded) -> Create<'a, T> + Sync>,
     part: Part,
     mut manifest: Manifest,
 ) -> Result<WriteResponse, ApiError> {
-    manifest.check_and_convert(&write.version.info, part)?;
-    let create = create.filter(|_| part == Part::Main);
-    // Another client may create or delete the object in the meantime. Then the choice between update and create is made
+    let info = &write.version.info;
+    manifest.check_type(info, part)?;
+    if part == Part::Scale
+        && let Some(paths) = &info.scale_paths
+    {
+        manifest.convert_from_scale(info, paths)?;
+    }
+    // Another client may create or delete the object in the meantime. Then the choice between create and update is made
     // again.
     for _ in 0..MAX_ATTEMPTS {
         write.collection.cache.wait_until_fresh().await?;
-        let stored_revision = || write.get_stored().ok().map(|stored| stored.revision);
-        let revision_before = stored_revision();
-        let create_if_missing = create.as_ref().filter(|_| revision_before.is_none());
-        let Some(create) = create_if_missing else {
+        let revision_before = stored_revision(write);
+        let should_create = revision_before.is_none() && part == Part::Main;
+        if should_create && let Some(make_create) = &make_create {
+            authorize_create(write).await?;
+            let (body, managers) = manifest.new_object(write, strategy)?;
+            match run(write, make_create(body).applied_by(managers)).await {
+                Ok(WriteResponse::Stored(entry)) => return Ok(WriteResponse::Created(entry)),
+                // Another client has just created the object.
+                Err(error) if error.reason() == "AlreadyExists" => {},
+                other => return other,
+            }
+        } else {
             let update = Update::new(strategy, part, Change::Apply(manifest.clone()));
             let result = run(write, update).await;
             let is_not_found =
                 matches!(&result, Err(error) if error.code() == StatusCode::NOT_FOUND);
-            if is_not_found && stored_revision() != revision_before {
-                // The object was deleted or created during the update.
-                continue;
+            let was_just_created_or_deleted =
+                is_not_found && stored_revision(write) != revision_before;
+            if !was_just_created_or_deleted {
+                return result;
             }
-            return result;
-        };
-        authorize_create(write).await?;
-        let (body, managers) = manifest.new_object(write, strategy)?;
-        match run(write, create(body).applied_by(managers)).await {
-            Ok(WriteResponse::Stored(entry)) => return Ok(WriteResponse::Created(entry)),
-            Err(error) if error.reason() == "AlreadyExists" => {},
-            other => return other,
         }
     }
     Err(write.too_many_conflicts(write.name))
+}
+
+/// The revision of the object in the URL, or `None` if the object does not exist.
+fn stored_revision<T: Object>(write: &Write<'_, T>) -> Option<Revision> {
+    write.get_stored().ok().map(|stored| stored.revision)
 }
 
 /// Checks that the user may create the object. So far, the request has only been authorized as a patch.
@@ -81,10 +93,9 @@ async fn authorize_create<T: Object>(write: &Write<'_, T>) -> Result<(), ApiErro
 }
 
 impl Manifest {
-    /// Checks the manifest's kind and version. If it is a `Scale`, it is converted to a manifest of the scaled object
-    /// that sets only the replicas.
-    fn check_and_convert(&mut self, info: &ResourceInfo, part: Part) -> Result<(), ApiError> {
-        let manifest = &mut self.body.value;
+    /// Checks that the manifest has the kind and version that this part of the object needs.
+    fn check_type(&self, info: &ResourceInfo, part: Part) -> Result<(), ApiError> {
+        let manifest = &self.body.value;
         let api_version = manifest["apiVersion"].as_str().unwrap_or_default();
         let kind = manifest["kind"].as_str().unwrap_or_default();
         let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
@@ -98,24 +109,32 @@ impl Manifest {
             let message = format!("invalid object type: {group}/{version}, Kind={kind}");
             return Err(ApiError::bad_request(message));
         }
-        if let (Part::Scale, Some(paths)) = (part, &info.scale_paths) {
-            let mut object = json!({"apiVersion": info.api_version, "kind": info.kind});
-            for name in [
-                "name",
-                "namespace",
-                "uid",
-                "resourceVersion",
-                "managedFields",
-            ] {
-                if let Some(value) = manifest["metadata"].get(name) {
-                    object["metadata"][name] = value.clone();
-                }
+        Ok(())
+    }
+
+    /// Converts the manifest of a `Scale` to a manifest of the scaled object that sets only the replicas.
+    fn convert_from_scale(
+        &mut self,
+        info: &ResourceInfo,
+        paths: &ScalePaths,
+    ) -> Result<(), ApiError> {
+        let scale = &self.body.value;
+        let mut object = json!({"apiVersion": info.api_version, "kind": info.kind});
+        for name in [
+            "name",
+            "namespace",
+            "uid",
+            "resourceVersion",
+            "managedFields",
+        ] {
+            if let Some(value) = scale["metadata"].get(name) {
+                object["metadata"][name] = value.clone();
             }
-            if !manifest["spec"]["replicas"].is_null() {
-                paths.set_replicas(&mut object, manifest)?;
-            }
-            *manifest = object;
         }
+        if !scale["spec"]["replicas"].is_null() {
+            paths.set_replicas(&mut object, scale)?;
+        }
+        self.body.value = object;
         Ok(())
     }
 
@@ -127,7 +146,7 @@ impl Manifest {
         strategy: &dyn UpdateStrategy<T>,
         part: Part,
         live: &Value,
-        managers: Managers,
+        old_managers: Managers,
     ) -> Result<(Decoded, Managers), ApiError> {
         // These are the top-level fields that a write to this part of the object cannot change.
         let ignored: &[&str] = match part {
@@ -143,8 +162,8 @@ impl Manifest {
         let Applied {
             object: mut value,
             managers,
-        } = writer.apply(managers, live, manifest, self.force, |manifest| {
-            strategy.normalize_manifest(manifest);
+        } = writer.apply(old_managers, live, manifest, self.force, |copy| {
+            strategy.normalize_manifest(copy);
         })?;
         if let Some(metadata) = value.get_mut("metadata") {
             let given = manifest["metadata"].get("resourceVersion");

@@ -1,6 +1,11 @@
 //! The steps of a create, which is a `POST` on a collection or a server-side apply to an object that does not exist.
 //!
 //! [`run`](super::run) calls them in order. The kind's own rules come from its [`CreateStrategy`].
+//!
+//! Only the last step, `plan`, can run more than once: after a conflict, after a generated name turned out to be taken,
+//! and after the strategy had an existing object deleted.
+
+use std::sync::Arc;
 
 use http::StatusCode;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
@@ -8,9 +13,11 @@ use serde_json::Value;
 
 use super::super::collection::{Collection, revision_of};
 use super::super::metadata;
-use super::super::strategy::{CreatePlan, CreateStrategy, Object};
+use super::super::strategy::{CreatePlan, CreateStrategy, Object, TxnExtras};
 use super::admission::Subject;
-use super::{Draft, Operation, Plan, Transaction, Write, WriteResponse, encoded, stored_entry};
+use super::{
+    Draft, Operation, Plan, Transaction, Write, WriteResponse, encode_for_store, stored_entry,
+};
 use crate::admission::NamespaceLifecycle;
 use crate::apply::Managers;
 use crate::codec::decode::Decoded;
@@ -60,6 +67,40 @@ impl<'a, T: Object> Create<'a, T> {
     pub(super) fn applied_by(mut self, managers: Managers) -> Self {
         self.applied_by = Some(managers);
         self
+    }
+
+    fn is_apply(&self) -> bool {
+        self.applied_by.is_some()
+    }
+
+    /// Fails if the body has a resourceVersion. As in kube-apiserver, this is checked last, and the error has no reason.
+    fn refuse_resource_version(&mut self) -> Result<(), ApiError> {
+        if let Some(given) = self.given_resource_version.take()
+            && parse_uint(&given).is_ok_and(|revision| revision > 0)
+        {
+            return Err(ApiError::new(
+                StatusCode::INTERNAL_SERVER_ERROR,
+                "",
+                "resourceVersion should not be set on objects to be created",
+            ));
+        }
+        Ok(())
+    }
+
+    /// Gives the object another generated name because `taken_name` exists, and lets `plan` run again.
+    fn retry_with_other_name(
+        &mut self,
+        mut new: T,
+        resource: &GroupResource,
+        taken_name: &str,
+    ) -> Result<Plan, ApiError> {
+        if self.generated_names == MAX_GENERATED_NAMES {
+            return Err(ApiError::generate_name_exhausted(resource, taken_name));
+        }
+        self.generated_names += 1;
+        generate_name(new.meta_mut());
+        self.prepared = Some(new);
+        Ok(Plan::Again)
     }
 }
 
@@ -132,7 +173,7 @@ impl<T: Object> Operation<T> for Create<'_, T> {
             })
     }
 
-    fn subject(
+    fn admission_subject(
         &self,
         write: &Write<'_, T>,
         new: &T,
@@ -143,79 +184,54 @@ impl<T: Object> Operation<T> for Create<'_, T> {
         Ok(Some(Subject::Create(new)))
     }
 
-    async fn plan(&mut self, write: &Write<'_, T>, mut new: T, (): ()) -> Result<Plan, ApiError> {
-        // As in kube-apiserver, this is checked last, and the error has no reason.
-        if let Some(given) = self.given_resource_version.take()
-            && parse_uint(&given).is_ok_and(|revision| revision > 0)
-        {
-            return Err(ApiError::new(
-                StatusCode::INTERNAL_SERVER_ERROR,
-                "",
-                "resourceVersion should not be set on objects to be created",
-            ));
-        }
-        let Write {
-            collection, ctx, ..
-        } = write;
+    async fn plan(&mut self, write: &Write<'_, T>, new: T, (): ()) -> Result<Plan, ApiError> {
+        self.refuse_resource_version()?;
+        let collection = write.collection;
+        let resource = collection.resource();
         let name = new.meta().name.clone().unwrap_or_default();
         let key = collection.key_of(&new);
         let existing = get_existing(collection, &key).await?;
-        if existing.is_none() {
+        let mut is_name_taken = existing.is_some();
+        if is_name_taken {
+            if self.is_apply() {
+                return Err(ApiError::already_exists(resource, &name));
+            }
+            if self.generated_names > 0 {
+                return self.retry_with_other_name(new, resource, &name);
+            }
+        } else {
             write.check_space(&name)?;
-        } else if self.applied_by.is_some() {
-            return Err(ApiError::already_exists(collection.resource(), &name));
-        } else if self.generated_names == MAX_GENERATED_NAMES {
-            let resource = collection.resource();
-            return Err(ApiError::generate_name_exhausted(resource, &name));
-        } else if self.generated_names > 0 {
-            // The generated name is taken, so try another one.
-            self.generated_names += 1;
-            generate_name(new.meta_mut());
-            self.prepared = Some(new);
-            return Ok(Plan::Again);
         }
-        // The strategy decides what to store. It gets the existing object, because the request may repeat an earlier one.
-        let mut exists = existing.is_some();
-        let deleting = existing
+        let is_being_deleted = existing
             .as_ref()
             .is_some_and(|old| old.meta().deletion_timestamp.is_some());
-        let name_taken =
-            |error| name_taken_error(error, collection.resource(), new.meta(), deleting);
-        let mut plan = self.strategy.plan(ctx, new.clone(), existing).await;
-        if ctx.dry_run && matches!(plan, Ok(CreatePlan::Replace { .. })) {
+
+        // The strategy decides what to store. It gets the existing object, because the request may repeat an earlier one.
+        let mut decision = self.strategy.plan(write.ctx, new.clone(), existing).await;
+        if write.ctx.dry_run && matches!(decision, Ok(CreatePlan::Replace { .. })) {
             // A dry run deletes nothing, so it plans as if the existing object were gone.
-            exists = false;
-            plan = self.strategy.plan(ctx, new.clone(), None).await;
+            is_name_taken = false;
+            decision = self.strategy.plan(write.ctx, new.clone(), None).await;
         }
-        let transaction = match plan.map_err(name_taken)? {
-            CreatePlan::Existing { object, .. }
-                if self.applied_by.is_some() && collection.key_of(&object) == key =>
-            {
-                return Err(ApiError::already_exists(collection.resource(), &name));
-            },
+
+        let reword = |error| reword_already_exists(error, resource, new.meta(), is_being_deleted);
+        let transaction = match decision.map_err(reword)? {
             CreatePlan::Existing { object, response } => {
+                if self.is_apply() && collection.key_of(&object) == key {
+                    return Err(ApiError::already_exists(resource, &name));
+                }
                 return existing_response(collection, &name, &object, response).map(Plan::Respond);
-            },
-            CreatePlan::Write { .. } if exists => {
-                let error = ApiError::already_exists(collection.resource(), &name);
-                return Err(name_taken(error));
             },
             CreatePlan::Write {
                 mut object,
                 extras,
-                mut response,
+                response,
             } => {
+                if is_name_taken {
+                    return Err(reword(ApiError::already_exists(resource, &name)));
+                }
                 collection.track_own_change(&new, &mut object)?;
-                if let Some(response) = &mut response {
-                    let managed_fields = &mut response.meta_mut().managed_fields;
-                    managed_fields.clone_from(&object.meta().managed_fields);
-                }
-                let must_not_exist = 0;
-                let transaction = Transaction::put(key, must_not_exist, object, extras)?;
-                match response {
-                    Some(mut response) => transaction.respond_with_object(encoded(&mut *response)?),
-                    None => transaction,
-                }
+                put_new_object(key, object, extras, response)?
             },
             // The old object is deleted first. After that commit, `plan` runs again and stores the new one.
             CreatePlan::Replace { old, extras } => {
@@ -231,6 +247,24 @@ impl<T: Object> Operation<T> for Create<'_, T> {
     }
 }
 
+/// Builds the transaction that stores a new object. The client gets that object, or else the `substitute` that the
+/// strategy wants it to get.
+fn put_new_object<T: Object>(
+    key: Arc<str>,
+    object: T,
+    extras: TxnExtras,
+    substitute: Option<Box<T>>,
+) -> Result<Transaction, ApiError> {
+    let must_not_exist = 0;
+    let Some(mut substitute) = substitute else {
+        return Transaction::put(key, must_not_exist, object, extras);
+    };
+    let managed_fields = &mut substitute.meta_mut().managed_fields;
+    managed_fields.clone_from(&object.meta().managed_fields);
+    let transaction = Transaction::put(key, must_not_exist, object, extras)?;
+    Ok(transaction.respond_with_object(encode_for_store(&mut *substitute)?))
+}
+
 /// The response to a create that repeats an earlier one. It has the `stored` object, or else the `substitute` that the
 /// strategy wants the client to get.
 fn existing_response<T: Object>(
@@ -244,7 +278,7 @@ fn existing_response<T: Object>(
         return Err(ApiError::conflict(collection.resource(), name, why));
     };
     if let Some(mut substitute) = substitute {
-        let value = encoded(&mut *substitute)?;
+        let value = encode_for_store(&mut *substitute)?;
         let meta = std::mem::take(substitute.meta_mut());
         entry = stored_entry(&entry.key, value, entry.revision, meta)?;
     }
@@ -277,11 +311,11 @@ fn generate_name(meta: &mut ObjectMeta) {
 }
 
 /// Replaces `AlreadyExists` by kube-apiserver's error for an object with `generateName`, or for one that is being deleted.
-fn name_taken_error(
+fn reword_already_exists(
     error: ApiError,
     resource: &GroupResource,
     meta: &ObjectMeta,
-    deleting: bool,
+    is_being_deleted: bool,
 ) -> ApiError {
     if error.reason() != "AlreadyExists" {
         return error;
@@ -290,7 +324,7 @@ fn name_taken_error(
         "" => error,
         _ => ApiError::generate_name_exhausted(resource, meta.name.as_deref().unwrap_or_default()),
     };
-    if deleting {
+    if is_being_deleted {
         error.prefixed("object is being deleted: ")
     } else {
         error

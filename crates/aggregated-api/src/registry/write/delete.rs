@@ -37,7 +37,7 @@ impl<T: Object> Operation<T> for Delete<'_, T> {
         Ok(Draft::Stored(object))
     }
 
-    fn subject(
+    fn admission_subject(
         &self,
         _: &Write<'_, T>,
         object: &T,

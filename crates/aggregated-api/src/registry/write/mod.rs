@@ -8,7 +8,7 @@ use std::sync::Arc;
 use serde_json::Value;
 
 use self::admission::Subject;
-use self::transaction::{Transaction, encoded, stored_entry};
+use self::transaction::{Transaction, encode_for_store, stored_entry};
 use super::collection::Collection;
 use super::context::RequestCtx;
 use super::entry::Entry;
@@ -155,7 +155,7 @@ pub(super) trait Operation<T: Object>: Send + Sync {
 
     /// Returns the objects that the cluster's admission policies and webhooks must check, or `None` if they have already
     /// checked this request.
-    fn subject(
+    fn admission_subject(
         &self,
         write: &Write<'_, T>,
         new: &T,
@@ -218,7 +218,7 @@ pub(super) async fn run<T: Object, O: Operation<T>>(
             }
             operation.admit(write, &new).await?;
             write
-                .check_policies(|| operation.subject(write, &new, &old))
+                .check_policies(|| operation.admission_subject(write, &new, &old))
                 .await?;
             new
         };

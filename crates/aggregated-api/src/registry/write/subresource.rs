@@ -33,7 +33,7 @@ pub(crate) struct Subresource<S> {
 pub(crate) trait AnySubresource<T: Object>: Send + Sync {
     fn name(&self) -> &'static str;
     fn describe(&self) -> ServedSubresource;
-    async fn create(&self, write: &Write<'_, T>, body: Decoded) -> Result<WriteResponse, ApiError>;
+    async fn create(&self, write: &Write<'_, T>, json: Decoded) -> Result<WriteResponse, ApiError>;
 }
 
 impl<S> Subresource<S> {
@@ -46,6 +46,34 @@ impl<S> Subresource<S> {
             strategy,
             openapi,
             schema,
+        })
+    }
+
+    /// Prunes, defaults and validates the body of a request with the subresource's schema, and then decodes it.
+    fn decode_body<T: Object>(
+        &self,
+        write: &Write<'_, T>,
+        body: Decoded,
+    ) -> Result<S::Body, ApiError>
+    where
+        S: SubresourceStrategy<T>,
+    {
+        let info = &write.version.info;
+        let kind = S::KIND;
+        let mut json = write
+            .body_checks()
+            .remove_unknown_fields(&self.schema, kind, body)?;
+        self.schema.set_defaults(&mut json);
+        let errors = self.schema.validate(&json);
+        if !errors.is_empty() {
+            let group = &info.resource.group;
+            return Err(ApiError::invalid(group, kind, write.name, &errors));
+        }
+        serde_json::from_value(json).map_err(|e| {
+            let version = &info.version;
+            ApiError::bad_request(format!(
+                "{kind} in version {version:?} cannot be handled as a {kind}: {e}"
+            ))
         })
     }
 }
@@ -66,27 +94,10 @@ impl<T: Object, S: SubresourceStrategy<T>> AnySubresource<T> for Subresource<S> 
         }
     }
 
-    async fn create(&self, write: &Write<'_, T>, body: Decoded) -> Result<WriteResponse, ApiError> {
-        let info = &write.version.info;
-        let mut json = write
-            .body_checks()
-            .remove_unknown_fields(&self.schema, S::KIND, body)?;
-        self.schema.set_defaults(&mut json);
-        let errors = self.schema.validate(&json);
-        if !errors.is_empty() {
-            let group = &info.resource.group;
-            return Err(ApiError::invalid(group, S::KIND, write.name, &errors));
-        }
-        let body = serde_json::from_value(json).map_err(|e| {
-            ApiError::bad_request(format!(
-                "{} in version {:?} cannot be handled as a {}: {e}",
-                S::KIND,
-                info.version,
-                S::KIND
-            ))
-        })?;
+    async fn create(&self, write: &Write<'_, T>, json: Decoded) -> Result<WriteResponse, ApiError> {
+        let request_body = self.decode_body::<T>(write, json)?;
         let strategy = &*self.strategy;
-        let body = &body;
+        let body = &request_body;
         // The policies are checked before `run`, because a strategy may also respond without a parent.
         write
             .check_policies(|| subresource_body(write, S::KIND, body).map(Some))
@@ -136,7 +147,8 @@ impl<T: Object, S: SubresourceStrategy<T>> Operation<T> for CreateSubresource<'_
         write.collection.versions.decode(old).map(Draft::Stored)
     }
 
-    fn subject(
+    /// The policies have already checked this request in [`AnySubresource::create`].
+    fn admission_subject(
         &self,
         _: &Write<'_, T>,
         _: &T,
@@ -152,28 +164,30 @@ impl<T: Object, S: SubresourceStrategy<T>> Operation<T> for CreateSubresource<'_
         old: Arc<Entry>,
     ) -> Result<Plan, ApiError> {
         let SubresourceWrite {
-            parent,
+            parent: changed_parent,
             extras,
-            body,
+            body: response_body,
         } = self.strategy.plan(write.ctx, parent, self.body).await?;
-        let response = encode_response(write, S::KIND, body)?;
-        if let Some(mut parent) = parent {
-            if is_tracked(&parent) {
-                let versions = &write.collection.versions;
-                let writer = write.writer(S::NAME);
-                let managers = managers_of(&parent);
-                versions.track(&writer, managers, &versions.decode(&old)?, &mut parent)?;
+        let response = encode_response(write, S::KIND, response_body)?;
+        let Some(mut new_parent) = changed_parent else {
+            // The parent is unchanged, so there is no transaction. The hook still learns that the request succeeded.
+            if let Some(hook) = extras.on_commit
+                && !write.ctx.dry_run
+            {
+                hook.committed(old.revision);
             }
-            let key = Arc::clone(&old.key);
-            let transaction = Transaction::put(key, old.revision, parent, extras)?;
-            return Ok(Plan::Commit(transaction.respond_with(response)));
+            return Ok(Plan::Respond(response));
+        };
+        // If the parent has `managedFields`, they record that the client owns the changed fields.
+        if is_tracked(&new_parent) {
+            let versions = &write.collection.versions;
+            let writer = write.writer(S::NAME);
+            let managers = managers_of(&new_parent);
+            let old_parent = versions.decode(&old)?;
+            versions.track(&writer, managers, &old_parent, &mut new_parent)?;
         }
-        // The parent is unchanged, so there is no transaction. The hook still learns that the request succeeded.
-        if let Some(hook) = extras.on_commit
-            && !write.ctx.dry_run
-        {
-            hook.committed(old.revision);
-        }
-        Ok(Plan::Respond(response))
+        let key = Arc::clone(&old.key);
+        let transaction = Transaction::put(key, old.revision, new_parent, extras)?;
+        Ok(Plan::Commit(transaction.respond_with(response)))
     }
 }

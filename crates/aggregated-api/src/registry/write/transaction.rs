@@ -27,10 +27,11 @@ pub(crate) struct Transaction {
 
 /// What happens after a successful commit.
 enum AfterCommit {
-    /// Respond with the stored object, which has this metadata.
-    RespondStored(Box<ObjectMeta>),
-    /// Respond with this object, which differs from the stored one, but has the same metadata.
-    RespondChanged(Bytes, Box<ObjectMeta>),
+    /// Respond with this encoded object, once it has got the revision of the commit as its resourceVersion.
+    RespondWithObject {
+        encoded: Bytes,
+        meta: Box<ObjectMeta>,
+    },
     /// Send this response.
     Respond(WriteResponse),
     /// Go on with the request, for example to create the object whose predecessor was just deleted.
@@ -54,21 +55,20 @@ impl<T: Object> Write<'_, T> {
         let revision = if self.ctx.dry_run {
             read_at
         } else {
-            let commit = self.collection.commit(&key, read_at, value.clone(), extras);
+            let commit = self.collection.commit(&key, read_at, value, extras);
             match commit.await? {
                 Outcome::Committed(revision) => revision,
                 Outcome::Conflict => return Ok(None),
             }
         };
-        Ok(match (after_commit, value) {
-            (AfterCommit::RespondStored(meta), Some(value))
-            | (AfterCommit::RespondChanged(value, meta), _) => {
-                let entry = stored_entry(&key, value, revision, *meta)?;
-                Some(WriteResponse::Stored(entry))
+        match after_commit {
+            AfterCommit::RespondWithObject { encoded, meta } => {
+                let entry = stored_entry(&key, encoded, revision, *meta)?;
+                Ok(Some(WriteResponse::Stored(entry)))
             },
-            (AfterCommit::Respond(response), _) => Some(response),
-            (AfterCommit::RespondStored(_) | AfterCommit::PlanAgain, _) => None,
-        })
+            AfterCommit::Respond(response) => Ok(Some(response)),
+            AfterCommit::PlanAgain => Ok(None),
+        }
     }
 }
 
@@ -80,7 +80,7 @@ impl Transaction {
         mut object: T,
         extras: TxnExtras,
     ) -> Result<Self, ApiError> {
-        let value = encoded(&mut object)?;
+        let value = encode_for_store(&mut object)?;
         let meta = std::mem::take(object.meta_mut());
         Ok(Self::put_encoded(key, read_at, value, meta, extras))
     }
@@ -96,9 +96,12 @@ impl Transaction {
         Self {
             key,
             read_at,
-            value: Some(value),
+            value: Some(value.clone()),
             extras,
-            after_commit: AfterCommit::RespondStored(Box::new(meta)),
+            after_commit: AfterCommit::RespondWithObject {
+                encoded: value,
+                meta: Box::new(meta),
+            },
         }
     }
 
@@ -114,18 +117,12 @@ impl Transaction {
         }
     }
 
-    /// Responds with this object instead of the stored one.
-    pub(super) fn respond_with_object(self, object: Bytes) -> Self {
-        let after_commit = match self.after_commit {
-            AfterCommit::RespondStored(meta) => AfterCommit::RespondChanged(object, meta),
-            other @ (AfterCommit::RespondChanged(..)
-            | AfterCommit::Respond(_)
-            | AfterCommit::PlanAgain) => other,
-        };
-        Self {
-            after_commit,
-            ..self
+    /// Lets a put respond with this object instead of the stored one. Both must have the same metadata.
+    pub(super) fn respond_with_object(mut self, substitute: Bytes) -> Self {
+        if let AfterCommit::RespondWithObject { encoded, .. } = &mut self.after_commit {
+            *encoded = substitute;
         }
+        self
     }
 
     /// Returns this response after the commit.
@@ -137,7 +134,8 @@ impl Transaction {
     }
 }
 
-pub(super) fn encoded<T: Object>(object: &mut T) -> Result<Bytes, ApiError> {
+/// Removes the resourceVersion from the object, because only the commit determines it, and returns the object as JSON.
+pub(super) fn encode_for_store<T: Object>(object: &mut T) -> Result<Bytes, ApiError> {
     encode(object).map_err(|e| ApiError::internal("the object has no JSON form", e))
 }
 

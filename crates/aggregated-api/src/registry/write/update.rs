@@ -1,34 +1,40 @@
 //! The steps of a `PUT` or `PATCH` of an object, its status or its scale.
 //!
-//! [`run`](super::run) calls them in order, and again after a conflict. The kind's own rules come from its
-//! [`UpdateStrategy`].
+//! [`run`](super::run) calls them in order, and again after a conflict. `mutate` and `restore_other_parts` build the new
+//! object as JSON. `prepare` and `validate` complete and check it, and `plan` decides what is committed to the store.
+//!
+//! The kind's own rules come from its [`UpdateStrategy`].
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde_json::Value;
 
 use super::super::entry::Entry;
 use super::super::managed_fields::managers_of;
 use super::super::metadata;
-use super::super::strategy::{Object, UpdateStrategy};
+use super::super::strategy::{Object, TxnExtras, UpdateStrategy};
 use super::admission::Subject;
 use super::{
-    Change, Draft, Operation, Part, Plan, Transaction, Write, WriteResponse, encoded, stored_entry,
+    Change, Draft, Operation, Part, Plan, Transaction, Write, WriteResponse, encode_for_store,
+    stored_entry,
 };
 use crate::apply::{Managers, have_same_owners};
 use crate::codec::decode::{Decoded, count_values};
 use crate::codec::patch::Patch;
 use crate::error::{ApiError, FieldError, GroupResource};
 use crate::schema::object_meta;
+use crate::schema::scale::ScalePaths;
 use crate::store::Revision;
 
+/// One update request.
 pub(crate) struct Update<'a, T> {
     strategy: &'a dyn UpdateStrategy<T>,
     part: Part,
     change: Change,
     /// The owners of the fields after a server-side apply. `mutate` computes them, and `prepare` stores them.
-    applied: Option<Managers>,
+    managers_after_apply: Option<Managers>,
 }
 
 /// The stored object.
@@ -52,72 +58,66 @@ impl<T: Object> Operation<T> for Update<'_, T> {
         })
     }
 
+    /// Builds the whole new object, even if the request has only a `Scale`.
     fn mutate(&mut self, write: &Write<'_, T>, old: &Old<T>) -> Result<Draft<T>, ApiError> {
         let scale_paths = match self.part {
             Part::Scale => write.version.info.scale_paths.as_ref(),
             Part::Main | Part::Status => None,
         };
         let max_values = write.ctx.max_values;
-        let body = match &self.change {
-            Change::Replace(body) => body.clone(),
-            Change::Patch(patch) => {
-                let document = match scale_paths {
-                    Some(scale_paths) => scale_paths.scale_of(&old.json)?,
-                    None => old.json.clone(),
-                };
-                let body = patched(document, patch, old.entry.revision, max_values)?;
-                check_growth(&body.value, &old.json, max_values)?;
-                body
+        let body = match (&self.change, scale_paths) {
+            (Change::Replace(object), None) => object.clone(),
+            (Change::Patch(patch), None) => apply_patch(old.json.clone(), patch, old, max_values)?,
+            (Change::Replace(scale), Some(paths)) => {
+                scaled_object(&old.json, scale.value.clone(), paths)?
             },
-            Change::Apply(manifest) => {
-                let managers = managers_of(&old.object);
-                let (body, managers) =
-                    manifest.apply(write, self.strategy, self.part, &old.json, managers)?;
-                check_growth(&body.value, &old.json, max_values)?;
-                self.applied = Some(managers);
-                return Ok(Draft::Body(body));
+            (Change::Patch(patch), Some(paths)) => {
+                let old_scale = paths.scale_of(&old.json)?;
+                let new_scale = apply_patch(old_scale, patch, old, max_values)?;
+                scaled_object(&old.json, new_scale.value, paths)?
+            },
+            // The manifest of a `Scale` has already been converted to one of the object.
+            (Change::Apply(manifest), _) => {
+                let old_managers = managers_of(&old.object);
+                let (merged, new_managers) =
+                    manifest.apply(write, self.strategy, self.part, &old.json, old_managers)?;
+                check_growth(&merged.value, &old.json, max_values)?;
+                self.managers_after_apply = Some(new_managers);
+                merged
             },
         };
-        let Some(scale_paths) = scale_paths else {
-            return Ok(Draft::Body(body));
-        };
-        // The body is a `Scale`, so its replicas are copied into the stored object.
-        let mut scale = body.value;
-        let mut value = with_identity(old.json.clone(), &mut scale);
-        scale_paths.set_replicas(&mut value, &scale)?;
-        Ok(Draft::Body(Decoded {
-            value,
-            duplicates: Vec::new(),
-        }))
+        Ok(Draft::Body(body))
     }
 
     fn restore_other_parts(&self, write: &Write<'_, T>, draft: &mut Value, old: &Old<T>) {
         match self.part {
+            // `mutate` has started from the stored object, so there is nothing to restore.
             Part::Scale => {},
-            Part::Main if !write.version.info.has_status => {},
-            Part::Main => set_field(draft, "status", old.json.get("status").cloned()),
+            Part::Main => {
+                if write.version.info.has_status {
+                    set_field(draft, "status", old.json.get("status").cloned());
+                }
+            },
             // Other changes of the metadata are ignored, as for CustomResourceDefinitions
             // (`k8s.io/apiextensions-apiserver/pkg/registry/customresource/status_strategy.go`).
             Part::Status => {
-                let mut value = with_identity(old.json.clone(), draft);
-                set_field(
-                    &mut value,
-                    "status",
-                    draft.get_mut("status").map(Value::take),
-                );
-                *draft = value;
+                let mut restored = old.json.clone();
+                move_identifying_fields(draft, &mut restored);
+                let new_status = draft.get_mut("status").map(Value::take);
+                set_field(&mut restored, "status", new_status);
+                *draft = restored;
             },
         }
     }
 
     fn prepare(&mut self, write: &Write<'_, T>, new: &mut T, old: &Old<T>) -> Result<(), ApiError> {
         let old_meta = old.object.meta();
-        check_identity(write, new.meta_mut(), old_meta)?;
+        check_and_complete_identity(write, new.meta_mut(), old_meta)?;
         self.check_resource_version(write, new.meta(), old.entry.revision)?;
         metadata::keep_system_fields(new.meta_mut(), old_meta);
         write.body_checks().remove_duplicate_owners(new.meta_mut());
         self.strategy.prepare(write.ctx, new, &old.object)?;
-        if let Some(managers) = self.applied.take() {
+        if let Some(managers) = self.managers_after_apply.take() {
             new.meta_mut().managed_fields = managers.encode();
             return Ok(());
         }
@@ -142,67 +142,87 @@ impl<T: Object> Operation<T> for Update<'_, T> {
         errors
     }
 
-    fn subject(
+    /// Copies both objects for the cluster's admission policies and webhooks. The new one gets the generation that it
+    /// will be stored with.
+    fn admission_subject(
         &self,
         _: &Write<'_, T>,
         new: &T,
         old: &Old<T>,
     ) -> Result<Option<Subject<T>>, ApiError> {
-        let revision = old.entry.revision.to_string();
-        let mut new = new.clone();
-        let mut old = old.object.clone();
-        if has_new_spec(&encoded(&mut new)?, &encoded(&mut old)?) {
-            new.meta_mut().generation = next_generation(old.meta());
+        let mut new_copy = new.clone();
+        let mut old_copy = old.object.clone();
+        let new_bytes = encode_for_store(&mut new_copy)?;
+        let old_bytes = encode_for_store(&mut old_copy)?;
+        if has_new_spec(&new_bytes, &old_bytes) {
+            new_copy.meta_mut().generation = next_generation(old_copy.meta());
         }
-        new.meta_mut().resource_version = Some(revision.clone());
-        old.meta_mut().resource_version = Some(revision);
-        Ok(Some(Subject::Update { new, old }))
+        // The encoding has removed the resourceVersions.
+        let revision = old.entry.revision.to_string();
+        new_copy.meta_mut().resource_version = Some(revision.clone());
+        old_copy.meta_mut().resource_version = Some(revision);
+        Ok(Some(Subject::Update {
+            new: new_copy,
+            old: old_copy,
+        }))
     }
 
     async fn plan(
         &mut self,
         write: &Write<'_, T>,
         mut new: T,
-        old: Old<T>,
+        mut old: Old<T>,
     ) -> Result<Plan, ApiError> {
-        let extras = self.strategy.plan(write.ctx, &new, &old.object).await?;
-        let Old {
-            entry: stored,
-            object: mut old,
-            ..
-        } = old;
-        let before = encoded(&mut old)?;
-        let mut value = encoded(&mut new)?;
+        // The strategy may refuse the update, or add conditions and changes of its own to the transaction.
+        let strategy_extras = self.strategy.plan(write.ctx, &new, &old.object).await?;
+        let old_bytes = encode_for_store(&mut old.object)?;
+        let mut new_bytes = encode_for_store(&mut new)?;
+
         // An unchanged object is not written. The exception is one that is not stored in the kind's storage version, the
         // hub, because the write converts it.
-        let stored_version = write.collection.versions.stored_version(&stored)?;
-        let can_skip_write =
-            stored_version.is_hub() && (value == before || has_only_new_times(&new, &old)?);
-        if can_skip_write {
-            return Ok(Plan::Respond(WriteResponse::Stored(stored)));
+        let stored_version = write.collection.versions.stored_version(&old.entry)?;
+        if stored_version.is_hub() {
+            let is_unchanged = new_bytes == old_bytes || has_only_new_times(&new, &old.object)?;
+            if is_unchanged {
+                return Ok(Plan::Respond(WriteResponse::Stored(old.entry)));
+            }
         }
-        if has_new_spec(&value, &before) {
-            new.meta_mut().generation = next_generation(old.meta());
-            value = encoded(&mut new)?;
+        if has_new_spec(&new_bytes, &old_bytes) {
+            new.meta_mut().generation = next_generation(old.object.meta());
+            new_bytes = encode_for_store(&mut new)?;
         }
-        if value.len() > before.len() {
+        if new_bytes.len() > old_bytes.len() {
             write.check_space(write.name)?;
         }
-        let key = Arc::clone(&stored.key);
-        let read_at = stored.revision;
-        let meta = std::mem::take(new.meta_mut());
-        let has_finalizers = meta.finalizers.as_ref().is_some_and(|f| !f.is_empty());
-        if has_finalizers || old.meta().deletion_timestamp.is_none() {
-            let transaction = Transaction::put_encoded(key, read_at, value, meta, extras);
-            return Ok(Plan::Commit(transaction));
-        }
-        // The update removes the last finalizer of an object that is being deleted. As in kube-apiserver, the response
-        // is the object of the request.
-        let last = stored_entry(&key, value, read_at, meta)?;
-        let transaction = Transaction::delete(key, read_at, extras);
-        let response = WriteResponse::Stored(last);
-        Ok(Plan::Commit(transaction.respond_with(response)))
+        let new_meta = std::mem::take(new.meta_mut());
+        put_or_finish_deletion(&old, new_bytes, new_meta, strategy_extras).map(Plan::Commit)
     }
+}
+
+/// Builds the transaction that stores the new object. If the update removes the last finalizer of an object that is being
+/// deleted, the transaction deletes the object instead.
+fn put_or_finish_deletion<T: Object>(
+    old: &Old<T>,
+    new_bytes: Bytes,
+    new_meta: ObjectMeta,
+    strategy_extras: TxnExtras,
+) -> Result<Transaction, ApiError> {
+    let key = Arc::clone(&old.entry.key);
+    let read_at = old.entry.revision;
+    let is_being_deleted = old.object.meta().deletion_timestamp.is_some();
+    let has_no_finalizers = new_meta.finalizers.as_ref().is_none_or(Vec::is_empty);
+    if is_being_deleted && has_no_finalizers {
+        // As in kube-apiserver, the response is the object of the request.
+        let response = WriteResponse::Stored(stored_entry(&key, new_bytes, read_at, new_meta)?);
+        return Ok(Transaction::delete(key, read_at, strategy_extras).respond_with(response));
+    }
+    Ok(Transaction::put_encoded(
+        key,
+        read_at,
+        new_bytes,
+        new_meta,
+        strategy_extras,
+    ))
 }
 
 impl<'a, T: Object> Update<'a, T> {
@@ -214,11 +234,11 @@ impl<'a, T: Object> Update<'a, T> {
             strategy,
             part,
             change,
-            applied: None,
+            managers_after_apply: None,
         }
     }
 
-    /// Checks the resourceVersion of the client, which a `PUT` must have.
+    /// Checks the resourceVersion of the client, which a `PUT` must have unless its body is a `Scale`.
     fn check_resource_version(
         &self,
         write: &Write<'_, T>,
@@ -226,8 +246,8 @@ impl<'a, T: Object> Update<'a, T> {
         stored: Revision,
     ) -> Result<(), ApiError> {
         let given = new.resource_version.as_deref().unwrap_or_default();
-        let replaces = matches!(self.change, Change::Replace(_)) && self.part != Part::Scale;
-        if replaces && matches!(given, "" | "0") {
+        let is_required = matches!(self.change, Change::Replace(_)) && self.part != Part::Scale;
+        if is_required && matches!(given, "" | "0") {
             let why = "must be specified for an update";
             let error = FieldError::invalid("metadata.resourceVersion", &0, why);
             // kube-apiserver's error names the resource instead of the kind.
@@ -255,8 +275,8 @@ pub(super) fn check_name(given: Option<&str>, name: &str) -> Result<(), ApiError
     }
 }
 
-/// Checks that the object is the one that the URL names.
-fn check_identity<T: Object>(
+/// Checks that the object is the one that the URL names. If it has no namespace, it gets that of the URL.
+fn check_and_complete_identity<T: Object>(
     write: &Write<'_, T>,
     new: &mut ObjectMeta,
     old: &ObjectMeta,
@@ -285,44 +305,68 @@ fn check_growth(new: &Value, old: &Value, max_values: usize) -> Result<(), ApiEr
     Ok(())
 }
 
-/// Patches `value`. The result has a resourceVersion only if the client has sent one as a precondition.
-fn patched(
-    mut value: Value,
+/// Patches `document`, which is the stored object or its `Scale`. The result has a resourceVersion only if the client has
+/// sent one as a precondition.
+fn apply_patch<T>(
+    mut document: Value,
     patch: &Patch,
-    revision: Revision,
+    old: &Old<T>,
     max_values: usize,
 ) -> Result<Decoded, ApiError> {
-    patch.apply(&mut value, max_values)?;
-    let (given, duplicates) = match patch {
-        Patch::Merge(patch) => (
-            patch.value.pointer("/metadata/resourceVersion").cloned(),
-            patch.duplicates.clone(),
-        ),
-        // The patched document began with the stored resourceVersion, so only another one comes from the client.
-        Patch::Json(_) => {
-            let given = value
-                .pointer("/metadata/resourceVersion")
-                .filter(|given| given.as_str() != Some(&revision.to_string()))
-                .cloned();
-            (given, Vec::new())
-        },
-    };
-    if let Some(metadata) = value.get_mut("metadata") {
-        set_field(metadata, "resourceVersion", given);
+    patch.apply(&mut document, max_values)?;
+    let precondition = resource_version_from_client(patch, &document, old.entry.revision);
+    if let Some(metadata) = document.get_mut("metadata") {
+        set_field(metadata, "resourceVersion", precondition);
     }
-    Ok(Decoded { value, duplicates })
+    check_growth(&document, &old.json, max_values)?;
+    let duplicates = match patch {
+        Patch::Merge(merge_patch) => merge_patch.duplicates.clone(),
+        Patch::Json(_) => Vec::new(),
+    };
+    Ok(Decoded {
+        value: document,
+        duplicates,
+    })
 }
 
-/// Replaces the name, namespace, uid and resourceVersion of `stored` by those of `given`.
-fn with_identity(mut stored: Value, given: &mut Value) -> Value {
-    for name in ["name", "namespace", "uid", "resourceVersion"] {
-        let given = given
-            .get_mut("metadata")
-            .and_then(|m| m.get_mut(name))
-            .map(Value::take);
-        set_field(&mut stored["metadata"], name, given);
+/// The resourceVersion that the client has sent in a patch, if any. `patched` is the document after the patch.
+fn resource_version_from_client(patch: &Patch, patched: &Value, stored: Revision) -> Option<Value> {
+    const POINTER: &str = "/metadata/resourceVersion";
+    match patch {
+        Patch::Merge(merge_patch) => merge_patch.value.pointer(POINTER).cloned(),
+        // The document began with the stored resourceVersion, so only another one comes from the client.
+        Patch::Json(_) => patched
+            .pointer(POINTER)
+            .filter(|found| found.as_str() != Some(&stored.to_string()))
+            .cloned(),
     }
-    stored
+}
+
+/// Returns a copy of the stored object that has the replicas of the client's `Scale`.
+fn scaled_object(
+    stored: &Value,
+    mut scale: Value,
+    paths: &ScalePaths,
+) -> Result<Decoded, ApiError> {
+    let mut object = stored.clone();
+    move_identifying_fields(&mut scale, &mut object);
+    paths.set_replicas(&mut object, &scale)?;
+    Ok(Decoded {
+        value: object,
+        duplicates: Vec::new(),
+    })
+}
+
+/// Moves the name, namespace, uid and resourceVersion from the client's body into a copy of the stored object, so that
+/// `prepare` checks what the client has sent. A field that the body lacks is removed from the copy.
+fn move_identifying_fields(from_body: &mut Value, into_copy: &mut Value) {
+    for name in ["name", "namespace", "uid", "resourceVersion"] {
+        let given = from_body
+            .get_mut("metadata")
+            .and_then(|metadata| metadata.get_mut(name))
+            .map(Value::take);
+        set_field(&mut into_copy["metadata"], name, given);
+    }
 }
 
 /// Sets a field of an object, or removes it.
@@ -346,7 +390,7 @@ fn has_only_new_times<T: Object>(new: &T, old: &T) -> Result<bool, ApiError> {
     let without_managers = |object: &T| {
         let mut object = object.clone();
         object.meta_mut().managed_fields = None;
-        encoded(&mut object)
+        encode_for_store(&mut object)
     };
     Ok(without_managers(new)? == without_managers(old)?)
 }
