@@ -43,34 +43,19 @@ pub(super) struct MetaValue {
     pub(super) etcd_revision: Revision,
 }
 
+/// The revisions that can be read, as far as the replicas of this store have compacted etcd.
+pub(super) struct AgreedHistory {
+    pub(super) oldest: Revision,
+    pub(super) current: Revision,
+}
+
 impl Shared {
     /// Removes the history up to `revision`, unless another replica has already taken that on.
     pub(super) async fn compact(&self, revision: Revision) -> Result<(), Error> {
-        loop {
-            let MetaValue {
-                number: compacted,
-                version,
-                etcd_revision: current,
-            } = self.meta(COMPACTED).await?;
-            self.raise_oldest(compacted);
-            if revision > current {
-                return Err(Error::Future {
-                    asked: revision,
-                    current,
-                });
-            }
-            if compacted >= revision {
-                return Ok(());
-            }
-            // The key is written first. Otherwise another replica could start a watch whose history is about to
-            // be removed.
-            match self.put_meta(COMPACTED, revision, Some(version)).await {
-                // Another replica has changed the key, so read it again.
-                Ok(None) => {},
-                // A full etcd refuses the put, but needs the compaction to get space.
-                Ok(Some(_)) | Err(Error::NoSpace) => break,
-                Err(error) => return Err(error),
-            }
+        // The claim comes first. Otherwise another replica could start a watch whose history is about to be removed.
+        let is_claimed = self.claim_compaction(revision).await?;
+        if !is_claimed {
+            return Ok(());
         }
         let request = CompactionRequest {
             revision: signed(revision),
@@ -83,6 +68,35 @@ impl Shared {
         self.raise_oldest(revision);
         self.remove_revision_times(revision).await?;
         self.update_size().await
+    }
+
+    /// Writes `revision` to the key `m/compacted`, and returns whether this replica has to compact. It does not if the key
+    /// already has that revision or a later one.
+    async fn claim_compaction(&self, revision: Revision) -> Result<bool, Error> {
+        loop {
+            let compacted = self.meta(COMPACTED).await?;
+            self.raise_oldest(compacted.number);
+            if revision > compacted.etcd_revision {
+                return Err(Error::Future {
+                    asked: revision,
+                    current: compacted.etcd_revision,
+                });
+            }
+            if compacted.number >= revision {
+                return Ok(false);
+            }
+            let put = self.put_meta_if_unchanged(COMPACTED, revision, compacted.version);
+            let is_claimed = match put.await {
+                Ok(is_written) => is_written,
+                // A full etcd refuses the put, but needs the compaction to get space.
+                Err(Error::NoSpace) => true,
+                Err(error) => return Err(error),
+            };
+            if is_claimed {
+                return Ok(true);
+            }
+            // Another replica has changed the key, so it is read again.
+        }
     }
 
     /// Reads the key `m/<name>`.
@@ -110,17 +124,23 @@ impl Shared {
         })
     }
 
-    /// Writes a number to the key `m/<name>`, and returns the revision of the write. If `version` is given and the key
-    /// has another one, nothing is written and the result is `None`.
-    pub(super) async fn put_meta(
+    /// Writes a number to the key `m/<name>`.
+    pub(super) async fn put_meta(&self, name: &str, number: u64) -> Result<(), Error> {
+        let request = number_put(self.keys.meta(name), number, None);
+        self.call(request).await?;
+        Ok(())
+    }
+
+    /// Writes a number to the key `m/<name>` if the key still has this version. Returns whether it was written.
+    pub(super) async fn put_meta_if_unchanged(
         &self,
         name: &str,
         number: u64,
-        version: Option<i64>,
-    ) -> Result<Option<Revision>, Error> {
-        let request = number_put(self.keys.meta(name), number, version);
-        let (response, revision) = self.call(request).await?;
-        Ok(response.succeeded.then_some(revision))
+        version: i64,
+    ) -> Result<bool, Error> {
+        let request = number_put(self.keys.meta(name), number, Some(version));
+        let (response, _) = self.call(request).await?;
+        Ok(response.succeeded)
     }
 
     /// Notes that the history before `revision` can no longer be read.
@@ -128,18 +148,20 @@ impl Shared {
         self.oldest.fetch_max(revision, Ordering::AcqRel);
     }
 
-    /// Returns the revision up to which the replicas have compacted, according to `m/compacted`, and etcd's current
-    /// revision.
-    pub(super) async fn agreed_oldest(&self) -> Result<(Revision, Revision), Error> {
+    /// Reads from `m/compacted` how far the replicas have compacted.
+    pub(super) async fn agreed_history(&self) -> Result<AgreedHistory, Error> {
         let compacted = self.meta(COMPACTED).await?;
         self.raise_oldest(compacted.number);
-        Ok((self.oldest.load(Ordering::Acquire), compacted.etcd_revision))
+        Ok(AgreedHistory {
+            oldest: self.oldest.load(Ordering::Acquire),
+            current: compacted.etcd_revision,
+        })
     }
 
-    /// Finds the oldest revision that can be read. It can be later than [`Self::agreed_oldest`], because other users of
+    /// Finds the oldest revision that can be read. It can be later than in [`Self::agreed_history`], because other users of
     /// etcd also compact it.
     pub(super) async fn find_oldest(&self) -> Result<Revision, Error> {
-        let (agreed, _) = self.agreed_oldest().await?;
+        let agreed = self.agreed_history().await?.oldest;
         // etcd reports its compacted revision only to a watch that begins too early.
         let create = WatchCreateRequest {
             key: self.keys.meta(COMPACTED),
@@ -243,10 +265,9 @@ impl Shared {
             self.raise_revision(highest_seen).await?;
         }
         // Clients that resume a watch from before the restore get 410.
-        let current = self.meta(LOST_REVISION).await?.etcd_revision;
-        self.compact(current).await?;
-        self.put_meta(LOST_REVISION, 0, None).await?;
-        Ok(())
+        let raised = self.meta(LOST_REVISION).await?.etcd_revision;
+        self.compact(raised).await?;
+        self.put_meta(LOST_REVISION, 0).await
     }
 
     /// Writes to etcd until its revision is above `highest_seen`.
@@ -258,10 +279,10 @@ impl Shared {
             }
             let missing = highest_seen - current + 1;
             let mut puts = futures::stream::iter(0..missing)
-                .map(|_| self.put_meta(FILLER, highest_seen, None))
+                .map(|_| self.put_meta(FILLER, highest_seen))
                 .buffer_unordered(CONCURRENT_PUTS);
             while let Some(put) = puts.next().await {
-                let _: Option<Revision> = put?;
+                put?;
             }
         }
     }
@@ -293,7 +314,7 @@ async fn record_lost_revision(
     }
 }
 
-/// A transaction that writes a number, if the key has this version.
+/// A transaction that writes a number. With a `version`, it does so only if the key has that version.
 fn number_put(key: Bytes, number: u64, version: Option<i64>) -> TxnRequest {
     let compare = version.map(|version| wire::Compare {
         target: CompareTarget::Version.into(),

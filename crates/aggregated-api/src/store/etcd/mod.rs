@@ -138,16 +138,16 @@ struct Shared {
     full: AtomicBool,
     /// The result of the last request for the current revision. It stays locked during such a request, so that only one
     /// is under way.
-    reading: tokio::sync::Mutex<RevisionReading>,
+    last_reading: tokio::sync::Mutex<RevisionReading>,
     /// The number of callers that have asked for the current revision.
-    readers: AtomicU64,
+    revision_callers: AtomicU64,
 }
 
 /// The result of the last request for the current revision.
 #[derive(Debug, Default)]
 struct RevisionReading {
-    /// Number of callers that arrived before the request was sent.
-    readers: u64,
+    /// The number of callers that arrived before the request was sent. The result is recent enough for all of them.
+    callers_served: u64,
     revision: Revision,
 }
 
@@ -171,21 +171,25 @@ impl Shared {
     /// See [`Store::current_revision`]. A caller cannot use a request that was sent before it arrived, because the result
     /// may be too old. So all callers that arrive during one request share the next one.
     async fn current_revision(&self) -> Result<Revision, Error> {
-        let earlier_callers = self.readers.fetch_add(1, Ordering::AcqRel);
-        let mut reading = self.reading.lock().await;
-        let was_sent_after_this_call = reading.readers > earlier_callers;
+        let earlier_callers = self.revision_callers.fetch_add(1, Ordering::AcqRel);
+        let mut last_reading = self.last_reading.lock().await;
+        let was_sent_after_this_call = last_reading.callers_served > earlier_callers;
         if was_sent_after_this_call {
-            return Ok(reading.revision);
+            return Ok(last_reading.revision);
         }
+        // The callers are counted before the request is sent, because it may be too old for later ones.
+        let callers_served = self.revision_callers.load(Ordering::Acquire);
         // Every response has etcd's revision, so the key does not need to exist.
-        let readers = self.readers.load(Ordering::Acquire);
         let request = RangeRequest {
             key: self.keys.meta("revision"),
             ..RangeRequest::default()
         };
         let (_, revision) = self.call(request).await?;
-        *reading = RevisionReading { readers, revision };
-        drop(reading);
+        *last_reading = RevisionReading {
+            callers_served,
+            revision,
+        };
+        drop(last_reading);
         self.restore_detector.advance(revision);
         self.awaited_revision.send_if_modified(|awaited| {
             let newer = revision > *awaited;
@@ -196,7 +200,7 @@ impl Shared {
     }
 
     /// Converts a transaction to etcd's request.
-    fn request(&self, compares: &[Compare], ops: Vec<Op>) -> TxnRequest {
+    fn txn_request(&self, compares: &[Compare], ops: Vec<Op>) -> TxnRequest {
         let compare = compares.iter().map(|compare| {
             let (target, key, value) = match compare {
                 Compare::ModRevision(key, revision) => (
@@ -251,12 +255,41 @@ impl Shared {
         }
         let (response, revision) = self.call(request).await?;
         self.restore_detector.advance(revision);
+        // Only now may the next transactions on these keys be sent.
         drop(position);
         Ok(if response.succeeded {
             Outcome::Committed(revision)
         } else {
             Outcome::Conflict
         })
+    }
+
+    /// The request for `wanted` records from `start` to just before `end`, at the revision `read_at` or else the latest.
+    fn range_request(
+        &self,
+        start: &Bytes,
+        end: &Bytes,
+        wanted: usize,
+        read_at: Option<Revision>,
+    ) -> RangeRequest {
+        // For etcd, the limit 0 means no limit, and the revision 0 means the latest.
+        let limit = signed(u64::try_from(wanted.max(1)).unwrap_or(u64::MAX));
+        let revision = read_at.map_or(0, signed);
+        if start >= end {
+            // The range is empty, but etcd still has to check the revision. So ask for a key that never exists.
+            return RangeRequest {
+                key: self.keys.meta("nothing"),
+                range_end: Bytes::new(),
+                limit,
+                revision,
+            };
+        }
+        RangeRequest {
+            key: start.clone(),
+            range_end: end.clone(),
+            limit,
+            revision,
+        }
     }
 
     /// Reads a list in requests of at most [`RECORDS_PER_REQUEST`] records. All requests read at the revision of
@@ -279,28 +312,13 @@ impl Shared {
             let wanted = limit.map_or(RECORDS_PER_REQUEST, |limit| {
                 limit.saturating_sub(records.len()).min(RECORDS_PER_REQUEST)
             });
-            let request = RangeRequest {
-                // An empty range is also sent, so that etcd checks the revision.
-                key: start.clone().min(end.clone()),
-                range_end: end.clone(),
-                // For etcd 0 means no limit.
-                limit: signed(u64::try_from(wanted.max(1)).unwrap_or(u64::MAX)),
-                revision: read_at.map_or(0, signed),
-            };
-            // In place of an empty range, ask for a key that never exists.
-            let request = if request.key == request.range_end {
-                RangeRequest {
-                    key: self.keys.meta("nothing"),
-                    range_end: Bytes::new(),
-                    ..request
-                }
-            } else {
-                request
-            };
+            let request = self.range_request(&start, &end, wanted, read_at);
             let (response, etcd_revision) = self.call(request).await?;
             self.restore_detector.advance(etcd_revision);
-            let snapshot = *read_at.get_or_insert(etcd_revision);
-            let revision = at.unwrap_or(snapshot);
+            // A list of the latest state stays at the revision of its first response.
+            let pinned_revision = read_at.unwrap_or(etcd_revision);
+            read_at = Some(pinned_revision);
+            let revision = at.unwrap_or(pinned_revision);
             // With a limit of 0, the one record that was requested only shows whether there are any.
             if wanted == 0 {
                 let more = !response.kvs.is_empty();
@@ -319,8 +337,8 @@ impl Shared {
             for kv in response.kvs {
                 records.push(self.keys.record(kv).map_err(EtcdError::Other)?);
             }
-            let full = limit.is_some_and(|limit| records.len() >= limit);
-            if full || !response.more {
+            let has_reached_limit = limit.is_some_and(|limit| records.len() >= limit);
+            if has_reached_limit || !response.more {
                 return Ok(Listing {
                     records,
                     revision,
@@ -357,8 +375,8 @@ impl EtcdStore {
             oldest: AtomicU64::new(0),
             size_bytes: AtomicU64::new(0),
             full: AtomicBool::new(false),
-            reading: tokio::sync::Mutex::default(),
-            readers: AtomicU64::new(0),
+            last_reading: tokio::sync::Mutex::default(),
+            revision_callers: AtomicU64::new(0),
         });
         shared.continue_after_restore().await?;
         shared.current_revision().await?;
@@ -417,7 +435,7 @@ impl Store for EtcdStore {
         // Nothing may be awaited before this: transactions are ordered by their first polls.
         let position = self.shared.key_order.enqueue(&compares, &ops);
         let has_puts = ops.iter().any(|op| matches!(op, Op::Put(..)));
-        let request = self.shared.request(&compares, ops);
+        let request = self.shared.txn_request(&compares, ops);
         let shared = Arc::clone(&self.shared);
         // In a task, because a cancelled caller must not cancel the call: later transactions would overtake it.
         let sending = tokio::spawn(async move {

@@ -36,11 +36,14 @@ impl EtcdStore {
         }
         // These two writes mark the restore as incomplete, so that no server starts on this prefix.
         let offset = unused_revision(snapshot.revision.max(old_offset.number), now);
-        self.shared.put_meta(RESTORED, 0, None).await?;
-        self.shared
-            .put_meta(OFFSET, offset, Some(old_offset.version))
-            .await?
-            .ok_or(RestoreError::InUse)?;
+        self.shared.put_meta(RESTORED, 0).await?;
+        let is_offset_written = self
+            .shared
+            .put_meta_if_unchanged(OFFSET, offset, old_offset.version)
+            .await?;
+        if !is_offset_written {
+            return Err(RestoreError::InUse);
+        }
 
         // Remove what an interrupted restore has left, write the snapshot, and read it back.
         let deletes = existing
@@ -56,9 +59,7 @@ impl EtcdStore {
         if written.values != snapshot.values {
             return Err(written_by_others().into());
         }
-        self.shared
-            .put_meta(RESTORED, written.revision, None)
-            .await?;
+        self.shared.put_meta(RESTORED, written.revision).await?;
         Ok(())
     }
 

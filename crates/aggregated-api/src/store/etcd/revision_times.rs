@@ -23,9 +23,7 @@ impl Shared {
     /// See [`Store::record_revision_time`](crate::store::Store::record_revision_time).
     pub(super) async fn record_revision_time(&self, time: RevisionTime) -> Result<(), Error> {
         let milliseconds = unsigned(time.at.as_millisecond());
-        self.put_meta(&name(time.revision), milliseconds, None)
-            .await
-            .map(drop)
+        self.put_meta(&name(time.revision), milliseconds).await
     }
 
     /// See [`Store::revision_times`](crate::store::Store::revision_times).

@@ -12,6 +12,7 @@ use tokio::time::Instant;
 
 use super::Shared;
 use super::client::{WatchStream, unavailable};
+use super::compaction::AgreedHistory;
 use super::keys::{signed, unsigned};
 use super::wire::{
     self, EventType, WatchCommand, WatchCreateRequest, WatchProgressRequest, WatchRequest,
@@ -27,7 +28,11 @@ const IDLE_PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 const FIRST_RETRY_DELAY: Duration = Duration::from_millis(50);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(2);
 
-/// The state that a watch keeps from one batch to the next.
+/// The state that a watch keeps from one batch to the next. A watch is in one of three states:
+///
+/// - Without a `connection`, it opens one that begins at `after`. It tries again as long as etcd is unavailable.
+/// - With a `connection`, it turns etcd's responses into batches. When the stream breaks, it drops the connection.
+/// - It has `ended` once it has returned an error.
 struct Watcher {
     shared: Arc<Shared>,
     prefix: String,
@@ -57,6 +62,19 @@ struct Connection {
     last_activity: Instant,
 }
 
+impl Connection {
+    /// Asks etcd which revision the stream has reached.
+    fn request_progress(&mut self) {
+        self.last_activity = Instant::now();
+        let request = WatchRequest {
+            command: Some(WatchCommand::Progress(WatchProgressRequest {})),
+        };
+        if self.stream.commands.try_send(request).is_err() {
+            tracing::debug!("a progress request to etcd was dropped");
+        }
+    }
+}
+
 /// See [`Store::watch`](crate::store::Store::watch). The first batch comes at once. It is empty if there are no newer
 /// events.
 pub(super) fn stream(
@@ -80,11 +98,12 @@ pub(super) fn stream(
         if watcher.ended {
             return None;
         }
-        let shared = Arc::clone(&watcher.shared);
+        let restore_detector = Arc::clone(&watcher.shared.restore_detector);
         let next = tokio::select! {
             next = watcher.next() => next,
-            () = shared.restore_detector.stopped() => {
-                shared.restore_detector.check().and(Err(unavailable("the store has ended")))
+            () = restore_detector.stopped() => match restore_detector.check() {
+                Err(cause) => Err(cause),
+                Ok(()) => Err(unavailable("the store has ended")),
             },
         };
         watcher.ended = next.is_err();
@@ -104,15 +123,7 @@ impl Watcher {
     async fn next(&mut self) -> Result<Batch, Error> {
         loop {
             let Some(connection) = &mut self.connection else {
-                match self.open().await {
-                    Ok(()) => {},
-                    Err(Error::Unavailable { message, source }) => {
-                        let error = Error::Unavailable { message, source };
-                        let why = runtime_kit::chain(&error).to_string();
-                        self.wait_before_retry(&why).await;
-                    },
-                    Err(error) => return Err(error),
-                }
+                self.open_or_wait().await?;
                 continue;
             };
             // There are no newer events, so the first batch is empty.
@@ -121,39 +132,34 @@ impl Watcher {
             }
             let seen = *self.seen.borrow_and_update();
             let awaited_revision = *self.awaited_revision.borrow_and_update();
-            let interval = if self.after < awaited_revision.max(connection.opened_at) {
+            // The events from before the stream was opened are urgent too, because the first batch must come at once.
+            let urgent_revision = awaited_revision.max(connection.opened_at);
+            let interval = if self.after < urgent_revision {
                 Some(URGENT_PROGRESS_INTERVAL)
             } else if self.after < seen {
                 Some(IDLE_PROGRESS_INTERVAL)
             } else {
                 None
             };
-            let due = interval.map(|interval| connection.last_activity + interval);
+            let progress_due = interval.map(|interval| connection.last_activity + interval);
             let woken = tokio::select! {
                 response = next_response(&mut connection.stream) => Woken::Response(response),
-                () = sleep_until(due) => Woken::ProgressDue,
+                () = sleep_until(progress_due) => Woken::ProgressDue,
                 Ok(()) = self.awaited_revision.changed() => Woken::NewRevision,
-                Ok(()) = self.seen.changed(), if due.is_none() => Woken::NewRevision,
+                Ok(()) = self.seen.changed(), if progress_due.is_none() => Woken::NewRevision,
             };
             match woken {
                 Woken::NewRevision => {},
-                Woken::ProgressDue => {
-                    connection.last_activity = Instant::now();
-                    let command = WatchCommand::Progress(WatchProgressRequest {});
-                    let request = WatchRequest {
-                        command: Some(command),
-                    };
-                    if connection.stream.commands.try_send(request).is_err() {
-                        tracing::debug!("a progress request to etcd was dropped");
-                    }
-                },
+                Woken::ProgressDue => connection.request_progress(),
                 Woken::Response(Some(Ok(response))) => {
                     if let Some(batch) = self.handle_response(response).await? {
                         return Ok(batch);
                     }
                 },
-                Woken::Response(Some(Err(status))) => self.reconnect(&status.to_string()).await,
-                Woken::Response(None) => self.reconnect("etcd ended the stream").await,
+                Woken::Response(Some(Err(status))) => {
+                    self.disconnect_and_wait(&status.to_string()).await;
+                },
+                Woken::Response(None) => self.disconnect_and_wait("etcd ended the stream").await,
             }
         }
     }
@@ -165,7 +171,20 @@ impl Watcher {
         Batch { revision, events }
     }
 
-    async fn reconnect(&mut self, why: &str) {
+    /// Tries to open a stream. If etcd is unavailable, it only waits until the next attempt is due.
+    async fn open_or_wait(&mut self) -> Result<(), Error> {
+        match self.open().await {
+            Err(error @ Error::Unavailable { .. }) => {
+                let why = runtime_kit::chain(&error).to_string();
+                self.wait_before_retry(&why).await;
+                Ok(())
+            },
+            other => other,
+        }
+    }
+
+    /// Drops a broken connection, switches to another member of etcd, and waits until the next attempt is due.
+    async fn disconnect_and_wait(&mut self, why: &str) {
         self.connection = None;
         self.shared.client.use_next_for_watches();
         self.wait_before_retry(why).await;
@@ -185,7 +204,7 @@ impl Watcher {
 
     /// Opens a stream that begins after the last delivered revision, and waits until etcd confirms it.
     async fn open(&mut self) -> Result<(), Error> {
-        let (oldest, current) = self.shared.agreed_oldest().await?;
+        let AgreedHistory { oldest, current } = self.shared.agreed_history().await?;
         if self.after < oldest {
             return Err(Error::Compacted {
                 asked: self.after,
@@ -253,11 +272,12 @@ impl Watcher {
         Ok(())
     }
 
-    /// The batch of a response, if there is one.
+    /// Handles a response, which cancels the watch, has events or a part of them, or only reports progress. Returns a batch
+    /// if it brings anything new.
     async fn handle_response(&mut self, response: WatchResponse) -> Result<Option<Batch>, Error> {
         if response.canceled {
             self.check_compacted(&response)?;
-            self.reconnect(&response.cancel_reason).await;
+            self.disconnect_and_wait(&response.cancel_reason).await;
             return Ok(None);
         }
         let Some(connection) = &mut self.connection else {
@@ -272,42 +292,53 @@ impl Watcher {
             return Ok(None);
         }
         if is_progress_report {
-            // The report brings nothing new, for example because this member lags behind the one that was used before.
-            if revision <= self.after {
-                return Ok(None);
-            }
-            self.shared.restore_detector.advance(revision);
-            return Ok(Some(self.deliver(revision, Vec::new())));
+            return Ok(self.deliver_progress(revision));
         }
         connection.last_activity = Instant::now();
-        let pending = std::mem::take(&mut connection.pending);
-        let mut events = Vec::with_capacity(pending.len());
-        for event in pending {
-            let event = match self.event(event) {
-                // A busy etcd can send the first events of a new watch without `prev_kv`. That looks like a
-                // compaction, so the stream is opened once more before the error counts.
-                Err(Error::Compacted { .. }) if self.reopened_after != Some(self.after) => {
-                    self.reopened_after = Some(self.after);
-                    self.connection = None;
-                    return Ok(None);
-                },
-                event => event?,
-            };
+        let received = std::mem::take(&mut connection.pending);
+        self.deliver_events(received)
+    }
+
+    /// Makes the empty batch for a progress report.
+    fn deliver_progress(&mut self, revision: Revision) -> Option<Batch> {
+        // The report brings nothing new, for example because this member lags behind the one that was used before.
+        if revision <= self.after {
+            return None;
+        }
+        self.shared.restore_detector.advance(revision);
+        Some(self.deliver(revision, Vec::new()))
+    }
+
+    /// Makes a batch of those received events that are not delivered yet. Returns `None` if there are none, or if the
+    /// stream has to be opened again.
+    fn deliver_events(&mut self, received: Vec<wire::Event>) -> Result<Option<Batch>, Error> {
+        let mut events = Vec::with_capacity(received.len());
+        for wire_event in received {
+            let converted = self.convert_event(wire_event);
+            // A busy etcd can send the first events of a new watch without `prev_kv`. That looks like a compaction, so
+            // the stream is opened once more before the error counts.
+            let looks_compacted = matches!(converted, Err(Error::Compacted { .. }));
+            if looks_compacted && self.reopened_after != Some(self.after) {
+                self.reopened_after = Some(self.after);
+                self.connection = None;
+                return Ok(None);
+            }
+            let event = converted?;
             if event.revision > self.after {
                 events.push(event);
             }
         }
-        let Some(last) = events.last().map(|event| event.revision) else {
+        let Some(last_revision) = events.last().map(|event| event.revision) else {
             return Ok(None);
         };
-        self.shared.restore_detector.advance(last);
-        Ok(Some(self.deliver(last, events)))
+        self.shared.restore_detector.advance(last_revision);
+        Ok(Some(self.deliver(last_revision, events)))
     }
 
     /// Converts an event of etcd to one of the store.
-    fn event(&self, event: wire::Event) -> Result<Event, Error> {
+    fn convert_event(&self, event: wire::Event) -> Result<Event, Error> {
         let is_put = event.kind() == EventType::Put;
-        let previous = event.prev_kv;
+        let previous_kv = event.prev_kv;
         let Some(kv) = event.kv else {
             return Err(Error::Corrupt(
                 "etcd sent an event without a key".to_owned(),
@@ -315,7 +346,7 @@ impl Watcher {
         };
         let revision = unsigned(kv.mod_revision);
         let creates_key = is_put && kv.version == 1;
-        if previous.is_none() && !creates_key {
+        if previous_kv.is_none() && !creates_key {
             // The record before the change was compacted while the watch was behind.
             return Err(Error::Compacted {
                 asked: self.after,
@@ -323,11 +354,14 @@ impl Watcher {
             });
         }
         let keys = &self.shared.keys;
+        let key = keys.key(&kv.key)?;
+        let current = if is_put { Some(keys.record(kv)?) } else { None };
+        let previous = previous_kv.map(|kv| keys.record(kv)).transpose()?;
         Ok(Event {
             revision,
-            key: keys.key(&kv.key)?,
-            current: is_put.then(|| keys.record(kv)).transpose()?,
-            previous: previous.map(|kv| keys.record(kv)).transpose()?,
+            key,
+            current,
+            previous,
         })
     }
 }
@@ -336,6 +370,7 @@ async fn next_response(stream: &mut WatchStream) -> Option<Result<WatchResponse,
     stream.responses.message().await.transpose()
 }
 
+/// Sleeps until `due`, or forever if it is `None`.
 async fn sleep_until(due: Option<Instant>) {
     match due {
         Some(due) => tokio::time::sleep_until(due).await,

@@ -315,7 +315,7 @@ pub(super) struct DiskSpace {
 }
 
 impl DiskSpace {
-    /// The disk counts as full until [`DiskSpace::try_recover`].
+    /// The disk counts as full until [`DiskSpace::try_create_reserve`].
     pub(super) fn new(disk: Arc<dyn Disk>, reserve: u64) -> Self {
         Self {
             disk,
@@ -371,16 +371,16 @@ impl DiskSpace {
 
     /// Creates the reserve and ends the full state, if there is space for the reserve and for some writes. Returns
     /// whether there was.
-    pub(super) fn try_recover(&self) -> bool {
-        let recovered = self
+    pub(super) fn try_create_reserve(&self) -> bool {
+        let is_created = self
             .disk
             .hold_reserve(self.reserve, 2 * ALLOCATION_UNIT)
             .is_ok();
-        self.full.store(!recovered, Ordering::Relaxed);
-        if recovered {
+        self.full.store(!is_created, Ordering::Relaxed);
+        if is_created {
             self.almost_full.store(false, Ordering::Relaxed);
         }
-        recovered
+        is_created
     }
 
     /// Opens the database file.

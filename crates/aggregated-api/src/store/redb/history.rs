@@ -5,7 +5,9 @@
 
 use std::sync::Arc;
 
-use ::redb::{Database, ReadTransaction, ReadableDatabase, ReadableTable, TableError};
+use ::redb::{
+    Database, ReadOnlyTable, ReadTransaction, ReadableDatabase, ReadableTable, TableError,
+};
 use jiff::Timestamp;
 
 use super::tables::{
@@ -13,6 +15,11 @@ use super::tables::{
     failure, has_history, log_keys,
 };
 use crate::store::{Batch, Error, Event, Listing, Record, Revision, RevisionTime};
+
+/// The table `current`, opened for reading.
+type CurrentTable = ReadOnlyTable<&'static str, &'static [u8]>;
+/// The table `undo`, opened for reading.
+type UndoTable = ReadOnlyTable<(&'static str, u64), &'static [u8]>;
 
 /// The revisions that can be read.
 #[derive(Clone, Copy, Debug)]
@@ -100,65 +107,71 @@ pub(super) fn list(
     let revisions = read_revision_range(&read)?;
     let revision = at.unwrap_or(revisions.revision);
     revisions.check(revision)?;
-    let page = Page {
+    let request = PageRequest {
         prefix,
         start: from.filter(|from| *from > prefix).unwrap_or(prefix),
         limit: limit.unwrap_or(usize::MAX),
-    };
-    let (records, more) = if revision == revisions.revision {
-        page.read_latest(&read)?
-    } else {
-        page.read_past(&read, revision)?
-    };
-    Ok(Listing {
-        records,
         revision,
-        more,
-    })
+    };
+    if revision == revisions.revision {
+        request.read_latest(&read)
+    } else {
+        request.read_past(&read)
+    }
 }
 
-/// The part of a list that is asked for. Its methods return the records, and whether more follow.
-struct Page<'a> {
+/// The part of a list that is asked for.
+struct PageRequest<'a> {
     prefix: &'a str,
+    /// The first key.
     start: &'a str,
     limit: usize,
+    revision: Revision,
 }
 
-impl Page<'_> {
-    fn read_latest(&self, read: &ReadTransaction) -> Result<(Vec<Record>, bool), Error> {
+impl PageRequest<'_> {
+    fn empty_listing(&self) -> Listing {
+        Listing {
+            records: Vec::new(),
+            revision: self.revision,
+            more: false,
+        }
+    }
+
+    /// Reads the page at the latest revision, for which the table `current` is enough.
+    fn read_latest(&self, read: &ReadTransaction) -> Result<Listing, Error> {
         let current = read.open_table(CURRENT).map_err(failure)?;
-        let mut records = Vec::new();
+        let mut listing = self.empty_listing();
         for entry in current.range::<&str>(self.start..).map_err(failure)? {
             let (key, bytes) = entry.map_err(failure)?;
             if !key.value().starts_with(self.prefix) {
                 break;
             }
-            if records.len() == self.limit {
-                return Ok((records, true));
+            if listing.records.len() == self.limit {
+                listing.more = true;
+                break;
             }
-            records.push(decode_record(&Arc::from(key.value()), bytes.value())?);
+            let record = decode_record(&Arc::from(key.value()), bytes.value())?;
+            listing.records.push(record);
         }
-        Ok((records, false))
+        Ok(listing)
     }
 
-    /// Reads the page at the earlier revision `at`.
+    /// Reads the page at an earlier revision.
     ///
-    /// It walks through `current` and `undo` together, in key order. The record that a key had at `at` is the one that
-    /// its first later change replaced. If there was no later change, it is the current record.
-    fn read_past(
-        &self,
-        read: &ReadTransaction,
-        at: Revision,
-    ) -> Result<(Vec<Record>, bool), Error> {
+    /// It walks through `current` and `undo` together, in key order. The record that a key had at the revision is the one
+    /// that its first later change replaced. If there was no later change, it is the current record.
+    fn read_past(&self, read: &ReadTransaction) -> Result<Listing, Error> {
         let current = read.open_table(CURRENT).map_err(failure)?;
         let undo = read.open_table(UNDO).map_err(failure)?;
-        let mut current = current.range::<&str>(self.start..).map_err(failure)?;
-        let mut undo = undo
+        let mut current_entries = current.range::<&str>(self.start..).map_err(failure)?;
+        let mut undo_entries = undo
             .range::<(&str, u64)>((self.start, 0)..)
             .map_err(failure)?;
-        let mut next_current = current.next().transpose().map_err(failure)?;
-        let mut next_undo = undo.next().transpose().map_err(failure)?;
-        let mut records = Vec::new();
+        // For each table, the first entry that is not consumed yet.
+        let mut next_current = current_entries.next().transpose().map_err(failure)?;
+        let mut next_undo = undo_entries.next().transpose().map_err(failure)?;
+        let mut listing = self.empty_listing();
         loop {
             // Take the smallest key that either table has next.
             let in_current = next_current.as_ref().map(|(key, _)| key.value());
@@ -166,43 +179,50 @@ impl Page<'_> {
                 let (key, _) = key_and_revision.value();
                 key
             });
-            let Some(key) = in_current.into_iter().chain(in_undo).min() else {
+            let Some(smallest_key) = in_current.into_iter().chain(in_undo).min() else {
                 break;
             };
-            if !key.starts_with(self.prefix) {
+            if !smallest_key.starts_with(self.prefix) {
                 break;
             }
-            let key: Arc<str> = Arc::from(key);
-            // Consume all undo entries of this key, and keep the first one after `at`.
-            let mut record = None;
-            while let Some((undo_key, bytes)) = &next_undo {
-                let (changed, revision) = undo_key.value();
-                if changed != &*key {
+            let key: Arc<str> = Arc::from(smallest_key);
+
+            // Consume all undo entries of this key, and keep the record of the first change after the revision.
+            let mut candidate = None;
+            while let Some((key_and_revision, bytes)) = &next_undo {
+                let (changed_key, changed_at) = key_and_revision.value();
+                if changed_key != &*key {
                     break;
                 }
-                if revision > at && record.is_none() {
-                    record = Some(decode_record(&key, bytes.value())?);
+                if candidate.is_none() && changed_at > self.revision {
+                    candidate = Some(decode_record(&key, bytes.value())?);
                 }
-                next_undo = undo.next().transpose().map_err(failure)?;
+                next_undo = undo_entries.next().transpose().map_err(failure)?;
             }
+
+            // Consume the current record of this key, if there is one. It counts only if there was no later change.
             let current_entry =
                 next_current.take_if(|(current_key, _)| current_key.value() == &*key);
             if let Some((_, bytes)) = current_entry {
-                if record.is_none() {
-                    record = Some(decode_record(&key, bytes.value())?);
+                if candidate.is_none() {
+                    candidate = Some(decode_record(&key, bytes.value())?);
                 }
-                next_current = current.next().transpose().map_err(failure)?;
+                next_current = current_entries.next().transpose().map_err(failure)?;
             }
-            // A record that is newer than `at` is left out. Either its key did not exist at that revision, or it is an
+
+            // A record that is newer than the revision is left out. Either its key did not exist then, or it is an
             // internal key, which has no history.
-            if let Some(record) = record.filter(|record| record.mod_revision <= at) {
-                if records.len() == self.limit {
-                    return Ok((records, true));
-                }
-                records.push(record);
+            let Some(record) = candidate.filter(|record| record.mod_revision <= self.revision)
+            else {
+                continue;
+            };
+            if listing.records.len() == self.limit {
+                listing.more = true;
+                break;
             }
+            listing.records.push(record);
         }
-        Ok((records, false))
+        Ok(listing)
     }
 }
 
@@ -232,52 +252,71 @@ pub(super) fn events(
         }
         for key in log_keys(keys.value()) {
             let key = key?;
-            if !key.starts_with(prefix) || !has_history(key) {
-                continue;
+            if key.starts_with(prefix) && has_history(key) {
+                let event = read_event(&current, &undo, &Arc::from(key), revision)?;
+                batch.events.push(event);
             }
-            let replaced = undo.get((key, revision)).map_err(failure)?;
-
-            // The new record is the one that the next change of the key replaced.
-            let next = undo
-                .range::<(&str, u64)>((key, revision.saturating_add(1))..=(key, u64::MAX))
-                .map_err(failure)?
-                .next()
-                .transpose()
-                .map_err(failure)?;
-            let key: Arc<str> = Arc::from(key);
-            let later = match next {
-                Some((_, bytes)) => Some(decode_record(&key, bytes.value())?),
-                None => match current.get(&*key).map_err(failure)? {
-                    Some(bytes) => Some(decode_record(&key, bytes.value())?),
-                    None => None,
-                },
-            };
-            // If that later record was created after this change, the change was a deletion and has written no record.
-            let written = later.filter(|record| record.create_revision <= revision);
-            let has_gap = written
-                .as_ref()
-                .is_some_and(|record| record.mod_revision != revision);
-            if has_gap {
-                return Err(Error::Corrupt(format!(
-                    "the history of {key:?} has a gap at revision {revision}"
-                )));
-            }
-            let previous = match replaced {
-                Some(bytes) => Some(decode_record(&key, bytes.value())?),
-                None => None,
-            };
-
-            batch.events.push(Event {
-                revision,
-                key,
-                current: written,
-                previous,
-            });
         }
         batch.revision = revision;
     }
     batch.revision = upto;
     Ok(batch)
+}
+
+/// Rebuilds the event of the change that `revision` made to `key`.
+fn read_event(
+    current: &CurrentTable,
+    undo: &UndoTable,
+    key: &Arc<str>,
+    revision: Revision,
+) -> Result<Event, Error> {
+    let replaced = undo.get((&**key, revision)).map_err(failure)?;
+    let written = match first_record_after(current, undo, key, revision)? {
+        // The key was created again later, so the change was a deletion and has written no record.
+        Some(record) if record.create_revision > revision => None,
+        Some(record) if record.mod_revision == revision => Some(record),
+        Some(_) => {
+            return Err(Error::Corrupt(format!(
+                "the history of {key:?} has a gap at revision {revision}"
+            )));
+        },
+        // The change was a deletion, and the key has not existed since.
+        None => None,
+    };
+    let previous = match replaced {
+        Some(bytes) => Some(decode_record(key, bytes.value())?),
+        None => None,
+    };
+    Ok(Event {
+        revision,
+        key: Arc::clone(key),
+        current: written,
+        previous,
+    })
+}
+
+/// The first record that a key had after its change at `revision`. It is the one that the next change replaced, or else
+/// the current one.
+fn first_record_after(
+    current: &CurrentTable,
+    undo: &UndoTable,
+    key: &Arc<str>,
+    revision: Revision,
+) -> Result<Option<Record>, Error> {
+    let name: &str = key;
+    let next_change = undo
+        .range::<(&str, u64)>((name, revision.saturating_add(1))..=(name, u64::MAX))
+        .map_err(failure)?
+        .next()
+        .transpose()
+        .map_err(failure)?;
+    if let Some((_, bytes)) = next_change {
+        return decode_record(key, bytes.value()).map(Some);
+    }
+    match current.get(name).map_err(failure)? {
+        Some(bytes) => decode_record(key, bytes.value()).map(Some),
+        None => Ok(None),
+    }
 }
 
 /// The header of a key's record, read in a write transaction.

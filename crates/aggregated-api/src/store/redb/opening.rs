@@ -1,7 +1,7 @@
 //! Opens the database of the embedded store: waits for its lock, checks the file, and creates the tables of a new one.
 //!
 //! Two more files lie beside the database. The *journal* has the latest transactions, and the *reserve* keeps some disk
-//! space free for deletions. `DiskSpace::try_recover` creates the reserve if the disk has room for it.
+//! space free for deletions. The reserve is created here, if the disk has room for it.
 
 use std::cell::Cell;
 use std::panic::AssertUnwindSafe;
@@ -91,7 +91,7 @@ pub(super) fn open(
     }
     let recovery = plan_new(space, existed)?;
     let database = open_database(space, cache_bytes)?;
-    space.try_recover();
+    space.try_create_reserve();
     Ok((database, recovery))
 }
 
@@ -139,21 +139,8 @@ fn open_checked(
 ) -> Result<(Database, Recovery), Error> {
     // The overlay keeps redb's repairs in memory until they are written back below.
     let overlay = Overlay::new(Box::new(backend)).map_err(io_failure)?;
-    let backend = overlay.clone();
-    let report = Arc::clone(report);
-    let reported = Cell::new(false);
-    let opening = move || {
-        let database = Database::builder()
-            .set_cache_size(cache_bytes)
-            .set_check_integrity_on_open(true)
-            .set_repair_callback(move |_| {
-                if !reported.get() {
-                    reported.set(true);
-                    report(OpenProgress::Checking);
-                }
-            })
-            .create_with_backend(backend)
-            .map_err(failure)?;
+    let opening = || -> Result<(Database, bool), Error> {
+        let database = open_with_integrity_check(overlay.clone(), cache_bytes, Arc::clone(report))?;
         let lacks_tables = is_new(&database)?;
         Ok((database, lacks_tables))
     };
@@ -169,19 +156,44 @@ fn open_checked(
         let recovery = plan_new(space, existed)?;
         overlay.write_back().map_err(io_failure)?;
         make_tables(&database)?;
-        space.try_recover();
+        space.try_create_reserve();
         return Ok((database, recovery));
     }
     let recovery = Recovery::plan(space, &database, was_closed(&overlay)?)?;
-    space.try_recover();
+    space.try_create_reserve();
+    write_back_with_reserve(&overlay, space)?;
+    Ok((database, recovery))
+}
+
+/// Opens a database, and lets redb check and repair all its pages. The start of that check is reported once.
+fn open_with_integrity_check(
+    overlay: Overlay,
+    cache_bytes: usize,
+    report: Report,
+) -> Result<Database, Error> {
+    let is_reported = Cell::new(false);
+    Database::builder()
+        .set_cache_size(cache_bytes)
+        .set_check_integrity_on_open(true)
+        .set_repair_callback(move |_| {
+            if !is_reported.get() {
+                is_reported.set(true);
+                report(OpenProgress::Checking);
+            }
+        })
+        .create_with_backend(overlay)
+        .map_err(failure)
+}
+
+/// Writes redb's repairs to the file. If the disk is full, frees the reserve and tries once more.
+fn write_back_with_reserve(overlay: &Overlay, space: &DiskSpace) -> Result<(), Error> {
     match overlay.write_back().map_err(io_failure) {
         Err(Error::NoSpace) => {
             space.set_full().map_err(io_failure)?;
-            overlay.write_back().map_err(io_failure)?;
+            overlay.write_back().map_err(io_failure)
         },
-        other => other?,
+        other => other,
     }
-    Ok((database, recovery))
 }
 
 /// Opens the database on a disk, and creates its tables if they are missing.

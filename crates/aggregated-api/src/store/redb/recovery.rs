@@ -43,21 +43,22 @@ impl Recovery {
     ) -> Result<Self, Error> {
         let read = database.begin_read().map_err(failure)?;
         let meta = read.open_table(META).map_err(failure)?;
-        let number = |name: &str| {
+        let meta_number = |name: &str| {
             meta.get(name)
                 .map_err(failure)
                 .map(|found| found.map(|number| number.value()))
         };
-        let journal_id = number(META_JOURNAL)?;
+        let journal_id = meta_number(META_JOURNAL)?;
         let journal_exists = space.has_file(JOURNAL);
-        let name = space.file_name(JOURNAL);
-        let mut bytes = Vec::new();
-        if journal_exists && let Some(file) = space.journal().map_err(io_failure)? {
-            bytes = journal::read_file(&*file).map_err(io_failure)?;
-        }
-        let last_revision = number(META_REVISION)?.unwrap_or(0);
+        let journal_name = space.file_name(JOURNAL);
+        let bytes = if journal_exists {
+            read_journal(space)?
+        } else {
+            Vec::new()
+        };
+        let last_revision = meta_number(META_REVISION)?.unwrap_or(0);
         let replay = Replay::read(&bytes, journal_id, last_revision)
-            .map_err(|problem| journal_error(&name, &problem))?;
+            .map_err(|problem| journal_error(&journal_name, &problem))?;
         // An unreadable journal matters only if it may have had transactions that the database lacks.
         let needs_journal = match journal_id {
             Some(_) => true,
@@ -65,18 +66,14 @@ impl Recovery {
             // it.
             None if was_closed => journal_exists,
             // A database of format 1 does not say whether it has a journal.
-            None => number(META_FORMAT)? == Some(1),
+            None => meta_number(META_FORMAT)? == Some(1),
         };
-        let possible_loss = replay.unreadable_at.filter(|_| needs_journal).map(|at| {
-            if bytes.is_empty() {
-                format!("{name} is missing or empty")
-            } else {
-                format!(
-                    "{name} is cut off or damaged at byte {}",
-                    at.min(bytes.len())
-                )
-            }
-        });
+        let possible_loss = match replay.unreadable_at {
+            Some(offset) if needs_journal => {
+                Some(describe_unreadable(&journal_name, bytes.len(), offset))
+            },
+            Some(_) | None => None,
+        };
         Ok(Self {
             transactions: replay.transactions,
             possible_loss,
@@ -134,6 +131,26 @@ impl Recovery {
     }
 }
 
+/// The content of the journal file. It is empty on a disk that uses no journal.
+fn read_journal(space: &DiskSpace) -> Result<Vec<u8>, Error> {
+    match space.journal().map_err(io_failure)? {
+        Some(file) => journal::read_file(&*file).map_err(io_failure),
+        None => Ok(Vec::new()),
+    }
+}
+
+/// Says why a journal of `length` bytes cannot be read from `offset` on.
+fn describe_unreadable(name: &str, length: usize, offset: usize) -> String {
+    if length == 0 {
+        format!("{name} is missing or empty")
+    } else {
+        format!(
+            "{name} is cut off or damaged at byte {}",
+            offset.min(length)
+        )
+    }
+}
+
 /// Runs a step on the database. If the disk is full, frees the reserved space, opens the database again, and runs the
 /// step once more. Returns the database that is open at the end.
 fn run_with_reserve(
@@ -143,31 +160,40 @@ fn run_with_reserve(
     step: impl Fn(&Database) -> Result<(), Error>,
 ) -> Result<Database, Error> {
     match step(&database) {
+        Ok(()) => Ok(database),
         Err(Error::NoSpace) => {
+            // The old handle has the file locked, so it is closed first.
             drop(database);
             space.set_full().map_err(io_failure)?;
-            let database = reopen()?;
-            step(&database).map(|()| database)
+            let reopened = reopen()?;
+            step(&reopened)?;
+            Ok(reopened)
         },
-        other => other.map(|()| database),
+        Err(error) => Err(error),
     }
 }
 
 /// Creates an empty journal. Returns `None` in memory and on a full disk, where every transaction is committed directly
 /// to the database.
 fn create_journal(space: &DiskSpace, revision: Revision) -> Result<Option<Journal>, Error> {
-    let create = |file: Option<_>| file.map(|file| Journal::create(file, revision)).transpose();
-    let created = space.journal().and_then(create).map_err(io_failure);
-    if created.is_err() {
-        space.remove_journal().map_err(io_failure)?;
-    }
-    if matches!(created, Err(Error::NoSpace)) {
+    let created = match space.journal() {
+        Ok(Some(file)) => Journal::create(file, revision),
+        Ok(None) => return Ok(None),
+        Err(error) => Err(error),
+    };
+    let error = match created {
+        Ok(journal) => return Ok(Some(journal)),
+        Err(error) => io_failure(error),
+    };
+    // The file may be partly written.
+    space.remove_journal().map_err(io_failure)?;
+    if matches!(error, Error::NoSpace) {
         tracing::warn!(
             "the disk has no space for the store's journal: writes are slower until the server restarts"
         );
         return Ok(None);
     }
-    created
+    Err(error)
 }
 
 /// Records in the database which journal belongs to it.

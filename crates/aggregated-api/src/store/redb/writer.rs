@@ -4,6 +4,13 @@
 //! write-ahead log. Then it publishes their events to the watches and responds to the callers. The slower commit to the
 //! database, called a checkpoint, happens when the journal is full and before others read the database. Between batches,
 //! the thread compacts the history.
+//!
+//! The writer is in one of three states:
+//!
+//! - *Normal*, as described above.
+//! - *Full*, after a write has failed for lack of space. The disk's reserve is freed, batches are committed directly to
+//!   the database, and transactions that have only puts are refused. This ends when the reserve fits on the disk again.
+//! - *Closed*, after any other error. Every later call fails.
 
 mod compaction;
 mod transaction;
@@ -96,7 +103,7 @@ pub(super) fn spawn(
         cache_bytes,
         journal,
         uncommitted: None,
-        entry: Entry::default(),
+        journal_entry: Entry::default(),
         compaction: None,
         deleted_bytes: usize::MAX,
         buffers: Buffers::default(),
@@ -117,9 +124,10 @@ struct Writer {
     cache_bytes: usize,
     /// `None` in memory, or if the disk was full at the start.
     journal: Option<Journal>,
+    /// What the next checkpoint commits. `None` until a batch follows the last checkpoint.
     uncommitted: Option<Uncommitted>,
     /// The journal entry of the batch that is being applied.
-    entry: Entry,
+    journal_entry: Entry,
     compaction: Option<Compaction>,
     /// The bytes of the values that were deleted since the last compaction on a full disk. It starts at `usize::MAX`, so
     /// that the first such compaction is not delayed.
@@ -137,7 +145,7 @@ struct Uncommitted {
 
 impl Uncommitted {
     /// Adds the events of a batch to the number of operations and to the estimated size.
-    fn count(&mut self, events: &[Event]) {
+    fn count_events(&mut self, events: &[Event]) {
         self.operations += events.len();
         let records = events
             .iter()
@@ -148,10 +156,12 @@ impl Uncommitted {
     }
 }
 
-/// Result of a transaction, before it is durable.
-enum TxnResult {
-    Outcome(Outcome),
-    DiskFull,
+/// A batch that is durable, but that neither its callers nor the watches know of yet.
+struct WrittenBatch {
+    /// The response to each transaction, in the order of the batch.
+    responses: Vec<Result<Outcome, Error>>,
+    /// The events for the watches. `None` if the batch has changed nothing.
+    changes: Option<Commit>,
 }
 
 /// Closes the store when the writer ends, also by a panic.
@@ -165,6 +175,7 @@ impl Drop for CloseOnDrop {
 }
 
 impl Writer {
+    /// Handles commands until the store is dropped.
     fn run(mut self, mut queue: mpsc::UnboundedReceiver<Command>) {
         let mut commands = Vec::new();
         let mut batch = Vec::new();
@@ -191,7 +202,7 @@ impl Writer {
                     Command::Checkpoint(response) => checkpoint_waiters.push(response),
                     Command::Compact(upto, response) => {
                         // Earlier transactions go first, because `upto` may be the revision of one of them.
-                        self.process(&mut batch);
+                        self.handle_batch(&mut batch);
                         self.start_compaction(upto, response);
                     },
                     Command::RecordRevisionTime(time, response) => {
@@ -199,7 +210,7 @@ impl Writer {
                     },
                 }
             }
-            self.process(&mut batch);
+            self.handle_batch(&mut batch);
             if !checkpoint_waiters.is_empty() {
                 self.checkpoint_or_fail();
                 for response in checkpoint_waiters.drain(..) {
@@ -222,6 +233,7 @@ impl Writer {
         }
     }
 
+    /// Marks the database as closed, and deletes the journal.
     fn remove_journal(&self) -> Result<(), Error> {
         let write = self.begin()?.write;
         let mut meta = write.open_table(META).map_err(failure)?;
@@ -232,6 +244,7 @@ impl Writer {
         self.shared.space.remove_journal().map_err(io_failure)
     }
 
+    /// Makes a checkpoint, and closes the store if that fails.
     fn checkpoint_or_fail(&mut self) {
         if self.shared.is_closed() {
             return;
@@ -242,133 +255,143 @@ impl Writer {
     }
 
     /// Applies a batch and makes it durable, publishes its events and responds to the callers. Empties the batch.
-    fn process(&mut self, batch: &mut Vec<Submission>) {
+    fn handle_batch(&mut self, batch: &mut Vec<Submission>) {
         if batch.is_empty() {
             return;
         }
         if self.shared.is_closed() {
-            for submission in batch.drain(..) {
-                respond(submission, Err(self.shared.closed_error()));
-            }
+            refuse_all(batch, || self.shared.closed_error());
             return;
         }
         if self.shared.space.is_full() {
-            let recovered = self.shared.space.try_recover();
-            if recovered {
+            let has_space_again = self.shared.space.try_create_reserve();
+            if has_space_again {
                 tracing::info!("the store's disk has space again");
             }
         }
-        let mut applied = self.apply(batch);
-        // If the disk has just become full, remove the history and try again.
-        if matches!(applied, Err(Error::NoSpace)) {
-            applied = match self.make_room() {
-                // Smaller commits need less space, so that at least deletions succeed.
-                Ok(()) if batch.len() > 1 => {
-                    let mut rest = batch.split_off(batch.len() / 2);
-                    self.process(batch);
-                    self.process(&mut rest);
-                    return;
-                },
-                Ok(()) => self.apply(batch),
-                Err(err) => Err(err),
-            };
-            // After another failed write, the database has to be opened again.
-            if matches!(applied, Err(Error::NoSpace))
-                && let Err(err) = self.reopen_full()
-            {
-                self.fail(&err);
-            }
+        match self.write_batch(batch) {
+            Err(Error::NoSpace) => self.retry_on_full_disk(batch),
+            written => self.finish_batch(batch, written),
         }
-        match applied {
-            Ok((results, commit)) => {
-                if let Some(commit) = commit {
-                    self.revision = commit.last;
-                    self.deleted_bytes = self.deleted_bytes.saturating_add(commit.deleted_bytes());
-                    self.shared.window.push(commit);
-                    self.shared.published.send_replace(self.revision);
+    }
+
+    /// Handles a batch for which the disk had no space: removes the history, and tries again. Empties the batch.
+    fn retry_on_full_disk(&mut self, batch: &mut Vec<Submission>) {
+        let made_room = self.make_room();
+        if made_room.is_ok() && batch.len() > 1 {
+            // Smaller commits need less space, so that at least deletions succeed.
+            let mut second_half = batch.split_off(batch.len() / 2);
+            self.handle_batch(batch);
+            self.handle_batch(&mut second_half);
+            return;
+        }
+        let written = made_room.and_then(|()| self.write_batch(batch));
+        // After another failed write, the database has to be opened again.
+        if matches!(written, Err(Error::NoSpace))
+            && let Err(err) = self.reopen_full()
+        {
+            self.fail(&err);
+        }
+        self.finish_batch(batch, written);
+    }
+
+    /// Tells the watches and the callers how a batch has ended. Any error except a full disk closes the store. Empties the
+    /// batch.
+    fn finish_batch(&mut self, batch: &mut Vec<Submission>, written: Result<WrittenBatch, Error>) {
+        match written {
+            Ok(WrittenBatch { responses, changes }) => {
+                // This comes first, so that the store's revision includes a transaction when its caller gets the response.
+                if let Some(changes) = changes {
+                    self.publish(changes);
                 }
-                for (submission, result) in batch.drain(..).zip(results) {
-                    let response = match result {
-                        TxnResult::Outcome(outcome) => Ok(outcome),
-                        TxnResult::DiskFull => Err(Error::NoSpace),
-                    };
+                for (submission, response) in batch.drain(..).zip(responses) {
                     respond(submission, response);
                 }
             },
-            Err(Error::NoSpace) => {
-                for submission in batch.drain(..) {
-                    respond(submission, Err(Error::NoSpace));
-                }
-            },
+            Err(Error::NoSpace) => refuse_all(batch, || Error::NoSpace),
             Err(err) => {
                 self.fail(&err);
-                for submission in batch.drain(..) {
-                    respond(submission, Err(self.shared.closed_error()));
-                }
+                refuse_all(batch, || self.shared.closed_error());
             },
         }
     }
 
-    /// Applies a batch and makes it durable. Returns the result of each transaction, and their events if anything
-    /// changed. After an error nothing of the batch is stored.
-    fn apply(&mut self, batch: &[Submission]) -> Result<(Vec<TxnResult>, Option<Commit>), Error> {
-        let full = self.shared.space.is_full();
+    /// Advances the revision to the end of a durable batch, and gives its events to the watches.
+    fn publish(&mut self, changes: Commit) {
+        self.revision = changes.last;
+        self.deleted_bytes = self.deleted_bytes.saturating_add(changes.deleted_bytes());
+        self.shared.window.push(changes);
+        self.shared.published.send_replace(self.revision);
+    }
+
+    /// Applies a batch and makes it durable. After an error nothing of the batch is stored.
+    fn write_batch(&mut self, batch: &[Submission]) -> Result<WrittenBatch, Error> {
+        let is_full = self.shared.space.is_full();
+        let uses_journal = !is_full && self.journal.is_some();
         let mut uncommitted = match self.uncommitted.take() {
             Some(uncommitted) => uncommitted,
             None => self.begin()?,
         };
-        let mut results = Vec::with_capacity(batch.len());
+        let mut responses = Vec::with_capacity(batch.len());
         let mut revision = self.revision;
         let mut events = Vec::with_capacity(batch.len());
-        self.entry.clear();
-        let has_journal = !full && self.journal.is_some();
+        self.journal_entry.clear();
         let mut tables = Tables::open(&uncommitted.write, &mut self.buffers)?;
         for Submission { compares, ops, .. } in batch {
-            if full && only_puts(ops) {
-                results.push(TxnResult::DiskFull);
+            if is_full && only_puts(ops) {
+                responses.push(Err(Error::NoSpace));
                 continue;
             }
-            let before = revision;
+            let revision_before = revision;
             let outcome = tables.apply(compares, ops, &mut revision, &mut events)?;
-            results.push(TxnResult::Outcome(outcome));
-            if has_journal && revision > before {
-                self.entry.push(ops);
+            responses.push(Ok(outcome));
+            if uses_journal && revision > revision_before {
+                self.journal_entry.push(ops);
             }
         }
+        // The tables borrow the write transaction, which cannot be moved or committed while they are open.
         drop(tables);
-        uncommitted.count(&events);
+        uncommitted.count_events(&events);
         // If nothing has changed, there is nothing to sync.
         if revision == self.revision {
             self.uncommitted = Some(uncommitted);
-            return Ok((results, None));
+            return Ok(WrittenBatch {
+                responses,
+                changes: None,
+            });
         }
-        let is_in_journal = if has_journal {
-            self.write_journal(&uncommitted)
-        } else {
-            false
-        };
+        let is_in_journal = uses_journal && self.write_journal(&uncommitted);
         if is_in_journal {
             self.uncommitted = Some(uncommitted);
         } else {
-            // redb silently drops a damaged last commit unless it had two phases. A journal would reveal that loss, so
-            // the slower second phase is only needed without one.
-            uncommitted
-                .write
-                .set_two_phase_commit(self.journal.is_none());
-            self.commit(uncommitted.write, revision)?;
-            if let Some(journal) = &self.journal
-                && let Err(error) = journal.record_commit(revision)
-            {
-                tracing::warn!(%error, "the journal of the store cannot be written");
-            }
+            self.commit_bypassing_journal(uncommitted.write, revision)?;
         }
-        let commit = Commit {
+        let changes = Some(Commit {
             last: revision,
             events,
-        };
-        Ok((results, Some(commit)))
+        });
+        Ok(WrittenBatch { responses, changes })
     }
 
+    /// Makes a batch that is not in the journal durable, by a commit to the database.
+    fn commit_bypassing_journal(
+        &mut self,
+        mut write: WriteTransaction,
+        revision: Revision,
+    ) -> Result<(), Error> {
+        // redb silently drops a damaged last commit unless it had two phases. A journal would reveal that loss, so the
+        // slower second phase is only needed without one.
+        write.set_two_phase_commit(self.journal.is_none());
+        self.commit_and_reset_journal(write, revision)?;
+        if let Some(journal) = &self.journal
+            && let Err(error) = journal.record_commit(revision)
+        {
+            tracing::warn!(%error, "the journal of the store cannot be written");
+        }
+        Ok(())
+    }
+
+    /// Begins a write transaction of redb.
     fn begin(&self) -> Result<Uncommitted, Error> {
         let guard = self.shared.database.read();
         let database = guard.as_ref().ok_or_else(|| self.shared.closed_error())?;
@@ -387,18 +410,23 @@ impl Writer {
         // The callers are told of their success before the checkpoint, so the disk must have space for that checkpoint.
         let has_disk_space = self.shared.space.has_free(uncommitted.bytes);
         let is_checkpoint_due = uncommitted.operations > MAX_UNCOMMITTED_OPERATIONS;
-        if is_checkpoint_due || !has_disk_space || !journal.has_space(&self.entry) {
+        if is_checkpoint_due || !has_disk_space || !journal.has_space(&self.journal_entry) {
             return false;
         }
-        let written = journal.append(self.revision, &self.entry);
+        let written = journal.append(self.revision, &self.journal_entry);
         if let Err(error) = &written {
             tracing::warn!(%error, "the journal of the store cannot be written");
         }
         written.is_ok()
     }
 
-    fn commit(&mut self, write: WriteTransaction, revision: Revision) -> Result<(), Error> {
-        commit(write, revision)?;
+    /// Commits everything up to `revision` to the database, after which the journal's entries are no longer needed.
+    fn commit_and_reset_journal(
+        &mut self,
+        write: WriteTransaction,
+        revision: Revision,
+    ) -> Result<(), Error> {
+        commit_at_revision(write, revision)?;
         if let Some(journal) = &mut self.journal {
             journal.reset();
         }
@@ -416,7 +444,7 @@ impl Writer {
         if self.shared.is_database_current() {
             return write.abort().map_err(failure);
         }
-        match self.commit(write, self.revision) {
+        match self.commit_and_reset_journal(write, self.revision) {
             Err(Error::NoSpace) => self.reopen_full(),
             other => other,
         }
@@ -432,6 +460,7 @@ impl Writer {
         })
     }
 
+    /// Does the work of [`Self::reopen_full`], and leaves its errors to the caller.
     fn try_reopen_full(&mut self) -> Result<(), Error> {
         if self.shared.space.sync_failed() {
             return Err(super::unavailable_without_cause(
@@ -442,11 +471,13 @@ impl Writer {
             tracing::warn!("the store's disk is full");
         }
         self.shared.space.set_full().map_err(io_failure)?;
+        // Readers wait for this lock until the database is open again. The old handle must be closed first, because it
+        // has the file locked.
         let mut database = self.shared.database.write();
         *database = None;
         let opened = open_database(&self.shared.space, self.cache_bytes)?;
         if let Some(journal) = &mut self.journal {
-            recover(&opened, journal)?;
+            catch_up_with_journal(&opened, journal)?;
         }
         let revision = revision_range(&opened)?.revision;
         if revision != self.revision {
@@ -471,13 +502,13 @@ impl Writer {
 }
 
 /// Commits to a database what it lacks from the journal.
-fn recover(database: &Database, journal: &mut Journal) -> Result<(), Error> {
+fn catch_up_with_journal(database: &Database, journal: &mut Journal) -> Result<(), Error> {
     let mut revision = revision_range(database)?.revision;
     let transactions = journal.read(revision)?.transactions;
     if !transactions.is_empty() {
         let write = database.begin_write().map_err(failure)?;
         replay(&write, &transactions, &mut revision)?;
-        commit(write, revision)?;
+        commit_at_revision(write, revision)?;
     }
     journal.reset();
     Ok(())
@@ -497,14 +528,21 @@ pub(super) fn replay(
     Ok(())
 }
 
-/// Syncs all changes to the disk.
-fn commit(write: WriteTransaction, revision: Revision) -> Result<(), Error> {
+/// Stores `revision` as the last one of the database, and syncs all changes to the disk.
+fn commit_at_revision(write: WriteTransaction, revision: Revision) -> Result<(), Error> {
     write
         .open_table(META)
         .map_err(failure)?
         .insert(META_REVISION, revision)
         .map_err(failure)?;
     write.commit().map_err(failure)
+}
+
+/// Responds to every caller of a batch with an error, and empties the batch.
+fn refuse_all(batch: &mut Vec<Submission>, error: impl Fn() -> Error) {
+    for submission in batch.drain(..) {
+        respond(submission, Err(error()));
+    }
 }
 
 /// Responds to a caller, if it still waits.

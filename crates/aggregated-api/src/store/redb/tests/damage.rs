@@ -11,6 +11,16 @@ use super::super::tables::{FORMAT, META, META_FORMAT};
 use super::{Options, RedbStore};
 use crate::store::{Compare, Error, Op, Outcome, Revision, Store};
 
+/// The size of redb's pages, in bytes.
+const PAGE: usize = 4096;
+
+/// The content of a database file at two times.
+pub(super) struct FileContents {
+    /// While the store was open, which is how a crash leaves it.
+    unclosed: Vec<u8>,
+    closed: Vec<u8>,
+}
+
 fn open(path: &Path) -> Result<RedbStore, Error> {
     RedbStore::open(path, Options::default())
 }
@@ -24,7 +34,7 @@ async fn put(store: &RedbStore, key: &str, value: &[u8]) -> Revision {
 }
 
 /// Writes 200 values of 1,000 sevens to a store. Returns the content of its file before and after it was closed.
-pub(super) async fn filled(path: &Path) -> (Vec<u8>, Vec<u8>) {
+pub(super) async fn filled(path: &Path) -> FileContents {
     let store = open(path).unwrap();
     for number in 0..200 {
         put(&store, &format!("/k/{number}"), &[7; 1000]).await;
@@ -35,7 +45,30 @@ pub(super) async fn filled(path: &Path) -> (Vec<u8>, Vec<u8>) {
     }
     let unclosed = std::fs::read(path).unwrap();
     drop(store);
-    (unclosed, std::fs::read(path).unwrap())
+    let closed = std::fs::read(path).unwrap();
+    FileContents { unclosed, closed }
+}
+
+/// Returns a copy of a file that [`filled`] wrote, with one bit flipped in each page that has values and begins before
+/// the offset `end`.
+fn with_flipped_values(file: &[u8], end: usize) -> Vec<u8> {
+    // The values consist of sevens, which makes them easy to find.
+    const PART_OF_A_VALUE: [u8; 64] = [7; 64];
+    let mut flipped = file.to_vec();
+    let mut flipped_pages = 0;
+    for page_start in (0..end).step_by(PAGE) {
+        let page = &file[page_start..file.len().min(page_start + PAGE)];
+        let found = page
+            .windows(PART_OF_A_VALUE.len())
+            .position(|bytes| bytes == PART_OF_A_VALUE);
+        if let Some(part_start) = found {
+            let middle_of_part = page_start + part_start + PART_OF_A_VALUE.len() / 2;
+            flipped[middle_of_part] ^= 0x40;
+            flipped_pages += 1;
+        }
+    }
+    assert!(flipped_pages > 10, "the values were found");
+    flipped
 }
 
 #[tokio::test]
@@ -122,7 +155,7 @@ async fn only_a_closed_file_has_format_1() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("db");
     drop(open(&path).unwrap());
-    let (unclosed, closed) = filled(&path).await;
+    let FileContents { unclosed, closed } = filled(&path).await;
     for (bytes, format) in [(unclosed, 2), (closed, 1)] {
         std::fs::write(&path, bytes).unwrap();
         let database = Database::open(&path).unwrap();
@@ -169,7 +202,7 @@ fn a_missing_folder_is_an_error_with_its_cause() {
 async fn a_damaged_file_is_refused_and_not_changed() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("db");
-    let (unclosed, closed) = filled(&path).await;
+    let FileContents { unclosed, closed } = filled(&path).await;
     let last_used_offset = unclosed.iter().rposition(|byte| *byte != 0).unwrap();
 
     // Collect damaged files, each with a name: one of another kind, truncated ones, and ones whose header is erased.
@@ -182,37 +215,29 @@ async fn a_damaged_file_is_refused_and_not_changed() {
         ));
         damaged.push((
             format!("cut at a page {state}"),
-            bytes[..(last_used_offset / 2).next_multiple_of(4096)].to_vec(),
+            bytes[..(last_used_offset / 2).next_multiple_of(PAGE)].to_vec(),
         ));
         damaged.push((
             format!("headless {state}"),
             [&[0; 512], &bytes[512..]].concat(),
         ));
     }
-    // Flip a bit of one value in each page that has values. They consist of sevens, which makes them easy to find.
-    let value_offsets: Vec<usize> = (0..last_used_offset)
-        .step_by(4096)
-        .filter_map(|page_start| {
-            let page = &unclosed[page_start..unclosed.len().min(page_start + 4096)];
-            let sevens_start = page.windows(64).position(|bytes| bytes == [7; 64])?;
-            Some(page_start + sevens_start + 32)
-        })
-        .collect();
-    assert!(value_offsets.len() > 10);
-    let mut flipped = unclosed.clone();
-    for at in &value_offsets {
-        flipped[*at] ^= 0x40;
-    }
+    let flipped = with_flipped_values(&unclosed, last_used_offset);
     damaged.push(("flipped".to_owned(), flipped));
+
     for (name, bytes) in damaged {
-        let path = folder.path().join(&name);
-        std::fs::write(&path, &bytes).unwrap();
-        match open(&path) {
+        let damaged_path = folder.path().join(&name);
+        std::fs::write(&damaged_path, &bytes).unwrap();
+        match open(&damaged_path) {
             Err(Error::Corrupt(_)) => {},
             other => panic!("{name}: {other:?}"),
         }
-        assert!(std::fs::read(&path).unwrap() == bytes, "{name} was changed");
+        assert!(
+            std::fs::read(&damaged_path).unwrap() == bytes,
+            "{name} was changed"
+        );
     }
+
     // Without damage, the same file opens and has its values.
     std::fs::write(&path, &unclosed).unwrap();
     let store = open(&path).unwrap();

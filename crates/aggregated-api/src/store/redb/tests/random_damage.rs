@@ -31,6 +31,12 @@ struct Snapshot {
     revision: Revision,
 }
 
+/// One store, with the same writes, after each way in which its process can end.
+struct Endings {
+    killed: Snapshot,
+    closed: Snapshot,
+}
+
 #[derive(Clone, Copy, Debug)]
 enum Damage {
     Remove,
@@ -90,7 +96,7 @@ fn put(key: usize, bytes: usize) -> Op {
 
 /// Writes `first` and `last` to a new store. Returns its files as a killed process leaves them, where only the journal
 /// has the `last` writes, and as they are after the store was closed.
-async fn killed_and_closed(first: Vec<Op>, last: Vec<Op>) -> [Snapshot; 2] {
+async fn killed_and_closed(first: Vec<Op>, last: Vec<Op>) -> Endings {
     let folder = tempfile::tempdir().unwrap();
     let store = open(folder.path()).unwrap();
     for ops in [first, last] {
@@ -100,20 +106,24 @@ async fn killed_and_closed(first: Vec<Op>, last: Vec<Op>) -> [Snapshot; 2] {
             store.txn(Vec::new(), vec![op]).await.unwrap();
         }
     }
-    let killed = read_files(folder.path());
-    let records = records(&store).await;
-    let revision = store.revision();
+    // The files are copied before the next read, which commits the `last` writes to the database.
+    let killed = Snapshot {
+        files: read_files(folder.path()),
+        records: records(&store).await,
+        revision: store.revision(),
+    };
     drop(store);
-    [killed, read_files(folder.path())].map(|files| Snapshot {
-        files,
-        records: records.clone(),
-        revision,
-    })
+    let closed = Snapshot {
+        files: read_files(folder.path()),
+        records: killed.records.clone(),
+        revision: killed.revision,
+    };
+    Endings { killed, closed }
 }
 
 /// The killed and the closed state of a store with 20 writes. When it is killed, the last ten are in the blocks 1 to 10
 /// of the journal.
-async fn twenty_writes() -> [Snapshot; 2] {
+async fn twenty_writes() -> Endings {
     let puts = |from| (from..from + 10).map(|key| put(key, 900)).collect();
     killed_and_closed(puts(0), puts(10)).await
 }
@@ -131,16 +141,17 @@ impl Snapshot {
         damaged
     }
 
-    /// Opens the files, and checks the result.
-    async fn open(&self, case: &str) -> Opened {
+    /// Opens a store on a copy of the files, and returns how that ended. Asserts that the store kept the promises of that
+    /// ending. `case` names the damage in the messages.
+    async fn open_and_check(&self, case: &str) -> Opened {
         let temporary = tempfile::tempdir().unwrap();
         let folder = temporary.path();
         for (name, bytes) in &self.files {
             std::fs::write(folder.join(name), bytes).unwrap();
         }
         let path = folder.join(DATABASE).display().to_string();
-        let (store, log) = open_logged(folder);
-        let store = match store {
+        let (opened, log) = open_logged(folder);
+        let store = match opened {
             Ok(store) => store,
             Err(error) => {
                 let text = error.to_string();
@@ -166,9 +177,10 @@ impl Snapshot {
         let resumed = store.watch("", self.revision).next().await.unwrap();
         assert!(matches!(resumed, Err(Error::Compacted { .. })), "{case}");
         drop(store);
-        let (store, log) = open_logged(folder);
-        assert_eq!(store.unwrap().revision(), revision, "{case}");
-        assert_eq!(log, "", "{case}");
+        // The next start neither skips revisions nor warns again.
+        let (reopened, second_log) = open_logged(folder);
+        assert_eq!(reopened.unwrap().revision(), revision, "{case}");
+        assert_eq!(second_log, "", "{case}");
         Opened::Warned
     }
 }
@@ -188,9 +200,28 @@ fn random_writes(rng: &mut StdRng) -> Vec<Op> {
 /// Picks an offset in a file. It is mostly in the first blocks, and at the start of a block, because much of each
 /// file is unused.
 fn random_offset(rng: &mut StdRng, length: usize) -> usize {
-    let blocks = [1, 16, 16, 64, length / BLOCK][rng.random_range(0..5)];
-    let bytes = [32, 320, BLOCK][rng.random_range(0..3)];
-    (rng.random_range(0..blocks) * BLOCK + rng.random_range(0..bytes)) % length
+    let block_limits = [1, 16, 16, 64, length / BLOCK];
+    let byte_limits = [32, 320, BLOCK];
+    let block_limit = block_limits[rng.random_range(0..block_limits.len())];
+    let byte_limit = byte_limits[rng.random_range(0..byte_limits.len())];
+    let block = rng.random_range(0..block_limit);
+    let byte_in_block = rng.random_range(0..byte_limit);
+    (block * BLOCK + byte_in_block) % length
+}
+
+/// The damages to try on a file of `length` bytes: three fixed ones, and five random ones in each round.
+fn random_damages(rng: &mut StdRng, length: usize, rounds: usize) -> Vec<Damage> {
+    let mut damages = vec![Damage::Remove, Damage::Cut(0), Damage::Cut(length - 1)];
+    for _ in 0..rounds {
+        damages.extend([
+            Damage::Cut(random_offset(rng, length)),
+            Damage::Flip(random_offset(rng, length), rng.random_range(0..8)),
+            Damage::Flip(random_offset(rng, length), rng.random_range(0..8)),
+            Damage::Fill(random_offset(rng, length), 0),
+            Damage::Fill(random_offset(rng, length), rng.random()),
+        ]);
+    }
+    damages
 }
 
 #[tokio::test]
@@ -201,26 +232,19 @@ async fn no_damage_loses_a_write_silently() {
     let mut counts = BTreeMap::<Opened, usize>::new();
     for seed in 0..seeds {
         let rng = &mut StdRng::seed_from_u64(seed);
-        let snapshots = killed_and_closed(random_writes(rng), random_writes(rng)).await;
-        for (state, snapshot) in ["killed", "closed"].into_iter().zip(snapshots) {
-            assert_eq!(snapshot.open(state).await, Opened::Whole);
+        let Endings { killed, closed } =
+            killed_and_closed(random_writes(rng), random_writes(rng)).await;
+        for (state, snapshot) in [("killed", killed), ("closed", closed)] {
+            assert_eq!(snapshot.open_and_check(state).await, Opened::Whole);
             for (file, bytes) in &snapshot.files {
-                let length = bytes.len();
-                let mut damages = vec![Damage::Remove, Damage::Cut(0), Damage::Cut(length - 1)];
                 // The content of the reserve does not matter, so one round is enough for it.
                 let rounds = if *file == RESERVE { 1 } else { 6 };
-                for _ in 0..rounds {
-                    damages.extend([
-                        Damage::Cut(random_offset(rng, length)),
-                        Damage::Flip(random_offset(rng, length), rng.random_range(0..8)),
-                        Damage::Flip(random_offset(rng, length), rng.random_range(0..8)),
-                        Damage::Fill(random_offset(rng, length), 0),
-                        Damage::Fill(random_offset(rng, length), rng.random()),
-                    ]);
-                }
-                for damage in damages {
+                for damage in random_damages(rng, bytes.len(), rounds) {
                     let case = format!("seed {seed}, {state}, {file}, {damage:?}");
-                    let opened = snapshot.with_damage(file, damage).open(&case).await;
+                    let opened = snapshot
+                        .with_damage(file, damage)
+                        .open_and_check(&case)
+                        .await;
                     if *file == RESERVE {
                         assert_eq!(opened, Opened::Whole, "{case}");
                     }
@@ -235,7 +259,7 @@ async fn no_damage_loses_a_write_silently() {
 
 #[tokio::test]
 async fn a_journal_is_read_as_far_as_it_can_be() {
-    let [killed, _] = twenty_writes().await;
+    let killed = twenty_writes().await.killed;
     let length = killed.files[JOURNAL].len();
     for (damage, expected) in [
         // Damage to the file's header or to unused blocks loses nothing.
@@ -254,55 +278,63 @@ async fn a_journal_is_read_as_far_as_it_can_be() {
         (Damage::Remove, Opened::Warned),
     ] {
         let case = format!("{damage:?}");
-        let opened = killed.with_damage(JOURNAL, damage).open(&case).await;
+        let opened = killed
+            .with_damage(JOURNAL, damage)
+            .open_and_check(&case)
+            .await;
         assert_eq!(opened, expected, "{case}");
     }
 }
 
 #[tokio::test]
 async fn a_changed_value_in_a_closed_database_is_refused() {
-    let [_, mut closed] = twenty_writes().await;
+    let mut closed = twenty_writes().await.closed;
     let chunks = closed.files.get_mut(DATABASE).unwrap().chunks_mut(64);
     for chunk in chunks.filter(|chunk| **chunk == [7; 64]) {
         chunk[0] ^= 1;
     }
-    assert_eq!(closed.open("flipped").await, Opened::Refused);
+    assert_eq!(closed.open_and_check("flipped").await, Opened::Refused);
 }
 
 /// redb mistakes a damaged last commit for an interrupted one, and falls back to the commit before it. The second value
 /// here is larger than the journal's 1 MiB, so it is only in that last commit.
 #[tokio::test]
 async fn the_loss_of_a_commit_that_was_too_large_for_the_journal_is_noticed() {
-    let [killed, _] = killed_and_closed(vec![put(0, 10)], vec![put(1, 1_100_000)]).await;
+    let killed = killed_and_closed(vec![put(0, 10)], vec![put(1, 1_100_000)])
+        .await
+        .killed;
     let mut blocks = killed.files[DATABASE].chunks(BLOCK);
     let at = blocks.position(|block| block == [7; BLOCK]).unwrap() * BLOCK;
     let damaged = killed.with_damage(DATABASE, Damage::Flip(at, 0));
-    assert_eq!(damaged.open("flipped").await, Opened::Refused);
+    assert_eq!(damaged.open_and_check("flipped").await, Opened::Refused);
 }
 
 #[tokio::test]
 async fn the_journal_of_another_database_is_refused() {
-    let [mut killed, _] = twenty_writes().await;
-    let [other, _] = twenty_writes().await;
+    let mut killed = twenty_writes().await.killed;
+    let other = twenty_writes().await.killed;
     killed.files.insert(JOURNAL, other.files[JOURNAL].clone());
-    assert_eq!(killed.open("mixed").await, Opened::Refused);
+    assert_eq!(killed.open_and_check("mixed").await, Opened::Refused);
 }
 
 #[tokio::test]
 async fn the_remedies_use_no_revision_again() {
-    let [killed, _] = twenty_writes().await;
-    let [_, backup] = killed_and_closed(vec![put(0, 10)], Vec::new()).await;
+    let killed = twenty_writes().await.killed;
+    let backup = killed_and_closed(vec![put(0, 10)], Vec::new()).await.closed;
     // First remedy: restore an older database, and empty the journal, which does not belong to it.
     let mut restored = killed.clone();
     restored.files.extend(backup.files);
-    assert_eq!(restored.open("backup").await, Opened::Refused);
+    assert_eq!(restored.open_and_check("backup").await, Opened::Refused);
     let restored = restored.with_damage(JOURNAL, Damage::Cut(0));
-    assert_eq!(restored.open("empty journal").await, Opened::Warned);
+    assert_eq!(
+        restored.open_and_check("empty journal").await,
+        Opened::Warned
+    );
 
     // Second remedy: start with an empty store.
     let empty = killed
         .with_damage(DATABASE, Damage::Cut(0))
         .with_damage(JOURNAL, Damage::Remove)
         .with_damage(RESERVE, Damage::Remove);
-    assert_eq!(empty.open("empty store").await, Opened::Warned);
+    assert_eq!(empty.open_and_check("empty store").await, Opened::Warned);
 }

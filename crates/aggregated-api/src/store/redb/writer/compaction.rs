@@ -5,7 +5,7 @@
 
 use std::sync::atomic::Ordering;
 
-use ::redb::ReadableTable;
+use ::redb::{ReadableTable, WriteTransaction};
 use tokio::sync::oneshot;
 
 use super::{Writer, send};
@@ -26,6 +26,15 @@ pub(super) struct Compaction {
     upto: Revision,
     /// The callers that get the result at the end.
     waiting: Vec<oneshot::Sender<Result<(), Error>>>,
+}
+
+impl Compaction {
+    /// Sends the result to every caller that waits for the compaction.
+    fn respond(self, result: impl Fn() -> Result<(), Error>) {
+        for waiting in self.waiting {
+            send(waiting, result());
+        }
+    }
 }
 
 /// How far a compaction is after one piece.
@@ -68,11 +77,12 @@ impl Writer {
             send(response, Ok(()));
             return;
         }
-        self.compact_upto(upto).waiting.push(response);
+        let compaction = self.start_or_extend_compaction(upto);
+        compaction.waiting.push(response);
     }
 
     /// Starts a compaction up to a revision, or extends the running one.
-    fn compact_upto(&mut self, upto: Revision) -> &mut Compaction {
+    fn start_or_extend_compaction(&mut self, upto: Revision) -> &mut Compaction {
         let compaction = self.compaction.get_or_insert_with(|| Compaction {
             upto,
             waiting: Vec::new(),
@@ -81,7 +91,8 @@ impl Writer {
         compaction
     }
 
-    /// Compacts earlier than requested when the disk is almost full.
+    /// Starts a compaction that nobody has requested, if the disk is full and enough was deleted, or if it has just become
+    /// almost full.
     pub(super) fn compact_early(&mut self) {
         if self.shared.is_closed() {
             return;
@@ -103,7 +114,7 @@ impl Writer {
             revision = upto,
             "the store's disk is almost full: old revisions are removed early, and clients that need them get 410"
         );
-        self.compact_upto(upto);
+        self.start_or_extend_compaction(upto);
     }
 
     /// Opens the database again after a write without space, and removes all history.
@@ -127,18 +138,7 @@ impl Writer {
         time: RevisionTime,
         response: oneshot::Sender<Result<(), Error>>,
     ) {
-        let result = if self.shared.is_closed() {
-            Err(self.shared.closed_error())
-        } else if self.shared.space.is_full() {
-            // The space that was reserved for a full disk is only for deletions.
-            Err(Error::NoSpace)
-        } else {
-            let checkpoint = self.checkpoint();
-            match checkpoint.and_then(|()| self.write_revision_time(time)) {
-                Err(Error::NoSpace) => self.reopen_full().and(Err(Error::NoSpace)),
-                other => other,
-            }
-        };
+        let result = self.try_record_revision_time(time);
         // Any error except a full disk closes the store.
         if let Err(err) = &result
             && !matches!(err, Error::NoSpace)
@@ -147,6 +147,23 @@ impl Writer {
             self.fail(err);
         }
         send(response, result);
+    }
+
+    fn try_record_revision_time(&mut self, time: RevisionTime) -> Result<(), Error> {
+        if self.shared.is_closed() {
+            return Err(self.shared.closed_error());
+        }
+        if self.shared.space.is_full() {
+            // The space that was reserved for a full disk is only for deletions.
+            return Err(Error::NoSpace);
+        }
+        // redb allows only one write transaction at a time, so the checkpoint ends the open one.
+        let checkpoint = self.checkpoint();
+        let written = checkpoint.and_then(|()| self.write_revision_time(time));
+        if matches!(written, Err(Error::NoSpace)) {
+            self.reopen_full()?;
+        }
+        written
     }
 
     fn write_revision_time(&self, time: RevisionTime) -> Result<(), Error> {
@@ -163,41 +180,40 @@ impl Writer {
 
     /// Removes the next piece of history. After the last one, responds to the callers.
     pub(super) fn compact_piece(&mut self) {
-        let Some(mut compaction) = self.compaction.take() else {
+        let Some(compaction) = self.compaction.take() else {
             return;
         };
-        let checkpoint = self.checkpoint();
-        let was_full = self.shared.space.is_full();
-        let result = match checkpoint.and_then(|()| self.remove_piece(compaction.upto)) {
-            Ok(CompactionProgress::Unfinished) => {
-                self.compaction = Some(compaction);
-                return;
+        match self.advance_compaction(compaction.upto) {
+            Ok(CompactionProgress::Unfinished) => self.compaction = Some(compaction),
+            Ok(CompactionProgress::Finished) => compaction.respond(|| Ok(())),
+            Err(Error::NoSpace) => compaction.respond(|| Err(Error::NoSpace)),
+            Err(err) => {
+                self.fail(&err);
+                compaction.respond(|| Err(self.shared.closed_error()));
             },
-            Ok(CompactionProgress::Finished) if was_full => self.shrink(),
-            Ok(CompactionProgress::Finished) => Ok(()),
-            Err(Error::NoSpace) => match self.reopen_full() {
-                // The disk's reserve has just been freed, so the piece gets another try.
-                Ok(()) if !was_full => {
-                    self.compaction = Some(compaction);
-                    return;
-                },
-                Ok(()) => Err(Error::NoSpace),
-                Err(err) => Err(err),
-            },
-            Err(err) => Err(err),
-        };
-        if let Err(err) = &result
-            && !matches!(err, Error::NoSpace)
-        {
-            self.fail(err);
         }
-        for waiting in compaction.waiting.drain(..) {
-            let response = match &result {
-                Ok(()) => Ok(()),
-                Err(Error::NoSpace) => Err(Error::NoSpace),
-                Err(_) => Err(self.shared.closed_error()),
-            };
-            send(waiting, response);
+    }
+
+    /// Removes one piece of the history up to `upto`, and handles a full disk.
+    fn advance_compaction(&mut self, upto: Revision) -> Result<CompactionProgress, Error> {
+        // redb allows only one write transaction at a time, so the checkpoint ends the open one.
+        let checkpoint = self.checkpoint();
+        // This is read after the checkpoint, which may have found the disk full.
+        let was_full = self.shared.space.is_full();
+        match checkpoint.and_then(|()| self.remove_piece(upto)) {
+            Ok(CompactionProgress::Finished) if was_full => {
+                self.shrink()?;
+                Ok(CompactionProgress::Finished)
+            },
+            Err(Error::NoSpace) => {
+                self.reopen_full()?;
+                if was_full {
+                    return Err(Error::NoSpace);
+                }
+                // The disk's reserve has just been freed, so the piece gets another try.
+                Ok(CompactionProgress::Unfinished)
+            },
+            other => other,
         }
     }
 
@@ -210,7 +226,7 @@ impl Writer {
         };
         match shrunk {
             Ok(_) => {
-                self.shared.space.try_recover();
+                self.shared.space.try_create_reserve();
                 Ok(())
             },
             Err(Error::NoSpace) => self.reopen_full(),
@@ -223,38 +239,9 @@ impl Writer {
         let guard = self.shared.database.read();
         let database = guard.as_ref().ok_or_else(|| self.shared.closed_error())?;
         let write = database.begin_write().map_err(failure)?;
-        let mut removed_revisions = 0;
-        // Store the new limit of the history, and remove the times of the revisions up to it.
-        let already_compacted = {
-            let mut meta = write.open_table(META).map_err(failure)?;
-            let already_compacted = meta
-                .get(META_COMPACTED)
-                .map_err(failure)?
-                .map_or(0, |value| value.value());
-            if already_compacted < upto {
-                meta.insert(META_COMPACTED, upto).map_err(failure)?;
-                let mut times = write.open_table(REVISION_TIMES).map_err(failure)?;
-                times.retain_in(..=upto, |_, _| false).map_err(failure)?;
-            }
-            already_compacted
-        };
-        // Remove the oldest entries of `log`, and the replaced records in `undo` that they name.
-        {
-            let mut log = write.open_table(LOG).map_err(failure)?;
-            let mut undo = write.open_table(UNDO).map_err(failure)?;
-            for entry in log
-                .extract_from_if(..=upto, |_, _| true)
-                .map_err(failure)?
-                .take(REVISIONS_PER_PIECE)
-            {
-                let (revision, keys) = entry.map_err(failure)?;
-                for key in log_keys(keys.value()) {
-                    undo.remove((key?, revision.value())).map_err(failure)?;
-                }
-                removed_revisions += 1;
-            }
-        }
-        if removed_revisions == 0 && already_compacted >= upto {
+        let previous_limit = raise_compacted_limit(&write, upto)?;
+        let removed_revisions = remove_oldest_revisions(&write, upto)?;
+        if removed_revisions == 0 && previous_limit >= upto {
             write.abort().map_err(failure)?;
             return Ok(CompactionProgress::Finished);
         }
@@ -266,4 +253,41 @@ impl Writer {
             Ok(CompactionProgress::Finished)
         }
     }
+}
+
+/// Stores `upto` as the revision up to which the history is compacted, unless the stored limit is at least as high, and
+/// removes the times of the revisions up to it. Returns the previous limit.
+fn raise_compacted_limit(write: &WriteTransaction, upto: Revision) -> Result<Revision, Error> {
+    let mut meta = write.open_table(META).map_err(failure)?;
+    let previous_limit = meta
+        .get(META_COMPACTED)
+        .map_err(failure)?
+        .map_or(0, |value| value.value());
+    if previous_limit < upto {
+        meta.insert(META_COMPACTED, upto).map_err(failure)?;
+        let mut times = write.open_table(REVISION_TIMES).map_err(failure)?;
+        times.retain_in(..=upto, |_, _| false).map_err(failure)?;
+    }
+    Ok(previous_limit)
+}
+
+/// Removes the history of at most [`REVISIONS_PER_PIECE`] revisions up to `upto`, and returns their number. The history of
+/// a revision is its entry in `log`, which names the changed keys, and the replaced records of these keys in `undo`.
+fn remove_oldest_revisions(write: &WriteTransaction, upto: Revision) -> Result<usize, Error> {
+    let mut log = write.open_table(LOG).map_err(failure)?;
+    let mut undo = write.open_table(UNDO).map_err(failure)?;
+    let mut removed_revisions = 0;
+    // The iterator removes each entry that it yields.
+    for entry in log
+        .extract_from_if(..=upto, |_, _| true)
+        .map_err(failure)?
+        .take(REVISIONS_PER_PIECE)
+    {
+        let (revision, keys) = entry.map_err(failure)?;
+        for key in log_keys(keys.value()) {
+            undo.remove((key?, revision.value())).map_err(failure)?;
+        }
+        removed_revisions += 1;
+    }
+    Ok(removed_revisions)
 }
