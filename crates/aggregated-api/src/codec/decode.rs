@@ -86,35 +86,49 @@ fn read_json(body: &[u8], progress: &mut Progress) -> Result<Value, ApiError> {
 /// parser copies the value of a merge key once for each merge key that encloses it.
 fn read_yaml(body: &[u8], progress: &mut Progress) -> Result<Value, ApiError> {
     let text = std::str::from_utf8(body).map_err(|e| malformed(&e))?;
-    let read = |progress: &mut Progress, merge_keys, budget| {
-        // Each attempt counts from zero.
-        *progress = Progress::new(progress.max_values);
-        let options = serde_saphyr::options! {
-            duplicate_keys: DuplicateKeyPolicy::PassThrough,
-            merge_keys: merge_keys,
-            budget: budget,
-        };
-        serde_saphyr::with_deserializer_from_str_with_options(text, options, |yaml| {
-            Reader::new(progress).deserialize(yaml)
-        })
-        .map_err(|e| malformed(&e))
-    };
-    if progress.max_values == usize::MAX {
-        return read(progress, MergeKeyPolicy::Merge, Some(Budget::default()));
+    let is_unlimited = progress.max_values == usize::MAX;
+    if is_unlimited {
+        return parse_yaml(
+            text,
+            progress,
+            MergeKeyPolicy::Merge,
+            Some(Budget::default()),
+        );
     }
-    let small = serde_saphyr::budget! {
+    let small_budget = serde_saphyr::budget! {
         max_nodes: MAX_NODES_WITH_MERGE_KEYS,
         max_total_scalar_bytes: MAX_TEXT_BYTES_WITH_MERGE_KEYS,
     };
-    let large = serde_saphyr::budget! {
+    let large_budget = serde_saphyr::budget! {
         max_nodes: progress.max_values.saturating_add(ROOM_FOR_YAML_KEYS),
         max_recorded_anchor_events: MAX_ANCHORED_TOKENS,
         max_recorded_anchor_bytes: MAX_TEXT_BYTES,
         max_total_scalar_bytes: 2 * MAX_TEXT_BYTES,
     };
     // Try it as a small document with merge keys first, and then as a large one without.
-    read(progress, MergeKeyPolicy::Merge, small)
-        .or_else(|_| read(progress, MergeKeyPolicy::Error, large))
+    if let Ok(value) = parse_yaml(text, progress, MergeKeyPolicy::Merge, small_budget) {
+        return Ok(value);
+    }
+    parse_yaml(text, progress, MergeKeyPolicy::Error, large_budget)
+}
+
+/// Makes one attempt to parse YAML. `budget` has the parser's own limits. The counts in `progress` start from zero.
+fn parse_yaml(
+    text: &str,
+    progress: &mut Progress,
+    merge_keys: MergeKeyPolicy,
+    budget: Option<Budget>,
+) -> Result<Value, ApiError> {
+    *progress = Progress::new(progress.max_values);
+    let options = serde_saphyr::options! {
+        duplicate_keys: DuplicateKeyPolicy::PassThrough,
+        merge_keys: merge_keys,
+        budget: budget,
+    };
+    serde_saphyr::with_deserializer_from_str_with_options(text, options, |yaml| {
+        Reader::new(progress).deserialize(yaml)
+    })
+    .map_err(|e| malformed(&e))
 }
 
 /// The number of values in a document, as [`decode`] counts them.

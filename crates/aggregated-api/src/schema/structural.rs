@@ -402,9 +402,12 @@ impl Schema {
             format!("should be at least {min} chars long")
         } else if self.is_time && text.parse::<jiff::Timestamp>().is_err() {
             "must be of type date-time, such as 2050-01-01T00:00:00Z".to_owned()
-        } else {
-            let pattern = self.pattern.as_ref().filter(|p| !p.is_match(text))?;
+        } else if let Some(pattern) = &self.pattern
+            && !pattern.is_match(text)
+        {
             format!("should match '{pattern}'")
+        } else {
+            return None;
         };
         let detail = format!("{} in body {rule}", name_in_message(path));
         Some(FieldError::invalid(path, &text, &detail))

@@ -26,35 +26,42 @@ struct Operation {
     method: &'static str,
     /// The value of `x-kubernetes-action`.
     action: &'static str,
-    /// The parts of the operation id before and after the group-version, such as `delete` and `Collection`.
-    id: (&'static str, &'static str),
+    /// The start of the operation id, such as `delete`. See [`Endpoint::operation_id`].
+    id_verb: &'static str,
+    /// The part of the operation id after the group-version: `Collection` or nothing.
+    id_target: &'static str,
     /// A text in which `{kind}` and `{subresource}` are replaced.
     description: &'static str,
     query: &'static [Parameter],
     request: Body,
-    /// The status code and the body of a successful response.
-    response: (&'static str, Body),
+    /// The status code of a successful response.
+    success_code: &'static str,
+    response: Body,
 }
 
 const LIST_OR_WATCH: Operation = Operation {
     verb: "list",
     method: "get",
     action: "list",
-    id: ("list", ""),
+    id_verb: "list",
+    id_target: "",
     description: "list or watch objects of kind {kind}",
     query: LIST_PARAMETERS,
     request: Body::Nothing,
-    response: ("200", Body::List),
+    success_code: "200",
+    response: Body::List,
 };
 const CREATE: Operation = Operation {
     verb: "create",
     method: "post",
     action: "post",
-    id: ("create", ""),
+    id_verb: "create",
+    id_target: "",
     description: "create a {kind}",
     query: WRITE_PARAMETERS,
     request: Body::Object,
-    response: ("201", Body::Object),
+    success_code: "201",
+    response: Body::Object,
 };
 const COLLECTION_OPERATIONS: [Operation; 3] = [
     LIST_OR_WATCH,
@@ -63,42 +70,50 @@ const COLLECTION_OPERATIONS: [Operation; 3] = [
         verb: "deletecollection",
         method: "delete",
         action: "deletecollection",
-        id: ("delete", "Collection"),
+        id_verb: "delete",
+        id_target: "Collection",
         description: "delete a collection of {kind}",
         query: DELETE_PARAMETERS,
         request: Body::Nothing,
-        response: ("200", Body::List),
+        success_code: "200",
+        response: Body::List,
     },
 ];
 const READ: Operation = Operation {
     verb: "get",
     method: "get",
     action: "get",
-    id: ("read", ""),
+    id_verb: "read",
+    id_target: "",
     description: "read the specified {kind}",
     query: &[],
     request: Body::Nothing,
-    response: ("200", Body::Object),
+    success_code: "200",
+    response: Body::Object,
 };
 const REPLACE: Operation = Operation {
     verb: "update",
     method: "put",
     action: "put",
-    id: ("replace", ""),
+    id_verb: "replace",
+    id_target: "",
     description: "replace the specified {kind}",
     query: WRITE_PARAMETERS,
     request: Body::Object,
-    response: ("200", Body::Object),
+    success_code: "200",
+    response: Body::Object,
 };
 const PATCH: Operation = Operation {
     verb: "patch",
     method: "patch",
     action: "patch",
-    id: ("patch", ""),
+    id_verb: "patch",
+    id_target: "",
     description: "partially update the specified {kind}",
     query: &[DRY_RUN, FIELD_MANAGER, FIELD_VALIDATION, FORCE],
     request: Body::Patch,
-    response: ("200", Body::Object),
+    success_code: "200",
+    response: Body::Object,
 };
 const SUBRESOURCE_OPERATIONS: [Operation; 4] = [
     Operation {
@@ -126,11 +141,13 @@ const OBJECT_OPERATIONS: [Operation; 4] = [
         verb: "delete",
         method: "delete",
         action: "delete",
-        id: ("delete", ""),
+        id_verb: "delete",
+        id_target: "",
         description: "delete a {kind}",
         query: DELETE_PARAMETERS,
         request: Body::DeleteOptions,
-        response: ("200", Body::Status),
+        success_code: "200",
+        response: Body::Status,
     },
 ];
 
@@ -218,50 +235,37 @@ pub(super) fn add(paths: &mut Map<String, Value>, gv: &GroupVersionDiscovery, ki
         (format!("{base}/{plural}"), "")
     };
     let object = format!("{collection}/{{name}}");
-    // Adds a path with those of `operations` whose verb is in `verbs`. A path without any is left out.
-    let mut add =
-        |path: &str, operations: &[Operation], endpoint: &Endpoint<'_>, verbs: &[&str]| {
-            let served: Vec<_> = operations
-                .iter()
-                .filter(|operation| verbs.contains(&operation.verb))
-                .map(|operation| (operation.method.to_owned(), endpoint.render(operation)))
-                .collect();
-            if !served.is_empty() {
-                let mut item = Map::from_iter(served);
-                item.insert("parameters".to_owned(), parameters(path));
-                paths.insert(path.to_owned(), Value::Object(item));
-            }
-        };
     let endpoint = Endpoint {
         gv,
         kind,
-        body: &info.kind,
-        group_version: None,
+        verbs: &kind.verbs,
+        body_kind: &info.kind,
+        body_group_version: None,
         scope,
         suffix: String::new(),
     };
-    add(&collection, &COLLECTION_OPERATIONS, &endpoint, &kind.verbs);
-    add(&object, &OBJECT_OPERATIONS, &endpoint, &kind.verbs);
+    endpoint.add_path(paths, &collection, &COLLECTION_OPERATIONS);
+    endpoint.add_path(paths, &object, &OBJECT_OPERATIONS);
     if info.namespaced {
         let all_namespaces = Endpoint {
             scope: "",
             suffix: "ForAllNamespaces".to_owned(),
             ..endpoint
         };
-        let path = format!("{base}/{plural}");
-        add(&path, &[LIST_OR_WATCH], &all_namespaces, &kind.verbs);
+        all_namespaces.add_path(paths, &format!("{base}/{plural}"), &[LIST_OR_WATCH]);
     }
     for sub in &kind.subresources {
-        let endpoint = Endpoint {
+        let subresource = Endpoint {
             gv,
             kind,
-            body: &sub.kind,
-            group_version: sub.group_version,
+            verbs: &sub.verbs,
+            body_kind: &sub.kind,
+            body_group_version: sub.group_version,
             scope,
             suffix: capitalised(sub.name),
         };
         let path = format!("{object}/{}", sub.name);
-        add(&path, &SUBRESOURCE_OPERATIONS, &endpoint, &sub.verbs);
+        subresource.add_path(paths, &path, &SUBRESOURCE_OPERATIONS);
     }
 }
 
@@ -269,10 +273,12 @@ pub(super) fn add(paths: &mut Map<String, Value>, gv: &GroupVersionDiscovery, ki
 struct Endpoint<'a> {
     gv: &'a GroupVersionDiscovery,
     kind: &'a ServedKind,
+    /// The verbs that are served at the path.
+    verbs: &'a [&'static str],
     /// Kind of the request and response body.
-    body: &'a str,
+    body_kind: &'a str,
     /// Its group and version, if they differ from `gv`.
-    group_version: Option<(&'static str, &'static str)>,
+    body_group_version: Option<(&'static str, &'static str)>,
     /// The part of operation ids before the kind: `Namespaced` or nothing.
     scope: &'static str,
     /// The part of operation ids after the kind: the subresource, `ForAllNamespaces` or nothing.
@@ -280,43 +286,37 @@ struct Endpoint<'a> {
 }
 
 impl Endpoint<'_> {
+    /// Adds a path with those of `operations` whose verbs are served. A path without any is left out.
+    fn add_path(&self, paths: &mut Map<String, Value>, path: &str, operations: &[Operation]) {
+        let mut item = Map::new();
+        for operation in operations {
+            if self.verbs.contains(&operation.verb) {
+                item.insert(operation.method.to_owned(), self.render(operation));
+            }
+        }
+        if !item.is_empty() {
+            item.insert("parameters".to_owned(), parameters(path));
+            paths.insert(path.to_owned(), Value::Object(item));
+        }
+    }
+
     /// The OpenAPI description of an operation at this path.
     fn render(&self, operation: &Operation) -> Value {
-        let Self { gv, kind, body, .. } = self;
-        let kind = &kind.info.kind;
-        let (code, response) = operation.response;
-        let (group, version) = self.group_version.unwrap_or((&gv.group, &gv.version));
-        let group_version_in_id: String = format!("{}.{}", gv.group, gv.version)
-            .split(['.', '-'])
-            .map(capitalised)
-            .collect();
-        let (prefix, middle) = operation.id;
-        let mut responses = Map::new();
-        responses.insert("401".to_owned(), json!({"description": "Unauthorized"}));
-        responses.insert(
-            code.to_owned(),
-            json!({
-                "description": if code == "201" { "Created" } else { "OK" },
-                "content": content(&JSON_AND_YAML, &self.schema(response)),
-            }),
-        );
+        let gv = self.gv;
+        let (group, version) = self.body_group_version.unwrap_or((&gv.group, &gv.version));
         let query: Vec<_> = operation.query.iter().map(query_parameter).collect();
-        let id = format!(
-            "{prefix}{group_version_in_id}{middle}{}{kind}{}",
-            self.scope, self.suffix
-        );
         let description = operation
             .description
-            .replace("{kind}", kind)
+            .replace("{kind}", &self.kind.info.kind)
             .replace("{subresource}", &self.suffix.to_lowercase());
         let mut rendered = json!({
-            "operationId": id,
+            "operationId": self.operation_id(operation),
             "description": description,
             "tags": [format!("{}_{}", gv.group.replace(['.', '-'], ""), gv.version)],
             "parameters": query,
-            "responses": responses,
+            "responses": self.responses(operation),
             "x-kubernetes-action": operation.action,
-            "x-kubernetes-group-version-kind": {"group": group, "version": version, "kind": body},
+            "x-kubernetes-group-version-kind": {"group": group, "version": version, "kind": self.body_kind},
         });
         let media = match operation.request {
             Body::Nothing => return rendered,
@@ -328,18 +328,53 @@ impl Endpoint<'_> {
         rendered
     }
 
-    fn schema(&self, of: Body) -> Value {
-        let of_version =
-            |kind: &str| reference(&definition_name(&self.gv.group, &self.gv.version, kind));
-        match of {
+    /// The id of an operation at this path, such as `deleteExampleComV1CollectionNamespacedNote`.
+    fn operation_id(&self, operation: &Operation) -> String {
+        let group_version: String = format!("{}.{}", self.gv.group, self.gv.version)
+            .split(['.', '-'])
+            .map(capitalised)
+            .collect();
+        let parts: [&str; 6] = [
+            operation.id_verb,
+            &group_version,
+            operation.id_target,
+            self.scope,
+            &self.kind.info.kind,
+            &self.suffix,
+        ];
+        parts.concat()
+    }
+
+    /// The responses of an operation, by status code.
+    fn responses(&self, operation: &Operation) -> Map<String, Value> {
+        let code = operation.success_code;
+        let mut responses = Map::new();
+        responses.insert("401".to_owned(), json!({"description": "Unauthorized"}));
+        responses.insert(
+            code.to_owned(),
+            json!({
+                "description": if code == "201" { "Created" } else { "OK" },
+                "content": content(&JSON_AND_YAML, &self.schema(operation.response)),
+            }),
+        );
+        responses
+    }
+
+    /// A reference to the schema of a request or response at this path.
+    fn schema(&self, body: Body) -> Value {
+        let kind = self.body_kind;
+        let own_type =
+            |name: &str| reference(&definition_name(&self.gv.group, &self.gv.version, name));
+        match body {
             Body::Nothing => json!({}),
-            Body::Object => self.group_version.map_or_else(
-                || of_version(self.body),
-                |(group, version)| {
-                    reference(&format!("io.k8s.api.{group}.{version}.{}", self.body))
+            Body::Object => match self.body_group_version {
+                // It is a type of Kubernetes itself, such as `Scale`.
+                Some((group, version)) => {
+                    reference(&format!("io.k8s.api.{group}.{version}.{kind}"))
                 },
-            ),
-            Body::List => of_version(&format!("{}List", self.body)),
+                None => own_type(kind),
+            },
+            Body::List => own_type(&format!("{kind}List")),
             Body::Patch => meta("Patch"),
             Body::DeleteOptions => meta("DeleteOptions"),
             Body::Status => meta("Status"),
@@ -349,6 +384,7 @@ impl Endpoint<'_> {
 
 const JSON_AND_YAML: [&str; 2] = ["application/json", "application/yaml"];
 
+/// The field `content` of a request or response, which has the same schema for each media type.
 fn content(media: &[&str], schema: &Value) -> Map<String, Value> {
     media
         .iter()

@@ -21,65 +21,78 @@ const AUTOSCALING: &str = "io.k8s.api.autoscaling.v1";
 /// The shared definitions in the form of OpenAPI v3. `DeleteOptions` and `WatchEvent` are also declared as kinds of each
 /// of `versions`.
 pub(super) fn definitions(versions: &[GroupVersionDiscovery]) -> Map<String, Value> {
-    let mut generator = SchemaSettings::openapi3()
-        .with(|settings| settings.definitions_path = "/components/schemas".into())
-        .into_generator();
-    let has_scale = |gv: &GroupVersionDiscovery| {
-        gv.kinds()
-            .iter()
-            .flat_map(|kind| &kind.subresources)
-            .any(|sub| sub.group_version == Some(scale::GROUP_VERSION))
-    };
-    if versions.iter().any(has_scale) {
-        drop(generator.subschema_for::<Scale>());
+    let mut definitions = generate_definitions(versions);
+    if let Some(status) = meta_definition(&mut definitions, "Status") {
+        require_nothing(status, &["metadata"]);
     }
-    // Each call adds the type to the definitions.
-    drop([
-        generator.subschema_for::<ObjectMeta>(),
-        generator.subschema_for::<ListMeta>(),
-        generator.subschema_for::<DeleteOptions>(),
-        generator.subschema_for::<Status>(),
-        generator.subschema_for::<WatchEvent<RawExtension>>(),
-        generator.subschema_for::<Patch>(),
-    ]);
-    let mut definitions = generator.take_definitions(true);
-    // Changes the definition of a type of `meta.k8s.io`.
-    let mut amend = |name: &str, change: &dyn Fn(&mut Value)| {
-        if let Some(definition) = definitions.get_mut(&format!("{META}.{name}")) {
-            change(definition);
-        }
-    };
-    amend("Status", &|status| require_nothing(status, &["metadata"]));
-    amend("WatchEvent", &complete_event);
+    if let Some(event) = meta_definition(&mut definitions, "WatchEvent") {
+        complete_event(event);
+    }
     for name in [
         "DeleteOptions",
         "StatusDetails",
         "ObjectMeta",
         "OwnerReference",
     ] {
-        amend(name, &|definition| add_merge_rules(name, definition));
+        if let Some(definition) = meta_definition(&mut definitions, name) {
+            add_merge_rules(name, definition);
+        }
     }
-    // These types name the groups and versions in which they exist: the core group, and perhaps ours.
-    for (kind, our_versions) in [
-        ("DeleteOptions", versions),
-        ("WatchEvent", versions),
-        ("Status", &[]),
-    ] {
-        let mut kinds = vec![json!({"group": "", "version": "v1", "kind": kind})];
-        kinds.extend(
-            our_versions
-                .iter()
-                .map(|gv| json!({"group": gv.group, "version": gv.version, "kind": kind})),
-        );
-        amend(kind, &|definition| {
-            definition["x-kubernetes-group-version-kind"] = json!(kinds);
-        });
-    }
+    declare_kind(&mut definitions, "DeleteOptions", versions);
+    declare_kind(&mut definitions, "WatchEvent", versions);
+    declare_kind(&mut definitions, "Status", &[]);
     complete_scale(&mut definitions);
+    for definition in definitions.values_mut() {
+        visit(definition, &add_defaults);
+    }
     definitions
-        .values_mut()
-        .for_each(|definition| visit(definition, &add_defaults));
-    definitions
+}
+
+/// The definitions as k8s-openapi has them. `Scale` is among them only if one of `versions` serves it.
+fn generate_definitions(versions: &[GroupVersionDiscovery]) -> Map<String, Value> {
+    let mut generator = SchemaSettings::openapi3()
+        .with(|settings| settings.definitions_path = "/components/schemas".into())
+        .into_generator();
+    let has_scale = versions
+        .iter()
+        .flat_map(GroupVersionDiscovery::kinds)
+        .flat_map(|kind| &kind.subresources)
+        .any(|sub| sub.group_version == Some(scale::GROUP_VERSION));
+    // Each call adds the type to the generator's definitions. The reference that it returns is not needed.
+    if has_scale {
+        drop(generator.subschema_for::<Scale>());
+    }
+    drop(generator.subschema_for::<ObjectMeta>());
+    drop(generator.subschema_for::<ListMeta>());
+    drop(generator.subschema_for::<DeleteOptions>());
+    drop(generator.subschema_for::<Status>());
+    drop(generator.subschema_for::<WatchEvent<RawExtension>>());
+    drop(generator.subschema_for::<Patch>());
+    let apply_transforms = true;
+    generator.take_definitions(apply_transforms)
+}
+
+/// The definition of the type `name` of `meta.k8s.io`.
+fn meta_definition<'a>(
+    definitions: &'a mut Map<String, Value>,
+    name: &str,
+) -> Option<&'a mut Value> {
+    definitions.get_mut(&format!("{META}.{name}"))
+}
+
+/// Declares that the type `kind` of `meta.k8s.io` exists in the core group, and in each of `our_versions`.
+fn declare_kind(
+    definitions: &mut Map<String, Value>,
+    kind: &str,
+    our_versions: &[GroupVersionDiscovery],
+) {
+    let mut declared = vec![json!({"group": "", "version": "v1", "kind": kind})];
+    for gv in our_versions {
+        declared.push(json!({"group": gv.group, "version": gv.version, "kind": kind}));
+    }
+    if let Some(definition) = meta_definition(definitions, kind) {
+        definition["x-kubernetes-group-version-kind"] = json!(declared);
+    }
 }
 
 /// Adds the extensions to the schema of the type `name` that say how server-side apply merges its fields.
