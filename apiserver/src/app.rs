@@ -8,6 +8,7 @@ use std::time::Duration;
 use aggregated_api::admission::{Mode, ValidatingAdmission};
 use aggregated_api::auth::SubjectAccessReviewAuthorizer;
 use aggregated_api::registry::StoreCache;
+use aggregated_api::replicas::Replication;
 use aggregated_api::server::{Server, ServerConfig};
 use aggregated_api::store::Store;
 use aggregated_api::store::transform::TransformedStore;
@@ -31,6 +32,7 @@ use crate::controllers::ControllerContext;
 use crate::leader_election::Candidate;
 use crate::lease_api::{LeaseApi, LeaseApiConfig, check};
 use crate::serving_certificate::{ManagedCertificate, expiry_metric};
+use crate::storage::OpenedStore;
 use crate::{admission, backup, data_format, memory, replication, storage, watches};
 
 /// How long a new leader waits for the lists of its watches before it handles requests.
@@ -138,12 +140,7 @@ impl Startup {
         let Some(opened) = stop.run_until_cancelled(opening).await.transpose()? else {
             return Ok(()); // The process stops.
         };
-        if let StoreUrl::Redb(path) = &self.args.store.store {
-            let store = Arc::clone(opened.store.inner());
-            let clock = Arc::clone(&self.clock);
-            let backups = backup::socket::serve(path.clone(), store, clock, stop.clone());
-            self.tasks.spawn_job("backups", backups);
-        }
+        self.start_backup_socket(&opened.store);
         let Some(clients) = Box::pin(self.connect()).await? else {
             return Ok(()); // The process stops.
         };
@@ -151,16 +148,11 @@ impl Startup {
             return Ok(()); // The process stops.
         };
         expiry_metric::register(&self.metrics, Arc::clone(&certificate))?;
-        // If replicas share the store, it is *fenced*: it accepts writes only while this replica is the leader.
-        let unfenced: Arc<dyn Store> = Arc::<TransformedStore>::clone(&opened.store);
-        let (store, candidate, replication): (Arc<dyn Store>, _, _) = if opened.is_shared {
-            let port = self.listener.local_addr()?.port();
-            let (fenced, candidate, replication) =
-                replication::prepare(&self.args, port, unfenced, &self.clock).await?;
-            (fenced, Some(candidate), Some(replication))
-        } else {
-            (unfenced, None, None)
-        };
+        let StoreAccess {
+            store,
+            candidate,
+            replication,
+        } = self.prepare_store_access(&opened).await?;
         let admission = self.start_admission(&clients.main)?;
         let server = Server::start(ServerConfig {
             authentication_client: clients.authentication,
@@ -217,16 +209,7 @@ impl Startup {
         };
         match candidate {
             None => leader.start(&self.health).await?,
-            Some(candidate) => {
-                let elected = self
-                    .health
-                    .ready_flag("leader", "the leader is not known yet");
-                let election = Box::pin(leader.start_when_elected(candidate, elected));
-                let election = stop.clone().run_until_cancelled_owned(election);
-                self.tasks.spawn_job("leader election", async {
-                    election.await.unwrap_or(Ok(())) // None: the process stops.
-                });
-            },
+            Some(candidate) => leader.spawn_election(candidate),
         }
         let usage = Arc::clone(&lease_api.context.usage);
         let server = server
@@ -240,6 +223,36 @@ impl Startup {
         });
         self.started.set_ready();
         Ok(())
+    }
+
+    /// Lets `lease-apiserver backup` read an embedded store while this process has it open.
+    fn start_backup_socket(&self, opened: &TransformedStore) {
+        if let StoreUrl::Redb(path) = &self.args.store.store {
+            let store = Arc::clone(opened.inner());
+            let clock = Arc::clone(&self.clock);
+            let backups = backup::socket::serve(path.clone(), store, clock, self.tasks.shutdown());
+            self.tasks.spawn_job("backups", backups);
+        }
+    }
+
+    /// Prepares the leader election, if several replicas can use the store.
+    async fn prepare_store_access(&self, opened: &OpenedStore) -> anyhow::Result<StoreAccess> {
+        let unfenced: Arc<dyn Store> = Arc::<TransformedStore>::clone(&opened.store);
+        if !opened.is_shared {
+            return Ok(StoreAccess {
+                store: unfenced,
+                candidate: None,
+                replication: None,
+            });
+        }
+        let port = self.listener.local_addr()?.port();
+        let (fenced, candidate, replication) =
+            replication::prepare(&self.args, port, unfenced, &self.clock).await?;
+        Ok(StoreAccess {
+            store: fenced,
+            candidate: Some(candidate),
+            replication: Some(replication),
+        })
     }
 
     /// Starts to watch the admission policies. Replicas that are not the leader do that too, so that they know the
@@ -292,25 +305,25 @@ impl Startup {
             .health
             .ready_flag("kube-apiserver", "not connected yet");
         let stop = self.tasks.shutdown();
-        let connect = async |kube: &KubeArgs| {
+        let client_for = async |kube: &KubeArgs| {
             let connection = connect(kube, &requests, &*self.clock, &ready, &stop).await;
             connection.map(|connection| connection.client)
         };
-        let Some(main) = connect(&self.args.kube).await else {
+        let Some(main) = client_for(&self.args.kube).await else {
             return Ok(None);
         };
-        let connect_with = async |kubeconfig: &Option<PathBuf>| match kubeconfig {
+        let own_client_or_main = async |kubeconfig: &Option<PathBuf>| match kubeconfig {
             None => Some(main.clone()),
             Some(file) => {
                 let kube = KubeArgs {
                     kubeconfig: Some(file.clone()),
                     context: None,
                 };
-                connect(&kube).await
+                client_for(&kube).await
             },
         };
-        let authentication = connect_with(&self.args.authentication_kubeconfig).await;
-        let authorization = connect_with(&self.args.authorization_kubeconfig).await;
+        let authentication = own_client_or_main(&self.args.authentication_kubeconfig).await;
+        let authorization = own_client_or_main(&self.args.authorization_kubeconfig).await;
         let clients = authentication.zip(authorization);
         Ok(clients.map(|(authentication, authorization)| Clients {
             main,
@@ -318,6 +331,14 @@ impl Startup {
             authorization,
         }))
     }
+}
+
+/// How this replica uses the store. `candidate` and `replication` are `None` if it has the store to itself.
+struct StoreAccess {
+    /// If replicas share the store, it is *fenced*: it accepts writes only while this replica is the leader.
+    store: Arc<dyn Store>,
+    candidate: Option<Candidate>,
+    replication: Option<Replication>,
 }
 
 /// One client per purpose. They may have the same identity.
@@ -369,6 +390,19 @@ impl Leader {
         Ok(())
     }
 
+    /// Runs [`Self::start_when_elected`] in the background.
+    fn spawn_election(self, candidate: Candidate) {
+        let tasks = self.tasks.clone();
+        let elected = self
+            .health
+            .ready_flag("leader", "the leader is not known yet");
+        let election = Box::pin(self.start_when_elected(candidate, elected));
+        let until_stop = tasks.shutdown().run_until_cancelled_owned(election);
+        tasks.spawn_job("leader election", async {
+            until_stop.await.unwrap_or(Ok(())) // None: the process stops.
+        });
+    }
+
     /// Starts when this replica is elected. The process stops when another replica takes over, because
     /// its state in memory is outdated then.
     async fn start_when_elected(
@@ -392,14 +426,15 @@ impl Leader {
         });
         // The watches get a `Health` of their own at first, so that a replica that was ready as a follower stays ready
         // while they list their objects.
-        let watches = Health::new();
-        self.start(&watches).await?;
+        let watch_health = Health::new();
+        self.start(&watch_health).await?;
         let clock = &self.context.clock;
         let give_up = clock.elapsed() + MAX_LIST_WAIT;
-        while watches.ready().is_err() && clock.elapsed() < give_up {
+        while watch_health.ready().is_err() && clock.elapsed() < give_up {
             clock.sleep(WAIT_INTERVAL).await;
         }
-        self.health.ready_check("watches", move || check(&watches));
+        self.health
+            .ready_check("watches", move || check(&watch_health));
         elected_candidate.start_leading();
         elected.set_ready();
         Ok(())

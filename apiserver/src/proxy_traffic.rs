@@ -31,8 +31,13 @@ const MAX_SITES_IN_TOTAL: usize = 100_000;
 #[derive(Debug)]
 pub struct ProxyTraffic {
     clock: Arc<dyn Clock>,
-    /// The previous period and the present one.
-    periods: Mutex<[Period; 2]>,
+    periods: Mutex<Periods>,
+}
+
+#[derive(Debug)]
+struct Periods {
+    previous: Period,
+    present: Period,
 }
 
 /// What was reported about one proxy.
@@ -50,7 +55,7 @@ struct Period {
     /// By uid.
     proxies: HashMap<Arc<str>, Sites>,
     /// Number of sites of all proxies.
-    sites: usize,
+    site_count: usize,
     blocks: Blocks,
 }
 
@@ -66,7 +71,10 @@ struct Sites {
 impl ProxyTraffic {
     pub fn new(clock: Arc<dyn Clock>) -> Arc<Self> {
         let start = clock.elapsed();
-        let periods = [Period::new(start), Period::new(start)];
+        let periods = Periods {
+            previous: Period::new(start),
+            present: Period::new(start),
+        };
         Arc::new(Self {
             clock,
             periods: Mutex::new(periods),
@@ -77,12 +85,13 @@ impl ProxyTraffic {
     pub fn add(&self, proxy_uid: &Arc<str>, target: &Arc<str>, requests: RequestTotals) {
         let now = self.clock.elapsed();
         let mut periods = self.periods.lock();
-        let [_, present] = periods_at(&mut periods, now);
+        periods.advance_to(now);
+        let present = &mut periods.present;
         let proxy = present.proxies.entry(Arc::clone(proxy_uid)).or_default();
         let before = proxy.busiest.len();
-        let may_grow = present.sites < MAX_SITES_IN_TOTAL;
+        let may_grow = present.site_count < MAX_SITES_IN_TOTAL;
         proxy.add(target, requests, may_grow);
-        present.sites += proxy.busiest.len() - before;
+        present.site_count += proxy.busiest.len() - before;
     }
 
     /// Remembers the status with which a site has last refused a proxy.
@@ -90,8 +99,7 @@ impl ProxyTraffic {
         let site = site.into();
         self.add(proxy_uid, &site, RequestTotals::default());
         let mut periods = self.periods.lock();
-        let [_, present] = &mut *periods;
-        let proxy = present.proxies.get_mut(proxy_uid);
+        let proxy = periods.present.proxies.get_mut(proxy_uid);
         if let Some(proxy) = proxy.filter(|it| it.busiest.contains_key(&site)) {
             proxy.statuses.insert(site, status);
         }
@@ -105,9 +113,10 @@ impl ProxyTraffic {
         let name = name.to_owned();
         let at = self.clock.elapsed();
         let mut periods = self.periods.lock();
-        let [_, present] = periods_at(&mut periods, at);
+        periods.advance_to(at);
         let key = (Arc::clone(proxy_uid), host.into());
-        present
+        periods
+            .present
             .blocks
             .add(namespace, key, ReportedBlock { name, at });
     }
@@ -122,7 +131,7 @@ impl ProxyTraffic {
         let now = self.clock.elapsed();
         let periods = self.periods.lock();
         periods
-            .iter()
+            .oldest_first()
             .flat_map(|period| period.blocks.list(Some(namespace)))
             .filter(|((_, blocked_host), block)| {
                 now < block.at + max_age && target::may_concern(blocked_host, host)
@@ -135,12 +144,11 @@ impl ProxyTraffic {
     pub fn all(&self) -> (Timestamp, HashMap<Arc<str>, ReportedTraffic>) {
         let now = self.clock.elapsed();
         let mut periods = self.periods.lock();
-        let periods = periods_at(&mut periods, now);
-        let [previous, _] = &*periods;
-        let age = now.saturating_sub(previous.start);
+        periods.advance_to(now);
+        let age = now.saturating_sub(periods.previous.start);
         let since = self.clock.now().checked_sub(age).unwrap_or(Timestamp::MIN);
         let mut periods_by_proxy: HashMap<_, Vec<_>> = HashMap::new();
-        for (uid, sites) in periods.iter().flat_map(|period| &period.proxies) {
+        for (uid, sites) in periods.oldest_first().flat_map(|period| &period.proxies) {
             periods_by_proxy
                 .entry(Arc::clone(uid))
                 .or_default()
@@ -150,16 +158,12 @@ impl ProxyTraffic {
             .into_iter()
             .map(|(uid, sites)| (uid, sum(&sites)))
             .collect();
-        for ((uid, host), block) in periods.iter().flat_map(|period| period.blocks.list(None)) {
-            let domain = Some(target::domain_of(host));
-            // The entry for all other sites comes last.
-            let site = proxies
-                .get_mut(uid)
-                .into_iter()
-                .flat_map(|proxy| &mut proxy.sites)
-                .find(|it| it.target.is_none() || it.target.as_deref() == domain);
-            if let Some(site) = site {
-                site.block = Some(block.name.clone());
+        for ((uid, host), block) in periods
+            .oldest_first()
+            .flat_map(|period| period.blocks.list(None))
+        {
+            if let Some(traffic) = proxies.get_mut(uid) {
+                show_block(traffic, host, &block.name);
             }
         }
         (since, proxies)
@@ -205,18 +209,34 @@ pub(crate) fn totals_of_traffic(counts: RequestCounts) -> RequestTotals {
     }
 }
 
-/// Begins a new period if it is time, and returns the previous and the present one.
-fn periods_at(periods: &mut [Period; 2], now: Duration) -> &mut [Period; 2] {
-    let [previous, present] = &mut *periods;
-    let age = now.saturating_sub(present.start);
-    if age >= PERIOD * 2 {
-        *previous = Period::new(now);
-        *present = Period::new(now);
-    } else if age >= PERIOD {
-        let next = Period::new(present.start + PERIOD);
-        *previous = std::mem::replace(present, next);
+/// Shows the name of a block page in the entry of its site, or else in the entry for all other sites, which comes last.
+fn show_block(traffic: &mut ReportedTraffic, host: &str, name: &str) {
+    let domain = target::domain_of(host);
+    let entry = traffic
+        .sites
+        .iter_mut()
+        .find(|site| site.target.as_deref().is_none_or(|named| named == domain));
+    if let Some(entry) = entry {
+        entry.block = Some(name.to_owned());
     }
-    periods
+}
+
+impl Periods {
+    /// Begins a new period if it is time.
+    fn advance_to(&mut self, now: Duration) {
+        let age = now.saturating_sub(self.present.start);
+        if age >= PERIOD * 2 {
+            self.previous = Period::new(now);
+            self.present = Period::new(now);
+        } else if age >= PERIOD {
+            let next = Period::new(self.present.start + PERIOD);
+            self.previous = std::mem::replace(&mut self.present, next);
+        }
+    }
+
+    fn oldest_first(&self) -> impl Iterator<Item = &Period> {
+        [&self.previous, &self.present].into_iter()
+    }
 }
 
 impl Period {
@@ -224,7 +244,7 @@ impl Period {
         Self {
             start,
             proxies: HashMap::new(),
-            sites: 0,
+            site_count: 0,
             blocks: Blocks::default(),
         }
     }
@@ -239,50 +259,62 @@ impl Sites {
             return self.others.add(requests);
         }
         if self.busiest.len() >= MAX_SITES {
-            let least_busy = self
-                .busiest
-                .iter()
-                .min_by_key(|(_, requests)| requests.requests())
-                .map(|(target, _)| Arc::clone(target));
-            if let Some(least_busy) = least_busy
-                && let Some(requests) = self.busiest.remove(&least_busy)
-            {
-                self.others.add(requests);
-                self.statuses.remove(&least_busy);
-            }
+            self.merge_least_busy();
         }
         self.busiest.insert(Arc::clone(target), requests);
+    }
+
+    /// Makes room for a site by adding the one with the fewest requests to the others.
+    fn merge_least_busy(&mut self) {
+        let least_busy = self
+            .busiest
+            .iter()
+            .min_by_key(|(_, requests)| requests.requests())
+            .map(|(target, _)| Arc::clone(target));
+        if let Some(least_busy) = least_busy
+            && let Some(requests) = self.busiest.remove(&least_busy)
+        {
+            self.others.add(requests);
+            self.statuses.remove(&least_busy);
+        }
     }
 }
 
 /// Adds the periods of one proxy.
 fn sum(periods: &[&Sites]) -> ReportedTraffic {
-    let mut total = RequestTotals::default();
     let mut others = RequestTotals::default();
-    let mut sites: HashMap<&Arc<str>, RequestTotals> = HashMap::new();
+    let mut by_site: HashMap<&Arc<str>, RequestTotals> = HashMap::new();
     for period in periods {
         others.add(period.others);
         for (target, requests) in &period.busiest {
-            sites.entry(target).or_default().add(*requests);
+            by_site.entry(target).or_default().add(*requests);
         }
     }
-    let mut sites: Vec<_> = sites.into_iter().collect();
-    sites.sort_by_key(|(target, totals)| (Reverse(totals.requests()), *target));
-    for (_, requests) in sites.split_off(MAX_SITES.min(sites.len())) {
-        others.add(requests);
+    let mut busiest_first: Vec<_> = by_site.into_iter().collect();
+    busiest_first.sort_by_key(|(target, totals)| (Reverse(totals.requests()), *target));
+
+    let last_status = |site: &str| periods.iter().rev().find_map(|it| it.statuses.get(site));
+    let mut sites = Vec::new();
+    for (target, requests) in busiest_first {
+        if sites.len() < MAX_SITES {
+            sites.push(SiteMetrics {
+                target: Some(target.to_string()),
+                requests,
+                block: None,
+                refusal_status: last_status(target).map(|it| i32::from(*it)),
+            });
+        } else {
+            others.add(requests);
+        }
     }
-    let status = |site: &str| periods.iter().rev().find_map(|it| it.statuses.get(site));
-    let named = sites.into_iter().map(|(target, requests)| SiteMetrics {
-        target: Some(target.to_string()),
-        requests,
-        block: None,
-        refusal_status: status(target).map(|it| i32::from(*it)),
-    });
-    let others = (others != RequestTotals::default()).then_some(SiteMetrics {
-        requests: others,
-        ..SiteMetrics::default()
-    });
-    let mut sites: Vec<_> = named.chain(others).collect();
+    if others != RequestTotals::default() {
+        sites.push(SiteMetrics {
+            requests: others,
+            ..SiteMetrics::default()
+        });
+    }
+
+    let mut total = RequestTotals::default();
     for site in &mut sites {
         // A ban is reported at once, and the sums that contain it may come later.
         site.requests.refusals = site.requests.refused();

@@ -85,6 +85,13 @@ struct Suspension {
     deadline: Option<Duration>,
 }
 
+/// What a review asks, and the monotonic times before which a cached answer is too old.
+struct Question {
+    claim: Claim,
+    oldest_permission: Duration,
+    oldest_denial: Duration,
+}
+
 impl State {
     fn insert(&mut self, mut claim: Claim, now: Duration, storage: Storage) {
         if let Some(known) = self.users.get(&claim.user) {
@@ -111,34 +118,42 @@ impl Entry {
 
     /// The monotonic time before which a denial is too old to act on.
     fn oldest_valid_denial(&self, now: Duration) -> Duration {
-        let passed_deadline = self.deadline().filter(|deadline| *deadline <= now);
-        now.saturating_sub(MAX_AGE_OF_DENIALS)
-            .max(self.known_since)
-            .max(passed_deadline.unwrap_or_default())
+        let oldest = now.saturating_sub(MAX_AGE_OF_DENIALS).max(self.known_since);
+        match self.deadline() {
+            // This denial would end the lease, so it must come from after the grace period.
+            Some(deadline) if deadline <= now => oldest.max(deadline),
+            Some(_) | None => oldest,
+        }
     }
 
     /// Begins, keeps or ends the suspension after a check that ran from `began` until `now`.
     fn apply(&mut self, finding: Finding, began: Duration, now: Duration) -> Access {
         self.suspension = match finding {
             Finding::Allowed => None,
-            Finding::Denied(unmet) => Some(Suspension {
-                unmet,
-                deadline: self.deadline().or(Some(now + GRACE_PERIOD)),
-            }),
-            Finding::Failed(unchecked) => self
-                .suspension
-                .take()
-                .filter(|earlier| unchecked.contains(&earlier.unmet))
-                .map(|earlier| Suspension {
+            Finding::Denied(unmet) => {
+                let deadline = self.deadline().unwrap_or(now + GRACE_PERIOD);
+                Some(Suspension {
+                    unmet,
+                    deadline: Some(deadline),
+                })
+            },
+            Finding::Failed(unchecked) => match self.suspension.take() {
+                // The missing permission could not be checked, so the suspension stays, but its grace period stops.
+                Some(Suspension { unmet, .. }) if unchecked.contains(&unmet) => Some(Suspension {
+                    unmet,
                     deadline: None,
-                    ..earlier
                 }),
+                Some(_) | None => None,
+            },
         };
         let Some(suspension) = &self.suspension else {
             return Access::Open;
         };
         let why = suspension.unmet.describe_denial(&self.claim);
-        if suspension.deadline.is_some_and(|it| it <= began) {
+        let is_grace_over = suspension
+            .deadline
+            .is_some_and(|deadline| deadline <= began);
+        if is_grace_over {
             Access::Lost(why)
         } else {
             Access::Suspended(why)
@@ -160,37 +175,58 @@ impl HolderAccess {
     /// Checks the holder of a lease, and suspends the lease or lets it go on. Permissions may be as old as `max_age`.
     pub(crate) async fn review(&self, uid: &str, max_age: Duration) -> Access {
         let began = self.clock.elapsed();
-        let (claim, oldest_denial, is_suspended) = match self.state.lock().leases.get(uid) {
-            Some(entry) => (
-                entry.claim.clone(),
-                entry.oldest_valid_denial(began),
-                entry.suspension.is_some(),
-            ),
-            None => return Access::Open,
+        let Some(Question {
+            claim,
+            oldest_permission,
+            oldest_denial,
+        }) = self.question(uid, max_age, began)
+        else {
+            return Access::Open;
         };
         let present_pool = self.allocator.pool_of_lease(uid);
-        let oldest = if is_suspended {
-            oldest_denial
-        } else {
-            began.saturating_sub(max_age)
-        };
+        let mut finding = self
+            .rule
+            .check(&claim, present_pool.as_ref(), oldest_permission)
+            .await;
         // A denial must be more recent than a permission, so one that may be too old is checked again.
-        let mut finding = self.rule.check(&claim, present_pool.as_ref(), oldest).await;
-        if matches!(finding, Finding::Denied(_)) && oldest < oldest_denial {
+        if matches!(finding, Finding::Denied(_)) && oldest_permission < oldest_denial {
             finding = self
                 .rule
                 .check(&claim, present_pool.as_ref(), oldest_denial)
                 .await;
         }
+        self.apply_finding(&claim.lease, finding, began)
+    }
 
+    /// Says what a review at `now` must ask. Returns `None` if the holder of the lease is unknown.
+    fn question(&self, uid: &str, max_age: Duration, now: Duration) -> Option<Question> {
+        let state = self.state.lock();
+        let entry = state.leases.get(uid)?;
+        let oldest_denial = entry.oldest_valid_denial(now);
+        // An old permission must not end a suspension.
+        let oldest_permission = if entry.suspension.is_some() {
+            oldest_denial
+        } else {
+            now.saturating_sub(max_age)
+        };
+        Some(Question {
+            claim: entry.claim.clone(),
+            oldest_permission,
+            oldest_denial,
+        })
+    }
+
+    /// Suspends a lease or lets it go on, after a check that `began` at this monotonic time.
+    fn apply_finding(&self, key: &LeaseKey, finding: Finding, began: Duration) -> Access {
+        let uid = &*key.uid;
         let mut state = self.state.lock();
         let Some(entry) = state.leases.get_mut(uid) else {
             return Access::Open;
         };
         let was_suspended = entry.suspension.is_some();
         let access = entry.apply(finding, began, self.clock.elapsed());
-        let namespace = &*claim.lease.namespace;
-        let lease = &*claim.lease.name;
+        let namespace = &*key.namespace;
+        let lease = &*key.name;
         // The queue changes under the lock, so that it agrees with the suspension after concurrent reviews.
         match &access {
             Access::Open if was_suspended => {

@@ -113,7 +113,11 @@ impl AccessRule {
         oldest: Duration,
     ) -> Finding {
         let named = claim.pool.as_ref();
-        let fallback = present_pool.filter(|_| present_pool != named);
+        let fallback = if present_pool == named {
+            None
+        } else {
+            present_pool
+        };
         let requirements = [
             Some(Requirement::Create),
             named.cloned().map(Requirement::Pool),
@@ -141,29 +145,43 @@ impl AccessRule {
         claim: &Claim,
         oldest: Duration,
     ) -> Option<bool> {
-        let namespace = &claim.lease.namespace;
         match requirement {
-            Requirement::Create => {
-                let any_name = self.may(claim, create_in(namespace, ""), oldest).await;
-                if any_name == Some(false) && claim.is_applied {
-                    let this_name = create_in(namespace, &claim.lease.name);
-                    return self.may(claim, this_name, oldest).await;
-                }
-                any_name
-            },
-            Requirement::Pool(key) if key.namespace == *namespace => Some(true),
-            Requirement::Pool(key) => {
-                // A deleted pool is no denial, because nobody knows any more whom it was open to.
-                let Some(pool) = self.cluster.pool(key) else {
-                    return Some(true);
-                };
-                let is_open = self.is_open(&pool, namespace, oldest).await;
-                if is_open == Some(true) {
-                    return is_open;
-                }
-                let has_verb = self.may(claim, lease_from(key), oldest).await?;
-                if has_verb { Some(true) } else { is_open }
-            },
+            Requirement::Create => self.may_create(claim, oldest).await,
+            Requirement::Pool(key) => self.may_use_pool(claim, key, oldest).await,
+        }
+    }
+
+    /// Whether the holder may create leases of any name, or at least this one if it was applied.
+    async fn may_create(&self, claim: &Claim, oldest: Duration) -> Option<bool> {
+        let namespace = &claim.lease.namespace;
+        let for_any_name = self.may(claim, create_in(namespace, ""), oldest).await;
+        if for_any_name == Some(false) && claim.is_applied {
+            let this_name = create_in(namespace, &claim.lease.name);
+            return self.may(claim, this_name, oldest).await;
+        }
+        for_any_name
+    }
+
+    /// Whether a pool is open to the namespace of the lease, or the holder has the verb `lease` on it.
+    async fn may_use_pool(&self, claim: &Claim, key: &PoolKey, oldest: Duration) -> Option<bool> {
+        let namespace = &claim.lease.namespace;
+        if key.namespace == *namespace {
+            return Some(true);
+        }
+        // A deleted pool is no denial, because nobody knows any more whom it was open to.
+        let Some(pool) = self.cluster.pool(key) else {
+            return Some(true);
+        };
+        let is_open = self.is_open(&pool, namespace, oldest).await;
+        if is_open == Some(true) {
+            return Some(true);
+        }
+        let has_verb = self.may(claim, lease_from(key), oldest).await;
+        match (is_open, has_verb) {
+            (_, Some(true)) => Some(true),
+            (Some(false), Some(false)) => Some(false),
+            // One of the two checks has failed, and might have allowed it.
+            _ => None,
         }
     }
 

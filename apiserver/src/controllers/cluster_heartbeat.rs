@@ -73,14 +73,24 @@ impl ClusterHeartbeat {
     fn try_skip(&self, now: Duration, next_end: Option<Duration>) -> bool {
         let time_left = next_end.map_or(Duration::MAX, |end| end.saturating_sub(now));
         let pause = MAX_PAUSE.min(time_left / PAUSES_BEFORE_END);
-        match &mut *self.last_beat.lock() {
-            Some(beat) if now < beat.last_answer + pause && beat.outage(now).is_none() => {
-                beat.at = now;
-                true
-            },
-            Some(_) | None => false,
+        let mut last_beat = self.last_beat.lock();
+        let Some(beat) = last_beat.as_mut() else {
+            return false;
+        };
+        let can_skip = now < beat.last_answer + pause && beat.outage(now).is_none();
+        if can_skip {
+            beat.at = now;
         }
+        can_skip
     }
+}
+
+/// Whether an error means that kube-apiserver is down. Any other error, such as Forbidden, is an answer too.
+fn is_unavailable(error: &kube::Error) -> bool {
+    matches!(
+        error.class(),
+        ErrorClass::Transient | ErrorClass::RateLimited
+    )
 }
 
 impl ControllerContext {
@@ -109,12 +119,7 @@ impl ControllerContext {
                     self.observe_answer();
                 },
                 Ok(Err(error)) => {
-                    let is_unavailable = matches!(
-                        error.class(),
-                        ErrorClass::Transient | ErrorClass::RateLimited
-                    );
-                    // Any other error, such as Forbidden, is an answer too.
-                    if !is_unavailable {
+                    if !is_unavailable(&error) {
                         self.observe_answer();
                     }
                 },
@@ -125,13 +130,18 @@ impl ControllerContext {
                 tracing::warn!("kube-apiserver does not answer; no lease expires until it does");
             }
             has_warned = is_down;
-            loop {
-                self.clock.sleep(INTERVAL).await;
-                let next_end = self.allocator.next_end();
-                let is_skipped = self.heartbeat.try_skip(self.clock.elapsed(), next_end);
-                if !is_skipped {
-                    break;
-                }
+            self.wait_for_next_request().await;
+        }
+    }
+
+    /// Sleeps for one [`INTERVAL`], and for further ones while their requests can be skipped.
+    async fn wait_for_next_request(&self) {
+        loop {
+            self.clock.sleep(INTERVAL).await;
+            let next_end = self.allocator.next_end();
+            let is_skipped = self.heartbeat.try_skip(self.clock.elapsed(), next_end);
+            if !is_skipped {
+                return;
             }
         }
     }

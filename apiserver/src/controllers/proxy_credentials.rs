@@ -75,7 +75,8 @@ impl CredentialReads {
         });
     }
 
-    fn take_due(&self, now: Duration) -> Vec<ProxyInfo> {
+    /// Takes the proxies whose reads are due. These count as running until [`Self::finish_reads`].
+    fn start_due(&self, now: Duration) -> Vec<ProxyInfo> {
         let mut state = self.state.lock();
         let due: Vec<_> = state
             .pending
@@ -91,17 +92,25 @@ impl CredentialReads {
         state.pending.values().map(|read| read.due).min()
     }
 
+    /// Marks the reads of the last [`Self::start_due`] as finished.
+    fn finish_reads(&self) {
+        self.state.lock().is_reading = false;
+        self.finished.notify_waiters();
+    }
+
+    /// Whether no read is running, and only repeats of failed reads are scheduled.
+    fn has_tried_all(&self) -> bool {
+        let state = self.state.lock();
+        !state.is_reading && state.pending.values().all(|read| read.has_failed)
+    }
+
     /// Waits until every Secret was read, or could not be.
     pub async fn wait_until_read(&self) {
         loop {
             let finished = self.finished.notified();
             tokio::pin!(finished);
             finished.as_mut().enable();
-            let is_unread = {
-                let state = self.state.lock();
-                state.is_reading || state.pending.values().any(|read| !read.has_failed)
-            };
-            if !is_unread {
+            if self.has_tried_all() {
                 return;
             }
             finished.await;
@@ -116,31 +125,36 @@ impl ControllerContext {
         let Some(auth) = &proxy.auth else {
             return self.allocator.observe_proxy(proxy);
         };
-        let unchanged_auth = self
-            .allocator
-            .proxy(&proxy.uid)
-            .filter(|known| known.endpoint == proxy.endpoint)
-            .and_then(|known| known.auth)
-            .filter(|known| {
-                known.secret == auth.secret
-                    && known.kind == auth.kind
-                    && known.session == auth.session
-            });
-        let credentials =
-            unchanged_auth.map_or_else(|| auth.credentials.clone(), |known| known.credentials);
+        let credentials = match self.unchanged_auth(&proxy, auth) {
+            Some(known) => known.credentials,
+            None => auth.credentials.clone(),
+        };
+        // Credentials that were not read yet are an error too.
         let must_read = credentials.is_err();
-        let usable = proxy.clone().with_credentials(credentials);
-        self.allocator.observe_proxy(usable);
+        self.allocator
+            .observe_proxy(proxy.clone().with_credentials(credentials));
         if must_read {
             self.credential_reads.add(proxy, self.clock.elapsed());
         }
     }
 
+    /// The login that the allocator has for a proxy, if the new state has the same address, Secret and kind of login.
+    fn unchanged_auth(&self, proxy: &ProxyInfo, auth: &ProxyAuth) -> Option<ProxyAuth> {
+        let known_proxy = self.allocator.proxy(&proxy.uid)?;
+        if known_proxy.endpoint != proxy.endpoint {
+            return None;
+        }
+        known_proxy.auth.filter(|known| {
+            known.secret == auth.secret && known.kind == auth.kind && known.session == auth.session
+        })
+    }
+
+    /// Runs the controller, which reads each Secret when it is due.
     pub(super) async fn read_credentials(self) {
         loop {
             let added = self.credential_reads.added.notified();
             let now = self.clock.elapsed();
-            let due = self.credential_reads.take_due(now);
+            let due = self.credential_reads.start_due(now);
             if due.is_empty() {
                 match self.credential_reads.next_due() {
                     None => added.await,
@@ -155,8 +169,7 @@ impl ControllerContext {
                 context.read_credentials_of(proxy).await;
             })
             .await;
-            self.credential_reads.state.lock().is_reading = false;
-            self.credential_reads.finished.notify_waiters();
+            self.credential_reads.finish_reads();
         }
     }
 
@@ -201,9 +214,15 @@ impl ControllerContext {
             .secret(namespace, name)
             .await
             .map_err(|error| describe_failure(namespace, name, &error))?;
-        let endpoint = proxy.endpoint.as_ref().filter(|_| !auth.is_managed);
-        let is_refused = |secret| !allows_endpoint(secret, &proxy.uid, endpoint);
-        if original.as_ref().is_some_and(is_refused) {
+        // Only the address of an external proxy is checked.
+        let external_endpoint = if auth.is_managed {
+            None
+        } else {
+            proxy.endpoint.as_ref()
+        };
+        if let Some(secret) = &original
+            && !allows_endpoint(secret, &proxy.uid, external_endpoint)
+        {
             return Err(format!(
                 "Secret {name} does not allow its use for this proxy. The condition Provisioned of proxy {} \
                  says how to allow it",
@@ -211,7 +230,8 @@ impl ControllerContext {
             ));
         }
         let version = original.as_ref().and_then(ResourceExt::resource_version);
-        let copy = if auth.is_managed && version.as_ref() != Some(&auth.secret.resource_version) {
+        let has_changed = version.as_ref() != Some(&auth.secret.resource_version);
+        let copy = if auth.is_managed && has_changed {
             self.read_copy(proxy, auth).await?
         } else {
             None

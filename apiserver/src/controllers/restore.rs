@@ -4,18 +4,27 @@ use std::sync::Arc;
 
 use aggregated_api::error::ApiError;
 use aggregated_api::store::{Error, REVISION_SKIP};
+use crawl_api::lease::ProxyLease;
 
 use super::ControllerContext;
 use super::resync::{decode_record, is_kept_by_finalizers};
 use crate::access::HolderAccess;
 use crate::allocator::grants_record::KEY_PREFIX;
 use crate::allocator::host_records::HostNews;
-use crate::allocator::lease::StoredState;
+use crate::allocator::lease::{LeaseKey, StoredLease, StoredState};
 use crate::allocator::sessions::{self, SessionRecord};
 use crate::allocator::token_floors::TokenFloors;
 use crate::ended_leases::will_be_kept;
 use crate::objects::lease::status;
 use crate::objects::{cooldown_fields, site_fields};
+
+/// How many leases were restored.
+#[derive(Default)]
+struct LeaseCounts {
+    /// Those that have a proxy or wait for one.
+    active: usize,
+    ended: usize,
+}
 
 impl ControllerContext {
     /// Reads everything that the allocator needs from the store. The ttl of every lease and session begins again,
@@ -29,8 +38,18 @@ impl ControllerContext {
         for endpoint in self.collections.endpoints.try_iter() {
             endpoint?;
         }
-        let records = self.store.list(KEY_PREFIX, None, None, None).await?.records;
-        for stored in records {
+        self.restore_grants_records().await?;
+        let cooldowns = self.restore_cooldowns()?;
+        self.restore_sites()?;
+        self.restore_sessions().await?;
+        let LeaseCounts { active, ended } = self.restore_leases().await?;
+        tracing::info!(active, ended, cooldowns, "leases and cooldowns restored");
+        Ok(())
+    }
+
+    /// Restores the *grants record* of each proxy, which has its limits and the serial number of its last lease.
+    async fn restore_grants_records(&self) -> Result<(), ApiError> {
+        for stored in self.store.list(KEY_PREFIX, None, None, None).await?.records {
             let uid: Arc<str> = stored
                 .key
                 .strip_prefix(KEY_PREFIX)
@@ -39,26 +58,45 @@ impl ControllerContext {
             let record = decode_record(&uid, &stored.value)?;
             self.allocator.restore_record(&uid, record, stored.version);
         }
-        let mut cooldowns = self.collections.cooldowns.try_list()?;
-        cooldowns.retain(cooldown_fields::is_in_force);
-        for object in &cooldowns {
+        Ok(())
+    }
+
+    /// Restores the cooldowns that are in force, and returns their number.
+    fn restore_cooldowns(&self) -> Result<usize, ApiError> {
+        let mut objects = self.collections.cooldowns.try_list()?;
+        objects.retain(cooldown_fields::is_in_force);
+        for object in &objects {
             let cooldown = cooldown_fields::cooldown(object, &*self.clock);
             self.allocator.restore_cooldown(cooldown);
         }
+        Ok(objects.len())
+    }
+
+    /// Restores the limits of each site, and what was learned about it.
+    fn restore_sites(&self) -> Result<(), ApiError> {
         for object in self.collections.sites.try_list()? {
             let key = site_fields::key(&object);
             let limits = site_fields::limits(&object);
             let state = site_fields::state(&object, &*self.clock);
             self.allocator.restore_site(&key, limits, &state);
         }
+        Ok(())
+    }
+
+    /// Restores the exit of each sticky session.
+    async fn restore_sessions(&self) -> Result<(), ApiError> {
         let prefix = sessions::KEY_PREFIX;
         for stored in self.store.list(prefix, None, None, None).await?.records {
             let record = SessionRecord::decode(&stored.value)
                 .map_err(|error| Error::Corrupt(format!("{}: {error}", stored.key)))?;
             self.allocator.restore_session(record);
         }
-        let mut active = 0_usize;
-        let mut ended = 0_usize;
+        Ok(())
+    }
+
+    /// Restores all leases, with the identities of their holders.
+    async fn restore_leases(&self) -> Result<LeaseCounts, ApiError> {
+        let mut counts = LeaseCounts::default();
         let mut waiting = Vec::new();
         let mut holders = HolderAccess::read(&*self.store).await?;
         for lease in self.collections.leases.try_iter() {
@@ -67,34 +105,18 @@ impl ControllerContext {
             if let Some(holder) = holders.remove(&stored.key.uid) {
                 self.access.restore(lease, holder);
             }
-            match &stored.state {
-                StoredState::Ended => {
-                    ended += 1;
-                    if status::has_ended(lease) {
-                        self.ended_leases.set_kept(&stored.key, will_be_kept(lease));
-                        self.ended_leases.add(stored.key);
-                    } else if is_kept_by_finalizers(lease) {
-                        self.allocator.request_resync(stored.key);
-                    }
-                },
-                StoredState::Bound(_) | StoredState::Pending(..) => {
-                    active += 1;
-                    self.past_bindings.log().restore(lease);
-                    // The allocator learns again which hosts have delivered pages. Otherwise the demand of a running
-                    // crawler would fall until its next report.
-                    let has_worked = lease.status.as_ref().and_then(|it| it.host_has_worked);
-                    if has_worked == Some(true)
-                        && let Some(host) = &stored.host
-                    {
-                        self.allocator
-                            .observe_host(&stored.key.namespace, host, HostNews::Page);
-                    }
-                    if matches!(stored.state, StoredState::Pending(..)) {
-                        waiting.push((lease.metadata.creation_timestamp.clone(), stored));
-                    } else {
-                        self.allocator.restore_lease(stored);
-                    }
-                },
+            if matches!(stored.state, StoredState::Ended) {
+                counts.ended += 1;
+                self.restore_ended_lease(lease, stored.key);
+                continue;
+            }
+            counts.active += 1;
+            self.past_bindings.log().restore(lease);
+            self.restore_working_host(lease, &stored);
+            if matches!(stored.state, StoredState::Pending(..)) {
+                waiting.push((lease.metadata.creation_timestamp.clone(), stored));
+            } else {
+                self.allocator.restore_lease(stored);
             }
         }
         // The remaining holders belong to leases that no longer exist.
@@ -106,9 +128,29 @@ impl ControllerContext {
         for (_, lease) in waiting {
             self.allocator.restore_lease(lease);
         }
-        let cooldowns = cooldowns.len();
-        tracing::info!(active, ended, cooldowns, "leases and cooldowns restored");
-        Ok(())
+        Ok(counts)
+    }
+
+    /// Schedules the deletion of an ended lease, or the update of a deleted one whose status does not show its end yet.
+    fn restore_ended_lease(&self, lease: &ProxyLease, key: LeaseKey) {
+        if status::has_ended(lease) {
+            self.ended_leases.set_kept(&key, will_be_kept(lease));
+            self.ended_leases.add(key);
+        } else if is_kept_by_finalizers(lease) {
+            self.allocator.request_resync(key);
+        }
+    }
+
+    /// Tells the allocator again if the host of a lease has delivered pages. Otherwise the demand of a running crawler
+    /// would fall until its next report.
+    fn restore_working_host(&self, lease: &ProxyLease, stored: &StoredLease) {
+        let has_worked = lease.status.as_ref().and_then(|it| it.host_has_worked);
+        if has_worked == Some(true)
+            && let Some(host) = &stored.host
+        {
+            self.allocator
+                .observe_host(&stored.key.namespace, host, HostNews::Page);
+        }
     }
 
     /// The numbers above which new *fencing tokens* begin. A token is the serial number under which a lease gets its

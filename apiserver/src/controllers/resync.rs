@@ -11,6 +11,7 @@ use crawl_api::lease::ProxyLease;
 use super::ControllerContext;
 use crate::allocator::controller_api::Resync;
 use crate::allocator::grants_record::{self, GrantsRecord};
+use crate::allocator::lease::LeaseKey;
 use crate::ended_leases::will_be_kept;
 use crate::objects::lease::fields;
 use crate::objects::lease::status::{self, EndReason};
@@ -36,32 +37,41 @@ impl ControllerContext {
             let record = self.read_record(uid).await?;
             let mut stored = Vec::new();
             for key in leases {
-                let lease = self.read_lease(key).await?;
-                stored.extend(lease.as_ref().map(status::stored_lease));
+                if let Some(lease) = self.read_lease(key).await? {
+                    stored.push(status::stored_lease(&lease));
+                }
             }
             self.allocator.resync_proxy(uid, record, &stored);
         }
         for key in &resync.leases {
-            let present_proxy = || self.allocator.lease(&key.uid).and_then(|it| it.proxy);
-            let proxy_before = present_proxy();
-            match self.read_lease(key).await? {
-                // The lease has got another proxy during the read, whose result may be outdated.
-                _ if present_proxy().is_some_and(|present| Some(present) != proxy_before) => {
-                    self.allocator.request_resync(key.clone());
-                },
-                Some(lease) if is_kept_by_finalizers(&lease) => {
-                    self.write_released_status(lease).await?;
-                },
-                Some(lease) => {
-                    if status::has_ended(&lease) {
-                        self.ended_leases.set_kept(key, will_be_kept(&lease));
-                        self.ended_leases.add(key.clone());
-                    }
-                    self.allocator.sync_lease(status::stored_lease(&lease));
-                },
-                None => self.allocator.observe_missing_lease(key),
-            }
+            self.read_lease_again(key).await?;
         }
+        Ok(())
+    }
+
+    /// Reads one lease, and gives the allocator its stored state.
+    async fn read_lease_again(&self, key: &LeaseKey) -> Result<(), ApiError> {
+        let proxy_in_memory = || self.allocator.lease(&key.uid).and_then(|it| it.proxy);
+        let proxy_before = proxy_in_memory();
+        let stored = self.read_lease(key).await?;
+        let proxy_after = proxy_in_memory();
+        if proxy_after.is_some() && proxy_after != proxy_before {
+            // The lease has got another proxy during the read, whose result may be outdated.
+            self.allocator.request_resync(key.clone());
+            return Ok(());
+        }
+        let Some(lease) = stored else {
+            self.allocator.observe_missing_lease(key);
+            return Ok(());
+        };
+        if is_kept_by_finalizers(&lease) {
+            return self.write_released_status(lease).await;
+        }
+        if status::has_ended(&lease) {
+            self.ended_leases.set_kept(key, will_be_kept(&lease));
+            self.ended_leases.add(key.clone());
+        }
+        self.allocator.sync_lease(status::stored_lease(&lease));
         Ok(())
     }
 

@@ -21,20 +21,78 @@ const INTERVAL: Duration = Duration::from_secs(2);
 /// The most sites whose status is written in one round, so that the store is not flooded and no block waits for long.
 const WRITES_PER_ROUND: usize = 100;
 
+/// Remembers what the `ProxySite` objects show, to find those that must be written.
+struct ShownSites {
+    /// The state that each object shows. It is `None` if the object must be written in any case.
+    states: HashMap<SiteKey, Option<SiteState>>,
+    /// The last site of the previous round.
+    last_written: Option<SiteKey>,
+}
+
+/// A site whose object does not show what the allocator knows.
+struct OutdatedSite {
+    key: SiteKey,
+    /// It is `None` if the site has no limit any more, so that the allocator has forgotten it.
+    state: Option<SiteState>,
+}
+
+impl ShownSites {
+    /// Chooses up to [`WRITES_PER_ROUND`] sites whose `present` state is not shown. Sites take turns in the order of
+    /// their keys, beginning after the last one of the previous round.
+    fn next_round(&mut self, present: HashMap<SiteKey, SiteState>) -> Vec<OutdatedSite> {
+        let mut outdated = Vec::new();
+        for key in self.states.keys() {
+            if !present.contains_key(key) {
+                outdated.push(OutdatedSite {
+                    key: key.clone(),
+                    state: None,
+                });
+            }
+        }
+        for (key, state) in present {
+            let shown = self.states.entry(key.clone()).or_default();
+            if shown.as_ref() != Some(&state) {
+                outdated.push(OutdatedSite {
+                    key,
+                    state: Some(state),
+                });
+            }
+        }
+        let has_had_turn =
+            |key: &SiteKey| self.last_written.as_ref().is_some_and(|last| key <= last);
+        outdated.sort_by_cached_key(|site| (has_had_turn(&site.key), site.key.clone()));
+        outdated.truncate(WRITES_PER_ROUND);
+        self.last_written = outdated.last().map(|site| site.key.clone());
+        outdated
+    }
+
+    /// Notes that the object of a site is up to date now.
+    fn note_written(&mut self, site: OutdatedSite) {
+        if site.state.is_some() {
+            self.states.insert(site.key, site.state);
+        } else {
+            self.states.remove(&site.key);
+        }
+    }
+}
+
 impl ControllerContext {
+    /// Runs the controller. Each round reads the sites that users have written, revokes the leases of blocked sites,
+    /// and writes outdated statuses.
     pub(super) async fn sync_sites(self) {
-        // The state that each object shows. It is `None` if the object must be written in any case.
-        let mut shown: HashMap<_, _> = self
-            .collections
-            .sites
-            .try_iter()
-            .flatten()
-            .map(|it| (site_fields::key(&it), None))
-            .collect();
-        let mut last_written = None;
+        let mut shown = ShownSites {
+            states: self
+                .collections
+                .sites
+                .try_iter()
+                .flatten()
+                .map(|object| (site_fields::key(&object), None))
+                .collect(),
+            last_written: None,
+        };
         loop {
             for key in self.allocator.take_written_sites() {
-                shown.insert(key.clone(), None);
+                shown.states.insert(key.clone(), None);
                 if let Err(error) = self.read_site(&key).await {
                     self.back_off("reading a ProxySite again", &error).await;
                     self.allocator.retry_site(key);
@@ -47,8 +105,8 @@ impl ControllerContext {
                 }
             })
             .await;
-            self.write_sites(&mut shown, &mut last_written).await;
-            if shown.is_empty() {
+            self.write_sites(&mut shown).await;
+            if shown.states.is_empty() {
                 self.allocator.notifiers().sites.notified().await;
             } else {
                 self.clock.sleep(INTERVAL).await;
@@ -78,31 +136,14 @@ impl ControllerContext {
         Ok(())
     }
 
-    /// Writes up to [`WRITES_PER_ROUND`] objects whose state in the allocator differs from the one in `shown`, and
-    /// updates `shown`. Sites take turns in the order of their keys, beginning after `last_written`.
-    async fn write_sites(
-        &self,
-        shown: &mut HashMap<SiteKey, Option<SiteState>>,
-        last_written: &mut Option<SiteKey>,
-    ) {
-        let states: HashMap<_, _> = self.allocator.site_states().into_iter().collect();
-        let forgotten = shown.keys().filter(|key| !states.contains_key(key));
-        let mut outdated: Vec<_> = forgotten.map(|key| (key.clone(), None)).collect();
-        for (key, state) in states {
-            let shown_state = shown.entry(key.clone()).or_default();
-            if shown_state.as_ref() != Some(&state) {
-                outdated.push((key, Some(state)));
-            }
-        }
-        let has_had_turn = |key: &SiteKey| Some(key) <= last_written.as_ref();
-        outdated.sort_by_cached_key(|(key, _)| (has_had_turn(key), key.clone()));
-        outdated.truncate(WRITES_PER_ROUND);
-        *last_written = outdated.last().map(|(key, _)| key.clone());
-        let writes = outdated.into_iter().map(|(key, state)| {
+    /// Writes the objects of one round concurrently, and notes the successes in `shown`.
+    async fn write_sites(&self, shown: &mut ShownSites) {
+        let present = self.allocator.site_states().into_iter().collect();
+        let writes = shown.next_round(present).into_iter().map(|site| {
             let context = self.clone();
             async move {
-                let result = context.write_site(&key, state.as_ref()).await;
-                (result, key, state)
+                let is_up_to_date = context.write_site(&site.key, site.state.as_ref()).await;
+                (site, is_up_to_date)
             }
         });
         let results: Vec<_> = futures::stream::iter(writes)
@@ -110,12 +151,9 @@ impl ControllerContext {
             .collect()
             .await;
         let mut failure = None;
-        for (result, key, state) in results {
-            match result {
-                Ok(true) => match state {
-                    Some(state) => drop(shown.insert(key, Some(state))),
-                    None => drop(shown.remove(&key)),
-                },
+        for (site, is_up_to_date) in results {
+            match is_up_to_date {
+                Ok(true) => shown.note_written(site),
                 // After a conflict, the next round has the site again.
                 Ok(false) => {},
                 Err(error) => failure = Some(error),

@@ -49,7 +49,11 @@ struct Identity {
     replica: Replica,
 }
 
-/// This process as a candidate in the election.
+/// This process as a candidate in the election. It goes through these states:
+///
+/// 1. It follows the leader, for as long as [`Self::campaign`] runs.
+/// 2. It is elected and may write. Requests wait until [`Self::start_leading`], and [`Self::lead`] writes heartbeats.
+/// 3. It may no longer write, after [`Self::resign`] or when `lead` returns.
 pub struct Candidate {
     store: Arc<dyn Store>,
     epoch: Epoch,
@@ -60,8 +64,13 @@ pub struct Candidate {
     clock: Arc<dyn Clock>,
 }
 
-/// Revision of the last heartbeat, and when this process first saw it.
-type SeenHeartbeat = Option<(Revision, Duration)>;
+/// The last heartbeat that this process has seen.
+#[derive(Clone, Copy)]
+struct SeenHeartbeat {
+    revision: Revision,
+    /// The monotonic time at which it was seen first.
+    since: Duration,
+}
 
 #[derive(Debug)]
 enum Attempt {
@@ -76,6 +85,16 @@ struct Following {
     epoch: u64,
     /// `None` if it has just been elected.
     leader: Option<Identity>,
+}
+
+/// The leader that both records name. They were not read in one transaction, so they may belong to different leaders.
+fn leader_in(epoch: &Record, heartbeat: &Record) -> Option<Identity> {
+    if epoch.value != heartbeat.value {
+        return None;
+    }
+    serde_json::from_slice(&epoch.value)
+        .inspect_err(|error| tracing::warn!(%error, "{EPOCH} cannot be read"))
+        .ok()
 }
 
 impl Candidate {
@@ -176,7 +195,7 @@ impl Candidate {
     }
 
     /// Tries once to become the leader, which is possible if there is no heartbeat or it has timed out.
-    async fn try_take_over(&self, seen: &mut SeenHeartbeat) -> Result<Attempt, Error> {
+    async fn try_take_over(&self, seen: &mut Option<SeenHeartbeat>) -> Result<Attempt, Error> {
         let heartbeat = self.store.get(HEARTBEAT).await?;
         let epoch = self.store.get(EPOCH).await?;
         let epoch_version = epoch.as_ref().map_or(0, |record| record.version);
@@ -193,23 +212,26 @@ impl Candidate {
         if let Some(heartbeat) = &heartbeat {
             let has_timed_out = self.observe_heartbeat(heartbeat, seen);
             if !has_timed_out {
-                // The keys were not read in one transaction, so they may belong to different leaders.
-                let leader = epoch
-                    .filter(|epoch| epoch.value == heartbeat.value)
-                    .and_then(|epoch| {
-                        serde_json::from_slice(&epoch.value)
-                            .inspect_err(|error| tracing::warn!(%error, "{EPOCH} cannot be read"))
-                            .ok()
-                    });
+                let leader = epoch.and_then(|epoch| leader_in(&epoch, heartbeat));
                 return Ok(Attempt::Follower(Following {
                     epoch: epoch_version,
                     leader,
                 }));
             }
         }
+        let heartbeat_revision = heartbeat.map_or(0, |record| record.mod_revision);
+        self.claim_leadership(epoch_version, heartbeat_revision)
+            .await
+    }
+
+    /// Writes this process into both keys, unless one of them has changed since it was read.
+    async fn claim_leadership(
+        &self,
+        epoch_version: u64,
+        heartbeat_revision: Revision,
+    ) -> Result<Attempt, Error> {
         let epoch_key: Arc<str> = EPOCH.into();
         let heartbeat_key: Arc<str> = HEARTBEAT.into();
-        let heartbeat_revision = heartbeat.map_or(0, |record| record.mod_revision);
         let compares = vec![
             Compare::Version(Arc::clone(&epoch_key), epoch_version),
             Compare::ModRevision(Arc::clone(&heartbeat_key), heartbeat_revision),
@@ -231,13 +253,14 @@ impl Candidate {
     }
 
     /// Notes the heartbeat in `seen`, and returns whether it has stayed the same for [`HEARTBEAT_TIMEOUT`].
-    fn observe_heartbeat(&self, heartbeat: &Record, seen: &mut SeenHeartbeat) -> bool {
+    fn observe_heartbeat(&self, heartbeat: &Record, seen: &mut Option<SeenHeartbeat>) -> bool {
         let now = self.clock.elapsed();
-        let since = match seen {
-            Some((revision, since)) if *revision == heartbeat.mod_revision => *since,
-            _ => now,
+        let revision = heartbeat.mod_revision;
+        let since = match *seen {
+            Some(earlier) if earlier.revision == revision => earlier.since,
+            Some(_) | None => now,
         };
-        *seen = Some((heartbeat.mod_revision, since));
+        *seen = Some(SeenHeartbeat { revision, since });
         now.saturating_sub(since) >= HEARTBEAT_TIMEOUT
     }
 

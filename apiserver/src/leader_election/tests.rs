@@ -43,7 +43,7 @@ impl Process {
     }
 
     /// Tries to take over once. Returns the name of the leader if it is another replica.
-    async fn try_take_over(&self, seen: &mut SeenHeartbeat) -> Option<String> {
+    async fn try_take_over(&self, seen: &mut Option<SeenHeartbeat>) -> Option<String> {
         match self.candidate.try_take_over(seen).await.unwrap() {
             Attempt::Elected => None,
             Attempt::Follower(following) => Some(following.leader.unwrap().name),

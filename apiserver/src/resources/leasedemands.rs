@@ -60,16 +60,22 @@ impl LeaseDemands {
         let mut demand = LeaseDemand::new(&key.name, spec);
         demand.metadata.namespace = Some(key.namespace.to_string());
         demand.metadata.labels.clone_from(&pool.metadata.labels);
-        let first_cooldown = self.allocator.ban_times().first_cooldown.as_secs();
-        let replaces_banned = pool.spec.replace_banned.is_some();
-        let (bans, ignored) = replaces_banned
-            .then(|| self.allocator.member_bans(key))
-            .unzip();
+        let mut first_cooldown_seconds = None;
+        let mut bans = None;
+        let mut ignored_bans = None;
+        // Only a pool that replaces banned members needs to know about bans.
+        if pool.spec.replace_banned.is_some() {
+            let first_cooldown = self.allocator.ban_times().first_cooldown;
+            first_cooldown_seconds = first_cooldown.as_secs().try_into().ok();
+            let (member_bans, ignored) = self.allocator.member_bans(key);
+            bans = Some(member_bans);
+            ignored_bans = Some(ignored.try_into().unwrap_or(u32::MAX));
+        }
         demand.status = Some(LeaseDemandStatus {
-            first_cooldown_seconds: first_cooldown.try_into().ok().filter(|_| replaces_banned),
+            first_cooldown_seconds,
             as_of: Some(api_time(ctx.now)),
             bans,
-            ignored_bans: ignored.map(|count| count.try_into().unwrap_or(u32::MAX)),
+            ignored_bans,
             ..status(&self.allocator.demand(key), &pool)
         });
         Some(demand)

@@ -62,14 +62,14 @@ impl Certificates {
         serving.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         serving.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
         let certificate = serving.signed_by(&key, &Issuer::new(authority, authority_key))?;
-        let previous = previous.and_then(|previous| previous.authorities.first().cloned());
+        let mut authorities = vec![authority_certificate];
+        if let Some(previous) = previous {
+            authorities.extend(previous.authorities.first().cloned());
+        }
         Ok(Self {
             certificate: certificate.pem(),
             key: key.serialize_pem(),
-            authorities: [authority_certificate]
-                .into_iter()
-                .chain(previous)
-                .collect(),
+            authorities,
         })
     }
 
@@ -85,17 +85,15 @@ impl Certificates {
         let certificate = pem.parse_x509().ok()?;
         let names = certificate.subject_alternative_name().ok()??;
         let is_host_name = |name: &GeneralName<'_>| *name == GeneralName::DNSName(host_name);
+        if !names.value.general_names.iter().any(is_host_name) {
+            return None;
+        }
         let validity = certificate.validity();
-        let time = |time: ASN1Time| Timestamp::from_second(time.timestamp()).ok();
-        names
-            .value
-            .general_names
-            .iter()
-            .any(is_host_name)
-            .then_some(Validity {
-                from: time(validity.not_before)?,
-                until: time(validity.not_after)?,
-            })
+        let timestamp = |time: ASN1Time| Timestamp::from_second(time.timestamp()).ok();
+        Some(Validity {
+            from: timestamp(validity.not_before)?,
+            until: timestamp(validity.not_after)?,
+        })
     }
 }
 

@@ -85,9 +85,14 @@ pub struct ManagedCertificate {
     /// The content of `file`.
     served: Option<Certificates>,
     trusted: Option<Trusted>,
-    /// Set if the last check of the Secret has left nothing to do. It has the APIService and the time of that check, and
-    /// the Secret is not read again until the APIService changes or [`SECRET_INTERVAL`] has passed.
-    settled: Option<(RegisteredService, Duration)>,
+    settled: Option<Settled>,
+}
+
+/// The last check of the Secret, if it has left nothing to do. The Secret is then not read again until the APIService
+/// changes or [`SECRET_INTERVAL`] has passed.
+struct Settled {
+    service: RegisteredService,
+    checked_at: Duration,
 }
 
 /// Since when the APIService has had an authority.
@@ -156,11 +161,13 @@ impl ManagedCertificate {
     async fn update(&mut self) -> Result<(), Error> {
         let service = self.registration.read().await?;
         let now = self.clock.elapsed();
-        self.settled
-            .take_if(|(known, at)| *known != service || now >= *at + SECRET_INTERVAL);
-        if self.settled.is_some() {
+        if let Some(settled) = &self.settled
+            && settled.service == service
+            && now < settled.checked_at + SECRET_INTERVAL
+        {
             return Ok(());
         }
+        self.settled = None;
         let secret = CertificateSecret::new(self.client.clone(), &service.namespace);
         let stored = self.read_or_issue(&secret, &service.host_name()).await?;
         let bundle = stored.authorities.concat();
@@ -169,16 +176,15 @@ impl ManagedCertificate {
             self.registration.write_ca_bundle(bundle).await?;
             tracing::info!("the APIService has the current certificate authorities");
         }
-        let must_serve_stored = self.served.as_ref().is_none_or(|served| {
-            served.certificate != stored.certificate && self.is_trusted(&stored)
-        });
-        if must_serve_stored {
+        if self.must_switch_to(&stored) {
             self.write_file(&stored).await?;
             self.served = Some(stored.clone());
         }
-        let served = self.served.as_ref();
-        if has_bundle && served.is_some_and(|served| served.certificate == stored.certificate) {
-            self.settled = Some((service, now));
+        if has_bundle && self.is_serving(&stored) {
+            self.settled = Some(Settled {
+                service,
+                checked_at: now,
+            });
         }
         self.note_trusted(stored);
         Ok(())
@@ -204,6 +210,20 @@ impl ManagedCertificate {
             // If another replica was faster, the next round reads what it has written.
             secret.write(&certificates, found.resource_version).await?;
         }
+    }
+
+    fn is_serving(&self, certificates: &Certificates) -> bool {
+        self.served
+            .as_ref()
+            .is_some_and(|served| served.certificate == certificates.certificate)
+    }
+
+    /// Whether to begin serving the stored certificate now. Only the first one is served before it is trusted.
+    fn must_switch_to(&self, stored: &Certificates) -> bool {
+        if self.served.is_none() {
+            return true;
+        }
+        !self.is_serving(stored) && self.is_trusted(stored)
     }
 
     /// Whether all kube-apiservers have had time to learn the authority of this certificate.

@@ -40,10 +40,17 @@ fn binding_id(binding: &Binding) -> Id {
     id_of(&format!("{}/{}", binding.proxy_uid, binding.token))
 }
 
-/// The successes, errors, bytes, refusals, tunnels and error pages.
+/// The running totals of one sender, or their growth.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Deserialize, Serialize)]
 #[serde(from = "StoredTotals", into = "StoredTotals")]
-struct Totals([i64; 6]);
+struct Totals {
+    ok: i64,
+    errors: i64,
+    bytes: i64,
+    refusals: i64,
+    tunnels: i64,
+    error_pages: i64,
+}
 
 /// The stored form of [`Totals`], which is a list to keep the records small. It lacks the error pages. They are only
 /// used to show a crawler's present speed, and that calculation ignores the first report after a restart anyway.
@@ -51,58 +58,80 @@ type StoredTotals = [i64; 5];
 
 impl From<StoredTotals> for Totals {
     fn from([ok, errors, bytes, refusals, tunnels]: StoredTotals) -> Self {
-        Self([ok, errors, bytes, refusals, tunnels, 0])
+        Self {
+            ok,
+            errors,
+            bytes,
+            refusals,
+            tunnels,
+            error_pages: 0,
+        }
     }
 }
 
 impl From<Totals> for StoredTotals {
-    fn from(Totals([stored @ .., _error_pages]): Totals) -> Self {
-        stored
+    fn from(totals: Totals) -> Self {
+        [
+            totals.ok,
+            totals.errors,
+            totals.bytes,
+            totals.refusals,
+            totals.tunnels,
+        ]
     }
 }
 
 impl Totals {
     fn of(counts: RequestCounts) -> Self {
-        let Traffic { ok, errors, bytes } = counts.traffic;
-        Self([
-            ok.into(),
-            errors.into(),
-            bytes,
-            counts.refusals.into(),
-            counts.tunnels.unwrap_or(0).into(),
-            counts.error_pages.unwrap_or(0).into(),
-        ])
+        Self {
+            ok: counts.traffic.ok.into(),
+            errors: counts.traffic.errors.into(),
+            bytes: counts.traffic.bytes,
+            refusals: counts.refusals.into(),
+            tunnels: counts.tunnels.unwrap_or(0).into(),
+            error_pages: counts.error_pages.unwrap_or(0).into(),
+        }
     }
 
     fn counts(self) -> RequestCounts {
-        let [ok, errors, bytes, refusals, tunnels, error_pages] = self.0;
         let capped = |count: i64| i32::try_from(count).unwrap_or(i32::MAX);
         let unless_zero = |count: i64| (count > 0).then_some(capped(count).unsigned_abs());
         let traffic = Traffic {
-            ok: capped(ok),
-            errors: capped(errors),
-            bytes,
+            ok: capped(self.ok),
+            errors: capped(self.errors),
+            bytes: self.bytes,
         };
-        let mut counts = RequestCounts::new(traffic, capped(refusals).unsigned_abs());
-        counts.tunnels = unless_zero(tunnels);
-        counts.error_pages = unless_zero(error_pages);
+        let mut counts = RequestCounts::new(traffic, capped(self.refusals).unsigned_abs());
+        counts.tunnels = unless_zero(self.tunnels);
+        counts.error_pages = unless_zero(self.error_pages);
         counts
     }
 
     /// Whether these totals change the daily sums. Tunnels and error pages are a part of the successes, so they add
     /// nothing by themselves.
     fn is_usage(self) -> bool {
-        let [counts @ .., _tunnels, _error_pages] = self.0;
-        counts != [0; 4]
+        self.ok != 0 || self.errors != 0 || self.bytes != 0 || self.refusals != 0
     }
 
     fn plus(self, more: Self) -> Self {
-        Self(std::array::from_fn(|i| self.0[i].saturating_add(more.0[i])))
+        self.combined(more, i64::saturating_add)
     }
 
     /// By how much each total exceeds the earlier one.
     fn above(self, earlier: Self) -> Self {
-        Self(std::array::from_fn(|i| (self.0[i] - earlier.0[i]).max(0)))
+        self.combined(earlier, |new, old| (new - old).max(0))
+    }
+
+    /// Applies `combine` to each total and its counterpart in `other`.
+    fn combined(self, other: Self, combine: fn(i64, i64) -> i64) -> Self {
+        Self {
+            ok: combine(self.ok, other.ok),
+            errors: combine(self.errors, other.errors),
+            bytes: combine(self.bytes, other.bytes),
+            refusals: combine(self.refusals, other.refusals),
+            tunnels: combine(self.tunnels, other.tunnels),
+            error_pages: combine(self.error_pages, other.error_pages),
+        }
     }
 }
 
@@ -149,9 +178,39 @@ struct OpenBinding {
     id: Id,
     senders: Senders,
     since_renewal: Totals,
-    /// For the last growth of the totals: the number of the first snapshot that includes it, and the account that it was
-    /// added to.
-    last_growth: Option<(u64, Account)>,
+    last_growth: Option<LastGrowth>,
+}
+
+/// Where the last growth of a binding's totals has gone.
+#[derive(Clone, Debug)]
+struct LastGrowth {
+    /// The number of the first snapshot that includes it.
+    snapshot: u64,
+    account: Account,
+}
+
+/// The totals of a binding that has ended. They are kept for as long as late reports about it count.
+#[derive(Debug)]
+struct EndedTotals {
+    senders: Senders,
+    kept_until: Duration,
+}
+
+impl EndedTotals {
+    fn new(senders: Senders, now: Duration) -> Self {
+        Self {
+            senders,
+            kept_until: now + MAX_REPORT_DELAY,
+        }
+    }
+}
+
+/// An [`EndRecord`] that may exist in the store.
+#[derive(Clone, Debug)]
+pub(super) struct StoredEnd {
+    pub(super) key: Arc<str>,
+    /// The record can be deleted when the snapshot with this number is stored.
+    pub(super) snapshot: u64,
 }
 
 /// The stored totals of the open bindings, with the uids of their leases.
@@ -174,14 +233,12 @@ pub(super) struct EndRecord {
 pub(super) struct Ledger {
     /// By the uid of the lease.
     open: HashMap<Arc<str>, OpenBinding>,
-    /// The totals of ended bindings, with the time at which each can be forgotten.
-    ended: HashMap<Id, (Senders, Duration)>,
+    ended: HashMap<Id, EndedTotals>,
     /// The number of the last snapshot that was taken.
-    taken: u64,
+    last_taken: u64,
     /// The number of the last snapshot that is stored.
-    pub(super) saved: u64,
-    /// The store keys of the end records that may exist, with their snapshots.
-    pub(super) end_records: Vec<(Arc<str>, u64)>,
+    pub(super) last_saved: u64,
+    pub(super) end_records: Vec<StoredEnd>,
 }
 
 impl Ledger {
@@ -198,40 +255,57 @@ impl Ledger {
     ) -> RequestCounts {
         let uid = &binding.lease.uid;
         let id = binding_id(binding);
-        let sender = id_of(sender);
-        let totals = Totals::of(totals);
-        if self.open.get(uid).is_none_or(|open| open.id != id) {
-            if let Some(ended_at) = binding.ended_at {
-                // An earlier process may have counted the totals, and forgotten them.
-                if ended_at <= restored_at && !self.ended.contains_key(&id) {
+        let sender_id = id_of(sender);
+        let reported = Totals::of(totals);
+        let is_open = self.open.get(uid).is_some_and(|open| open.id == id);
+        match binding.ended_at {
+            _ if is_open => {},
+            None => self.begin_binding(uid, id, now),
+            Some(ended_at) => {
+                let is_forgotten = ended_at <= restored_at && !self.ended.contains_key(&id);
+                if is_forgotten {
+                    // An earlier process may have counted these totals.
                     return RequestCounts::default();
                 }
-                return self.ended_senders(id, now).advance(sender, totals).counts();
-            }
-            // The lease has a new binding, so its earlier one has ended.
-            let (senders, _) = self.ended.remove(&id).unwrap_or_default();
-            let next = OpenBinding {
-                id,
-                senders,
-                ..OpenBinding::default()
-            };
-            if let Some(earlier) = self.open.insert(Arc::clone(uid), next) {
-                *self.ended_senders(earlier.id, now) = earlier.senders;
-            }
+                return self
+                    .ended_senders(id, now)
+                    .advance(sender_id, reported)
+                    .counts();
+            },
         }
         let open = self.open.entry(Arc::clone(uid)).or_default();
-        let growth = open.senders.advance(sender, totals);
+        let growth = open.senders.advance(sender_id, reported);
         open.since_renewal = open.since_renewal.plus(growth);
         if growth.is_usage() {
-            open.last_growth = Some((self.taken + 1, account.clone()));
+            open.last_growth = Some(LastGrowth {
+                snapshot: self.last_taken + 1,
+                account: account.clone(),
+            });
         }
         growth.counts()
     }
 
+    /// Makes `id` the open binding of a lease, with any totals that are known of it. Its earlier binding has ended.
+    fn begin_binding(&mut self, lease_uid: &Arc<str>, id: Id, now: Duration) {
+        let senders = self
+            .ended
+            .remove(&id)
+            .map(|ended| ended.senders)
+            .unwrap_or_default();
+        let next = OpenBinding {
+            id,
+            senders,
+            ..OpenBinding::default()
+        };
+        if let Some(earlier) = self.open.insert(Arc::clone(lease_uid), next) {
+            *self.ended_senders(earlier.id, now) = earlier.senders;
+        }
+    }
+
+    /// Finds or adds the totals of an ended binding.
     fn ended_senders(&mut self, id: Id, now: Duration) -> &mut Senders {
-        let new = (Senders::default(), now + MAX_REPORT_DELAY);
-        let (senders, _) = self.ended.entry(id).or_insert(new);
-        senders
+        let empty = EndedTotals::new(Senders::default(), now);
+        &mut self.ended.entry(id).or_insert(empty).senders
     }
 
     /// The growth since the last renewal. It is `None` if the binding has no totals.
@@ -249,8 +323,8 @@ impl Ledger {
     /// What must be stored when a lease gives up its proxy. It is `None` if a stored snapshot has all its counts.
     pub(super) fn end_record(&self, lease_uid: &str) -> Option<EndRecord> {
         let open = self.open.get(lease_uid)?;
-        let (snapshot, account) = open.last_growth.clone()?;
-        (snapshot > self.saved).then(|| EndRecord {
+        let LastGrowth { snapshot, account } = open.last_growth.clone()?;
+        (snapshot > self.last_saved).then(|| EndRecord {
             snapshot,
             binding: open.id,
             senders: open.senders.clone(),
@@ -258,11 +332,11 @@ impl Ledger {
         })
     }
 
-    pub(super) fn snapshot(&mut self) -> Snapshot {
-        self.taken += 1;
+    pub(super) fn take_snapshot(&mut self) -> Snapshot {
+        self.last_taken += 1;
         let senders_per_binding = (MAX_STORED_SENDERS / self.open.len().max(1)).max(1);
         Snapshot {
-            number: self.taken,
+            number: self.last_taken,
             bindings: self
                 .open
                 .iter()
@@ -272,8 +346,8 @@ impl Ledger {
     }
 
     pub(super) fn restore(&mut self, snapshot: Snapshot) {
-        self.taken = snapshot.number;
-        self.saved = snapshot.number;
+        self.last_taken = snapshot.number;
+        self.last_saved = snapshot.number;
         for (uid, id, senders) in snapshot.bindings {
             let open = self.open.entry(uid).or_default();
             open.id = id;
@@ -283,10 +357,10 @@ impl Ledger {
 
     /// Applies an end record that was read at start, and returns what the restored sums lack of its binding.
     pub(super) fn replay(&mut self, record: &EndRecord, now: Duration) -> RequestCounts {
-        if record.snapshot <= self.saved {
+        if record.snapshot <= self.last_saved {
             return RequestCounts::default();
         }
-        self.taken = self.taken.max(record.snapshot);
+        self.last_taken = self.last_taken.max(record.snapshot);
         let senders = match self.open.values_mut().find(|it| it.id == record.binding) {
             Some(open) => &mut open.senders,
             None => self.ended_senders(record.binding, now),
@@ -302,9 +376,9 @@ impl Ledger {
     pub(super) fn forget_old(&mut self, has_proxy: impl Fn(&str) -> bool, now: Duration) {
         for (_, binding) in self.open.extract_if(|uid, _| !has_proxy(uid)) {
             self.ended
-                .insert(binding.id, (binding.senders, now + MAX_REPORT_DELAY));
+                .insert(binding.id, EndedTotals::new(binding.senders, now));
         }
-        self.ended.retain(|_, (_, until)| *until >= now);
+        self.ended.retain(|_, ended| ended.kept_until >= now);
         shrink_if_sparse(&mut self.open);
         shrink_if_sparse(&mut self.ended);
     }

@@ -18,7 +18,7 @@ use futures::StreamExt;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::ledger::{EndRecord, Ledger};
+use super::ledger::{EndRecord, Ledger, StoredEnd};
 use super::{DayKey, State, Usage, first_key, until_midnight};
 use crate::allocator::lease::LeaseKey;
 use crate::proxy_traffic::totals_of_traffic;
@@ -68,7 +68,7 @@ fn decode<T: DeserializeOwned>(stored: &Record) -> Result<T, Error> {
 struct PendingEndRecord {
     usage: Arc<Usage>,
     namespace: Arc<str>,
-    key_and_snapshot: (Arc<str>, u64),
+    record: StoredEnd,
 }
 
 impl CommitHook for PendingEndRecord {
@@ -78,7 +78,7 @@ impl CommitHook for PendingEndRecord {
 impl Drop for PendingEndRecord {
     fn drop(&mut self) {
         if let Some(ledger) = self.usage.state.lock().ledgers.get_mut(&self.namespace) {
-            ledger.end_records.push(self.key_and_snapshot.clone());
+            ledger.end_records.push(self.record.clone());
         }
     }
 }
@@ -103,15 +103,24 @@ impl Usage {
                 .restore(decode(&stored)?);
         }
         for stored in list(END_PREFIX).await?.records {
-            let record: EndRecord = decode(&stored)?;
-            let rest = stored.key.trim_start_matches(END_PREFIX);
-            let namespace: Arc<str> = rest.split('/').next().unwrap_or_default().into();
-            let mut state = self.state.lock();
-            let ledger = state.ledgers.entry(Arc::clone(&namespace)).or_default();
-            ledger.end_records.push((stored.key, record.snapshot));
-            let unsaved = totals_of_traffic(ledger.replay(&record, now));
-            self.add_to(state, &namespace, record.account, unsaved);
+            self.replay_end_record(stored, now)?;
         }
+        Ok(())
+    }
+
+    /// Adds the counts of a stored end record that the restored sums lack.
+    fn replay_end_record(&self, stored: Record, now: Duration) -> Result<(), Error> {
+        let record: EndRecord = decode(&stored)?;
+        let after_prefix = stored.key.trim_start_matches(END_PREFIX);
+        let namespace: Arc<str> = after_prefix.split('/').next().unwrap_or_default().into();
+        let mut state = self.state.lock();
+        let ledger = state.ledgers.entry(Arc::clone(&namespace)).or_default();
+        ledger.end_records.push(StoredEnd {
+            key: stored.key,
+            snapshot: record.snapshot,
+        });
+        let unsaved = totals_of_traffic(ledger.replay(&record, now));
+        self.add_to(state, &namespace, record.account, unsaved);
         Ok(())
     }
 
@@ -139,7 +148,10 @@ impl Usage {
             ..TxnExtras::with_hook(PendingEndRecord {
                 usage: Arc::clone(self),
                 namespace: Arc::clone(namespace),
-                key_and_snapshot: (key, record.snapshot),
+                record: StoredEnd {
+                    key,
+                    snapshot: record.snapshot,
+                },
             })
         })
     }
@@ -147,7 +159,9 @@ impl Usage {
     /// Stores the last counts of a lease that its holder is about to delete. If that fails, they are still in memory.
     pub(crate) async fn store_last_counts(self: &Arc<Self>, lease: &LeaseKey) {
         let TxnExtras { ops, on_commit, .. } = self.keep_last_counts(lease);
-        if on_commit.is_some() {
+        // The hook acts when it is dropped, so it must live until the write has ended.
+        let has_unsaved_counts = on_commit.is_some();
+        if has_unsaved_counts {
             drop(self.store.txn(Vec::new(), ops).await);
         }
     }
@@ -200,10 +214,13 @@ impl Usage {
             .map(|it| self.save_namespace(it))
             .collect();
         let results = futures::stream::iter(writes).buffer_unordered(CONCURRENT_WRITES);
-        results.collect::<Vec<_>>().await.into_iter().collect()
+        let finished: Vec<_> = results.collect().await;
+        finished.into_iter().collect()
     }
 
+    /// Writes the changed sums of a namespace and a snapshot of its ledger in one transaction.
     async fn save_namespace(&self, namespace: Arc<str>) -> Result<(), Error> {
+        // Both are taken under one lock, so that the snapshot has exactly the totals that the sums contain.
         let (days, snapshot) = {
             let mut state = self.state.lock();
             let days: Vec<_> = state
@@ -212,7 +229,7 @@ impl Usage {
                 .filter(|(_, of_namespace)| *of_namespace == namespace)
                 .filter_map(|key| Some((key.clone(), Arc::clone(state.days.get(key)?))))
                 .collect();
-            let snapshot = state.ledgers.get_mut(&namespace).map(Ledger::snapshot);
+            let snapshot = state.ledgers.get_mut(&namespace).map(Ledger::take_snapshot);
             (days, snapshot)
         };
         let sums = days.iter().map(|(key, sums)| put(store_key(key), sums));
@@ -221,41 +238,48 @@ impl Usage {
         self.store.txn(Vec::new(), ops).await?;
         let mut state = self.state.lock();
         if let Some((ledger, snapshot)) = state.ledgers.get_mut(&namespace).zip(snapshot) {
-            ledger.saved = snapshot.number;
+            ledger.last_saved = snapshot.number;
         }
         for (key, sums) in days {
             // If requests were added during the write, the state has a changed copy of the sums, which remains unsaved.
-            if state
+            let is_unchanged = state
                 .days
                 .get(&key)
-                .is_some_and(|present| Arc::ptr_eq(present, &sums))
-            {
+                .is_some_and(|present| Arc::ptr_eq(present, &sums));
+            if is_unchanged {
                 state.unsaved.remove(&key);
             }
         }
         Ok(())
     }
 
-    /// Forgets old totals, and deletes the end records that are outdated, and the ledgers of namespaces without usage.
-    async fn prune_ledgers(&self) -> Result<(), Error> {
+    /// Forgets old totals and the ledgers of namespaces without usage. Returns the keys in the store that are no longer
+    /// needed: the snapshots of those ledgers, and the end records that a stored snapshot includes.
+    fn forget_old_totals(&self) -> Vec<Arc<str>> {
         let has_proxy = |uid: &str| self.allocator.lease(uid).is_some();
         let mut outdated = Vec::new();
-        {
-            let State { ledgers, days, .. } = &mut *self.state.lock();
-            ledgers.retain(|namespace, ledger| {
-                ledger.forget_old(has_proxy, self.clock.elapsed());
-                if ledger.is_empty() && days.keys().all(|(_, other)| other != namespace) {
-                    outdated.push(snapshot_key(namespace));
-                    return false;
-                }
-                let saved = ledger.saved;
-                let records = ledger
-                    .end_records
-                    .extract_if(.., |(_, snapshot)| *snapshot <= saved);
-                outdated.extend(records.map(|(key, _)| key));
-                true
-            });
-        }
+        let mut state = self.state.lock();
+        let State { ledgers, days, .. } = &mut *state;
+        ledgers.retain(|namespace, ledger| {
+            ledger.forget_old(has_proxy, self.clock.elapsed());
+            let is_unused = ledger.is_empty() && days.keys().all(|(_, other)| other != namespace);
+            if is_unused {
+                outdated.push(snapshot_key(namespace));
+                return false;
+            }
+            let last_saved = ledger.last_saved;
+            let included = ledger
+                .end_records
+                .extract_if(.., |record| record.snapshot <= last_saved);
+            outdated.extend(included.map(|record| record.key));
+            true
+        });
+        outdated
+    }
+
+    /// Removes what the ledgers no longer need, from memory and from the store.
+    async fn prune_ledgers(&self) -> Result<(), Error> {
+        let mut outdated = self.forget_old_totals();
         // What is left after a failure does no harm, and is deleted after the next start.
         outdated.sort_unstable();
         outdated.dedup();
@@ -273,21 +297,26 @@ impl Usage {
             self.store
                 .txn(Vec::new(), vec![Op::Delete(store_key(&key))])
                 .await?;
-            let mut state = self.state.lock();
-            state.unsaved.remove(&key);
-            let deleted = state.days.remove(&key).unwrap_or_default();
-            let (_, namespace) = &key;
-            for pool in deleted.pools() {
-                let is_used_later = state
-                    .days
-                    .iter()
-                    .filter(|((_, other), _)| other == namespace)
-                    .any(|(_, sums)| sums.pools().any(|used| used == pool));
-                if !is_used_later {
-                    self.counters.remove(namespace, pool);
-                }
-            }
+            self.forget_day(&key);
         }
         Ok(())
+    }
+
+    /// Removes the sums of a day from memory, and the metrics of the pools that its namespace has not used since.
+    fn forget_day(&self, key: &DayKey) {
+        let mut state = self.state.lock();
+        state.unsaved.remove(key);
+        let deleted = state.days.remove(key).unwrap_or_default();
+        let (_, namespace) = key;
+        for pool in deleted.pools() {
+            let is_used_later = state
+                .days
+                .iter()
+                .filter(|((_, other), _)| other == namespace)
+                .any(|(_, sums)| sums.pools().any(|used| used == pool));
+            if !is_used_later {
+                self.counters.remove(namespace, pool);
+            }
+        }
     }
 }

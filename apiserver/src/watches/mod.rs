@@ -134,7 +134,8 @@ async fn handle_events<H: WatchHandler>(
     handler: H,
     ready: ReadyFlag,
 ) {
-    let mut logged_errors: HashMap<Scope, String> = HashMap::new();
+    let mut error_log = ErrorLog::new(H::PLURAL);
+    // Set by the first complete list, or when the kind turns out not to be installed.
     let mut was_ready = false;
     while let Some((scope, event)) = events.next().await {
         match event {
@@ -161,40 +162,68 @@ async fn handle_events<H: WatchHandler>(
                     ready.set_ready();
                     was_ready = true;
                 }
-                let earlier_error = logged_errors.remove(&scope);
-                if earlier_error.is_some() {
-                    let namespace = scope.namespace();
-                    tracing::info!(namespace, "watching {} again", H::PLURAL);
-                }
+                error_log.note_recovery(&scope);
             },
             Err(error) => {
-                let is_installed = is_installed(&error);
-                let text = runtime_kit::chain(&error).to_string();
-                // Only an error before the first list affects readiness. If the kind is not installed, the server is
-                // ready without it.
-                if !was_ready && is_installed {
-                    ready.set_unready(format!("{} cannot be read: {text}", H::PLURAL));
-                } else if !was_ready {
-                    handler.set_state(WatchState::NotInstalled);
-                    ready.set_ready();
-                    was_ready = true;
+                // Only an error before the first list affects readiness.
+                if !was_ready {
+                    if is_installed(&error) {
+                        let text = runtime_kit::chain(&error).to_string();
+                        ready.set_unready(format!("{} cannot be read: {text}", H::PLURAL));
+                    } else {
+                        // The server is ready without this kind.
+                        handler.set_state(WatchState::NotInstalled);
+                        ready.set_ready();
+                        was_ready = true;
+                    }
                 }
-                if logged_errors.get(&scope) == Some(&text) {
-                    continue;
-                }
-                let namespace = scope.namespace();
-                if is_installed {
-                    tracing::warn!(
-                        namespace,
-                        error = text,
-                        "{} cannot be watched, trying again",
-                        H::PLURAL
-                    );
-                } else {
-                    tracing::warn!("{} are not installed in this cluster, waiting", H::PLURAL);
-                }
-                logged_errors.insert(scope, text);
+                error_log.note_error(scope, &error);
             },
+        }
+    }
+}
+
+/// Logs the errors of the watches of one kind, but not the same error again and again.
+struct ErrorLog {
+    plural: &'static str,
+    /// The last error of each watch that is failing.
+    last_errors: HashMap<Scope, String>,
+}
+
+impl ErrorLog {
+    fn new(plural: &'static str) -> Self {
+        Self {
+            plural,
+            last_errors: HashMap::new(),
+        }
+    }
+
+    /// Logs an error, unless it is the same as the last one of this watch.
+    fn note_error(&mut self, scope: Scope, error: &watcher::Error) {
+        let text = runtime_kit::chain(error).to_string();
+        if self.last_errors.get(&scope) == Some(&text) {
+            return;
+        }
+        let plural = self.plural;
+        let namespace = scope.namespace();
+        if is_installed(error) {
+            tracing::warn!(
+                namespace,
+                error = text,
+                "{plural} cannot be watched, trying again"
+            );
+        } else {
+            tracing::warn!("{plural} are not installed in this cluster, waiting");
+        }
+        self.last_errors.insert(scope, text);
+    }
+
+    /// Logs that a watch works again, if it has been failing.
+    fn note_recovery(&mut self, scope: &Scope) {
+        let earlier_error = self.last_errors.remove(scope);
+        if earlier_error.is_some() {
+            let namespace = scope.namespace();
+            tracing::info!(namespace, "watching {} again", self.plural);
         }
     }
 }

@@ -132,48 +132,70 @@ pub fn pool(lease: &ProxyLease) -> Option<&str> {
 /// and their candidates are the members of the pool that serves the lease now.
 pub(crate) fn constraints(namespace: &str, lease: &ProxyLease) -> Result<LeaseConstraints, String> {
     let mut constraints = fields::constraints(namespace, &lease.spec)?;
-    if let Candidates::Pool(own) = &constraints.candidates
-        && let Some((status, serving)) = lease.status.as_ref().zip(pool(lease))
-        && (*own.name != *serving || !status.fallback_pools.is_empty())
-    {
-        constraints.pools.push(own.clone());
-        constraints
-            .pools
-            .extend(status.fallback_pools.iter().map(|name| own.sibling(name)));
-        return Ok(constraints.in_pool(&own.sibling(serving)));
+    let Candidates::Pool(own) = &constraints.candidates else {
+        return Ok(constraints);
+    };
+    let (Some(status), Some(serving)) = (&lease.status, pool(lease)) else {
+        return Ok(constraints);
+    };
+    if *own.name == *serving && status.fallback_pools.is_empty() {
+        return Ok(constraints);
     }
-    Ok(constraints)
+    let fallback_pools = status.fallback_pools.iter().map(|name| own.sibling(name));
+    constraints.pools.push(own.clone());
+    constraints.pools.extend(fallback_pools);
+    Ok(constraints.in_pool(&own.sibling(serving)))
+}
+
+/// Whether the lease has a proxy, or has had one.
+fn has_had_proxy(lease: &ProxyLease) -> bool {
+    lease
+        .status
+        .as_ref()
+        .is_some_and(|status| status.last_token.is_some())
+}
+
+/// The constraints with which a lease would wait for a proxy. They are `None` if its selector is invalid.
+fn waiting_constraints(namespace: &str, lease: &ProxyLease) -> Option<LeaseConstraints> {
+    let mut waiting = constraints(namespace, lease).ok()?;
+    // A lease that waits after `Replace` wants another exit than that of its session.
+    if let Some(session) = &mut waiting.session
+        && has_had_proxy(lease)
+    {
+        session.waits = false;
+    }
+    Some(waiting)
+}
+
+/// Whether a lease has a proxy, waits for one with these `constraints`, or has ended.
+fn stored_state(lease: &ProxyLease, constraints: Option<LeaseConstraints>) -> StoredState {
+    if lease.metadata.deletion_timestamp.is_some() {
+        return StoredState::Ended;
+    }
+    let proxy = lease
+        .status
+        .as_ref()
+        .and_then(|status| status.proxy.as_ref());
+    match phase(lease) {
+        LeasePhase::Bound => match proxy {
+            Some(proxy) => StoredState::Bound(proxy.uid.as_str().into()),
+            None => StoredState::Ended,
+        },
+        LeasePhase::Pending => match constraints {
+            Some(constraints) => StoredState::Pending(constraints, max_wait(lease)),
+            None => StoredState::Ended,
+        },
+        LeasePhase::Expired | LeasePhase::Revoked => StoredState::Ended,
+    }
 }
 
 /// Converts a lease that was read from the store for the allocator.
 pub fn stored_lease(lease: &ProxyLease) -> StoredLease {
     let namespace = lease.metadata.namespace.as_deref().unwrap_or_default();
     let status = lease.status.as_ref();
-    let is_deleted = lease.metadata.deletion_timestamp.is_some();
-    let proxy = status.and_then(|status| status.proxy.as_ref());
-    let mut constraints = constraints(namespace, lease);
-    if let Ok(constraints) = &mut constraints
-        && let Some(session) = &mut constraints.session
-    {
-        // A lease that waits after `Replace` wants another exit than that of its session.
-        let had_proxy = status.is_some_and(|status| status.last_token.is_some());
-        session.waits = session.waits && !had_proxy;
-    }
-    let session = constraints
-        .as_ref()
-        .ok()
-        .and_then(LeaseConstraints::session_key);
-    let state = match (phase(lease), proxy, constraints) {
-        _ if is_deleted => StoredState::Ended,
-        (LeasePhase::Bound, Some(proxy), _) => StoredState::Bound(proxy.uid.as_str().into()),
-        (LeasePhase::Pending, _, Ok(constraints)) => {
-            StoredState::Pending(constraints, max_wait(lease))
-        },
-        (
-            LeasePhase::Bound | LeasePhase::Pending | LeasePhase::Expired | LeasePhase::Revoked,
-            ..,
-        ) => StoredState::Ended,
-    };
+    let constraints = waiting_constraints(namespace, lease);
+    let session = constraints.as_ref().and_then(LeaseConstraints::session_key);
+    let state = stored_state(lease, constraints);
     let holder = holder(lease);
     let target = status.and_then(|status| status.target.clone());
     let shown_disposition = if is_draining(lease) {
@@ -209,13 +231,11 @@ pub fn stored_lease(lease: &ProxyLease) -> StoredLease {
 
 /// How long a lease may wait for a proxy. A lease that has had a proxy before may wait at least for its ttl.
 fn max_wait(lease: &ProxyLease) -> Duration {
-    let status = lease.status.as_ref();
-    let had_proxy = status.is_some_and(|status| status.last_token.is_some());
-    let max_wait = fields::max_wait(&lease.spec);
-    if had_proxy {
-        max_wait.max(fields::ttl(&lease.spec))
+    let requested = fields::max_wait(&lease.spec);
+    if has_had_proxy(lease) {
+        requested.max(fields::ttl(&lease.spec))
     } else {
-        max_wait
+        requested
     }
 }
 

@@ -39,28 +39,36 @@ const MAX_GRANT_ATTEMPTS: usize = 64;
 /// Longest list of denied hosts in a warning.
 const MAX_HOSTS_LENGTH: usize = 120;
 
+fn has_generated_name(lease: &ProxyLease) -> bool {
+    let base = lease.metadata.generate_name.as_deref();
+    base.is_some_and(|base| !base.is_empty())
+}
+
 /// An ID that is the same in all attempts of a user to create one lease, so that repeated denials count as one wanted
 /// lease. It comes from the name, the session or the requestID, and otherwise from the target.
 fn attempt_id(lease: &ProxyLease, holder: &Holder) -> AttemptId {
     let metadata = &lease.metadata;
     let spec = &lease.spec;
     // A generated name or a random ID differs in each attempt, so it identifies nothing.
-    let is_generated = metadata.generate_name.as_deref().unwrap_or_default() != "";
+    let is_generated = has_generated_name(lease);
     let is_random = has_random_id(metadata);
-    let name = metadata
-        .name
-        .as_ref()
-        .filter(|_| !is_generated && !is_random);
-    let request_id = spec.request_id.as_ref().filter(|_| !is_random);
-    let identity = match (name, &spec.session, request_id) {
-        (Some(name), ..) => ("name", Some(name.clone())),
-        (None, Some(session), _) => ("session", Some(session.clone())),
-        (None, None, Some(id)) => ("requestID", Some(id.clone())),
-        (None, None, None) => ("target", target_domain::of(spec)),
+    let identity = if let Some(name) = &metadata.name
+        && !is_generated
+        && !is_random
+    {
+        ("name", Some(name.clone()))
+    } else if let Some(session) = &spec.session {
+        ("session", Some(session.clone()))
+    } else if let Some(id) = &spec.request_id
+        && !is_random
+    {
+        ("requestID", Some(id.clone()))
+    } else {
+        ("target", target_domain::of(spec))
     };
-    let holder = holder.pod_uid.as_deref().unwrap_or(&holder.username);
+    let pod_or_user = holder.pod_uid.as_deref().unwrap_or(&holder.username);
     let mut hasher = DefaultHasher::new();
-    (&metadata.namespace, holder, identity).hash(&mut hasher);
+    (&metadata.namespace, pod_or_user, identity).hash(&mut hasher);
     hasher.finish()
 }
 
@@ -98,14 +106,7 @@ impl CreateStrategy<ProxyLease> for LeaseStrategy {
         errors.extend(validate_session(spec));
         errors.extend(pace::validate_spec(spec));
         errors.extend(rotation::validate_spec(spec));
-        let mut seen: Vec<Scheme> = Vec::new();
-        for (index, scheme) in spec.schemes.iter().enumerate() {
-            if seen.contains(scheme) {
-                let field = format!("spec.schemes[{index}]");
-                errors.push(FieldError::invalid(field, scheme, "is a duplicate"));
-            }
-            seen.push(*scheme);
-        }
+        errors.extend(validate_schemes(spec));
         errors
     }
 
@@ -137,6 +138,20 @@ impl CreateStrategy<ProxyLease> for LeaseStrategy {
         }
         Box::pin(self.grant(ctx, lease, &constraints, holder)).await
     }
+}
+
+/// Refuses a scheme that is listed twice.
+fn validate_schemes(spec: &ProxyLeaseSpec) -> Vec<FieldError> {
+    let mut errors = Vec::new();
+    let mut seen: Vec<Scheme> = Vec::new();
+    for (index, scheme) in spec.schemes.iter().enumerate() {
+        if seen.contains(scheme) {
+            let field = format!("spec.schemes[{index}]");
+            errors.push(FieldError::invalid(field, scheme, "is a duplicate"));
+        }
+        seen.push(*scheme);
+    }
+    errors
 }
 
 /// Refuses fields that have no effect without a session.
@@ -188,8 +203,7 @@ impl LeaseStrategy {
                     return Err(self.quota_error(ctx, &lease, &exceeded));
                 },
                 GrantOutcome::Exists(name) => {
-                    let base = lease.metadata.generate_name.as_deref();
-                    if base.is_some_and(|base| !base.is_empty()) && name == new.key.name {
+                    if has_generated_name(&lease) && name == new.key.name {
                         // Two different creates got the same generated name.
                         return Err(ApiError::already_exists(self.resource(), &name));
                     }
@@ -228,11 +242,12 @@ impl LeaseStrategy {
             max.as_secs()
         );
         if !is_pod && self.max_ttl > MAX_TTL {
-            let max = MAX_POD_TTL.min(self.max_ttl).as_secs();
-            detail = format!("{detail}, or up to {max} with a token that is bound to a pod");
+            let max_of_pods = MAX_POD_TTL.min(self.max_ttl).as_secs();
+            detail =
+                format!("{detail}, or up to {max_of_pods} with a token that is bound to a pod");
         }
-        let ttl = &lease.spec.ttl_seconds;
-        Some(FieldError::invalid("spec.ttlSeconds", ttl, &detail))
+        let given = &lease.spec.ttl_seconds;
+        Some(FieldError::invalid("spec.ttlSeconds", given, &detail))
     }
 
     /// Which proxies the lease accepts now. Also sets `status.fallbackPools`. Fails if the user may not lease from its pool.

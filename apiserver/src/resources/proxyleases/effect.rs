@@ -6,7 +6,8 @@
 //! - The pool is *closed* for the site, so that leases go to a fallback pool.
 //!
 //! Each report is about one *binding*: one assignment of a proxy to a lease. A report can be repeated, so
-//! [`Progress`] remembers which steps are done.
+//! [`Progress`] remembers which steps are done. This file moves it from `New` to `Evaluated`, when the report is
+//! counted, and on to `Applied`, when its cooldown is stored.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,7 +18,7 @@ use crawl_api::lease_report::{LeaseReportStatus, ReportResult};
 use crawl_api::pace::Pace;
 
 use super::LeaseStrategy;
-use super::meaning::{Event, ParsedReport};
+use super::meaning::{ClientKind, Event, ParsedReport};
 use super::recent_reports::{Progress, Stage};
 use crate::allocator::ban_history::BanKind;
 use crate::allocator::cooldown_api::{MAX_REPORTED_TARGETS, RefusalReport};
@@ -39,6 +40,13 @@ pub(super) struct Effect {
     cooldown_cause: Option<Box<RefusalReport>>,
 }
 
+/// Whether reports about a binding still count: it has not ended, or only recently.
+fn accepts_reports(binding: &Binding, now: Duration) -> bool {
+    binding
+        .ended_at
+        .is_none_or(|end| now.saturating_sub(end) <= MAX_REPORT_DELAY)
+}
+
 impl LeaseStrategy {
     /// Adds a report to the statistics, stores the cooldown that it causes, and returns the status for the response.
     /// It skips the steps that `progress` shows as done. `binding` is `None` if the server does not know it.
@@ -54,8 +62,7 @@ impl LeaseStrategy {
             ..LeaseReportStatus::default()
         };
         let now = ctx.clock.elapsed();
-        let is_recent = |end: Duration| now.saturating_sub(end) <= MAX_REPORT_DELAY;
-        let Some(binding) = binding.filter(|it| it.ended_at.is_none_or(is_recent)) else {
+        let Some(binding) = binding.filter(|binding| accepts_reports(binding, now)) else {
             ctx.warn("the report does not count: the lease has not had this proxy in the last ten minutes");
             return Ok(status);
         };
@@ -63,13 +70,8 @@ impl LeaseStrategy {
             status.counted = true;
             return Ok(status);
         }
-        if let Some(sender) = &report.spec.sender {
-            let growth_of_totals = self.count_totals(binding, sender);
-            report.counts = growth_of_totals.or(report.counts);
-            if sender.last {
-                self.usage.store_last_counts(&binding.lease).await;
-            }
-        }
+        self.count_sender_totals(report, binding).await;
+
         let site = Arc::clone(report.target.as_ref().unwrap_or(&binding.target));
         if progress.stage == Stage::New {
             let (effect, pace) = self.evaluate(ctx, report, binding, &site)?;
@@ -77,11 +79,13 @@ impl LeaseStrategy {
             status.pace = pace;
             progress.stage = Stage::Evaluated;
         } else {
+            // This is a repeat, which gets the verdict of the original and the present pace.
             report.turn_into_ban_if_proven(progress.effect.verdict);
             if report.spec.pace.is_some() {
                 status.pace = self.allocator.pace(&binding.lease.uid);
             }
         }
+
         let effect = &mut progress.effect;
         if progress.stage == Stage::Evaluated {
             effect.is_accepted = match &effect.cooldown_cause {
@@ -93,13 +97,28 @@ impl LeaseStrategy {
             }
             progress.stage = Stage::Applied;
         }
-        let cooldown_end = effect
-            .cooldown_cause
-            .as_ref()
-            .and_then(|it| self.allocator.rest_end(it));
-        status.rest_until = cooldown_end.map(|end| cooldown_fields::wall_time(end, &*ctx.clock));
+
+        if let Some(refusal) = &effect.cooldown_cause
+            && let Some(cooldown_end) = self.allocator.rest_end(refusal)
+        {
+            status.rest_until = Some(cooldown_fields::wall_time(cooldown_end, &*ctx.clock));
+        }
         status.counted = effect.is_accepted;
         Ok(status)
+    }
+
+    /// Counts the running totals that a report carries, if any, and puts their growth into `report.counts`. A repeat
+    /// may do this too, because its totals have not grown.
+    async fn count_sender_totals(&self, report: &mut ParsedReport, binding: &Binding) {
+        let Some(sender) = &report.spec.sender else {
+            return;
+        };
+        if let Some(growth) = self.count_totals(binding, sender) {
+            report.counts = Some(growth);
+        }
+        if sender.last {
+            self.usage.store_last_counts(&binding.lease).await;
+        }
     }
 
     /// Adds a new report to the statistics, and decides whether it causes a cooldown. Also returns the holder's next
@@ -113,60 +132,97 @@ impl LeaseStrategy {
     ) -> Result<(Effect, Option<Pace>), ApiError> {
         // Count the successes first. Otherwise they would make an exit good again that this report has just marked as bad.
         self.note_report(binding, report, site);
-        let paced = self.count_pace(report, binding)?;
-        let verdict = paced.as_ref().map(|it| it.verdict).unwrap_or_default();
+        let pace_outcome = self.count_pace(report, binding)?;
+        let verdict = pace_outcome
+            .as_ref()
+            .map(|outcome| outcome.verdict)
+            .unwrap_or_default();
         report.turn_into_ban_if_proven(verdict);
-        let spec = &report.spec;
-        let namespace = &binding.lease.namespace;
         if report.is_request() {
             self.count_request(binding, site, report);
         }
-        if spec.result == ReportResult::Ok && report.has_response() {
-            self.allocator
-                .report_target_success(&self.counted_exit(binding), site, namespace);
-        }
-        let is_paused = paced.is_some() && verdict != Verdict::Cooldown;
+        self.pass_on_success(report, binding, site);
+
         let cooldown_kind = match report.event {
-            // A gateway gets no cooldown. Only the session changes its exit there.
-            Event::Ban { .. } if self.is_gateway(binding) => {
-                self.replace_session_exit(binding);
-                None
-            },
-            // While leases only try whether a closed pool works again, a ban starts no cooldown. Each one would be longer
-            // than the last, and would delay the return to the pool.
-            Event::Ban { client } => {
-                let is_in_refused_pool =
-                    *site == binding.target && self.is_pool_refused(binding, client);
-                (!is_in_refused_pool).then_some(BanKind::Banned)
-            },
+            Event::Ban { client } => self.handle_ban(binding, site, client),
             Event::Refusal { .. } => {
-                let needs_cooldown =
-                    !is_paused && spec.block.is_none() && !self.is_gateway(binding);
-                needs_cooldown.then_some(BanKind::RateLimited)
+                let only_pauses = pace_outcome.is_some() && verdict != Verdict::Cooldown;
+                let is_block_page = report.spec.block.is_some();
+                if only_pauses || is_block_page || self.is_gateway(binding) {
+                    None
+                } else {
+                    Some(BanKind::RateLimited)
+                }
             },
-            Event::Page => {
-                self.allocator
-                    .report_acceptance(&binding.proxy_uid, site, namespace);
-                None
-            },
-            Event::Routine | Event::Failure | Event::Response | Event::Error => None,
+            Event::Page | Event::Routine | Event::Failure | Event::Response | Event::Error => None,
         };
-        let cooldown_cause = cooldown_kind.map(|kind| RefusalReport {
-            refusal: kind,
-            exit: self.counted_exit(binding),
-            target: Arc::clone(site),
-            proxy_namespace: Arc::clone(&binding.proxy_namespace),
-            lease_namespace: Arc::clone(namespace),
-            used_until: binding.ended_at.unwrap_or_else(|| ctx.clock.elapsed()),
-            retry_after: Duration::from_secs(spec.retry_after_seconds.unwrap_or(0).into()),
-            banned_proxy: (!report.says_rate_limit).then(|| Arc::clone(&binding.proxy_uid)),
-        });
+        let cooldown_cause =
+            cooldown_kind.map(|kind| self.describe_refusal(ctx, kind, report, binding, site));
         let effect = Effect {
             verdict,
             cooldown_cause: cooldown_cause.map(Box::new),
             ..Effect::default()
         };
-        Ok((effect, paced.and_then(|it| it.pace)))
+        Ok((effect, pace_outcome.and_then(|outcome| outcome.pace)))
+    }
+
+    /// Tells the allocator if the report shows that the site answers the exit, or even serves it good pages.
+    fn pass_on_success(&self, report: &ParsedReport, binding: &Binding, site: &Arc<str>) {
+        let namespace = &binding.lease.namespace;
+        if report.spec.result == ReportResult::Ok && report.has_response() {
+            self.allocator
+                .report_target_success(&self.counted_exit(binding), site, namespace);
+        }
+        if report.event == Event::Page {
+            self.allocator
+                .report_acceptance(&binding.proxy_uid, site, namespace);
+        }
+    }
+
+    /// Returns the kind of cooldown that a ban causes, if any. At a gateway it gives the session another exit instead.
+    fn handle_ban(
+        &self,
+        binding: &Binding,
+        site: &Arc<str>,
+        client: ClientKind,
+    ) -> Option<BanKind> {
+        if self.is_gateway(binding) {
+            self.replace_session_exit(binding);
+            return None;
+        }
+        // While leases only try whether a closed pool works again, a ban starts no cooldown. Each one would be longer
+        // than the last, and would delay the return to the pool.
+        if *site == binding.target && self.is_pool_refused(binding, client) {
+            return None;
+        }
+        Some(BanKind::Banned)
+    }
+
+    /// Collects what the allocator needs to start the cooldown for a report.
+    fn describe_refusal(
+        &self,
+        ctx: &RequestCtx,
+        kind: BanKind,
+        report: &ParsedReport,
+        binding: &Binding,
+        site: &Arc<str>,
+    ) -> RefusalReport {
+        let retry_after_seconds = report.spec.retry_after_seconds.unwrap_or(0);
+        let banned_proxy = if report.says_rate_limit {
+            None
+        } else {
+            Some(Arc::clone(&binding.proxy_uid))
+        };
+        RefusalReport {
+            refusal: kind,
+            exit: self.counted_exit(binding),
+            target: Arc::clone(site),
+            proxy_namespace: Arc::clone(&binding.proxy_namespace),
+            lease_namespace: Arc::clone(&binding.lease.namespace),
+            used_until: binding.ended_at.unwrap_or_else(|| ctx.clock.elapsed()),
+            retry_after: Duration::from_secs(retry_after_seconds.into()),
+            banned_proxy,
+        }
     }
 
     /// Whether the proxy of a binding is a gateway. A gateway gets no cooldown, because a ban concerns only one of its

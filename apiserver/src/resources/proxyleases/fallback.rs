@@ -22,30 +22,34 @@ use crate::resources::check_proxies_listed;
 /// What a holder's counts of requests show about its pool: good pages, or only working tunnels. Returns `None` if they
 /// include an error or a refusal, because the successes may have come before it.
 pub(super) fn of_counts(counts: RequestCounts) -> Option<Observation> {
-    let seen = if counts.seen_successes() > 0 {
-        Observation::Success
-    } else {
-        Observation::Tunnels
-    };
     let has_only_successes =
         counts.traffic.ok > 0 && counts.traffic.errors == 0 && counts.refusals == 0;
-    has_only_successes.then_some(seen)
+    if !has_only_successes {
+        None
+    } else if counts.seen_successes() > 0 {
+        Some(Observation::Success)
+    } else {
+        Some(Observation::Tunnels)
+    }
 }
 
+/// The success that a report shows: a good page, or counts without any error or refusal.
 fn success_in(report: &ParsedReport) -> Option<Observation> {
     if report.has_page() {
         return Some(Observation::Success);
     }
-    of_counts(report.routine_counts()?)
+    report.routine_counts().and_then(of_counts)
 }
 
 /// The refusal in a report that counts towards closing its pool. A rate limit does not count.
 fn refusal_in(report: &ParsedReport, exit: Arc<str>) -> Option<Observation> {
+    if report.says_rate_limit {
+        return None;
+    }
     match report.event {
-        _ if report.says_rate_limit => None,
         Event::Refusal { evidence, .. } => {
-            let is_news = evidence.is_some_and(|it| it.unexplained && !it.has_passed);
-            is_news.then_some(Observation::Refusal)
+            let may_be_ban = evidence.is_some_and(|it| it.unexplained && !it.has_passed);
+            may_be_ban.then_some(Observation::Refusal)
         },
         Event::Ban {
             client: ClientKind::ReportsOnlyBans,
@@ -82,8 +86,11 @@ impl LeaseStrategy {
     ) -> Result<Vec<String>, ApiError> {
         check_proxies_listed(&self.cluster)?;
         let mut allowed = Vec::new();
-        let own = fields::pool(&ctx.namespace, &lease.spec).filter(|_| lease.spec.target.is_some());
-        let Some(own) = own else {
+        // Pools are closed for a site, so a lease without one never falls back.
+        if lease.spec.target.is_none() {
+            return Ok(allowed);
+        }
+        let Some(own) = fields::pool(&ctx.namespace, &lease.spec) else {
             return Ok(allowed);
         };
         let Some(pool) = self.cluster.pool(&own) else {
@@ -91,11 +98,12 @@ impl LeaseStrategy {
         };
         for name in &pool.spec.fallback_pools {
             let key = own.sibling(name);
-            let constraints = fields::constraints(&ctx.namespace, &lease.spec);
-            if let Some(fallback) = self.cluster.pool(&key)
-                && constraints.is_ok_and(|it| self.allocator.can_ever_serve(&it, &key))
-                && self.may_lease(ctx, &key, Some(&fallback)).await?
-            {
+            let Some(fallback) = self.cluster.pool(&key) else {
+                continue;
+            };
+            let can_serve = fields::constraints(&ctx.namespace, &lease.spec)
+                .is_ok_and(|constraints| self.allocator.can_ever_serve(&constraints, &key));
+            if can_serve && self.may_lease(ctx, &key, Some(&fallback)).await? {
                 allowed.push(name.clone());
             }
         }
@@ -118,11 +126,14 @@ impl LeaseStrategy {
     /// Whether the pool of a binding is closed or on trial for its site. The answer depends on `client`, because for a
     /// client that reports only bans, a working tunnel counts as a success.
     pub(super) fn is_pool_refused(&self, binding: &Binding, client: ClientKind) -> bool {
+        if !binding.can_fall_back {
+            return false;
+        }
+        let Some((site, pool)) = site_and_pool(binding) else {
+            return false;
+        };
         let reports_only_bans = client == ClientKind::ReportsOnlyBans;
-        binding.can_fall_back
-            && site_and_pool(binding).is_some_and(|(site, pool)| {
-                self.allocator.is_refused(&site, &pool, reports_only_bans)
-            })
+        self.allocator.is_refused(&site, &pool, reports_only_bans)
     }
 
     /// Tells the allocator what a report shows about its pool. Returns whether the report is a refusal in a closed pool.
@@ -134,31 +145,44 @@ impl LeaseStrategy {
         }
         let refusal = refusal_in(report, self.counted_exit(binding));
         let is_refusal = refusal.is_some();
-        let successes = success_in(report).into_iter();
-        let mostly_good = report
+        let clear_success = success_in(report);
+        let mixed_success = report
             .counts
-            .and_then(|it| self.of_mostly_good(binding, it));
-        self.observe(binding, successes.chain(mostly_good).chain(refusal));
+            .and_then(|counts| self.success_in_mixed_counts(binding, counts));
+        self.observe(
+            binding,
+            [clear_success, mixed_success, refusal]
+                .into_iter()
+                .flatten(),
+        );
+        if !is_refusal {
+            return false;
+        }
         let client = if let Event::Ban { client } = report.event {
             client
         } else {
             ClientKind::SeesResponses
         };
-        is_refusal && self.is_pool_refused(binding, client)
+        self.is_pool_refused(binding, client)
     }
 
     /// The success that counts show if they have more successes than refusals, and at least two. It keeps a pool open,
     /// but does not end a trial, because a holder may count a refused request as a success too.
-    fn of_mostly_good(&self, binding: &Binding, counts: RequestCounts) -> Option<Observation> {
-        let outweighs = |successes: i32| i64::from(successes) > i64::from(counts.refusals.max(1));
-        if outweighs(counts.seen_successes())
-            && !self.is_pool_refused(binding, ClientKind::SeesResponses)
-        {
+    fn success_in_mixed_counts(
+        &self,
+        binding: &Binding,
+        counts: RequestCounts,
+    ) -> Option<Observation> {
+        let to_exceed = i64::from(counts.refusals.max(1));
+        let mostly_pages = i64::from(counts.seen_successes()) > to_exceed;
+        if mostly_pages && !self.is_pool_refused(binding, ClientKind::SeesResponses) {
             return Some(Observation::Success);
         }
-        (outweighs(counts.traffic.ok)
-            && !self.is_pool_refused(binding, ClientKind::ReportsOnlyBans))
-        .then_some(Observation::Tunnels)
+        let mostly_tunnels = i64::from(counts.traffic.ok) > to_exceed;
+        if mostly_tunnels && !self.is_pool_refused(binding, ClientKind::ReportsOnlyBans) {
+            return Some(Observation::Tunnels);
+        }
+        None
     }
 
     /// Tells the allocator how requests through the pool of a binding have fared, and logs if that closes or opens the pool.

@@ -102,9 +102,13 @@ impl ParsedReport {
 
     /// The counts of a report that tells of no single request.
     pub(super) fn routine_counts(&self) -> Option<RequestCounts> {
-        let of_offer = self.spec.rotation.filter(|_| !self.has_totals());
-        let counts = of_offer.map(|it| it.traffic).or(self.counts);
-        counts.filter(|_| !self.is_request())
+        if self.is_request() {
+            return None;
+        }
+        match self.spec.rotation {
+            Some(offer) if !self.has_totals() => Some(offer.traffic),
+            Some(_) | None => self.counts,
+        }
     }
 
     /// Whether the holder has seen a good page. Successes in `spec.pace` do not show that if they are marked as

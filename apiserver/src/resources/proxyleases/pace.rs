@@ -54,6 +54,24 @@ pub(super) fn validate_report(
     is_other_site.then(|| FieldError::forbidden("spec.pace", detail))
 }
 
+/// The refusal that a report tells of, as the allocator needs it to learn the site's rate.
+fn refusal_in(report: &ParsedReport) -> Option<Refusal> {
+    let Event::Refusal { evidence, is_error } = report.event else {
+        return None;
+    };
+    let spec = &report.spec;
+    let is_block = spec.block.is_some();
+    Some(Refusal {
+        evidence,
+        is_error,
+        is_block,
+        status: if is_block { None } else { spec.http_status },
+        retry_after: spec
+            .retry_after_seconds
+            .map(|seconds| Duration::from_secs(seconds.into())),
+    })
+}
+
 impl LeaseStrategy {
     /// Counts `spec.pace` of a report. The result is `None` if the report has none.
     pub(super) fn count_pace(
@@ -61,22 +79,10 @@ impl LeaseStrategy {
         report: &ParsedReport,
         binding: &Binding,
     ) -> Result<Option<PaceOutcome>, ApiError> {
-        let spec = &report.spec;
-        let Some(pace) = &spec.pace else {
+        let Some(pace) = &report.spec.pace else {
             return Ok(None);
         };
-        let refusal = if let Event::Refusal { evidence, is_error } = report.event {
-            let retry_after_seconds = spec.retry_after_seconds;
-            Some(Refusal {
-                evidence,
-                is_error,
-                is_block: spec.block.is_some(),
-                status: spec.http_status.filter(|_| spec.block.is_none()),
-                retry_after: retry_after_seconds.map(|seconds| Duration::from_secs(seconds.into())),
-            })
-        } else {
-            None
-        };
+        let refusal = refusal_in(report);
         if binding.ended_at.is_some() {
             if let Some(refusal) = refusal {
                 let exit = self.counted_exit(binding);
@@ -164,14 +170,21 @@ impl LeaseStrategy {
 
     /// Tells the creator of a lease that keeps no pace that the ceiling of its site does not bind it.
     pub(super) fn warn_of_ceiling(&self, ctx: &RequestCtx, lease: &ProxyLease) {
-        let status = lease.status.as_ref();
-        let domain = status.and_then(|status| status.target.as_deref());
-        let pool = lease.spec.pool_ref.as_ref();
-        let owner = pool.and_then(|pool| pool.namespace.as_deref());
-        if let Some(domain) = domain.filter(|_| !fields::keeps_pace(&lease.spec))
-            && self
-                .allocator
-                .has_ceiling(domain, &ctx.namespace, owner.unwrap_or(&ctx.namespace))
+        if fields::keeps_pace(&lease.spec) {
+            return;
+        }
+        let Some(domain) = lease.status.as_ref().and_then(|it| it.target.as_deref()) else {
+            return;
+        };
+        let pool_namespace = lease
+            .spec
+            .pool_ref
+            .as_ref()
+            .and_then(|pool| pool.namespace.as_deref())
+            .unwrap_or(&ctx.namespace);
+        if self
+            .allocator
+            .has_ceiling(domain, &ctx.namespace, pool_namespace)
         {
             ctx.warn(format!(
                 "the ProxySite {domain} has a ceiling, but this lease does not keep pace: keep the rate yourself, or \

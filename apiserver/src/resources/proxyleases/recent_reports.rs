@@ -73,8 +73,9 @@ impl RecentReports {
     ) -> LockedProgress {
         // This progress belongs to the request alone, and is the same in each attempt after a write conflict.
         let of_request = ctx.kept::<Mutex<Progress>>();
-        let Some((sender, binding)) = sender.zip(binding).filter(|_| !ctx.dry_run) else {
-            return of_request.lock_owned().await;
+        let (sender, binding) = match (sender, binding) {
+            (Some(sender), Some(binding)) if !ctx.dry_run => (sender, binding),
+            _ => return of_request.lock_owned().await,
         };
         let shared = self
             .0
@@ -91,13 +92,8 @@ impl RecentReports {
 }
 
 impl Table {
-    /// Finds or adds the progress of a report. Returns `None` if a later report of the same sender has overtaken it.
-    fn progress_of(
-        &mut self,
-        binding: &Binding,
-        sender: &Sender,
-        now: Duration,
-    ) -> Option<Arc<Mutex<Progress>>> {
+    /// Now and then, forgets the bindings whose last report is older than [`MEMORY`].
+    fn forget_old(&mut self, now: Duration) {
         if now > self.swept_at + MEMORY / 4 {
             self.swept_at = now;
             let is_recent = |last: &RecentReport| last.arrived_at + MEMORY >= now;
@@ -105,12 +101,25 @@ impl Table {
                 .retain(|_, reports| reports.back().is_some_and(is_recent));
             shrink_if_sparse(&mut self.by_binding);
         }
+    }
+
+    /// Finds or adds the progress of a report. Returns `None` if a later report of the same sender has overtaken it.
+    fn progress_of(
+        &mut self,
+        binding: &Binding,
+        sender: &Sender,
+        now: Duration,
+    ) -> Option<Arc<Mutex<Progress>>> {
+        self.forget_old(now);
         let id = (Arc::clone(&binding.proxy_uid), binding.token);
         let reports = self.by_binding.entry(id).or_default();
         let is_not_older =
             |it: &&RecentReport| *it.sender == sender.id && it.sequence >= sender.sequence;
         if let Some(first) = reports.iter().find(is_not_older) {
-            return (first.sequence == sender.sequence).then(|| Arc::clone(&first.progress));
+            if first.sequence > sender.sequence {
+                return None;
+            }
+            return Some(Arc::clone(&first.progress));
         }
         if reports.len() == REPORTS_OF_A_BINDING {
             reports.pop_front();

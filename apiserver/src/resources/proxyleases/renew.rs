@@ -48,10 +48,12 @@ impl SubresourceStrategy<ProxyLease> for Renew {
         strategy.update_fallback_pools(ctx, &mut lease).await;
 
         // Count the requests that the renewal carries, and find out whether the lease must give up its proxy.
-        let mut counts =
-            RequestCounts::new(body.spec.unwrap_or_default(), body.refusals.unwrap_or(0));
-        counts.tunnels = body.tunnels.filter(|it| *it > 0);
-        let binding = Binding::of(&lease, &*ctx.clock).filter(|_| !ctx.dry_run);
+        let counts = counts_in(body);
+        let binding = if ctx.dry_run {
+            None
+        } else {
+            Binding::of(&lease, &*ctx.clock)
+        };
         let counting = count_on_commit(strategy, binding.as_ref(), Some(counts));
         if let Some(binding) = &binding {
             strategy.observe(binding, fallback::of_counts(counts));
@@ -68,70 +70,107 @@ impl SubresourceStrategy<ProxyLease> for Renew {
 
         // The lease keeps its proxy, and gets a new end.
         let key = fields::key(&lease);
-        let now = ctx.now;
-        let elapsed = ctx.clock.elapsed();
-        let ttl = fields::ttl(&lease.spec);
-        let tracked = strategy.allocator.lease(&key.uid);
-        let until_drained = tracked
-            .and_then(|lease| lease.drain_deadline)
-            .map(|deadline| deadline.saturating_sub(elapsed));
-        let remaining = until_drained.map_or(ttl, |drain| drain.min(ttl));
-        let expires_at = api_time(status::add(now, remaining));
-        let renewed_at = api_time(now);
-        let status = lease.status.get_or_insert_default();
-        status.expires_at = Some(expires_at.clone());
-        status.renewed_at = Some(renewed_at.clone());
-        status.host_has_worked = strategy.allocator.host_has_worked(&key.uid).then_some(true);
-        let leased = status.proxy.as_ref();
-        if let Some(proxy) = leased.and_then(|leased| strategy.allocator.proxy(&leased.uid)) {
-            status::set_proxy_details(status, &proxy, now);
-        }
-
-        if !ctx.dry_run {
-            strategy.update_pace(&mut lease);
-        }
-
-        let answer = LeaseRenewal {
-            metadata: response_metadata(&lease),
-            status: Some(LeaseRenewalStatus {
-                expires_at,
-                remaining_seconds: i32::try_from(remaining.as_secs()).unwrap_or(i32::MAX),
-                drain_deadline: until_drained.map(|drain| api_time(status::add(now, drain))),
-                binding: lease.binding(),
-                fallback_pools: lease
-                    .status
-                    .as_ref()
-                    .map(|it| it.fallback_pools.clone())
-                    .unwrap_or_default(),
-                pace: lease.status.as_ref().and_then(|status| status.pace.clone()),
-            }),
-            spec: body.spec,
-            ..LeaseRenewal::default()
-        };
-        let extras = if ctx.dry_run {
+        let term = strategy.new_term(ctx, &lease);
+        strategy.write_renewed_status(ctx, &mut lease, &term);
+        let answer = renewal_answer(ctx, &lease, body, &term);
+        let confirming = if ctx.dry_run {
             TxnExtras::default()
         } else {
             TxnExtras::with_hook(PendingRenewal {
                 strategy: Arc::clone(strategy),
                 key: Some(key),
-                renewed_at: renewed_at.0,
-                expires_at: elapsed + ttl,
+                renewed_at: api_time(ctx.now).0,
+                expires_at: term.end_of_ttl,
                 has_response: counts.traffic.ok > 0 || counts.refusals > 0,
             })
         };
         Ok(SubresourceWrite {
             parent: Some(lease),
-            extras: joined(counting, extras),
+            extras: joined(counting, confirming),
             body: answer,
         })
     }
 }
 
+/// The time that a renewal gives a lease.
+struct Term {
+    /// The time until the lease ends: its ttl, or less if its proxy is drained.
+    remaining: Duration,
+    /// The time until the deadline of the drain, if the proxy is drained.
+    until_drained: Option<Duration>,
+    /// The monotonic time at which the whole ttl ends. The allocator keeps the deadline of a drain separately.
+    end_of_ttl: Duration,
+}
+
+/// The counts of requests that a renewal carries.
+fn counts_in(renewal: &LeaseRenewal) -> RequestCounts {
+    let traffic = renewal.spec.unwrap_or_default();
+    let mut counts = RequestCounts::new(traffic, renewal.refusals.unwrap_or(0));
+    counts.tunnels = renewal.tunnels.filter(|tunnels| *tunnels > 0);
+    counts
+}
+
+/// The answer to a renewal after which the lease still has its proxy.
+fn renewal_answer(
+    ctx: &RequestCtx,
+    lease: &ProxyLease,
+    request: &LeaseRenewal,
+    term: &Term,
+) -> LeaseRenewal {
+    let from_now = |time: Duration| api_time(status::add(ctx.now, time));
+    let renewed = lease.status.as_ref();
+    LeaseRenewal {
+        metadata: response_metadata(lease),
+        status: Some(LeaseRenewalStatus {
+            expires_at: from_now(term.remaining),
+            remaining_seconds: i32::try_from(term.remaining.as_secs()).unwrap_or(i32::MAX),
+            drain_deadline: term.until_drained.map(from_now),
+            binding: lease.binding(),
+            fallback_pools: renewed
+                .map(|it| it.fallback_pools.clone())
+                .unwrap_or_default(),
+            pace: renewed.and_then(|it| it.pace.clone()),
+        }),
+        spec: request.spec,
+        ..LeaseRenewal::default()
+    }
+}
+
 impl LeaseStrategy {
+    /// Computes how much time the lease gets.
+    fn new_term(&self, ctx: &RequestCtx, lease: &ProxyLease) -> Term {
+        let now = ctx.clock.elapsed();
+        let ttl = fields::ttl(&lease.spec);
+        let until_drained = self
+            .allocator
+            .lease(fields::uid(lease))
+            .and_then(|tracked| tracked.drain_deadline)
+            .map(|deadline| deadline.saturating_sub(now));
+        Term {
+            remaining: until_drained.map_or(ttl, |drain| drain.min(ttl)),
+            until_drained,
+            end_of_ttl: now + ttl,
+        }
+    }
+
+    /// Writes the new end into the status, and refreshes what it shows of the host, the proxy and the pace.
+    fn write_renewed_status(&self, ctx: &RequestCtx, lease: &mut ProxyLease, term: &Term) {
+        let host_has_worked = self.allocator.host_has_worked(fields::uid(lease));
+        let renewed = lease.status.get_or_insert_default();
+        renewed.expires_at = Some(api_time(status::add(ctx.now, term.remaining)));
+        renewed.renewed_at = Some(api_time(ctx.now));
+        renewed.host_has_worked = host_has_worked.then_some(true);
+        let leased = renewed.proxy.as_ref();
+        if let Some(proxy) = leased.and_then(|leased| self.allocator.proxy(&leased.uid)) {
+            status::set_proxy_details(renewed, &proxy, ctx.now);
+        }
+        if !ctx.dry_run {
+            self.update_pace(lease);
+        }
+    }
+
     /// Says why the lease must give up its proxy at this renewal, if it must. `growth` is how much the holder's
     /// running totals have grown since the last renewal, which is counted already.
-    ///
-    /// A holder that reports no traffic may be unable to follow its lease to another proxy, so it stays in its pool.
     fn cause_to_leave(
         &self,
         lease: &ProxyLease,
@@ -142,17 +181,13 @@ impl LeaseStrategy {
         if self.usage.is_spent_with(binding, counts.traffic.bytes) {
             return Some("because the namespace has spent the pool's budgetPerDay");
         }
-        let counts = growth
-            .filter(|_| counts == RequestCounts::default())
-            .unwrap_or(counts);
-        let has_fallen_back = status::pool(lease)? != lease.spec.pool_ref.as_ref()?.name;
-        let may_change_pool =
-            has_fallen_back || self.is_pool_refused(binding, ClientKind::SeesResponses);
-        if !may_change_pool || counts == RequestCounts::default() {
-            return None;
-        }
-        let constraints = status::constraints(&binding.lease.namespace, lease).ok()?;
-        if !self.allocator.should_change_pool(&constraints, counts) {
+        // A holder reports its requests either in the renewal or in running totals.
+        let recent = if counts == RequestCounts::default() {
+            growth.unwrap_or_default()
+        } else {
+            counts
+        };
+        if !self.must_change_pool(lease, binding, recent) {
             return None;
         }
         if self.is_pool_refused(binding, ClientKind::SeesResponses) {
@@ -160,6 +195,32 @@ impl LeaseStrategy {
         } else {
             Some("because it returns from its fallback pool")
         }
+    }
+
+    /// Whether the lease must leave a pool that its site refuses, or return from a fallback pool. `recent` are its
+    /// requests since the last renewal.
+    fn must_change_pool(
+        &self,
+        lease: &ProxyLease,
+        binding: &Binding,
+        recent: RequestCounts,
+    ) -> bool {
+        let (Some(present_pool), Some(own_pool)) = (status::pool(lease), &lease.spec.pool_ref)
+        else {
+            return false;
+        };
+        let is_in_own_pool = present_pool == own_pool.name;
+        if is_in_own_pool && !self.is_pool_refused(binding, ClientKind::SeesResponses) {
+            return false;
+        }
+        // A holder that reports no traffic may be unable to follow its lease to another proxy, so it stays in its pool.
+        if recent == RequestCounts::default() {
+            return false;
+        }
+        let Ok(constraints) = status::constraints(&binding.lease.namespace, lease) else {
+            return false;
+        };
+        self.allocator.should_change_pool(&constraints, recent)
     }
 
     /// Takes the proxy from the lease. The answer looks like that at the deadline of a drain, because clients of earlier
@@ -202,20 +263,29 @@ pub(super) fn count_on_commit(
     binding: Option<&Binding>,
     counts: Option<RequestCounts>,
 ) -> TxnExtras {
-    match binding.zip(counts.filter(|it| *it != RequestCounts::default())) {
-        Some((binding, counts)) => {
-            TxnExtras::with_hook(PendingCounts(Arc::clone(strategy), binding.clone(), counts))
-        },
-        None => TxnExtras::default(),
+    let (Some(binding), Some(counts)) = (binding, counts) else {
+        return TxnExtras::default();
+    };
+    if counts == RequestCounts::default() {
+        return TxnExtras::default();
     }
+    TxnExtras::with_hook(PendingCounts {
+        strategy: Arc::clone(strategy),
+        binding: binding.clone(),
+        counts,
+    })
 }
 
-struct PendingCounts(Arc<LeaseStrategy>, Binding, RequestCounts);
+/// Requests that are counted when the transaction commits.
+struct PendingCounts {
+    strategy: Arc<LeaseStrategy>,
+    binding: Binding,
+    counts: RequestCounts,
+}
 
 impl CommitHook for PendingCounts {
     fn committed(self: Box<Self>, _: Revision) {
-        let Self(strategy, binding, counts) = *self;
-        strategy.count_traffic(&binding, counts);
+        self.strategy.count_traffic(&self.binding, self.counts);
     }
 }
 

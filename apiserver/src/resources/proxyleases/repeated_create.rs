@@ -63,23 +63,9 @@ impl LeaseStrategy {
             {
                 self.check_pool_access(ctx, &lease, pool).await?;
             }
-            self.past_bindings.add(&existing);
-            let extras = TxnExtras::with_hook(DeleteEnded {
-                ended_leases: Arc::clone(&self.ended_leases),
-                key: fields::key(&existing),
-            });
-            return Ok(CreatePlan::Replace {
-                old: existing,
-                extras,
-            });
+            return Ok(self.replace_ended(existing));
         }
-        let mut changed = fields::changed_fields(&ctx.namespace, &lease.spec, &existing.spec);
-        // `keepsPace` may differ, so that a worker gets its lease back after an upgrade of its client. The response
-        // shows which value the lease has.
-        changed.retain(|field| field.path != fields::KEEPS_PACE);
-        if changed.is_empty() {
-            changed.extend(self.excluded_host(&lease, &existing));
-        }
+        let changed = self.differences(ctx, &lease, &existing);
         if !changed.is_empty() {
             return Err(if lease.name_any() == name {
                 self.exists_with_other_spec(&name, &changed)
@@ -101,11 +87,42 @@ impl LeaseStrategy {
         let mut moved = self.move_to_pod(ctx, lease, existing).await?;
         // The stored pace may be higher than the present one.
         self.update_pace(&mut moved);
-        let with_pace = fields::keeps_pace(&moved.spec).then(|| Box::new(moved.clone()));
+        let mut response = self.repeated_response(&moved)?;
+        if response.is_none() && fields::keeps_pace(&moved.spec) {
+            // Without a response of its own, the create would be answered with the stored pace.
+            response = Some(Box::new(moved.clone()));
+        }
         Ok(CreatePlan::Existing {
-            response: self.repeated_response(&moved)?.or(with_pace),
             object: moved,
+            response,
         })
+    }
+
+    /// Plans the deletion of an ended lease, so that the new one can have its name.
+    fn replace_ended(&self, ended: ProxyLease) -> CreatePlan<ProxyLease> {
+        self.past_bindings.add(&ended);
+        let extras = TxnExtras::with_hook(DeleteEnded {
+            ended_leases: Arc::clone(&self.ended_leases),
+            key: fields::key(&ended),
+        });
+        CreatePlan::Replace { old: ended, extras }
+    }
+
+    /// The fields of the spec that keep a create from being a repeat of the one that made `existing`.
+    fn differences(
+        &self,
+        ctx: &RequestCtx,
+        lease: &ProxyLease,
+        existing: &ProxyLease,
+    ) -> Vec<ChangedField> {
+        let mut changed = fields::changed_fields(&ctx.namespace, &lease.spec, &existing.spec);
+        // `keepsPace` may differ, so that a worker gets its lease back after an upgrade of its client. The response
+        // shows which value the lease has.
+        changed.retain(|field| field.path != fields::KEEPS_PACE);
+        if changed.is_empty() {
+            changed.extend(self.excluded_host(lease, existing));
+        }
+        changed
     }
 
     /// Reports `spec.target` as changed if the repeat names another host of the same site, and the target lists of
@@ -116,7 +133,10 @@ impl LeaseStrategy {
             return None;
         }
         let proxy = self.allocator.proxy(&existing.binding()?.proxy_uid)?;
-        (!proxy.allows_target(host.as_deref())).then(|| ChangedField {
+        if proxy.allows_target(host.as_deref()) {
+            return None;
+        }
+        Some(ChangedField {
             path: "spec.target",
             old: json!(existing.spec.target),
             new: json!(lease.spec.target),
@@ -183,10 +203,10 @@ impl LeaseStrategy {
             if let Some(status) = &mut moved.status {
                 status.holder = Some(holder);
             }
-            if let Written::Committed(moved) = self.leases.replace(moved, extras).await? {
+            if let Written::Committed(stored) = self.leases.replace(moved, extras).await? {
                 // The response is read from the cache, so this waits until the cache has the change.
                 drop(self.leases.get_latest(&key.namespace, &key.name).await?);
-                return Ok(moved);
+                return Ok(stored);
             }
             let latest = self
                 .leases

@@ -97,7 +97,8 @@ impl SubresourceStrategy<ProxyLease> for Report {
         let is_present = reported.is_present();
         let mut extras = TxnExtras::default();
         if progress.stage < Stage::Answered {
-            let counts = count_on_commit(strategy, reported.known(), report.spec.traffic);
+            let counting = count_on_commit(strategy, reported.known(), report.spec.traffic);
+            // The lock on `progress` moves into the hook, so a repeat keeps waiting until the write has ended.
             let accepted = AcceptedReport {
                 strategy: Arc::clone(strategy),
                 binding: reported.into_latest(),
@@ -107,23 +108,27 @@ impl SubresourceStrategy<ProxyLease> for Report {
                 final_stage: Stage::Answered,
             };
             let change = if is_present {
-                self.change(ctx, &mut lease, accepted, suspension, &mut result)
+                self.change_lease(ctx, &mut lease, accepted, suspension, &mut result)
                     .await?
             } else {
                 TxnExtras::with_hook(accepted)
             };
-            extras = joined(counts, change);
+            extras = joined(counting, change);
         }
 
         if spec.sender.is_some() {
-            self.update_sender(ctx, &lease, spec, stage_on_arrival, &mut result)?;
+            self.tell_sender_its_proxy(ctx, &lease, spec, stage_on_arrival, &mut result)?;
         }
         // Most reports change nothing in the lease, which is then not written.
-        let mut must_store =
-            status::phase(&lease) != phase_before || lease.binding() != binding_before;
-        if !must_store && is_present && spec.pace.is_some() {
-            must_store = strategy.update_share(&mut lease);
-        }
+        let must_store =
+            if status::phase(&lease) != phase_before || lease.binding() != binding_before {
+                true
+            } else if is_present && spec.pace.is_some() {
+                // The new pace may have changed the lease's share of its site's ceiling.
+                strategy.update_share(&mut lease)
+            } else {
+                false
+            };
         Ok(SubresourceWrite {
             body: response(&lease, body, result),
             parent: must_store.then_some(lease),
@@ -178,7 +183,7 @@ impl SubresourceStrategy<ProxyLease> for Report {
 
 impl Report {
     /// Does what a report asks of a lease that still has its proxy. Returns what the write of the lease must contain.
-    async fn change(
+    async fn change_lease(
         &self,
         ctx: &RequestCtx,
         lease: &mut ProxyLease,
@@ -190,11 +195,14 @@ impl Report {
         let report = &accepted.report;
         let then = report.spec.then.unwrap_or(AfterReport::Keep);
         if suspension.is_some() && then != AfterReport::Release {
-            result.rotation = report.spec.rotation.map(|_| Suspension::kept_exit());
+            // A suspended lease may give its proxy up, but gets no other one.
+            if report.spec.rotation.is_some() {
+                result.rotation = Some(Suspension::kept_exit());
+            }
             return Ok(TxnExtras::with_hook(accepted));
         }
         if let Some(offer) = report.spec.rotation {
-            return self.rotate(ctx, lease, offer, accepted, result).await;
+            return self.answer_offer(ctx, lease, offer, accepted, result).await;
         }
         let departure = match then {
             AfterReport::Release => Departure::Released,
@@ -210,7 +218,7 @@ impl Report {
     }
 
     /// Tells a sender which proxy the lease has now, because it may have missed the answer to an earlier report.
-    fn update_sender(
+    fn tell_sender_its_proxy(
         &self,
         ctx: &RequestCtx,
         lease: &ProxyLease,
@@ -219,7 +227,11 @@ impl Report {
         result: &mut LeaseReportStatus,
     ) -> Result<(), ApiError> {
         let Self(strategy) = self;
-        result.binding = lease.binding().filter(|_| status::has_proxy(lease));
+        result.binding = if status::has_proxy(lease) {
+            lease.binding()
+        } else {
+            None
+        };
         let is_unanswered_offer = spec.rotation.is_some() && result.rotation.is_none();
         if is_unanswered_offer && !ctx.dry_run {
             let offered = spec.binding.as_ref();
@@ -229,7 +241,7 @@ impl Report {
     }
 
     /// Carries out `spec.rotation`, and writes the answer into `result`.
-    async fn rotate(
+    async fn answer_offer(
         &self,
         ctx: &RequestCtx,
         lease: &mut ProxyLease,
@@ -238,9 +250,11 @@ impl Report {
         result: &mut LeaseReportStatus,
     ) -> Result<TxnExtras, ApiError> {
         let Self(strategy) = self;
+        // The line for the log is prepared first, because an exchange overwrites the proxy in `lease`.
         let ended = EndedBinding::of(lease, ROTATED, Some(&ctx.user.name), ctx.now);
         let binding = accepted.binding.as_ref();
-        let traffic = count_on_commit(strategy, binding, Some(offer.traffic));
+        let counting = count_on_commit(strategy, binding, Some(offer.traffic));
+        // Running totals are counted already. The allocator still needs their growth to decide on the offer.
         if let Some(binding) = binding
             && accepted.report.has_totals()
         {
@@ -249,23 +263,26 @@ impl Report {
         let (rotation, exchange) = strategy.rotate(ctx, lease, offer).await?;
         let outcome = rotation.outcome;
         result.rotation = Some(rotation);
-        let extras = if let Some(exchange) = exchange {
+
+        if let Some(exchange) = exchange {
             result.pace = lease.status.as_ref().and_then(|it| it.pace.clone());
             accepted.final_stage = Stage::Left;
             let last_counts = strategy.usage.keep_last_counts(&fields::key(lease));
-            let extras = joined(
+            let writes = joined(
                 TxnExtras::with_hook(accepted),
                 joined(exchange, last_counts),
             );
-            strategy.past_bindings.log().log_on_commit(ended, extras)
-        } else if outcome == RotationOutcome::GaveWay {
-            strategy
+            let logged = strategy.past_bindings.log().log_on_commit(ended, writes);
+            return Ok(joined(counting, logged));
+        }
+        if outcome == RotationOutcome::GaveWay {
+            let release = strategy
                 .give_up_proxy(ctx, lease, Departure::GaveWay, accepted)
-                .await?
-        } else {
-            return Ok(TxnExtras::with_hook(accepted));
-        };
-        Ok(joined(traffic, extras))
+                .await?;
+            return Ok(joined(counting, release));
+        }
+        // The lease keeps its exit.
+        Ok(TxnExtras::with_hook(accepted))
     }
 }
 
@@ -301,8 +318,8 @@ fn asks_for_other_proxy(
     wants_replacement || repeats_exchange
 }
 
-fn invalid(lease: &str, error: FieldError) -> ApiError {
-    ApiError::invalid(LEASE_GROUP, Report::KIND, lease, &[error])
+fn invalid(lease_name: &str, error: FieldError) -> ApiError {
+    ApiError::invalid(LEASE_GROUP, Report::KIND, lease_name, &[error])
 }
 
 /// Checks a report with [`validate`], and refuses the fields that this lease cannot use. Returns the registrable
@@ -322,29 +339,32 @@ fn validate_for_lease(
 }
 
 /// Refuses fields that are invalid or contradict each other. Returns the registrable domain of `spec.target`.
-fn validate(spec: &LeaseReportSpec, lease: &str) -> Result<Option<Arc<str>>, ApiError> {
+fn validate(spec: &LeaseReportSpec, lease_name: &str) -> Result<Option<Arc<str>>, ApiError> {
     if let Some(binding) = &spec.binding
         && let Some(error) =
             references::validate_proxy_uid("spec.binding.proxyUID", &binding.proxy_uid)
     {
-        return Err(invalid(lease, error));
+        return Err(invalid(lease_name, error));
     }
     if let Some(error) = failure::validate_report(spec) {
-        return Err(invalid(lease, error));
+        return Err(invalid(lease_name, error));
     }
     if spec.fallback_worked == Some(true) && spec.result != ReportResult::Ok {
         return Err(invalid(
-            lease,
+            lease_name,
             FieldError::forbidden("spec.fallbackWorked", "needs the result OK"),
         ));
     }
     if spec.sender.is_some() && spec.binding.is_none() {
         let detail = "a report with spec.sender must name the proxy that it is about";
-        return Err(invalid(lease, FieldError::required("spec.binding", detail)));
+        return Err(invalid(
+            lease_name,
+            FieldError::required("spec.binding", detail),
+        ));
     }
     if spec.only_bans == Some(true) && spec.result != ReportResult::Banned {
         return Err(invalid(
-            lease,
+            lease_name,
             FieldError::forbidden("spec.onlyBans", "needs the result Banned"),
         ));
     }
@@ -353,7 +373,7 @@ fn validate(spec: &LeaseReportSpec, lease: &str) -> Result<Option<Arc<str>>, Api
     };
     let domain = target_domain::registrable(target).map_err(|error| {
         let error = FieldError::invalid("spec.target", target, &error.to_string());
-        invalid(lease, error)
+        invalid(lease_name, error)
     })?;
     Ok(Some(domain.into()))
 }
@@ -393,8 +413,8 @@ impl LeaseStrategy {
             let decided = consequences::decide(departure, &accepted.report, proxy_kind, lease_kind);
             self.carry_out(decided, binding);
         }
-        let counts = TxnExtras::with_hook(accepted);
-        self.leave_proxy(ctx, &before, lease, cause, counts).await
+        let counting = TxnExtras::with_hook(accepted);
+        self.leave_proxy(ctx, &before, lease, cause, counting).await
     }
 
     fn lease_kind(&self, lease: &ProxyLease, binding: &Binding) -> LeaseKind {
@@ -407,6 +427,7 @@ impl LeaseStrategy {
         }
     }
 
+    /// Marks the exit that a lease leaves, and changes the exit of its session, as `consequences` says.
     fn carry_out(&self, consequences: Consequences, binding: &Binding) {
         let Consequences { exit, session } = consequences;
         if let ExitFate::Avoided | ExitFate::AvoidedAndComesLast(_) = exit {

@@ -20,20 +20,21 @@ use crate::resources::check_proxies_listed;
 
 /// Refuses `spec.crawl` without a target, or together with a session.
 pub(super) fn validate_spec(spec: &ProxyLeaseSpec) -> Option<FieldError> {
-    // Only a lease with `spec.crawl` rotates.
-    spec.crawl.as_ref()?;
-    let detail = match (&spec.target, &spec.session) {
-        (None, _) => "needs spec.target",
-        (_, Some(_)) => "a session keeps its exit: leave out spec.crawl or spec.session",
-        (Some(_), None) => return None,
+    let detail = match (&spec.crawl, &spec.target, &spec.session) {
+        (None, _, _) | (Some(_), Some(_), None) => return None,
+        (Some(_), None, _) => "needs spec.target",
+        (Some(_), Some(_), Some(_)) => {
+            "a session keeps its exit: leave out spec.crawl or spec.session"
+        },
     };
     Some(FieldError::forbidden("spec.crawl", detail))
 }
 
 /// Refuses an offer that the lease cannot make, or that contradicts other fields of the report.
 pub(super) fn validate_report(lease: &ProxyLease, report: &LeaseReportSpec) -> Option<FieldError> {
-    report.rotation?;
-    let detail = if lease.spec.crawl.is_none() {
+    let detail = if report.rotation.is_none() {
+        return None;
+    } else if lease.spec.crawl.is_none() {
         "needs a lease with spec.crawl"
     } else if report.result != ReportResult::Ok {
         "needs the result OK: report a refusal or an error by itself"
@@ -124,9 +125,10 @@ fn show_exchange(
     with_password: Option<Box<ProxyLease>>,
     rotation: &mut Rotation,
 ) {
-    let is_holder = status::is_held_by(lease, &ctx.user.name);
-    let with_password = with_password.filter(|_| is_holder);
-    let shown = with_password.map_or_else(|| lease.status.clone(), |it| it.status);
+    let shown = match with_password {
+        Some(response) if status::is_held_by(lease, &ctx.user.name) => response.status,
+        Some(_) | None => lease.status.clone(),
+    };
     rotation.outcome = RotationOutcome::Exchanged;
     rotation.lease = shown.map(Box::new);
 }
