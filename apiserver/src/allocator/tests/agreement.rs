@@ -29,7 +29,7 @@ use crate::allocator::pool_info::PoolInfo;
 use crate::allocator::proxy_info::{ProxyInfo, exit_id};
 use crate::allocator::rules::{Reason, Shortage};
 use crate::allocator::sites::{SiteKey, SiteLimits};
-use crate::allocator::{Decision, Denial, GrantOutcome, testing};
+use crate::allocator::{Decision, Denial, GrantOutcome, ProxyVerdict, testing};
 
 const HOSTS: [Option<&str>; 4] = [
     None,
@@ -43,6 +43,12 @@ const CRAWLERS: &str = "crawlers";
 /// The namespaces from which that of a lease is drawn.
 const NAMESPACES: [&str; 3] = [CRAWLERS, CRAWLERS, FLEET];
 
+const STEPS_PER_RUN: usize = 150;
+/// The size of a large pool, and how many of its proxies begin in cooldown, so that most of them must be skipped.
+const LARGE_POOL: u64 = 160;
+const IN_COOLDOWN_OF_LARGE_POOL: usize = 150;
+
+/// One random sequence of steps, on an allocator of its own.
 struct Run {
     rng: StdRng,
     simulation: Simulation,
@@ -68,16 +74,12 @@ fn choice_binding_refusal_review_dry_run_and_demand_agree() {
     for seed in first..first + setting("ALLOCATOR_RUNS", 40) {
         println!("ALLOCATOR_SEED={seed}");
         let mut run = Run::new(seed);
-        for _ in 0..150 {
+        for _ in 0..STEPS_PER_RUN {
             run.step();
         }
-        rankings += run
-            .simulation
-            .allocator
-            .shared()
-            .read()
-            .proxies()
-            .rankings();
+        let state = run.simulation.allocator.shared().read();
+        rankings += state.proxies().rankings();
+        drop(state);
         seen.extend(run.seen);
     }
     // A quota excludes the lease as a whole, so no check of a proxy gives this reason.
@@ -130,7 +132,7 @@ impl Run {
         // Every twentieth run has a large pool. Only there does the allocator build *rankings*: sorted lists of the
         // proxies that suit one kind of lease.
         let is_large = seed.is_multiple_of(20);
-        let size = if is_large { 160 } else { 2 + seed % 7 };
+        let size = if is_large { LARGE_POOL } else { 2 + seed % 7 };
         let mut run = Self {
             rng: StdRng::seed_from_u64(seed),
             simulation: Simulation::new(),
@@ -149,8 +151,8 @@ impl Run {
             .observe_pool(&testing::pool(), Some(pool));
         for at in 0..run.proxies.len() {
             run.change_proxy(at);
-            if is_large && at < 150 {
-                run.start_cooldown(at, "a.example", 3600, CRAWLERS);
+            if is_large && at < IN_COOLDOWN_OF_LARGE_POOL {
+                run.start_cooldown(at, "a.example", Duration::from_hours(1), CRAWLERS);
             }
         }
         run
@@ -171,7 +173,7 @@ impl Run {
                 } else {
                     CRAWLERS
                 };
-                self.start_cooldown(at, target, 100, namespace);
+                self.start_cooldown(at, target, Duration::from_secs(100), namespace);
             },
             2 => {
                 self.simulation
@@ -235,7 +237,7 @@ impl Run {
     }
 
     /// A cooldown in the namespace of the proxies applies to everybody, and any other only to its own namespace.
-    fn start_cooldown(&self, at: usize, target: &str, seconds: u64, namespace: &str) {
+    fn start_cooldown(&self, at: usize, target: &str, length: Duration, namespace: &str) {
         let proxy = &self.proxies[at];
         let exit = exit_id(proxy.exit_ip.as_deref(), &proxy.uid);
         let shared = namespace == FLEET;
@@ -243,7 +245,7 @@ impl Run {
             key: CooldownKey::for_exit(&namespace.into(), &exit, target, shared),
             exit,
             target: target.into(),
-            ends_at: self.simulation.now() + Duration::from_secs(seconds),
+            ends_at: self.simulation.now() + length,
             shared,
             cause: None,
             reporter: None,
@@ -252,7 +254,7 @@ impl Run {
         });
     }
 
-    fn constraints(&mut self) -> LeaseConstraints {
+    fn random_constraints(&mut self) -> LeaseConstraints {
         let host = self.pick(&HOSTS);
         if self.rng.random_bool(0.4) {
             let mut constraints = for_session(host, self.pick(&["one", "two"]));
@@ -272,14 +274,21 @@ impl Run {
 
 /// The ways to ask for a proxy.
 impl Run {
+    /// The verdict of a review for each proxy.
+    fn verdicts(&self, constraints: &LeaseConstraints) -> Vec<ProxyVerdict> {
+        let reviewing = self.simulation.allocator.review(constraints);
+        reviewing.now_or_never().unwrap().unwrap()
+    }
+
+    /// Sums up a review, and adds its reasons to those that the run has seen.
     fn review(&mut self, constraints: &LeaseConstraints) -> Review {
         let mut free = BTreeSet::new();
         let mut counts: BTreeMap<&'static str, usize> = BTreeMap::new();
-        let reviewing = self.simulation.allocator.review(constraints);
-        for verdict in reviewing.now_or_never().unwrap().unwrap() {
-            match verdict.excluded {
-                None => drop(free.insert(verdict.uid)),
-                Some(excluded) => *counts.entry(excluded.reason).or_default() += 1,
+        for verdict in self.verdicts(constraints) {
+            if let Some(excluded) = verdict.excluded {
+                *counts.entry(excluded.reason).or_default() += 1;
+            } else {
+                free.insert(verdict.uid);
             }
         }
         self.seen.extend(counts.keys());
@@ -289,7 +298,7 @@ impl Run {
     /// Asks for a random lease in each way, and compares the answers.
     fn create(&mut self) {
         let allocator = self.simulation.allocator.clone();
-        let constraints = self.constraints();
+        let constraints = self.random_constraints();
         let mut lease = NewLease {
             wait: self.pick(&[Duration::ZERO, TTL]),
             ..self.simulation.new_lease()
@@ -304,7 +313,7 @@ impl Run {
         if let Ok(Decision::Granted((proxy, _))) = &dry_run {
             assert!(free.contains(&proxy.uid), "{constraints:?}: {proxy:?}");
             if self.rng.random_bool(0.3) {
-                return self.bind(&constraints, lease, &free);
+                return self.check_binding(&constraints, lease, &free);
             }
         } else {
             assert!(free.is_empty(), "{constraints:?}: {free:?}");
@@ -327,110 +336,108 @@ impl Run {
             (Err(shown), GrantOutcome::Denied(denial)) => {
                 assert_eq!(shown.counts, counts);
                 assert_eq!(denial.counts, counts);
-                self.demand_if_denied(&constraints, &denial);
+                self.check_demand_of_denial(&constraints, &denial);
             },
             (Ok(Decision::Waits), GrantOutcome::Waits(extras)) => {
-                // A waiting lease causes the same demand as a denied one, but is counted as waiting.
-                let denied = self.demand_if_denied(
-                    &constraints,
-                    &Denial {
-                        counts,
-                        ..Denial::default()
-                    },
-                );
+                let denial = Denial {
+                    counts,
+                    ..Denial::default()
+                };
+                let demand_if_denied = self.check_demand_of_denial(&constraints, &denial);
                 extras.on_commit.unwrap().committed(1);
                 assert!(allocator.take_bindings().is_empty());
-                let waiting = allocator.demand(&testing::pool());
-                let names_pool = matches!(constraints.candidates, Candidates::Pool(_));
-                assert_eq!(waiting.all.waiting, usize::from(names_pool));
-                let expected = PoolDemand {
-                    all: waiting.all,
-                    for_scaling: UnservedLeases {
-                        waiting: denied.for_scaling.denied,
-                        denied: 0,
-                        ..denied.for_scaling
-                    },
-                    denial_reasons: BTreeMap::new(),
-                    ..denied
-                };
-                assert_eq!(waiting, expected);
+                self.check_demand_of_waiting(&constraints, demand_if_denied);
                 allocator.dequeue(&lease.key.uid);
             },
             _ => panic!("the dry run differs from the create: {constraints:?}"),
         }
     }
 
-    /// Checks and returns the demand that the pool would have if this lease were denied.
-    fn demand_if_denied(&self, constraints: &LeaseConstraints, denial: &Denial) -> PoolDemand {
+    /// Checks that a waiting lease causes the same demand as if it were `denied`, but is counted as waiting.
+    fn check_demand_of_waiting(&self, constraints: &LeaseConstraints, denied: PoolDemand) {
+        let demand = self.simulation.allocator.demand(&testing::pool());
+        assert_eq!(demand.all.waiting, usize::from(names_pool(constraints)));
+        let expected = PoolDemand {
+            all: demand.all,
+            for_scaling: UnservedLeases {
+                waiting: denied.for_scaling.denied,
+                denied: 0,
+                ..denied.for_scaling
+            },
+            denial_reasons: BTreeMap::new(),
+            ..denied
+        };
+        assert_eq!(demand, expected);
+    }
+
+    /// Counts a denial for a moment, and checks and returns the demand that the pool has meanwhile.
+    fn check_demand_of_denial(
+        &self,
+        constraints: &LeaseConstraints,
+        denial: &Denial,
+    ) -> PoolDemand {
         let allocator = &self.simulation.allocator;
-        allocator.add_denied(1, constraints, denial);
+        let attempt_id = 1;
+        allocator.add_denied(attempt_id, constraints, denial);
         let demand = allocator.demand(&testing::pool());
-        allocator.remove_denied(1, constraints);
-        assert!(
-            demand
-                .denial_reasons
-                .keys()
-                .all(|reason| denial.counts.contains_key(reason))
-        );
-        let is_required = constraints
+        allocator.remove_denied(attempt_id, constraints);
+        for reason in demand.denial_reasons.keys() {
+            assert!(denial.counts.contains_key(reason), "{reason}");
+        }
+        let requires_own_exit = constraints
             .session
             .as_ref()
             .is_some_and(|session| session.required);
-        if matches!(constraints.candidates, Candidates::Pool(_)) && !is_required {
-            let has = |shortage| {
-                denial
-                    .counts
-                    .keys()
-                    .any(|name| Reason::named(name).unwrap().shortage() == shortage)
-            };
-            // A proxy that is merely in use outweighs cooldowns, and those outweigh proxies that do not fit.
-            let lacks_only = |shortage| has(shortage) && !has(Shortage::InUse);
-            let is_in_cooldown = lacks_only(Shortage::Cooldown);
-            let is_denied = !is_in_cooldown && !lacks_only(Shortage::Mismatch);
-            let scaling = demand.for_scaling;
-            assert_eq!(scaling.denied, usize::from(is_denied));
-            assert_eq!(scaling.denied_in_cooldown, usize::from(is_in_cooldown));
-            assert_eq!(demand.all.denied + demand.all.denied_in_cooldown, 1);
+        if !names_pool(constraints) || requires_own_exit {
+            return demand;
         }
+
+        // A proxy that is merely in use outweighs cooldowns, and those outweigh proxies that do not fit.
+        let (denied, denied_in_cooldown) = if has_shortage(denial, Shortage::InUse) {
+            (1, 0)
+        } else if has_shortage(denial, Shortage::Cooldown) {
+            (0, 1)
+        } else if has_shortage(denial, Shortage::Mismatch) {
+            (0, 0)
+        } else {
+            (1, 0)
+        };
+        assert_eq!(demand.for_scaling.denied, denied);
+        assert_eq!(demand.for_scaling.denied_in_cooldown, denied_in_cooldown);
+        assert_eq!(demand.all.denied + demand.all.denied_in_cooldown, 1);
         demand
     }
 
     /// Lets a lease get one of the `free` proxies through the queue. Sometimes the proxy changes before the lease is
     /// bound.
-    fn bind(&mut self, constraints: &LeaseConstraints, lease: NewLease, free: &BTreeSet<Arc<str>>) {
+    fn check_binding(
+        &mut self,
+        constraints: &LeaseConstraints,
+        lease: NewLease,
+        free: &BTreeSet<Arc<str>>,
+    ) {
         let allocator = self.simulation.allocator.clone();
         let uid = Arc::clone(&lease.key.uid);
         allocator.shared().enqueue(&lease, constraints);
         assert_eq!(allocator.take_bindings().len(), 1);
-        let reserved = {
-            let state = allocator.shared().read();
-            let id = state
-                .waiting()
-                .get(&uid)
-                .unwrap()
-                .reserved
-                .as_ref()
-                .unwrap()
-                .proxy;
-            Arc::clone(state.proxies().get(id).unwrap().uid())
-        };
+        let reserved = self.reserved_proxy(&uid);
         assert!(free.contains(&reserved));
+        // Only a review at this moment can see the reason for a reserved slot.
         self.review(constraints);
         let is_changed = self.rng.random();
         if is_changed {
-            self.change_proxy(
-                self.proxies
-                    .iter()
-                    .position(|proxy| proxy.uid == reserved)
-                    .unwrap(),
-            );
+            let at = self.proxies.iter().position(|proxy| proxy.uid == reserved);
+            self.change_proxy(at.unwrap());
         }
         let Some((slot, extras)) = allocator.bind(&uid) else {
-            assert!(is_changed);
-            let has_other = !allocator.take_bindings().is_empty();
+            assert!(
+                is_changed,
+                "only a change of the proxy cancels a reservation"
+            );
+            let has_other_reservation = !allocator.take_bindings().is_empty();
             allocator.dequeue(&uid);
-            // With another reservation, its session may have moved.
-            if !has_other || constraints.session.is_none() {
+            let session_may_have_moved = has_other_reservation && constraints.session.is_some();
+            if !session_may_have_moved {
                 assert!(!self.review(constraints).free.contains(&reserved));
             }
             return;
@@ -439,15 +446,23 @@ impl Run {
         self.simulation.settle();
         self.simulation.start_release(&uid);
         self.simulation.settle();
-        // After the release, the proxy is free for an equal lease, unless pacing or the fair share holds that lease back.
-        let verdicts = allocator
-            .review(constraints)
-            .now_or_never()
-            .unwrap()
-            .unwrap();
-        let verdict = verdicts
+        self.check_free_again(constraints, &reserved);
+    }
+
+    /// The uid of the proxy on which a slot is reserved for a waiting lease.
+    fn reserved_proxy(&self, lease_uid: &Arc<str>) -> Arc<str> {
+        let state = self.simulation.allocator.shared().read();
+        let waiter = state.waiting().get(lease_uid).unwrap();
+        let id = waiter.reserved.as_ref().unwrap().proxy;
+        Arc::clone(state.proxies().get(id).unwrap().uid())
+    }
+
+    /// Checks that a released proxy is free for an equal lease, unless pacing or the fair share holds that lease back.
+    fn check_free_again(&self, constraints: &LeaseConstraints, proxy_uid: &Arc<str>) {
+        let verdict = self
+            .verdicts(constraints)
             .into_iter()
-            .find(|verdict| verdict.uid == reserved)
+            .find(|verdict| verdict.uid == *proxy_uid)
             .unwrap();
         let reason = verdict
             .excluded
@@ -457,4 +472,16 @@ impl Run {
             "{reason:?}: {constraints:?}"
         );
     }
+}
+
+fn names_pool(constraints: &LeaseConstraints) -> bool {
+    matches!(constraints.candidates, Candidates::Pool(_))
+}
+
+/// Whether one of the reasons of a denial is of this kind.
+fn has_shortage(denial: &Denial, shortage: Shortage) -> bool {
+    denial
+        .counts
+        .keys()
+        .any(|name| Reason::named(name).unwrap().shortage() == shortage)
 }

@@ -4,7 +4,7 @@
 //! must leave a tenth of the slots free, and also a tenth of the exits for each site. Its waiting leases come after
 //! those of the others.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -284,50 +284,64 @@ fn step() -> impl Strategy<Value = Step> {
 /// Whether a proxy is free for a lease, by the rules in `docs/leases/leasing.md`. `sizes` has the number of slots of
 /// each proxy.
 fn may_take(simulation: &Simulation, sizes: &[usize], lease: &LeaseConstraints) -> bool {
-    let used_by = |is_counted: &dyn Fn(&LeaseRow) -> bool| {
-        let mut used: BTreeMap<&str, usize> = BTreeMap::new();
-        for row in simulation.leases.values().filter(|row| is_counted(row)) {
-            *used.entry(&row.key.namespace).or_default() += 1;
-        }
-        used
-    };
-    let is_below_share = |used: &BTreeMap<&str, usize>, all: usize| {
-        let own = used.get(&*lease.namespace).copied().unwrap_or(0);
-        own * used.len().max(2) < all
-    };
-    let free_slots = sizes.iter().enumerate().map(|(number, size)| {
+    let all_leases: Vec<&LeaseRow> = simulation.leases.values().collect();
+    let mut leases_for_site = all_leases.clone();
+    leases_for_site.retain(|row| row.target == lease.target);
+    let mut free_slots = 0;
+    // The exits that have a free slot, and no lease for the site yet.
+    let mut free_exits = 0;
+    for (number, size) in sizes.iter().enumerate() {
         let uid = format!("uid-{number}");
-        let on_proxy = used_by(&|row| *row.proxy == *uid);
-        size.saturating_sub(on_proxy.values().sum())
-    });
-    let free_slots: Vec<_> = free_slots.collect();
-    let free: usize = free_slots.iter().sum();
-    let slots = simulation.leases.len() + free;
-    if free == 0 {
+        let used = all_leases.iter().filter(|row| *row.proxy == *uid).count();
+        let is_used_for_site = leases_for_site.iter().any(|row| *row.proxy == *uid);
+        free_slots += size.saturating_sub(used);
+        if used < *size && !is_used_for_site {
+            free_exits += 1;
+        }
+    }
+
+    if free_slots == 0 {
         return false;
     }
-    // The rule for the slots of the pool.
-    let leaves_a_tenth = (free - 1) * 10 >= slots;
-    if !leaves_a_tenth && !is_below_share(&used_by(&|_| true), slots) {
+    let all_slots = all_leases.len() + free_slots;
+    let leaves_a_tenth_of_slots = (free_slots - 1) * 10 >= all_slots;
+    if !leaves_a_tenth_of_slots && !is_below_share(&lease.namespace, &all_leases, all_slots) {
         return false;
     }
     if lease.target.is_none() {
         return true;
     }
-    // The rule for the exits that can serve the lease's site.
-    let used = used_by(&|row| row.target == lease.target);
-    let is_free_for_site = |(number, free_slots): &(usize, &usize)| {
-        let uid = format!("uid-{number}");
-        let leases_for_site = used_by(&|row| *row.proxy == *uid && row.target == lease.target);
-        **free_slots > 0 && leases_for_site.is_empty()
-    };
-    let free_exits = free_slots
+
+    if free_exits == 0 {
+        return false;
+    }
+    let all_exits = leases_for_site.len() + free_exits;
+    let leaves_a_tenth_of_exits = free_exits * 10 > all_exits;
+    leaves_a_tenth_of_exits || is_below_share(&lease.namespace, &leases_for_site, all_exits)
+}
+
+/// Whether a namespace has less than its share of `total` slots or exits, of which each of the `leases` takes one.
+fn is_below_share(namespace: &str, leases: &[&LeaseRow], total: usize) -> bool {
+    let own = leases
         .iter()
-        .enumerate()
-        .filter(is_free_for_site)
+        .filter(|row| &*row.key.namespace == namespace)
         .count();
-    let all_exits = used.values().sum::<usize>() + free_exits;
-    free_exits > 0 && (is_below_share(&used, all_exits) || free_exits * 10 > all_exits)
+    let namespaces: BTreeSet<_> = leases.iter().map(|row| &row.key.namespace).collect();
+    own * namespaces.len().max(2) < total
+}
+
+/// Checks that no `waiting` lease was `bound` while an equal one before it in the queue was not.
+fn check_served_in_order(waiting: &[(LeaseConstraints, Arc<str>)], bound: &BTreeSet<Arc<str>>) {
+    for (position, (lease, uid)) in waiting.iter().enumerate() {
+        if !bound.contains(uid) {
+            continue;
+        }
+        for (earlier, earlier_uid) in &waiting[..position] {
+            if earlier == lease {
+                assert!(bound.contains(earlier_uid), "{waiting:?} {bound:?}");
+            }
+        }
+    }
 }
 
 /// Plays the steps. After each one, equal leases must have been served in order, and none may wait while a proxy is
@@ -344,7 +358,8 @@ fn run(steps: Vec<Step>) {
                 has_target,
                 waits,
             } => {
-                let lease = lease_for(SHOP.filter(|_| has_target), NAMESPACES[namespace]);
+                let target = if has_target { SHOP } else { None };
+                let lease = lease_for(target, NAMESPACES[namespace]);
                 if waits {
                     let uid = wait(&mut simulation, &lease);
                     waiting.push((lease, uid));
@@ -355,9 +370,7 @@ fn run(steps: Vec<Step>) {
                 }
             },
             Step::Release(at) => {
-                let mut uids = simulation.leases.keys();
-                let uid = uids.nth(at % simulation.leases.len().max(1)).cloned();
-                if let Some(uid) = uid {
+                if let Some(uid) = simulation.pick_lease(at) {
                     simulation.start_release(&uid);
                 }
             },
@@ -372,15 +385,7 @@ fn run(steps: Vec<Step>) {
         simulation.settle();
         let bound: BTreeSet<_> = simulation.start_bindings().into_iter().collect();
         simulation.settle();
-        for (lease, _) in &waiting {
-            let same = waiting.iter().filter(|(other, _)| other == lease);
-            let mut served = same.map(|(_, uid)| bound.contains(uid));
-            let is_fifo = served
-                .by_ref()
-                .skip_while(|served| *served)
-                .all(|served| !served);
-            assert!(is_fifo, "{waiting:?} {bound:?}");
-        }
+        check_served_in_order(&waiting, &bound);
         waiting.retain(|(_, uid)| !bound.contains(uid));
         for (lease, _) in &waiting {
             let is_free = may_take(&simulation, &sizes, lease);

@@ -24,6 +24,12 @@ use crate::allocator::testing::proxy;
 /// The size of the pools. `ALLOCATOR_PROXIES` sets another one for the slow tests.
 const PROXIES: usize = 5_000;
 const SHOP: Option<&str> = Some("shop.example");
+/// A create must look at fewer proxies than this on average. That is a small part of even the free tenth of a pool.
+const MAX_INSPECTED: usize = 64;
+/// The number of creates of each kind. The leases of all six kinds together fit into the free tenth of a pool.
+const CREATES: usize = 80;
+/// The number of leases that a crawl holds while its work is measured.
+const CRAWL_LEASES: usize = 4;
 
 fn start_cooldown(simulation: &Simulation, exit: &Arc<str>, target: &str) {
     let shared = true;
@@ -83,35 +89,36 @@ fn add_session(simulation: &Simulation, proxy_uid: &Arc<str>, exit: &Arc<str>) {
     });
 }
 
-/// A pool in which `in_cooldown` tenths of the proxies are in cooldown for the shop, `full` tenths are full, and the
-/// last tenth is free. All others have the exits of sessions at the shop.
-fn start_busy_pool(proxies: usize, in_cooldown: usize, full: usize) -> Simulation {
+/// A pool whose first proxies are in cooldown for the shop, and whose next ones are full. The last tenth is free, and
+/// all others have the exits of sessions at the shop.
+fn start_busy_pool(proxies: usize, tenths_in_cooldown: usize, tenths_full: usize) -> Simulation {
     let simulation = Simulation::new();
     for number in 0..proxies {
         let proxy = proxy(&number.to_string(), 1);
         let exit = exit_id(None, &proxy.uid);
-        match number * 10 / proxies {
-            tenth if tenth < in_cooldown => start_cooldown(&simulation, &exit, "shop.example"),
-            tenth if tenth < in_cooldown + full => occupy(&simulation, &proxy.uid),
-            ..9 => add_session(&simulation, &proxy.uid, &exit),
-            _ => {},
+        let tenth = number * 10 / proxies;
+        if tenth < tenths_in_cooldown {
+            start_cooldown(&simulation, &exit, "shop.example");
+        } else if tenth < tenths_in_cooldown + tenths_full {
+            occupy(&simulation, &proxy.uid);
+        } else if tenth < 9 {
+            add_session(&simulation, &proxy.uid, &exit);
         }
         simulation.allocator.observe_proxy(proxy);
     }
     simulation
 }
 
-/// Average number of proxies that a create looks at.
-fn inspected(simulation: &mut Simulation, creates: &[LeaseConstraints]) -> usize {
-    let count = |simulation: &Simulation| simulation.inspected_proxies();
-    let before = count(simulation);
+/// Grants a lease for each of the `creates`. Returns the average number of proxies that one of them has looked at.
+fn grant_and_measure(simulation: &mut Simulation, creates: &[LeaseConstraints]) -> usize {
+    let before = simulation.inspected_proxies();
     for constraints in creates {
         // New leases are spaced out while most exits are in cooldown.
         simulation.clock.advance(Duration::from_secs(1));
         simulation.expect_grant(constraints);
         simulation.settle();
     }
-    (count(simulation) - before) / creates.len()
+    (simulation.inspected_proxies() - before) / creates.len()
 }
 
 #[test]
@@ -188,35 +195,39 @@ fn a_denied_create_that_needs_the_exit_of_its_session_looks_at_no_other() {
 #[ignore = "group: slow"]
 fn a_create_looks_at_few_proxies_although_nine_tenths_are_not_available() {
     let proxies = setting("ALLOCATOR_PROXIES", PROXIES);
-    for (in_cooldown, full) in [(9, 0), (0, 9), (0, 0), (3, 3)] {
+    for (tenths_in_cooldown, tenths_full) in [(9, 0), (0, 9), (0, 0), (3, 3)] {
         println!(
-            "of {proxies} proxies, {in_cooldown} tenths are in cooldown and {full} tenths are full"
+            "of {proxies} proxies, {tenths_in_cooldown} tenths are in cooldown and {tenths_full} tenths are full"
         );
-        check_creates(start_busy_pool(proxies, in_cooldown, full), proxies);
+        let simulation = start_busy_pool(proxies, tenths_in_cooldown, tenths_full);
+        check_creates(simulation, proxies);
     }
 }
 
-/// Checks that each kind of create looks at fewer than 64 proxies on average.
+/// Checks that each kind of create looks at fewer than [`MAX_INSPECTED`] proxies on average.
 fn check_creates(mut simulation: Simulation, proxies: usize) {
-    let new_sessions = (0..80).map(|number| for_session(SHOP, &format!("new-{number}")));
-    let known_sessions =
-        (0..80).map(|number| for_session(SHOP, &format!("uid-{}", proxies * 6 / 10 + number)));
+    // In each busy pool that has sessions at all, the proxies of the seventh tenth have one.
+    let first_with_session = proxies * 6 / 10;
+    let new_sessions = (0..CREATES).map(|number| for_session(SHOP, &format!("new-{number}")));
+    let known_sessions = (0..CREATES)
+        .map(|number| for_session(SHOP, &format!("uid-{}", first_with_session + number)));
     for (name, creates) in [
-        ("for the shop", vec![for_target(SHOP); 80]),
+        ("for the shop", vec![for_target(SHOP); CREATES]),
         (
             "for another site",
-            vec![for_target(Some("other.example")); 80],
+            vec![for_target(Some("other.example")); CREATES],
         ),
-        ("of a crawl", vec![crawl("crawlers", "a"); 80]),
-        ("without a site", vec![for_target(None); 80]),
+        ("of a crawl", vec![crawl("crawlers", "a"); CREATES]),
+        ("without a site", vec![for_target(None); CREATES]),
         ("with a new session", new_sessions.collect()),
         ("with a known session", known_sessions.collect()),
     ] {
-        // The first one may look at all of them, and sort them for the next ones.
-        inspected(&mut simulation, &creates[..1]);
-        let inspected = inspected(&mut simulation, &creates[1..]);
-        println!("{name}: {inspected}");
-        assert!(inspected < 64, "{name}: {inspected}");
+        // The first create does not count: it may look at all proxies, and sort them for the next ones.
+        let (first, others) = creates.split_at(1);
+        grant_and_measure(&mut simulation, first);
+        let average = grant_and_measure(&mut simulation, others);
+        println!("{name}: {average}");
+        assert!(average < MAX_INSPECTED, "{name}: {average}");
     }
 }
 
@@ -234,67 +245,108 @@ fn work_of(simulation: &mut Simulation, mut step: impl FnMut(&mut Simulation, us
     (count(simulation) - before) / STEPS
 }
 
-/// Lets a crawl visit every exit of a pool, of which only the last `good` ones work. Returns the work for a pace report, an
-/// exchange and a create.
-fn work_in_used_pool(proxies: usize, good: usize) -> [usize; 3] {
-    const LEASES: usize = 4;
+/// The average number of proxies and exits that each kind of request looks at or sorts.
+#[derive(Debug)]
+struct Work {
+    report: usize,
+    exchange: usize,
+    create: usize,
+}
+
+/// The pace report of a crawler that has got one page in a second.
+fn one_page() -> PaceReport {
+    let mut report = PaceReport::default();
+    report.successes = 1;
+    report.milliseconds = 1000;
+    report
+}
+
+/// A pool whose exits a crawl has all visited. Those before `first_good` have been refused or slow, in turns.
+fn start_used_pool(
+    proxies: usize,
+    first_good: usize,
+    constraints: &LeaseConstraints,
+) -> Simulation {
     let mut simulation = private_pool(&vec![1; proxies]);
-    let constraints = crawl("crawlers", "a");
-    let mut page = PaceReport::default();
-    page.successes = 1;
-    page.milliseconds = 1000;
-    let refusal = Some(Refusal::default());
     for number in 0..proxies {
-        let uid = take(&mut simulation, &constraints);
+        let uid = take(&mut simulation, constraints);
         assert_eq!(*simulation.leases[&uid].proxy, format!("uid-{number}"));
         let allocator = &simulation.allocator;
-        if number >= proxies - good {
-            allocator.report_pace(&uid, &page, None);
+        if number >= first_good {
+            allocator.report_pace(&uid, &one_page(), None);
         } else if number % 2 == 0 {
-            allocator.report_pace(&uid, &PaceReport::default(), refusal);
+            allocator.report_pace(&uid, &PaceReport::default(), Some(Refusal::default()));
         } else {
             allocator.count_bad_result(&uid, BadResult::Slow);
         }
         simulation.start_release(&uid);
         simulation.settle();
     }
-    let is_good = |proxy: &str| proxy["uid-".len()..].parse::<usize>().unwrap() >= proxies - good;
-    let leases: Vec<_> = (0..LEASES)
+    simulation
+}
+
+/// Measures the work for a crawl that has visited every exit of a pool, of which only the last `good_exits` work.
+fn work_in_used_pool(proxies: usize, good_exits: usize) -> Work {
+    let first_good = proxies - good_exits;
+    let is_good =
+        |proxy_uid: &str| proxy_uid["uid-".len()..].parse::<usize>().unwrap() >= first_good;
+    let constraints = crawl("crawlers", "a");
+    let mut simulation = start_used_pool(proxies, first_good, &constraints);
+    let leases: Vec<_> = (0..CRAWL_LEASES)
         .map(|_| take(&mut simulation, &constraints))
         .collect();
-    let reports = work_of(&mut simulation, |simulation, number| {
-        simulation
-            .allocator
-            .report_pace(&leases[number % LEASES], &page, None);
+
+    let report = work_of(&mut simulation, |simulation, number| {
+        let uid = &leases[number % CRAWL_LEASES];
+        simulation.allocator.report_pace(uid, &one_page(), None);
     });
-    let exchanges = work_of(&mut simulation, |simulation, number| {
-        let uid = &leases[number % LEASES];
+    let exchange = work_of(&mut simulation, |simulation, number| {
+        let uid = &leases[number % CRAWL_LEASES];
+        // The server counts the free exits for its answer to each offer, so that is a part of the work.
         simulation.allocator.free_exits(uid, &constraints);
         let next_proxy = rotate(simulation, uid, Offer::Always).unwrap();
         assert!(is_good(&next_proxy));
     });
-    let creates = work_of(&mut simulation, |simulation, _| {
+    let has_free_good_exit = good_exits > CRAWL_LEASES;
+    let create = work_of(&mut simulation, |simulation, _| {
         let uid = take(simulation, &constraints);
-        assert_eq!(is_good(&simulation.leases[&uid].proxy), good > LEASES);
+        assert_eq!(is_good(&simulation.leases[&uid].proxy), has_free_good_exit);
         simulation.start_release(&uid);
         simulation.settle();
     });
-    [reports, exchanges, creates]
+    Work {
+        report,
+        exchange,
+        create,
+    }
 }
 
 #[test]
 #[ignore = "group: slow"]
 fn a_crawl_that_has_used_a_large_pool_causes_no_more_work_than_in_a_small_one() {
-    let proxies = setting("ALLOCATOR_PROXIES", 10_000);
-    // With four good exits, the crawl holds all of them, so every search for another one fails.
-    for (good_of_small, good_of_large) in [(99, proxies - 1), (10, proxies / 10), (4, 4)] {
-        let small = work_in_used_pool(100, good_of_small);
-        let large = work_in_used_pool(proxies, good_of_large);
+    let small_size = 100;
+    let large_size = setting("ALLOCATOR_PROXIES", 10_000);
+    let all_but_one = (small_size - 1, large_size - 1);
+    let a_tenth = (small_size / 10, large_size / 10);
+    // The crawl then holds all good exits, so every search for another one fails.
+    let only_those_of_the_crawl = (CRAWL_LEASES, CRAWL_LEASES);
+    for (good_of_small, good_of_large) in [all_but_one, a_tenth, only_those_of_the_crawl] {
+        let small = work_in_used_pool(small_size, good_of_small);
+        let large = work_in_used_pool(large_size, good_of_large);
         println!(
-            "{good_of_small} of 100 exits are good: {small:?}; {good_of_large} of {proxies}: {large:?}"
+            "{good_of_small} of {small_size} exits are good: {small:?}; {good_of_large} of {large_size}: {large:?}"
         );
-        for (small, large) in small.into_iter().zip(large) {
-            assert!(large <= 2 * small, "{large} against {small}");
-        }
+        assert!(
+            large.report <= 2 * small.report,
+            "{large:?} against {small:?}"
+        );
+        assert!(
+            large.exchange <= 2 * small.exchange,
+            "{large:?} against {small:?}"
+        );
+        assert!(
+            large.create <= 2 * small.create,
+            "{large:?} against {small:?}"
+        );
     }
 }

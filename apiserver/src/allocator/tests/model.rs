@@ -108,7 +108,21 @@ fn fleet() -> Vec<ProxyInfo> {
     proxies
 }
 
-fn observe(simulation: &Simulation, proxy: &mut ProxyInfo, change: impl FnOnce(&mut ProxyInfo)) {
+fn exit_of(proxy: &ProxyInfo) -> Arc<str> {
+    exit_id(proxy.exit_ip.as_deref(), &proxy.uid)
+}
+
+/// The exit of the proxy that a lease has.
+fn exit_of_lease(row: &LeaseRow, proxies: &[ProxyInfo]) -> Arc<str> {
+    exit_of(proxies.iter().find(|proxy| proxy.uid == row.proxy).unwrap())
+}
+
+/// Changes a proxy, and shows it to the allocator.
+fn change_proxy(
+    simulation: &Simulation,
+    proxy: &mut ProxyInfo,
+    change: impl FnOnce(&mut ProxyInfo),
+) {
     change(proxy);
     proxy.resource_version += 1;
     simulation.allocator.observe_proxy(proxy.clone());
@@ -134,38 +148,26 @@ fn check_limits(simulation: &Simulation, granted_on: &str) {
 /// Checks that each exit has at most one lease for each target, which is the default limit. The leases of a session count
 /// as one.
 fn check_targets(simulation: &Simulation, proxies: &[ProxyInfo]) {
-    let exit = |uid: &str| {
-        let proxy = proxies.iter().find(|proxy| &*proxy.uid == uid).unwrap();
-        proxy
-            .exit_ip
-            .clone()
-            .unwrap_or_else(|| Arc::clone(&proxy.uid))
-    };
-    let mut taken: Vec<_> = simulation
-        .leases
-        .values()
-        .filter_map(|row| {
-            let lease = Arc::clone(&row.key.uid);
-            let identity = row.session.clone().ok_or(lease);
-            Some((exit(&row.proxy), row.target.clone()?, identity))
-        })
-        .collect();
-    taken.sort();
-    taken.dedup();
-    let all = taken.len();
-    taken.dedup_by_key(|(exit, target, _)| (Arc::clone(exit), Arc::clone(target)));
-    assert_eq!(
-        taken.len(),
-        all,
-        "two leases for one target behind one exit: {:?}",
-        simulation.leases
-    );
+    let leases: Vec<_> = simulation.leases.values().collect();
+    for (index, one) in leases.iter().enumerate() {
+        for other in &leases[..index] {
+            let has_same_target = one.target.is_some() && one.target == other.target;
+            let has_same_session = one.session.is_some() && one.session == other.session;
+            if has_same_target && !has_same_session {
+                assert_ne!(
+                    exit_of_lease(one, proxies),
+                    exit_of_lease(other, proxies),
+                    "two leases for one target behind one exit: {leases:?}"
+                );
+            }
+        }
+    }
 }
 
 /// Time between two leases for a target; `None` unless more than half of the proxies are in cooldown for it, for everybody.
 fn pace(simulation: &Simulation, proxies: &[ProxyInfo], target: &str) -> Option<Duration> {
     let is_in_cooldown = |proxy: &&ProxyInfo| {
-        let exit = exit_id(proxy.exit_ip.as_deref(), &proxy.uid);
+        let exit = exit_of(proxy);
         simulation.cooldowns.values().any(|cooldown| {
             cooldown.exit == exit
                 && [ALL_TARGETS, target].contains(&&*cooldown.target)
@@ -187,14 +189,16 @@ fn is_half_open(
     let now = simulation.now();
     // A minute of being half-open, and at most a minute until the next lease.
     let is_recent = |end: &Duration| (*end..*end + Duration::from_mins(2)).contains(&now);
-    cooldown_ends.iter().any(is_recent)
-        && simulation.allocator.shared().update(|state| {
-            state.end_cooldowns(now);
-            state
-                .proxies()
-                .next_paced_grant(&LeaseRequest::of(constraints))
-                > Some(now)
-        })
+    if !cooldown_ends.iter().any(is_recent) {
+        return false;
+    }
+    let next_grant = simulation.allocator.shared().update(|state| {
+        state.end_cooldowns(now);
+        state
+            .proxies()
+            .next_paced_grant(&LeaseRequest::of(constraints))
+    });
+    next_grant.is_some_and(|next| next > now)
 }
 
 /// Whether a proxy can be leased when no write is pending. `may_share_exit` tells which leases do not count for the limit
@@ -207,19 +211,16 @@ fn is_free(
     may_share_exit: impl Fn(&LeaseRow) -> bool,
 ) -> bool {
     let target = constraints.target.as_deref();
-    let exit = |uid: &str| {
-        let proxy = proxies.iter().find(|proxy| &*proxy.uid == uid).unwrap();
-        proxy.exit_ip.as_ref().unwrap_or(&proxy.uid)
-    };
-    let held = simulation.leases.values();
-    let taken = held.clone().filter(|row| row.proxy == proxy.uid).count();
-    let is_used_for_target = held
-        .filter(|row| exit(&row.proxy) == exit(&proxy.uid) && !may_share_exit(row))
-        .any(|row| target.is_some() && row.target.as_deref() == target);
-    let exit_id = exit_id(proxy.exit_ip.as_deref(), &proxy.uid);
+    let exit = exit_of(proxy);
+    let leases = || simulation.leases.values();
+    let taken = leases().filter(|row| row.proxy == proxy.uid).count();
+    let is_used_for_target = target.is_some()
+        && leases()
+            .filter(|row| row.target.as_deref() == target && !may_share_exit(row))
+            .any(|row| exit_of_lease(row, proxies) == exit);
     let is_in_cooldown = simulation.cooldowns.values().any(|cooldown| {
         let owner = &cooldown.key.namespace;
-        cooldown.exit == exit_id
+        cooldown.exit == exit
             && (&*cooldown.target == ALL_TARGETS || Some(&*cooldown.target) == target)
             && (cooldown.shared || *owner == proxy.namespace || *owner == constraints.namespace)
             && cooldown.ends_at > simulation.now()
@@ -229,7 +230,7 @@ fn is_free(
 }
 
 /// Checks that one of the `free` proxies was chosen, and a flapping one only if all of them are flapping.
-fn check_choice(free: &[&ProxyInfo], answer: &Result<Slot, Denial>) {
+fn check_choice(free: &[ProxyInfo], answer: &Result<Slot, Denial>) {
     match answer {
         Ok(slot) => {
             let chosen = free
@@ -260,240 +261,331 @@ fn check_memory(simulation: &Simulation) {
     }
 }
 
-/// Checks that the store has the exit of each session.
-fn check_sessions(simulation: &Simulation, exits: &BTreeMap<Arc<SessionKey>, Arc<str>>) {
-    let records = simulation.sessions.values();
-    let stored: BTreeMap<_, _> = records
+/// The exit that the store has for each session.
+fn stored_session_exits(simulation: &Simulation) -> BTreeMap<Arc<SessionKey>, Arc<str>> {
+    simulation
+        .sessions
+        .values()
         .map(|record| (Arc::clone(&record.session), Arc::clone(&record.exit.exit)))
-        .collect();
-    assert_eq!(stored, *exits);
+        .collect()
 }
 
-/// What the test remembers in order to predict the allocator's answers.
-#[derive(Default)]
-struct Expected {
+/// Checks that the allocator lists exactly the tokens of the stored leases of a proxy.
+fn check_tokens(simulation: &Simulation, proxy: &ProxyInfo) {
+    let on_proxy = simulation
+        .leases
+        .values()
+        .filter(|row| row.proxy == proxy.uid);
+    let mut stored: Vec<_> = on_proxy.map(|row| row.token).collect();
+    stored.sort_unstable();
+    let bindings = simulation.allocator.bindings(&proxy.uid);
+    assert_eq!(bindings.unwrap_or_default().live_tokens, stored);
+}
+
+/// Checks that the list of valid tokens for each proxy's machine admits every stored lease, whatever writes are
+/// pending or have failed.
+fn check_logins(simulation: &Simulation) {
+    for row in simulation.leases.values() {
+        let bindings = simulation.allocator.bindings(&row.proxy).unwrap();
+        assert!(
+            bindings.admits(row.token),
+            "{bindings:?} lacks {}",
+            row.token
+        );
+    }
+}
+
+/// One sequence of steps: the allocator, and what the test remembers in order to predict its answers.
+struct Run {
+    simulation: Simulation,
+    proxies: Vec<ProxyInfo>,
     /// When the next lease for each paced target may be granted.
-    next_paced: BTreeMap<&'static str, Duration>,
+    next_paced: BTreeMap<Arc<str>, Duration>,
     cooldown_ends: Vec<Duration>,
     /// The exit of each session. It never changes, because all exits stay.
     session_exits: BTreeMap<Arc<SessionKey>, Arc<str>>,
 }
 
-fn exit_of(proxy: &ProxyInfo) -> Arc<str> {
-    exit_id(proxy.exit_ip.as_deref(), &proxy.uid)
+/// What a create may get.
+#[derive(Default)]
+struct Prediction {
+    /// The proxies that are free for a lease without a session.
+    free: Vec<ProxyInfo>,
+    /// The exit of the lease's session, if the lease must get it.
+    required_exit: Option<Arc<str>>,
 }
 
-/// Asks for a lease, and checks the answer. Which proxies are free is predictable only while no write is pending.
-fn check_grant(
-    simulation: &mut Simulation,
-    proxies: &[ProxyInfo],
-    expected: &mut Expected,
-    constraints: &LeaseConstraints,
-    target: Option<&'static str>,
-) {
-    let session = constraints.session_key();
-    let is_predictable = simulation.pending.is_empty();
-    let paced = target.and_then(|target| Some((target, pace(simulation, proxies, target)?)));
-    let next_grant = paced.and_then(|(target, _)| expected.next_paced.get(target));
-    let is_too_early = next_grant.is_some_and(|next| *next > simulation.now())
-        || is_half_open(simulation, constraints, &expected.cooldown_ends);
-    let free: Vec<_> = proxies
-        .iter()
-        .filter(|_| !is_too_early)
-        .filter(|proxy| is_free(simulation, proxies, proxy, constraints, |_| false))
-        .collect();
-    // A session must get its own exit if that is free, apart from the session's other leases.
-    let is_of_session = |row: &LeaseRow| row.session == session;
-    let is_free_for_session = |exit: &Arc<str>| {
-        let mut with_exit = proxies.iter().filter(|proxy| exit_of(proxy) == *exit);
-        with_exit.any(|proxy| is_free(simulation, proxies, proxy, constraints, is_of_session))
-    };
-    let required_exit = session
-        .as_ref()
-        .and_then(|session| expected.session_exits.get(session))
-        .cloned()
-        .filter(|exit| !is_too_early && is_free_for_session(exit));
-
-    let answer = simulation.start_grant(constraints);
-
-    if let (Some((target, pace)), Some(Ok(_))) = (paced, &answer) {
-        expected.next_paced.insert(target, simulation.now() + pace);
+/// Creates of leases.
+impl Run {
+    /// The time between two leases for this target, if it is paced.
+    fn pace_of(&self, constraints: &LeaseConstraints) -> Option<Duration> {
+        let target = constraints.target.as_deref()?;
+        pace(&self.simulation, &self.proxies, target)
     }
-    match answer.as_ref().filter(|_| is_predictable) {
-        Some(Ok(slot)) if session.is_some() => {
+
+    /// Whether a lease must wait because its target is paced.
+    fn is_too_early(&self, constraints: &LeaseConstraints) -> bool {
+        if let Some(target) = &constraints.target
+            && self.pace_of(constraints).is_some()
+            && let Some(next_grant) = self.next_paced.get(target)
+            && *next_grant > self.simulation.now()
+        {
+            return true;
+        }
+        is_half_open(&self.simulation, constraints, &self.cooldown_ends)
+    }
+
+    /// The exit of a lease's session, if nothing but the session's other leases is in the way.
+    fn free_session_exit(&self, constraints: &LeaseConstraints) -> Option<Arc<str>> {
+        let session = constraints.session_key()?;
+        let exit = self.session_exits.get(&session)?;
+        let is_of_session = |row: &LeaseRow| row.session.as_ref() == Some(&session);
+        let has_free_proxy = self
+            .proxies
+            .iter()
+            .filter(|proxy| exit_of(proxy) == *exit)
+            .any(|proxy| {
+                is_free(
+                    &self.simulation,
+                    &self.proxies,
+                    proxy,
+                    constraints,
+                    is_of_session,
+                )
+            });
+        has_free_proxy.then(|| Arc::clone(exit))
+    }
+
+    fn predict(&self, constraints: &LeaseConstraints) -> Prediction {
+        if self.is_too_early(constraints) {
+            return Prediction::default();
+        }
+        let no_lease = |_: &LeaseRow| false;
+        let mut free = self.proxies.clone();
+        free.retain(|proxy| {
+            is_free(
+                &self.simulation,
+                &self.proxies,
+                proxy,
+                constraints,
+                no_lease,
+            )
+        });
+        Prediction {
+            free,
+            required_exit: self.free_session_exit(constraints),
+        }
+    }
+
+    /// Asks for a lease, and checks the answer. Which proxies are free is predictable only while no write is pending.
+    fn grant(&mut self, constraints: &LeaseConstraints) {
+        let is_predictable = self.simulation.pending.is_empty();
+        let prediction = self.predict(constraints);
+        let Some(answer) = self.simulation.start_grant(constraints) else {
+            return; // The decision depends on a pending write.
+        };
+        if is_predictable {
+            if let Ok(slot) = &answer
+                && constraints.session.is_some()
+            {
+                let exit = exit_of(&slot.proxy);
+                assert!(
+                    prediction
+                        .required_exit
+                        .is_none_or(|required| required == exit),
+                    "{slot:?}"
+                );
+            } else {
+                check_choice(&prediction.free, &answer);
+            }
+        }
+        match answer {
+            Ok(slot) => self.remember_grant(constraints, &slot),
+            Err(denial) => {
+                assert_eq!(denial.counts.values().sum::<usize>(), denial.candidates);
+                assert_eq!(denial.candidates, self.proxies.len());
+                assert!(denial.retry_seconds(self.simulation.now()) >= 1);
+            },
+        }
+    }
+
+    /// Notes when the next lease for a paced target may come, and which exit a new session has got.
+    fn remember_grant(&mut self, constraints: &LeaseConstraints, slot: &Slot) {
+        if let Some(target) = &constraints.target
+            && let Some(interval) = self.pace_of(constraints)
+        {
+            self.next_paced
+                .insert(Arc::clone(target), self.simulation.now() + interval);
+        }
+        if let Some(session) = constraints.session_key() {
             let exit = exit_of(&slot.proxy);
-            assert!(
-                required_exit.is_none_or(|required| required == exit),
-                "{slot:?}"
-            );
-        },
-        Some(answer) => check_choice(&free, answer),
-        None => {},
-    }
-    if let (Some(session), Some(Ok(slot))) = (session, &answer) {
-        let exit = exit_of(&slot.proxy);
-        expected.session_exits.entry(session).or_insert(exit);
-    }
-    if let Some(Err(denial)) = answer {
-        assert_eq!(denial.counts.values().sum::<usize>(), denial.candidates);
-        assert_eq!(denial.candidates, proxies.len());
-        assert!(denial.retry_seconds(simulation.now()) >= 1);
+            self.session_exits.entry(session).or_insert(exit);
+        }
     }
 }
 
-fn run(steps: Vec<Step>) {
-    let mut simulation = Simulation::new();
-    let mut proxies = fleet();
-    let mut expected = Expected::default();
-    for proxy in &proxies {
-        simulation.allocator.observe_proxy(proxy.clone());
+/// The other steps. A parameter `choice` is any number, and chooses one of the things that exist.
+impl Run {
+    fn new() -> Self {
+        let simulation = Simulation::new();
+        let proxies = fleet();
+        for proxy in &proxies {
+            simulation.allocator.observe_proxy(proxy.clone());
+        }
+        Self {
+            simulation,
+            proxies,
+            next_paced: BTreeMap::new(),
+            cooldown_ends: Vec::new(),
+            session_exits: BTreeMap::new(),
+        }
     }
-    for step in steps {
-        let count = proxies.len();
-        match step {
+
+    fn play(&mut self, step: &Step) {
+        match *step {
             Step::Grant {
                 target,
                 namespace,
                 session,
             } => {
-                let constraints = LeaseConstraints {
-                    namespace: NAMESPACES[namespace].into(),
-                    ..match session {
-                        Some(session) => for_session(TARGETS[target], &session.to_string()),
-                        None => for_target(TARGETS[target]),
-                    }
+                let mut constraints = match session {
+                    Some(session) => for_session(TARGETS[target], &session.to_string()),
+                    None => for_target(TARGETS[target]),
                 };
-                check_grant(
-                    &mut simulation,
-                    &proxies,
-                    &mut expected,
-                    &constraints,
-                    TARGETS[target],
-                );
+                constraints.namespace = NAMESPACES[namespace].into();
+                self.grant(&constraints);
             },
-            Step::Release(at) => {
-                let uid = simulation
-                    .leases
-                    .keys()
-                    .nth(at % simulation.leases.len().max(1))
-                    .cloned();
-                if let Some(uid) = uid {
-                    simulation.start_release(&uid);
+            Step::Release(choice) => {
+                if let Some(uid) = self.simulation.pick_lease(choice) {
+                    self.simulation.start_release(&uid);
                 }
             },
-            Step::Renew(at) => {
-                let at = at % simulation.leases.len().max(1);
-                let now = simulation.now();
-                if let Some(row) = simulation.leases.values_mut().nth(at) {
-                    row.renewals += 1;
-                    let renewed = jiff::Timestamp::from_second(row.renewals).unwrap();
-                    simulation
-                        .allocator
-                        .confirm_renewal(&row.key.uid, renewed, now + TTL);
-                }
-            },
+            Step::Renew(choice) => self.renew(choice),
             Step::Advance(seconds) => {
-                simulation.clock.advance(Duration::from_secs(seconds));
-                simulation.expire();
+                self.simulation.clock.advance(Duration::from_secs(seconds));
+                self.simulation.expire();
             },
-            Step::Limit { proxy, max } => {
-                let proxy = &mut proxies[proxy % count];
-                observe(&simulation, proxy, |proxy| {
-                    proxy.max_leases = max;
-                    proxy.accepting = if max == 0 {
-                        Err(NotAccepting::Unleasable)
-                    } else {
-                        Ok(())
-                    };
-                });
-                simulation.start_write_limits(&proxy.uid.clone());
-            },
-            Step::Accept { proxy, accepting } => {
-                let proxy = &mut proxies[proxy % count];
-                let accepting = if accepting && proxy.max_leases > 0 {
+            Step::Limit { proxy, max } => self.change_limits(proxy, |proxy| {
+                proxy.max_leases = max;
+                proxy.accepting = if max == 0 {
+                    Err(NotAccepting::Unleasable)
+                } else {
+                    Ok(())
+                };
+            }),
+            Step::Accept { proxy, accepting } => self.change_limits(proxy, |proxy| {
+                proxy.accepting = if accepting && proxy.max_leases > 0 {
                     Ok(())
                 } else {
                     Err(NotAccepting::Draining)
                 };
-                observe(&simulation, proxy, |proxy| proxy.accepting = accepting);
-                simulation.start_write_limits(&proxy.uid.clone());
-            },
+            }),
             Step::Flap { proxy, flapping } => {
-                let proxy = &mut proxies[proxy % count];
-                observe(&simulation, proxy, |proxy| proxy.flapping = flapping);
+                let index = proxy % self.proxies.len();
+                change_proxy(&self.simulation, &mut self.proxies[index], |proxy| {
+                    proxy.flapping = flapping;
+                });
             },
-            Step::Decide { at, reported } => {
-                if !simulation.pending.is_empty() {
-                    let at = at % simulation.pending.len();
-                    let granted_on = simulation.pending[at].granted_on();
-                    let committed = simulation.decide(at, reported);
-                    if let Some(proxy_uid) = granted_on.filter(|_| committed) {
-                        check_limits(&simulation, &proxy_uid);
-                    }
-                    simulation.resync();
-                }
-            },
+            Step::Decide { at, reported } => self.decide(at, reported),
             Step::Refuse {
                 proxy,
                 target,
                 namespace,
                 refusal,
-            } => {
-                let proxy = &proxies[proxy % count];
-                let cooldown = simulation.report(&RefusalReport {
-                    refusal,
-                    exit: exit_id(proxy.exit_ip.as_deref(), &proxy.uid),
-                    target: TARGETS[target].unwrap_or(ALL_TARGETS).into(),
-                    proxy_namespace: Arc::clone(&proxy.namespace),
-                    lease_namespace: NAMESPACES[namespace].into(),
-                    used_until: simulation.now(),
-                    retry_after: Duration::ZERO,
-                    banned_proxy: None,
-                });
-                expected
-                    .cooldown_ends
-                    .extend(cooldown.map(|cooldown| cooldown.ends_at));
-            },
-            Step::Forgive(at) => {
-                let at = at % simulation.cooldowns.len().max(1);
-                if let Some(key) = simulation.cooldowns.keys().nth(at).cloned() {
-                    simulation.cooldowns.remove(&key);
-                    simulation.allocator.remove_cooldown(&key);
-                }
-            },
+            } => self.refuse(proxy, TARGETS[target], NAMESPACES[namespace], refusal),
+            Step::Forgive(choice) => self.delete_cooldown(choice),
             Step::Settle => {
-                simulation.delete_ended_cooldowns();
-                simulation.settle();
-                simulation.write_sessions();
-                check_memory(&simulation);
-                check_sessions(&simulation, &expected.session_exits);
+                self.simulation.delete_ended_cooldowns();
+                self.simulation.settle();
+                self.simulation.write_sessions();
+                check_memory(&self.simulation);
+                assert_eq!(stored_session_exits(&self.simulation), self.session_exits);
             },
             Step::Crash => {
-                expected.next_paced.clear();
-                simulation.crash(&proxies);
-                let sessions = simulation.sessions.values();
-                expected.session_exits = sessions
-                    .map(|record| (Arc::clone(&record.session), Arc::clone(&record.exit.exit)))
-                    .collect();
-                check_memory(&simulation);
+                self.next_paced.clear();
+                self.simulation.crash(&self.proxies);
+                self.session_exits = stored_session_exits(&self.simulation);
+                check_memory(&self.simulation);
             },
         }
-        check_logins(&simulation);
-        check_targets(&simulation, &proxies);
     }
-    simulation.settle();
-    check_memory(&simulation);
-    for proxy in &proxies {
-        let on_proxy = simulation
-            .leases
-            .values()
-            .filter(|row| row.proxy == proxy.uid);
-        let mut stored: Vec<_> = on_proxy.map(|row| row.token).collect();
-        stored.sort_unstable();
-        let bindings = simulation.allocator.bindings(&proxy.uid);
-        assert_eq!(bindings.unwrap_or_default().live_tokens, stored);
+
+    fn renew(&mut self, choice: usize) {
+        let Some(uid) = self.simulation.pick_lease(choice) else {
+            return;
+        };
+        let ends_at = self.simulation.now() + TTL;
+        let row = self.simulation.leases.get_mut(&uid).unwrap();
+        row.renewals += 1;
+        let renewed = jiff::Timestamp::from_second(row.renewals).unwrap();
+        self.simulation
+            .allocator
+            .confirm_renewal(&uid, renewed, ends_at);
     }
-    check_retry_time(&mut simulation);
+
+    /// Changes a proxy, and starts the write of its new limits.
+    fn change_limits(&mut self, choice: usize, change: impl FnOnce(&mut ProxyInfo)) {
+        let index = choice % self.proxies.len();
+        let proxy = &mut self.proxies[index];
+        change_proxy(&self.simulation, proxy, change);
+        self.simulation.start_write_limits(&proxy.uid);
+    }
+
+    /// Lets the store decide a pending transaction. If that is a grant and commits, it must be within the limits.
+    fn decide(&mut self, choice: usize, reported: bool) {
+        if self.simulation.pending.is_empty() {
+            return;
+        }
+        let index = choice % self.simulation.pending.len();
+        let granted_on = self.simulation.pending[index].granted_on();
+        let is_committed = self.simulation.decide(index, reported);
+        if is_committed && let Some(proxy_uid) = granted_on {
+            check_limits(&self.simulation, &proxy_uid);
+        }
+        self.simulation.resync();
+    }
+
+    fn refuse(&mut self, choice: usize, target: Option<&str>, namespace: &str, refusal: BanKind) {
+        let proxy = &self.proxies[choice % self.proxies.len()];
+        let report = RefusalReport {
+            refusal,
+            exit: exit_of(proxy),
+            target: target.unwrap_or(ALL_TARGETS).into(),
+            proxy_namespace: Arc::clone(&proxy.namespace),
+            lease_namespace: namespace.into(),
+            used_until: self.simulation.now(),
+            retry_after: Duration::ZERO,
+            banned_proxy: None,
+        };
+        if let Some(cooldown) = self.simulation.report(&report) {
+            self.cooldown_ends.push(cooldown.ends_at);
+        }
+    }
+
+    fn delete_cooldown(&mut self, choice: usize) {
+        let cooldowns = &mut self.simulation.cooldowns;
+        let index = choice % cooldowns.len().max(1);
+        if let Some(key) = cooldowns.keys().nth(index).cloned() {
+            cooldowns.remove(&key);
+            self.simulation.allocator.remove_cooldown(&key);
+        }
+    }
+}
+
+/// Plays the steps, with some checks after each one and others at the end.
+fn check_sequence(steps: &[Step]) {
+    let mut run = Run::new();
+    for step in steps {
+        run.play(step);
+        check_logins(&run.simulation);
+        check_targets(&run.simulation, &run.proxies);
+    }
+    run.simulation.settle();
+    check_memory(&run.simulation);
+    for proxy in &run.proxies {
+        check_tokens(&run.simulation, proxy);
+    }
+    check_retry_time(&mut run.simulation);
 }
 
 /// Checks that a client gets a proxy when it retries after the time in the denial.
@@ -527,19 +619,6 @@ proptest! {
     #[test]
     #[ignore = "group: slow"]
     fn no_sequence_exceeds_a_limit_or_loses_a_slot(steps in prop::collection::vec(step(), 1..60)) {
-        run(steps);
-    }
-}
-
-/// Checks that the list of valid tokens for each proxy's machine admits every stored lease, whatever writes are
-/// pending or have failed.
-fn check_logins(simulation: &Simulation) {
-    for row in simulation.leases.values() {
-        let bindings = simulation.allocator.bindings(&row.proxy).unwrap();
-        assert!(
-            bindings.admits(row.token),
-            "{bindings:?} lacks {}",
-            row.token
-        );
+        check_sequence(&steps);
     }
 }

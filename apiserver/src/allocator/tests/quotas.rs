@@ -12,13 +12,12 @@ use crate::allocator::quotas::{ExceededQuota, LeaseLimits};
 use crate::allocator::testing::proxy;
 use crate::allocator::{Allocator, GrantOutcome};
 
+/// A limit that no test reaches.
+const HIGH_LIMIT: usize = 9;
+
 /// A simulation with these limits, and one proxy with four slots.
-fn start(per_namespace: usize, per_pod: usize) -> Simulation {
+fn start(limits: LeaseLimits) -> Simulation {
     let mut simulation = Simulation::new();
-    let limits = LeaseLimits {
-        per_namespace,
-        per_pod,
-    };
     simulation.allocator = Allocator::new(Arc::new(simulation.clock.clone()), limits);
     simulation.allocator.observe_proxy(proxy("a", 4));
     simulation
@@ -32,7 +31,10 @@ fn grant(simulation: &Simulation, lease: &NewLease) -> GrantOutcome {
 
 #[test]
 fn creates_whose_writes_are_pending_count() {
-    let mut simulation = start(9, 9);
+    let mut simulation = start(LeaseLimits {
+        per_namespace: HIGH_LIMIT,
+        per_pod: HIGH_LIMIT,
+    });
     // The leases are in the namespace `crawlers`, where the lower of two quotas applies. That of `others` does not.
     let quota = |name: &str| ("crawlers".into(), name.into());
     simulation.allocator.observe_quota(quota("wide"), Some(5));
@@ -73,7 +75,10 @@ fn creates_whose_writes_are_pending_count() {
 
 #[test]
 fn a_lease_that_moves_to_another_pod_counts_there() {
-    let mut simulation = start(9, 2);
+    let mut simulation = start(LeaseLimits {
+        per_namespace: HIGH_LIMIT,
+        per_pod: 2,
+    });
     let mut create = |pod: &str| {
         let lease = NewLease {
             pod_uid: Some(pod.into()),
@@ -98,10 +103,12 @@ fn a_lease_that_moves_to_another_pod_counts_there() {
     let moved = allocator.move_to_pod(&first, Some("two")).unwrap();
     moved.on_commit.unwrap().committed(2);
     let exceeded = allocator.move_to_pod(&second, Some("two")).err().unwrap();
-    let name = "--max-leases-per-pod of lease-apiserver".into();
-    let used = 2;
-    let limit = 2;
-    assert_eq!(exceeded, ExceededQuota::Leases { name, used, limit });
+    let expected = ExceededQuota::Leases {
+        name: "--max-leases-per-pod of lease-apiserver".into(),
+        used: 2,
+        limit: 2,
+    };
+    assert_eq!(exceeded, expected);
     // Moving it again changes nothing.
     drop(allocator.move_to_pod(&first, Some("two")).unwrap());
     assert_eq!(allocator.leases_of_pod("one"), [second]);
@@ -129,43 +136,47 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
+/// Starts a create, and checks its outcome against the present `limit` of the namespace.
+fn check_create(simulation: &mut Simulation, limit: usize) {
+    let lease = simulation.new_lease();
+    let constraints = for_target(None);
+    let outcome = simulation.allocator.grant(&constraints, &lease);
+    let Some(outcome) = outcome.now_or_never() else {
+        return; // The decision depends on a pending write.
+    };
+    let stored = simulation.leases.len();
+    match outcome.unwrap() {
+        GrantOutcome::QuotaExceeded(_) => {
+            assert!(!simulation.pending.is_empty() || stored >= limit);
+        },
+        GrantOutcome::Granted(slot, extras) => {
+            simulation.add_pending_grant(lease.key, &slot, extras);
+            let pending = simulation.pending.iter();
+            let creates = pending.filter(|write| write.granted_on().is_some());
+            // Stored leases and pending creates together stay within the limit.
+            assert!(stored + creates.count() <= limit);
+        },
+        GrantOutcome::Denied(_) | GrantOutcome::Waits(_) | GrantOutcome::Exists(_) => {
+            panic!("there are more slots than leases, and the name is new")
+        },
+    }
+}
+
 /// Creates, releases and changes of the quota. Their transactions are decided in random order, and some responses are
 /// lost.
 fn run(steps: Vec<Step>) {
     const PER_NAMESPACE: usize = 5;
-    let mut simulation = start(PER_NAMESPACE, 9);
+    let mut simulation = start(LeaseLimits {
+        per_namespace: PER_NAMESPACE,
+        per_pod: HIGH_LIMIT,
+    });
     simulation.allocator.observe_proxy(proxy("b", 4));
     let mut limit = PER_NAMESPACE;
     for step in steps {
         match step {
-            Step::Create => {
-                let lease = simulation.new_lease();
-                let constraints = for_target(None);
-                let outcome = simulation.allocator.grant(&constraints, &lease);
-                let Some(outcome) = outcome.now_or_never() else {
-                    continue;
-                };
-                let stored = simulation.leases.len();
-                match outcome.unwrap() {
-                    GrantOutcome::QuotaExceeded(_) => {
-                        assert!(!simulation.pending.is_empty() || stored >= limit);
-                    },
-                    GrantOutcome::Granted(slot, extras) => {
-                        simulation.add_pending_grant(lease.key, &slot, extras);
-                        let pending = simulation.pending.iter();
-                        let creates = pending.filter(|write| write.granted_on().is_some());
-                        // Stored leases and pending creates together stay within the limit.
-                        assert!(stored + creates.count() <= limit);
-                    },
-                    GrantOutcome::Denied(_) | GrantOutcome::Waits(_) | GrantOutcome::Exists(_) => {
-                        panic!("there are more slots than leases, and the name is new")
-                    },
-                }
-            },
+            Step::Create => check_create(&mut simulation, limit),
             Step::Release(at) => {
-                let mut uids = simulation.leases.keys();
-                let uid = uids.nth(at % simulation.leases.len().max(1)).cloned();
-                if let Some(uid) = uid {
+                if let Some(uid) = simulation.pick_lease(at) {
                     simulation.start_release(&uid);
                 }
             },

@@ -91,28 +91,30 @@ pub(super) fn rotate(simulation: &mut Simulation, uid: &Arc<str>, offer: Offer) 
 ///
 /// The first crawler takes all exits at the start. Then each crawler always has one waiting lease, and all leases of
 /// crawls offer their exits in each of 100 rounds.
-fn shares(simulation: &mut Simulation, crawlers: &[LeaseConstraints]) -> Vec<usize> {
+fn compete(simulation: &mut Simulation, crawlers: &[LeaseConstraints]) -> Vec<usize> {
+    const ROUNDS: usize = 100;
     let exits = take_all(simulation, &crawlers[0]);
     let mut waiting: Vec<_> = crawlers.iter().map(|it| wait(simulation, it)).collect();
+    // For each crawler, the sum of its leases in all rounds.
     let mut held = vec![0; crawlers.len()];
-    for _ in 0..100 {
+    for _ in 0..ROUNDS {
         for (uid, row) in simulation.leases.clone() {
-            let crawler = crawlers
-                .iter()
-                .position(|it| it.crawl == row.crawl)
-                .unwrap();
-            held[crawler] += 1;
+            let owner = crawlers.iter().position(|it| it.crawl == row.crawl);
+            held[owner.unwrap()] += 1;
             if row.crawl.is_some() {
                 rotate(simulation, &uid, Offer::OnlyIfNeeded);
             }
-            for (uid, crawler) in waiting.iter_mut().zip(crawlers) {
-                if simulation.leases.contains_key(uid) {
-                    *uid = wait(simulation, crawler);
+            // A crawler whose waiting lease has got an exit asks for another one.
+            for (waiting_uid, crawler) in waiting.iter_mut().zip(crawlers) {
+                if simulation.leases.contains_key(waiting_uid) {
+                    *waiting_uid = wait(simulation, crawler);
                 }
             }
         }
     }
-    held.into_iter().map(|rounds| rounds / exits).collect()
+    held.into_iter()
+        .map(|leases: usize| 100 * leases / (ROUNDS * exits))
+        .collect()
 }
 
 #[test]
@@ -205,7 +207,8 @@ fn crawlers_get_equal_shares_of_four_exits() {
         let crawlers: Vec<_> = (0..number)
             .map(|id| crawl("crawlers", &id.to_string()))
             .collect();
-        let shares = shares(&mut private_pool(&[5; 4]), &crawlers);
+        let shares = compete(&mut private_pool(&[5; 4]), &crawlers);
+        // Each has at least 90 % of an equal part.
         assert!(
             shares.iter().all(|share| share * number >= 90),
             "{shares:?}"
@@ -217,9 +220,10 @@ fn crawlers_get_equal_shares_of_four_exits() {
 fn a_namespace_keeps_half_of_the_exits_against_many_crawlers_of_another() {
     let mut crawlers: Vec<_> = (0..7).map(|id| crawl("others", &id.to_string())).collect();
     crawlers.push(crawl("crawlers", "alone"));
-    let shares = shares(&mut shared_pool(&[5; 4]), &crawlers);
+    let shares = compete(&mut shared_pool(&[5; 4]), &crawlers);
     let share_of_lone_crawler = shares[7];
     assert!(share_of_lone_crawler >= 48, "{shares:?}");
+    // The seven crawlers of the other namespace share the other half, which is 7 % for each.
     assert!(shares.iter().all(|share| *share >= 6), "{shares:?}");
 }
 
@@ -227,8 +231,8 @@ fn a_namespace_keeps_half_of_the_exits_against_many_crawlers_of_another() {
 fn leases_that_never_rotate_get_at_most_half_of_the_exits_from_a_crawl() {
     let crawlers = [crawl("crawlers", "a"), for_target(SHOP)];
     // The crawl gives up two of four exits, but not its only one.
-    assert_eq!(shares(&mut private_pool(&[5; 4]), &crawlers), [50, 49]);
-    assert_eq!(shares(&mut private_pool(&[5]), &crawlers), [100, 0]);
+    assert_eq!(compete(&mut private_pool(&[5; 4]), &crawlers), [50, 49]);
+    assert_eq!(compete(&mut private_pool(&[5]), &crawlers), [100, 0]);
 }
 
 #[test]
@@ -262,7 +266,8 @@ fn an_exchange_whose_write_fails_or_gets_no_answer_leaves_the_lease_on_exactly_o
         }
         simulation.pending.clear();
         simulation.settle();
-        assert_eq!(&*simulation.leases[&uid].proxy == "uid-1", is_committed);
+        let has_moved = &*simulation.leases[&uid].proxy == "uid-1";
+        assert_eq!(has_moved, is_committed);
         assert_eq!(take_all(&mut simulation, &for_target(SHOP)), 1);
         let used: BTreeSet<_> = simulation.leases.values().map(|row| &row.proxy).collect();
         assert_eq!(used.len(), 2);

@@ -264,6 +264,12 @@ impl Simulation {
         bound
     }
 
+    /// The uid of one of the stored leases that have a proxy. Any number chooses one, unless there is none.
+    pub(super) fn pick_lease(&self, choice: usize) -> Option<Arc<str>> {
+        let index = choice.checked_rem(self.leases.len())?;
+        self.leases.keys().nth(index).cloned()
+    }
+
     /// Frees the slot of a lease; the transaction is pending.
     pub(super) fn start_release(&mut self, uid: &Arc<str>) {
         if let Some(Ok(extras)) = self.allocator.release(uid).now_or_never()
@@ -316,71 +322,94 @@ impl Simulation {
             ops,
             on_commit,
         } = extras;
-        let versions_match = compares.iter().all(|compare| match compare {
-            Compare::Version(key, version) => {
-                self.records.get(key).map_or(0, |(version, _)| *version) == *version
-            },
-            Compare::ModRevision(..) => panic!("grants compare versions"),
-        });
-        let lease_exists_if_needed = match &lease {
-            LeaseOp::Put(_) | LeaseOp::Wait(_) | LeaseOp::None => true,
-            LeaseOp::Remove(uid) => self.stored_lease(uid).is_some(),
-        };
-        let is_committed = versions_match && lease_exists_if_needed;
-        if is_committed {
-            let mut gave_up_proxy = None;
-            for op in ops {
-                match op {
-                    Op::Put(key, value) if key.starts_with(sessions::KEY_PREFIX) => {
-                        self.write_session(Op::Put(key, value));
-                    },
-                    Op::Put(key, value) => {
-                        let next = GrantsRecord::decode(&value).unwrap();
-                        let version = self.records.get(&key).map_or(0, |(version, _)| *version);
-                        self.records.insert(key, (version + 1, next));
-                    },
-                    Op::Delete(key) => drop(self.records.remove(&key)),
-                }
-            }
-            match lease {
-                LeaseOp::Put(row) => {
-                    let last = self.tokens.insert(Arc::clone(&row.proxy), row.token);
-                    assert!(
-                        last < Some(row.token),
-                        "a token is higher than all before it"
-                    );
-                    self.waiting.remove(&row.key.uid);
-                    self.leases.insert(Arc::clone(&row.key.uid), row);
-                },
-                LeaseOp::Wait(lease) => {
-                    let uid = &lease.key.uid;
-                    gave_up_proxy = self.leases.remove(uid).map(|_| lease.clone());
-                    self.waiting.insert(Arc::clone(uid), *lease);
-                },
-                LeaseOp::Remove(uid) => {
-                    self.leases.remove(&uid);
-                    self.waiting.remove(&uid);
-                },
-                LeaseOp::None => {},
-            }
-            if reported && let Some(hook) = on_commit {
-                hook.committed(1);
-                if let Some(lease) = gave_up_proxy {
-                    self.allocator.sync_lease(*lease);
-                }
+        if !self.can_commit(&compares, &lease) {
+            return false;
+        }
+        for op in ops {
+            self.write_record(op);
+        }
+        let requeued = self.write_lease(lease);
+        if reported && let Some(hook) = on_commit {
+            hook.committed(1);
+            if let Some(requeued) = requeued {
+                self.allocator.sync_lease(requeued);
             }
         }
-        is_committed
+        true
+    }
+
+    /// The version of a grants record. It is 0 if the record does not exist.
+    fn record_version(&self, key: &str) -> u64 {
+        self.records.get(key).map_or(0, |(version, _)| *version)
+    }
+
+    /// Whether the records still have the versions that a transaction expects, and a lease that it removes exists.
+    fn can_commit(&self, compares: &[Compare], lease: &LeaseOp) -> bool {
+        let versions_match = compares.iter().all(|compare| match compare {
+            Compare::Version(key, version) => self.record_version(key) == *version,
+            Compare::ModRevision(..) => panic!("grants compare versions"),
+        });
+        match lease {
+            LeaseOp::Put(_) | LeaseOp::Wait(_) | LeaseOp::None => versions_match,
+            LeaseOp::Remove(uid) => versions_match && self.stored_lease(uid).is_some(),
+        }
+    }
+
+    /// Writes the record of a session, or writes or deletes a grants record.
+    fn write_record(&mut self, op: Op) {
+        match op {
+            Op::Put(key, value) if key.starts_with(sessions::KEY_PREFIX) => {
+                self.write_session(Op::Put(key, value));
+            },
+            Op::Put(key, value) => {
+                let record = GrantsRecord::decode(&value).unwrap();
+                let version = self.record_version(&key) + 1;
+                self.records.insert(key, (version, record));
+            },
+            Op::Delete(key) => drop(self.records.remove(&key)),
+        }
+    }
+
+    /// Stores or removes a lease. Returns the lease if it has given up a proxy and waits again, because the server
+    /// then puts it back into the allocator's queue.
+    fn write_lease(&mut self, op: LeaseOp) -> Option<StoredLease> {
+        match op {
+            LeaseOp::Put(row) => {
+                let last = self.tokens.insert(Arc::clone(&row.proxy), row.token);
+                assert!(
+                    last < Some(row.token),
+                    "a token is higher than all before it"
+                );
+                self.waiting.remove(&row.key.uid);
+                self.leases.insert(Arc::clone(&row.key.uid), row);
+            },
+            LeaseOp::Wait(lease) => {
+                let uid = Arc::clone(&lease.key.uid);
+                let had_proxy = self.leases.remove(&uid).is_some();
+                self.waiting.insert(uid, StoredLease::clone(&lease));
+                if had_proxy {
+                    return Some(*lease);
+                }
+            },
+            LeaseOp::Remove(uid) => {
+                self.leases.remove(&uid);
+                self.waiting.remove(&uid);
+            },
+            LeaseOp::None => {},
+        }
+        None
     }
 
     /// Decides the oldest pending transaction. Returns whether it was committed.
     pub(super) fn finish_oldest_write(&mut self) -> bool {
-        self.decide(0, true)
+        let reported = true;
+        self.decide(0, reported)
     }
 
     /// Decides the oldest pending transaction, but the allocator gets no response.
     pub(super) fn finish_oldest_write_without_response(&mut self) {
-        self.decide(0, false);
+        let reported = false;
+        self.decide(0, reported);
     }
 
     fn write_session(&mut self, op: Op) {
@@ -489,6 +518,12 @@ impl Simulation {
     }
 
     pub(super) fn stored(row: &LeaseRow) -> StoredLease {
+        // The number of renewals stands for the time of the last one, which only has to differ each time.
+        let renewed_at = if row.renewals > 0 {
+            Some(jiff::Timestamp::from_second(row.renewals).unwrap())
+        } else {
+            None
+        };
         StoredLease {
             host: None,
             key: row.key.clone(),
@@ -496,8 +531,7 @@ impl Simulation {
             token: Some(row.token),
             target: row.target.clone(),
             ttl: TTL,
-            renewed_at: Some(jiff::Timestamp::from_second(row.renewals).unwrap())
-                .filter(|_| row.renewals > 0),
+            renewed_at,
             pod_uid: row.pod_uid.clone(),
             request: None,
             session: row.session.clone(),

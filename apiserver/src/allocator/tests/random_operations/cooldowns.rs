@@ -7,8 +7,8 @@ use std::time::Duration;
 use futures::FutureExt;
 use rand::RngExt;
 
-use super::leases::waiting;
-use super::reference_model::{Lease, exit};
+use super::leases::stored_as_waiting;
+use super::reference_model::{Lease, exit_of};
 use super::{Driver, NAMESPACES, TARGETS};
 use crate::allocator::ban_history::BanKind;
 use crate::allocator::cooldown_api::RefusalReport;
@@ -26,7 +26,7 @@ impl Driver {
         };
         let lease = &self.model.leases[&uid];
         let proxy = &self.model.proxies[lease.proxy.as_ref().unwrap()];
-        let exit = exit(proxy);
+        let exit = exit_of(proxy);
         let proxy_namespace = Arc::clone(&proxy.namespace);
         let target = lease
             .constraints
@@ -37,8 +37,8 @@ impl Driver {
         let session = lease.constraints.session_key();
         let refusals = [None, Some(BanKind::RateLimited), Some(BanKind::Banned)];
         let refusal = self.pick(&refusals).unwrap();
-        let counted = refusal.and_then(|refusal| {
-            self.simulation.report(&RefusalReport {
+        if let Some(refusal) = refusal {
+            let report = RefusalReport {
                 refusal,
                 exit: Arc::clone(&exit),
                 target: Arc::clone(&target),
@@ -47,12 +47,12 @@ impl Driver {
                 used_until: self.model.now,
                 retry_after: Duration::ZERO,
                 banned_proxy: None,
-            })
-        });
-        self.model
-            .cooldowns
-            .extend(counted.map(|counted| (counted.key.clone(), counted)));
-        self.bind_waiting(None);
+            };
+            if let Some(cooldown) = self.simulation.report(&report) {
+                self.model.cooldowns.insert(cooldown.key.clone(), cooldown);
+            }
+        }
+        self.bind_waiting();
         match self.rng.random_range(0..3) {
             // The holder keeps its proxy.
             0 => {},
@@ -60,10 +60,12 @@ impl Driver {
             // It asks for another exit. Its session moves too, unless the cause is a rate limit.
             _ => {
                 self.avoid(&key, &exit, &target);
-                if let Some(session) = session.filter(|_| refusal != Some(BanKind::RateLimited)) {
+                if let Some(session) = session
+                    && refusal != Some(BanKind::RateLimited)
+                {
                     self.allocator().replace_session_exit(&session, &exit, None);
                     self.model.replace_exit(&session, &exit);
-                    self.bind_waiting(None);
+                    self.bind_waiting();
                 }
                 self.replace(&key);
             },
@@ -79,7 +81,7 @@ impl Driver {
         };
         let cooldown = self.allocator().cooldown(&avoided).unwrap();
         self.model.cooldowns.insert(avoided, cooldown);
-        self.bind_waiting(None);
+        self.bind_waiting();
     }
 
     /// A lease gives up its proxy and waits for another one.
@@ -91,7 +93,7 @@ impl Driver {
             // The server ignores `sessionWaits` after `Replace`.
             session.waits = false;
         }
-        let stored = waiting(lease, TTL);
+        let stored = stored_as_waiting(lease, TTL);
         self.simulation.add_pending_wait(stored, extras);
         self.commit();
         let added = Lease {
@@ -100,7 +102,7 @@ impl Driver {
             ends_at: self.model.now + TTL,
             ..self.model.leases.remove(&key.uid).unwrap()
         };
-        self.bind_waiting(Some(added));
+        self.enqueue_and_bind(added);
     }
 
     /// A user deletes a cooldown.
@@ -110,7 +112,7 @@ impl Driver {
             self.simulation.cooldowns.remove(&key);
             self.model.cooldowns.remove(&key);
             self.allocator().remove_cooldown(&key);
-            self.bind_waiting(None);
+            self.bind_waiting();
         }
     }
 
@@ -125,7 +127,7 @@ impl Driver {
                 namespace: self.pick(&NAMESPACES).unwrap().into(),
                 name: self.rng.random_range(0..9).to_string().into(),
             },
-            exit: exit(&proxy),
+            exit: exit_of(&proxy),
             target: target.into(),
             ends_at: self.model.now + Duration::from_secs(self.rng.random_range(1..200)),
             shared: false,
@@ -143,6 +145,6 @@ impl Driver {
             .insert(key.clone(), cooldown.clone());
         self.model.cooldowns.insert(key.clone(), cooldown.clone());
         self.allocator().start_cooldown(cooldown).finish();
-        self.bind_waiting(None);
+        self.bind_waiting();
     }
 }

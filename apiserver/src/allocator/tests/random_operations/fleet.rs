@@ -21,7 +21,7 @@ impl Driver {
             .proxies
             .insert(Arc::clone(&proxy.uid), proxy.clone());
         self.allocator().observe_proxy(proxy);
-        self.bind_waiting(None);
+        self.bind_waiting();
     }
 
     /// Adds a proxy with a random pool, scheme, label and exit IP. Several proxies may have the same exit IP.
@@ -66,7 +66,7 @@ impl Driver {
         self.simulation.start_write_limits(&uid);
         if !self.simulation.pending.is_empty() {
             self.commit();
-            self.bind_waiting(None);
+            self.bind_waiting();
         }
     }
 
@@ -81,7 +81,7 @@ impl Driver {
     pub(super) fn delete(&mut self, uid: &Arc<str>) {
         self.model.proxies.remove(uid);
         self.allocator().observe_proxy_deletion(uid, "ProxyGone");
-        self.bind_waiting(None);
+        self.bind_waiting();
         let leases = self.model.leases.values();
         let on_proxy: BTreeSet<_> = leases
             .filter(|lease| lease.proxy.as_ref() == Some(uid))
@@ -138,6 +138,6 @@ impl Driver {
             lease.position = number_of(&lease.key);
         }
         self.last_position = self.last_position.max(self.simulation.lease_count);
-        self.bind_waiting(None);
+        self.bind_waiting();
     }
 }

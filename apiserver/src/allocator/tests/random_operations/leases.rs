@@ -55,12 +55,12 @@ impl Driver {
             None
         };
         let schemes = [Scheme::Http, Scheme::Https, Scheme::Socks5];
-        let number = self.rng.random_range(2..=3);
+        let accepted_schemes = self.rng.random_range(2..=3);
         LeaseConstraints {
             pools: Vec::new(),
             candidates,
             target: self.pick(&TARGETS).unwrap().map(Into::into),
-            schemes: schemes[..number].iter().collect(),
+            schemes: schemes[..accepted_schemes].iter().collect(),
             namespace,
             session,
             crawl: None,
@@ -78,9 +78,8 @@ impl Driver {
         in_namespace.count() >= quota.min(LIMITS.per_namespace) || of_pod.count() >= LIMITS.per_pod
     }
 
-    /// Creates a random lease, and checks that it is granted, waits or is refused as the model says.
-    pub(super) fn create(&mut self) {
-        let constraints = self.constraints();
+    /// Draws how long a new lease may wait, and whether a pod holds it.
+    fn random_lease(&mut self, constraints: &LeaseConstraints) -> NewLease {
         let namespace = Arc::clone(&constraints.namespace);
         let wait = if self.rng.random_bool(0.5) {
             Duration::from_secs(self.rng.random_range(1..=TTL.as_secs()))
@@ -99,6 +98,14 @@ impl Driver {
             ..self.simulation.new_lease()
         };
         new.key.namespace = namespace;
+        new
+    }
+
+    /// Creates a random lease, and checks that it is granted, waits or is refused as the model says.
+    pub(super) fn create(&mut self) {
+        let constraints = self.constraints();
+        let new = self.random_lease(&constraints);
+        let wait = new.wait;
         let lease = Lease {
             key: new.key.clone(),
             constraints: constraints.clone(),
@@ -130,7 +137,7 @@ impl Driver {
                 assert!(has_quota, "{constraints:?}");
                 assert!(!cannot_wait, "{constraints:?}");
                 assert!(free.is_empty(), "{constraints:?} waits, but {free:?}");
-                let stored = waiting(&lease, wait);
+                let stored = stored_as_waiting(&lease, wait);
                 self.simulation.add_pending_wait(stored, extras);
                 let is_stored = self.try_commit();
                 if is_stored {
@@ -151,79 +158,104 @@ impl Driver {
             },
             GrantOutcome::Exists(name) => panic!("the name {name} is new"),
         }
-        self.bind_waiting(None);
+        self.bind_waiting();
     }
 
-    /// Binds the leases for which slots were reserved. `added` has just joined the queue.
-    pub(super) fn bind_waiting(&mut self, mut added: Option<Lease>) {
+    /// Binds the leases for which slots are reserved, until there are no more.
+    pub(super) fn bind_waiting(&mut self) {
         loop {
             let reserved = self.allocator().take_bindings();
-            for LeaseKey { uid, .. } in &reserved {
-                if let Some(lease) = added.take_if(|lease| lease.key.uid == *uid) {
-                    self.model.leases.insert(Arc::clone(uid), lease);
-                }
-                self.observe_reservation(uid);
-            }
-            if let Some(lease) = added.take() {
-                self.model.leases.insert(Arc::clone(&lease.key.uid), lease);
-            }
             if reserved.is_empty() {
                 return;
             }
-            for key in reserved {
-                let uid = Arc::clone(&key.uid);
-                // It may have lost its slot when another write failed, and got one again.
-                self.observe_reservation(&uid);
-                let is_bound = self.allocator().bind(&uid).map(|(slot, extras)| {
-                    self.simulation.add_pending_grant(key, &slot, extras);
-                    self.try_commit()
-                });
-                let lease = self.model.leases.get_mut(&uid).unwrap();
-                match is_bound {
-                    Some(true) => lease.ends_at = self.model.now + TTL,
-                    Some(false) => lease.proxy = None,
-                    // There was nothing to bind, because the list of reserved leases has this lease twice.
-                    None => assert_eq!(
-                        lease.proxy.is_some(),
-                        self.simulation.leases.contains_key(&uid)
-                    ),
-                }
+            for key in &reserved {
+                self.observe_reservation(&key.uid);
             }
+            for key in reserved {
+                self.bind(key);
+            }
+        }
+    }
+
+    /// Adds a lease to the model that has just joined the allocator's queue, and binds the waiting leases.
+    pub(super) fn enqueue_and_bind(&mut self, lease: Lease) {
+        let reserved = self.allocator().take_bindings();
+        // The allocator has made the reservations before the lease's own without it, so the model must check them so too.
+        let own = reserved.iter().position(|key| key.uid == lease.key.uid);
+        let (before, after) = reserved.split_at(own.unwrap_or(reserved.len()));
+        for key in before {
+            self.observe_reservation(&key.uid);
+        }
+        self.model.leases.insert(Arc::clone(&lease.key.uid), lease);
+        for key in after {
+            self.observe_reservation(&key.uid);
+        }
+        if reserved.is_empty() {
+            return;
+        }
+        for key in reserved {
+            self.bind(key);
+        }
+        self.bind_waiting();
+    }
+
+    /// Stores a lease with its reserved slot. If that write is lost, the lease waits again.
+    fn bind(&mut self, key: LeaseKey) {
+        let uid = Arc::clone(&key.uid);
+        // It may have lost its slot when another write failed, and got one again.
+        self.observe_reservation(&uid);
+        let Some((slot, extras)) = self.allocator().bind(&uid) else {
+            // There was nothing to bind, because the list of reserved leases has this lease twice.
+            let is_bound_in_model = self.model.leases[&uid].proxy.is_some();
+            assert_eq!(is_bound_in_model, self.simulation.leases.contains_key(&uid));
+            return;
+        };
+        self.simulation.add_pending_grant(key, &slot, extras);
+        let is_stored = self.try_commit();
+        let lease = self.model.leases.get_mut(&uid).unwrap();
+        if is_stored {
+            lease.ends_at = self.model.now + TTL;
+        } else {
+            lease.proxy = None;
         }
     }
 
     /// If the allocator has newly reserved a slot for this lease, checks that it was the lease's turn, and gives it
     /// the slot in the model too.
-    pub(super) fn observe_reservation(&mut self, uid: &Arc<str>) {
-        let state = self.simulation.allocator.shared().read();
-        let reserved = state
-            .waiting()
-            .get(uid)
-            .and_then(|waiter| waiter.reserved.as_ref());
-        let proxy = reserved
-            .and_then(|reserved| state.proxies().get(reserved.proxy))
-            .map(|proxy| Arc::clone(proxy.uid()));
-        let waits = |uid: &str| {
-            let waiter = state.waiting().get(uid);
-            waiter.is_some_and(|waiter| waiter.reserved.is_none())
+    fn observe_reservation(&mut self, uid: &Arc<str>) {
+        let Some(proxy) = self.reserved_proxy(uid) else {
+            return;
         };
-        let waiting: BTreeSet<_> = self
-            .model
-            .leases
-            .keys()
-            .filter(|uid| waits(uid))
-            .cloned()
-            .collect();
-        drop(state);
-        if let Some(proxy) = proxy
-            && self.model.leases[uid].proxy.is_none()
-        {
-            self.model.check_order(uid, &proxy, &waiting);
+        if self.model.leases[uid].proxy.is_none() {
+            self.model.check_order(uid, &proxy, &self.unserved_leases());
             let lease = self.model.leases.remove(uid).unwrap();
             self.model.assign(lease, &proxy);
         }
     }
 
+    /// The uid of the proxy on which the allocator has reserved a slot for a waiting lease.
+    fn reserved_proxy(&self, uid: &Arc<str>) -> Option<Arc<str>> {
+        let state = self.simulation.allocator.shared().read();
+        let reserved = state.waiting().get(uid)?.reserved.as_ref()?;
+        Some(Arc::clone(state.proxies().get(reserved.proxy)?.uid()))
+    }
+
+    /// The leases of the model that wait in the allocator without a reserved slot.
+    fn unserved_leases(&self) -> BTreeSet<Arc<str>> {
+        let state = self.simulation.allocator.shared().read();
+        let is_unserved = |uid: &str| {
+            let waiter = state.waiting().get(uid);
+            waiter.is_some_and(|waiter| waiter.reserved.is_none())
+        };
+        self.model
+            .leases
+            .keys()
+            .filter(|uid| is_unserved(uid))
+            .cloned()
+            .collect()
+    }
+
+    /// Deletes a lease, whether it waits or has a proxy.
     pub(super) fn end(&mut self, uid: &Arc<str>) {
         let was_waiting = self.simulation.waiting.remove(uid).is_some();
         if was_waiting {
@@ -233,7 +265,7 @@ impl Driver {
             self.commit();
         }
         self.model.leases.remove(uid);
-        self.bind_waiting(None);
+        self.bind_waiting();
     }
 
     pub(super) fn release(&mut self) {
@@ -265,7 +297,7 @@ impl Driver {
         let now = self.model.now;
         self.simulation.delete_ended_cooldowns();
         self.model.end_cooldowns();
-        self.bind_waiting(None);
+        self.bind_waiting();
         let due = |lease: &Lease| lease.ends_at <= now;
         let ended: BTreeSet<_> = self
             .model
@@ -306,7 +338,7 @@ impl Driver {
 }
 
 /// The stored form of a lease that waits.
-pub(super) fn waiting(lease: &Lease, wait: Duration) -> StoredLease {
+pub(super) fn stored_as_waiting(lease: &Lease, wait: Duration) -> StoredLease {
     StoredLease {
         host: None,
         token: None,

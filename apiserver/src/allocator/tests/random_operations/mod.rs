@@ -200,37 +200,45 @@ impl Driver {
         self.model
             .check_sessions(self.allocator().shared().read().sessions());
         for pool in self.model.pools.keys() {
-            let demand = self.allocator().demand(pool);
-            let members = self
-                .model
-                .proxies
-                .values()
-                .filter(|proxy| proxy.pool.as_ref() == Some(pool));
-            let accepting = members.clone().filter(|proxy| proxy.accepting.is_ok());
-            let uids: BTreeSet<_> = members.map(|proxy| &proxy.uid).collect();
-            let active = bound
-                .iter()
-                .filter(|lease| uids.contains(lease.proxy.as_ref().unwrap()));
-            assert_eq!(demand.active, active.count());
-            assert_eq!(
-                demand.capacity,
-                accepting.map(|proxy| proxy.max_leases).sum::<usize>()
-            );
-            let candidates = Candidates::Pool(pool.clone());
-            let waiting = waiting
-                .iter()
-                .filter(|lease| lease.constraints.candidates == candidates);
-            assert_eq!(demand.all.waiting, waiting.clone().count());
-            // Autoscalers get only the waiting leases that another proxy would help.
-            let waiting = waiting
-                .filter(|lease| !self.model.needs_own_exit(&lease.constraints))
-                .filter(|lease| !self.model.is_mismatch(&lease.constraints));
-            let scaling = demand.for_scaling;
-            assert_eq!(
-                scaling.waiting + scaling.denied_in_cooldown,
-                waiting.count()
-            );
+            self.check_demand(pool, &bound, &waiting);
         }
+    }
+
+    /// Checks the demand of a pool against the `bound` and the `waiting` leases of all pools.
+    fn check_demand(&self, pool: &PoolKey, bound: &[&Lease], waiting: &[&Lease]) {
+        let demand = self.allocator().demand(pool);
+        let mut members = BTreeSet::new();
+        let mut capacity = 0;
+        for proxy in self.model.proxies.values() {
+            if proxy.pool.as_ref() == Some(pool) {
+                members.insert(&proxy.uid);
+                if proxy.accepting.is_ok() {
+                    capacity += proxy.max_leases;
+                }
+            }
+        }
+        let active = bound
+            .iter()
+            .filter(|lease| members.contains(lease.proxy.as_ref().unwrap()));
+        assert_eq!(demand.active, active.count());
+        assert_eq!(demand.capacity, capacity);
+
+        let candidates = Candidates::Pool(pool.clone());
+        let waiting_for_pool: Vec<_> = waiting
+            .iter()
+            .filter(|lease| lease.constraints.candidates == candidates)
+            .collect();
+        assert_eq!(demand.all.waiting, waiting_for_pool.len());
+        // Autoscalers get only the waiting leases that another proxy would help.
+        let helped_by_growth = waiting_for_pool
+            .iter()
+            .filter(|lease| !self.model.needs_own_exit(&lease.constraints))
+            .filter(|lease| !self.model.is_mismatch(&lease.constraints));
+        let scaling = demand.for_scaling;
+        assert_eq!(
+            scaling.waiting + scaling.denied_in_cooldown,
+            helped_by_growth.count()
+        );
     }
 
     /// Ends everything, and checks that the allocator has forgotten it.

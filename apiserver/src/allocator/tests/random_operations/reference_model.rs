@@ -42,6 +42,17 @@ struct Session {
     targets: BTreeSet<Option<Arc<str>>>,
 }
 
+impl Session {
+    /// Its own exit, unless a holder has wanted another one.
+    fn kept_exit(&self) -> Option<&Arc<str>> {
+        if self.is_replaced {
+            None
+        } else {
+            Some(&self.exit)
+        }
+    }
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Model {
     pub(super) now: Duration,
@@ -57,7 +68,7 @@ pub(super) struct Model {
     half_open_until: BTreeMap<(Candidates, Arc<str>), Duration>,
 }
 
-pub(super) fn exit(proxy: &ProxyInfo) -> Arc<str> {
+pub(super) fn exit_of(proxy: &ProxyInfo) -> Arc<str> {
     exit_id(proxy.exit_ip.as_deref(), &proxy.uid)
 }
 
@@ -85,8 +96,7 @@ impl Model {
 
     /// The proxies that a lease may get now.
     pub(super) fn free_for(&self, lease: &LeaseConstraints) -> Vec<&ProxyInfo> {
-        let next = pace_key(lease).and_then(|key| self.next_paced.get(&key));
-        if self.pace(lease).is_some() && next.is_some_and(|next| *next > self.now) {
+        if self.is_too_early(lease) {
             return Vec::new();
         }
         let mut proxies = self.candidates(lease);
@@ -94,18 +104,28 @@ impl Model {
         proxies
     }
 
+    /// Whether the target is paced, and the time for its next lease has not come.
+    fn is_too_early(&self, lease: &LeaseConstraints) -> bool {
+        let next = pace_key(lease).and_then(|key| self.next_paced.get(&key));
+        self.pace(lease).is_some() && next.is_some_and(|next| *next > self.now)
+    }
+
     fn may_take(&self, lease: &LeaseConstraints, proxy: &ProxyInfo) -> bool {
-        let has_free_slot = proxy.accepting.is_ok() && self.leases_on(proxy) < proxy.max_leases;
-        let may_use_exit = || {
-            !self.is_in_cooldown(proxy, lease)
-                && self.has_target_capacity(proxy, lease)
-                && self.session_accepts(proxy, lease)
-        };
-        let is_fair = || {
-            self.leaves_enough_to_others(proxy, &lease.namespace)
-                && self.leaves_enough_exits(proxy, lease)
-        };
-        has_free_slot && fits(lease, proxy) && may_use_exit() && is_fair()
+        if !self.has_free_slot(proxy) || !fits(lease, proxy) {
+            return false;
+        }
+        let may_use_exit = !self.is_in_cooldown(proxy, lease)
+            && self.has_target_capacity(proxy, lease)
+            && self.session_accepts(proxy, lease);
+        if !may_use_exit {
+            return false;
+        }
+        self.leaves_enough_to_others(proxy, &lease.namespace)
+            && self.leaves_enough_exits(proxy, lease)
+    }
+
+    fn has_free_slot(&self, proxy: &ProxyInfo) -> bool {
+        proxy.accepting.is_ok() && self.leases_on(proxy) < proxy.max_leases
     }
 
     /// Whether some candidates are leasable, and the lease fits none of them.
@@ -129,7 +149,7 @@ impl Model {
     }
 
     fn cooldown_end(&self, proxy: &ProxyInfo, lease: &LeaseConstraints) -> Option<Duration> {
-        let exit = exit(proxy);
+        let exit = exit_of(proxy);
         let cooldowns = self.cooldowns.values().filter(|cooldown| {
             let owner = &cooldown.key.namespace;
             let concerns_lease = [&proxy.namespace, &lease.namespace].contains(&owner);
@@ -154,7 +174,7 @@ impl Model {
         let target = lease.target.as_ref();
         let (in_cooldown, others): (Vec<_>, Vec<_>) =
             self.candidates(lease).into_iter().partition(|proxy| {
-                let exit = exit(proxy);
+                let exit = exit_of(proxy);
                 self.cooldowns.values().any(|cooldown| {
                     cooldown.shared && cooldown.exit == exit && is_for(cooldown, target)
                 })
@@ -175,7 +195,7 @@ impl Model {
                     ..for_target(Some(&cooldown.target))
                 };
                 let members = self.candidates(&lease);
-                let has_exit = members.iter().any(|proxy| exit(proxy) == cooldown.exit);
+                let has_exit = members.iter().any(|proxy| exit_of(proxy) == cooldown.exit);
                 let (in_cooldown, others) = self.count_in_cooldown_and_others(&lease);
                 if cooldown.shared && has_exit && in_cooldown > others {
                     let until = cooldown.ends_at + Duration::from_mins(1);
@@ -189,17 +209,20 @@ impl Model {
 
     /// Whether the exit has room for another lease for the target. A session may have several on its own exit.
     fn has_target_capacity(&self, proxy: &ProxyInfo, lease: &LeaseConstraints) -> bool {
-        let own = Some(exit(proxy));
-        let key = lease.session_key();
-        let session = key.as_ref().and_then(|key| self.sessions.get(key));
-        let has_exit = session.is_some_and(|session| {
-            let main = Some(&session.exit).filter(|_| !session.is_replaced);
-            [main, session.substitute.as_ref()].contains(&own.as_ref())
-        });
-        let is_own = |other: &&Lease| other.constraints.session_key() == key;
-        lease.target.is_none()
-            || !self.is_exit_full(proxy, lease)
-            || (has_exit && self.with_same_target(proxy, lease).iter().any(is_own))
+        if lease.target.is_none() || !self.is_exit_full(proxy, lease) {
+            return true;
+        }
+        let Some(session) = self.session_of(lease) else {
+            return false;
+        };
+        let exit = exit_of(proxy);
+        let is_exit_of_session =
+            session.kept_exit() == Some(&exit) || session.substitute.as_ref() == Some(&exit);
+        let has_lease_there = self
+            .with_same_target(proxy, lease)
+            .iter()
+            .any(|other| other.constraints.session_key() == lease.session_key());
+        is_exit_of_session && has_lease_there
     }
 
     /// Whether the exit has reached `maxLeasesPerTarget`, which counts the leases of all proxies with that exit.
@@ -211,11 +234,14 @@ impl Model {
 
     /// The leases for the same target on the exit of a proxy.
     fn with_same_target(&self, proxy: &ProxyInfo, lease: &LeaseConstraints) -> Vec<&Lease> {
-        let exit_of = |lease: &Lease| self.proxies.get(lease.proxy.as_ref()?).map(exit);
-        let own = Some(exit(proxy));
-        let leases = self.leases.values();
-        leases
-            .filter(|other| other.constraints.target == lease.target && own == exit_of(other))
+        let exit = exit_of(proxy);
+        let is_on_exit = |other: &Lease| {
+            let leased = other.proxy.as_ref().and_then(|uid| self.proxies.get(uid));
+            leased.is_some_and(|leased| exit_of(leased) == exit)
+        };
+        self.leases
+            .values()
+            .filter(|other| other.constraints.target == lease.target && is_on_exit(other))
             .collect()
     }
 }
@@ -288,56 +314,74 @@ impl Model {
         if !has_shares || self.is_exit_full(proxy, lease) {
             return true;
         }
-        let anyone = LeaseConstraints {
-            namespace: "".into(),
-            ..lease.clone()
-        };
-        let members = self.candidates(lease);
-        let is_free = |member: &ProxyInfo| {
-            let has_slot = member.accepting.is_ok() && self.leases_on(member) < member.max_leases;
-            let serves_target = member.allows_target(lease.target.as_deref())
-                && !self.is_in_cooldown(member, &anyone);
-            has_slot && serves_target && !self.is_exit_full(member, lease)
-        };
-        let free: BTreeSet<_> = members
-            .iter()
-            .filter(|member| is_free(member))
-            .map(|member| exit(member))
-            .collect();
-        let mut leased: BTreeMap<_, BTreeSet<_>> = BTreeMap::new();
-        for other in self.leases.values() {
-            let member = members
-                .iter()
-                .find(|member| other.proxy.as_ref() == Some(&member.uid));
-            if let Some(member) = member.filter(|_| other.constraints.target == lease.target) {
-                let exits = leased.entry(&other.constraints.namespace).or_default();
-                exits.insert(exit(member));
-            }
-        }
+        let free = self.free_exits(lease);
+        let leased = self.leased_exits(lease);
         let exits = free.len() + leased.values().map(BTreeSet::len).sum::<usize>();
         let own = leased.get(&lease.namespace).map_or(0, BTreeSet::len);
         let is_below_share = own * leased.len().max(2) < exits;
         let leaves_a_tenth = free.len() * 10 > exits;
         is_below_share || leaves_a_tenth
     }
+
+    /// The exits of the lease's pool that any namespace could get for its target.
+    fn free_exits(&self, lease: &LeaseConstraints) -> BTreeSet<Arc<str>> {
+        let anyone = LeaseConstraints {
+            namespace: "".into(),
+            ..lease.clone()
+        };
+        let mut members = self.candidates(lease);
+        members.retain(|member| {
+            self.has_free_slot(member)
+                && member.allows_target(lease.target.as_deref())
+                && !self.is_in_cooldown(member, &anyone)
+                && !self.is_exit_full(member, lease)
+        });
+        members.into_iter().map(exit_of).collect()
+    }
+
+    /// The exits of the lease's pool that are leased for its target, by namespace.
+    fn leased_exits(&self, lease: &LeaseConstraints) -> BTreeMap<Arc<str>, BTreeSet<Arc<str>>> {
+        let mut leased: BTreeMap<Arc<str>, BTreeSet<Arc<str>>> = BTreeMap::new();
+        for member in self.candidates(lease) {
+            for other in self.leases.values() {
+                if other.proxy.as_ref() == Some(&member.uid)
+                    && other.constraints.target == lease.target
+                {
+                    let namespace = Arc::clone(&other.constraints.namespace);
+                    leased.entry(namespace).or_default().insert(exit_of(member));
+                }
+            }
+        }
+        leased
+    }
 }
 
 /// Sessions.
 impl Model {
-    /// Whether a session has no exit, or must get another one.
-    fn needs_new_exit(&self, lease: &LeaseConstraints) -> bool {
-        let session = lease
-            .session_key()
-            .and_then(|session| self.sessions.get(&session));
-        session.is_none_or(|session| {
-            let candidates = self.candidates(lease);
-            session.is_replaced || candidates.iter().all(|proxy| exit(proxy) != session.exit)
-        })
+    /// The session of a lease, if it has had a lease before.
+    fn session_of(&self, lease: &LeaseConstraints) -> Option<&Session> {
+        self.sessions.get(&lease.session_key()?)
+    }
+
+    /// The same, but only for a lease with `sessionWaits`.
+    fn waiting_session_of(&self, lease: &LeaseConstraints) -> Option<&Session> {
+        let waits = lease.session.as_ref().is_some_and(|session| session.waits);
+        if waits { self.session_of(lease) } else { None }
+    }
+
+    /// The exit to which the session of a lease returns. It is `None` if the session is new, or must get another exit.
+    fn own_exit(&self, lease: &LeaseConstraints) -> Option<&Arc<str>> {
+        let exit = self.session_of(lease)?.kept_exit()?;
+        let exists = self
+            .candidates(lease)
+            .into_iter()
+            .any(|proxy| exit_of(proxy) == *exit);
+        exists.then_some(exit)
     }
 
     fn session_accepts(&self, proxy: &ProxyInfo, lease: &LeaseConstraints) -> bool {
         if let Some(required) = self.required_exit(lease) {
-            return *required == exit(proxy);
+            return *required == exit_of(proxy);
         }
         let awaited = self.awaited_proxies(lease);
         awaited.is_empty() || awaited.iter().any(|other| other.uid == proxy.uid)
@@ -347,21 +391,20 @@ impl Model {
     fn required_exit(&self, lease: &LeaseConstraints) -> Option<&Arc<str>> {
         let required = lease.session.as_ref().filter(|session| session.required)?;
         let session = self.sessions.get(&required.key)?;
-        (!session.is_replaced).then_some(&session.exit)
+        session.kept_exit()
     }
 
     /// A lease with `sessionWaits` waits for the exit or the substitute of its session, if these are merely in use or in a
     /// cooldown that ends within ten seconds.
     fn awaited_proxies(&self, lease: &LeaseConstraints) -> Vec<&ProxyInfo> {
-        let waiting = lease.session.as_ref().filter(|session| session.waits);
-        let Some(session) = waiting.and_then(|session| self.sessions.get(&session.key)) else {
+        let Some(session) = self.waiting_session_of(lease) else {
             return Vec::new();
         };
         let soon = self.now + Duration::from_secs(10);
         let usable_with = |wanted: Option<&Arc<str>>| {
             let mut proxies = self.candidates(lease);
             proxies.retain(|proxy| {
-                wanted == Some(&exit(proxy))
+                wanted == Some(&exit_of(proxy))
                     && proxy.accepting.is_ok()
                     && fits(lease, proxy)
                     && self
@@ -370,7 +413,7 @@ impl Model {
             });
             proxies
         };
-        let mut awaited = usable_with((!session.is_replaced).then_some(&session.exit));
+        let mut awaited = usable_with(session.kept_exit());
         if !awaited.iter().any(|own| self.keeps_substitute(own, lease)) {
             awaited.extend(usable_with(session.substitute.as_ref()));
         }
@@ -380,9 +423,9 @@ impl Model {
     /// Whether a session with `sessionWaits` keeps its substitute, because its own exit is in cooldown for another of
     /// its sites.
     fn keeps_substitute(&self, own: &ProxyInfo, lease: &LeaseConstraints) -> bool {
-        let waiting = lease.session.as_ref().filter(|session| session.waits);
-        let session = waiting.and_then(|session| self.sessions.get(&session.key));
-        let mut targets = session.into_iter().flat_map(|session| &session.targets);
+        let Some(session) = self.waiting_session_of(lease) else {
+            return false;
+        };
         let has_cooldown_for = |target: &Option<Arc<str>>| {
             let other = LeaseConstraints {
                 target: target.clone(),
@@ -390,7 +433,7 @@ impl Model {
             };
             self.is_in_cooldown(own, &other)
         };
-        !self.is_in_cooldown(own, lease) && targets.any(has_cooldown_for)
+        !self.is_in_cooldown(own, lease) && session.targets.iter().any(has_cooldown_for)
     }
 
     pub(super) fn needs_own_exit(&self, lease: &LeaseConstraints) -> bool {
@@ -399,7 +442,7 @@ impl Model {
 
     /// Whether the lease accepts only an exit that does not exist any more.
     pub(super) fn is_exit_gone(&self, lease: &LeaseConstraints) -> bool {
-        self.required_exit(lease).is_some() && self.needs_new_exit(lease)
+        self.required_exit(lease).is_some() && self.own_exit(lease).is_none()
     }
 
     /// Checks that the allocator remembers the same exits.
@@ -436,40 +479,20 @@ impl Model {
     pub(super) fn assign(&mut self, lease: Lease, proxy_uid: &Arc<str>) {
         let constraints = lease.constraints.clone();
         let free = self.free_for(&constraints);
-        let proxy = free.iter().find(|proxy| proxy.uid == *proxy_uid);
-        let proxy = *proxy.unwrap_or_else(|| {
+        let Some(proxy) = free.iter().find(|proxy| proxy.uid == *proxy_uid) else {
             panic!("{lease:?} gets {proxy_uid}, but may get {free:?}: {self:#?}");
-        });
-        let chosen = exit(proxy);
+        };
         if let Some(key) = constraints.session_key() {
-            let needs_new_exit = self.needs_new_exit(&constraints);
-            let own_exit = self
-                .sessions
-                .get(&key)
-                .filter(|_| !needs_new_exit)
-                .map(|session| &session.exit);
-            let can_return = free.iter().any(|proxy| Some(&exit(proxy)) == own_exit);
-            let returns = own_exit == Some(&chosen);
-            assert!(
-                returns || !can_return,
-                "{key:?} does not return to its exit"
-            );
-            let earlier = self.sessions.get(&key);
-            let (exit, substitute) = match own_exit {
-                Some(own_exit) if *own_exit != chosen => (Arc::clone(own_exit), Some(chosen)),
-                Some(_) if self.keeps_substitute(proxy, &constraints) => (
-                    chosen,
-                    earlier.and_then(|earlier| earlier.substitute.clone()),
-                ),
-                Some(_) | None => (chosen, None),
-            };
-            let targets = earlier.into_iter().flat_map(|earlier| &earlier.targets);
-            let session = Session {
-                exit,
-                substitute,
-                is_replaced: false,
-                targets: targets.chain([&constraints.target]).cloned().collect(),
-            };
+            if let Some(own_exit) = self.own_exit(&constraints)
+                && free.iter().any(|other| exit_of(other) == *own_exit)
+            {
+                assert_eq!(
+                    exit_of(proxy),
+                    *own_exit,
+                    "{key:?} does not return to its exit"
+                );
+            }
+            let session = self.session_after_grant(&constraints, proxy);
             self.sessions.insert(key, session);
         }
         if let Some((pace, key)) = self.pace(&constraints).zip(pace_key(&constraints)) {
@@ -480,6 +503,30 @@ impl Model {
             ..lease
         };
         self.leases.insert(Arc::clone(&lease.key.uid), lease);
+    }
+
+    /// The state of a lease's session once the lease has got `proxy`.
+    fn session_after_grant(&self, lease: &LeaseConstraints, proxy: &ProxyInfo) -> Session {
+        let mut session = Session {
+            exit: exit_of(proxy),
+            substitute: None,
+            is_replaced: false,
+            targets: BTreeSet::from([lease.target.clone()]),
+        };
+        let Some(earlier) = self.session_of(lease) else {
+            return session;
+        };
+        session.targets.extend(earlier.targets.iter().cloned());
+        let Some(own_exit) = self.own_exit(lease) else {
+            return session; // It moves for good.
+        };
+        if *own_exit != exit_of(proxy) {
+            session.exit = Arc::clone(own_exit);
+            session.substitute = Some(exit_of(proxy));
+        } else if self.keeps_substitute(proxy, lease) {
+            session.substitute.clone_from(&earlier.substitute);
+        }
+        session
     }
 
     /// Checks that none of the waiting leases should get the slot instead: those of namespaces with less than their share
