@@ -40,17 +40,25 @@ MAX_PAUSE = 30.0
 #: The refusals of the file after which a site's pages are tried without it. A site may forbid just that file and its
 #: home page, as a storage bucket does. The pauses between that many reads are long enough for a short ban to end.
 REFUSALS_BEFORE_TRIAL = 4
+#: The text that stands for a file which the site does not have. An empty robots.txt allows every page.
+ALLOWS_ALL = ""
 
 
 @dataclass
 class _Site:
-    """What is known about the robots.txt of one origin."""
+    """What is known about the robots.txt of one origin. After each read, it is in one of three states:
+
+    - Known: `file` is set, and stays until `expires_at`.
+    - Failed: `error` is set, for example after a 5xx. The pages that have waited for this read fail with it.
+    - Refused: neither is set, because the read has met what looks like a ban. Pages wait for another read.
+    """
 
     url: URL
     expires_at: float
     #: Crawlee's parsed file. It is None until it has been read.
     file: Any = None
     error: LeaseError | None = None
+    #: Whether the site has served any page. If so, a refusal of the file is no ban.
     has_worked: bool = False
     reads: int = 0
     #: How many reads have ended with what looks like a ban.
@@ -64,7 +72,9 @@ def except_robots_txt(rule: Callable[[Any], Any]) -> Callable[[Any], Any]:
 
     async def wrapped(response: Any) -> Any:
         is_file = response.status_code == 200 and response.lease_hop.url.endswith("/robots.txt")
-        ruling = "OK" if is_file and USER_AGENT.search(await response.read()) else rule(response)
+        if is_file and USER_AGENT.search(await response.read()):
+            return "OK"
+        ruling = rule(response)
         return await ruling if inspect.isawaitable(ruling) else ruling
 
     return wrapped
@@ -85,15 +95,17 @@ class _Files:
 
     async def find(self, url: str) -> Any:
         """Returns the site's file, or None, which lets the page pass. Crawlee asks when it queues and starts a page."""
-        return (await self._site(url)).file
+        site = await self._site_after_first_read(url)
+        return site.file
 
     async def before_request(self, context: BasicCrawlingContext) -> None:
         """Waits for the file, and obeys it. After an error, Crawlee retries the page or reports it as failed."""
-        await self._obey(await self._site(context.request.url), context.request)
+        site = await self._site_after_first_read(context.request.url)
+        await self._obey(site, context.request)
 
     async def after_response(self, context: HttpCrawlingContext) -> None:
         """Obeys the file again. If a ban has just ended, it can be read now, and may disallow this page."""
-        site = await self._site(context.request.url)
+        site = await self._site_after_first_read(context.request.url)
         if context.http_response.status_code < 400:
             site.has_worked = True
             # An error would make Crawlee send the request again.
@@ -103,32 +115,40 @@ class _Files:
     async def _obey(self, site: _Site, request: Request) -> None:
         """Reads the file until it is known, and skips the request if it is disallowed."""
         while not site.file:
-            reads = site.reads
-            async with site.lock:
-                # All pages that wait share one attempt.
-                if site.reads == reads:
-                    await asyncio.sleep(site.pause)
-                    site.pause = min(2 * site.pause, MAX_PAUSE)
-                    await self._read(site)
+            await self._read_again(site)
             if site.error:
-                request.no_retry |= isinstance(site.error, UnusableUrl)
+                if isinstance(site.error, UnusableUrl):
+                    request.no_retry = True
                 raise site.error.with_traceback(None)
-            if not (site.file or site.has_worked) and site.refusals >= REFUSALS_BEFORE_TRIAL:
-                return
+            needs_trial = not site.has_worked and site.refusals >= REFUSALS_BEFORE_TRIAL
+            if not site.file and needs_trial:
+                return  # This page goes without the file, and shows whether the site works.
         if not site.file.is_allowed(request.url):
             log.warning("%s is skipped, because robots.txt has now been read and disallows it", request.url)
             await private.report_skipped(self._crawler, request)
             raise ContextPipelineInterruptedError
 
-    async def _site(self, page: str) -> _Site:
-        url = URL(page).origin() / "robots.txt"
+    async def _read_again(self, site: _Site) -> None:
+        """Reads the file after a pause. All pages that wait meanwhile share that one read."""
+        reads_before_wait = site.reads
+        async with site.lock:
+            if site.reads == reads_before_wait:
+                await asyncio.sleep(site.pause)
+                site.pause = min(2 * site.pause, MAX_PAUSE)
+                await self._read(site)
+
+    async def _site_after_first_read(self, page_url: str) -> _Site:
+        """Returns the record of this page's origin. If that is new or has expired, it first reads the file once."""
+        url = URL(page_url).origin() / "robots.txt"
         site = self._sites.get(url)
         if not site or site.expires_at < monotonic():
             if len(self._sites) >= MAX_SITES:
                 self._sites.clear()
-            site = self._sites[url] = _Site(url, monotonic() + MAX_AGE)
+            site = _Site(url, monotonic() + MAX_AGE)
+            self._sites[url] = site
         if not site.reads:
             async with site.lock:
+                # Another page may have read it while this one has waited for the lock.
                 if not site.reads:
                     await self._read(site)
         return site
@@ -138,19 +158,21 @@ class _Files:
         # The file may be forbidden for everyone, or our exits may be banned. The home page shows which is the case.
         if site.refusals and not site.has_worked:
             home_page_works = await self._works(site.url.with_path("/"))
-            site.has_worked |= home_page_works
-        # A refusal is final only if the site has worked before it.
-        has_worked = site.has_worked
+            if home_page_works:
+                site.has_worked = True
+        # A refusal is final only if the site has worked before it, and not just while it was on its way.
+        had_worked_before = site.has_worked
         try:
             text = await self._get_unless_banned(site.url)
-            if text is None and not has_worked:
+            if text is not None:
+                site.file = await private.parse_robots_txt(str(site.url), text)
+            elif had_worked_before:
+                log.warning("%s is forbidden although the site works, so all pages count as allowed", site.url)
+                site.expires_at = monotonic() + FORBIDDEN_AGE
+                site.file = await private.parse_robots_txt(str(site.url), ALLOWS_ALL)
+            else:
                 log.warning("%s is refused, perhaps because of a ban. It will be fetched again", site.url)
                 site.refusals += 1
-            else:
-                if text is None:
-                    log.warning("%s is forbidden although the site works, so all pages count as allowed", site.url)
-                    site.expires_at = monotonic() + FORBIDDEN_AGE
-                site.file = await private.parse_robots_txt(str(site.url), text or "")
             site.error = None
         except Exception as error:
             message = f"{site.url} cannot be read, so respect_robots_txt_file allows no page of this site for now"
@@ -165,14 +187,14 @@ class _Files:
             return False
 
     async def _get_unless_banned(self, url: URL) -> str | None:
-        """Returns None for what looks like a ban, and raises an error after a rate limit or a server error."""
+        """Returns the text, or None for what looks like a ban. A rate limit or a server error raises an error."""
         request = Request.from_url(str(url))
         try:
             response = (await self._client.crawl(request)).http_response
         except PageRefused:
             return None
         except impit.TooManyRedirects:
-            return ""
+            return ALLOWS_ALL
         if getattr(response, "lease_block", None):
             return None
         if response.status_code == 429 or 500 <= response.status_code < 600:
@@ -180,4 +202,7 @@ class _Files:
         # The client marks a request that it has given up. So the user's own rule and status codes count too.
         if request.no_retry:
             return None
-        return (await response.read()).decode("utf-8-sig", "replace") if response.status_code < 300 else ""
+        if response.status_code >= 300:
+            return ALLOWS_ALL
+        body = await response.read()
+        return body.decode("utf-8-sig", "replace")

@@ -1,7 +1,8 @@
 """Remembers the httpx client that has sent a request, so that a retry gets fresh cookies and a new signature.
 
-Our transport retries below the client, which would otherwise add both. "The jar" is the client's store of cookies. An
-`auth` counts as a signer unless it only adds a fixed password.
+A client adds the cookies of its store, "the jar", and runs `auth` before it passes a request to our transport. The
+transport retries without going through the client again. So `Caller.of` notes how the client has prepared the request,
+and `Caller.renew` repeats that for each retry.
 """
 
 from contextlib import closing
@@ -18,57 +19,96 @@ from ._private import httpx as private
 
 @dataclass(frozen=True)
 class Caller:
+    """The client behind one request, and what a retry of that request may renew."""
+
     #: A weak reference. We keep good requests to test exits, but the end of the client must still release the leases.
     client: "ref[Any]"
-    #: The cookies that the request has besides those of the jar. It is None if the program has set the header.
-    own_cookies: list[str] | None
+    #: Whether a retry gets the present cookies of the jar. If not, it keeps the header Cookie of the first attempt.
+    renews_cookies: bool
+    #: The cookies in the header that have not come from the jar. A retry keeps them.
+    own_cookies: list[str]
     #: What signs the request again. It is None if that is not possible, or if the request follows a redirect.
     auth: httpx.Auth | None
     #: Whether the request may have a signature that we cannot renew.
     has_lasting_signature: bool
 
     @classmethod
-    def of(cls, sent: httpx.Request) -> Self | None:
+    def of(cls, request: httpx.Request) -> Self | None:
         """Call it while the client sends the request. Returns None if something else has called the transport."""
-        if (call := private.running_call()) is None:
+        call = private.running_call()
+        if call is None:
             return None
-        header = sent.headers.get("cookie")
-        own = renewal.own_cookies(header, _cookies_for(sent, call.client)) if header else []
-        # In these two cases, the program has chosen the header Cookie itself, so a retry leaves it as it is.
-        lacks_jar = call.is_built_by_program and not header and _cookies_for(sent, call.client)
-        has_own_header = own and not call.has_own_cookies
-        is_signer = type(call.auth) not in (httpx.Auth, httpx.BasicAuth, httpx.NetRCAuth)
-        is_signed = is_signer and sent.method == call.request.method and _is_same_page(sent, call.request)
-        can_sign = is_signed and _can_run_twice(call.auth)
+        own_cookies = _own_cookies(request, call.client)
+        renews_cookies = not _has_program_chosen_cookies(request, call, own_cookies)
+        is_signed = _is_signed(request, call)
+        can_sign_again = is_signed and _can_run_twice(call.auth)
         return cls(
             client=ref(call.client),
-            own_cookies=None if lacks_jar or has_own_header else own,
-            auth=call.auth if can_sign else None,
-            has_lasting_signature=is_signed and not can_sign,
+            renews_cookies=renews_cookies,
+            own_cookies=own_cookies,
+            auth=call.auth if can_sign_again else None,
+            has_lasting_signature=is_signed and not can_sign_again,
         )
 
     def keep_cookies(self, response: httpx.Response) -> None:
-        if (client := self.client()) is not None:
+        """Stores the cookies of a response in the jar. The client cannot do that for a response that we retry."""
+        client = self.client()
+        if client is not None:
             client.cookies.extract_cookies(response)
 
-    def renew(self, sent: httpx.Request) -> httpx.Request:
-        request = _copy(sent)
-        if (client := self.client()) is not None and self.own_cookies is not None:
-            renewal.set_cookies(request.headers, self.own_cookies, _cookies_for(sent, client))
-        return renewal.sign_again(str(request.url), lambda url: self._sign(request, url)) or request
+    def renew(self, request: httpx.Request) -> httpx.Request:
+        """Returns a copy for a retry, with the present cookies and a new signature as far as those are possible."""
+        retry = _copy(request)
+        client = self.client()
+        if client is not None and self.renews_cookies:
+            renewal.set_cookies(retry.headers, self.own_cookies, _cookies_for(request, client))
+        signed = renewal.sign_again(str(retry.url), sign=lambda url: self._signed_copy(retry, url))
+        if signed is None:
+            return retry  # It keeps its old signature, if it has one.
+        return signed
 
-    def _sign(self, request: httpx.Request, url: str) -> tuple[httpx.Request, str] | None:
-        """Returns a signed copy and its URL, or None if that fails. Only the first step of the `auth` flow runs."""
+    def _signed_copy(self, request: httpx.Request, url: str) -> tuple[httpx.Request, str] | None:
+        """Runs `auth` on a copy that has this URL. Returns the copy and its URL after that, or None if it fails."""
         if self.auth is None:
             return None
         unsigned = _copy(request)
         unsigned.url = httpx.URL(url)
+        # The flow is a generator. Its first step signs the request, and any later ones would react to responses.
         with closing(self.auth.auth_flow(unsigned)) as flow:
             signed = next(flow)
         signed.extensions = request.extensions | signed.extensions
-        # If the body has grown, `auth` has added a second signature to the first one, so this copy is unusable.
-        has_same_size = signed.headers.get("content-length") == request.headers.get("content-length")
-        return (signed, str(signed.url)) if has_same_size and signed.method == request.method else None
+        if signed.headers.get("content-length") != request.headers.get("content-length"):
+            return None  # `auth` has added a second signature to the one that was already in the body.
+        if signed.method != request.method:
+            return None  # The flow begins with a request of its own, for example for a token.
+        return signed, str(signed.url)
+
+
+def _own_cookies(request: httpx.Request, client: Any) -> list[str]:
+    """Returns the cookies in the request's header that have not come from the client's jar."""
+    header = request.headers.get("cookie")
+    if not header:
+        return []
+    return renewal.own_cookies(header, _cookies_for(request, client))
+
+
+def _has_program_chosen_cookies(request: httpx.Request, call: private.Call, own_cookies: list[str]) -> bool:
+    """Whether the program has written the header Cookie itself, or has built a request that leaves out the jar."""
+    if own_cookies:
+        # They have come either from the argument `cookies`, which adds to the jar, or from a header of the program.
+        return not call.has_own_cookies
+    if call.is_built_by_program and not request.headers.get("cookie"):
+        # It has no cookies. If the jar has some for it, the program has left those out.
+        return bool(_cookies_for(request, call.client))
+    return False
+
+
+def _is_signed(request: httpx.Request, call: private.Call) -> bool:
+    """Whether `auth` may have signed this request. It runs for the first request of a call, and not for redirects."""
+    adds_at_most_a_password = type(call.auth) in (httpx.Auth, httpx.BasicAuth, httpx.NetRCAuth)
+    if adds_at_most_a_password:
+        return False
+    return request.method == call.request.method and _is_same_page(request, call.request)
 
 
 def _can_run_twice(auth: httpx.Auth) -> bool:

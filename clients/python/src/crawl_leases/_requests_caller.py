@@ -1,7 +1,8 @@
 """Remembers the `requests.Session` that has sent a request, so that a retry gets fresh cookies and a new signature.
 
-Our adapter retries below the session, which would otherwise add both. "The jar" is the session's store of cookies. An
-`auth` counts as a signer unless it only adds a fixed password.
+A session adds the cookies of its store, "the jar", and runs `auth` before it passes a request to our adapter. The
+adapter retries without going through the session again. So `Caller.of` notes how the session has prepared the request,
+and `Caller.renew` repeats that for each retry.
 """
 
 from collections.abc import Callable
@@ -9,7 +10,7 @@ from dataclasses import dataclass
 from typing import Any, Self
 from weakref import ref
 
-from requests import PreparedRequest, Response, Session
+from requests import PreparedRequest, Request, Response, Session
 from requests.auth import HTTPBasicAuth
 from requests.cookies import extract_cookies_to_jar, get_cookie_header
 
@@ -19,65 +20,115 @@ from ._private import requests as private
 
 @dataclass(frozen=True)
 class Caller:
+    """The session behind one request, and what a retry of that request may renew."""
+
     #: A weak reference. We keep good requests to test exits, but the end of the session must still release the leases.
     session: "ref[Session]"
-    #: The cookies that the request has besides those of the jar. It is None if the program has set the header.
-    own_cookies: list[str] | None
+    #: Whether a retry gets the present cookies of the jar. If not, it keeps the header Cookie of the first attempt.
+    renews_cookies: bool
+    #: The cookies in the header that have not come from the jar. A retry keeps them.
+    own_cookies: list[str]
     #: What signs the request again. It is None if that is not possible, or if the request follows a redirect.
     auth: Callable[[PreparedRequest], PreparedRequest] | None
     #: Whether the request may have a signature that we cannot renew.
     has_lasting_signature: bool
 
     @classmethod
-    def of(cls, sent: PreparedRequest) -> Self | None:
+    def of(cls, request: PreparedRequest) -> Self | None:
         """Call it while the session sends the request. Returns None if something else has called the adapter."""
-        if (session := private.running_session()) is None:
+        session = private.running_session()
+        if session is None:
             return None
-        header = sent.headers.get("Cookie")
-        own = renewal.own_cookies(header, _cookies_for(sent, session)) if isinstance(header, str) else []
-        if (call := private.running_request(sent)) is None:
-            # The program has prepared the request itself, perhaps with another `auth` or without the jar.
-            avoids_jar = bool(own or (not header and _cookies_for(sent, session)))
-            own_cookies = None if avoids_jar else own
-            return cls(ref(session), own_cookies, auth=None, has_lasting_signature=_is_signer(session.auth))
-        request, first = call
-        auth: Any = session.auth if request.auth is None else request.auth
-        is_first = (sent.method, sent.url) == (first.method, first.url)
-        program_has_set_header = (
-            is_first and header and any(name.lower() == "cookie" for name in (*request.headers, *session.headers))
-        )
-        return cls(
-            session=ref(session),
-            own_cookies=None if program_has_set_header else own,
-            auth=auth if is_first and _is_signer(auth) else None,
-            has_lasting_signature=False,
-        )
+        own_cookies = _own_cookies(request, session)
+        session_call = private.running_request(request)
+
+        if session_call is None:
+            # The program has prepared the request itself and called `session.send`. We do not know its `auth`.
+            return cls(
+                session=ref(session),
+                renews_cookies=not _was_prepared_without_jar(request, session, own_cookies),
+                own_cookies=own_cookies,
+                auth=None,
+                has_lasting_signature=_is_signer(session.auth),
+            )
+
+        # The program has called a method such as `session.get`. That sends a first request, and then its redirects.
+        program_arguments, before_redirects = session_call
+        follows_redirect = (request.method, request.url) != (before_redirects.method, before_redirects.url)
+        if follows_redirect:
+            # The session builds the header Cookie anew after a redirect, and does not run `auth` again.
+            renews_cookies = True
+            signer = None
+        else:
+            renews_cookies = not _has_header_of_program(request, program_arguments, session)
+            signer = _signer_of(program_arguments, session)
+        return cls(ref(session), renews_cookies, own_cookies, auth=signer, has_lasting_signature=False)
 
     def keep_cookies(self, response: Response) -> None:
-        if (session := self.session()) is not None:
+        """Stores the cookies of a response in the jar. The session cannot do that for a response that we retry."""
+        session = self.session()
+        if session is not None:
             extract_cookies_to_jar(session.cookies, response.request, response.raw)  # type: ignore[no-untyped-call]
 
-    def renew(self, sent: PreparedRequest) -> PreparedRequest:
-        request = sent.copy()
-        if (session := self.session()) is not None and self.own_cookies is not None:
-            renewal.set_cookies(request.headers, self.own_cookies, _cookies_for(sent, session))
+    def renew(self, request: PreparedRequest) -> PreparedRequest:
+        """Returns a copy for a retry, with the present cookies and a new signature as far as those are possible."""
+        retry = request.copy()
+        session = self.session()
+        if session is not None and self.renews_cookies:
+            renewal.set_cookies(retry.headers, self.own_cookies, _cookies_for(request, session))
         if self.auth is None:
-            return request
-        return renewal.sign_again(request.url or "", lambda url: self._sign(request, url)) or request
+            return retry
+        signed = renewal.sign_again(retry.url or "", sign=lambda url: self._signed_copy(retry, url))
+        if signed is None:
+            return retry  # It keeps its old signature.
+        return signed
 
-    def _sign(self, request: PreparedRequest, url: str) -> tuple[PreparedRequest, str] | None:
+    def _signed_copy(self, request: PreparedRequest, url: str) -> tuple[PreparedRequest, str] | None:
+        """Runs `auth` on a copy that has this URL. Returns the copy and its URL after that, or None if it fails."""
         signed = request.copy()
         signed.url = url
         # `auth` registers its hooks again, but the session must run each of them only once.
         signed.hooks = {event: [] for event in request.hooks}
         signed.prepare_auth(self.auth)
         signed.hooks = request.hooks
-        # If the body has grown, `auth` has added a second signature to the first one, so this copy is unusable.
-        has_same_size = signed.headers.get("Content-Length") == request.headers.get("Content-Length")
-        return (signed, signed.url or "") if has_same_size else None
+        if signed.headers.get("Content-Length") != request.headers.get("Content-Length"):
+            return None  # `auth` has added a second signature to the one that was already in the body.
+        return signed, signed.url or ""
+
+
+def _own_cookies(request: PreparedRequest, session: Session) -> list[str]:
+    """Returns the cookies in the request's header that have not come from the session's jar."""
+    header = request.headers.get("Cookie")
+    if not isinstance(header, str):
+        return []
+    return renewal.own_cookies(header, _cookies_for(request, session))
+
+
+def _was_prepared_without_jar(request: PreparedRequest, session: Session, own_cookies: list[str]) -> bool:
+    """Whether the cookies of a request that the program has prepared itself show that it has not used the jar."""
+    if own_cookies:
+        return True
+    if request.headers.get("Cookie"):
+        return False  # All its cookies are in the jar.
+    # It has no cookies. If the jar has some for it, the program has left those out.
+    return bool(_cookies_for(request, session))
+
+
+def _has_header_of_program(request: PreparedRequest, program_arguments: Request, session: Session) -> bool:
+    """Whether the program has written the request's header Cookie, in the `headers` of its call or of the session."""
+    if not request.headers.get("Cookie"):
+        return False
+    return any(name.lower() == "cookie" for name in (*program_arguments.headers, *session.headers))
+
+
+def _signer_of(program_arguments: Request, session: Session) -> Any:
+    """Returns the `auth` of the call or else that of the session, or None if that signs nothing."""
+    auth = session.auth if program_arguments.auth is None else program_arguments.auth
+    return auth if _is_signer(auth) else None
 
 
 def _is_signer(auth: object) -> bool:
+    """Whether `auth` may do more than add a fixed password."""
     return type(auth) is not HTTPBasicAuth and callable(auth)
 
 

@@ -119,8 +119,11 @@ class _Crawlee(Library[Hop, HttpResponse, _Transport]):
         return response.lease_hop.url if response.lease_hop.redirects else None
 
     def last_hop(self, response: Any) -> tuple[Hop, str] | None:
+        # An error goes on to the program, so it does not keep its hop.
         hop = vars(response).pop("lease_hop", None) if isinstance(response, Exception) else response.lease_hop
-        return (hop, hop.method) if hop and hop.redirects else None
+        if hop is None or not hop.redirects:
+            return None
+        return hop, hop.method
 
     async def discard(self, response: HttpResponse) -> None:
         stream = vars(response).pop("lease_stream", None)
@@ -161,20 +164,24 @@ async def _open_stream(client: HttpClient, url: str, **arguments: Any) -> HttpRe
 
 async def _measure_body(response: Any, headers: Mapping[str, str], meter: Meter) -> None:
     """Counts the body. impit shows it only decompressed, so without a Content-Length we compress it for an estimate."""
-    packer = zlib.compressobj(USUAL_COMPRESSION) if headers.get("content-encoding", "identity") != "identity" else None
+    was_compressed = headers.get("content-encoding", "identity") != "identity"
+    compressor = zlib.compressobj(USUAL_COMPRESSION) if was_compressed else None
+    original_read_stream: Callable[[], AsyncIterator[bytes]] = response.read_stream
 
-    def size(chunk: bytes) -> int:
-        return len(packer.compress(chunk) + packer.flush(zlib.Z_SYNC_FLUSH) if packer else chunk)
+    def size_on_wire(chunk: bytes) -> int:
+        if compressor is None:
+            return len(chunk)
+        return len(compressor.compress(chunk) + compressor.flush(zlib.Z_SYNC_FLUSH))
 
-    async def read_stream(read: Callable[[], AsyncIterator[bytes]] = response.read_stream) -> AsyncIterator[bytes]:
-        async for chunk in read():
-            meter.body(size(chunk))
+    async def read_stream_and_count() -> AsyncIterator[bytes]:
+        async for chunk in original_read_stream():
+            meter.body(size_on_wire(chunk))
             yield chunk
 
     if response.lease_hop.is_stream:
-        response.read_stream = read_stream
+        response.read_stream = read_stream_and_count
     elif content := await response.read():
-        meter.body(content_length(headers) or size(content))
+        meter.body(content_length(headers) or size_on_wire(content))
 
 
 class LeaseHttpClient(HttpClient):
@@ -198,13 +205,15 @@ class LeaseHttpClient(HttpClient):
         self._adapter = Adapter(self._library, pool, **options)
 
     async def crawl(self, request: Request, **arguments: Any) -> HttpCrawlingResult:
+        """Fetches a page of the crawler's queue. If we have given it up, Crawlee does not retry it either."""
         statistics = arguments.pop("statistics", None)
 
-        async def send(client: HttpClient, url: str, **arguments: Any) -> HttpResponse:
-            fields = {name: arguments.pop(name) for name in ("method", "headers", "payload")}
-            copy = request.model_copy(update={"url": url, **fields})
-            response = (await client.crawl(copy, **arguments)).http_response
-            vars(response)["lease_url"] = copy.loaded_url
+        async def send(client: HttpClient, url: str, **hop_arguments: Any) -> HttpResponse:
+            """Sends one hop with the `crawl` of Crawlee's client, which takes it as a copy of the request."""
+            hop_fields = {name: hop_arguments.pop(name) for name in ("method", "headers", "payload")}
+            hop_request = request.model_copy(update={"url": url, **hop_fields})
+            response = (await client.crawl(hop_request, **hop_arguments)).http_response
+            vars(response)["lease_url"] = hop_request.loaded_url
             return response
 
         def end_retries() -> None:
@@ -237,6 +246,7 @@ class LeaseHttpClient(HttpClient):
         await self._adapter.close()
 
     def _for_attempt(self, arguments: dict[str, Any]) -> dict[str, Any]:
+        """Returns Crawlee's arguments as fields of a `Hop`, whose timeout is at most that of this client."""
         if arguments.pop("proxy_info", None) is not None:
             raise ConfigurationError("LeaseHttpClient chooses the proxy: remove proxy_configuration from the crawler")
         return {**arguments, "timeout": min(arguments.get("timeout") or self._timeout, self._timeout)}

@@ -122,11 +122,12 @@ class LeaseMiddleware:
         warn_of_unknown(settings)
         self._crawler = crawler
         self._source = _configured_source(crawler)
-        self._ttl = number("CRAWL_LEASES_TTL", 300, 1)
-        self._max_leases = number("CRAWL_LEASES_MAX", settings.getint("CONCURRENT_REQUESTS") or 16, 1)
-        is_fixed = settings.get("CRAWL_LEASES_REQUESTS_PER_PROXY") is not None
-        self._requests_per_lease = number("CRAWL_LEASES_REQUESTS_PER_PROXY", 1, 1) if is_fixed else None
-        self._retry_times = number("CRAWL_LEASES_RETRY_TIMES", 5, 0)
+        self._ttl = number("CRAWL_LEASES_TTL", default=300, minimum=1)
+        self._max_leases = number("CRAWL_LEASES_MAX", default=settings.getint("CONCURRENT_REQUESTS") or 16, minimum=1)
+        self._requests_per_lease: int | None = None
+        if _is_set(crawler, "CRAWL_LEASES_REQUESTS_PER_PROXY"):
+            self._requests_per_lease = number("CRAWL_LEASES_REQUESTS_PER_PROXY", default=1, minimum=1)
+        self._retry_times = number("CRAWL_LEASES_RETRY_TIMES", default=5, minimum=0)
         self._deadline = _configured_deadline(crawler)
         self._retry_priority = settings.getint("RETRY_PRIORITY_ADJUST")
         self._retries_errors = settings.getbool("RETRY_ENABLED")
@@ -136,13 +137,10 @@ class LeaseMiddleware:
         self._crawl: Crawl | None = None
         pace = _switch(crawler, "CRAWL_LEASES_PACE")
         self._pace = pace
-        has_known_blocks_setting = settings.get("CRAWL_LEASES_KNOWN_BLOCKS") is not None
-        self._downloads = Downloads(
-            crawler,
-            lambda: self._pool,
-            pace=pace,
-            known_blocks=_switch(crawler, "CRAWL_LEASES_KNOWN_BLOCKS") if has_known_blocks_setting else None,
-        )
+        known_blocks = None
+        if _is_set(crawler, "CRAWL_LEASES_KNOWN_BLOCKS"):
+            known_blocks = _switch(crawler, "CRAWL_LEASES_KNOWN_BLOCKS")
+        self._downloads = Downloads(crawler, lambda: self._pool, pace=pace, known_blocks=known_blocks)
         self._log = CrawlLog()
         self._advice = Advice(crawler, self._log)
         self._targets = Targets(self._downloads.handlers, self._ttl, pace=pace)
@@ -150,6 +148,7 @@ class LeaseMiddleware:
         self._redirects = Redirects(crawler, self._reschedule, self._retry_times if pace else 0)
         self._waiting = Waiting(crawler)
         self._refused_pages = RefusedPages(crawler)
+        #: The pages whose next attempt is in the scheduler, by the ID in its `meta[ATTEMPTS]`.
         self._scheduled: OrderedDict[str, Page] = OrderedDict()
         self._built_in_retries = BuiltInRetries(crawler)
         self._cookies = Cookies(crawler)
@@ -166,9 +165,9 @@ class LeaseMiddleware:
         return cls(crawler)
 
     def _rotation_policy(self) -> Policy | None:
-        settings = self._crawler.settings
-        is_set = settings.get("CRAWL_LEASES_ROTATE") is not None
-        has_no_maximum = settings.get("CRAWL_LEASES_MAX") is None
+        """Returns how the leases change their exits, or None if they never do."""
+        is_set = _is_set(self._crawler, "CRAWL_LEASES_ROTATE")
+        has_no_maximum = not _is_set(self._crawler, "CRAWL_LEASES_MAX")
         # The context of a browser has the cookies and the cache of its exit.
         rotates = _switch(self._crawler, "CRAWL_LEASES_ROTATE") if is_set else not self._downloads.handlers.has_browser
         if not rotates:
@@ -183,9 +182,13 @@ class LeaseMiddleware:
         if pool or selector is not None:
             return source_of(pool, selector, ("lease_pool", "lease_selector"))
         # An empty lease_pool lifts the pool of the settings, but not their selector.
-        return None if "lease_pool" in request.meta and isinstance(self._source, str) else self._source
+        settings_name_pool = isinstance(self._source, str)
+        if settings_name_pool and "lease_pool" in request.meta:
+            return None
+        return self._source
 
     async def process_request(self, request: Request) -> Request | None:
+        """Gives the request a proxy and returns None, or returns a copy of it that goes back to the scheduler."""
         self._put_back_lost_leases()
         scheduled_priority = request.priority
         scheduling.restore(request)
@@ -211,10 +214,15 @@ class LeaseMiddleware:
         except BaseException as error:
             if UnusableUrl.is_cause_of(error):
                 raise _InvalidURL.of(error) from None
-            if not isinstance(error, LeaseError) or source != self._source or _is_about_one_request(error):
-                raise
-            self._close_spider(error)
-            return self._stop.turn_back(request)
+            # The spider closes only if the pool of its settings cannot serve any request.
+            if isinstance(error, LeaseError) and source == self._source and not _is_about_one_request(error):
+                self._close_spider(error)
+                return self._stop.turn_back(request)
+            raise
+        return self._send_back(request, page, ticket, scheduled_priority)
+
+    def _send_back(self, request: Request, page: Page, ticket: Ticket | None, scheduled_priority: int) -> Request:
+        """Returns a copy for the scheduler of a request that cannot start now, or raises a timeout at its deadline."""
         if ticket is not None:
             page.abandon(ticket)
         elif page.is_out_of_time:
@@ -227,28 +235,33 @@ class LeaseMiddleware:
         return again
 
     def process_response(self, request: Request, response: Response) -> Request | Response:
+        """Ends the attempt, and returns the response or a retry."""
         download = self._downloads.finish(request)
         if download is None:
             return response
         self._downloads.read_changes(download, request, response)
         if (page := download.page) is None:
-            return response
+            return response  # It is that of a control request.
         outcome = download.outcome
-        if not isinstance(outcome, Outcome) or outcome.result == Result.OK:
-            self._stop.note_progress()
         if not isinstance(outcome, Outcome):
+            self._stop.note_progress()
             page.abandon(download.ticket, was_sent=download.was_sent)
-            if outcome is not None:
-                raise outcome
+            if isinstance(outcome, Exception):
+                raise outcome  # The spider's rule has raised it.
+            # Nothing has come through the exit, for example because the cache had the page.
             retry = self._check_cached(request, response, page, download.ticket)
             return retry or self._downloads.decompress(request, response)
+        if outcome.result == Result.OK:
+            self._stop.note_progress()
         if outcome.result in REFUSALS:
             self._count(outcome.result)
         if outcome.block:
             self._count(f"block/{outcome.block}")
-        return self._decide(request, download, outcome) or self._downloads.decompress(request, response)
+        retry = self._decide(request, download, outcome)
+        return retry or self._downloads.decompress(request, response)
 
     def process_exception(self, request: Request, exception: Exception) -> Request | None:
+        """Ends an attempt that has got no response. Returns a retry, or None to let the exception go on."""
         download = self._downloads.finish(request)
         if download is None:
             return None
@@ -262,7 +275,9 @@ class LeaseMiddleware:
             page.cut_off(download.ticket)
             self._expire(request, page)
             return None
-        if download.cursor is not None and isinstance(step := download.cursor.step, Confirm) and step.outcome:
+        step = download.cursor.step if download.cursor is not None else None
+        if isinstance(step, Confirm) and step.outcome:
+            # `_investigate` has already read this attempt's error or response.
             return self._decide(request, download, step.outcome)
         if self._is_network_error(exception):
             return self._decide(request, download, self._downloads.read_error(download, exception))
@@ -286,7 +301,8 @@ class LeaseMiddleware:
             return False
         if not in_browser and urlparse_cached(request).scheme in ("data", "file"):
             return False
-        if "proxy" in meta and EXIT_IP not in meta and private.SCHEME_PROXY not in meta:
+        is_ours_or_from_environment = EXIT_IP in meta or private.SCHEME_PROXY in meta
+        if "proxy" in meta and not is_ours_or_from_environment:
             if in_browser and meta["proxy"]:
                 raise ConfigurationError("a browser ignores meta['proxy']: set proxy in playwright_context_kwargs")
             return False
@@ -299,35 +315,40 @@ class LeaseMiddleware:
     def _page(self, request: Request, wanted: Wanted) -> Page:
         """Returns the page of the request's earlier attempts, or a new one. The first call also creates the pool."""
         if self._crawl is None:
-            slots = self._downloads.slots
-            pool = Pool(
-                self._client.api(),
-                self._max_leases,
-                self._requests_per_lease,
-                lambda wanted: slots.requests_per_exit(wanted.target or ""),
-                self._rotation,
-                self._log.wait,
-                self._log.limit,
-                self._advice.limiting_setting,
-            )
-            self._crawl = Crawl(
-                pool,
-                self._log,
-                lambda verdict: self._count(f"verdict/{verdict.name.lower()}"),
-                "CRAWL_LEASES_BANNED_STATUS",
-                retries=self._retry_times,
-                deadline=self._deadline,
-                raise_option=None if self._refused_pages.raises_for_blocks else SETTING,
-                dialect="scrapy",
-            )
-        attempts = request.meta.pop(ATTEMPTS, None)
-        page = self._scheduled.pop(attempts, None)
-        if page:
-            return page
+            self._crawl = self._new_crawl()
+        attempts_id = request.meta.pop(ATTEMPTS, None)
+        earlier_page = self._scheduled.pop(attempts_id, None)
+        if earlier_page:
+            return earlier_page
         # Redirects and the spider copy `meta` to other pages, which have all their retries.
-        is_retry = attempts is not None or "retry_times" in request.meta
-        page = Page(self._crawl, wanted, request.url, request.meta.get(RETRIES, 0) if is_retry else 0, by_host=True)
+        is_retry = attempts_id is not None or "retry_times" in request.meta
+        used_retries = request.meta.get(RETRIES, 0) if is_retry else 0
+        page = Page(self._crawl, wanted, request.url, used_retries, by_host=True)
         return self._redirects.page_of(request, page)
+
+    def _new_crawl(self) -> Crawl:
+        """Creates the spider's pool of leases, and the records that all its pages share."""
+        slots = self._downloads.slots
+        pool = Pool(
+            self._client.api(),
+            self._max_leases,
+            self._requests_per_lease,
+            lambda wanted: slots.requests_per_exit(wanted.target or ""),
+            self._rotation,
+            self._log.wait,
+            self._log.limit,
+            self._advice.limiting_setting,
+        )
+        return Crawl(
+            pool,
+            self._log,
+            lambda verdict: self._count(f"verdict/{verdict.name.lower()}"),
+            "CRAWL_LEASES_BANNED_STATUS",
+            retries=self._retry_times,
+            deadline=self._deadline,
+            raise_option=None if self._refused_pages.raises_for_blocks else SETTING,
+            dialect="scrapy",
+        )
 
     async def _take_suitable(self, request: Request, page: Page) -> tuple[Cursor, Ticket | None]:
         """Begins an attempt, and waits for a ticket. If no proxy suits, it asks for another kind of lease."""
@@ -367,19 +388,18 @@ class LeaseMiddleware:
                 taken_or_held.set_result(None)
 
         def gives_up() -> bool:
+            """The pool asks this again and again while the request waits."""
             if page.progress.failures:
                 page.tell_of_long_wait()
-            if page.deadline.is_set and not self._stop.has_begun:
-                # It keeps its place. Otherwise ever more pages would start, and reach their deadline in a queue.
-                return page.deadline.has_passed
-            if self._pool.is_in_moving_line(step.wanted) and not (step.is_fallback or self._stop.has_begun):
-                return False
+            if not self._stop.has_begun:
+                if page.deadline.is_set:
+                    # It keeps its place. Otherwise ever more pages would start, and reach their deadline in a queue.
+                    return page.deadline.has_passed
+                if self._pool.is_in_moving_line(step.wanted) and not step.is_fallback:
+                    return False
             if not taken_or_held.done() and self._is_held_back(step):
                 wake()
-            if not self._stop.has_begun:
-                return monotonic() - started > PATIENCE
-            patience = CLOSING_PATIENCE if taken_or_held.done() else PATIENCE
-            return self._stop.gives_up(request) or (monotonic() - started > patience and self._stop.may_save(request))
+            return self._has_waited_enough(request, started, is_held_back=taken_or_held.done())
 
         taken = step.start(gives_up)
         taken.add_done_callback(wake)
@@ -392,6 +412,15 @@ class LeaseMiddleware:
         except BaseException:
             self._pool.cancel(taken)
             raise
+
+    def _has_waited_enough(self, request: Request, started: float, *, is_held_back: bool) -> bool:
+        """Whether a request that has waited for a proxy since `started` goes back to the scheduler now."""
+        if not self._stop.has_begun:
+            return monotonic() - started > PATIENCE
+        if self._stop.gives_up(request):
+            return True
+        patience = CLOSING_PATIENCE if is_held_back else PATIENCE
+        return monotonic() - started > patience and self._stop.may_save(request)
 
     def _is_held_back(self, step: Acquire) -> bool:
         """Whether other pages could be fetched meanwhile. If the proxies are just busy, they would wait too."""
@@ -442,6 +471,7 @@ class LeaseMiddleware:
             await self._investigate(request, download, self._downloads.read_error(download, exception))
 
     async def _investigate(self, request: Request, download: Download, outcome: Outcome) -> None:
+        """Tells the page what its request has got, and carries out the checks for which the page then asks."""
         if download.deadline.has_passed:
             return
         if (cursor := download.cursor) is not None and isinstance(cursor.step, Send):
@@ -488,7 +518,7 @@ class LeaseMiddleware:
         if outcome.result == Result.OK:
             if outcome.redirect:
                 self._redirects.follow(
-                    request, page, None, outcome.redirect, may_retry=self._may_retry(request, page, outcome)
+                    request, page, None, outcome.redirect, may_retry=self._has_retry_left(request, page, outcome)
                 )
             else:
                 self._redirects.end(request, outcome)
@@ -506,16 +536,19 @@ class LeaseMiddleware:
             if self._refused_pages.raises_for_block(request, outcome):
                 raise _IgnoredPage(page.address.url, outcome.status or 0, outcome.block)
 
-    def _may_retry(self, request: Request, page: Page, outcome: Outcome) -> bool:
+    def _has_retry_left(self, request: Request, page: Page, outcome: Outcome) -> bool:
         return page.progress.retries < self._retry_times and self._may_repeat(request, outcome)
 
     def _may_repeat(self, request: Request, outcome: Outcome) -> bool:
+        """Whether the settings and the request's method allow any retry after this outcome."""
         if self._retry_times == 0 or request.meta.get("dont_retry") or self._may_have_effect(request, outcome):
             return False
         if outcome.is_block_url:
             return False
-        is_answer_of_proxy = outcome.was_not_sent and bool(outcome.status)
-        return self._retries_errors or outcome.result != Result.ERROR or is_answer_of_proxy
+        if outcome.result == Result.ERROR and not self._retries_errors:
+            # With RETRY_ENABLED off, the only error that is retried is a refusal by the proxy itself.
+            return outcome.was_not_sent and bool(outcome.status)
+        return True
 
     def _may_have_effect(self, request: Request, outcome: Outcome) -> bool:
         """Whether the site may have carried out a POST that has failed. RetryMiddleware then decides about a retry."""
@@ -540,35 +573,54 @@ class LeaseMiddleware:
     ) -> Request | None:
         """Ends the attempt with its final outcome. Returns the retry, if there is one."""
         page = download.page
+        assert page is not None
+        done = self._last_step(request, download, outcome, may_repeat=may_repeat)
+        if done.tries_again:
+            return self._retry_unless_expired(request, download, page, done.outcome)
+        request.meta.pop(REFRESH, None)
+        return self._end_page(request, page, download.ticket, done)
+
+    def _last_step(self, request: Request, download: Download, outcome: Outcome, *, may_repeat: bool) -> Done:
+        """Answers the remaining steps of the attempt, and returns the last one, which has the page's decision."""
         cursor = download.cursor
-        assert page is not None and cursor is not None
+        assert cursor is not None
         if isinstance(cursor.step, Send):
-            cursor.answer(None)
-        checked = cursor.expect(Confirm).outcome
+            cursor.answer(None)  # `_investigate` has not run for this attempt.
+        investigated = cursor.expect(Confirm).outcome
+        # Another middleware may have changed the response since then.
         changed = None
-        if outcome is not checked and outcome != checked:
+        if outcome is not investigated and outcome != investigated:
             changed = self._sent(request, download, outcome, may_repeat=may_repeat)
-        sign = self._cookies.sign_of(request, download.response, outcome)
-        cursor.answer(Final(sign, partial(_control_request, request), changed))
-        outcome, control, tries_again, returns_challenge = cursor.expect(Done)
+        login_sign = self._cookies.sign_of(request, download.response, outcome)
+        cursor.answer(Final(login_sign, partial(_control_request, request), changed))
+        return cursor.expect(Done)
+
+    def _retry_unless_expired(
+        self, request: Request, download: Download, page: Page, outcome: Outcome
+    ) -> Request | None:
+        """Returns the retry for which the page has asked, or None if the spider gets this error page instead."""
         # Without an error status to pass on, the retry raises the timeout, where other middlewares can see it.
-        if tries_again and page.is_out_of_time and (outcome.status or 0) >= 400:
+        if page.is_out_of_time and (outcome.status or 0) >= 400:
             self._expire(request, page)
             self._mark_block(request, page, outcome)
             return None
-        if tries_again:
-            if download.browser is not None:
-                self._downloads.contexts.close_page(download.browser, request)
-            return self._redirects.restart(request, outcome) or self._retry(request, page, outcome)
-        request.meta.pop(REFRESH, None)
+        if download.browser is not None:
+            self._downloads.contexts.close_page(download.browser, request)
+        from_first_url = self._redirects.restart(request, outcome)
+        return from_first_url or self._retry(request, page, outcome)
+
+    def _end_page(self, request: Request, page: Page, ticket: Ticket, done: Done) -> Request | None:
+        """Handles the last response to this URL. After redirects to a refusal, it may return their first request."""
+        outcome, control, _, returns_challenge = done
         if outcome.result == Result.OK and outcome.redirect:
             exit_works = control is not None and control.result == Result.OK and not control.redirect
-            may_retry = self._may_retry(request, page, outcome) and (self._pace or not exit_works)
-            self._redirects.follow(request, page, download.ticket, outcome.redirect, may_retry=may_retry)
+            may_retry = self._has_retry_left(request, page, outcome) and (self._pace or not exit_works)
+            self._redirects.follow(request, page, ticket, outcome.redirect, may_retry=may_retry)
             return None
-        first = self._redirects.end(request, outcome, may_retry=not (returns_challenge or outcome.is_block_url))
-        if first:
-            return first
+        is_final = returns_challenge or outcome.is_block_url
+        from_first_url = self._redirects.end(request, outcome, may_retry=not is_final)
+        if from_first_url:
+            return from_first_url
         if outcome.result != Result.OK:
             self._give_up(request, page, outcome)
         return None
@@ -586,6 +638,7 @@ class LeaseMiddleware:
         return retry
 
     def _expire(self, request: Request, page: Page) -> Exception:
+        """Gives up a page at its deadline, and returns the timeout that the caller may raise."""
         self._count("gave_up")
         self._built_in_retries.forbid(request)
         return _TimeoutError(page.expire())
@@ -657,7 +710,12 @@ def _configured_deadline(crawler: Crawler) -> float:
     return deadline_seconds("CRAWL_LEASES_DEADLINE", seconds)
 
 
+def _is_set(crawler: Crawler, name: str) -> bool:
+    return crawler.settings.get(name) is not None
+
+
 def _switch(crawler: Crawler, name: str) -> bool:
+    """Reads a setting that is True or False. A missing one counts as True."""
     try:
         return crawler.settings.getbool(name, True)
     except ValueError:

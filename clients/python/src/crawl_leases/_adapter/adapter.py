@@ -50,7 +50,8 @@ T = TypeVar("T")
 #: The default of `max_leases`.
 MAX_LEASES = 16
 
-#: The libraries follow a redirect with a new call. This has the last redirect of the thread or task.
+#: The libraries follow a redirect with a new call. This has the last redirect of the thread or task. It is in a list,
+#: because tasks inherit the variable, and only the one that pops the redirect may go on with it.
 _last_redirect: ContextVar[list["_Redirect"]] = ContextVar("last_redirect")
 
 
@@ -152,16 +153,13 @@ class Adapter(Generic[Request, Response, Transport]):
             paces=switch("pace", pace),
             known_blocks=None if known_blocks is None else switch("known_blocks", known_blocks),
         )
-        self._raises = None if raise_refused is None else switch("raise_refused", raise_refused)
+        self._raise_refused = None if raise_refused is None else switch("raise_refused", raise_refused)
         self._retries = at_least(0, "retries", retries)
         if requests_per_proxy is not None:
             at_least(1, "requests_per_proxy", requests_per_proxy)
         self._max_leases = MAX_LEASES if max_leases is None else at_least(1, "max_leases", max_leases)
         self._requests_per_proxy = requests_per_proxy
-        if rotate is not None and switch("rotate", rotate) and self._session:
-            raise ConfigurationError("a session keeps its exit: leave out either session or rotate=True")
-        policy = Policy(from_start=bool(rotate), skips_waits=max_leases is None, takes_extras=max_leases is None)
-        self._rotation = None if rotate is False else policy
+        self._rotation = _rotation_policy(rotate, max_leases, self._session)
         self._pace = pace
         self._wait = math.inf if wait is None else min(whole_seconds("wait", wait), LARGEST_NUMBER)
         self._deadline = deadline_seconds("deadline", deadline)
@@ -194,14 +192,16 @@ class Adapter(Generic[Request, Response, Transport]):
             wanted = wanted_for(self._source, urlsplit(url).hostname or "", self._session, self._ttl, self._pace)
         page = Page(crawl, wanted, url)
         own_call = _Call(request, method, url, can_resend, is_stream)
-        call = own_call
-        redirect = self._claim_redirect(crawl, page, call)
-        chain = redirect.chain if redirect and self._pace and method in SAFE_METHODS else None
+        redirect = self._claim_redirect(crawl, page, own_call)
+        chain = self._chain_to_continue(redirect, method)
         if chain:
-            page = chain.add_hop(page, call)
+            page = chain.add_hop(page, own_call)
         elif redirect:
             page.share_deadline(redirect.page)
-        # Each round is one attempt. The loop ends with the response or the error that the program gets.
+
+        # Each round is one attempt. `page` and `call` go back to the first URL if the chain of redirects restarts, and
+        # forward along the hops that it knows. The loop ends with the response or the error that the program gets.
+        call = own_call
         kept: _KeptRefusal | None = None
         response: Response | Exception
         resumed = None
@@ -214,6 +214,7 @@ class Adapter(Generic[Request, Response, Transport]):
                 with self._raising_url_errors(page.address.url, on_give_up):
                     attempted = await self._attempt(page, call, resumed, is_repeated=is_repeated)
                 is_repeated = True
+
             if attempted is None:
                 # The deadline has passed. The program gets the last refusal if there is one, and otherwise a timeout.
                 message = page.expire()
@@ -225,49 +226,47 @@ class Adapter(Generic[Request, Response, Transport]):
                 response = kept.attempted.response
                 outcome = kept.attempted.outcome
                 break
+
             ticket, response, outcome, tries_again, resumed = attempted
-            if page.deadline.is_set and self._can_keep(attempted):
+            keeps_response = page.deadline.is_set and self._can_keep(attempted)
+            if keeps_response:
                 kept = _KeptRefusal(page, call, attempted)
-            if tries_again and chain and chain.may_restart(outcome):
-                chain.restart(outcome)
-                page, call = chain.first
-            elif not tries_again:
-                if not (outcome.result == Result.OK and outcome.redirect):
-                    break
-                # This is a redirect. If an earlier run through the chain has had its hop, we follow it ourselves.
-                # Otherwise the library gets the redirect, and calls us again.
-                may_restart = call.method in SAFE_METHODS and call.can_resend
-                chain = chain or RedirectChain(page, call, restarts=self._retries if may_restart else 0)
+            if tries_again:
+                if chain and chain.may_restart(outcome):
+                    chain.restart(outcome)
+                    page, call = chain.first
+            elif outcome.result == Result.OK and outcome.redirect:
+                chain = chain or self._begin_chain(page, call)
                 chain.follow(page, ticket, outcome.redirect)
-                if chain.next is None:
-                    break
-                next_page, next_call = chain.next
-                # A new query may have a token that is valid only for this exit.
-                if next_call.url != self._location(call, response):
-                    break
-                page = next_page
-                call = next_call
-            if kept is None or kept.attempted is not attempted:
+                known_hop = self._known_hop(chain, call, response)
+                if known_hop is None:
+                    break  # The library gets the redirect, and calls us again.
+                page, call = known_hop
+            else:
+                break
+            if not keeps_response:
                 await self._discard(response)
-        # The page has ended. Raise its error, or return its response and remember a redirect for the next call.
-        raises = self._raises_for(outcome)
-        # A program that answers a challenge with a status such as 200 may then ask its library for a retry.
-        may_be_answered = outcome.block and outcome.looks_like_success
-        if raises or (outcome.result != Result.OK and not may_be_answered):
+
+        # A page that has failed may end with an exception.
+        raises_page_refused = self._raises_page_refused(outcome)
+        if raises_page_refused or _has_failed_for_good(outcome):
             on_give_up()
         if isinstance(response, Exception):
             raise response
-        if raises:
+        if raises_page_refused:
             await self._discard(response)
             raise PageRefused(page.address.url, outcome.status or 0, outcome.block)
+
+        # The library gets the response. If that is a redirect, its next call goes on with the chain.
         self._library.mark(response, outcome.block)
         if outcome.redirect:
             first = redirect.first if redirect else (request, response)
             open_chain = chain if outcome.result == Result.OK else None
             _last_redirect.set([_Redirect(crawl, outcome.redirect, page, open_chain, first)])
-        if chain and not outcome.redirect:
+        elif chain:
             chain.end(outcome)
-        if chain and call is not own_call:
+        answers_other_request = call is not own_call
+        if chain and answers_other_request:
             chain.forget(own_call)
             self._library.replace_request(request, call.request, response)
         return response
@@ -283,14 +282,42 @@ class Adapter(Generic[Request, Response, Transport]):
             on_give_up()
             raise self._library.url_error(error, url) from None
 
+    # --- Redirects -----------------------------------------------------------------------------
+
     def _claim_redirect(self, crawl: object, page: Page, call: _Call) -> _Redirect | None:
-        """Returns the last redirect if this call is its hop. Tasks inherit the list, so only one of them gets it."""
+        """Takes the last redirect of this thread or task out of its list, and returns it if this call is its hop."""
         try:
             last = _last_redirect.get([]).pop()
         except IndexError:
             return None
         is_target = last.crawl is crawl and unquote(last.target) == unquote(page.address.host_and_path)
-        return last if is_target and self._library.follows(call.request, *last.first) else None
+        if is_target and self._library.follows(call.request, *last.first):
+            return last
+        return None
+
+    def _chain_to_continue(self, redirect: _Redirect | None, method: str) -> RedirectChain[_Call] | None:
+        """Returns the chain to which a request after this redirect belongs, or None if it is retried by itself."""
+        if redirect and self._pace and method in SAFE_METHODS:
+            return redirect.chain
+        return None
+
+    def _begin_chain(self, page: Page, call: _Call) -> RedirectChain[_Call]:
+        """Returns a chain for a request that has got its first redirect. It restarts only if that is harmless."""
+        may_restart = call.method in SAFE_METHODS and call.can_resend
+        return RedirectChain(page, call, restarts=self._retries if may_restart else 0)
+
+    def _known_hop(self, chain: RedirectChain[_Call], call: _Call, redirect: Any) -> tuple[Page, _Call] | None:
+        """Returns the hop for this redirect if an earlier run through the chain has had it, so that we can send it."""
+        hop = chain.next
+        if hop is None:
+            return None
+        _, hop_call = hop
+        _, headers = self._library.head(redirect)
+        if hop_call.url != urljoin(call.url, headers["location"]):
+            return None  # A new query may have a token that is valid only for this exit.
+        return hop
+
+    # --- What the program gets -----------------------------------------------------------------
 
     def _can_keep(self, attempted: Attempted) -> bool:
         """Whether this is a refusal that can be kept during the retries. A streamed one would hold its connection."""
@@ -298,25 +325,27 @@ class Adapter(Generic[Request, Response, Transport]):
             return False
         return not (self._library.shows_one_response or self._library.is_streaming(attempted.response))
 
-    def _raises_for(self, outcome: Outcome) -> bool:
+    def _raises_page_refused(self, outcome: Outcome) -> bool:
         """Whether the program gets PageRefused. By default, it does only for bans that it has defined itself."""
         if outcome.block:
-            return bool(self._raises)
-        return outcome.result != Result.OK and outcome.looks_like_success and self._raises is not False
+            return self._raise_refused is True
+        could_pass_for_page = outcome.result != Result.OK and outcome.looks_like_success
+        return could_pass_for_page and self._raise_refused is not False
 
-    def _location(self, call: _Call, response: Any) -> str:
-        _, headers = self._library.head(response)
-        return urljoin(call.url, headers["location"])
+    # --- One attempt ---------------------------------------------------------------------------
 
     async def _attempt(
         self, page: Page, call: _Call, resumed: Request | None, *, is_repeated: bool
     ) -> Attempted | None:
         """Drives the steps of one attempt, which sends `resumed` if that is set. Returns None at the deadline."""
+        # First step: get a ticket.
         cursor = Cursor(page.attempt(can_retry=call.can_resend and call.method in IDEMPOTENT))
         ticket = await self._acquire(page, cursor.expect(Acquire))
         if ticket is None:
             return None
         cursor.answer(ticket)
+
+        # Second step: send the request, and let the page look for the cause of a failure.
         route = self._routes.choose(ticket)
         request = call.request if resumed is None else resumed
         response: Response | Exception | None = None
@@ -330,9 +359,12 @@ class Adapter(Generic[Request, Response, Transport]):
                 is_refusal = outcome.result != Result.OK
                 may_stay_unseen = is_refusal or bool(outcome.redirect)
                 set_cookie = self._note_cookies(page, ticket, request, response, outcome, stores=may_stay_unseen)
+                # `hop` is None unless the library has followed redirects within this one request.
                 hop, last_method = self._library.last_hop(response) or (None, call.method)
-                if hop is not sent:
-                    page.note_own_redirect(None if hop is None else ticket)
+                if hop is None:
+                    page.note_own_redirect(None)
+                elif hop is not sent:
+                    page.note_own_redirect(ticket)
                 may_repeat = call.can_resend and self._may_repeat(last_method, response, outcome)
                 if may_repeat and is_refusal:
                     is_handed_over = self._hand_over_cookie(page, request, set_cookie, outcome)
@@ -340,33 +372,42 @@ class Adapter(Generic[Request, Response, Transport]):
                 may_be_ban = page.redirects_to_refusal(call.method, outcome)
                 in_browser = self._library.dialect == "playwright"
                 cursor.answer(Sent(call.request, call.method, outcome, may_repeat, in_browser))
-                await cursor.run_checks(partial(self._check, page, call.url, route, hop is not None))
+                await cursor.run_checks(partial(self._check, page, call.url, route, was_redirected=hop is not None))
         except BaseException as error:
             is_deadline = isinstance(error, TimeoutError) and page.deadline.has_passed
-            if is_deadline and response is None:
+            if not is_deadline:
+                page.abandon(ticket, was_sent=True)
+                await self._discard(response)
+                raise
+            if response is None:
                 page.cut_off(ticket)
                 return None
+            # The deadline has only interrupted the checks, so the response still counts.
             page.abandon(ticket, was_sent=True)
-            if is_deadline:
-                return Attempted(ticket, response, outcome, tries_again=outcome.result != Result.OK, resumed=None)
-            await self._discard(response)
-            raise
+            return Attempted(ticket, response, outcome, tries_again=outcome.result != Result.OK, resumed=None)
         finally:
             running_deadline.reset(token)
-        if page.progress.failures and outcome.result != Result.OK:
+
+        # Last step: the page decides about a retry.
+        if page.progress.failures and is_refusal:
             page.tell_of_long_wait()
-        self._routes.give_back(route, ticket, has_worked=outcome.result == Result.OK and not may_be_ban)
+        self._routes.give_back(route, ticket, has_worked=not (is_refusal or may_be_ban))
         headers = self._library.request_headers(sent if resumed is None else call.request)
-        sign = self._refusal_cookies.sign_of(
+        login_sign = self._refusal_cookies.sign_of(
             page.address.hostname, call.method, headers, set_cookie, is_refusal=is_refusal
         )
-        # A control request repeats only the last hop, because the pace would not count a further one.
-        last = call.request if hop is None else hop
-        can_repeat = call.can_resend and not (call.is_stream or self._library.has_lasting_signature(last))
-        cursor.answer(Final(sign, (lambda: last) if can_repeat else None))
+        cursor.answer(Final(login_sign, self._control_request_maker(call, hop)))
         done = cursor.expect(Done)
         resumes = hop is not None and self._resumes_at_hop(page, call, outcome)
-        return Attempted(ticket, response, done.outcome, done.tries_again, hop if resumes else None)
+        return Attempted(ticket, response, done.outcome, done.tries_again, resumed=hop if resumes else None)
+
+    def _control_request_maker(self, call: _Call, hop: Request | None) -> Callable[[], Any] | None:
+        """Returns a function that gives the request for a later test of an exit, or None if this one does not suit."""
+        # A control request repeats only the last hop, because the pace would not count a further one.
+        last = call.request if hop is None else hop
+        if not call.can_resend or call.is_stream or self._library.has_lasting_signature(last):
+            return None
+        return lambda: last
 
     def _note_cookies(
         self,
@@ -390,16 +431,21 @@ class Adapter(Generic[Request, Response, Transport]):
 
     def _hand_over_cookie(self, page: Page, request: Request, set_cookie: str, outcome: Outcome) -> bool:
         """Whether the program gets this refusal for its cookie. Other exits come first, since bans set cookies too."""
-        if self._library.reaches_jar(request) or outcome.block or len(page.progress.failures) + 1 < SUSPECT_STREAK:
+        if self._library.reaches_jar(request) or outcome.block:
+            return False
+        failures_with_this_one = len(page.progress.failures) + 1
+        if failures_with_this_one < SUSPECT_STREAK:
             return False
         headers = self._library.request_headers(request)
         return self._refusal_cookies.hand_over(page.address.hostname, headers, set_cookie)
 
     def _time_limit(self, deadline: Deadline) -> AbstractAsyncContextManager[object]:
         """Ends an attempt at the deadline. A library that blocks shortens its own timeouts instead."""
-        return asyncio.timeout(deadline.shorten()) if deadline.is_set and not self._library.blocks else nullcontext()
+        if deadline.is_set and not self._library.blocks:
+            return asyncio.timeout(deadline.shorten())
+        return nullcontext()
 
-    async def _check(self, page: Page, url: str, route: str, was_redirected: bool, step: Check) -> object:
+    async def _check(self, page: Page, url: str, route: str, step: Check, *, was_redirected: bool) -> object:
         """Carries out a step that looks for the cause of a failure, and returns the answer to it."""
         match step:
             case Wait(future):
@@ -421,12 +467,14 @@ class Adapter(Generic[Request, Response, Transport]):
             case AnonymousControl(ticket, request, asks_for_front_page):
                 if asks_for_front_page:
                     anonymous = self._library.front_page(request)
-                    url = front_page.url_of(url)
+                    control_url = front_page.url_of(url)
                 else:
                     anonymous = self._library.without_login(request)
-                    url = page.address.url
-                route = self._routes.choose(ticket)
-                response, outcome = await self._send(page.crawl, ticket, anonymous, url, route, is_anonymous=True)
+                    control_url = page.address.url
+                control_route = self._routes.choose(ticket)
+                response, outcome = await self._send(
+                    page.crawl, ticket, anonymous, control_url, control_route, is_anonymous=True
+                )
         await self._discard(response)
         return outcome
 
@@ -434,6 +482,18 @@ class Adapter(Generic[Request, Response, Transport]):
         """Whether the retry begins at the last hop. No form is sent twice, and a failing proxy causes no restart."""
         lacks_response = self._pace and outcome.status is None
         return page.progress.repeats_hop or call.method not in SAFE_METHODS or lacks_response
+
+    def _may_repeat(self, method: str, response: Response | Exception, outcome: Outcome) -> bool:
+        """Whether a retry can help, and cannot make the site carry out a request such as a POST twice."""
+        if self._retries == 0 or outcome.is_block_url:
+            return False
+        if method in IDEMPOTENT or outcome.was_not_sent:
+            return True
+        if isinstance(response, Exception):
+            return self._library.was_not_sent(response)
+        return outcome.was_turned_away
+
+    # --- Leases --------------------------------------------------------------------------------
 
     async def close(self) -> None:
         """Releases all leases. The next request starts anew."""
@@ -451,15 +511,6 @@ class Adapter(Generic[Request, Response, Transport]):
             releasing.result()
         elif releasing:
             await asyncio.shield(asyncio.wrap_future(releasing))
-
-    def _may_repeat(self, method: str, response: Response | Exception, outcome: Outcome) -> bool:
-        if self._retries == 0 or outcome.is_block_url:
-            return False
-        if method in IDEMPOTENT or outcome.was_not_sent:
-            return True
-        if isinstance(response, Exception):
-            return self._library.was_not_sent(response)
-        return outcome.was_turned_away
 
     @property
     def _patience(self) -> float:
@@ -490,7 +541,7 @@ class Adapter(Generic[Request, Response, Transport]):
                     patience=self._patience,
                     deadline=self._deadline,
                     is_impatient=self._wait == math.inf and not self._library.has_own_queue,
-                    raise_option=None if self._raises else "raise_refused=True",
+                    raise_option=None if self._raise_refused else "raise_refused=True",
                     dialect=self._library.dialect,
                 )
             return self._crawls[os.getpid()]
@@ -528,6 +579,8 @@ class Adapter(Generic[Request, Response, Transport]):
         if self._library.blocks or future.done():
             return _background.wait(future, blocking_timeout)
         return await asyncio.wrap_future(future)
+
+    # --- Sending a request, and reading its response -------------------------------------------
 
     async def _send(
         self,
@@ -597,19 +650,46 @@ class Adapter(Generic[Request, Response, Transport]):
         ruling = self._rule(shown)
         if inspect.isawaitable(ruling) and not self._library.blocks:
             ruling = await ruling
+        self._copy_changes_of_rule(shown, response)
+        return ruling
+
+    def _copy_changes_of_rule(self, shown: Response, response: Response) -> None:
+        """Gives the program's response what the rule has set in `shown`, which may be a copy of it."""
         # A rule may leave a note for the program, such as the page that it has parsed.
         for name in vars(shown).keys() - vars(response).keys():
             if not name.startswith("_"):
                 setattr(response, name, getattr(shown, name))
-        # It may also correct the encoding. A new twin shows what that was, without fixing it in the response.
-        encoding = None if shown is response else getattr(shown, "encoding", None)
+        if shown is response:
+            return
+        # It may also correct the encoding. A new copy shows what that was, without fixing it in the response.
+        encoding = getattr(shown, "encoding", None)
         if encoding and encoding != getattr(self._library.for_rule(response), "encoding", None):
             response.encoding = encoding  # type: ignore[attr-defined]
-        return ruling
 
     async def _discard(self, response: Response | Exception | None) -> None:
         if response is not None and not isinstance(response, Exception):
             await self._library.discard(response)
+
+
+def _rotation_policy(rotate: bool | None, max_leases: int | None, session: str | None) -> Policy | None:
+    """Returns how the leases change their exits, or None if they never do. An argument of None was left out."""
+    if rotate is not None:
+        switch("rotate", rotate)  # This raises an error for anything but True and False.
+    if rotate is False:
+        return None
+    if rotate and session:
+        raise ConfigurationError("a session keeps its exit: leave out either session or rotate=True")
+    has_no_maximum = max_leases is None
+    return Policy(from_start=bool(rotate), skips_waits=has_no_maximum, takes_extras=has_no_maximum)
+
+
+def _has_failed_for_good(outcome: Outcome) -> bool:
+    """Whether the last outcome of a page is a failure that the library should not retry either."""
+    if outcome.result == Result.OK:
+        return False
+    # A program that answers a challenge with a status such as 200 may then ask its library for a retry.
+    may_be_answered = outcome.block and outcome.looks_like_success
+    return not may_be_answered
 
 
 def _close_garbage(process: int, pool: Pool, log: CrawlLog) -> None:

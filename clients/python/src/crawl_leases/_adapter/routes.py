@@ -51,6 +51,8 @@ class Route(Generic[Response, Transport]):
 
 
 class Routes(Generic[Response, Transport]):
+    """The open routes by name, the latest one last. A request calls `choose`, `enter`, `leave` and then `give_back`."""
+
     def __init__(self, library: Library[Any, Response, Transport]) -> None:
         self._library = library
         self._lock = _background.lock()
@@ -79,16 +81,22 @@ class Routes(Generic[Response, Transport]):
     def enter(self, name: str, ticket: Ticket, hosts: int) -> tuple[Route[Response, Transport], list[Transport]]:
         """Counts a request on this route. Returns the route, and the transports that are no longer kept."""
         most_routes = _routes_to_keep(ticket, hosts)
-        unused = []
         with self._lock:
-            route = self._routes[name] = self._routes.get(name) or self._open(ticket)
+            route = self._routes.get(name) or self._open(ticket)
+            self._routes[name] = route
             self._routes.move_to_end(name)
             route.requests += 1
-            for age, (key, old) in enumerate(reversed(list(self._routes.items()))):
-                if (age >= most_routes or old.is_spent) and self._is_idle(old):
-                    del self._routes[key]
-                    unused.append(old.transport)
-        return route, unused
+            return route, self._remove_surplus(most_routes)
+
+    def _remove_surplus(self, most_routes: int) -> list[Transport]:
+        """Removes the idle routes that are spent or beyond the limit, and returns their transports. Hold the lock."""
+        unused = []
+        latest_first = reversed(list(self._routes.items()))
+        for rank, (name, route) in enumerate(latest_first):
+            if (rank >= most_routes or route.is_spent) and self._is_idle(route):
+                del self._routes[name]
+                unused.append(route.transport)
+        return unused
 
     def leave(self, route: Route[Response, Transport]) -> None:
         with self._lock:

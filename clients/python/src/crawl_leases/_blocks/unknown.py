@@ -11,7 +11,7 @@ another path. Real pages that differ only in numbers can be mistaken for one.
 
 import re
 from collections import deque
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import NamedTuple, TypeVar
 from urllib.parse import urljoin, urlsplit
@@ -36,6 +36,10 @@ MAX_LOCATION_CHARS = 200
 #: The bounds for the length of a marker, which is the text by which the suggested rule recognises a body.
 MIN_MARKER_BYTES = 4
 MAX_MARKER_BYTES = 60
+#: Captures the text that follows the opening tag of a title, a heading or a paragraph.
+TITLE_OR_PARAGRAPH = rb"<(?:title|h1|h2|p)\b[^<>]*>([^<]+)"
+#: A marker ends at a line break, and at a word with a digit or a slash, which may be an ID or a path.
+LINE_END_OR_ID = rb"[\r\n]|(?<!\S)\S*[\d/]\S*"
 
 #: How a rule reads the status and the body of each library's response.
 DIALECTS = {
@@ -91,21 +95,35 @@ def is_short(status: int, headers: Mapping[str, str]) -> bool:
 def look_of(url: str, status: int, headers: Mapping[str, str], body: bytes | None) -> Look | None:
     """Returns None for an HTML page that cannot be compared. `body` is whole and decompressed, or None."""
     if 300 <= status < 400:
-        location = headers.get("location", "").partition("?")[0]
-        target = host_and_path(url, location) or ""
-        # The warning quotes the location, so it must be short and have no password.
-        is_usable = target not in ("", host_and_path(url)) and len(location) <= MAX_LOCATION_CHARS
-        return Look(status, location, target) if is_usable and "@" not in location else Look(status)
+        return _look_of_redirect(url, status, headers)
     if status != 200:
         return Look(status)
     if headers.get("content-length") == "0":
         body = b""
     if body is None or len(body) > MAX_BODY_BYTES:
         return None if "html" in headers.get("content-type", "html").lower() else UNREAD
+    return Look(status, body=body, fingerprint=_fingerprint(url, body))
+
+
+def _look_of_redirect(url: str, status: int, headers: Mapping[str, str]) -> Look:
+    """Returns a look that has the redirect's target, or only its status if no warning could name that target."""
+    location = headers.get("location", "").partition("?")[0]
+    target = host_and_path(url, location) or ""
+    leads_elsewhere = target not in ("", host_and_path(url))
+    # The warning quotes the location, so it must be short and have no password.
+    can_be_quoted = len(location) <= MAX_LOCATION_CHARS and "@" not in location
+    if leads_elsewhere and can_be_quoted:
+        return Look(status, location, target)
+    return Look(status)
+
+
+def _fingerprint(url: str, body: bytes) -> int:
+    """Hashes the start of a body without what varies between copies of one block page: the path, numbers and IDs."""
     start = body[: 2 * COMPARED_BYTES]
-    if len(path := urlsplit(url).path) > 1:
+    path = urlsplit(url).path
+    if len(path) > 1:
         start = start.replace(path.encode(errors="replace"), b"")
-    return Look(status, body=body, fingerprint=hash(start.translate(None, HEX_DIGITS)[:COMPARED_BYTES]))
+    return hash(start.translate(None, HEX_DIGITS)[:COMPARED_BYTES])
 
 
 class Suspicion(NamedTuple):
@@ -158,7 +176,7 @@ class _Kind:
     #: How many of the site's pages were of this kind.
     pages: int = 0
     #: How often an exit has got this answer, and then another one. Such an answer is probably about the page.
-    ended: int = 0
+    broken_streaks: int = 0
 
 
 @dataclass
@@ -167,8 +185,9 @@ class _AnswerStreak:
 
     kind: _Kind
     #: How many pages of other kinds the site had served when it began.
-    other_pages: int
+    other_pages_before: int
     length: int = 0
+    #: The hashes of its latest URLs. To get the same body for the same URL again does not make it longer.
     urls: deque[int] = field(default_factory=lambda: deque(maxlen=ANSWER_STREAK))
 
 
@@ -176,12 +195,15 @@ class UnknownBlocks:
     """Watches the answers of one site for a block that is not known."""
 
     def __init__(self) -> None:
+        #: The present streak of each exit.
         self._streaks: dict[str, _AnswerStreak] = {}
+        #: The kinds of answers, by their `Look.key`.
         self._kinds: dict[object, _Kind] = {}
         #: How many redirects have led to each host and path.
         self._targets: dict[str, int] = {}
         #: The latest bodies of different kinds. We keep none until an exit gets a body twice.
         self._samples: dict[object, bytes] = {}
+        #: How many pages the site has served, of all kinds.
         self._pages = 0
         #: The key of the answer about which we have warned, for each topic.
         self._warned: dict[int | str, object] = {}
@@ -194,10 +216,11 @@ class UnknownBlocks:
         if look and look.target:
             _remember(self._targets, look.target, self._targets.get(look.target, 0) + 1, MAX_TARGETS)
         elif look and 300 <= look.status < 400:
+            # It has no target that we could compare. "Not Modified" stands for a page, though.
             if look.status == 304:
                 self._pages += 1
             return None
-        elif self._targets and (redirects := self._targets.get(host_and_path(url) or "")):
+        elif redirects := self._redirects_to(url):
             # This request follows a redirect. If many lead here, it may have got the block page.
             if redirects == 1:
                 self._pages += 1
@@ -205,69 +228,92 @@ class UnknownBlocks:
         streak = self._continue_streak(exit, url, look)
         if look is None or look is UNREAD:
             return None
-        earlier = self._samples.get(look.key)
+
+        # The previous body of this kind is read before the new one takes its place.
+        previous_body = self._samples.get(look.key)
         if look.body is not None and (self._samples or streak.length > 1):
             _remember(self._samples, look.key, look.body, MAX_SAMPLES)
-        is_long = streak.length >= ANSWER_STREAK * (1 + streak.kind.ended)
-        other_pages_since = self._pages - streak.kind.pages - streak.other_pages
-        if look.topic in self._warned or not is_long or other_pages_since < ANSWER_STREAK:
+        if look.topic in self._warned or not self._looks_like_block(look, streak):
             return None
-        if look.body is not None and self._is_usual(streak.kind):
-            return None
-        marker = self._find_marker(look.body, look.key, earlier) if look.body else b""
+        marker = self._find_marker(look.body, look.key, previous_body) if look.body else b""
         if marker is None:
             # No rule could tell this body from the others, so a much longer streak must come before we search again.
-            streak.kind.ended += 1
+            streak.kind.broken_streaks += 1
             return None
         self._warned[look.topic] = look.key
         return Suspicion(look, marker)
 
+    def _redirects_to(self, url: str) -> int:
+        """Returns how many redirects have led to the host and path of this URL."""
+        if not self._targets:
+            return 0  # This saves parsing the URL.
+        return self._targets.get(host_and_path(url) or "", 0)
+
     def _continue_streak(self, exit: str, url: str, look: Look | None) -> _AnswerStreak:
         """Counts the response, and returns the exit's streak. Another kind of answer begins a new one."""
-        key = look and look.key
+        # All pages that cannot be compared form one kind, whose key is None.
+        key = None if look is None else look.key
         streak = self._streaks.get(exit)
-        if streak is None or streak.kind.key != key:
-            if streak is not None:
-                streak.kind.ended += 1
+        if streak is not None and streak.kind.key != key:
+            streak.kind.broken_streaks += 1
+            streak = None
+        if streak is None:
             kind = self._kinds.get(key) or _Kind(key)
-            streak = _AnswerStreak(kind, self._pages - kind.pages)
+            streak = _AnswerStreak(kind, other_pages_before=self._pages - kind.pages)
         _remember(self._streaks, exit, streak, MAX_EXITS)
         _remember(self._kinds, key, streak.kind, MAX_KINDS)
         if look is None or look.status == 200:
             self._pages += 1
             streak.kind.pages += 1
-        if hash(url) not in streak.urls or (look and look.is_only_status):
+        is_new_url = hash(url) not in streak.urls
+        if is_new_url or (look is not None and look.is_only_status):
             streak.urls.append(hash(url))
             streak.length += 1
         return streak
 
+    def _looks_like_block(self, look: Look, streak: _AnswerStreak) -> bool:
+        """Whether the exit has got this answer for long enough, while the site has served other pages."""
+        needed_length = ANSWER_STREAK * (1 + streak.kind.broken_streaks)
+        if streak.length < needed_length:
+            return False
+        other_pages = self._pages - streak.kind.pages
+        if other_pages - streak.other_pages_before < ANSWER_STREAK:
+            return False
+        return look.body is None or not self._is_usual(streak.kind)
+
     def _is_usual(self, kind: _Kind) -> bool:
         """Whether this body is the site's ordinary one. Of two bodies that keep coming, the rarer is the block."""
-        exits_with_kind = sum(streak.kind is kind for streak in self._streaks.values())
-        keys = {UNREAD.key, *self._samples}
-        rivals = [
-            streak.kind for streak in self._streaks.values() if streak.kind is not kind and streak.kind.key in keys
-        ]
-        has_steady_rival = any(rival.pages >= ANSWER_STREAK and not rival.ended for rival in rivals)
-        return has_steady_rival and len(self._streaks) <= 2 * exits_with_kind
+        kinds_of_exits = [streak.kind for streak in self._streaks.values()]
+        exits_with_kind = sum(other is kind for other in kinds_of_exits)
+        keys_of_bodies = {UNREAD.key, *self._samples}
+        rivals = (other for other in kinds_of_exits if other is not kind and other.key in keys_of_bodies)
+        has_steady_rival = any(rival.pages >= ANSWER_STREAK and not rival.broken_streaks for rival in rivals)
+        return has_steady_rival and 2 * exits_with_kind >= len(kinds_of_exits)
 
-    def _find_marker(self, body: bytes, key: object, earlier: bytes | None) -> bytes | None:
-        """Returns a text that this body and the `earlier` one of its kind have, and that other bodies lack.
-
-        It prefers the title, then other text, and then markup. Words with digits are left out, as they may be IDs.
-        """
-        others = [sample for other, sample in self._samples.items() if other != key]
+    def _find_marker(self, body: bytes, key: object, previous_body: bytes | None) -> bytes | None:
+        """Returns a text that this body and the previous one of its kind have, and that other bodies lack."""
+        other_bodies = [sample for other_key, sample in self._samples.items() if other_key != key]
+        same_kind = previous_body or body
         start = body[: 2 * COMPARED_BYTES]
-        texts = re.findall(rb"<(?:title|h1|h2|p)\b[^<>]*>([^<]+)", start, re.IGNORECASE)
-        for text in (*texts, *re.split(rb"[<>]", start)):
-            for piece in re.split(rb"[\r\n]|(?<!\S)\S*[\d/]\S*", text):
-                marker = piece.strip()[:MAX_MARKER_BYTES]
-                is_steady = len(marker) >= MIN_MARKER_BYTES and marker in (earlier or body)
-                if is_steady and not any(marker in other for other in others):
-                    # A whole title or text keeps its delimiters, so that "Check" does not match "Checkout".
-                    whole = re.search(rb"(<title)?>\s*%b\s*<(/title>)?" % re.escape(marker), start)
-                    return bytes(whole[0] if whole and whole[0] in (earlier or body) else marker)
+        for marker in _possible_markers(start):
+            if marker in same_kind and not any(marker in other for other in other_bodies):
+                # A whole title or text keeps its delimiters, so that "Check" does not match "Checkout".
+                delimited = re.search(rb"(<title)?>\s*%b\s*<(/title>)?" % re.escape(marker), start)
+                if delimited and delimited[0] in same_kind:
+                    return bytes(delimited[0])
+                return bytes(marker)
         return None
+
+
+def _possible_markers(html: bytes) -> Iterator[bytes]:
+    """Yields the pieces of a body that could be its marker: first from titles and paragraphs, then from the rest."""
+    prominent_texts = re.findall(TITLE_OR_PARAGRAPH, html, re.IGNORECASE)
+    all_texts_and_tags = re.split(rb"[<>]", html)
+    for text in (*prominent_texts, *all_texts_and_tags):
+        for piece in re.split(LINE_END_OR_ID, text):
+            marker = piece.strip()[:MAX_MARKER_BYTES]
+            if len(marker) >= MIN_MARKER_BYTES:
+                yield marker
 
 
 def host_and_path(url: str, location: str = "") -> str | None:

@@ -39,6 +39,13 @@ REFUSED_OPTIONS = {
 
 
 class LeasedContext(Adapter[Navigation, SiteResponse, None]):
+    """The adapter of one browser context. `tab_page` is Playwright's page, and a `Page` is one URL with its attempts.
+
+    - `open` starts the relay and creates the context. Each new tab gets our `goto`.
+    - That calls `Adapter.fetch`, which calls `_attempt` and `_send` below until the page has come or is given up.
+    - When the context closes or Playwright stops, `_end` closes the relay and releases the lease.
+    """
+
     def __init__(self, pool: str | None, arguments: dict[str, Any], *, blocks: bool) -> None:
         """`arguments` has the options of the adapters and of `new_context`. `blocks` is true for the sync API."""
         for name in REFUSED_OPTIONS.keys() & arguments.keys():
@@ -46,17 +53,19 @@ class LeasedContext(Adapter[Navigation, SiteResponse, None]):
         self._context_options = {name: it for name, it in arguments.items() if name not in Options.__annotations__}
         given = {name: it for name, it in arguments.items() if name in Options.__annotations__}
         options = {"raise_refused": True, "requests_per_proxy": MAX_PACED, **given}
+        named_session = session_name(options.get("session"))
+        options["session"] = named_session or f"browser-{uuid.uuid4()}"
         #: Whether it may change its exit freely. That is so until its first page, unless the user has named a session.
-        self._may_change_exit = not session_name(options.get("session"))
+        self._may_change_exit = not named_session
         #: Whether a challenge that the browser does not pass is retried like other blocks, because nobody wants it.
-        self._retries_challenges = self._may_change_exit and bool(options["raise_refused"])
-        options["session"] = session_name(options.get("session")) or f"browser-{uuid.uuid4()}"
+        self._retries_challenges = not named_session and bool(options["raise_refused"])
         self._relay = Relay(self._lease_for, lambda: self._crawl().pool)
-        kind = BlockingBrowser if blocks else Browser
-        super().__init__(kind(self._relay.failures, has_rule=options.get("rule") is not None), pool, **options)
-        #: The number of tabs that are loading a page, and the route that they share.
-        self._loading = 0
-        self._route = ""
+        library_class = BlockingBrowser if blocks else Browser
+        library = library_class(self._relay.failures, has_rule=options.get("rule") is not None)
+        super().__init__(library, pool, **options)
+        #: The number of tabs that are loading a page, and the route through the exit that they share.
+        self._loading_tabs = 0
+        self._route_of_loading_tabs = ""
 
     async def open(self, browser: Any) -> Any:
         """Returns the context. Its leases end when it closes."""
@@ -66,6 +75,12 @@ class LeasedContext(Adapter[Navigation, SiteResponse, None]):
         except BaseException:
             _background.submit(self._relay.close())
             raise
+        self._end_with(context)
+        context.on("page", self._replace_goto)
+        return context
+
+    def _end_with(self, context: Any) -> None:
+        """Arranges for `_end` to run when the context closes, or when the connection to Playwright does."""
         connection = connection_of(context)
 
         def end(*_: object) -> None:
@@ -80,36 +95,39 @@ class LeasedContext(Adapter[Navigation, SiteResponse, None]):
         if connection is not None:
             connection.on("close", end)
         context.on("close", end)
-        context.on("page", self._attach)
-        return context
 
     async def _end(self) -> None:
         await self._result(_background.submit(self._relay.close()))
         await self.close()
 
-    def _attach(self, page: Any) -> None:
-        goto = page.goto
+    def _replace_goto(self, tab_page: Any) -> None:
+        """Gives a new tab a `goto` that goes through the adapter."""
+        goto = tab_page.goto
 
         @wraps(goto)
         async def load(url: str, **options: Any) -> Any:
-            return await self._goto(page, goto, urljoin(self._context_options.get("base_url") or "", url), options)
+            whole_url = urljoin(self._context_options.get("base_url") or "", url)
+            return await self._goto(tab_page, goto, whole_url, options)
 
         @wraps(goto)
         def load_blocking(url: str, **options: Any) -> Any:
             return run_blocking(load(url, **options))
 
-        page.goto = load_blocking if self._library.blocks else load
+        tab_page.goto = load_blocking if self._library.blocks else load
 
-    async def _goto(self, page: Any, goto: Callable[..., Any], url: str, options: dict[str, Any]) -> Any:
-        if not urlsplit(url).scheme:
+    async def _goto(self, tab_page: Any, goto: Callable[..., Any], url: str, options: dict[str, Any]) -> Any:
+        """Loads the URL with retries, and returns Playwright's response. `goto` is Playwright's own method."""
+        scheme = urlsplit(url).scheme
+        if not scheme:
             raise ConfigurationError("page.goto needs a whole URL, such as https://shop.example.com/, or base_url")
-        only_scrolls = "#" in url and urldefrag(url).url == urldefrag(page.url).url
-        if urlsplit(url).scheme not in ("http", "https") or only_scrolls or page.is_closed():
+        only_scrolls = "#" in url and urldefrag(url).url == urldefrag(tab_page.url).url
+        if scheme not in ("http", "https") or only_scrolls or tab_page.is_closed():
+            # No request will leave, so no lease is needed.
             return await result_of(goto(url, **options))
         self._relay.let_go()
         navigation = Navigation(url, options)
-        with Documents(page) as documents:
-            tab = Tab(page, goto, documents)
+        with Documents(tab_page) as documents:
+            tab = Tab(tab_page, goto, documents)
             token = running_tab.set(tab)
             try:
                 response = await self.fetch(navigation, "GET", url)
@@ -132,8 +150,9 @@ class LeasedContext(Adapter[Navigation, SiteResponse, None]):
         attempted = await super()._attempt(page, call, resumed, is_repeated=is_repeated)
         if attempted is None:
             return None
-        self._may_change_exit &= attempted.outcome.result != Result.OK
-        if self._may_change_exit and attempted.outcome.is_proxy_at_fault:
+        if attempted.outcome.result == Result.OK:
+            self._may_change_exit = False  # From its first page on, the context keeps its exit.
+        elif self._may_change_exit and attempted.outcome.is_proxy_at_fault:
             page.crawl.pool.reports.replace_exit(attempted.ticket, {"result": "OK"})
         return attempted
 
@@ -141,26 +160,26 @@ class LeasedContext(Adapter[Navigation, SiteResponse, None]):
         self, crawl: Crawl, ticket: Ticket, request: Navigation, url: str, *_: Any, **__: Any
     ) -> tuple[SiteResponse | Exception, Outcome]:
         """Switches the relay to the ticket's exit, and loads the page."""
-        page = running_tab.get().page
+        tab_page = running_tab.get().page
         if self._may_change_exit:
             crawl.pool.feedback.expect_move(ticket)
         # The relay cannot tell tabs apart, so it changes its exit only while none is loading.
-        while self._loading and self._route != ticket.route:
-            await result_of(page.wait_for_timeout(POLL_MILLISECONDS))
-        self._loading += 1
-        self._route = ticket.route
+        while self._loading_tabs and self._route_of_loading_tabs != ticket.route:
+            await result_of(tab_page.wait_for_timeout(POLL_MILLISECONDS))
+        self._loading_tabs += 1
+        self._route_of_loading_tabs = ticket.route
         # A retry or a control request from the cache would say nothing about the exit.
         skips_cache = request.was_sent
         try:
             await self._result(_background.submit(self._relay.switch(ticket)))
             if skips_cache:
-                await result_of(page.route(*WITHOUT_CACHE))
+                await result_of(tab_page.route(*WITHOUT_CACHE))
             response, outcome = await self._send_and_follow(crawl, ticket, request, url)
         finally:
-            self._loading -= 1
+            self._loading_tabs -= 1
             if skips_cache:
                 with suppress(Exception):  # The page may be closed.
-                    await result_of(page.unroute(*WITHOUT_CACHE))
+                    await result_of(tab_page.unroute(*WITHOUT_CACHE))
         if self._retries_challenges:
             outcome = replace(outcome, is_challenge=False)
         return response, outcome
@@ -175,12 +194,13 @@ class LeasedContext(Adapter[Navigation, SiteResponse, None]):
             response, outcome = await super()._send(crawl, ticket, request, url, ticket.route)
             if isinstance(response, Exception) or reloads == MAX_RELOADS:
                 break
-            if not (response.is_gone or may_pass(outcome)):
+            may_reload = response.is_gone or may_pass(outcome)
+            if not may_reload:
                 break
             reloaded = await tab.documents.next(response.original)
             if reloaded is None:
                 break
-            tab.note_reload(reloaded)
+            tab.note_reload(reloaded)  # With this, the next `_send` reads that document, and requests nothing.
         return response, outcome
 
     async def _lease_for(self, host: str) -> Ticket:

@@ -102,13 +102,33 @@ def _url_error_class(library_error: type[Exception]) -> type[UnusableUrl]:
 def _in_time(options: dict[str, Any]) -> dict[str, Any]:
     """Returns the options of a navigation, with a timeout that ends by the deadline."""
     seconds_left = running_deadline.get().shorten()
+    if seconds_left is None:
+        return options
     timeout = options.get("timeout")
     if timeout is None:
         timeout = DEFAULT_TIMEOUT
     # Playwright counts in milliseconds, and takes 0 for no limit.
-    if seconds_left is None or 0 < timeout < 1000 * seconds_left:
+    milliseconds_left = 1000 * seconds_left
+    if 0 < timeout < milliseconds_left:
         return options
-    return options | {"timeout": 1000 * seconds_left}
+    return options | {"timeout": milliseconds_left}
+
+
+def _is_network_error(error: Exception, last_status: int) -> bool:
+    """Whether `goto` has failed for lack of a response. `last_status` is that of its last response, or 0."""
+    if type(error).__name__ == "TimeoutError":
+        # If the document has come, the timeout is the fault of something else that the page loads.
+        return last_status != 200
+    return NETWORK_ERROR.match(str(error)) is not None
+
+
+async def _wait_for_error_page(page: Any, error: Exception) -> None:
+    """Waits until Chromium shows its page for this error. Only its own errors, which begin with `net::`, have one."""
+    if "net::" not in str(error):
+        return
+    deadline = monotonic() + ERROR_PAGE_SECONDS
+    while not page.url.startswith(ERROR_PAGE) and monotonic() < deadline:
+        await result_of(page.wait_for_timeout(POLL_MILLISECONDS))
 
 
 class Browser(Library[Navigation, SiteResponse, None]):
@@ -128,11 +148,15 @@ class Browser(Library[Navigation, SiteResponse, None]):
         pass
 
     async def send(self, transport: None, request: Navigation, meter: Meter) -> SiteResponse:
+        """Loads the page in the running tab, or only reads it if it has just reloaded itself."""
         tab = running_tab.get()
-        if (response := tab.reloaded) is None:
+        if tab.reloaded is None:
             response = await self._navigate(tab, request)
-        elif (state := request.options.get("wait_until")) != "commit":
-            await result_of(tab.page.wait_for_load_state(state, timeout=_in_time(request.options).get("timeout")))
+        else:
+            response = tab.reloaded
+            state = request.options.get("wait_until")
+            if state != "commit":
+                await result_of(tab.page.wait_for_load_state(state, timeout=_in_time(request.options).get("timeout")))
         body = b""
         text = ""
         is_gone = False
@@ -159,26 +183,28 @@ class Browser(Library[Navigation, SiteResponse, None]):
         try:
             response = await result_of(tab.goto(request.url, **_in_time(request.options)))
         except Exception as caught:
+            # It is handled outside of this block, so that it does not become the context of later errors.
             error = caught
         else:
             response = documents.parsed or response
             if not response:
                 raise LeaseError(f"the browser shows no response for {request.url}")
             return response
-        status = documents.latest.status if documents.latest else 0
-        is_timeout = type(error).__name__ == "TimeoutError"
-        # If the document has come, a timeout is the fault of something else that the page loads.
-        is_network_error = status != 200 if is_timeout else NETWORK_ERROR.match(str(error))
-        if not is_network_error:
+        return await self._response_despite(error, tab)
+
+    async def _response_despite(self, error: Exception, tab: Tab) -> Any:
+        """Returns the response if `goto` has failed only for an error status without a body. Otherwise it raises."""
+        documents = tab.documents
+        last_status = documents.latest.status if documents.latest else 0
+        if not _is_network_error(error, last_status):
             raise error
-        deadline = monotonic() + (ERROR_PAGE_SECONDS if "net::" in str(error) else 0)
-        while not page.url.startswith(ERROR_PAGE) and monotonic() < deadline:
-            await result_of(page.wait_for_timeout(POLL_MILLISECONDS))
-        if "ERR_HTTP_RESPONSE_CODE_FAILURE" in str(error) and status >= 400:
+        await _wait_for_error_page(tab.page, error)
+        if "ERR_HTTP_RESPONSE_CODE_FAILURE" in str(error) and last_status >= 400:
             return documents.latest
         if "ERR_PROXY_CONNECTION_FAILED" in str(error):
             raise ConfigurationError("the browser cannot reach this program on 127.0.0.1: start it on this machine")
-        raise NoResponse(error) from self._failures.get(urlsplit(documents.requested_url).hostname)
+        failure_at_proxy = self._failures.get(urlsplit(documents.requested_url).hostname)
+        raise NoResponse(error) from failure_at_proxy
 
     def request_headers(self, request: Navigation) -> Mapping[str, str]:
         """Returns none. They would only show a login, and a context keeps its exit anyway."""

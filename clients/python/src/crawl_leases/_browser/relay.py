@@ -38,7 +38,8 @@ class Relay:
         self._pool = pool
         self._ticket: Ticket | None = None
         self._connections: dict[StreamWriter, asyncio.Task[None]] = {}
-        #: By host: how far the last connection has got, unless it has passed the proxy.
+        #: By host: how far the last connection has got, unless it has passed the proxy. Each step is noted as a failure
+        #: before it begins, so that the entry is right whenever the connection breaks or the browser gives up.
         self.failures: dict[str | None, TunnelFailure] = {}
 
     async def start(self) -> str:
@@ -84,52 +85,55 @@ class Relay:
     async def _serve(self, from_browser: StreamReader, browser: StreamWriter) -> None:
         """Connects one connection of the browser to the exit, and keeps `failures` up to date at each step."""
         head = await from_browser.readuntil(END_OF_HEAD)
-        if not (line := REQUEST_LINE.match(head)):
+        line = REQUEST_LINE.match(head)
+        if line is None:
             return
         authority = (line["tunnel"] or line["server"]).decode()
         host = urlsplit(f"//{authority}").hostname or ""
         ticket = await self._exit_for(host)
         if ticket is None:
             return
-        self.failures[host] = TunnelFailure(None)
+        self.failures[host] = TunnelFailure(None)  # The proxy has not been reached yet.
         exit = ticket.present_exit or ticket.exit  # Its password may be newer.
         from_proxy, proxy = await connect_to_proxy(exit, limit=MAX_HEAD_BYTES)
         is_tunnel = line["tunnel"] is not None
         if is_tunnel:
-            self.failures[host] = TunnelFailure(b"")
+            self.failures[host] = TunnelFailure(b"")  # The proxy has not answered the CONNECT yet.
         else:
             self.failures.pop(host, None)
         with closing(proxy):
             upload = asyncio.create_task(self._upload(ticket, exit.authorization, head, from_browser, proxy))
             try:
                 answer = await from_proxy.readuntil(END_OF_HEAD)
-                status = answer.partition(b" ")[2]
-                # The browser does not get the proxy's refusal, because after a 407 it would ask for a password.
-                if status.startswith(b"407") or (is_tunnel and not status.startswith(b"2")):
+                if _is_refusal_of_proxy(answer, is_tunnel=is_tunnel):
                     self.failures[host] = TunnelFailure(answer)
+                    # The browser does not get the proxy's refusal, because after a 407 it would ask for a password.
                     browser.write(b"HTTP/1.1 503 No Tunnel" + END_OF_HEAD if is_tunnel else b"")
                     return
                 self.failures.pop(host, None)
                 await self._send(ticket, answer, browser)
-                while chunk := await from_proxy.read(CHUNK_BYTES):
-                    await self._send(ticket, chunk, browser)
+                await self._pass_on_all(ticket, from_proxy, browser)
             finally:
                 upload.cancel()
 
     async def _exit_for(self, host: str) -> Ticket | None:
         """Returns the present ticket, or a new one if its lease has left the exit, or None without a proxy."""
-        while (ticket := self._ticket) is None or ticket.present_exit is None:
+        while True:
+            ticket = self._ticket
+            if ticket is not None and ticket.present_exit is not None:
+                return ticket
+            earlier_target = ticket.wanted.target if ticket else None
             try:
-                earlier_target = ticket.wanted.target if ticket else None
-                new = await self._lease_for(earlier_target or host)
+                new_ticket = await self._lease_for(earlier_target or host)
             except LeaseError as error:
                 log.warning("the browser cannot connect to %s: %s", host, error)
                 return None
+            # During that wait, `switch` or another connection may have set a ticket, which then stays.
             if self._ticket is ticket:
-                self._hold(new)
-        return ticket
+                self._hold(new_ticket)
 
     def _hold(self, ticket: Ticket) -> None:
+        """Makes this the present ticket, and keeps its lease from being released."""
         self.let_go()
         self._ticket = ticket
         self._pool().feedback.keep_for_browser(ticket, is_held=True)
@@ -143,19 +147,36 @@ class Relay:
             while (line := REQUEST_LINE.match(head)) is not None:
                 await self._send(ticket, head.removesuffix(END_OF_HEAD) + login + END_OF_HEAD, proxy)
                 if line["tunnel"] or OPEN_ENDED.search(head):
-                    while chunk := await from_browser.read(CHUNK_BYTES):
-                        await self._send(ticket, chunk, proxy)
+                    await self._pass_on_all(ticket, from_browser, proxy)
                     return
-                found = CONTENT_LENGTH.search(head)
-                length = int(found[1]) if found else 0
-                for sent in range(0, length, CHUNK_BYTES):
-                    chunk = await from_browser.readexactly(min(CHUNK_BYTES, length - sent))
-                    await self._send(ticket, chunk, proxy)
+                await self._pass_on_body(ticket, head, from_browser, proxy)
                 head = await from_browser.readuntil(END_OF_HEAD)
 
+    async def _pass_on_all(self, ticket: Ticket, reader: StreamReader, writer: StreamWriter) -> None:
+        """Copies data until the reader's side ends."""
+        while chunk := await reader.read(CHUNK_BYTES):
+            await self._send(ticket, chunk, writer)
+
+    async def _pass_on_body(self, ticket: Ticket, head: bytes, reader: StreamReader, writer: StreamWriter) -> None:
+        """Copies as many bytes as the Content-Length in this head announces."""
+        found = CONTENT_LENGTH.search(head)
+        length = int(found[1]) if found else 0
+        for sent in range(0, length, CHUNK_BYTES):
+            chunk = await reader.readexactly(min(CHUNK_BYTES, length - sent))
+            await self._send(ticket, chunk, writer)
+
     async def _send(self, ticket: Ticket, data: bytes, writer: StreamWriter) -> None:
+        """Writes the data, and counts it for the ticket's lease."""
         if ticket.present_exit is None:
             raise ConnectionAbortedError("the lease has left this exit")
         self._pool().reports.count(ticket, bytes=len(data))
         writer.write(data)
         await writer.drain()
+
+
+def _is_refusal_of_proxy(answer: bytes, *, is_tunnel: bool) -> bool:
+    """Whether this head of a response is the proxy's refusal. Without a tunnel, only a 407 is certain to be one."""
+    _, _, from_status = answer.partition(b" ")
+    if is_tunnel:
+        return not from_status.startswith(b"2")
+    return from_status.startswith(b"407")

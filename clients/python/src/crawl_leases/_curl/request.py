@@ -54,6 +54,8 @@ def check_arguments(arguments: Mapping[str, Any]) -> None:
 
 @dataclass
 class Request:
+    """One call of curl_cffi's `session.request`, with all that is needed to make it again through another exit."""
+
     method: str
     url: str
     #: The attributes of the session, and the keyword arguments of its method `request`.
@@ -68,25 +70,21 @@ class Request:
 
     @classmethod
     def of(cls, session: BaseSession[Any], method: str, url: str, arguments: dict[str, Any]) -> Self:
+        """Checks the program's call, and returns its first request. That takes `arguments` over, and changes them."""
         settings = {name: getattr(session, name) for name in SETTINGS}
         check_arguments(settings | {"retry": session.retry.count})
         check_arguments(arguments)
-        for params in filter(None, (session.params, arguments.pop("params", None))):
-            url = update_url_params(url, params)
-        url = urljoin(session.base_url, url) if session.base_url else url
-        # As in curl, the scheme may be missing or in upper case.
-        if not re.match(r"\w+://", url):
-            url = f"http://{url}"
-        scheme, rest = url.split("://", 1)
-        url = f"{scheme.lower()}://{rest}"
-        _origin(url)  # This raises an error for a URL that no proxy serves.
+        whole_url = _whole_url(session, url, arguments.pop("params", None))
+        _origin(whole_url)  # This raises an error for a URL that no proxy serves.
         if arguments.get("multipart"):
             # curl_cffi would add these parts again in each attempt.
             for name, value in (arguments.pop("data", None) or {}).items():
                 arguments["multipart"].addpart(name=name, data=value.encode() if isinstance(value, str) else value)
-        request = cls(method.upper(), url, settings | {"params": None, "base_url": None}, arguments)
+        # The URL now includes these two settings, so curl_cffi must not apply them again.
+        request = cls(method.upper(), whole_url, settings | {"params": None, "base_url": None}, arguments)
         request.position = position_in(request._body)
-        request.jar = None if session.discard_cookies or arguments.get("discard_cookies") else session.cookies
+        discards_cookies = session.discard_cookies or arguments.get("discard_cookies")
+        request.jar = None if discards_cookies else session.cookies
         return request
 
     def option(self, name: str) -> Any:
@@ -110,20 +108,27 @@ class Request:
     def headers(self) -> Headers:
         """The headers as far as they show a login. curl makes the real ones later, so some values are placeholders."""
         headers = Headers(self.settings["headers"])
-        url = urlsplit(self.url)
         headers.update(self.arguments.get("headers"))
-        # curl_cffi gives a cookie without a domain the host of the request, and adds ".local" to a host without a dot.
-        morsels = self.settings["cookies"].get_cookies_for_curl(CurlRequest(self.url, headers, self.method))
-        hosts = (f".{url.hostname}", f".{url.hostname}.local")
-        matching = [it for it in morsels if any(host.endswith(f".{it.hostname.lstrip('.')}") for host in hosts)]
-        cookies = [f"{it.name}={it.value}" for it in matching]
+        cookies = self._cookies_of_session(headers)
         if self.arguments.get("cookies") or headers.get("cookie"):
             cookies.append("own=sent")
         if cookies:
             headers["cookie"] = "; ".join(cookies)
-        if self.option("auth") or url.username:
+        if self.option("auth") or urlsplit(self.url).username:
             headers["authorization"] = "sent"
         return headers
+
+    def _cookies_of_session(self, headers: Headers) -> list[str]:
+        """Returns `name=value` for each cookie in the settings whose domain includes the host of this request."""
+        hostname = urlsplit(self.url).hostname
+        # curl_cffi gives a cookie without a domain the host of the request, and adds ".local" to a host without a dot.
+        hosts = (f".{hostname}", f".{hostname}.local")
+        cookies = []
+        for cookie in self.settings["cookies"].get_cookies_for_curl(CurlRequest(self.url, headers, self.method)):
+            domain = f".{cookie.hostname.lstrip('.')}"
+            if any(host.endswith(domain) for host in hosts):
+                cookies.append(f"{cookie.name}={cookie.value}")
+        return cookies
 
     def keep_cookies(self, response: Any) -> None:
         """Stores the cookies of the response in the session's jar, and in a hop's own copy of that."""
@@ -153,9 +158,11 @@ class Request:
         """Returns the URL of a redirect that is to be followed, and otherwise an empty string."""
         if not (self.option("allow_redirects") and 300 <= response.status_code < 400):
             return ""
+        if response.redirect_url:
+            return str(response.redirect_url)
         # curl names the URL only after the whole body, but a stream returns earlier.
         locations = [value for name, value in response.headers.raw if name.lower() == b"location" and value]
-        if response.redirect_url or not locations:
+        if not locations:
             return str(response.redirect_url)
         location = quote(locations[0], safe=string.punctuation)
         try:
@@ -166,14 +173,11 @@ class Request:
     def follow(self, response: Any) -> Self:
         """Returns the request that this redirect asks for."""
         limit = self.option("max_redirects")
-        if 0 <= limit <= len(self.history):
+        has_limit = limit >= 0
+        if has_limit and len(self.history) >= limit:
             self.complete(response)
             raise TooManyRedirects(f"Maximum ({limit}) redirects followed", CurlECode.TOO_MANY_REDIRECTS, response)
-        # This binds the cookies without a domain to the first host, as curl does.
-        cookies = Cookies()
-        for source in (self.settings["cookies"], Cookies(self.arguments.get("cookies"))):
-            cookies.update_cookies_from_curl(source.get_cookies_for_curl(response.request))
-        cookies.update_cookies_from_curl_changes(response.infos[CurlInfo.COOKIECHANGES])
+        cookies = self._cookies_after(response)
         hop = replace(
             self,
             url=self.target_of(response),
@@ -187,33 +191,66 @@ class Request:
         if is_see_other or is_moved_post:
             hop.method = "GET"
             hop.position = None
-            hop._remove(BODY_ARGUMENTS, BODY_HEADERS)
+            hop._remove(arguments=BODY_ARGUMENTS, headers=BODY_HEADERS)
         elif not self.can_resend:
             message = "the redirect needs the request's body again, but that can be read only once"
             raise UnrewindableBodyError(message, CurlECode.SEND_FAIL_REWIND, response)
-        if _origin(hop.url) != _origin(self.url):
+        if _origin(hop.url) == _origin(self.url):
+            self._pass_on_login_of_url(hop)
+        else:
             hop.settings["auth"] = None
-            hop._remove(("auth",), ORIGIN_HEADERS)
-        elif (login := urlsplit(self.url)).username and not (self.option("auth") or urlsplit(hop.url).username):
-            hop.arguments["auth"] = unquote(login.username), unquote(login.password or "")
+            hop._remove(arguments=("auth",), headers=ORIGIN_HEADERS)
         return hop
 
+    def _cookies_after(self, redirect: Any) -> Cookies:
+        """Returns the cookies for the next hop: those of the session, of the request and of the redirect."""
+        # This binds the cookies without a domain to the first host, as curl does.
+        cookies = Cookies()
+        for source in (self.settings["cookies"], Cookies(self.arguments.get("cookies"))):
+            cookies.update_cookies_from_curl(source.get_cookies_for_curl(redirect.request))
+        cookies.update_cookies_from_curl_changes(redirect.infos[CurlInfo.COOKIECHANGES])
+        return cookies
+
+    def _pass_on_login_of_url(self, hop: Self) -> None:
+        """Gives the hop the user and the password in this request's URL, unless it has another login."""
+        url = urlsplit(self.url)
+        if not url.username or self.option("auth") or urlsplit(hop.url).username:
+            return
+        hop.arguments["auth"] = unquote(url.username), unquote(url.password or "")
+
     def without_login(self) -> Self:
+        """Returns a copy without cookies and without `auth`."""
         settings = self.settings | {"headers": Headers(), "cookies": Cookies(), "auth": None}
         anonymous = replace(self, settings=settings, arguments=self.arguments | {"headers": self.headers})
-        anonymous._remove(("auth", "cookies"), LOGIN_HEADERS)
+        anonymous._remove(arguments=("auth", "cookies"), headers=LOGIN_HEADERS)
         return anonymous
 
     def front_page(self) -> Self:
+        """Returns a GET for the site's front page, without a login or a body."""
         front = replace(self.without_login(), method="GET", url=front_page.url_of(self.url), position=None, history=())
         page_headers = tuple(name for name in front.arguments["headers"] if not front_page.keeps_header(name))
-        front._remove((*BODY_ARGUMENTS, "stream"), page_headers)
+        front._remove(arguments=(*BODY_ARGUMENTS, "stream"), headers=page_headers)
         return front
 
     def _remove(self, arguments: tuple[str, ...], headers: tuple[str, ...]) -> None:
         self.arguments |= dict.fromkeys(arguments)
         for name in headers:
             self.arguments["headers"].pop(name, None)
+
+
+def _whole_url(session: BaseSession[Any], url: str, params: Any) -> str:
+    """Returns the URL that curl_cffi would request: with all parameters, the session's base URL and a scheme."""
+    if session.params:
+        url = update_url_params(url, session.params)
+    if params:
+        url = update_url_params(url, params)
+    if session.base_url:
+        url = urljoin(session.base_url, url)
+    # As in curl, the scheme may be missing or in upper case.
+    if not re.match(r"\w+://", url):
+        url = f"http://{url}"
+    scheme, rest = url.split("://", 1)
+    return f"{scheme.lower()}://{rest}"
 
 
 def _origin(url: str) -> tuple[object, ...]:

@@ -107,6 +107,7 @@ class Api:
         self._cluster = cluster
         self._http = Http(cluster)
         self._path = f"/apis/{GROUP_VERSION}/namespaces/{quote(self.namespace)}/proxyleases"
+        #: The temporary failure of the last request. The next response clears it.
         self._failure: LeaseError | None = None
         self._last_outage = -math.inf
         self._no_batches_until = -math.inf
@@ -177,7 +178,11 @@ class Api:
         return [_decode(item) for item, _ in zip(answer["items"], items, strict=True)]
 
     def is_temporary(self, error: LeaseError) -> bool:
-        return is_outage(error) or (monotonic() < self._last_outage + STARTUP_SECONDS and _may_be_starting(error))
+        """Whether the request may succeed if it is repeated."""
+        if is_outage(error):
+            return True
+        is_soon_after_outage = monotonic() < self._last_outage + STARTUP_SECONDS
+        return is_soon_after_outage and _may_be_starting(error)
 
     async def credentials(self, name: str) -> str:
         """Returns the URL of the proxy with user and password."""
@@ -194,20 +199,11 @@ class Api:
     async def wait_while_pending(self, lease: Lease) -> Lease:
         """Watches the lease until it has a proxy, or until it has ended."""
         while lease.phase == "Pending":
-            path = f"{self._path}?watch=true&fieldSelector=metadata.name%3D{lease.name}"
-            url = f"{path}&resourceVersion={lease.resource_version}"
             pause = random.uniform(0.5, 1)
             await self._wait_while_overloaded()
             try:
-                # The API server may be gone without having closed the connection.
-                async with asyncio.timeout(REQUEST_TIMEOUT), aclosing(self._http.lines(url)) as lines:
-                    async for line in lines:
-                        event = json.loads(line)
-                        if event["type"] not in ("ADDED", "MODIFIED"):
-                            break
-                        lease = Lease.parse(event["object"])
-                        if lease.phase != "Pending":
-                            return lease
+                if (decided := await self._watch(lease)) is not None:
+                    return decided
             except WatchRefused as error:
                 pause = max(pause, self._note_refusal(error.response).retry_after)
             except (OSError, EOFError, ValueError) as error:
@@ -215,6 +211,21 @@ class Api:
             await asyncio.sleep(pause)
             lease = await self.get(lease.name)
         return lease
+
+    async def _watch(self, pending: Lease) -> Lease | None:
+        """Runs one watch. Returns the lease when it is no longer pending, or None if the watch ends before that."""
+        path = f"{self._path}?watch=true&fieldSelector=metadata.name%3D{pending.name}"
+        url = f"{path}&resourceVersion={pending.resource_version}"
+        # The API server may be gone without having closed the connection.
+        async with asyncio.timeout(REQUEST_TIMEOUT), aclosing(self._http.lines(url)) as lines:
+            async for line in lines:
+                event = json.loads(line)
+                if event["type"] not in ("ADDED", "MODIFIED"):
+                    break
+                lease = Lease.parse(event["object"])
+                if lease.phase != "Pending":
+                    return lease
+        return None
 
     async def _wait_while_overloaded(self) -> None:
         if (pause := self.not_before - monotonic()) > 0:
@@ -235,17 +246,12 @@ class Api:
         patience: float = PATIENCE,
         seconds: int = 0,
     ) -> Any:
-        """Sends a request, and returns the JSON of the response. Temporary failures are repeated for `patience`
-        seconds.
+        """Sends a request, and returns the JSON of the response.
 
-        `seconds` limits each attempt. If it is 0, REQUEST_TIMEOUT applies.
+        Temporary failures are repeated for `patience` seconds. `seconds` limits each attempt. If it is 0,
+        REQUEST_TIMEOUT applies.
         """
-        # A status code of another integer type, such as NumPy's, must not make a whole batch fail.
-        content = (
-            json.dumps({"apiVersion": GROUP_VERSION, **body}, default=operator.index).encode()
-            if body is not None
-            else b""
-        )
+        content = _as_json(body)
         deadline = monotonic() + patience
         delay = FIRST_DELAY
         token_renewed = False
@@ -259,9 +265,8 @@ class Api:
             except ssl.SSLCertVerificationError as error:
                 raise ConfigurationError(f"the certificate of {self._cluster.server} is not trusted: {error}") from None
             except (OSError, EOFError, ValueError, asyncio.LimitOverrunError) as error:
-                pause = 0.0
-                failure = ApiUnreachable(f"no answer from {self._cluster.server}: {error!r}")
-                failure.__cause__ = error if isinstance(error, ConnectionRefusedError) else None
+                failure = self._unreachable(error)
+                retry_after = 0.0
             else:
                 self._failure = None
                 if response.status < 300:
@@ -273,17 +278,33 @@ class Api:
                 failure = self._note_refusal(response)
                 if not self.is_temporary(failure):
                     raise failure
-                pause = failure.retry_after
+                retry_after = failure.retry_after
+
+            # The failure is temporary, so wait and try again.
             self._failure = failure
             if is_outage(failure):
                 self._last_outage = monotonic()
             # Random, so that many clients do not come back at the same moment.
-            pause = max(pause, delay * random.uniform(0.5, 1))
+            pause = max(retry_after, delay * random.uniform(0.5, 1))
             delay = min(2 * delay, MAX_DELAY)
             if monotonic() + pause > deadline:
                 raise failure
             log.debug("%s %s is repeated in %.1f s: %s", method, path or "proxyleases", pause, failure)
             await asyncio.sleep(pause)
+
+    def _unreachable(self, error: Exception) -> ApiUnreachable:
+        """Returns the error for a request without an answer. Its cause tells `was_not_served` if it has never left."""
+        failure = ApiUnreachable(f"no answer from {self._cluster.server}: {error!r}")
+        failure.__cause__ = error if isinstance(error, ConnectionRefusedError) else None
+        return failure
+
+
+def _as_json(body: Mapping[str, Any] | None) -> bytes:
+    """Returns the content of a request, which is empty without a body."""
+    if body is None:
+        return b""
+    # A status code of another integer type, such as NumPy's, must not make a whole batch fail.
+    return json.dumps({"apiVersion": GROUP_VERSION, **body}, default=operator.index).encode()
 
 
 def _encode(item: Item) -> dict[str, Any]:
@@ -330,7 +351,9 @@ def is_outage(error: BaseException) -> bool:
 def exceeds_quota(error: BaseException | None) -> bool:
     if not isinstance(error, ApiError) or error.status != 403:
         return False
-    return QUOTA_EXCEEDED in error.causes if error.causes else QUOTA_WORDS_OF_OLD_SERVERS in str(error)
+    if error.causes:
+        return QUOTA_EXCEEDED in error.causes
+    return QUOTA_WORDS_OF_OLD_SERVERS in str(error)
 
 
 def _may_be_starting(error: LeaseError) -> bool:

@@ -36,6 +36,13 @@ _shared: dict[int, "CrawlLog"] = {}
 
 
 class CrawlLog:
+    """Counts each request for its site and for the whole crawl, both for the present minute and in total.
+
+    - It begins idle, and the first request starts the timer of a minute.
+    - At the end of a minute, it writes a line for each busy site. If there was none, it is idle again.
+    - `end` writes the summary and forgets the counts, so that it is idle too.
+    """
+
     def __init__(self) -> None:
         self._lock = _background.lock()
         #: The open adapters, and the number of requests before the first of them.
@@ -51,6 +58,7 @@ class CrawlLog:
         self._sites: OrderedDict[str, SiteLog] = OrderedDict()
         self._total = Counts(math.inf)
         self._minute = Counts(math.inf)
+        #: Whether a failing proxy has been named in this minute, and how many problems have been announced in it.
         self._has_named_proxy = False
         self._announcements = 0
         #: The hosts for which a long wait was explained, each with whether that page had failed.
@@ -70,7 +78,8 @@ class CrawlLog:
             if not shared._users:
                 shared._earlier_requests = shared._total.requests
             shared._users += 1
-            shared._needs_summary |= not was_closed
+            if not was_closed:
+                shared._needs_summary = True
         return shared
 
     def close_shared(self) -> None:
@@ -138,12 +147,14 @@ class CrawlLog:
     def tell_of_long_wait(self, host: str, reason: str, advice: str, *, has_failed: bool) -> None:
         """Says why a page waits, once for each host. While other pages arrive, a mere wait is no warning."""
         with self._lock:
-            if len(self._long_waits) < FEW_LINES and (host, has_failed) not in self._long_waits:
-                self._long_waits.add((host, has_failed))
-                site, _ = self._site(host, monotonic())
-                line = f"a request for {site.host} has waited for {LONG_WAIT} seconds, because {reason}. {advice}"
-                has_own_warning = site.total.blocked > 0
-                self._write(line, is_problem=(has_failed or not self._total.pages) and not has_own_warning)
+            if len(self._long_waits) >= FEW_LINES or (host, has_failed) in self._long_waits:
+                return
+            self._long_waits.add((host, has_failed))
+            site, _ = self._site(host, monotonic())
+            line = f"a request for {site.host} has waited for {LONG_WAIT} seconds, because {reason}. {advice}"
+            is_mere_wait = not has_failed and self._total.pages > 0
+            has_own_warning = site.total.blocked > 0
+            self._write(line, is_problem=not (is_mere_wait or has_own_warning))
 
     def wait(self, host: str, reason: str | None) -> None:
         """Notes why the host's requests get no proxy. A `reason` of None says only that they have been stalled."""
@@ -261,48 +272,61 @@ class CrawlLog:
     def _write_sites(self, sites: dict[SiteLog, Counts], total: Counts) -> dict[SiteLog, State]:
         """Writes a line for each site, or the total and the worst sites if there are many. Returns their states."""
         now = monotonic()
-        is_summary = total is self._total
-        setting = self._settings.get(None, "")
+        common_setting = self._settings.get(None, "")
         states: dict[SiteLog, State] = {}
         lines: dict[SiteLog, str] = {}
         for site, counts in sites.items():
-            states[site], lines[site] = site.describe(counts, now, self._settings.get(site.host, setting))
+            states[site], lines[site] = site.describe(counts, now, self._settings.get(site.host, common_setting))
         ranks = {state: rank for rank, state in enumerate(State)}
         # The worst state comes first, and then the busiest site.
-        order = sorted(sites, key=lambda it: (ranks[states[it]], -sites[it].requests, it.host))
-        if len(order) > FEW_LINES:
-            problems = sum(state.is_problem for state in states.values())
-            until = max(site.ended for site in sites) if is_summary else now
-            more = "at least " if len(order) == MAX_SITES else ""
-            figures = ", ".join(total.figures(until, is_summary=is_summary))
-            line = f"{'Summary of ' if is_summary else ''}{more}{len(order)} hosts: {figures}. "
-            # Each host alone may have too few pages to show that its error pages are a problem.
-            _, status_verdict = total.judge_statuses(self._total) or (None, "")
-            if status_verdict:
-                line += status_verdict
-            elif not (total.pages or problems):
-                line += NO_PAGES
-            else:
-                line += f"{problems or 'None'} of them {'have' if problems > 1 else 'has'} a problem."
-                limit = total.own_limit(until) or setting
-                if limit:
-                    line += f" The speed is limited by {limit}."
-            self._write(line, is_problem=bool(problems or status_verdict))
-            order = [site for site in order[:FEW_LINES] if states[site] is not State.HEALTHY]
-        for site in order:
+        shown = sorted(sites, key=lambda it: (ranks[states[it]], -sites[it].requests, it.host))
+        if len(sites) > FEW_LINES:
+            self._write_total(total, states, now, common_setting)
+            shown = [site for site in shown[:FEW_LINES] if states[site] is not State.HEALTHY]
+        for site in shown:
             self._write(lines[site], is_problem=states[site].is_problem)
         return states
 
+    def _write_total(self, total: Counts, states: dict[SiteLog, State], now: float, setting: str) -> None:
+        """Writes one line for all sites together. `setting` names a setting of Scrapy that holds them back."""
+        is_summary = total is self._total
+        until = max(site.ended for site in states) if is_summary else now
+        heading = "Summary of " if is_summary else ""
+        if len(states) == MAX_SITES:
+            heading += "at least "
+        figures = ", ".join(total.figures(until, is_summary=is_summary))
+
+        problems = sum(state.is_problem for state in states.values())
+        # Each host alone may have too few pages to show that its error pages are a problem.
+        _, status_verdict = total.judge_statuses(self._total) or (None, "")
+        if status_verdict:
+            verdict = status_verdict
+        elif not (total.pages or problems):
+            verdict = NO_PAGES
+        else:
+            verdict = f"{problems or 'None'} of them {'have' if problems > 1 else 'has'} a problem."
+            limit = total.own_limit(until) or setting
+            if limit:
+                verdict += f" The speed is limited by {limit}."
+        self._write(f"{heading}{len(states)} hosts: {figures}. {verdict}", is_problem=bool(problems or status_verdict))
+
     def _write(self, line: str, *, is_problem: bool) -> None:
         """Logs a line. Without a setup for logging, a crawl of FEW_REQUESTS or more still writes it to stderr."""
-        has_level = log.level or log.manager.disable or not log.isEnabledFor(logging.WARNING)
-        is_set_up = log.hasHandlers() or has_level
-        if is_problem or is_set_up or self._total.requests < FEW_REQUESTS:
-            log.log(logging.WARNING if is_problem else logging.INFO, "%s", line)
+        if is_problem:
+            log.warning("%s", line)
+        elif _is_logging_set_up() or self._total.requests < FEW_REQUESTS:
+            log.info("%s", line)
         elif logging.lastResort:
+            # Python would drop a line of this level, so we pass it to the handler that prints warnings by default.
             record = log.makeRecord(log.name, logging.INFO, __file__, 0, "%s", (line,), None)
             if log.filter(record):
                 logging.lastResort.handle(record)
+
+
+def _is_logging_set_up() -> bool:
+    """Whether the program has given our logger a handler, or has chosen which of its lines it wants."""
+    has_level = log.level or log.manager.disable or not log.isEnabledFor(logging.WARNING)
+    return log.hasHandlers() or bool(has_level)
 
 
 def _problem(site: SiteLog, state: State) -> Problem:

@@ -306,6 +306,12 @@ class Problem(NamedTuple):
 
 
 class SiteLog:
+    """What the log knows about one site.
+
+    A failure has a depth, which says how far its request has come: to the proxy, to the tunnel or to the site. Failures
+    in a row form one streak for each depth, and a success ends all streaks. A streak that lasts is an outage.
+    """
+
     def __init__(self, host: str, started: float) -> None:
         self.host = host if host.isprintable() else ascii(host)
         self.total = Counts(started)
@@ -322,7 +328,7 @@ class SiteLog:
         self.tried = ExitsSeen()
         self.last_proxy = ""
         #: The refusals in a row of each exit, up to BANNED.
-        self._exits: dict[str, list[Failure]] = {}
+        self._refusals_by_exit: dict[str, list[Failure]] = {}
         #: When the latest successful request began.
         self._worked_from = -math.inf
         #: When each exit first failed after its last success.
@@ -357,7 +363,7 @@ class SiteLog:
         self.tried = ExitsSeen()
         self._worked_from = max(self._worked_from, started)
         if exit:
-            _remember(self._exits, exit, [])
+            _remember(self._refusals_by_exit, exit, [])
             self._failed_at.pop(exit, None)
 
     def fail(self, exit: str | None, failure: Failure, started: float, now: float) -> None:
@@ -366,82 +372,114 @@ class SiteLog:
         self.note_attempt(exit)
         self.last_proxy = failure.proxy
         depth = DEPTH.get(failure.kind, RESPONSE)
+        self._end_shallower_streaks(depth)
+        if not self.total.pages or self._concerns_site(exit, failure, started):
+            self._extend_streak(depth, exit, failure, now)
+        if exit and not failure.may_be_page:
+            self._count_against_exit(exit, failure, now)
+
+    def _end_shallower_streaks(self, depth: int) -> None:
+        """Drops the streaks below this depth. If one of them was long, the streak at this depth begins anew too."""
         shallower = [streak for its_depth, streak in self._streaks.items() if its_depth < depth]
         if any(streak.length >= SUSPECT_STREAK for streak in shallower):
             self._streaks.pop(depth, None)
         self._streaks = {its_depth: streak for its_depth, streak in self._streaks.items() if its_depth >= depth}
-        if not self.total.pages or self._concerns_site(exit, failure, started):
-            streak = self._streaks.get(depth) or DepthStreak(now, now, 0, failure, ExitsSeen())
-            self._streaks[depth] = DepthStreak(
-                streak.since, now, streak.length + 1, failure, streak.exits.with_exit(exit)
-            )
-        if exit and not failure.may_be_page:
-            _remember(self._failed_at, exit, self._failed_at.get(exit, now))
-            if failure.kind is Kind.FORBIDDEN and not failure.is_retry:
-                # An exit without a record has never worked, so it counts as banned at its first refusal.
-                earlier = self._exits.get(exit, [failure] * BANNED)
-                _remember(self._exits, exit, [*earlier, failure][-BANNED:])
+
+    def _extend_streak(self, depth: int, exit: str | None, failure: Failure, now: float) -> None:
+        """Adds the failure to the streak at this depth, or begins one."""
+        streak = self._streaks.get(depth)
+        if streak is None:
+            streak = DepthStreak(since=now, until=now, length=0, last=failure, exits=ExitsSeen())
+        self._streaks[depth] = DepthStreak(
+            since=streak.since, until=now, length=streak.length + 1, last=failure, exits=streak.exits.with_exit(exit)
+        )
+
+    def _count_against_exit(self, exit: str, failure: Failure, now: float) -> None:
+        """Notes when the exit began to fail, and counts a refusal towards its ban."""
+        _remember(self._failed_at, exit, self._failed_at.get(exit, now))
+        if failure.kind is Kind.FORBIDDEN and not failure.is_retry:
+            # An exit without a record has never worked, so it counts as banned at its first refusal.
+            earlier = self._refusals_by_exit.get(exit, [failure] * BANNED)
+            _remember(self._refusals_by_exit, exit, [*earlier, failure][-BANNED:])
 
     def note_attempt(self, exit: str | None) -> None:
         self.tried = self.tried.with_exit(exit)
 
     def _concerns_site(self, exit: str | None, failure: Failure, started: float) -> bool:
         """Whether a failure says something about the whole site, and not only about a bad page or a banned exit."""
-        is_new = min(started, self._failed_at.get(exit or "", started)) >= self._worked_from
-        return failure.kind is Kind.PROXY_ERROR or (is_new and not failure.may_be_page)
+        if failure.kind is Kind.PROXY_ERROR:
+            return True
+        exit_fails_since = min(started, self._failed_at.get(exit or "", started))
+        site_has_worked_since = exit_fails_since < self._worked_from
+        return not (site_has_worked_since or failure.may_be_page)
 
     def outage(self, *, is_over: bool = False) -> DepthStreak | None:
         """Returns the failures if the site gets no page any more. `is_over` says that the crawl has ended."""
         for _, streak in sorted(self._streaks.items()):
-            last = streak.last
-            # Proxies that fail soon count as unhealthy, so the wait for another one belongs to their outage.
-            until = self.ended if last.kind is Kind.PROXY_ERROR else streak.until
-            is_paced_refusal = last.kind is Kind.FORBIDDEN and self.total.limit is not None
-            is_limit = last.kind in (Kind.RATE_LIMITED, Kind.BUSY) or bool(last.block) or is_paced_refusal
-            needed_seconds = MAX_PAUSE if is_limit and self.total.pages else FAILING_SECONDS
-            if streak.length >= SUSPECT_STREAK and until - streak.since >= needed_seconds:
+            if self._has_lasted(streak):
                 return streak
-        has_lost = self.total.lost and self.total.requests >= SUSPECT_STREAK
-        is_final = is_over or has_lost
-        if self._streaks and not self.total.pages and is_final:
+        if self.total.pages or not self._streaks:
+            return None
+        # For a site that has never served a page, a short streak is enough once waiting can no longer help.
+        has_lost_pages = self.total.lost > 0 and self.total.requests >= SUSPECT_STREAK
+        if is_over or has_lost_pages:
             return self._streaks[max(self._streaks)]
         return None
+
+    def _has_lasted(self, streak: DepthStreak) -> bool:
+        """Whether a streak has enough failures, over a long enough time, to count as an outage."""
+        last = streak.last
+        # Proxies that fail soon count as unhealthy, so the wait for another one belongs to their outage.
+        until = self.ended if last.kind is Kind.PROXY_ERROR else streak.until
+        is_paced_refusal = last.kind is Kind.FORBIDDEN and self.total.limit is not None
+        may_be_due_to_rate = last.kind in (Kind.RATE_LIMITED, Kind.BUSY) or bool(last.block) or is_paced_refusal
+        needed_seconds = MAX_PAUSE if may_be_due_to_rate and self.total.pages else FAILING_SECONDS
+        return streak.length >= SUSPECT_STREAK and until - streak.since >= needed_seconds
 
     def describe(self, counts: Counts, now: float, setting: str = "") -> tuple[State, str]:
         """Returns the state and the line. `setting` names a setting of the crawler that holds it back."""
         is_summary = counts is self.total
-        setting = setting or counts.own_limit(self.ended if is_summary else now)
+        until = self.ended if is_summary else now
+        own_limit = setting or counts.own_limit(until)
         outage = self.outage(is_over=is_summary)
-        failure = outage.last if outage else None
-        bans = [refusals[-1] for refusals in self._exits.values() if len(refusals) == BANNED]
-        banned = len(bans)
+        # The last refusal of each banned exit.
+        bans = [refusals[-1] for refusals in self._refusals_by_exit.values() if len(refusals) == BANNED]
         status_state, status_verdict = counts.judge_statuses(self.total) or (None, "")
-        state = state_of(failure) if failure else self._state(counts, banned, status_state, has_setting=bool(setting))
+        if outage:
+            state = state_of(outage.last)
+        else:
+            state = self._state(counts, len(bans), status_state, has_setting=bool(own_limit))
 
-        # The line begins with the figures.
-        figures = counts.figures(self.ended if is_summary else now, is_summary=is_summary, quotes_error=not failure)
+        figures = counts.figures(until, is_summary=is_summary, quotes_error=not outage)
         if counts.limit and counts.limit.by.endswith("PerExit"):
             figures.append(f"limit {_rounded(counts.limit.rate)}/s for each proxy")
-        if banned and not failure:
-            figures.append(f"{banned} of {len(self._exits)} banned ({bans[-1].name})")
-
-        # The verdict follows, with further sentences where they apply.
-        verdict = status_verdict if state is status_state else self._verdict(state, counts, outage, bans)
-        is_learned = state is State.AT_LIMIT and counts.limit is not None and counts.limit.by.startswith("Site")
-        origin = RATE_OF_OTHERS if is_learned and not self.total.refused else ""
-        suspicion = SUSPICION if counts.is_suspect and state is not State.SUSPECT else ""
-        if state is State.HEALTHY and not counts.pages:
-            verdict = NO_PAGES
-        elif state is State.HEALTHY and setting:
-            verdict = f"The crawl is healthy. Its speed is limited by {setting}."
-        elif state is State.HEALTHY and counts.expired:
-            verdict = FEW_EXPIRED
-        elif state is State.MANY_EXPIRED and setting:
-            verdict += f" The speed is limited by {setting}."
-        verb = "have waited" if self.ended > self._waited_at else "are waiting"
-        wait = f"Requests {verb} for a proxy: {self.waits_for}" if self.waits_for else ""
+        if bans and not outage:
+            figures.append(f"{len(bans)} of {len(self._refusals_by_exit)} banned ({bans[-1].name})")
         start = f"{'Summary of ' if is_summary else ''}{self.host}: {', '.join(figures)}."
-        return state, " ".join(filter(None, [start, verdict, origin, suspicion, wait]))
+
+        if state is State.HEALTHY:
+            verdict = _healthy_verdict(counts, own_limit)
+        elif state is status_state:
+            verdict = status_verdict
+        else:
+            verdict = self._verdict(state, counts, outage, bans)
+        sentences = [start, verdict, *self._remarks(state, counts, own_limit)]
+        return state, " ".join(filter(None, sentences))
+
+    def _remarks(self, state: State, counts: Counts, own_limit: str) -> list[str]:
+        """Returns the sentences that follow the verdict."""
+        remarks = []
+        if state is State.MANY_EXPIRED and own_limit:
+            remarks.append(f"The speed is limited by {own_limit}.")
+        is_at_learned_rate = state is State.AT_LIMIT and counts.limit is not None and counts.limit.by.startswith("Site")
+        if is_at_learned_rate and not self.total.refused:
+            remarks.append(RATE_OF_OTHERS)
+        if counts.is_suspect and state is not State.SUSPECT:
+            remarks.append(SUSPICION)
+        if self.waits_for:
+            verb = "have waited" if self.ended > self._waited_at else "are waiting"
+            remarks.append(f"Requests {verb} for a proxy: {self.waits_for}")
+        return remarks
 
     def _verdict(self, state: State, counts: Counts, outage: DepthStreak | None, bans: list[Failure]) -> str:
         """Fills in the template of the state. `bans` has the last refusal of each banned exit."""
@@ -451,12 +489,20 @@ class SiteLog:
             tried = self.tried if outage else counts.tried
             return _through_one_exit(THROUGH_ONE_EXIT[state].format(**cause._asdict()), tried)
         limit = AT_LIMIT.get(counts.limit.by, AT_LIMIT["SiteTotal"]) if counts.limit else ""
-        other_exits_help = 0 < 2 * len(bans) <= len(self._exits)
-        usual_block = counts.block if 2 * counts.blocked > counts.refused and not other_exits_help else ""
-        block = bans[-1].block if state is State.MOSTLY_BANNED else usual_block
+        block = self._block_to_name(state, counts, bans)
         advice = f" with {block}" if block else ", so crawl it more gently or use other proxies."
         fields_of_cause = cause._asdict() if cause else {}
         return state.value.format(limit=limit, advice=advice, **fields_of_cause)
+
+    def _block_to_name(self, state: State, counts: Counts, bans: list[Failure]) -> str:
+        """Returns the known block whose advice the verdict gives, or "" for the general advice."""
+        if state is State.MOSTLY_BANNED:
+            return bans[-1].block
+        most_refusals_are_blocks = 2 * counts.blocked > counts.refused
+        other_exits_help = len(bans) > 0 and 2 * len(bans) <= len(self._refusals_by_exit)
+        if most_refusals_are_blocks and not other_exits_help:
+            return counts.block
+        return ""
 
     def _state(self, counts: Counts, banned: int, status_state: State | None, *, has_setting: bool) -> State:
         """Returns the worst state that applies to a site without an outage."""
@@ -465,7 +511,7 @@ class SiteLog:
             State.NO_PROXY: self.waits_for,
             State.DROPPED: counts.dropped,
             State.STALLED: not (counts.requests or counts.expired),
-            State.MOSTLY_BANNED: banned >= SUSPECT_STREAK and 2 * banned > len(self._exits),
+            State.MOSTLY_BANNED: banned >= SUSPECT_STREAK and 2 * banned > len(self._refusals_by_exit),
             State.MANY_LOST: counts.lost > MANY_LOST * counts.pages,
             State.MANY_ERRORS: counts.is_many(counts.errors),
             State.MANY_REFUSALS: counts.is_many(counts.refused) and not is_at_limit,
@@ -486,6 +532,17 @@ def state_of(failure: Failure) -> State:
     if failure.block:
         return State.BLOCK_PAGES
     return State.REFUSES_ALL if failure.kind in (Kind.FORBIDDEN, Kind.RATE_LIMITED) else State.HOST_DOWN
+
+
+def _healthy_verdict(counts: Counts, own_limit: str) -> str:
+    """Returns the verdict for a site that has no problem."""
+    if not counts.pages:
+        return NO_PAGES
+    if own_limit:
+        return f"The crawl is healthy. Its speed is limited by {own_limit}."
+    if counts.expired:
+        return FEW_EXPIRED
+    return State.HEALTHY.value
 
 
 def _through_one_exit(verdict: str, tried: ExitsSeen) -> str:

@@ -167,11 +167,18 @@ class StatusCodes:
                 "Scrapy, CRAWL_LEASES_KNOWN_BLOCKS or CRAWL_LEASES_PACE)"
             )
         # A list of the user decides about the codes in it, and also about the default code that it replaces.
-        lists = {BANNED_STATUS: banned, RATE_LIMITED_STATUS: rate_limited}
-        explicit = {code for usual, codes in lists.items() if codes is not None for code in (usual, *codes)}
-        banned = {BANNED_STATUS} if banned is None else banned
-        rate_limited = {RATE_LIMITED_STATUS} if rate_limited is None else rate_limited
-        return cls(banned, rate_limited, paces, known_blocks=paces and known_blocks is not False, explicit=explicit)
+        explicit: set[int] = set()
+        if banned is None:
+            banned = {BANNED_STATUS}
+        else:
+            explicit |= {BANNED_STATUS, *banned}
+        if rate_limited is None:
+            rate_limited = {RATE_LIMITED_STATUS}
+        else:
+            explicit |= {RATE_LIMITED_STATUS, *rate_limited}
+        if known_blocks is None:
+            known_blocks = paces
+        return cls(banned, rate_limited, paces, known_blocks, explicit)
 
     def read(
         self, url: str, status: int, retry_after: str | None, ruling: object = None, location: str | None = None
@@ -228,27 +235,18 @@ class StatusCodes:
         """
         outcome = self.read(url, status, headers.get("retry-after"), ruling, headers.get("location"))
         if self._may_be_block(url, status, headers, ruling):
-            block = find_block(status, headers, body)
-            # Some blocks are known by the URL to which they redirect, and this response may come from such a URL.
-            target = final_url or (url if status >= 400 else None)
-            redirect = find_block(HTTPStatus.FOUND, {"location": target}) if target else None
-            if found := block or redirect:
-                return Outcome(
-                    Result.BANNED,
-                    status,
-                    redirect=outcome.redirect,
-                    block=found.name,
-                    is_challenge=found.helps is Helps.BROWSER,
-                    is_block_url=redirect is not None and final_url is None,
-                    answer=f"status {status}, {found.name}",
-                )
-        if not self._is_from_proxy(url, status, headers, ruling):
-            is_ok = outcome.result == Result.OK
-            return replace(outcome, look=look_of(url, status, headers, body)) if is_ok else outcome
-        answer = quote_answer(status, "", build_head(status, "", headers.items()), exit)
-        if not self.paces:
-            return replace(outcome, answer=answer)
-        return Outcome(Result.ERROR, status, no_tunnel=True, is_proxy_at_fault=status in PROXY_FAULTS, answer=answer)
+            as_block = _read_known_block(outcome, url, status, headers, body, final_url)
+            if as_block is not None:
+                return as_block
+        if self._is_from_proxy(url, status, headers, ruling):
+            answer = quote_answer(status, "", build_head(status, "", headers.items()), exit)
+            if not self.paces:
+                return replace(outcome, answer=answer)
+            is_at_fault = status in PROXY_FAULTS
+            return Outcome(Result.ERROR, status, no_tunnel=True, is_proxy_at_fault=is_at_fault, answer=answer)
+        if outcome.result == Result.OK:
+            return replace(outcome, look=look_of(url, status, headers, body))
+        return outcome
 
     def read_error(self, error: NetworkError, exit: Exit) -> Outcome:
         """Reads a network error, and takes the password out of its exception."""
@@ -259,10 +257,12 @@ class StatusCodes:
         return replace(outcome, no_tunnel=True, is_proxy_at_fault=is_at_fault)
 
     def _may_be_block(self, url: str, status: int, headers: Mapping[str, str], ruling: object) -> bool:
+        """Whether the response is compared with the known block pages."""
         user_has_decided = ruling or status in self.explicit
         if not self.known_blocks or user_has_decided or status == 407:
             return False
-        return not (status >= 400 and url.startswith("http:") and names_proxy(headers))
+        is_error_page_of_proxy = status >= 400 and url.startswith("http:") and names_proxy(headers)
+        return not is_error_page_of_proxy
 
     def _is_from_proxy(self, url: str, status: int, headers: Mapping[str, str], ruling: object) -> bool:
         """Whether the proxy has answered in place of the site, which is possible only without TLS."""
@@ -277,3 +277,31 @@ class StatusCodes:
         if status in self.banned or status in self.rate_limited:
             return False  # The user knows that the site refuses in this way.
         return status == 402 or (status >= 500 and names_proxy(headers))
+
+
+def _read_known_block(
+    by_status: Outcome, url: str, status: int, headers: Mapping[str, str], body: bytes | None, final_url: str | None
+) -> Outcome | None:
+    """Returns the outcome of a known block page, which takes the place of `by_status`, or else None."""
+    block_of_response = find_block(status, headers, body)
+
+    # Some blocks are known by the URL to which they redirect, and this response may come from such a URL. So we look
+    # up a redirect to it.
+    block_of_url = None
+    if final_url:
+        block_of_url = find_block(HTTPStatus.FOUND, {"location": final_url})
+    elif status >= 400 and url:
+        block_of_url = find_block(HTTPStatus.FOUND, {"location": url})
+
+    block = block_of_response or block_of_url
+    if block is None:
+        return None
+    return Outcome(
+        Result.BANNED,
+        status,
+        redirect=by_status.redirect,
+        block=block.name,
+        is_challenge=block.helps is Helps.BROWSER,
+        is_block_url=block_of_url is not None and final_url is None,
+        answer=f"status {status}, {block.name}",
+    )

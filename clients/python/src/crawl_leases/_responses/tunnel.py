@@ -31,11 +31,20 @@ IDLE_SECONDS = 1.0
 #: A proxy that refuses a CONNECT with one of these would refuse it for any site.
 PROXY_FAULTS = (402, 407, 429)
 #: Over plain HTTP, a response with one of these headers and such a value names a proxy as its author.
-AUTHORS = {"proxy-status": "error=", "x-squid-error": "ERR_", "server": "tinyproxy"} | dict.fromkeys(
-    ["x-brd-err-code", "x-soax-error", "x-webshare-reason", "zyte-error-type"], ""
-)
+AUTHORS = {
+    "proxy-status": "error=",
+    "x-squid-error": "ERR_",
+    "server": "tinyproxy",
+    # Vendors send these. Any value counts.
+    "x-brd-err-code": "",
+    "x-soax-error": "",
+    "x-webshare-reason": "",
+    "zyte-error-type": "",
+}
 #: Besides the header of RFC 9209, each vendor has its own, such as X-Error-Description or X-Webshare-Reason.
 ERROR_HEADER = re.compile(r"(?im)^(?:proxy-status|[\w-]{0,40}\b(?:err|reason)[\w-]*):[^\r\n]*")
+#: A status line whose status is 300 or more.
+REFUSAL_LINE = re.compile(r"HTTP/\S+ (?P<status>[3-9]\d\d)(?P<reason>[^\r\n]*)")
 #: How OpenSSL, curl, rustls, Chromium and Firefox say that they do not accept a certificate.
 BAD_CERTIFICATE = re.compile(
     r"certificate verify failed|curl: \(60\)|InvalidCertificate\(|net::ERR_CERT_|SEC_ERROR_[A-Z]|SSL_ERROR_BAD_CERT"
@@ -55,52 +64,78 @@ class NetworkError:
         self.is_unreachable = failure is not None and failure.head is None
         #: The status line and the headers, as far as they have come. None if the request has passed the proxy.
         self.head = (failure.head or b"").decode(errors="replace") if failure else None
-        line = re.match(r"HTTP/\S+ ([3-9]\d\d)([^\r\n]*)", self.head or "")
-        self.status: int | None = int(line[1]) if line else None
-        self._reason: str = line[2] if line else ""
+        refusal = REFUSAL_LINE.match(self.head or "")
+        #: The status and the reason with which the proxy has refused the request, if it has.
+        self.status: int | None = int(refusal["status"]) if refusal else None
+        self._reason: str = refusal["reason"] if refusal else ""
         #: The certificate of an https:// proxy does not count, because such a proxy is unreachable.
         self.is_bad_certificate = failure is None and any(BAD_CERTIFICATE.search(str(it)) for it in self._causes)
 
     def explain(self, exit: Exit) -> str:
         """Returns what happened. The exception says the same afterwards, and no longer shows the password."""
-        error = self._error
-        kind = type(error).__name__
-        if code := re.match(r"Page\.goto: (?:net::)?([A-Z_]{5,60})\b", str(error)):
-            kind = code[1]  # A browser has one class for all errors.
-        if self.status is not None:
-            answer = quote_answer(self.status, self._reason, self.head or "", exit)
-        elif self.is_unreachable:
-            numbers = [it.errno for it in self._causes if isinstance(it, OSError) and (it.errno or 0) > 0]
-            answer = f"the proxy is unreachable ({os.strerror(numbers[-1] or 0) if numbers else kind})"
-        elif self.is_bad_certificate:
-            details = next((it.verify_message for it in self._causes if hasattr(it, "verify_message")), kind)
-            answer = f"the site's certificate is not accepted ({details})"
-        else:
-            answer = f"no response ({kind})" if self.head is None else f"the proxy opened no tunnel ({kind})"
-        self._rewrite_error(answer, exit)
+        answer = self._describe(exit)
+        hide_password(self._error, exit)
+        if self._is_unsafe_to_show(exit):
+            _replace_message(self._error, answer)
+        elif self.status is not None:
+            _add_to_message(self._error, answer)
         return answer
 
-    def _rewrite_error(self, answer: str, exit: Exit) -> None:
-        """Adds the proxy's answer to the exception. A message that is not safe to show is replaced with that answer."""
-        error = self._error
-        hide_password(error, exit)
+    def _describe(self, exit: Exit) -> str:
+        """Returns a short text about the error, which has no password."""
+        kind = _kind_of(self._error)
+        if self.status is not None:
+            return quote_answer(self.status, self._reason, self.head or "", exit)
+        if self.is_unreachable:
+            numbers = [it.errno for it in self._causes if isinstance(it, OSError) and it.errno and it.errno > 0]
+            details = os.strerror(numbers[-1]) if numbers else kind
+            return f"the proxy is unreachable ({details})"
+        if self.is_bad_certificate:
+            details = next((it.verify_message for it in self._causes if hasattr(it, "verify_message")), kind)
+            return f"the site's certificate is not accepted ({details})"
+        if self.head is None:
+            return f"no response ({kind})"
+        return f"the proxy opened no tunnel ({kind})"
+
+    def _is_unsafe_to_show(self, exit: Exit) -> bool:
+        """Whether the proxy has put the password, a flood of text or control characters into the exception."""
+        if len(self._reason) > MAX_ANSWER or not self._reason.isprintable():
+            return True
         texts = [self.head or "", *(f"{cause} {cause!r}" for cause in self._causes)]
-        is_unfit = len(self._reason) > MAX_ANSWER or not self._reason.isprintable()
         # `_hide` changes a text only if that has the password, apart from decoding it.
-        if is_unfit or any(_hide(text, exit) != unquote(text) for text in texts):
-            error.args = (answer,)
-            error.__cause__ = None
-            error.__context__ = None
-            if hasattr(error, "request_info"):
-                vars(error).update(message=answer, headers=None)  # aiohttp shows these instead of `args`.
-        elif self.status is not None and hasattr(error, "request_info"):
-            vars(error).update(message=answer)
-        elif self.status is not None:
-            *others, last = error.args or [""]
-            if isinstance(last, str):
-                error.args = (*others, f"{last}: {answer}".lstrip(": "))
-            else:
-                error.args = (*error.args, answer)
+        return any(_hide(text, exit) != unquote(text) for text in texts)
+
+
+def _kind_of(error: BaseException) -> str:
+    """Returns the name of the error's class. A browser has one class for all errors, so its code counts instead."""
+    browser_code = re.match(r"Page\.goto: (?:net::)?([A-Z_]{5,60})\b", str(error))
+    return browser_code[1] if browser_code else type(error).__name__
+
+
+def _is_response_error_of_aiohttp(error: BaseException) -> bool:
+    """Such an error shows its attributes `message` and `headers` instead of `args`."""
+    return hasattr(error, "request_info")
+
+
+def _replace_message(error: BaseException, answer: str) -> None:
+    """Makes the exception show nothing but the answer, not even its causes."""
+    error.args = (answer,)
+    error.__cause__ = None
+    error.__context__ = None
+    if _is_response_error_of_aiohttp(error):
+        vars(error).update(message=answer, headers=None)
+
+
+def _add_to_message(error: BaseException, answer: str) -> None:
+    """Makes the exception show the answer too."""
+    if _is_response_error_of_aiohttp(error):
+        vars(error).update(message=answer)
+        return
+    *others, last = error.args or [""]
+    if isinstance(last, str):
+        error.args = (*others, f"{last}: {answer}".lstrip(": "))
+    else:
+        error.args = (*error.args, answer)
 
 
 def _with_causes(error: BaseException) -> list[BaseException]:
@@ -137,7 +172,9 @@ def _hide(text: str, exit: Exit) -> str:
     login = exit.playwright
     if not (password := login.get("password")):
         return unquote(text)
-    forms = {password, password.replace(" ", "+"), password.replace("\\", "\\\\").replace('"', '\\"')}
+    as_in_form = password.replace(" ", "+")
+    as_in_quotes = password.replace("\\", "\\\\").replace('"', '\\"')
+    forms = {password, as_in_form, as_in_quotes}
     for encoding in ("utf-8", "latin-1"):
         for secret in (password, f"{login['username']}:{password}"):
             encoded = secret.encode(encoding, "replace")
@@ -161,8 +198,11 @@ async def control_connect(exit: Exit, target: str, seconds: float | None = CONTR
             reader, writer = await connect_to_proxy(exit)
             with closing(writer):
                 writer.write(f"CONNECT {target} HTTP/1.1\r\nHost: {target}\r\n{login}\r\n".encode())
-                status = (await reader.readline()).partition(b" ")[2]
+                status_line = await reader.readline()
+                _, _, from_status = status_line.partition(b" ")
+                if from_status.startswith(b"2"):
+                    return True
                 # Many proxies allow tunnels only to port 443. Such a refusal shows that they work, too.
-                return status.startswith(b"2") or (status.startswith((b"403", b"405")) and not target.endswith(":443"))
+                return from_status.startswith((b"403", b"405")) and not target.endswith(":443")
     except (OSError, ValueError):
         return False

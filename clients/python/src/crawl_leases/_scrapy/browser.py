@@ -28,18 +28,24 @@ PAGE = "playwright_page"
 
 
 class BrowserContexts:
+    """Turns each context of the spider into one context for each exit, and closes the unused ones above a limit.
+
+    For example, the spider's context "default" has the key "default through ROUTE" on one exit. While that is open, it
+    has a name such as "default through ROUTE#7". The number sets it apart from an earlier one that is still closing.
+    """
+
     def __init__(self, settings: BaseSettings, may_pass: Callable[[Request, Response], bool]) -> None:
         self._may_pass = may_pass
         #: The arguments of each of the spider's contexts, by name. As in scrapy-playwright, the first ones count.
-        self._arguments: dict[str, dict[str, Any]] = dict(settings.getdict("PLAYWRIGHT_CONTEXTS"))
-        self._limit = settings.getint("PLAYWRIGHT_MAX_CONTEXTS")
+        self._spider_contexts: dict[str, dict[str, Any]] = dict(settings.getdict("PLAYWRIGHT_CONTEXTS"))
+        #: The handler's own limit, or 0. Without one, we keep `_default_limit` contexts open.
+        self._max_contexts = settings.getint("PLAYWRIGHT_MAX_CONTEXTS")
         self._default_limit = max(16, settings.getint("CONCURRENT_REQUESTS"))
         #: The number of requests in each of our contexts, by handler and name. The last one was used last.
-        self._requests: dict[Any, dict[str, int]] = {}
-        #: The name of the open context for each handler and key. It ends with a number, so that it differs from that of
-        #: a context that is still being closed.
+        self._requests_in_context: dict[Any, dict[str, int]] = {}
+        #: The name of the open context for each handler and key.
         self._names: dict[tuple[Any, str], str] = {}
-        self._count = 0
+        self._last_number = 0
         self._tasks: set[asyncio.Future[None]] = set()
 
     def has_own_proxy(self, request: Request) -> bool:
@@ -55,25 +61,36 @@ class BrowserContexts:
 
     def enter(self, handler: Any, request: Request, ticket: Ticket) -> dict[str, Any]:
         """Returns the keys of `meta` that put the request into the context of its exit. `leave` must follow."""
-        if handler not in self._requests:
+        if handler not in self._requests_in_context:
             follow_reloads(handler, self._may_pass)
-            if self._limit:
+            if self._max_contexts:
                 private.lock_each_context_by_itself(handler)
-        key = f"{request.meta.get(CONTEXT, 'default')} through {ticket.route}"
-        self._count += 1
-        name = self._names.setdefault((handler, key), f"{key}#{self._count}")
-        requests = self._requests.setdefault(handler, {})
+        name = self._context_name(handler, request, ticket)
+        requests = self._requests_in_context.setdefault(handler, {})
         requests[name] = requests.pop(name, 0) + 1  # This also moves the context to the end.
-        page = request.meta.get(PAGE)
-        if page is not None and not page.is_closed() and page.context is not private.open_contexts(handler).get(name):
-            log.warning("%s gets a new page, because playwright_page has another exit. Set lease_account", request)
-            self.close_page(handler, request)
+        self._close_page_of_other_context(handler, request, name)
         self._close_surplus(handler)
         proxy = {option: Secret(value) for option, value in ticket.exit.playwright.items()}
         return {CONTEXT: name, ARGUMENTS: {**self._arguments_of(request), "proxy": proxy}}
 
+    def _context_name(self, handler: Any, request: Request, ticket: Ticket) -> str:
+        """Returns the name of the request's context on the ticket's exit. It picks a new one if none is open."""
+        key = f"{request.meta.get(CONTEXT, 'default')} through {ticket.route}"
+        self._last_number += 1
+        return self._names.setdefault((handler, key), f"{key}#{self._last_number}")
+
+    def _close_page_of_other_context(self, handler: Any, request: Request, name: str) -> None:
+        """Closes the open page that the spider has put into the request, unless it is in the context with this name."""
+        page = request.meta.get(PAGE)
+        if page is None or page.is_closed():
+            return
+        if page.context is not private.open_contexts(handler).get(name):
+            log.warning("%s gets a new page, because playwright_page has another exit. Set lease_account", request)
+            self.close_page(handler, request)
+
     def leave(self, handler: Any, request: Request) -> None:
-        self._requests[handler][request.meta[CONTEXT]] -= 1
+        """Ends the request's use of its context. A page that the spider keeps holds the context until it is closed."""
+        self._requests_in_context[handler][request.meta[CONTEXT]] -= 1
         if page := request.meta.get(PAGE):
             page.once("close", lambda _: self._close_surplus(handler))
         self._close_surplus(handler)
@@ -92,7 +109,7 @@ class BrowserContexts:
         """
         limits: list[asyncio.Semaphore] = []
         if handler is not None and (page := request.meta.get(PAGE)) and not page.is_closed():
-            limits = private.limits_of(handler, page, has_max_contexts=bool(self._limit))
+            limits = private.limits_of(handler, page, has_max_contexts=bool(self._max_contexts))
 
         async def release(limit: asyncio.Semaphore) -> None:
             limit.release()
@@ -106,15 +123,20 @@ class BrowserContexts:
                 self._start(handler, limit.acquire())
 
     def _arguments_of(self, request: Request) -> dict[str, Any]:
+        """Returns the arguments of the request's context. If that is new, it remembers those of this request."""
         name = request.meta.get(CONTEXT, "default")
-        self._arguments.setdefault(name, request.meta.get(ARGUMENTS) or {})
-        return self._arguments[name] or {}
+        self._spider_contexts.setdefault(name, request.meta.get(ARGUMENTS) or {})
+        return self._spider_contexts[name] or {}
 
     def _close_surplus(self, handler: Any) -> None:
         """Closes unused contexts above the limit, because at PLAYWRIGHT_MAX_CONTEXTS the handler waits for that."""
-        requests = self._requests[handler]
+        requests = self._requests_in_context[handler]
         contexts = private.open_contexts(handler)
-        limit = self._limit - len(contexts.keys() & self._arguments.keys()) if self._limit else self._default_limit
+        if self._max_contexts:
+            # The contexts that are open under the spider's own names count towards the handler's limit too.
+            limit = self._max_contexts - len(contexts.keys() & self._spider_contexts.keys())
+        else:
+            limit = self._default_limit
         for name in list(requests):
             context = contexts.get(name)
             is_in_use = requests[name] or (context and context.pages)

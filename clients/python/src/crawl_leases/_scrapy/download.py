@@ -89,18 +89,30 @@ def _status_codes(settings: BaseSettings, name: str) -> set[int] | None:
     return set(map(int, settings.getlist(name))) if name in settings else None
 
 
+def _check_sticky_keys(settings: BaseSettings) -> None:
+    """Raises an error if Scrapy would copy our proxy to other requests, but not the key that marks it as ours."""
+    sticky = settings.getlist("STICKY_META_KEYS")
+    if "proxy" in sticky and EXIT_IP not in sticky:
+        raise ConfigurationError(
+            f"STICKY_META_KEYS has 'proxy', so add {EXIT_IP!r} to it. Otherwise the following requests would use a "
+            "leased proxy without its lease and its password"
+        )
+
+
 class Downloads:
-    """Knows the lease of each request that is being downloaded. A rule is the function in CRAWL_LEASES_RULE."""
+    """Knows the lease of each request that is being downloaded. A rule is the function in CRAWL_LEASES_RULE.
+
+    A request passes these methods in this order:
+
+    1. `start`, when it has got its lease, and `prepare`, after the last middleware.
+    2. `_add_login`, `_read_response` and `_remove_login`, which Scrapy's signals call around the download handler.
+    3. `finish`, when its response or error is back in our middleware.
+    """
 
     def __init__(self, crawler: Crawler, pool: Callable[[], Pool], *, pace: bool, known_blocks: bool | None) -> None:
         self._pool = pool
         settings = crawler.settings
-        sticky = settings.getlist("STICKY_META_KEYS")
-        if "proxy" in sticky and EXIT_IP not in sticky:
-            raise ConfigurationError(
-                f"STICKY_META_KEYS has 'proxy', so add {EXIT_IP!r} to it. Otherwise the following requests would use a "
-                "leased proxy without its lease and its password"
-            )
+        _check_sticky_keys(settings)
         self.handlers = Handlers(crawler)
         self.connections = Connections(self.handlers)
         self.contexts = BrowserContexts(settings, self._may_pass)
@@ -111,15 +123,17 @@ class Downloads:
         self._codes = StatusCodes.of(banned, rate_limited, paces=pace, known_blocks=known_blocks)
         rule = settings.get("CRAWL_LEASES_RULE")
         self._rule: Callable[[Response], object] | None = load_object(rule) if rule else None
-        decompresses = rule and settings.getbool("COMPRESSION_ENABLED")
-        self._decompression = HttpCompressionMiddleware(crawler=crawler) if decompresses else None
-        self._decompression_for_rule = HttpCompressionMiddleware(crawler=crawler) if decompresses else None
-        if self._decompression_for_rule is not None:
+        self._decompression: HttpCompressionMiddleware | None = None
+        self._decompression_for_rule: HttpCompressionMiddleware | None = None
+        if rule and settings.getbool("COMPRESSION_ENABLED"):
+            self._decompression = HttpCompressionMiddleware(crawler=crawler)
+            self._decompression_for_rule = HttpCompressionMiddleware(crawler=crawler)
             # The response is counted later, when it is decompressed for the spider.
             self._decompression_for_rule.stats = None
-        self._encoding = (
-            settings["HTTPPROXY_AUTH_ENCODING"] if settings.getpriority("HTTPPROXY_AUTH_ENCODING") else None
-        )
+        #: The encoding of the proxy's login, if the spider has changed Scrapy's default, whose priority is 0.
+        self._login_encoding = None
+        if settings.getpriority("HTTPPROXY_AUTH_ENCODING"):
+            self._login_encoding = settings["HTTPPROXY_AUTH_ENCODING"]
         #: Proxies whose connections may lead to a banned exit, and cannot be closed.
         self._without_keep_alive: set[str] = set()
         self._signals = crawler.signals
@@ -130,6 +144,7 @@ class Downloads:
         crawler.signals.connect(self._remove_login, signal=signals.request_left_downloader)
 
     def start(self, request: Request, download: Download) -> None:
+        """Puts the request on its lease's proxy, so far without the password."""
         self.active[request] = download
         ticket = download.ticket
         self.slots.assign(request, download.place, ticket)
@@ -167,12 +182,14 @@ class Downloads:
             self.connections.watch(request)
 
     def finish(self, request: Request) -> Download | None:
+        """Undoes our changes to `meta`, and returns the download. Returns None if the request has no lease."""
         download = self.active.pop(request, None)
-        if download:
-            if download.has_temporary_file and download.response and (file := file_of(download.response)):
-                file.unlink(missing_ok=True)
-            download.restore(request)
-            download.place.restore(request)
+        if download is None:
+            return None
+        if download.has_temporary_file and download.response and (file := file_of(download.response)):
+            file.unlink(missing_ok=True)
+        download.restore(request)
+        download.place.restore(request)
         return download
 
     def read(self, request: Request, response: Response, exit: Exit) -> Outcome:
@@ -225,14 +242,15 @@ class Downloads:
             return may_pass(self.read(request, response, self.active[request].ticket.exit))
         return False
 
+    # --- What Scrapy's signals call around the download handler --------------------------------
+
     def _add_login(self, request: Request) -> None:
         """Gives the request the proxy's password and its timeout, just before the download handler gets it."""
         if (download := self.active.get(request)) is None:
             return
         # The cache was skipped, but it may store the response.
         download.restore(request)
-        exit = download.ticket.exit
-        server = exit.server
+        server = download.ticket.exit.server
         download.browser = self.handlers.browser(request)
         if download.browser is None and request.meta.get("proxy") != server:
             # A subclass or a later middleware has chosen another proxy, which must not get the password.
@@ -247,7 +265,12 @@ class Downloads:
         if download.browser is not None:
             # A browser would send the header to the site.
             download.override(request, self.contexts.enter(download.browser, request, download.ticket))
-            return
+        else:
+            self._add_login_without_browser(request, download)
+
+    def _add_login_without_browser(self, request: Request, download: Download) -> None:
+        """Puts the password where the request's download handler looks for it."""
+        exit = download.ticket.exit
         if "proxy_headers" in request.meta:
             # The login of the spider's former proxy would take the place of ours.
             headers = Headers(request.meta["proxy_headers"] or {})
@@ -273,15 +296,16 @@ class Downloads:
             self._count_bytes(download.ticket, len(data))
 
     def _read_response(self, request: Request, response: Response) -> None:
-        if (download := self.active.get(request)) and download.was_sent:
-            headers = [*dict.items(request.headers), *dict.items(response.headers)]
-            size = header_bytes((name, value) for name, values in headers for value in values)
-            size += FRAMING_BYTES + len(request.url) + len(request.body)
-            size += 0 if download.has_counted_body or file_of(response) else len(response.body)
-            self._count_bytes(download.ticket, curl_bytes(request, response) or size)
-            self._record_outcome(download, request, response)
+        """Counts the bytes of a response that has come through the exit, and records what it means."""
+        download = self.active.get(request)
+        if download is None or not download.was_sent:
+            return
+        estimate = _uncounted_bytes(download, request, response)
+        self._count_bytes(download.ticket, curl_bytes(request, response) or estimate)
+        self._record_outcome(download, request, response)
 
     def _record_outcome(self, download: Download, request: Request, response: Response) -> None:
+        """Stores the response and its outcome. After a failure at a gateway, it also gets rid of the connection."""
         download.response = response
         try:
             download.outcome = self.read(request, response, download.ticket.exit)
@@ -308,12 +332,25 @@ class Downloads:
             self.contexts.leave(download.browser, request)
         download.restore(request)
         outcome = download.outcome
-        if isinstance(outcome, Exception) or (outcome is not None and outcome.result != Result.OK):
+        if outcome is None:
+            return  # No response has come.
+        if isinstance(outcome, Exception) or outcome.result != Result.OK:
             request.meta.pop("cached_response", None)
             download.override(request, {"dont_cache": True})
 
     def _authorization(self, exit: Exit) -> str | None:
-        if self._encoding is None or exit.authorization is None:
+        if self._login_encoding is None or exit.authorization is None:
             return exit.authorization
         login = "{username}:{password}".format_map(exit.playwright)
-        return f"Basic {b64encode(login.encode(self._encoding)).decode()}"
+        return f"Basic {b64encode(login.encode(self._login_encoding)).decode()}"
+
+
+def _uncounted_bytes(download: Download, request: Request, response: Response) -> int:
+    """Estimates the bytes of a request and its response, without those that were counted as they came."""
+    # `dict.items` gives each name with its list of values, without the work of Scrapy's own `items`.
+    headers = [*dict.items(request.headers), *dict.items(response.headers)]
+    size = header_bytes((name, value) for name, values in headers for value in values)
+    size += FRAMING_BYTES + len(request.url) + len(request.body)
+    if not download.has_counted_body and not file_of(response):
+        size += len(response.body)
+    return size

@@ -1,8 +1,11 @@
 """Keeps the chain of redirects of each page, even if the duplicates filter drops one of them.
 
-A site may ban an exit by redirecting it to a page that is refused. The retry then has to begin at the origin, which is
-the first request of the chain. A hop is a request that follows a redirect, and a dead end is a URL that is refused or
-leads to a refusal.
+A site may ban an exit by redirecting it, for example from /product/1 to /sorry, which it refuses. To retry /sorry would
+not help, so the retry begins at /product/1. That first request is the origin of the chain, a request that follows a
+redirect is a hop, and a URL such as /sorry, which is refused or leads to a refusal, is a dead end.
+
+If /product/2 is redirected to /sorry too, Scrapy drops that hop as a duplicate, and the page would be lost. So we
+retry its origin as soon as /sorry is known to be a dead end, which may be before or after the drop.
 """
 
 import uuid
@@ -31,15 +34,17 @@ MAX_ORIGINS = 10_000
 
 @dataclass
 class _Origin:
+    """A request that has been redirected, with what has become of its hops."""
+
     chain: RedirectChain[Request]
     #: Whether it still gets a retry if its last hop is given up.
-    may_retry: bool
-    #: The URLs that have led to a refusal.
-    dead_ends: dict[str, Outcome] = field(default_factory=dict)
+    has_retry_left: bool
+    #: The URLs that have led this chain to a refusal.
+    refused_urls: dict[str, Outcome] = field(default_factory=dict)
     #: The URL at which the duplicates filter has dropped it. Another request shows where that leads.
     dropped_at: str | None = None
     #: The URLs of the redirects before that one.
-    passed: set[str] = field(default_factory=set)
+    urls_before_drop: set[str] = field(default_factory=set)
 
 
 class Redirects:
@@ -48,10 +53,11 @@ class Redirects:
         self._crawler = crawler
         self._reschedule = reschedule
         self._retries = retries
+        #: The origins by the ID that their requests have in `meta[ORIGIN]`, the oldest first.
         self._origins: OrderedDict[str, _Origin] = OrderedDict()
         #: URLs that have proved to be refused, or that redirect to one.
         self._dead_ends: OrderedDict[str, Outcome] = OrderedDict()
-        crawler.signals.connect(self._dropped, signal=signals.request_dropped)
+        crawler.signals.connect(self._note_dropped_hop, signal=signals.request_dropped)
 
     def page_of(self, request: Request, new: Page) -> Page:
         """Returns the page of this hop's earlier attempts, or else `new`."""
@@ -60,18 +66,24 @@ class Redirects:
 
     def follow(self, request: Request, page: Page, ticket: Ticket | None, target: str, *, may_retry: bool) -> None:
         """Records that this request was redirected to `target`. The first redirect of a page begins its chain."""
-        if (origin := self._origin(request)) is None:
-            may_retry &= request.method in SAFE_METHODS
-            key = uuid.uuid4().hex
-            request.meta[ORIGIN] = key
-            chain = RedirectChain(page, request.copy(), restarts=self._retries if may_retry else 0)
-            origin = self._origins[key] = _Origin(chain, may_retry)
-            if len(self._origins) > MAX_ORIGINS:
-                self._origins.popitem(last=False)
-        elif origin.dead_ends:
+        origin = self._origin(request)
+        if origin is None:
+            origin = self._add_origin(request, page, may_retry=may_retry and request.method in SAFE_METHODS)
+        elif origin.refused_urls:
             # The cache may hold the redirect that has led to the refusal, so the next hop bypasses it.
             request.meta[REFRESH] = True
         origin.chain.follow(page, ticket, target)
+
+    def _add_origin(self, request: Request, page: Page, *, may_retry: bool) -> _Origin:
+        """Begins a chain at this request. The ID goes into `meta` first, so that the copy for a retry has it too."""
+        origin_id = uuid.uuid4().hex
+        request.meta[ORIGIN] = origin_id
+        chain = RedirectChain(page, request.copy(), restarts=self._retries if may_retry else 0)
+        origin = _Origin(chain, has_retry_left=may_retry)
+        self._origins[origin_id] = origin
+        if len(self._origins) > MAX_ORIGINS:
+            self._origins.popitem(last=False)
+        return origin
 
     def restart(self, request: Request, outcome: Outcome) -> Request | None:
         """This request needs a retry. Returns the first request of its chain if the retry begins there."""
@@ -84,47 +96,62 @@ class Redirects:
         """This is the last response to the request. Returns the retry that takes its place, if there is one."""
         is_refused = outcome.result in REFUSALS
         origin = self._origin(request)
-        if not is_refused and not self._dead_ends and ORIGIN not in request.meta:
+        has_nothing_to_record = not (is_refused or self._dead_ends or ORIGIN in request.meta)
+        if has_nothing_to_record:
             return None
-        key = request.meta.pop(ORIGIN, "")
+        origin_id = request.meta.pop(ORIGIN, "")
         urls = _urls(request)
-        deserves_retry = may_retry and is_refused
+
         retry = None
-        if origin and origin.may_retry and deserves_retry:
-            retry = self._retry(origin, urls, outcome)
-        elif origin:
-            del self._origins[key]
-            has_avoided_refusal = origin.chain.end(outcome)
-            if has_avoided_refusal:
-                self._add_dead_ends(origin.dead_ends)
+        if origin is not None:
+            if is_refused and may_retry and origin.has_retry_left:
+                retry = self._retry(origin, urls, outcome)
+            else:
+                self._end_chain(origin_id, outcome)
+
+        # The latest response decides whether these URLs are dead ends.
         for url in urls:
             self._dead_ends.pop(url, None)
         if is_refused:
             self._add_dead_ends(dict.fromkeys(urls, outcome))
         return retry
 
+    def _end_chain(self, origin_id: str, outcome: Outcome) -> None:
+        """Forgets the origin. If its page has come on another path, the URLs that were refused before are dead ends."""
+        origin = self._origins.pop(origin_id)
+        has_avoided_refusal = origin.chain.end(outcome)
+        if has_avoided_refusal:
+            self._add_dead_ends(origin.refused_urls)
+
     def _add_dead_ends(self, urls: dict[str, Outcome]) -> None:
+        """Remembers the URLs with their refusals, and retries the origins whose hop to one of them was dropped."""
         self._dead_ends.update(urls)
         while len(self._dead_ends) > REFUSED_PAGES:
             self._dead_ends.popitem(last=False)
-        for origin in [origin for origin in self._origins.values() if origin.dropped_at in urls]:
-            self._retry_dropped(origin)
+        dropped_there = [origin for origin in self._origins.values() if origin.dropped_at in urls]
+        for origin in dropped_there:
+            self._retry_if_dropped_at_dead_end(origin)
 
-    def _dropped(self, request: Request) -> None:
+    def _note_dropped_hop(self, request: Request) -> None:
         """The duplicates filter has dropped a hop. Its origin is retried once that URL is known to be a dead end."""
         origin = self._origin(request)
         if origin is None:
             return
         url = _without_fragment(request.url)
+        if url in origin.refused_urls:
+            return
         # After a restart, another exit may be redirected to another ban page.
-        if (origin.may_retry or origin.dead_ends) and url not in origin.dead_ends:
+        has_restarted = bool(origin.refused_urls)
+        if origin.has_retry_left or has_restarted:
             origin.dropped_at = url
-            origin.passed |= _urls(request)
-            self._retry_dropped(origin)
+            origin.urls_before_drop |= _urls(request)
+            self._retry_if_dropped_at_dead_end(origin)
 
-    def _retry_dropped(self, origin: _Origin) -> None:
-        if (url := origin.dropped_at) and (refusal := self._dead_ends.get(url)):
-            retry = self._retry(origin, {url}, refusal)
+    def _retry_if_dropped_at_dead_end(self, origin: _Origin) -> None:
+        """Passes the retry to the engine, because a dropped request has no response that it could replace."""
+        url = origin.dropped_at
+        if url and url in self._dead_ends:
+            retry = self._retry(origin, {url}, self._dead_ends[url])
             self._crawler.engine.crawl(retry)
 
     def _origin(self, request: Request) -> _Origin | None:
@@ -140,13 +167,14 @@ class Redirects:
 
     def _retry(self, origin: _Origin, urls: set[str], refusal: Outcome) -> Request:
         """Restarts the chain, and returns its first request for the scheduler."""
-        origin.may_retry = False
+        origin.has_retry_left = False
         origin.dropped_at = None
-        origin.dead_ends |= dict.fromkeys(urls, refusal)
+        origin.refused_urls |= dict.fromkeys(urls, refusal)
         origin.chain.restart(refusal)
         page, request = origin.chain.first
         request.meta[REFRESH] = True
-        allow_redirects(request, map(host_and_path, {*origin.passed, *origin.dead_ends}))
+        # The duplicates filter has seen these URLs, but the retry may have to pass them again.
+        allow_redirects(request, map(host_and_path, {*origin.urls_before_drop, *origin.refused_urls}))
         return self._reschedule(request, page)
 
 

@@ -4,7 +4,7 @@ The script of a challenge does that once the browser has passed it. `Documents` 
 page shows, and the handler is scrapy-playwright's download handler.
 """
 
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from typing import Any
 
 from scrapy import Request
@@ -22,57 +22,67 @@ REPLACED = "the page is navigating"
 
 def follow_reloads(handler: Any, may_pass: Callable[[Request, Response], bool]) -> None:
     """Makes the handler wait for reloads. `may_pass` says whether the page's own script may end a refusal."""
-    if (download := private.page_download(handler)) is None:
+    original_download = private.page_download(handler)
+    if original_download is None:
         return
 
     async def download_and_follow(request: Request, page: Any, spider: Any) -> Response:
-        # Otherwise the handler would close the page as soon as it has read it.
+        """Takes the place of the handler's method, which loads a request in an open page."""
         spider_meta = {key: request.meta[key] for key in (INCLUDE_PAGE, PAGE) if key in request.meta}
         spider_wants_page = spider_meta.get(INCLUDE_PAGE)
+        # Otherwise the handler would close the page as soon as it has read it. With this, it puts the page into `meta`.
         request.meta[INCLUDE_PAGE] = True
         try:
             with Documents(page) as documents:
-                response = await follow(request, page, spider, documents)
+                first_reading = original_download(request, page, spider)
+                response = await _last_response(first_reading, request, page, documents, may_pass)
         finally:
+            # Put `meta` back as the spider has asked for it.
             if spider_wants_page:
                 request.meta.update({**spider_meta, PAGE: page})
             else:
-                del request.meta[INCLUDE_PAGE], request.meta[PAGE]
+                del request.meta[INCLUDE_PAGE]
+                del request.meta[PAGE]
                 request.meta.update(spider_meta)
         if not spider_wants_page:
+            # This is what the handler would have done.
             await page.close()
             handler.stats.inc_value("playwright/page_count/closed")
         return response
 
-    async def follow(request: Request, page: Any, spider: Any, documents: Documents) -> Response:
-        """Downloads the page, and reads it again after each reload, at most MAX_RELOADS times."""
-        reading = download(request, page, spider)
-        shown = None
-        reloads = 0
-        while True:
-            result: Response | Exception
-            try:
-                result = await reading
-            except Exception as error:
-                if REPLACED not in str(error):
-                    raise
-                result = error
-            may_follow = reloads < MAX_RELOADS and documents.first is not None and not page.is_closed()
-            if not may_follow:
-                break
-            is_final = not isinstance(result, Exception) and not may_pass(request, result)
-            if is_final:
-                break
-            shown = await documents.next(shown or documents.first)
-            if shown is None:
-                break
-            reading = _read(request, page, shown)
-            reloads += 1
-        if isinstance(result, Exception):
-            raise result
-        return result
-
     private.set_page_download(handler, download_and_follow)
+
+
+async def _last_response(
+    reading: Awaitable[Response],
+    request: Request,
+    page: Any,
+    documents: Documents,
+    may_pass: Callable[[Request, Response], bool],
+) -> Response:
+    """Awaits the first `reading` of the page, and reads it again after each reload, at most MAX_RELOADS times."""
+    shown_document = None
+    for reloads in range(MAX_RELOADS + 1):
+        # The result is an exception if the page has replaced itself while it was being read.
+        result: Response | Exception
+        try:
+            result = await reading
+        except Exception as error:
+            if REPLACED not in str(error):
+                raise
+            result = error
+        if reloads == MAX_RELOADS or documents.first is None or page.is_closed():
+            break
+        may_reload = isinstance(result, Exception) or may_pass(request, result)
+        if not may_reload:
+            break
+        shown_document = await documents.next(shown_document or documents.first)
+        if shown_document is None:
+            break  # The page has stayed as it is.
+        reading = _read(request, page, shown_document)
+    if isinstance(result, Exception):
+        raise result
+    return result
 
 
 async def _read(request: Request, page: Any, document: Any) -> Response:

@@ -58,12 +58,16 @@ class Slots:
         """Returns how many requests for this site one exit's slot starts at a time. More would wait there."""
         if self._has_delay:
             return 1
-        # A name without a dot is that of a spider's own slot, which any site may use.
-        slots = [value for name, value in self._slot_settings.items() if name.endswith(target) or "." not in name]
-        limits = (1 if slot.get("delay") else slot.get("concurrency", self._concurrency) for slot in slots)
-        return max(1, min([self._concurrency, *limits]))
+        limit = self._concurrency
+        for name, settings in self._slot_settings.items():
+            # A name without a dot is that of a spider's own slot, which any site may use.
+            if name.endswith(target) or "." not in name:
+                limit_of_slot = 1 if settings.get("delay") else settings.get("concurrency", self._concurrency)
+                limit = min(limit, limit_of_slot)
+        return max(1, limit)
 
     def place_of(self, request: Request, hostname: str) -> Place:
+        """Returns the slot that the spider has chosen, or else that of the host. It clears any other from `meta`."""
         forget_slot(request)
         own = request.meta.get(SLOT)
         return Place(hostname if own is None else own, is_own=own is not None)
@@ -72,19 +76,28 @@ class Slots:
         """Puts the request into the slot of its exit."""
         downloader = self._crawler.engine.downloader
         settings = self._slot_settings.get(place.name)
+        # The hosts of a site share a slot, unless the spider has named another one or has settings for the host's.
         is_special = place.name != urlparse_cached(request).hostname or settings is not None
         site = place.name if is_special else ticket.wanted.target
         name = _slot_name(site, ticket.exit)
         request.meta[SLOT] = name
         if settings is not None:
             downloader.per_slot_settings[name] = settings
-        # If the lease has changed its exit, the new slot keeps the delay, including what AutoThrottle has found.
-        if (previous := ticket.previous_exit) and (earlier := downloader.slots.get(_slot_name(site, previous))):
-            slot = private.slot_of(self._crawler, request)
-            if slot is not None and self._inherited.get(name) is not previous:
-                self._inherited[name] = previous
-                slot.delay = earlier.delay
-                slot.lastseen = max(slot.lastseen, earlier.lastseen)
+        if ticket.previous_exit:
+            self._inherit_delay(request, site, ticket.previous_exit)
+
+    def _inherit_delay(self, request: Request, site: str | None, previous_exit: Exit) -> None:
+        """Once after a change of the exit, gives the new slot the old delay, which AutoThrottle may have found."""
+        previous_slot = self._crawler.engine.downloader.slots.get(_slot_name(site, previous_exit))
+        if not previous_slot:
+            return
+        name = request.meta[SLOT]
+        slot = private.slot_of(self._crawler, request)
+        if slot is None or self._inherited.get(name) is previous_exit:
+            return
+        self._inherited[name] = previous_exit
+        slot.delay = previous_slot.delay
+        slot.lastseen = max(slot.lastseen, previous_slot.lastseen)
 
 
 def _slot_name(site: str | None, exit: Exit) -> str:
