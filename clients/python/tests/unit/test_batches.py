@@ -24,6 +24,8 @@ from crawl_leases._lease.wanted import Wanted
 WANTED = Wanted(
     pool=None, target="batches.test", selector=None, schemes=("http",), ttl=300, wait=0, name=None, pace=True, crawl="a"
 )
+#: The size of each page that a test counts.
+PAGE_BYTES = 700
 _exits = itertools.count()
 
 
@@ -37,7 +39,8 @@ class Server(Api):
     def __init__(self, kind="new", limit=None):
         super().__init__(Cluster("http://unused", "crawlers", Credentials()))
         pace = {"serial": 1, "reportAfterMilliseconds": 3_600_000, "requestsPerSecond": 100, "limitedBy": limit}
-        self.pace = limit and pace | {"underCeiling": limit == "Ceiling"}
+        pace["underCeiling"] = limit == "Ceiling"
+        self.pace = pace if limit else None
         self.kind = kind
         #: The exit of each lease.
         self.exits = {}
@@ -58,34 +61,43 @@ class Server(Api):
         self.answers_reports.set()
 
     async def _call(self, method, path, body=None, patience=0, seconds=0):
+        """Takes the place of the HTTP request. A path is "", "/NAME", "/NAME/SUBRESOURCE" or "/_batch/report"."""
         self.requests.append((method, path, body))
         await asyncio.sleep(0)
         name, _, subresource = path[1:].partition("/")
-        if name == "_batch" and self.kind != "new":
+        is_batch = name == "_batch"
+        is_report_or_batch = subresource == "report"
+        if is_batch and self.kind != "new":
             raise ApiError(400 if self.kind == "old" else 403, "", "no batches")
-        if subresource == "report" and self.kind == "no reports":
-            raise ApiError(403, "Forbidden", "no reports")
-        if subresource == "report":
+        if is_report_or_batch:
+            if self.kind == "no reports":
+                raise ApiError(403, "Forbidden", "no reports")
             await self.answers_reports.wait()
-        if name != "_batch" and subresource and (code := self.policy(subresource, body.get("spec"))):
-            raise ApiError(code, "", "denied")
-        fault = self.faults.pop(0) if self.faults and subresource == "report" else None
+        # In a batch, the policy sees each item by itself.
+        if subresource and not is_batch:
+            denial = self.policy(subresource, body.get("spec"))
+            if denial:
+                raise ApiError(denial, "", "denied")
+
+        fault = self.faults.pop(0) if self.faults and is_report_or_batch else None
         if isinstance(fault, Exception):
             raise fault
-        if name == "_batch":
-            answer = {"items": [self._item(item) for item in body["items"]]}
+        if is_batch:
+            answer = {"items": [self._serve_item(item) for item in body["items"]]}
         else:
             answer = self._serve(method, name, subresource, body)
-        if fault:
+        if fault == "lost":
             raise ApiUnreachable("no answer")
         return answer
 
-    def _item(self, item):
+    def _serve_item(self, item):
+        """Carries out one item of a batch, and returns its part of the answer."""
         if code := self.policy(item["subresource"], item["body"]["spec"]):
             return {"code": code, "body": {"message": "this item has failed"}}
         return {"code": 201, "body": self._serve("POST", item["name"], item["subresource"], item["body"])}
 
     def _serve(self, method, name, subresource, body):
+        """Carries out a report, a renewal, a delete, a create or a get, and returns the body of the answer."""
         if subresource == "report":
             return {"status": self._report(name, body["spec"])}
         if subresource == "renew":
@@ -93,8 +105,10 @@ class Server(Api):
             self.effects.append("renew")
             return {"status": {"remainingSeconds": 300, "binding": self._binding(name)}}
         if method == "DELETE":
-            return self.effects.append("delete")
-        if not name:
+            self.effects.append("delete")
+            return None
+        is_create = not name
+        if is_create:
             name = f"lease-{len(self.exits)}"
             self.exits[name] = next(_exits)
         return {"metadata": {"name": name}, "spec": {"keepsPace": True, "crawl": {}}, "status": self._status(name)}
@@ -109,30 +123,44 @@ class Server(Api):
 
     def _report(self, name, spec):
         """Adds the report's counts to the usage, acts on it unless it is a repeat, and returns the answer's status."""
+        # An old server ignores the sender, so it cannot recognise a repeat.
         sender = spec.get("sender") if self.kind != "old" else None
-        had_exit = spec["binding"] == self._binding(name)
-        is_new = True
+        is_about_present_exit = spec["binding"] == self._binding(name)
+        is_offer = "rotation" in spec
         if sender:
-            self.usage += Counter(sender["totals"]) - self.totals.setdefault(sender["id"], Counter())
-            self.totals[sender["id"]] |= Counter(sender["totals"])
-            is_new = sender["sequence"] > self.seen.get(sender["id"], 0)
-            self.seen[sender["id"]] = max(sender["sequence"], self.seen.get(sender["id"], 0))
+            is_repeat = sender["sequence"] <= self.seen.get(sender["id"], 0)
+            self._record_totals(sender)
         else:
-            of_offer = spec.get("rotation", {}).get("traffic") if had_exit else None
-            self.usage.update(spec.get("traffic") or of_offer or {})
-        if is_new and spec["result"] != "OK":
-            self.effects.append(spec["result"])
-        if is_new and sender and sender.get("last"):
-            self.effects.append("last")
-        wants_other_exit = "rotation" in spec or spec.get("then") == "Replace"
-        if is_new and had_exit and wants_other_exit:
-            self.exits[name] = next(_exits)
-            self.effects.append("exchange")
+            is_repeat = False
+            traffic_of_offer = spec.get("rotation", {}).get("traffic") if is_about_present_exit else None
+            self.usage.update(spec.get("traffic") or traffic_of_offer or {})
+
+        if not is_repeat:
+            if spec["result"] != "OK":
+                self.effects.append(spec["result"])
+            if sender and sender.get("last"):
+                self.effects.append("last")
+            wants_other_exit = is_offer or spec.get("then") == "Replace"
+            if wants_other_exit and is_about_present_exit:
+                self.exits[name] = next(_exits)
+                self.effects.append("exchange")
+
         status = {"phase": "Bound", "pace": self.pace}
-        if "rotation" in spec and (had_exit or sender):
+        if is_offer and (is_about_present_exit or sender):
             rotation = {"outcome": "Exchanged", "retryAfterMilliseconds": 0, "freeExits": 0}
             status["rotation"] = rotation | {"lease": self._status(name)}
-        return status | ({"sequence": sender["sequence"], "binding": self._binding(name)} if sender else {})
+        if sender:
+            status["sequence"] = sender["sequence"]
+            status["binding"] = self._binding(name)
+        return status
+
+    def _record_totals(self, sender):
+        """Adds to the usage the growth of the sender's totals, and keeps its highest totals and sequence number."""
+        totals = Counter(sender["totals"])
+        earlier_totals = self.totals.get(sender["id"], Counter())
+        self.usage += totals - earlier_totals
+        self.totals[sender["id"]] = totals | earlier_totals  # For counters, `|` takes the maximum of each count.
+        self.seen[sender["id"]] = max(sender["sequence"], self.seen.get(sender["id"], 0))
 
     def batches(self):
         return [body["items"] for _, path, body in self.requests if path == "/_batch/report"]
@@ -159,8 +187,8 @@ async def until(condition):
 
 
 def count_page(holding):
-    """Counts a good page of 700 bytes. Returns the report that this causes, if any."""
-    return holding.count("OK", holding.exit, monotonic(), monotonic(), 700)
+    """Counts a good page of PAGE_BYTES. Returns the report that this causes, if any."""
+    return holding.count("OK", holding.exit, monotonic(), monotonic(), PAGE_BYTES)
 
 
 def offer(holding):
@@ -183,7 +211,7 @@ def test_the_pages_and_renewals_of_many_leases_share_batches_of_at_most_256_item
     hold(server, steps, leases=150)
     # The third batch has the last totals, which the release sends.
     assert len(server.batches()) == 3
-    assert server.usage == Counter(ok=300, bytes=300 * 700)
+    assert server.usage == Counter(ok=300, bytes=300 * PAGE_BYTES)
     assert server.effects[150:] == ["last"] * 150 + ["delete"] * 150
 
 
@@ -202,7 +230,7 @@ def test_lost_answers_count_no_page_twice_and_repeat_no_effect(kind):
 
     server = Server(kind)
     hold(server, steps)
-    assert server.usage == Counter(ok=2, bytes=1400, refusals=1)
+    assert server.usage == Counter(ok=2, bytes=2 * PAGE_BYTES, refusals=1)
     assert server.effects == ["Banned", "exchange", "RateLimited", "last", "delete"]
 
 
@@ -221,7 +249,7 @@ def test_after_a_lost_answer_to_an_offer_the_lease_continues_on_its_new_exit(kin
     server = Server(kind)
     hold(server, steps)
     assert server.effects.count("exchange") == 1
-    assert server.usage == Counter(ok=2, bytes=1401)
+    assert server.usage == Counter(ok=2, bytes=2 * PAGE_BYTES + 1)
 
 
 def test_a_renewal_waits_for_the_answer_to_an_offer():
@@ -288,7 +316,7 @@ def test_an_old_server_gets_each_count_once_also_if_it_is_upgraded():
         count_page(holding)
         holding.check_lease(holding.exit)
         await until(lambda: "renew" in server.effects)
-        assert server.usage == Counter(ok=2, bytes=1400)
+        assert server.usage == Counter(ok=2, bytes=2 * PAGE_BYTES)
         assert [path.rpartition("/")[2] for _, path, _ in server.requests] == ["", "report", "report", "renew"]
         count_page(holding)
         server.kind = "new"
@@ -296,7 +324,7 @@ def test_an_old_server_gets_each_count_once_also_if_it_is_upgraded():
 
     server = Server("old")
     hold(server, steps)
-    assert server.usage == Counter(ok=3, bytes=2100)
+    assert server.usage == Counter(ok=3, bytes=3 * PAGE_BYTES)
     assert len(server.batches()) == 2
 
 
@@ -308,7 +336,7 @@ def test_a_role_without_reports_sends_its_counts_in_renewals():
 
     server = Server("no reports")
     hold(server, steps)
-    assert server.usage == Counter(ok=2, bytes=1400)
+    assert server.usage == Counter(ok=2, bytes=2 * PAGE_BYTES)
 
 
 @pytest.mark.parametrize("kind", ["new", "old"])
@@ -327,7 +355,7 @@ def test_a_report_without_an_answer_does_not_hold_up_the_renewals(kind, monkeypa
     monkeypatch.setattr("crawl_leases._lease.holding.LATE_RENEWAL_SECONDS", 0.1)
     server = Server(kind)
     hold(server, steps)
-    assert server.usage == Counter(ok=1, bytes=700)
+    assert server.usage == Counter(ok=1, bytes=PAGE_BYTES)
 
 
 @pytest.mark.parametrize(("kind", "code"), [("new", 400), ("new", 403), ("new", 422), ("narrow", 422)])
@@ -339,7 +367,7 @@ def test_renewals_carry_the_counts_while_a_policy_denies_reports(kind, code):
         count_page(holding)
         holding.check_lease(holding.exit)
         await until(lambda: holding.state.expires > expires)
-        assert server.usage == Counter(ok=2, bytes=1400)
+        assert server.usage == Counter(ok=2, bytes=2 * PAGE_BYTES)
         policy = server.policy
         server.policy = lambda subresource, spec: None
         count_page(holding)
@@ -350,7 +378,7 @@ def test_renewals_carry_the_counts_while_a_policy_denies_reports(kind, code):
 
     server = Server(kind)
     hold(server, steps)
-    assert server.usage == Counter(ok=4, bytes=2800)
+    assert server.usage == Counter(ok=4, bytes=4 * PAGE_BYTES)
 
 
 @pytest.mark.parametrize("kind", ["new", "narrow"])
@@ -366,7 +394,7 @@ def test_the_counts_come_before_the_delete_if_a_policy_denies_renewals_and_repla
     server = Server(kind)
     server.policy = lambda subresource, spec: 403 if subresource == "renew" or spec.get("then") == "Replace" else None
     hold(server, steps)
-    assert server.usage == Counter(ok=2, bytes=1400)
+    assert server.usage == Counter(ok=2, bytes=2 * PAGE_BYTES)
     assert server.effects[:2] == ["last", "delete"]
 
 

@@ -33,6 +33,33 @@ CASES = json.loads((Path(__file__).parents[4] / "testing/log-cases.json").read_t
 CAPTCHA = Outcome(Result.BANNED, 202, block="aws-waf")
 
 
+def failure_of(fields):
+    """Builds a `Failure` from the fields in a case, whose names are in camelCase."""
+    in_snake_case = {re.sub("[A-Z]", r"_\g<0>", name).lower(): value for name, value in fields.items()}
+    kind = Kind(in_snake_case.pop("kind"))
+    return Failure(kind, **in_snake_case)
+
+
+def play_event(log, step, number, started):
+    """Tells the log of one of the events that a step repeats. A step without a host only lets time pass."""
+    host = step.get("host", "").format(n=number)
+    exits = step.get("exits", [None])
+    exit = exits[number % len(exits)]
+    if "wait" in step:
+        log.wait(host, step["wait"])
+    elif "failedTest" in step:
+        log.note_failed_test(host, exit)
+    elif "expired" in step:
+        log.expire(host, started)
+    elif step.get("failure"):
+        log.fail(host, started, exit, failure_of(step["failure"]))
+    elif host:
+        if "suspect" in step:
+            log.suspect(host, started)
+        limit = Limit(*step["limit"].values()) if "limit" in step else None
+        log.succeed(host, started, exit, limit, is_page=step.get("isPage", True), status=step.get("status", 200))
+
+
 @pytest.mark.parametrize("case", CASES + HEALTH_CASES, ids=lambda case: case["name"])
 def test_the_shared_cases(case, monkeypatch, caplog):
     """The npm package passes these cases too. The field "about" of testing/log-cases.json describes their steps."""
@@ -49,27 +76,7 @@ def test_the_shared_cases(case, monkeypatch, caplog):
         for number in range(step.get("count", 0)):
             started = now - step.get("earlier", 0)
             now += step["every"]
-            host = step.get("host", "").format(n=number)
-            exits = step.get("exits", [None])
-            exit = exits[number % len(exits)]
-            if "wait" in step:
-                log.wait(host, step["wait"])
-            elif "failedTest" in step:
-                log.note_failed_test(host, exit)
-            elif "expired" in step:
-                log.expire(host, started)
-            elif fields := step.get("failure"):
-                # The cases write the names in camelCase, and `Failure` in snake_case.
-                fields = {re.sub("[A-Z]", r"_\g<0>", name).lower(): value for name, value in fields.items()}
-                kind = Kind(fields.pop("kind"))
-                log.fail(host, started, exit, Failure(kind, **fields))
-            elif host:
-                if "suspect" in step:
-                    log.suspect(host, started)
-                limit = Limit(*step["limit"].values()) if "limit" in step else None
-                log.succeed(
-                    host, started, exit, limit, is_page=step.get("isPage", True), status=step.get("status", 200)
-                )
+            play_event(log, step, number, started)
     # The cases mark a warning with "! ".
     lines = [("! " if record.levelno == logging.WARNING else "") + record.getMessage() for record in caplog.records]
     if "words" in case:
@@ -147,7 +154,13 @@ def test_no_line_speaks_of_all_exits_if_one_was_tried(simulate, caplog, failure,
 
 def test_a_site_that_closes_is_named_early_although_no_request_can_be_repeated(simulate, caplog, monkeypatch):  # noqa: F811
     monkeypatch.setattr(GoodPages, "add", lambda *_: None)
-    simulate(lambda crawl, *_: 403 if crawl.requests.total() >= 200 and crawl.now < 60 else 200).run(pages(216))
+
+    def site(crawl, *_):
+        is_closed = crawl.requests.total() >= 200 and crawl.now < 60
+        return 403 if is_closed else 200
+
+    # When the site closes, one page is left for each of the 16 workers.
+    simulate(site).run(pages(200 + 16))
     assert "refuses every request" in caplog.text
 
 

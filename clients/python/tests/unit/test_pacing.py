@@ -2,8 +2,6 @@
 
 A turn is the time at which the pace lets a request start. After a refusal, an exit pauses for a moment. The client's
 set of leases is a `Pool`, from which each request takes a ticket. A place is room for one request on a lease.
-`use_of(ticket).visit.succeed()` marks the ticket's exit as one that has worked. `Tried` lists the exits through which a
-page has failed, and makes a request a retry. The 20 in `result(20)` is a timeout in seconds.
 """
 
 import asyncio
@@ -25,6 +23,11 @@ from crawl_leases._lease.wanted import Wanted
 from crawl_leases._pool import Pool, Tried, surplus
 from crawl_leases._pool.ticket import use_of
 
+#: The seconds after which a test gives up waiting for a future.
+TIMEOUT = 20
+#: The least time between two turns at 100 and at 20 requests a second, less a rounding error.
+GAP_AT_100 = 0.0099
+GAP_AT_20 = 0.0499
 _numbers = itertools.count()
 
 
@@ -117,7 +120,7 @@ def turns(monkeypatch):
 
 
 def shortest_gap(times):
-    """Returns the shortest time between two turns. At 100 requests a second, that is 0.01 s less a rounding error."""
+    """Returns the shortest time between two turns."""
     return min(later - earlier for earlier, later in itertools.pairwise(times))
 
 
@@ -129,13 +132,15 @@ def test_one_request_takes_one_turn_however_it_reads_the_proxy(turns, monkeypatc
     server = Server(pace(100))
     with lease(target=server.site, client=server) as proxy:
         for _ in range(3):
-            assert proxy.url == proxy.url == proxy.requests["http"] and proxy.exit_ip
+            assert proxy.url == proxy.url == proxy.requests["http"]
+            assert proxy.exit_ip
             proxy.ok(bytes=10)
             assert proxy.exit_ip
         assert len(turns) == 3
+        # Each of these two reads stands for a new request, and takes a turn.
         assert proxy.requests == proxy.requests
     assert len(turns) == 5
-    assert shortest_gap(turns) >= 0.0099
+    assert shortest_gap(turns) >= GAP_AT_100
     assert sum(spec["pace"]["successes"] for spec in server.reports if "pace" in spec) == 3
     assert server.renewals == [{"ok": 2, "bytes": 30}]
 
@@ -147,7 +152,7 @@ def test_a_program_that_reads_the_proxy_once_waits_in_its_reports(turns):
         for _ in range(5):
             proxy.ok()
     assert len(turns) == 5
-    assert shortest_gap(turns) >= 0.0099
+    assert shortest_gap(turns) >= GAP_AT_100
 
 
 def test_a_new_lease_for_each_request_keeps_the_rate_of_the_exit(turns):
@@ -155,7 +160,7 @@ def test_a_new_lease_for_each_request_keeps_the_rate_of_the_exit(turns):
     for _ in range(3):
         with lease(target=server.site, client=server) as proxy:
             assert proxy.url
-    assert shortest_gap(turns) >= 0.0499
+    assert shortest_gap(turns) >= GAP_AT_20
 
 
 @pytest.mark.parametrize("exits", [{}, {"has_exit_ips": False, "fixed_exit": True}], ids=["known IP", "unknown IP"])
@@ -192,7 +197,11 @@ def test_a_refusal_that_outlasts_the_pauses_changes_the_exit():
         first = proxy.exit_ip
         proxy.rate_limited("3600", status=429)
         assert proxy.exit_ip != first
-    assert [("pace" in spec, spec.get("then")) for spec in server.refusals()] == [(True, None), (False, "Replace")]
+    pause, replacement = server.refusals()
+    assert "pace" in pause
+    assert pause.get("then") is None
+    assert "pace" not in replacement
+    assert replacement["then"] == "Replace"
 
 
 @pytest.mark.parametrize(
@@ -208,6 +217,7 @@ def test_without_a_pause_a_refusal_changes_the_exit_as_before(server, options):
         assert proxy.exit != first
     old_report = {"result": "RateLimited", "httpStatus": 429, "retryAfterSeconds": 7, "then": "Replace"}
     assert server.reports == [{**old_report, "binding": first.binding}]
+    # Each of the options keeps the client from asking for a pace.
     assert ("keepsPace" in server.creates[0]) == (not options)
 
 
@@ -223,7 +233,7 @@ def test_alease_announces_a_pace_only_if_it_is_asked_to(turns):
     asyncio.run(main())
     assert [spec.get("keepsPace") for spec in server.creates] == [None, True]
     assert len(turns) == 3
-    assert shortest_gap(turns) >= 0.0099
+    assert shortest_gap(turns) >= GAP_AT_100
 
 
 def test_a_thread_that_waits_for_a_share_learns_of_a_block():
@@ -232,7 +242,7 @@ def test_a_thread_that_waits_for_a_share_learns_of_a_block():
         reading = thread.submit(lambda: proxy.url)
         wait_for("a report", lambda: any(spec["pace"]["heldBack"] for spec in server.reports))
         server.is_blocked = True
-        assert list(reading.exception(20).causes) == ["SiteBlocked"]
+        assert list(reading.exception(TIMEOUT).causes) == ["SiteBlocked"]
 
 
 def test_wrong_arguments_are_refused_by_name():
@@ -243,6 +253,16 @@ def test_wrong_arguments_are_refused_by_name():
 
 
 # --- Sets of leases --------------------------------------------------------------------------------
+
+
+def mark_as_working(ticket):
+    """Makes the ticket's exit count as one that has served a page."""
+    use_of(ticket).visit.succeed()
+
+
+def failed_through(exit_names):
+    """Returns the record of a page that these exits have just refused. With it, a request is a retry."""
+    return Tried(exits=exit_names, with_error=(), at=monotonic(), not_before=0)
 
 
 class Crawler:
@@ -258,11 +278,19 @@ class Crawler:
         """Returns the future of a ticket."""
         return self.leases.acquire(self.wanted, None, gives_up)
 
+    def take(self):
+        """Waits for a ticket."""
+        return self.ask().result(TIMEOUT)
+
+    def ask_for_retry(self, tried, gives_up=lambda: False):
+        """Returns the future of a ticket for a page that has failed before."""
+        return self.leases.acquire(self.wanted, tried, gives_up)
+
     def take_all(self):
         """Takes places until a request has to wait. Each exit counts as one that has worked."""
         tickets = []
-        while ticket := self.ask(gives_up=lambda: True).result(20):
-            use_of(ticket).visit.succeed()
+        while ticket := self.ask(gives_up=lambda: True).result(TIMEOUT):
+            mark_as_working(ticket)
             tickets.append(ticket)
         return tickets
 
@@ -271,7 +299,7 @@ class Crawler:
 
         def end(taken):
             if taken.exception() is None:
-                use_of(taken.result()).visit.succeed()
+                mark_as_working(taken.result())
                 self.leases.finish(taken.result(), "OK")
                 self.ask().add_done_callback(end)
 
@@ -285,7 +313,7 @@ def crawler_of(server, max_leases=16, requests_per_lease=None):
     try:
         yield crawler
     finally:
-        crawler.leases.close().result(20)
+        crawler.leases.close().result(TIMEOUT)
     assert server.leases == {}
 
 
@@ -312,7 +340,7 @@ def test_threads_that_take_leases_themselves_keep_the_limit_and_lose_no_count():
     running = set()
 
     def fetch(_):
-        ticket = crawler.ask().result(20)
+        ticket = crawler.take()
         assert ticket.exit not in running
         running.add(ticket.exit)
         sleep(0)
@@ -324,7 +352,7 @@ def test_threads_that_take_leases_themselves_keep_the_limit_and_lose_no_count():
         taken = crawler.ask()
         if taken.done():
             return True
-        crawler.leases.finish(taken.result(20), "OK")
+        crawler.leases.finish(taken.result(TIMEOUT), "OK")
         return False
 
     with crawler_of(server, requests_per_lease=1) as crawler:
@@ -338,80 +366,80 @@ def test_threads_that_take_leases_themselves_keep_the_limit_and_lose_no_count():
 
 def test_a_slow_response_does_not_waste_the_turns_of_its_exit(turns):
     with crawler_of(Server(pace(100)), max_leases=1) as crawler:
-        use_of(crawler.ask().result(20)).visit.succeed()
-        assert all(taken.result(20) for taken in [crawler.ask() for _ in range(4)])
-    assert shortest_gap(turns) >= 0.0099
+        mark_as_working(crawler.take())
+        assert all(taken.result(TIMEOUT) for taken in [crawler.ask() for _ in range(4)])
+    assert shortest_gap(turns) >= GAP_AT_100
 
 
 def test_requests_stop_overlapping_when_the_site_has_refused_that():
     with crawler_of(Server(pace(100)), max_leases=1) as crawler:
-        slow = crawler.ask().result(20)
-        use_of(slow).visit.succeed()
-        refused = crawler.ask().result(20)
+        slow = crawler.take()
+        mark_as_working(slow)
+        refused = crawler.take()
         crawler.leases.reports.pause(refused, Refusal(refused.started, monotonic(), 503))
         crawler.leases.finish(refused)
         following = crawler.ask()
         wait_for("the end of the pause", lambda: use_of(slow).member.has_paused and not slow.is_pausing)
-        assert crawler.leases.acquire(slow.wanted, None, lambda: True).result(20) is None
+        assert crawler.leases.acquire(slow.wanted, None, lambda: True).result(TIMEOUT) is None
         assert not following.done()
         crawler.leases.finish(slow)
-        assert following.result(20)
+        assert following.result(TIMEOUT)
 
 
 def test_a_retry_does_not_wait_for_the_turn_of_a_proven_exit_while_a_new_one_is_ready():
     with crawler_of(Server(pace(0.001), proxies=2)) as crawler:
-        proven = crawler.ask().result(20)
-        new = crawler.ask().result(20)
-        use_of(proven).visit.succeed()
+        proven = crawler.take()
+        new = crawler.take()
+        mark_as_working(proven)
         # The interval is 1000 s, so this makes the new exit's next turn due now.
         use_of(new).pacer.keeper._last_turn -= 1000
         for ticket in (proven, new):
             crawler.leases.finish(ticket)
-        tried = Tried({"an exit that was left"}, (), monotonic(), 0)
-        assert crawler.leases.acquire(new.wanted, tried, lambda: False).result(20).exit == new.exit
+        tried = failed_through({"an exit that was left"})
+        assert crawler.leases.acquire(new.wanted, tried, lambda: False).result(TIMEOUT).exit == new.exit
 
 
 def test_before_the_first_page_a_retry_waits_for_a_busy_exit_if_the_free_ones_have_failed():
     with crawler_of(Server(proxies=3), max_leases=3) as crawler:
-        busy, *refused = [crawler.ask().result(20) for _ in range(3)]
+        busy, *refused = [crawler.take() for _ in range(3)]
         for ticket in refused:
             crawler.leases.feedback.suspect(ticket)
             crawler.leases.finish(ticket)
-        tried = Tried({refused[0].exit.name}, (), monotonic(), 0)
-        assert crawler.leases.acquire(crawler.wanted, tried, lambda: True).result(20) is None
-        retry = crawler.leases.acquire(crawler.wanted, tried, lambda: False)
-        use_of(busy).visit.succeed()
+        tried = failed_through({refused[0].exit.name})
+        assert crawler.ask_for_retry(tried, gives_up=lambda: True).result(TIMEOUT) is None
+        retry = crawler.ask_for_retry(tried)
+        mark_as_working(busy)
         crawler.leases.finish(busy, "OK")
-        assert retry.result(20).exit == busy.exit
+        assert retry.result(TIMEOUT).exit == busy.exit
 
 
 @pytest.mark.parametrize(("others", "pause", "waits"), [(2, 1, True), (2, 100, False), (1, 6, True)])
 def test_a_retry_skips_an_untried_exit_only_if_its_pause_is_long_and_two_others_work(others, pause, waits):
     with crawler_of(Server(proxies=others + 1), max_leases=others + 1) as crawler:
-        paused, *working = [crawler.ask().result(20) for _ in range(others + 1)]
+        paused, *working = [crawler.take() for _ in range(others + 1)]
         crawler.leases.reports.pause(paused, Refusal(paused.started, monotonic(), 429, pause))
         for ticket in (paused, *working):
-            use_of(ticket).visit.succeed()
+            mark_as_working(ticket)
             crawler.leases.finish(ticket)
         wait_for("the pause", lambda: use_of(paused).member.has_paused)
-        tried = Tried({ticket.exit.name for ticket in working}, (), monotonic(), 0)
-        retry = crawler.leases.acquire(crawler.wanted, tried, lambda: False).result(20)
+        tried = failed_through({ticket.exit.name for ticket in working})
+        retry = crawler.ask_for_retry(tried).result(TIMEOUT)
         assert (retry.exit == paused.exit) == waits
 
 
 def test_a_broken_proxy_does_not_make_a_retry_wait_for_a_long_pause():
     with crawler_of(Server(proxies=4), max_leases=4) as crawler:
-        broken, paused, *working = [crawler.ask().result(20) for _ in range(4)]
+        broken, paused, *working = [crawler.take() for _ in range(4)]
         crawler.leases.reports.pause(paused, Refusal(paused.started, monotonic(), 429, 100))
         for _ in range(3):
             crawler.leases.feedback.set_backoff(broken, broken.backoff.after_failure(monotonic()))
         for ticket in (broken, paused, *working):
             if ticket is not broken:
-                use_of(ticket).visit.succeed()
+                mark_as_working(ticket)
             crawler.leases.finish(ticket)
         wait_for("the pause", lambda: use_of(paused).member.has_paused)
-        tried = Tried({ticket.exit.name for ticket in working}, (), monotonic(), 0)
-        retry = crawler.leases.acquire(crawler.wanted, tried, lambda: False).result(20)
+        tried = failed_through({ticket.exit.name for ticket in working})
+        retry = crawler.ask_for_retry(tried).result(TIMEOUT)
         assert retry.exit in [ticket.exit for ticket in working]
 
 
@@ -424,11 +452,11 @@ def test_a_client_without_a_share_names_the_lease_that_has_it(monkeypatch, caplo
 
 def test_an_extra_request_of_a_lease_gets_its_turn_although_others_wait(turns):
     with crawler_of(Server(pace(100)), max_leases=1) as crawler:
-        ticket = crawler.ask().result(20)
-        use_of(ticket).visit.succeed()
+        ticket = crawler.take()
+        mark_as_working(ticket)
         crawler.keep_busy(4)
-        assert crawler.leases.wait_turn(ticket).result(20)
-    assert shortest_gap(turns) >= 0.0099
+        assert crawler.leases.wait_turn(ticket).result(TIMEOUT)
+    assert shortest_gap(turns) >= GAP_AT_100
 
 
 def test_one_refusal_gives_all_leases_of_the_site_a_pace():
@@ -466,8 +494,8 @@ def test_a_block_ends_all_leases_and_fails_the_waiting_requests():
         waiting = [crawler.ask() for _ in range(3)]
         wait_for("a report", lambda: server.reports)
         server.is_blocked = True
-        assert [list(taken.exception(20).causes) for taken in waiting] == [["SiteBlocked"]] * 3
-        assert list(crawler.ask().exception(20).causes) == ["SiteBlocked"]
+        assert [list(taken.exception(TIMEOUT).causes) for taken in waiting] == [["SiteBlocked"]] * 3
+        assert list(crawler.ask().exception(TIMEOUT).causes) == ["SiteBlocked"]
 
 
 @pytest.mark.parametrize("is_down", [False, True])
@@ -484,11 +512,11 @@ def test_the_end_of_a_crawl_waits_for_a_slow_server_but_not_for_one_that_is_down
             await asyncio.sleep(0.1)
         await Server.delete(server, name, patience)
 
-    crawler = Crawler(server, 1, None)
-    crawler.ask().result(20)
+    crawler = Crawler(server, max_leases=1, requests_per_lease=None)
+    crawler.take()
     server.delete = delete
     server.outage = ApiError(503, "ServiceUnavailable", "down") if is_down else None
-    crawler.leases.close().result(20)
+    crawler.leases.close().result(TIMEOUT)
     assert bool(server.leases) == is_down
     _background.call(may_answer.set)
     wait_for("the release", lambda: not server.leases)

@@ -24,9 +24,17 @@ CASES = json.loads((Path(__file__).parents[4] / "testing/retry-cases.json").read
 MODULES = (attempt, breaker, slowdown, fallbacks, host, strikes, hops, moves, retry)
 RULE = SimpleNamespace(**{name: value for module in MODULES for name, value in vars(module).items()})
 #: The keys of a step that become fields of an attempt as they are.
-FACTS = ("isGateway", "hasSession", "hasLogin", "isPausing", "hasRate", "hasControlPage", "hasFallback", "mayRepeat")
-FACTS += ("isBlock", "isChallenge", "redirectedExit", "isRedirectedToo", "wasRedirected", "isPost")
-FACTS += ("canOmitLogin", "mayBeAnswered", "isBadCertificate", "isImpatient", "exitServesOthers")
+FACTS = (
+    *("isGateway", "hasSession", "hasLogin", "isPausing", "hasRate", "hasControlPage", "hasFallback", "mayRepeat"),
+    *("isBlock", "isChallenge", "redirectedExit", "isRedirectedToo", "wasRedirected", "isPost"),
+    *("canOmitLogin", "mayBeAnswered", "isBadCertificate", "isImpatient", "exitServesOthers"),
+    *("retryAfter", "deadHosts", "jitter"),
+)
+#: The keys for which the first step of a page counts in all its later steps too.
+PAGE_FACTS = ("wasRedirected", "isPost")
+#: The seconds that a request takes, and that pass before a step, unless the step says otherwise.
+TICK = 0.125
+#: The status of each kind of result, unless the step has another one.
 STATUS = {"Ok": 200, "Forbidden": 403, "RateLimited": 429, "ServerError": 500, "Busy": 503}
 
 
@@ -35,87 +43,131 @@ def snake(name):
     return re.sub("[A-Z]", lambda letter: "_" + letter[0].lower(), name)
 
 
+class Player:
+    """Plays the steps of one case against the rule, and keeps what a client would remember between them.
+
+    Each method that plays a step returns what it has observed, with the keys that the step's `expect` may have.
+    """
+
+    def __init__(self, case, rule):
+        self.case = case
+        self.rule = rule
+        self.now = 0.0
+        self.site = rule.Host(case.get("patience", rule.RETRY_DEADLINE))
+        if case.get("hostHasWorked"):
+            self.site.breaker.note_success(rule.Success.ELSEWHERE)
+        #: The rule's `Retries` and the PAGE_FACTS of each page, by its name.
+        self.pages = {}
+        self.page_facts = {}
+        self.backoff_of_lease = defaultdict(LeaseBackoff)
+        self.streak_of_exit = defaultdict(rule.ExitStreak)
+
+    def play(self, step, repetition):
+        """Plays one repetition of a step. A "#" in the name of its page or exit stands for that number."""
+        name = step.get("page", "").replace("#", str(repetition))
+        exit = step.get("exit", "").replace("#", str(repetition))
+        if name not in self.pages:
+            limit = self.case.get("retries", self.rule.DEFAULT_RETRIES)
+            self.pages[name] = self.rule.Retries(limit, step.get("usedRetries", 0), is_robots_txt=name == "robots.txt")
+            self.page_facts[name] = {key: step.get(key, False) for key in PAGE_FACTS}
+        page = self.pages[name]
+        # The later repetitions of this step inherit these facts too.
+        step.update(self.page_facts[name])
+        self.now += step.get("after", TICK)
+
+        # A step ends an attempt in a fallback pool, sends a request with the result `kind`, or asks for a turn.
+        if "fallback" in step:
+            page.end_fallback(self.site, self.now, has_come=step["fallback"] == "Ok")
+            observed = {}
+        elif "kind" in step:
+            observed = self._send(step, page, exit)
+        else:
+            observed = {"wait": self.site.take_turn(self.now)}
+        observed["isOpen"] = self.site.has_tripped_breaker
+        observed["fallbackAttempts"] = self.site.fallbacks.attempts(self.now)
+        return observed
+
+    def _send(self, step, page, exit):
+        """Plays a request. If the rule asks for that, it first compares the exit with another one."""
+        started = self.now
+        self.now += step.get("seconds", TICK)
+        sent = self._attempt(step, exit, step["kind"], started, self.now, step.get("status"))
+        is_good = sent.kind is self.rule.Kind.OK and not sent.is_error_page
+        streak = self.rule.ExitStreak() if is_good else self.streak_of_exit[exit].after_failure(sent.started)
+        self.streak_of_exit[exit] = streak
+        sent = replace(sent, streak=streak)
+
+        compares = bool(self.rule.needs_comparison(self.site, sent))
+        if compares:
+            self.streak_of_exit[exit] = streak.after_comparison(sent.ended)
+            sent = replace(sent, has_better_exit=self._other_exit_does_better(step, sent))
+        observed = self._succeed(step, page, sent) if step["kind"] == "Ok" else self._fail(step, page, sent)
+        return observed | {"compares": compares}
+
+    def _other_exit_does_better(self, step, sent):
+        """Asks the rule about the step's results for a comparison. By default, both exits get that of the request."""
+        now = self.now
+        other = self._attempt(step, "other", step.get("otherExit", step["kind"]), now, now, step.get("otherStatus"))
+        own = self._attempt(step, sent.exit, step["ownExit"], now, now) if "ownExit" in step else sent
+        return self.rule.does_better(other, own)
+
+    def _succeed(self, step, page, sent):
+        strikes = page.succeed(self.site, sent)
+        del self.backoff_of_lease[step.get("lease", sent.exit)]
+        return {"leavesExit": sent.has_better_exit, "blamed": [strike.exit for strike in strikes]}
+
+    def _fail(self, step, page, sent):
+        """Plays a failure, with a control request if the rule asks for one and the step has its result."""
+        needs_control_connect = page.needs_control_connect(self.site, sent)
+        needs_control = page.needs_control(self.site, sent)
+        control = None
+        if needs_control and step.get("control"):
+            control = self._attempt(step, sent.exit, step["control"], self.now + TICK, self.now + 2 * TICK)
+            self.now += 2 * TICK
+            if step["control"] == "Ok":
+                del self.streak_of_exit[sent.exit]
+        decision = page.fail(self.site, sent, control)
+        self.backoff_of_lease[step.get("lease", sent.exit)] = decision.backoff
+        return {
+            "needsControlConnect": needs_control_connect,
+            "needsControl": needs_control,
+            "owner": decision.owner,
+            "delay": decision.delay,
+            "fallsBack": decision.falls_back,
+            "repeatsHop": decision.repeats_hop,
+            "awaitsAnswer": decision.awaits_answer,
+            "pausesExit": decision.pauses_exit,
+            "leavesExit": decision.leaves_exit,
+            "leaseDelay": max(0, decision.backoff.until - sent.ended),
+        }
+
+    def _attempt(self, step, exit, kind, started, ended, status=None):
+        """Builds the rule's `Attempt` from the facts in a step."""
+        facts = {snake(name): step[name] for name in FACTS if name in step}
+        if "tie" in step:
+            facts["tie"] = self.rule.Tie(step["tie"])
+        if "otherLeases" in step:
+            facts["other_leases"] = self.rule.OtherLeases(step["otherLeases"])
+        facts["backoff"] = self.backoff_of_lease[step.get("lease", exit)]
+        return self.rule.Attempt(exit, self.rule.Kind(kind), started, ended, status or STATUS.get(kind), **facts)
+
+
 def run(case, rule=RULE):
     """Plays the steps of a case against the rule, and checks the expectations of each."""
-    site = rule.Host(case.get("patience", rule.RETRY_DEADLINE))
-    now = 0.0
-    if case.get("hostHasWorked"):
-        site.breaker.note_success(rule.Success.ELSEWHERE)
-    pages = {}
-    page_facts = {}
-    leases = defaultdict(LeaseBackoff)
-    streaks = defaultdict(rule.ExitStreak)
-
-    def request(step, exit, kind, started, ended, status):
-        """Builds the rule's `Attempt` from the facts in a step."""
-        facts = {snake(name): step[name] for name in (*FACTS, "retryAfter", "deadHosts", "jitter") if name in step}
-        states = {"tie": rule.Tie, "otherLeases": rule.OtherLeases}
-        facts |= {snake(name): state(step[name]) for name, state in states.items() if name in step}
-        facts["backoff"] = leases[step.get("lease", exit)]
-        return rule.Attempt(exit, rule.Kind(kind), started, ended, status or STATUS.get(kind), **facts)
-
-    def compare(step, sent):
-        """Tests the exit against another one if the rule asks for that. Returns the attempt, and whether it has."""
-        is_good = sent.kind is rule.Kind.OK and not sent.is_error_page
-        streaks[sent.exit] = rule.ExitStreak() if is_good else streaks[sent.exit].after_failure(sent.started)
-        sent = replace(sent, streak=streaks[sent.exit])
-        if not rule.needs_comparison(site, sent):
-            return sent, False
-        streaks[sent.exit] = sent.streak.after_comparison(sent.ended)
-        other = request(step, "other", step.get("otherExit", step["kind"]), now, now, step.get("otherStatus"))
-        own = request(step, sent.exit, step["ownExit"], now, now, None) if "ownExit" in step else sent
-        return replace(sent, has_better_exit=rule.does_better(other, own)), True
-
+    player = Player(case, rule)
     for number, given in enumerate(case["steps"]):
         step = case.get("defaults", {}) | given
         for repetition in range(step.get("repeat", 1)):
-            name = step.get("page", "").replace("#", str(repetition))
-            exit = step.get("exit", "").replace("#", str(repetition))
-            if name not in pages:
-                limit = case.get("retries", rule.DEFAULT_RETRIES)
-                pages[name] = rule.Retries(limit, step.get("usedRetries", 0), is_robots_txt=name == "robots.txt")
-                page_facts[name] = {key: step.get(key, False) for key in ("wasRedirected", "isPost")}
-            page = pages[name]
-            lease = step.get("lease", exit)
-            step = step | page_facts[name]
-            now += step.get("after", 0.125)
-            observed = {}
-            # A step ends an attempt in a fallback pool, asks for a turn, or sends a request with the result `kind`.
-            if "fallback" in step:
-                page.end_fallback(site, now, has_come=step["fallback"] == "Ok")
-            elif "kind" not in step:
-                observed["wait"] = site.take_turn(now)
-            else:
-                started = now
-                now += step.get("seconds", 0.125)
-                sent = request(step, exit, step["kind"], started, now, step.get("status"))
-                sent, observed["compares"] = compare(step, sent)
-                if step["kind"] == "Ok":
-                    observed["leavesExit"] = sent.has_better_exit
-                    observed["blamed"] = [strike.exit for strike in page.succeed(site, sent)]
-                    del leases[lease]
-                else:
-                    observed["needsControlConnect"] = page.needs_control_connect(site, sent)
-                    observed["needsControl"] = page.needs_control(site, sent)
-                    control = None
-                    if observed["needsControl"] and step.get("control"):
-                        control = request(step, exit, step["control"], now + 0.125, now + 0.25, None)
-                        now += 0.25
-                        if step["control"] == "Ok":
-                            del streaks[exit]
-                    decision = page.fail(site, sent, control)
-                    leases[lease] = decision.backoff
-                    observed |= {key: getattr(decision, snake(key)) for key in ("owner", "delay", "fallsBack")}
-                    observed |= {"repeatsHop": decision.repeats_hop, "awaitsAnswer": decision.awaits_answer}
-                    observed |= {"pausesExit": decision.pauses_exit, "leavesExit": decision.leaves_exit}
-                    observed["leaseDelay"] = max(0, decision.backoff.until - sent.ended)
-            observed |= {"isOpen": site.has_tripped_breaker, "fallbackAttempts": site.fallbacks.attempts(now)}
+            observed = player.play(step, repetition)
         # The expectations of a repeated step are for its last repetition.
         expected = step.get("expect", {})
-        actual = {
-            key: round(observed[key], 6) if isinstance(observed[key], float) else observed[key] for key in expected
-        }
+        actual = {key: rounded(observed[key]) for key in expected}
         assert actual == expected, f"step {number}"
+
+
+def rounded(value):
+    """Removes the rounding errors of a time, and leaves other values as they are."""
+    return round(value, 6) if isinstance(value, float) else value
 
 
 @pytest.mark.parametrize("case", CASES, ids=lambda case: case["name"])
@@ -130,6 +182,7 @@ def without_one_condition(tree):
             for number, value in enumerate(node.values):
                 if isinstance(value, ast.Constant):
                     continue
+                # True has no effect in an `and`, and False has none in an `or`.
                 node.values[number] = ast.Constant(isinstance(node.op, ast.And))
                 yield value.lineno, ast.unparse(value)
                 node.values[number] = value
@@ -171,10 +224,10 @@ def test_each_condition_of_the_rule_has_a_case_that_fails_without_it(monkeypatch
     trees = {module: ast.parse(Path(module.__file__).read_text()) for module in MODULES}
     codes = {module: compiled(tree) for module, tree in trees.items()}
     assert passes(load(codes, monkeypatch))
-    needless = [
-        f"{Path(module.__file__).name}:{line}: {text}"
-        for module, tree in trees.items()
-        for line, text in without_one_condition(tree)
-        if passes(load(codes | {module: compiled(tree)}, monkeypatch))
-    ]
+    needless = []
+    for module, tree in trees.items():
+        for line, condition in without_one_condition(tree):
+            weakened_rule = load(codes | {module: compiled(tree)}, monkeypatch)
+            if passes(weakened_rule):
+                needless.append(f"{Path(module.__file__).name}:{line}: {condition}")
     assert not needless, "\n".join(needless)

@@ -27,34 +27,41 @@ from crawl_leases._responses.meter import Meter
 from crawl_leases._responses.outcome import StatusCodes
 from crawl_leases._responses.tunnel import NetworkError, control_connect
 from crawl_leases.aiohttp import _Aiohttp
+from crawl_leases.aiohttp import _Request as AiohttpRequest
 from crawl_leases.crawlee import _Crawlee
 from crawl_leases.httpx import _Async, _Blocking
+from crawl_leases.requests import _Request as RequestsRequest
 from crawl_leases.requests import _Requests
 
 PASSWORD = "s3cr\\et p@ss'wörd"
-#: Pass this as the answer to make the proxy stay silent.
+#: Besides a text, a fake proxy may have these answers: it stays silent, it closes at once, or nothing listens.
 HANG = object()
+CLOSE = ""
+UNREACHABLE = None
 LIBRARIES = ["requests", "httpx", "async httpx", "aiohttp", "crawlee", "curl_cffi", "async curl_cffi"]
 each_library = pytest.mark.parametrize("library", LIBRARIES)
 
 
 @contextmanager
 def proxy(answer):
-    """Yields the exit of a proxy that gives this answer and closes the connection. With None, nothing listens."""
+    """Yields the exit of a proxy that gives this answer to a request."""
 
     def serve():
         # aiohttp tries once more after a closed connection.
-        for _ in range(1 if answer else 2):
+        connections = 2 if answer == CLOSE else 1
+        for _ in range(connections):
             with suppress(OSError), server.accept()[0] as connection:
                 connection.recv(9999)
+                if answer == CLOSE:
+                    continue
                 if answer is not HANG:
                     connection.sendall(answer.encode())
-                if answer:
-                    connection.recv(9999)
+                # Keep the connection until the client sends more or closes it.
+                connection.recv(9999)
 
     with socket.socket() as server:
         server.bind(("127.0.0.1", 0))
-        if answer is not None:
+        if answer is not UNREACHABLE:
             server.listen()
             threading.Thread(target=serve, daemon=True).start()
         yield Exit(f"http://me:{quote(PASSWORD)}@127.0.0.1:{server.getsockname()[1]}", None, "uid", 1)
@@ -68,7 +75,8 @@ async def send(library, exit, url, seconds):
         match library:
             case "requests":
                 sender = _Requests()
-                request = requests.Request("GET", url).prepare(), {"timeout": seconds, "stream": False}, None
+                prepared = requests.Request("GET", url).prepare()
+                request = RequestsRequest(prepared, {"timeout": seconds, "stream": False}, caller=None)
             case "httpx" | "async httpx":
                 sender = (_Blocking if library == "httpx" else _Async)(verify=False, http2=False, options={})
                 request = httpx.Request("GET", url, extensions={"timeout": httpx.Timeout(seconds).as_dict()})
@@ -82,9 +90,13 @@ async def send(library, exit, url, seconds):
                 sender = _Aiohttp({})
                 session = aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(connect=seconds))
                 await stack.enter_async_context(session)
-                await session.get(
-                    url, middlewares=[lambda *request: sender.send(sender.open(ticket), (*request, []), meter)]
-                )
+
+                async def middleware(original, handler):
+                    request = AiohttpRequest(original, handler, own_cookies=[])
+                    return await sender.send(sender.open(ticket), request, meter)
+
+                # Only a session can build the request. It fails here, so that the lines below are not reached.
+                await session.get(url, middlewares=[middleware])
         transport = sender.open(ticket)
         stack.push_async_callback(sender.close, transport)
         await sender.send(transport, request, meter)
@@ -112,7 +124,7 @@ def test_a_refused_connect_is_quoted(library, status, is_at_fault):
 @each_library
 @pytest.mark.parametrize("scheme", ["http", "https"])
 def test_an_unreachable_proxy_is_at_fault(library, scheme):
-    outcome, _ = fail(library, None, scheme)
+    outcome, _ = fail(library, UNREACHABLE, scheme)
     assert outcome.no_tunnel
     assert outcome.is_proxy_at_fault
     assert "unreachable" in outcome.answer
@@ -120,11 +132,12 @@ def test_an_unreachable_proxy_is_at_fault(library, scheme):
 
 
 @each_library
-@pytest.mark.parametrize("answer", ["", "SSH-2.0\r\n\r\n", HANG], ids=["closed", "junk", "hangs"])
+@pytest.mark.parametrize("answer", [CLOSE, "SSH-2.0\r\n\r\n", HANG], ids=["closed", "junk", "hangs"])
 def test_a_connect_without_an_answer_has_opened_no_tunnel(library, answer):
     outcome, _ = fail(library, answer)
     # Crawlee's HTTP library impit has one timeout for everything, so it cannot tell that the tunnel was what hung.
-    assert outcome.no_tunnel == (library != "crawlee" or answer is not HANG)
+    cannot_tell = library == "crawlee" and answer is HANG
+    assert outcome.no_tunnel == (not cannot_tell)
     assert not outcome.is_proxy_at_fault
 
 
@@ -139,11 +152,11 @@ def test_a_failure_behind_the_proxy_is_not_that_of_the_proxy(library, scheme, an
 
 
 def test_an_earlier_error_that_the_caller_is_handling_does_not_count():
-    _, earlier_error = fail("requests", None)
+    _, earlier_error = fail("requests", UNREACHABLE)
     try:
         raise earlier_error
     except requests.ConnectionError:
-        outcome, _ = fail("requests", "", "http")
+        outcome, _ = fail("requests", CLOSE, "http")
         assert not outcome.no_tunnel
 
 
@@ -158,6 +171,7 @@ def test_a_proxy_cannot_put_the_password_or_a_flood_into_a_message(library, echo
     assert len(outcome.answer) <= 200
     assert outcome.answer.isprintable()
     assert "answered 407" in str(error)
+    # Not even the start of the password is left where a message was cut short.
     assert echo[:4] not in outcome.answer + shown
 
 
@@ -167,8 +181,8 @@ def test_a_proxy_cannot_put_the_password_or_a_flood_into_a_message(library, echo
         ("HTTP/1.0 200 OK\r\n\r\n", True),
         ("HTTP/1.1 403 Only port 443\r\n\r\n", True),
         ("HTTP/1.1 502 No\r\n\r\n", False),
-        ("", False),
-        (None, False),
+        (CLOSE, False),
+        (UNREACHABLE, False),
     ],
 )
 def test_a_control_connect_says_whether_the_tunnel_stood(answer, stands):

@@ -34,6 +34,25 @@ from crawl_leases._responses.outcome import Outcome, StatusCodes
 SITE = "https://shop.example.com"
 #: The average seconds that a request takes.
 LATENCY = 0.1
+#: The modules of the client that read the time. They get the simulated one.
+MODULES_WITH_CLOCK = (
+    acquire,
+    block_news,
+    crawl,
+    crawl_log,
+    fallback,
+    feedback,
+    host_memory,
+    judge,
+    paced,
+    page,
+    unpaced,
+)
+
+
+def prefer(members, is_better):
+    """Returns the better members, or all of them if there is no such one."""
+    return [member for member in members if is_better(member)] or members
 
 
 class Simulation:
@@ -46,19 +65,7 @@ class Simulation:
 
         It returns a status, a pair of a status and a Retry-After, or an Outcome.
         """
-        for module in (
-            acquire,
-            block_news,
-            crawl,
-            crawl_log,
-            fallback,
-            feedback,
-            host_memory,
-            judge,
-            paced,
-            page,
-            unpaced,
-        ):
+        for module in MODULES_WITH_CLOCK:
             monkeypatch.setattr(module, "monotonic", lambda: self.now)
         monkeypatch.setattr(crawl_log.CrawlLog, "_start_timer", lambda _: None)
         # This pool grants no lease for a comparison. The benchmark `simulation` tests those.
@@ -69,6 +76,7 @@ class Simulation:
         self._is_gateway = is_gateway
         self._wanted = wanted_for("eu", "example.com", None, 300, pace)
         self.log = crawl_log.CrawlLog()
+        # A page also calls `pool.reports` and `pool.feedback`. This object has the methods of the first.
         self.reports = self
         self.feedback = feedback.Feedback(nullcontext())
         self._crawl = Crawl(self, self.log)
@@ -80,6 +88,9 @@ class Simulation:
         self.lost = set()
         #: The path of each request whose refusal has begun a pause.
         self.reported_paths = []
+        #: The path and the last step of the attempt that has ended last.
+        self._path = None
+        self.last = None
 
     def _member(self, number):
         """Returns the lease on this exit, as a real `Member` of the pool with extra fields for the simulation."""
@@ -89,9 +100,14 @@ class Simulation:
         )
         holding = SimpleNamespace(move_warnings=SimpleNamespace(note_last_failure=len))
         member = Member(holding, None, "", pacer=pacer if self._pace else None)
-        vars(member).update(
-            number=number, keeper=keeper, free_at=0, is_busy=False, refused_since=None, other_exit_worked=False
-        )
+        member.number = number
+        member.keeper = keeper
+        # The lease takes one request at a time, and none before `free_at`.
+        member.is_busy = False
+        member.free_at = 0
+        # What the server would know: when its present refusals began, and whether another exit has worked since.
+        member.refused_since = None
+        member.other_exit_worked = False
         return member
 
     def run(self, paths, workers=16):
@@ -125,8 +141,8 @@ class Simulation:
         while seconds := cursor.step.take_turn():
             yield min(seconds, 1)
         while not (use := cursor.step.ask_pool(None)):
-            members = (member for member in self._members if member.number not in self.in_cooldown)
-            yield max(LATENCY, min(member.free_at for member in members) - self.now)
+            next_free_at = min(member.free_at for member in self._usable_members())
+            yield max(LATENCY, next_free_at - self.now)
         cursor.answer(ticket_for(use))
         outcome = yield from self._send(use, path)
         cursor.answer(Sent(path, "GET", outcome, may_repeat=True))
@@ -140,7 +156,11 @@ class Simulation:
         self.last = cursor.step
         return self.last
 
+    def _usable_members(self):
+        return [member for member in self._members if member.number not in self.in_cooldown]
+
     def _send(self, use, path):
+        """Asks the site, lets the time of a request pass, and returns the `Outcome`."""
         response = self._site(self, use.member.number, path) or 200
         status, retry_after = response if isinstance(response, tuple) else (response, None)
         self.requests[path] += 1
@@ -155,12 +175,14 @@ class Simulation:
 
     def acquire(self, wanted, tried, *_, can_retry=True):
         """Returns the use of a free lease, or None. A retry prefers exits that it has not tried and that work."""
-        members = [member for member in self._members if member.number not in self.in_cooldown]
+        candidates = self._usable_members()
         if tried:
-            members = [member for member in members if str(member.number) not in tried.exits] or members
-            proven = [member for member in members if member.visit.standing.has_worked]
-            members = [member for member in proven if not member.visit.standing.has_failed] or proven or members
-        if not (free := [member for member in members if not member.is_busy and member.free_at <= self.now]):
+            candidates = prefer(candidates, lambda member: str(member.number) not in tried.exits)
+            proven = [member for member in candidates if member.visit.standing.has_worked]
+            if proven:
+                candidates = prefer(proven, lambda member: not member.visit.standing.has_failed)
+        free = [member for member in candidates if not member.is_busy and member.free_at <= self.now]
+        if not free:
             return None
         member = min(free, key=lambda member: member.free_at)
         member.is_busy = True
@@ -190,13 +212,16 @@ class Simulation:
         """The server bans an exit whose pauses run out, if another one has worked since its refusals began."""
         member = use_of(ticket).member
         begins_pause = member.keeper.refuse(refusal, self.now)
-        if begins_pause:
-            self.reported_paths.append(self._path)
-            member.refused_since = member.refused_since or self.now
-            member.free_at = member.keeper.paused_until
-            if member.other_exit_worked and self.now >= member.refused_since + MAX_PAUSE:
-                self.in_cooldown.add(member.number)
-            member.other_exit_worked |= member.keeper.report(self.now)["pace"]["evidence"]["otherExitWorked"]
+        if not begins_pause:
+            return
+        self.reported_paths.append(self._path)
+        member.refused_since = member.refused_since or self.now
+        member.free_at = member.keeper.paused_until
+        if member.other_exit_worked and self.now >= member.refused_since + MAX_PAUSE:
+            self.in_cooldown.add(member.number)
+        evidence = member.keeper.report(self.now)["pace"]["evidence"]
+        if evidence["otherExitWorked"]:
+            member.other_exit_worked = True
 
     def replace_exit(self, ticket, report):
         if report["result"] in ("Banned", "RateLimited"):
@@ -244,15 +269,17 @@ def test_three_exits_that_are_refused_for_good_rest_and_lose_no_page(simulate, r
 
 
 def test_a_banned_exit_gets_few_requests(simulate):
-    visits = Counter()
+    refusals = Counter()
 
     def site(crawl, exit, _):
-        visits[exit] += exit == 0 and crawl.now > 1
-        return 403 if exit == 0 and crawl.now > 1 else 200
+        if exit == 0 and crawl.now > 1:
+            refusals[exit] += 1
+            return 403
+        return 200
 
-    crawl = simulate(site, 4).run(pages(5000))
+    crawl = simulate(site, exits=4).run(pages(5000))
     assert crawl.in_cooldown == {0}
-    assert visits[0] <= 16
+    assert refusals[0] <= 16
 
 
 @WITH_AND_WITHOUT_PACING
@@ -279,7 +306,9 @@ def test_without_pacing_a_site_that_bans_one_exit_after_the_other_loses_no_page(
 def test_a_banned_cookie_rests_no_exit_and_slows_the_crawl_down(simulate, caplog, pace):
     crawl = simulate(lambda crawl, *_: 403 if crawl.now > 1 else 200, pace=pace).run(pages(500))
     assert crawl.in_cooldown == set()
-    assert crawl.requests.total() < 200 + (1.5 if pace else 1) * crawl.now
+    requests_before_ban = 200  # Ten exits send about half as many in that first second.
+    most_per_second = 1.5 if pace else 1
+    assert crawl.requests.total() < requests_before_ban + most_per_second * crawl.now
     assert "check your headers, cookies and login" in caplog.text
 
 
@@ -290,8 +319,12 @@ def test_a_banned_cookie_rests_no_exit_and_slows_the_crawl_down(simulate, caplog
     ("seconds", "workers", "count"), [(0.3, 1, 300), (20, 1, 300), (0.3, 10, 1000), (20, 10, 1000)]
 )
 def test_outages_rest_no_exit_and_lose_no_page(simulate, refusal, pace, seconds, workers, count):
+    """The site has three outages of `seconds` each, and works for a few seconds between them."""
+    starts = (2, 5 + seconds, 9 + 2 * seconds)
+
     def site(crawl, *_):
-        return refusal if any(0 < crawl.now - start < seconds for start in (2, 5 + seconds, 9 + 2 * seconds)) else 200
+        is_down = any(0 < crawl.now - start < seconds for start in starts)
+        return refusal if is_down else 200
 
     crawl = simulate(site, pace=pace).run(pages(count), workers)
     assert crawl.in_cooldown == set()
@@ -340,13 +373,13 @@ def test_a_long_row_of_forbidden_pages_does_not_get_a_paused_exit_banned(simulat
     def site(crawl, exit, path):
         return 403 if "bad" in path or (exit == 0 and 1 < crawl.now < 3) else 200
 
-    crawl = simulate(site, 4).run(pages(70) + pages(1500, "bad"), workers=4)
+    crawl = simulate(site, exits=4).run(pages(70) + pages(1500, "bad"), workers=4)
     assert crawl.now > MAX_PAUSE
     assert crawl.in_cooldown == set()
 
 
 def test_a_page_that_has_waited_in_a_queue_keeps_its_retries(simulate):
-    crawl = simulate(lambda crawl, *_: 403 if crawl.now >= 10 else 200, 1)
+    crawl = simulate(lambda crawl, *_: 403 if crawl.now >= 10 else 200, exits=1)
     page = Page(crawl._crawl, crawl._wanted, f"{SITE}/late")
     crawl.run(pages(20), workers=1)
     for now in (10.0, 1000.0):
@@ -357,7 +390,7 @@ def test_a_page_that_has_waited_in_a_queue_keeps_its_retries(simulate):
 
 def test_errors_that_may_come_from_a_broken_proxy_leave_a_page_all_its_retries(simulate, monkeypatch):
     monkeypatch.setitem(globals(), "SITE", "http://shop.example.com")
-    crawl = simulate(lambda crawl, _, path: 502 if crawl.requests[path] < 5 else 200, 2).run(pages(1))
+    crawl = simulate(lambda crawl, _, path: 502 if crawl.requests[path] < 5 else 200, exits=2).run(pages(1))
     assert crawl.lost == set()
     assert crawl.reported_paths == []
 
@@ -383,22 +416,26 @@ def test_an_exit_that_keeps_getting_an_unknown_status_causes_one_warning(simulat
 
 def test_a_page_gets_up_to_ten_more_attempts_while_a_site_refuses_good_pages(simulate):
     def site(crawl, _, path):
-        return 503 if path == "/bad" or (path.endswith("0") and not crawl.requests[path]) else 200
+        is_first_attempt_of_tenth_page = path.endswith("0") and not crawl.requests[path]
+        return 503 if path == "/bad" or is_first_attempt_of_tenth_page else 200
 
     crawl = simulate(site)
-    crawl.run([*pages(200), "/bad", *pages(3000, "later")], 4)
+    crawl.run([*pages(200), "/bad", *pages(3000, "later")], workers=4)
     assert crawl.lost == {"/bad"}
     assert crawl.requests["/bad"] in range(7, 17)
 
 
 def test_a_page_leaves_an_exit_that_is_banned_just_after_its_control_request(monkeypatch):
-    exits = []
+    """The site refuses the first two attempts at /unlucky. From the third on, it bans the exit of the second."""
+    exits_of_attempts = []
 
     def site(crawl, exit, path):
         if path == "/unlucky":
-            exits.append(exit)
-        is_banned = len(exits) > 2 and exit == exits[1]
-        return 429 if is_banned or (path == "/unlucky" and len(exits) <= 2) else 200
+            exits_of_attempts.append(exit)
+        if len(exits_of_attempts) <= 2:
+            return 429 if path == "/unlucky" else 200
+        banned_exit = exits_of_attempts[1]
+        return 429 if exit == banned_exit else 200
 
     crawl = Simulation(monkeypatch, site, exits=2).run(["/a", "/b", "/unlucky"], workers=1)
     assert crawl.lost == set()
