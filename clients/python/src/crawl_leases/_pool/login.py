@@ -1,4 +1,7 @@
-"""Recognises a crawl that may have logged in, and remembers its exit. Many sites tie a login to the address.
+"""Keeps a crawl on one exit while the site may know it by that address.
+
+That is so in two situations. The crawl may have logged in, which its cookies and its Authorization header suggest. Or
+the program has just got a challenge, whose answer is valid only from the same exit.
 
 This misses a login in an unusual header or in the URL, and, except in Scrapy, one on another host. A crawl with a login
 never gives its exit to another crawler, so such crawls can occupy every exit.
@@ -37,69 +40,102 @@ class LoginSign(Enum):
         """Reads the sign from a request and its response. The names of the headers must ignore case."""
         if any(map(request_headers.get, LOGIN_HEADERS)):
             return cls.SENT
-        return cls.POSSIBLE if method == "POST" or response_headers.get("set-cookie") else cls.NONE
+        if method == "POST" or response_headers.get("set-cookie"):
+            return cls.POSSIBLE
+        return cls.NONE
 
 
 class Login:
-    """What the requests to one site have shown about a login. A `Member` is one of the site's leases."""
+    """What the requests to one site have shown about a login. A `Member` is one of the site's leases.
+
+    `sign` is the state, and only a successful request changes it:
+
+    - NONE: the crawl keeps no exit, except for ANSWER_SECONDS after the program has got a challenge.
+    - POSSIBLE: it keeps its exit until the next success. That leads to SENT if it has sent a login, and else to NONE.
+    - SENT: it keeps its exit. This state never ends.
+    """
 
     def __init__(self) -> None:
         self.sign = LoginSign.NONE
-        #: Whether the crawl has received a cookie and not sent it back. Later cookies then no longer suggest a login.
-        self._was_ignored = False
-        #: Whether it has sent a POST. Otherwise its cookies are probably just those that every visitor gets.
+        #: Whether the state POSSIBLE has ended before. It comes only once, because a crawl that has not sent one
+        #: cookie back will not send later ones either.
+        self._was_possible_before = False
+        #: Whether the crawl has sent a POST. Otherwise its cookies are probably just those that every visitor gets.
         self.has_posted = False
+        #: The lease and the exit that the crawl stays on, whenever it has a reason to stay.
         self._lease_and_exit: tuple[Member, Exit] | None = None
         #: Until then, the crawl keeps its exit for the answer to a challenge.
-        self._answers_until = -math.inf
-        #: The challenges since the last success.
-        self._challenges = 0
+        self._answer_deadline = -math.inf
+        self._challenges_since_success = 0
 
     @property
     def member(self) -> Member | None:
-        """The lease that has the exit of the login."""
+        """The lease that the crawl stays on. It is None without a reason to stay, or if the lease has left the exit."""
         lease_and_exit = self._lease_and_exit
-        if lease_and_exit is None or (self.sign is LoginSign.NONE and monotonic() > self._answers_until):
+        if lease_and_exit is None or not self._has_reason_to_stay():
             return None
         member, exit = lease_and_exit
         return member if member.holding.has_exit(exit) else None
 
+    def _has_reason_to_stay(self) -> bool:
+        """Whether the crawl may have logged in, or may still answer a challenge."""
+        return self.sign is not LoginSign.NONE or monotonic() <= self._answer_deadline
+
+    # --- Requests ------------------------------------------------------------------------------
+
     def succeed(self, member: Member, exit: Exit, sign: LoginSign) -> None:
         """Records a successful request. Its exit becomes that of the login, unless another lease has the login."""
-        if self.member in (None, member):
+        kept = self.member  # This depends on the state, so it is read before that changes.
+        if kept is None or kept is member:
             self._lease_and_exit = member, exit
-            self._challenges = 0
-        if self.sign is not LoginSign.SENT:
-            self._was_ignored |= self.sign is LoginSign.POSSIBLE
-            self.sign = LoginSign.NONE if sign is LoginSign.POSSIBLE and self._was_ignored else sign
+            self._challenges_since_success = 0
+        self._change_state(sign)
+
+    def _change_state(self, sign_of_request: LoginSign) -> None:
+        """Moves to the state that follows a successful request with this sign."""
+        if self.sign is LoginSign.SENT:
+            return
+        if self.sign is LoginSign.POSSIBLE:
+            self._was_possible_before = True
+        if sign_of_request is LoginSign.POSSIBLE and self._was_possible_before:
+            self.sign = LoginSign.NONE
+        else:
+            self.sign = sign_of_request
 
     def note_post(self) -> None:
         self.has_posted = True
 
+    # --- Challenges ----------------------------------------------------------------------------
+
     def count_challenge(self, *, is_raised: bool) -> bool:
         """Counts a challenge, and returns whether the crawl keeps its exit so that the program can answer it.
 
-        `is_raised` says that the program gets an exception in place of the challenge, and so cannot answer it. A crawl
-        that has sent a POST always keeps its exit.
+        `is_raised` says that the program gets an exception in place of the challenge.
         """
-        self._challenges += 1
-        return self.has_posted or not (is_raised or self._challenges > IGNORED_CHALLENGES)
+        self._challenges_since_success += 1
+        if self.has_posted:
+            return True  # It may have logged in, so it stays even if it does not answer.
+        if is_raised:
+            return False  # The program cannot answer an exception.
+        return self._challenges_since_success <= IGNORED_CHALLENGES
 
     def await_answer(self, member: Member, exit: Exit) -> None:
-        """The program gets the challenge of this exit. The crawl stays there for a while, so that it can answer."""
+        """Keeps this exit for ANSWER_SECONDS, so that the program can answer its challenge. It returns at once."""
         self._lease_and_exit = member, exit
-        self._answers_until = monotonic() + ANSWER_SECONDS
+        self._answer_deadline = monotonic() + ANSWER_SECONDS
+
+    # --- Leaving the exit ----------------------------------------------------------------------
 
     def give_up(self) -> None:
         """Forgets the exit with a warning. The crawl keeps the exit of its next good page instead."""
         if self._lease_and_exit is not None and self.sign is not LoginSign.NONE:
             _, exit = self._lease_and_exit
-            name = exit.label
             log.warning(
-                "this crawl leaves %s, which keeps failing. If it has logged in, it may have to log in again", name
+                "this crawl leaves %s, which keeps failing. If it has logged in, it may have to log in again",
+                exit.label,
             )
         self.forget_exit()
 
     def forget_exit(self) -> None:
         self._lease_and_exit = None
-        self._answers_until = -math.inf
+        self._answer_deadline = -math.inf

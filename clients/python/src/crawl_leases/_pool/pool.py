@@ -123,8 +123,10 @@ class Pool:
         """
         waiter = Waiter(tried, gives_up, host, can_retry)
         with self._lock:
-            site = None if tried or self._has_waiters else self._sites.get(wanted)
-            use = site.serve_at_once(host) if site else None
+            use = None
+            may_skip_queue = tried is None and not self._has_waiters
+            if may_skip_queue and (site := self._sites.get(wanted)):
+                use = site.serve_at_once(host)
         if use is None:
             _background.call(self._enqueue, wanted, waiter)
         else:
@@ -219,6 +221,8 @@ class Pool:
         return Site(wanted, capacity, Rotation(self._rotation, self._max_leases, self._update_soon, self._warn_once))
 
     def _finish(self, use: Use, result: str | None, ends_retries: bool) -> None:
+        """Counts the request, and frees its place on the lease. After an error, that waits for the server's answer."""
+
         def free_place(_: object = None) -> None:
             with self._lock:
                 use.member.free_place()
@@ -256,11 +260,16 @@ class Pool:
     # --- Updates -------------------------------------------------------------------------------
 
     def _update_soon(self) -> None:
-        if isinstance(self._next_update, asyncio.TimerHandle) and self._next_update.when() > self._no_update_before:
+        """Schedules an update for the earliest time that is allowed, unless one is due by then anyway."""
+        scheduled = self._next_update
+        if scheduled is not None:
+            is_too_late = isinstance(scheduled, asyncio.TimerHandle) and scheduled.when() > self._no_update_before
+            if not is_too_late:
+                return
             self._cancel_update()
-        if self._next_update is None and monotonic() < self._no_update_before:
+        if monotonic() < self._no_update_before:
             self._next_update = asyncio.get_running_loop().call_at(self._no_update_before, self._update)
-        elif self._next_update is None:
+        else:
             self._next_update = asyncio.get_running_loop().call_soon(self._update)
 
     def _cancel_update(self) -> None:
@@ -295,7 +304,7 @@ class Pool:
                 for site in sites:
                     if site.is_unused:
                         del self._sites[site.wanted]
-                self._release_idle([])
+                self._release_idle(needy=[])
             self._slots.forget_old_records()
             if monotonic() > logged_at + LOG_SECONDS:
                 logged_at = monotonic()
@@ -335,15 +344,19 @@ class Pool:
             wake_at = min(wake_at, plan.wake_at)
             if plan.demand is Demand.ANOTHER_LEASE:
                 wanting.append(site)
-        own_lenders = self._lenders()
-        other_adapters = Lenders(self._sites_of_other_pools(), self._domains)
-        for site in sorted(wanting, key=lambda site: site.queue.last_progress):
-            is_served = self._borrow(site, own_lenders) or self._share(site, other_adapters)
-            if is_served:
-                wanting.remove(site)
-        for site in self._slots.admit(wanting, len(self._leasing.unconfirmed), own_lenders):
-            self._leasing.create(site)
+        self._get_leases(wanting)
         return wake_at
+
+    def _get_leases(self, wanting: list[Site]) -> None:
+        """Gets each site another lease: one that this process has already, or else a new one if there is a slot."""
+        other_hosts = self._lenders()
+        other_adapters = Lenders(self._sites_of_other_pools(), self._domains)
+        longest_wait_first = sorted(wanting, key=lambda site: site.queue.last_progress)
+        for site in longest_wait_first:
+            if self._try_to_borrow(site, other_hosts) or self._try_to_share(site, other_adapters):
+                wanting.remove(site)
+        for site in self._slots.admit(wanting, len(self._leasing.unconfirmed), other_hosts):
+            self._leasing.create(site)
 
     def _carry_out(self, site: Site, plan: Plan) -> None:
         self._leasing.release(plan.unneeded)
@@ -355,22 +368,28 @@ class Pool:
         if site.supply.is_pending and self._needs_explanation(site):
             self._leasing.explain(site)
 
-    def _borrow(self, site: Site, lenders: Lenders) -> bool:
+    def _try_to_borrow(self, site: Site, lenders: Lenders) -> bool:
         """Lets the site use a lease of another host of its domain. Returns whether there was one."""
         self._domains.learn(site)
-        if held := lenders.find_loan(site):
-            self._leasing.join(site, held)
-            if not held.is_kept:
-                self._leasing.release(held.site.supply.remove([held.member]))
-        return held is not None
+        held = lenders.find_loan(site)
+        if held is None:
+            return False
+        self._leasing.join(site, held)
+        if not held.is_kept:
+            # The lender leaves only after the join, because the last user to leave a lease deletes it.
+            self._leasing.release(held.site.supply.remove([held.member]))
+        return True
 
-    def _share(self, site: Site, lenders: Lenders) -> bool:
+    def _try_to_share(self, site: Site, lenders: Lenders) -> bool:
         """Lets a site that the server has denied use a lease of another adapter. Returns whether there was one."""
         is_denied = (site.supply.is_pending or site.supply.awaits_release) and not site.supply.ready
-        held = lenders.find_share(site) if is_denied else None
-        if held:
-            self._leasing.join(site, held)
-        return held is not None
+        if not is_denied:
+            return False
+        held = lenders.find_share(site)
+        if held is None:
+            return False
+        self._leasing.join(site, held)
+        return True
 
     def _lenders(self) -> Lenders:
         return Lenders(self._sites.values(), self._domains)

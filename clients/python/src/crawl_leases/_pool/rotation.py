@@ -15,8 +15,10 @@ import math
 from collections.abc import Callable
 from dataclasses import dataclass
 from time import monotonic
+from typing import NamedTuple
 
 from .. import _background
+from .._lease.exit import Exit
 from .._lease.holding import OfferAnswer
 from .._lease.sender import ROUTINE, SOON
 from .member import Member
@@ -56,7 +58,26 @@ class Policy:
     takes_extras: bool = True
 
 
+class _Offer(NamedTuple):
+    """One offer, with the exit and the visit that its lease had when it began."""
+
+    member: Member
+    exit: Exit
+    visit: Visit
+    is_dry_run: bool
+    #: Whether the lease asks for an exchange. Otherwise it leaves its exit only if the server needs that.
+    wants_other: bool
+
+
 class Rotation:
+    """The offers of one crawl. Each of its leases is in one of three states:
+
+    - Staying: it takes requests, even during a dry run. It leaves when it joins a round, when it would wait long for
+      its turn, or when a dry run shows that a real offer would change something.
+    - Leaving (`visit.is_leaving`): it takes no more requests. Once it is idle, it sends its offer.
+    - Offering: it waits for the answer. Then it has another exit, has given way to another crawler, or stays again.
+    """
+
     def __init__(
         self, policy: Policy, max_leases: int, on_change: Callable[[], None], on_move: Callable[[], None]
     ) -> None:
@@ -65,18 +86,18 @@ class Rotation:
         self._max_leases = max_leases
         self._on_change = on_change
         self._on_move = on_move
-        #: The leases that wait for the server's answer.
-        self._offering: set[Member] = set()
-        #: Before these times, there is no dry run, and no lease asks for an exchange.
-        self._ask_at = -math.inf
-        self._exchange_at = -math.inf
+        #: The leases that wait for the answer to an offer or to a dry run.
+        self._awaiting_answer: set[Member] = set()
+        #: The earliest times for a dry run, for an offer that asks for an exchange, and for a round.
+        self._next_dry_run = -math.inf
+        self._next_exchange = -math.inf
+        self._next_round = -math.inf
         #: Whether the last wish for another exit was met, so that the next one needs no dry run.
         self._finds_exits = False
-        #: Whether the last dry run has led somewhere, so that the next one does not wait for a routine batch.
-        self._is_needed = False
-        #: The leases that end their visits together, and when the next round may begin.
+        #: Whether the last dry run has shown that a real offer would change something.
+        self._dry_run_found_change = False
+        #: The leases that end their visits together.
         self._round: list[Member] = []
-        self._round_at = -math.inf
         #: How many leases the crawl may have, with the extra ones.
         self.most_leases = max_leases
         #: When an exit last went to another crawler.
@@ -118,44 +139,80 @@ class Rotation:
         """
         now = monotonic()
         self._spreads = spreads
-        if kept is not None and kept not in self._offering:
+        if kept is not None and kept not in self._awaiting_answer:
             # The login may have come after a dry run.
             kept.visit.stay()
-        may_exchange = spreads and now >= self._exchange_at
-        movable = [it for it in ready if it.can_rotate and it is not kept and it not in self._offering]
-        done = [member for member in movable if may_exchange and _is_done(member, now)]
-        self._offer_in_round(ready, done, now)
+        may_exchange = spreads and now >= self._next_exchange
+        movable = [it for it in ready if it.can_rotate and it is not kept and it not in self._awaiting_answer]
+        done = [member for member in movable if may_exchange and _has_finished_visit(member, now)]
+        if done and self._may_begin_round(now):
+            self._begin_round(ready, done, now)
+        self._offer_exits_of_leaving(ready, done, now)
+        # The two steps above change which leases are leaving.
         staying = [it for it in movable if not it.visit.is_leaving]
         if may_exchange and self._policy.skips_waits and waits_for:
             self._offer_to_skip_waits(ready, staying, waits_for, waiting, now)
         self._ask_in_dry_run(ready, staying, done, now)
 
-    def _offer_in_round(self, ready: list[Member], done: list[Member], now: float) -> None:
-        """Begins a round with the leases whose visits are `done`, and offers the exits of leaving ones once idle."""
-        may_begin_round = self._finds_exits and now >= self._round_at and not self._offers
-        if done and may_begin_round:
-            # The others go on with the crawl, however long the answer takes.
-            self._round = sorted(done, key=lambda it: it.visit.began)[: max(MAX_OFFERS, len(ready) // 2)]
-            self._round_at = now + ASK_SECONDS
-            for member in self._round:
-                member.visit.leave()
-        idle = [it for it in ready if it.visit.is_leaving and not it.requests and it not in self._offering]
-        waits_for_round = self._gather(idle, now)
-        if waits_for_round:
+    def end_trial(self, member: Member, ready: list[Member], kept: Member | None) -> None:
+        """Asks for a good exit in place of a bad one. If the lease has to keep its exit, any request may use that."""
+        if member in self._awaiting_answer:
             return
+        member.visit.note_request_without_retries()
+        must_keep_exit = member is kept or member.is_shared or member.visit.is_streaming()
+        if not must_keep_exit:
+            member.visit.leave()
+            self._start_offer(member, ready, wants_other=True)
+
+    # --- Rounds --------------------------------------------------------------------------------
+
+    def _may_begin_round(self, now: float) -> bool:
+        return self._finds_exits and now >= self._next_round and not self._real_offers
+
+    def _begin_round(self, ready: list[Member], done: list[Member], now: float) -> None:
+        """Lets the leases with the oldest finished visits leave. The others go on with the crawl meanwhile."""
+        size = max(MAX_OFFERS, len(ready) // 2)
+        self._round = sorted(done, key=lambda it: it.visit.began)[:size]
+        self._next_round = now + ASK_SECONDS
+        for member in self._round:
+            member.visit.leave()
+
+    def _offer_exits_of_leaving(self, ready: list[Member], done: list[Member], now: float) -> None:
+        """Offers the exits of the leaving leases that are idle. Those of a round first wait for each other."""
+        idle = [it for it in ready if it.visit.is_leaving and not it.requests and it not in self._awaiting_answer]
+        busy_in_round = [it for it in self._round if it.requests and it.visit.is_leaving]
+        idle_in_round = [it for it in idle if it in self._round]
+        if not busy_in_round:
+            self._round = []
+        elif idle_in_round:
+            gather_until = min(it.last_used for it in idle_in_round) + GATHER_SECONDS
+            if now < gather_until:
+                asyncio.get_running_loop().call_at(gather_until, self._on_change)
+                return
+            self._end_round_without(busy_in_round, now)
         for member in idle:
             if member.visit.is_streaming():
                 if now > member.last_used + STREAM_SECONDS:
                     member.visit.restart(now)
-            elif self._finds_exits or not self._offers:
+            elif self._finds_exits or not self._real_offers:
                 self._start_offer(member, ready, wants_other=member in done)
+
+    def _end_round_without(self, late: list[Member], now: float) -> None:
+        """Ends the round. Its `late` leases stay until the next one, unless they are slow or have stayed long."""
+        for member in late:
+            visit = member.visit
+            if not visit.times.is_slow and now < visit.began + 2 * SHORTEST_VISIT:
+                visit.stay()
+        self._round = []
+
+    # --- Offers outside a round ----------------------------------------------------------------
 
     def _offer_to_skip_waits(
         self, ready: list[Member], staying: list[Member], waits_for: Callable[[Member], float], waiting: int, now: float
     ) -> None:
         """Offers the exits whose rate makes requests wait longest, because another exit may be usable at once."""
         most_offers = min(MAX_OFFERS * waiting, MAX_OFFERS_IN_BATCH) if self._finds_exits else 1
-        room = most_offers - self._offers
+        room = most_offers - self._real_offers
         if room <= 0:
             return
         throttled = [it for it in staying if not it.requests and it.works and waits_for(it) > now + LONG_WAIT]
@@ -166,93 +223,90 @@ class Rotation:
 
     def _ask_in_dry_run(self, ready: list[Member], staying: list[Member], done: list[Member], now: float) -> None:
         """Lets the lease whose last offer is the oldest ask whether a real one would change anything."""
-        # While rounds of exchanges follow each other, they show whether others wait.
-        expects_round = self._finds_exits and not all(it.visit.is_leaving for it in done)
-        may_ask = now >= self._ask_at and not self._offering and not expects_round
-        if staying and may_ask:
-            first = min(staying, key=lambda it: it.visit.offered_at)
-            if _is_due(first, now):
-                self._start_offer(first, ready, wants_other=first in done)
-
-    def end_trial(self, member: Member, ready: list[Member], kept: Member | None) -> None:
-        """Asks for a good exit in place of a bad one. If the lease has to keep its exit, any request may use that."""
-        if member in self._offering:
+        if not staying or now < self._next_dry_run or self._awaiting_answer:
             return
-        member.visit.note_request_without_retries()
-        if not (member is kept or member.is_shared or member.visit.is_streaming()):
-            member.visit.leave()
-            self._start_offer(member, ready, wants_other=True)
+        expects_round = self._finds_exits and any(not it.visit.is_leaving for it in done)
+        if expects_round:
+            return  # That round will show whether other crawlers wait.
+        oldest = min(staying, key=lambda it: it.visit.offered_at)
+        if _is_offer_due(oldest, now):
+            self._start_offer(oldest, ready, wants_other=oldest in done)
+
+    # --- One offer and its answer --------------------------------------------------------------
 
     @property
-    def _offers(self) -> int:
+    def _real_offers(self) -> int:
         """The number of offers that wait for an answer, without the dry runs."""
-        return sum(member.visit.is_leaving for member in self._offering)
-
-    def _gather(self, idle: list[Member], now: float) -> bool:
-        """Returns whether the idle leases wait for the rest of their round. One that is too late joins the next."""
-        busy = [member for member in self._round if member.requests and member.visit.is_leaving]
-        until = min((it.last_used for it in idle if it in self._round), default=math.inf) + GATHER_SECONDS
-        if busy and now < until:
-            if until < math.inf:
-                asyncio.get_running_loop().call_at(until, self._on_change)
-            return until < math.inf
-        for visit in (member.visit for member in busy):
-            if not visit.times.is_slow and now < visit.began + 2 * SHORTEST_VISIT:
-                visit.stay()
-        self._round = []
-        return False
+        return sum(member.visit.is_leaving for member in self._awaiting_answer)
 
     def _start_offer(self, member: Member, ready: list[Member], *, wants_other: bool) -> None:
-        """Sends an offer, or a dry run if the lease is not leaving. `wants_other` asks for an exchange."""
-
-        async def offer() -> None:
-            can_retry = all(it.visit.can_retry for it in ready)
-            request = {"onlyIfNeeded": not wants_other, "slow": visit.times.is_slow, "canRetry": can_retry}
-            # While the crawl finds exits, a dry run waits for the batch of the next round.
-            routine = ASK_SECONDS + ROUTINE if self._finds_exits else ROUTINE
-            gap = routine if is_dry_run and not self._is_needed else SOON
-            answer = await member.holding.offer_exit(exit, request, dry_run=is_dry_run, gap=gap)
-            self._offering.discard(member)
-            if answer is not None:
-                wants_extras = self.needed_leases is not None and any(it.has_own_rate for it in ready)
-                with_extras = len(ready) + answer.free_exits if wants_extras else 0
-                self.most_leases = max(self._max_leases, min(with_extras, MAX_WITH_EXTRAS))
-            self._follow(answer or OfferAnswer(retry_after=ASK_SECONDS), visit, is_dry_run, wants_other)
-            if wants_other and not self._finds_exits:
-                for other in ready:
-                    if other not in self._offering:
-                        other.visit.stay()
-            self._on_change()
-
-        exit = member.exit
+        """Sends an offer in the background, or a dry run if the lease is not leaving."""
         visit = member.visit
-        is_dry_run = not visit.is_leaving
-        self._offering.add(member)
-        _background.keep_running(offer())
+        offer = _Offer(member, member.exit, visit, is_dry_run=not visit.is_leaving, wants_other=wants_other)
+        self._awaiting_answer.add(member)
+        _background.keep_running(self._run_offer(offer, ready))
 
-    def _follow(self, answer: OfferAnswer, visit: Visit, is_dry_run: bool, wants_other: bool) -> None:
-        """Acts on the server's answer, and sets the times of the next offers."""
+    async def _run_offer(self, offer: _Offer, ready: list[Member]) -> None:
+        """Sends the offer, and acts on its answer. Without an answer, the lease keeps its exit."""
+        can_retry = all(it.visit.can_retry for it in ready)
+        request = {"onlyIfNeeded": not offer.wants_other, "slow": offer.visit.times.is_slow, "canRetry": can_retry}
+        gap = self._gap_before(offer)
+        answer = await offer.member.holding.offer_exit(offer.exit, request, dry_run=offer.is_dry_run, gap=gap)
+        self._awaiting_answer.discard(offer.member)
+        if answer is None:
+            answer = OfferAnswer("Kept", retry_after=ASK_SECONDS)
+        else:
+            self._allow_extra_leases(ready, answer.free_exits)
+        self._follow_answer(offer, answer)
+        if offer.wants_other and not self._finds_exits:
+            self._call_off_leaving(ready)
+        self._on_change()
+
+    def _gap_before(self, offer: _Offer) -> float:
+        """Returns the seconds after the previous batch of reports before this offer may cause the next one."""
+        if not offer.is_dry_run or self._dry_run_found_change:
+            return SOON
+        # While the crawl finds exits, a dry run waits for the batch of the next round.
+        return ASK_SECONDS + ROUTINE if self._finds_exits else ROUTINE
+
+    def _allow_extra_leases(self, ready: list[Member], free_exits: int) -> None:
+        """Sets `most_leases`. A crawl that a limit for each exit holds back may take the free exits too."""
+        wants_extras = self.needed_leases is not None and any(it.has_own_rate for it in ready)
+        with_extras = len(ready) + free_exits if wants_extras else 0
+        self.most_leases = max(self._max_leases, min(with_extras, MAX_WITH_EXTRAS))
+
+    def _follow_answer(self, offer: _Offer, answer: OfferAnswer) -> None:
+        """Lets the lease stay or leave, and sets the times of the next offers."""
         now = monotonic()
+        visit = offer.visit
         visit.note_offer(now)
-        if is_dry_run:
-            self._is_needed = answer.outcome != "Kept"
-        if wants_other:
+        if offer.is_dry_run:
+            self._dry_run_found_change = answer.outcome != "Kept"
+        if offer.wants_other:
             self._finds_exits = answer.retry_after < LONG_WAIT
-            self._exchange_at = now + answer.retry_after
+            self._next_exchange = now + answer.retry_after
             asyncio.get_running_loop().call_later(answer.retry_after, self._on_change)
+
         if answer.outcome == "Kept":
-            self._ask_at = now + ASK_SECONDS
+            self._next_dry_run = now + ASK_SECONDS
             visit.stay()
-            if wants_other and not answer.retry_after:
+            if offer.wants_other and not answer.retry_after:
                 # The exit is trying a higher rate.
                 visit.restart(now)
-        elif is_dry_run:
-            self._ask_at = now + LONG_WAIT
-            visit.leave()
-        elif answer.outcome == "GaveWay":
-            self._gave_way_at = now
-        if answer.outcome != "Kept" and not (is_dry_run or self._spreads):
-            self._on_move()
+        elif offer.is_dry_run:
+            self._next_dry_run = now + LONG_WAIT
+            visit.leave()  # The real offer follows once the lease is idle.
+        else:
+            if answer.outcome == "GaveWay":
+                self._gave_way_at = now
+            if not self._spreads:
+                self._on_move()
+
+    def _call_off_leaving(self, ready: list[Member]) -> None:
+        """Lets the leases stay that have not sent their offers yet, because the server has no exits for them."""
+        for member in ready:
+            if member not in self._awaiting_answer:
+                member.visit.stay()
 
 
 def warn_of_move() -> None:
@@ -262,7 +316,7 @@ def warn_of_move() -> None:
     )
 
 
-def _is_due(member: Member, now: float) -> bool:
+def _is_offer_due(member: Member, now: float) -> bool:
     """Whether it is time to offer the exit to other crawlers.
 
     Under a ceiling, the next holder waits a whole interval. So a busy lease offers its exit just after a request.
@@ -273,9 +327,9 @@ def _is_due(member: Member, now: float) -> bool:
     return now > due
 
 
-def _is_done(member: Member, now: float) -> bool:
+def _has_finished_visit(member: Member, now: float) -> bool:
     """Whether its exit has had its part of the requests. One that is refused stays, until the server has judged it."""
     if member.visit.times.is_slow and not (member.visit.was_refused or member.has_paused):
         return now >= member.visit.began + SHORTEST_VISIT
-    least = SHORTEST_VISIT if member.visit.requests >= VISIT_REQUESTS else LONGEST_VISIT
-    return now >= member.visit.began + least and member.works
+    visit_seconds = SHORTEST_VISIT if member.visit.requests >= VISIT_REQUESTS else LONGEST_VISIT
+    return now >= member.visit.began + visit_seconds and member.works

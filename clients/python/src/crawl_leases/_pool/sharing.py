@@ -98,9 +98,11 @@ class Lenders:
             return False
         if replace(site.wanted, target=needy.wanted.target) != needy.wanted:
             return False
-        domain = self._domains.of(needy)
-        may_match = member.holding.domain == domain if domain else needy.supply.denial is None
-        return may_match and member.holding.exit.allows(needy.wanted.host)
+        if confirmed_domain := self._domains.of(needy):
+            may_be_same_domain = member.holding.domain == confirmed_domain
+        else:
+            may_be_same_domain = needy.supply.denial is None
+        return may_be_same_domain and member.holding.exit.allows(needy.wanted.host)
 
     def must_ask_server(self, needy: Site) -> bool:
         """Whether the site could borrow a lease once a create has confirmed its domain."""
@@ -108,18 +110,30 @@ class Lenders:
 
     def find_loan(self, needy: Site) -> Held | None:
         """Returns a lease to borrow. The lenders must be the other hosts of the same adapter."""
-        if self._domains.of(needy) is None or not (candidates := self.of(needy)):
+        if self._domains.of(needy) is None:
+            return None
+        candidates = self.of(needy)
+        if not candidates:
             return None
         busy = {member.holding for site, member in candidates if site.queue.waiters or not member.is_idle}
-        # The lease of a login may never become idle, and never goes back to the server.
         has_waited = monotonic() > needy.queue.last_progress + BUSY_SECONDS or bool(needy.retries_without_exit)
-        idle = [it for it in candidates if it.member.holding not in busy or (it.is_kept and has_waited)]
-        return _best([it for it in idle if it.is_kept or _can_move(it.member, needy)], needy)
+
+        def can_borrow(held: Held) -> bool:
+            is_idle = held.member.holding not in busy
+            if is_idle:
+                return held.is_kept or _can_move(held.member, needy)
+            # The lease of a login may never become idle, and never goes back to the server.
+            return held.is_kept and has_waited
+
+        return _best([it for it in candidates if can_borrow(it)], needy)
 
     def find_share(self, needy: Site) -> Held | None:
         """Returns a lease to share. The lenders must belong to other adapters with the same identity."""
         shareable = [it for it in self.of(needy) if it.is_kept or _can_share(it.member)]
-        return _best([it for it in shareable if it.site.wanted == needy.wanted or self._domains.of(needy)], needy)
+        if not self._domains.of(needy):
+            # Until the server has named the site's domain, only a lease of the same host will do.
+            shareable = [it for it in shareable if it.site.wanted == needy.wanted]
+        return _best(shareable, needy)
 
     @cached_property
     def _by_domain(self) -> dict[str, list[Held]]:
@@ -147,8 +161,11 @@ def joins_other_login(ticket: Ticket, pool: object) -> bool:
     _last_logins[holding] = ref(use.site), id(pool)
     if last is None:
         return False
-    reference, pool_id = last
-    return pool_id != id(pool) and (other := reference()) is not None and _has_login_on(other, holding)
+    last_site_reference, last_pool_id = last
+    if last_pool_id == id(pool):
+        return False
+    last_site = last_site_reference()
+    return last_site is not None and _has_login_on(last_site, holding)
 
 
 def _has_login_on(site: Site, holding: Holding) -> bool:

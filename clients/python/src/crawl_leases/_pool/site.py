@@ -99,16 +99,19 @@ class Site:
         plan = Plan(unneeded=supply.refresh())
         if supply.denial is not None and supply.is_site_blocked:
             queue.fail(supply.denial)
-        plan.unneeded += supply.remove([it for it in supply.members if self._ends_share(it) and it.is_idle])
+        ended_shares = [it for it in supply.members if self._ends_share(it) and it.is_idle]
+        plan.unneeded += supply.remove(ended_shares)
         ready = supply.ready
         if self._rotation is not None:
-            spares = self._rotate(self._rotation, ready)
+            kept_before_serving = self.kept
+            self._rotate(self._rotation, ready, kept_before_serving)
+            spares = self._spares.take_surplus(ready, kept_before_serving, has_waiters=bool(queue.waiters))
             if spares:
                 plan.unneeded += supply.remove(spares)
                 ready = supply.ready
         self._serve(plan, ready, forecast)
         now = monotonic()
-        kept = self.kept
+        kept = self.kept  # This depends on the running and waiting requests, which have just changed.
         self._total_limit.observe(ready, now, has_waiters=bool(queue.waiters))
         if kept is not None and queue.waiters:
             self.spread.note_wait(kept, now)
@@ -126,7 +129,8 @@ class Site:
         suitable = self._for_first_attempt(self.supply.ready)
         # An idle lease would win anyway, and it is expensive to find out whether a busy one has room.
         idle = [member for member in suitable if not member.requests] if self.spread.uses_several_exits else []
-        if not (free := self._with_room(idle) or self._with_room(suitable)):
+        free = self._with_room(idle) or self._with_room(suitable)
+        if not free:
             return None
         member = self.spread.choose(free)
         if not member.is_unthrottled_and_healthy:
@@ -149,7 +153,8 @@ class Site:
         idle = [member for member in reversed(members) if not member.requests and member is not kept]
         # The first to go are leases without an exit, and then those whose last request has failed.
         idle.sort(key=lambda member: (not member.holding.is_changing, not member.visit.standing.has_failed))
-        return self.supply.remove(idle[: max(0, len(members) - self._most_leases)])
+        surplus = max(0, len(members) - self._most_leases)
+        return self.supply.remove(idle[:surplus])
 
     # --- What the pool asks --------------------------------------------------------------------
 
@@ -212,41 +217,46 @@ class Site:
             return False
         return member is not self.kept and not member.is_held and monotonic() >= member.visit.keep_until
 
-    def _rotate(self, rotation: Rotation, ready: list[Member]) -> list[Member]:
-        """Lets the leases offer their exits for an exchange. Returns the leases that the crawl no longer needs."""
+    def _rotate(self, rotation: Rotation, ready: list[Member], kept: Member | None) -> None:
+        """Lets the leases offer their exits to the server, which may exchange them."""
         waiters = self.queue.waiters
-        kept = self.kept
         cannot_grow = len(self.supply.members) >= self._most_leases or self.supply.is_at_quota
-        waits_for = (lambda member: member.turn_for(waiters[0].host)) if waiters and cannot_grow else None
+        # If no further lease can shorten the wait of the first request, another exit may.
+        waits_for = self._turn_for_first_waiter if waiters and cannot_grow else None
         for member in ready:
-            if member.is_on_trial and not member.requests and not all(it.can_retry for it in waiters):
+            if member.is_on_trial and not member.requests and any(not it.can_retry for it in waiters):
                 rotation.end_trial(member, ready, kept)
         rotation.update(ready, waits_for, len(waiters), spreads=self.spread.uses_several_exits, kept=kept)
-        return self._spares.take_surplus(ready, kept, has_waiters=bool(waiters))
+
+    def _turn_for_first_waiter(self, member: Member) -> float:
+        return member.turn_for(self.queue.waiters[0].host)
 
     def _serve(self, plan: Plan, ready: list[Member], forecast: Forecast) -> None:
         """Adds the requests that can start now to the plan, and notes when the next one can."""
-        waiting_hosts: set[str | None] = set()
+        hosts_without_turn: set[str | None] = set()
         for waiter in self.queue.walk():
             host = waiter.host
             now = monotonic()
-            if host in waiting_hosts:
+            if host in hosts_without_turn:
                 continue
             with_room = self._with_room(self._suitable(waiter, ready, forecast))
             turns = [member.turn_for(host) for member in with_room]
-            if free := [member for member, turn in zip(with_room, turns, strict=True) if turn <= now]:
+            free = [member for member, turn in zip(with_room, turns, strict=True) if turn <= now]
+            if free:
                 if waiter.claim():
                     use = self._start_request(self.spread.choose(free), free, host)
                     plan.served.append((waiter, use))
                 continue
+
+            # This request has to wait.
             plan.wake_at = min([plan.wake_at, *turns])
             for member in with_room:
                 member.hold_back(host, now)
-            if waiter.tried is None:
-                # The first attempts behind this one would wait too, unless they are for another host.
-                if host is None or not with_room:
-                    break
-                waiting_hosts.add(host)
+            if waiter.tried is not None:
+                continue  # A retry avoids some exits, which the requests behind it may use.
+            if host is None or not with_room:
+                break  # Only first attempts follow, and they would all wait too.
+            hosts_without_turn.add(host)
 
     def _suitable(self, waiter: Waiter, ready: list[Member], forecast: Forecast) -> list[Member]:
         """The leases that a request may take. It waits until one of them has room."""
@@ -301,5 +311,8 @@ class Site:
         most = self._most_leases if waits_for_turn else self.capacity.max_leases
         if kept is not None or self._total_limit.is_capped or len(members) >= most:
             return False
+        # A lease that is exchanging its exit will take one of the waiting requests in a moment.
         rotating = sum(member.visit.is_leaving and not member.requests for member in ready)
-        return len(self.queue.waiters) > rotating or any(member.requests > 1 for member in members)
+        if len(self.queue.waiters) > rotating:
+            return True
+        return any(member.requests > 1 for member in members)

@@ -20,7 +20,7 @@ from .member import Member
 from .retry_exits import HANDOVER_SECONDS, Outlook, Tried
 from .sharing import Held, Lenders
 from .site import Site
-from .supply import Line
+from .supply import Line, Supply
 
 #: The seconds after which a lease without requests is released.
 IDLE_SECONDS = 30.0
@@ -88,27 +88,37 @@ class Slots:
         In a full pool, sites wait here for a release, because the server's queue costs twice the requests.
         """
         now = monotonic()
-        present = set(wanting)
-        self._queue = [site for site in dict.fromkeys(self._queue + wanting) if site in present]
-        if not (candidates := [site for site in self._queue if not site.supply.is_asking]):
+        self._update_queue(wanting)
+        candidates = [site for site in self._queue if not site.supply.is_asking]
+        if not candidates:
             return
         creates = Counter(site.wanted.source for site in self._sites if site.supply.loads_api)
-        full: set[Scope] = set()
+        found_full: set[Scope] = set()
 
         def is_full(scope: Scope) -> bool:
-            if scope not in full and self._count_free(scope, lenders, now) <= unconfirmed:
-                full.add(scope)
-            return scope in full
+            # The caller creates a lease after each yield, so a scope that had room has to be counted again.
+            if scope not in found_full and self._count_free(scope, lenders, now) <= unconfirmed:
+                found_full.add(scope)
+            return scope in found_full
 
         for site in candidates:
             pool = site.wanted.source
             if creates[pool] >= MAX_CREATES:
                 site.supply.join_line(Line.FOR_API)
-            elif (line := self._line_for(site, lenders, is_full)) and self._keeps_waiting(site, now):
-                site.supply.join_line(line)
-            else:
-                creates[pool] += 1
-                yield site
+                continue
+            line = self._line_for(site, lenders, is_full)
+            if line is not None:
+                if not self._may_test_server(site, now):
+                    site.supply.join_line(line)
+                    continue
+                self._next_test = now + TEST_SECONDS
+            creates[pool] += 1
+            yield site
+
+    def _update_queue(self, wanting: list[Site]) -> None:
+        """Makes the queue hold just these sites. Those that were in it keep their order, and new ones come last."""
+        still_wanting = set(wanting)
+        self._queue = [site for site in dict.fromkeys(self._queue + wanting) if site in still_wanting]
 
     def _line_for(self, site: Site, lenders: Lenders, is_full: Callable[[Scope], bool]) -> Line | None:
         """Returns what the site has to wait for, or None if it may ask the server."""
@@ -121,13 +131,11 @@ class Slots:
                 return Line.FOR_DOMAIN
         return Line.FOR_SLOT if is_full(Scope(site.wanted.source)) else None
 
-    def _keeps_waiting(self, site: Site, now: float) -> bool:
-        """Whether the site stays in line. If not, it has waited long enough, and is the next to ask the server."""
-        if now <= site.queue.last_progress + QUEUE_AFTER or (self.has_many_sites and now < self._next_test):
-            return True
-        # Only the server knows whether other crawlers have released slots.
-        self._next_test = now + TEST_SECONDS
-        return False
+    def _may_test_server(self, site: Site, now: float) -> bool:
+        """Whether the site has waited long enough to ask the server, which alone knows of other crawlers' releases."""
+        if now <= site.queue.last_progress + QUEUE_AFTER:
+            return False
+        return not self.has_many_sites or now >= self._next_test
 
     @property
     def has_many_sites(self) -> bool:
@@ -170,26 +178,25 @@ class Slots:
                 return
 
     def _count_free(self, scope: Scope, lenders: Lenders, now: float) -> float:
-        """Updates what is known about a scope, and returns its free slots. That is infinite unless it is known to be
-        full.
-        """
+        """Updates the record of a scope, and returns its free slots. They are infinite unless it counts as full."""
         sites = list(filter(scope.includes, self._sites))
-        until, slots, quota = self._full.get(scope, Full())
-        supplies = [site.supply for site in sites]
-        held = sum(len(supply.ready) for supply in supplies)
+        record = self._full.get(scope, Full())
+        held = sum(len(site.supply.ready) for site in sites)
+        until = record.until
+        quota = record.quota
         # A further grant casts doubt on the pool being full, because a site may have waited for another reason.
-        if now > until or held > slots:
-            asking = (it for it in sites if it.supply.is_asking and not it.supply.members and it.needs_slot)
-            denied = [it.supply for it in asking if _crowded_domain(it, lenders) == scope.domain]
+        needs_new_proof = now > record.until or held > record.slots
+        if needs_new_proof:
+            denied = _denied_by(scope, sites, lenders)
             if not denied:
-                self._full[scope] = Full(slots=slots)
+                self._full[scope] = Full(slots=record.slots)
                 return math.inf
-            # Leases that wait in the server's queue count for the quota too.
             until = now + FULL_SECONDS
+            # Leases that wait in the server's queue count for the quota too.
             quota = denied[0].denial if all(it.is_at_quota for it in denied) else None
-        slots = max(slots, held)
+        slots = max(record.slots, held)
         self._full[scope] = Full(until, slots, quota)
-        return slots - sum(supply.taken_slots for supply in supplies)
+        return slots - sum(site.supply.taken_slots for site in sites)
 
     # --- Who gives one back --------------------------------------------------------------------
 
@@ -201,38 +208,40 @@ class Slots:
     def find_idle(self, needy: list[Site], lenders: Lenders) -> Iterator[tuple[Site, Member]]:
         """Yields the leases to release. `needy` has the sites that need a slot."""
         now = monotonic()
-        is_stuck = {site: site.is_stuck for site in needy}
+        # This is found out once, before the caller releases any lease.
+        stuck = {site for site in needy if site.is_stuck}
         for site in self._sites:
             for member in site.supply.members:
                 if not member.is_idle:
                     continue
-                rivals = is_stuck
+                needing_slot = needy
                 if member is site.kept:
                     # The other hosts of its domain can share this lease, so they do not need its slot.
                     held = Held(site, member)
-                    rivals = {other: stuck for other, stuck in is_stuck.items() if not lenders.could_serve(held, other)}
-                if now >= member.last_used + self._idle_seconds(site, member, rivals, now):
+                    needing_slot = [other for other in needy if not lenders.could_serve(held, other)]
+                if now >= member.last_used + self._idle_seconds(site, member, needing_slot, stuck, now):
                     yield site, member
 
-    def _idle_seconds(self, site: Site, member: Member, is_stuck: dict[Site, bool], now: float) -> float:
-        """Returns how long this lease may stay idle. The keys of `is_stuck` are the sites that need a slot."""
-        is_kept = member is site.kept
+    def _idle_seconds(self, site: Site, member: Member, needy: list[Site], stuck: set[Site], now: float) -> float:
+        """Returns how long this lease of `site` may stay idle, while the `needy` sites need a slot."""
+        has_login = member is site.kept and not self.has_many_sites
         has_waiters = bool(site.queue.waiters)
         if now < member.visit.keep_until:
             return math.inf
         if has_waiters and _makes_requests_wait(member, now):
             return math.inf
-        has_login = is_kept and not self.has_many_sites
-        rivals = [other for other in is_stuck if other is not site and _may_use_slot(other, site, member)]
+        rivals = [other for other in needy if other is not site and _may_use_slot(other, site, member)]
         if has_login:
             rivals = [other for other in rivals if other.supply.lacks_first_slot]
-        if any(is_stuck[other] for other in rivals):
+        if any(other in stuck for other in rivals):
             return RETRY_IDLE_SECONDS if has_waiters else 0
         if has_waiters:
             return math.inf
         if rivals:
             return WANTED_IDLE_SECONDS
-        return LOGIN_IDLE_SECONDS if has_login and site.spread.login.sign is LoginSign.SENT else IDLE_SECONDS
+        if has_login and site.spread.login.sign is LoginSign.SENT:
+            return LOGIN_IDLE_SECONDS
+        return IDLE_SECONDS
 
     # --- Whether a retry gets the exit of another site -----------------------------------------
 
@@ -263,9 +272,15 @@ class Slots:
 
     def _has_other_proxy(self, site: Site) -> bool:
         """Whether another site has a proxy that this one has not, or is about to get or to release one."""
-        own = {member.exit.proxy_uid for member in site.supply.members}
-        others = (other for other in self._sites if other is not site and _compete(site, other))
-        return any(it.queue.waiters or {member.exit.proxy_uid for member in it.supply.ready} - own for it in others)
+        own_proxies = {member.exit.proxy_uid for member in site.supply.members}
+        for other in self._sites:
+            if other is site or not _compete(site, other):
+                continue
+            if other.queue.waiters:
+                return True
+            if any(member.exit.proxy_uid not in own_proxies for member in other.supply.ready):
+                return True
+        return False
 
     def _knows_working_exit(self, site: Site, tried: Tried) -> bool:
         return any(pool == site.wanted.source and exit not in tried.exits for pool, exit in self._worked_at)
@@ -274,6 +289,12 @@ class Slots:
 def _makes_requests_wait(member: Member, now: float) -> bool:
     """Whether the lease is idle only because it cannot take a request yet."""
     return member.holding.is_changing or member.visit.is_leaving or member.turn > now
+
+
+def _denied_by(scope: Scope, sites: list[Site], lenders: Lenders) -> list[Supply]:
+    """Returns the supplies of the sites that ask in vain for their first lease, perhaps because this scope is full."""
+    asking = (it for it in sites if it.supply.is_asking and not it.supply.members and it.needs_slot)
+    return [it.supply for it in asking if _crowded_domain(it, lenders) == scope.domain]
 
 
 def _crowded_domain(denied: Site, lenders: Lenders) -> str | None:
@@ -294,7 +315,9 @@ def _may_use_slot(needy: Site, holder: Site, member: Member) -> bool:
         return True
     if needy.wanted.selector:
         return False
-    own = needy.wanted.pool_name
-    pool = member.exit.pool
-    may_have_moved = all(it.exit.pool != own for it in needy.supply.ready)
-    return pool == own or (pool in needy.supply.fallback_pools and may_have_moved)
+    wanted_pool = needy.wanted.pool_name
+    pool_of_slot = member.exit.pool
+    if pool_of_slot == wanted_pool:
+        return True
+    may_have_moved = all(it.exit.pool != wanted_pool for it in needy.supply.ready)
+    return may_have_moved and pool_of_slot in needy.supply.fallback_pools

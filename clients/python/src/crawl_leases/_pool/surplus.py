@@ -39,16 +39,20 @@ class TotalLimit:
     def observe(self, ready: list[Member], now: float, *, has_waiters: bool) -> None:
         """Notes whether the site is capped. It is not if a lease is too busy to use its share of the limit."""
         misses_turn = False
-        for member in ready if has_waiters else ():
-            if (pace := member.pace) is None or pace.rate is None:
-                continue
-            if not pace.is_share_of_total:
-                self._rate_per_exit = pace.rate or self._rate_per_exit
-            elif member.turn > now:
-                self._waited_at = now
-            elif member.requests >= self._requests_per_lease:
-                misses_turn = True
-        if ready and not misses_turn and now < self._waited_at + CAPPED_SECONDS:
+        if has_waiters:
+            for member in ready:
+                pace = member.pace
+                if pace is None or pace.rate is None:
+                    continue
+                if not pace.is_share_of_total:
+                    if pace.rate:
+                        self._rate_per_exit = pace.rate
+                elif member.turn > now:
+                    self._waited_at = now
+                elif member.requests >= self._requests_per_lease:
+                    misses_turn = True
+        has_just_waited = now < self._waited_at + CAPPED_SECONDS
+        if ready and has_just_waited and not misses_turn:
             self._capped_since = min(self._capped_since, now)
             self._peak = max(self._peak, sum(member.requests for member in ready))
         else:
@@ -59,17 +63,22 @@ class TotalLimit:
         """Returns the idle leases that a capped site needs neither for its rate nor for its parallel requests."""
         if now < self._capped_since + SURPLUS_SECONDS:
             return []
-        total = sum(member.rate for member in ready if member.rate < math.inf)
-        for_rate = int(RATE_MARGIN * total / self._rate_per_exit) + 1
-        for_requests = math.ceil(self._peak / min(self._requests_per_lease, MAX_SHARED))
-        surplus = max(0, len(ready) - max(for_rate, for_requests))
+        surplus = max(0, len(ready) - self._needed_leases(ready))
         idle = [it for it in ready if not it.requests and now >= it.visit.keep_until and it is not kept]
         # The first to go are leases that are not known to work, and then the slowest ones.
         idle.sort(key=lambda member: (member.visit.standing is Standing.WORKING, member.rate))
         if len(idle) >= surplus:
+            # The whole surplus goes now, so the measurement begins anew.
             self._capped_since = now
             self._peak = 0
         return idle[:surplus]
+
+    def _needed_leases(self, ready: list[Member]) -> int:
+        """Returns how many leases are enough both for the site's total rate and for its parallel requests."""
+        total_rate = sum(member.rate for member in ready if member.rate < math.inf)
+        for_rate = int(RATE_MARGIN * total_rate / self._rate_per_exit) + 1
+        for_requests = math.ceil(self._peak / min(self._requests_per_lease, MAX_SHARED))
+        return max(for_rate, for_requests)
 
 
 class Spares:
