@@ -42,7 +42,8 @@ class Acquire:
     def start(self, gives_up: Callable[[], bool]) -> "Future[Ticket | None]":
         """Begins the wait, whose result is None after `gives_up`. An interrupted driver passes it to `Pool.cancel`."""
         host = self._memory.host
-        if host.has_worked and not (self.is_fallback or host.has_tripped_breaker):
+        is_ordinary = host.has_worked and not self.is_fallback and not host.has_tripped_breaker
+        if is_ordinary:
             delay = self.take_turn()
             if not delay:
                 return self.ask_pool(gives_up)
@@ -107,7 +108,12 @@ class Acquire:
 
 
 class _LongWait:
-    """Polls until the page may ask the pool. It runs in the background loop, so the page's thread can sleep."""
+    """Waits for a ticket in the background loop, so that the page's thread can sleep. It has two phases:
+
+    1. `poll` repeats itself until the page's backoff and the circuit breaker let it ask the pool.
+    2. `_take_answer` gets the pool's answer, and puts it into `result`. It goes back to the first phase instead if a
+       fallback pool has granted no lease, or if the circuit breaker has tripped meanwhile.
+    """
 
     def __init__(self, step: Acquire, gives_up: Callable[[], bool]) -> None:
         self._step = step
@@ -121,7 +127,7 @@ class _LongWait:
         self._is_probe = False
 
     def poll(self) -> None:
-        if self._is_over():
+        if self._check_given_up():
             if self.result.set_running_or_notify_cancel():
                 self.result.set_result(None)
             return
@@ -131,10 +137,14 @@ class _LongWait:
                 asyncio.get_running_loop().call_later(min(delay, POLL_SECONDS), self.poll)
                 return
         self._is_probe = self._memory.host.has_tripped_breaker
-        acquiring = self._step.ask_pool(lambda: self._is_over() or self._fallback.has_waited_enough(self._memory))
+        acquiring = self._step.ask_pool(self._stops_waiting_for_pool)
         acquiring.add_done_callback(self._take_answer)
 
-    def _is_over(self) -> bool:
+    def _stops_waiting_for_pool(self) -> bool:
+        return self._check_given_up() or self._fallback.has_waited_enough(self._memory)
+
+    def _check_given_up(self) -> bool:
+        """Returns whether the driver no longer wants a ticket, and remembers that for `_take_answer`."""
         self._has_given_up = self.result.cancelled() or self._gives_up()
         return self._has_given_up
 
@@ -142,19 +152,24 @@ class _LongWait:
         """Passes on the pool's answer, unless the page has to go on waiting."""
         error = acquiring.exception()
         if self._step.is_fallback:
-            if error or not (acquiring.result() or self._has_given_up):
+            has_waited_in_vain = error is None and acquiring.result() is None and not self._has_given_up
+            if error or has_waited_in_vain:
                 # The fallback pool has granted no lease, so the page goes on with another pool.
                 self._fallback.end_wait(self._memory, error)
                 _background.call(self.poll)
                 return
-        elif not (self._is_probe or error) and self._memory.host.holds_pages(monotonic()):
-            # The circuit breaker has tripped during the wait.
+        elif error is None and self._is_stopped_by_breaker():
             _background.call(self._pool.cancel, acquiring)
             _background.call(self.poll)
             return
-        if not self.result.set_running_or_notify_cancel():
+        is_still_wanted = self.result.set_running_or_notify_cancel()
+        if not is_still_wanted:
             self._pool.cancel(acquiring)
         elif error:
             self.result.set_exception(error)
         else:
             self.result.set_result(acquiring.result())
+
+    def _is_stopped_by_breaker(self) -> bool:
+        """Whether the circuit breaker has tripped while the page was waiting for the pool."""
+        return not self._is_probe and self._memory.host.holds_pages(monotonic())

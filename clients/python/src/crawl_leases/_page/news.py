@@ -41,14 +41,14 @@ def count_success(case: Case, outcome: Outcome, *, is_page: bool) -> None:
     """Counts a good response, and warns if two logins share its exit. `is_page` is False for a control request."""
     ticket = case.ticket
     address = case.address
-    is_page = is_page and not (address.is_robots_txt or outcome.redirect)
+    is_wanted_page = is_page and not address.is_robots_txt and not outcome.redirect
     status = outcome.status or 0
     case.crawl.log.succeed(
         address.hostname,
         ticket.started,
         _exit_of(ticket),
         ticket.limit,
-        is_page=is_page,
+        is_page=is_wanted_page,
         status=status,
         proxy=ticket.exit.label,
     )
@@ -56,7 +56,7 @@ def count_success(case: Case, outcome: Outcome, *, is_page: bool) -> None:
         option = 'meta["lease_account"]' if case.crawl.dialect == "scrapy" else 'session="NAME"'
         remedy = f"give each account its own {option}"
         case.crawl.log.warn_of_shared_logins(address.hostname, ticket.exit.label, remedy)
-    if is_page and 400 <= status < 500:
+    if is_wanted_page and 400 <= status < 500:
         case.crawl.pool.reports.count(ticket, errorPages=1, errorStatus=status)
 
 
@@ -75,7 +75,6 @@ def count_failure(case: Case, outcome: Outcome, *, is_retry: bool = False, is_la
     # The redirect to a block page has already counted as the failure of its page.
     is_never_lost = is_error_page or outcome.is_block_url or address.is_robots_txt
     is_lost = is_last and not is_never_lost
-    is_retry |= address.is_robots_txt
     failure = Failure(
         kind,
         ticket.exit.label,
@@ -83,7 +82,7 @@ def count_failure(case: Case, outcome: Outcome, *, is_retry: bool = False, is_la
         name,
         block,
         is_lost,
-        is_retry,
+        is_retry or address.is_robots_txt,
         lacks_control=not case.has_control_page,
         is_bad_certificate=outcome.is_bad_certificate,
     )
@@ -185,15 +184,16 @@ def warn_of_block(case: Case, name: str, decision: Decision, *, returns_challeng
     if case.retries_challenge or has_tested_others:
         blocks.warn_of_retries(hostname, name, case.outcome.status, case.crawl.banned_status_option)
     if returns_challenge:
-        situation = KEPT_EXIT
-    elif case.retries_challenge and decision.owner is Owner.EXIT:
+        blocks.warn(hostname, name, KEPT_EXIT, case.crawl.raise_option, in_browser=in_browser, only_proxy=None)
+        return False
+    if case.retries_challenge and decision.owner is Owner.EXIT:
         return False  # Only this exit is known to be challenged.
-    elif decision.owner is Owner.PAGE and not case.address.is_robots_txt:
+    if decision.owner is Owner.PAGE and not case.address.is_robots_txt:
         situation = SOME_PAGES
     elif is_lost or has_lasted:
         situation = EVERY_EXIT_AFTER_PAGES if host.has_served_page else EVERY_EXIT
     else:
         return False
-    only_proxy = case.ticket.exit.label if situation != KEPT_EXIT and is_only_exit(case) else None
+    only_proxy = case.ticket.exit.label if is_only_exit(case) else None
     blocks.warn(hostname, name, situation, case.crawl.raise_option, in_browser=in_browser, only_proxy=only_proxy)
-    return situation not in (KEPT_EXIT, SOME_PAGES)
+    return situation != SOME_PAGES

@@ -45,6 +45,7 @@ class PacedJudge(Judge):
 
     def __init__(self, retries: Retries) -> None:
         super().__init__(retries)
+        #: The record behind each attempt that the rule has seen, because a later success may blame that attempt.
         self._failures: dict[Attempt, FailedAttempt] = {}
 
     def needs_control_connect(self, case: Case) -> bool:
@@ -104,12 +105,16 @@ class PacedJudge(Judge):
             _pause(case.crawl, case.memory, failure)
         if decision.owner is Owner.HOST and decision.delay is None and not host.has_worked:
             case.crawl.count_dead_host(case.memory)
+        # If the proxy is at fault, the log and the server hear what the control request has got.
         cause = case._replace(outcome=control) if control and decision.owner is Owner.PROXY else case
         _log(cause, decision, returns_challenge=attempt.returns_challenge)
-        report = _report_on(cause, decision, returns_challenge=attempt.returns_challenge)
+        report: dict[str, object] = {"result": "OK"}
+        lasting_failure = _claim_failure_report(cause, decision, returns_challenge=attempt.returns_challenge)
+        if lasting_failure is not None:
+            report["failure"] = lasting_failure
         # A move that the rule has decided carries the report. A move after a comparison has a report of its own.
         is_parting_report = decision.leaves_exit and not case.has_better_exit
-        if "failure" in report and not is_parting_report:
+        if lasting_failure is not None and not is_parting_report:
             pool.reports.send(ticket, report)
         progress = self._advance(case, failure, decision)
         return Ruling(
@@ -200,21 +205,22 @@ def _log(case: Case, decision: Decision, *, returns_challenge: bool) -> None:
         news.log_verdict(case, Verdict.UNDECIDED if verdict is Verdict.BAD_PAGE else verdict, reason, logging.DEBUG)
 
 
-def _report_on(case: Case, decision: Decision, *, returns_challenge: bool) -> dict[str, object]:
-    """Returns a report that has the field `failure` if the failure lasts. It also warns the user of a block."""
+def _claim_failure_report(case: Case, decision: Decision, *, returns_challenge: bool) -> dict[str, object] | None:
+    """Returns the field `failure` of a report, if the failure lasts and the server should hear of it now.
+
+    A host is reported only once in REPORT_SECONDS, and this call uses that up. It also warns the user of a block.
+    """
     outcome = case.outcome
     memory = case.memory
     failure: dict[str, object] = {"owner": decision.owner, "host": case.address.hostname, "answer": outcome.answer}
     if decision.owner is Owner.PROXY:
         # In a crawl with one thread, the page fails long before any lease does.
         is_due = decision.backoff.is_failing or len(case.progress.failures) + 1 >= SUSPECT_STREAK
+    elif outcome.block:
+        failure |= {"owner": Owner.HOST, "block": outcome.block}
+        blocks_every_exit = news.warn_of_block(case, outcome.block, decision, returns_challenge=returns_challenge)
+        is_due = blocks_every_exit and memory.may_tell("failing host", REPORT_SECONDS)
     else:
-        if outcome.block:
-            lasts = news.warn_of_block(case, outcome.block, decision, returns_challenge=returns_challenge)
-            failure |= {"owner": Owner.HOST, "block": outcome.block}
-        else:
-            lasts = memory.host.has_tripped_breaker and memory.host.streak.failures >= REPORTED_FAILURES
-        is_due = lasts and memory.may_tell("failing host", REPORT_SECONDS)
-    if is_due and case.ticket.exit.has_full_counts:
-        return {"result": "OK", "failure": failure}
-    return {"result": "OK"}
+        keeps_failing = memory.host.has_tripped_breaker and memory.host.streak.failures >= REPORTED_FAILURES
+        is_due = keeps_failing and memory.may_tell("failing host", REPORT_SECONDS)
+    return failure if is_due and case.ticket.exit.has_full_counts else None

@@ -14,6 +14,7 @@ through other exits, to see whether the crawl should move. `Wanted` describes th
 import logging
 from dataclasses import replace
 from time import monotonic
+from typing import NamedTuple
 
 from .. import _background
 from .._lease.holding import COUNTED_AS
@@ -39,6 +40,15 @@ from .steps import CloseIdleConnections, Confirm, Control, Done, Final, Send, St
 from .unpaced import UnpacedJudge
 
 log = logging.getLogger("crawl_leases")
+
+
+class _Examined(NamedTuple):
+    """An attempt after the tests that look for the cause of a failure."""
+
+    case: Case
+    #: The good page that was chosen for a control request, and the outcome of that request.
+    control_page: GoodPage | None = None
+    control: Outcome | None = None
 
 
 class Page:
@@ -74,37 +84,17 @@ class Page:
             can_retry,
         )
         judge = self._judge_for(ticket)
-        case: Case | None = None
-        control_page: GoodPage | None = None
-        control: Outcome | None = None
+        examined: _Examined | None = None
 
-        sent = yield Send(ticket)
+        sent: Sent | None = yield Send(ticket)
         if sent:
-            case = self._open_case(ticket, sent)
-            if sent.outcome.result != Result.OK:
-                case = yield from self._check_failure(case, judge)
-            case, control_page = self._observe(case, judge)
-            if sent.outcome.result != Result.OK or is_odd_status(sent.outcome.status):
-                case = yield from self._compare_exits(case)
-            if case.has_better_exit:
-                control_page = None
-            if control_page is not None:
-                control = yield Control(ticket, control_page.request())
+            examined = yield from self._examine(ticket, sent, judge)
 
         final: Final = yield Confirm(sent.outcome if sent else None)
         if final.changed is not None:
-            checked = case
-            case = self._open_case(ticket, final.changed)
-            if checked is not None:
-                case = case._replace(
-                    retries_challenge=checked.retries_challenge, has_better_exit=checked.has_better_exit
-                )
-            case, control_page = self._observe(case, judge)
-            control = None
-            if control_page:
-                case, control = _without_control(case)
-        assert case is not None
-        return self._decide(case, judge, final, control_page, control)
+            examined = self._examine_changed(ticket, final.changed, judge, examined)
+        assert examined is not None  # A driver answers either `Send` or `Confirm` with what it has sent.
+        return self._decide(examined, judge, final)
 
     def abandon(self, ticket: Ticket, *, was_sent: bool = False) -> None:
         """Ends an attempt that says nothing about the exit."""
@@ -142,14 +132,15 @@ class Page:
         If it took more than half of the allowed time, its proxy may hang, and no retry will find that out. So the
         crawl leaves that exit, unless it has a session or a login there.
         """
-        if monotonic() > ticket.started + self.deadline.seconds / 2:
+        was_slow = monotonic() > ticket.started + self.deadline.seconds / 2
+        if was_slow:
             news.count_cut_off(self.crawl, self.address.hostname, ticket)
-            if self.wanted.session is None and not ticket.has_login:
-                self.crawl.pool.reports.count(ticket, errors=1)
-                self.crawl.pool.feedback.suspect(ticket)
-                _background.submit(self._leave_slow_exit(ticket))
-                return
-        self.abandon(ticket, was_sent=True)
+        if was_slow and self.wanted.session is None and not ticket.has_login:
+            self.crawl.pool.reports.count(ticket, errors=1)
+            self.crawl.pool.feedback.suspect(ticket)
+            _background.submit(self._leave_slow_exit(ticket))
+        else:
+            self.abandon(ticket, was_sent=True)
 
     async def _leave_slow_exit(self, ticket: Ticket) -> None:
         """Tests the proxy, and reports it if it hangs. Otherwise the lease is only released.
@@ -240,6 +231,37 @@ class Page:
 
     # --- Finding the cause ---------------------------------------------------------------------
 
+    def _examine(self, ticket: Ticket, sent: Sent, judge: Judge) -> Steps[_Examined]:
+        """Yields the tests that this response calls for. A good one usually needs none."""
+        has_failed = sent.outcome.result != Result.OK
+        case = self._open_case(ticket, sent)
+        if has_failed:
+            case = yield from self._check_failure(case, judge)
+        case = self._note_response(case, judge)
+        control_page = self._show_to_judge(case, judge)
+        if has_failed or is_odd_status(sent.outcome.status):
+            case = yield from self._compare_exits(case)
+        if case.has_better_exit or control_page is None:
+            return _Examined(case)
+        control: Outcome | None = yield Control(ticket, control_page.request())
+        return _Examined(case, control_page, control)
+
+    def _examine_changed(self, ticket: Ticket, changed: Sent, judge: Judge, earlier: _Examined | None) -> _Examined:
+        """Examines a response that has changed after `Send`. It is too late for tests, but `earlier` ones count."""
+        case = self._open_case(ticket, changed)
+        if earlier is not None:
+            case = case._replace(
+                retries_challenge=earlier.case.retries_challenge, has_better_exit=earlier.case.has_better_exit
+            )
+        case = self._note_response(case, judge)
+        control_page = self._show_to_judge(case, judge)
+        if control_page is None or case.outcome.status is None:
+            return _Examined(case, control_page)
+        if case.wanted.session is not None:
+            # An account has no second exit that could show a ban either, so its refusal stands in for the control.
+            return _Examined(case, control_page, control=case.outcome)
+        return _Examined(case._replace(lacks_control=True), control_page)
+
     def _open_case(self, ticket: Ticket, sent: Sent) -> Case:
         may_be_ban = self.redirects_to_refusal(sent.method, sent.outcome)
         return Case(
@@ -282,8 +304,8 @@ class Page:
         has_better_exit = yield from comparison.finds_better_exit(case, self._paced_host, self.deadline)
         return case._replace(has_better_exit=has_better_exit)
 
-    def _observe(self, case: Case, judge: Judge) -> tuple[Case, GoodPage | None]:
-        """Shows the response to the pool and the judge. Also returns the page for a control request, if needed."""
+    def _note_response(self, case: Case, judge: Judge) -> Case:
+        """Tells the pool of the response. In the returned case, a challenge that the program ignores is a block."""
         crawl = self.crawl
         sent = case.sent
         has_all_retries = judge.waits_for_proxies and crawl.retries >= DEFAULT_RETRIES
@@ -293,39 +315,41 @@ class Page:
             case.ticket, case.outcome, sent.method, can_retry=can_retry, is_retry=is_retry
         )
         if case.outcome.is_challenge and challenges.is_ignored_by_program(case):
-            case = case._replace(outcome=replace(case.outcome, is_challenge=False))
+            return case._replace(outcome=replace(case.outcome, is_challenge=False))
+        return case
+
+    def _show_to_judge(self, case: Case, judge: Judge) -> GoodPage | None:
+        """Lets the judge observe the response. Returns the page for a control request if one is needed."""
+        crawl = self.crawl
         with crawl.lock:
             if judge.shows_state_of_page(case):
                 crawl.refused_paths.note(self.address.host_and_path, case.outcome.result)
             may_be_failure = case.outcome.result != Result.OK or case.redirects_to_refusal
             if not may_be_failure or self.is_in_fallback:
-                return case, None
+                return None
             needs_control = judge.observe(case)
             if needs_control or (case.redirects_to_refusal and not self.address.is_robots_txt):
-                return case, crawl.good_pages.most_similar(case.control_key, self.address.url)
-        return case, None
+                return crawl.good_pages.most_similar(case.control_key, self.address.url)
+        return None
 
     # --- The decision --------------------------------------------------------------------------
 
-    def _decide(
-        self, case: Case, judge: Judge, final: Final, control_page: GoodPage | None, control: Outcome | None
-    ) -> Done:
+    def _decide(self, examined: _Examined, judge: Judge, final: Final) -> Done:
         """Gets the ruling, counts the attempt and its control request, and finishes the ticket."""
         pool = self.crawl.pool
+        case = examined.case
+        control = examined.control
         ticket = case.ticket
-        # The driver gets both outcomes as they were before `_read_control`.
-        seen_outcome = case.outcome
-        seen_control = control
         with self.crawl.lock:
             if case.outcome.block:
                 news.report_block(case, case.outcome.block)
-            if control is not None and control_page is not None:
-                case, control = _read_control(case, judge, control_page, control)
-            requests = [outcome.counted_as for outcome in (case.outcome, control) if outcome]
-            # These come first, so that they go with the reports that they cause.
-            if refusals := requests.count("refusals"):
+            if control is not None and examined.control_page is not None:
+                case, control = _read_control(case, judge, examined.control_page, control)
+            counted_as = [outcome.counted_as for outcome in (case.outcome, control) if outcome]
+            # Refusals are counted first, so that they go with the reports that they cause.
+            if refusals := counted_as.count("refusals"):
                 pool.reports.count(ticket, refusals=refusals)
-            was_in_fallback = self.is_in_fallback
+            was_in_fallback = self.is_in_fallback  # The ruling may change that.
             if was_in_fallback:
                 ruling = self._fallback.decide(case, judge)
             else:
@@ -335,18 +359,25 @@ class Page:
             if not pool.is_closed:
                 _count_for_log(case, judge, ruling, control, is_fallback=was_in_fallback)
             pool.feedback.note_result(ticket, case.outcome, control)
-            ends_retries = not ruling.tries_again and (was_in_fallback or self._has_closed_case(ruling))
-        for result, name in COUNTED_AS.items():
-            uncounted = requests.count(name)
-            if result == ruling.proxy_result:
-                uncounted -= 1  # `finish` counts this one.
-            if uncounted:
-                pool.reports.count(ticket, **{name: uncounted})
+            ends_retries = not ruling.tries_again and (was_in_fallback or self._may_release_extra_leases(ruling))
+        self._count_other_results(ticket, counted_as, ruling)
         pool.finish(ticket, ruling.proxy_result, ends_retries=ends_retries)
-        self._was_retried |= ruling.tries_again
-        return Done(seen_outcome, seen_control, ruling.tries_again, ruling.returns_challenge)
+        if ruling.tries_again:
+            self._was_retried = True
+        # The driver gets both outcomes as they were before `_read_control`.
+        return Done(examined.case.outcome, examined.control, ruling.tries_again, ruling.returns_challenge)
+
+    def _count_other_results(self, ticket: Ticket, counted_as: list[str], ruling: Ruling) -> None:
+        """Counts the successes and errors of the attempt's requests, except for the one that `Pool.finish` counts."""
+        for result, counter in COUNTED_AS.items():
+            uncounted = counted_as.count(counter)
+            if result == ruling.proxy_result:
+                uncounted -= 1
+            if uncounted:
+                self.crawl.pool.reports.count(ticket, **{counter: uncounted})
 
     def _decide_in_own_pool(self, case: Case, judge: Judge, final: Final, control: Outcome | None) -> Ruling:
+        """Returns the judge's ruling on an attempt outside the fallback pools, and moves or keeps leases for it."""
         if final.repeat is not None and _can_serve_as_control(case):
             self.crawl.good_pages.add(case.control_key, GoodPage(self.address.url, final.repeat))
         last = control or case.outcome  # The latest response through this exit.
@@ -359,7 +390,8 @@ class Page:
         else:
             if last.result == Result.OK:
                 news.note_working_pool(case)
-            ruling = judge.fail(case, control, self._fallback.note_failure(case))
+            fallback_offer = self._fallback.note_failure(case)
+            ruling = judge.fail(case, control, fallback_offer)
             if ruling.falls_back:
                 ruling = self._fallback.start(ruling)
         _move_on(case, ruling)
@@ -377,7 +409,7 @@ class Page:
                 self._redirected, progress.waits_until + HANDOVER_SECONDS if ruling.tries_again else 0
             )
 
-    def _has_closed_case(self, ruling: Ruling) -> bool:
+    def _may_release_extra_leases(self, ruling: Ruling) -> bool:
         """Whether the extra leases of retries may go. A suspected exit stays, so that the next pages can test it."""
         return (ruling.clears_suspect or self._was_retried) and not self._memory.record.has_open_case
 
@@ -403,16 +435,6 @@ def _can_serve_as_control(case: Case) -> bool:
         return False
     # A page that was refused to the user who has logged in shows only the login form through another exit.
     return not any(failure.ticket.has_login for failure in case.progress.failures)
-
-
-def _without_control(case: Case) -> tuple[Case, Outcome | None]:
-    """Returns the case and a stand-in for its control request, if one is needed but it is too late to send it."""
-    if case.outcome.status is None:
-        return case, None
-    if case.wanted.session is not None:
-        # An account has no second exit that could show a ban either, so its repeated refusal counts as one.
-        return case, case.outcome
-    return case._replace(lacks_control=True), None
 
 
 def _read_control(case: Case, judge: Judge, page: GoodPage, control: Outcome) -> tuple[Case, Outcome]:

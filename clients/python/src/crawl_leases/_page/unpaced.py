@@ -28,6 +28,8 @@ from .judge import FallbackOffer, Judge
 LEFT_SECONDS = 5.0
 #: The longest `Retry-After` for which a page waits.
 MAX_PAGE_PAUSE = 60
+#: The seconds that it waits without a usable `Retry-After`, or if it is rate limited after an earlier refusal.
+_DEFAULT_PAGE_PAUSE = 1
 
 
 @dataclass(frozen=True, eq=False, kw_only=True)
@@ -106,38 +108,24 @@ class UnpacedJudge(Judge):
 
     def fail(self, case: Case, control: Outcome | None, fallback: FallbackOffer | None) -> Ruling:
         outcome = case.outcome
-        progress = case.progress
         evidence = replace(self._evidence, outcome=outcome)
         failure = _Failure(case.ticket, outcome, control.result if control else None, monotonic(), evidence=evidence)
         blackout = Blackout.NONE
-        if outcome.result in REFUSALS and not (outcome.is_rate_limit or evidence.is_robots_txt):
+        may_be_ban = outcome.result in REFUSALS and not outcome.is_rate_limit and not evidence.is_robots_txt
+        if may_be_ban:
             failure, blackout = _record_refusal(case, failure)
-        verdict, reason = classify(failure.evidence, failure.control)
-        if verdict == Verdict.UNDECIDED:
-            presumption = _presume_ban(case, failure, blackout)
-            if presumption:
-                verdict = Verdict.BANNED_EXIT
-                reason = presumption
+        verdict, reason = _find_verdict(case, failure, blackout)
 
         is_last = verdict == Verdict.BAD_PAGE or blackout == Blackout.LASTING or evidence.is_last_attempt
         falls_back = fallback is not None and _falls_back(case, failure, fallback, is_last=is_last)
         gives_up = is_last and not falls_back
-        _log(case, Verdict.UNDECIDED if falls_back and verdict == Verdict.BAD_PAGE else verdict, reason, gives_up)
-        if verdict == Verdict.BANNED_EXIT:
-            _ban(case)
-            others = [it for it in progress.failures if it.ticket.exit.name != case.ticket.exit.name]
-            progress = progress._replace(failures=tuple(others))
-        elif verdict == Verdict.UNDECIDED:
-            progress = _keep_undecided(case, failure, blackout)
+        # A fallback pool may still get the page, so the log does not call it bad yet.
+        logged_verdict = Verdict.UNDECIDED if falls_back and verdict == Verdict.BAD_PAGE else verdict
+        _log(case, logged_verdict, reason, gives_up=gives_up)
 
-        uses_no_retry = is_last or blackout in (Blackout.RECENT, Blackout.OF_BANS)
-        retries = progress.retries if uses_no_retry else progress.retries + 1
-        # After an error, only the first retry comes before new pages, because a site that is down needs time.
-        is_urgent = bool(progress.failures) and (outcome.result != Result.ERROR or retries == 1)
-        # Without a retry, nothing will show whose error page it was.
-        is_unexplained = outcome.result == Result.ERROR and verdict == Verdict.UNDECIDED and gives_up
-        proxy_result = "Error" if outcome.is_proxy_failure or (is_unexplained and not outcome.is_from_site) else None
-        progress = progress._replace(retries=retries, is_urgent=is_urgent)
+        progress = _carry_out(case, verdict, failure, blackout)
+        progress = _count_retry(progress, outcome, blackout, is_last=is_last)
+        proxy_result = _proxy_result(outcome, verdict, gives_up=gives_up)
         return Ruling(progress, tries_again=not is_last, proxy_result=proxy_result, falls_back=falls_back)
 
 
@@ -154,17 +142,21 @@ def _witness(success: Case, failure: _Failure) -> None:
     reason = f"the page came through {success.ticket.exit.label}"
     is_other_exit = failure.ticket.exit.name != success.ticket.exit.name
     if failure.streaks is not None:
-        refusals = 2 if failure.control in REFUSALS else 1
+        # The failure was a refusal that may be a ban. The record counts the witness even if the exit is the same.
+        refusals = 2 if failure.control in REFUSALS else 1  # The page, and perhaps its control request.
         is_proven = success.memory.record.witness(failure.streaks, failure.at, refusals, monotonic())
         if is_other_exit and (is_proven or _was_left_for_ban(success, failure)):
             _log(failed, Verdict.BANNED_EXIT, f"it was refused again and again, and {reason}")
             _ban(failed)
-    elif is_other_exit and failure.outcome.result == Result.ERROR:
+        return
+    if not is_other_exit:
+        return
+    if failure.outcome.result == Result.ERROR:
         _log(failed, Verdict.BROKEN_PROXY, reason)
         proven_errors = success.crawl.pool.feedback.prove_error(failure.ticket)
         if proven_errors == MAX_ERRORS:
             _replace_exit(failed, failure.outcome)
-    elif is_other_exit and not failure.evidence.is_robots_txt:
+    elif not failure.evidence.is_robots_txt:
         # The failure was a rate limit. The exit cannot pause, so it is reported like a banned one.
         _log(failed, Verdict.BANNED_EXIT, reason)
         _ban(failed)
@@ -204,6 +196,44 @@ def _record_refusal(case: Case, failure: _Failure) -> tuple[_Failure, Blackout]:
     evidence = replace(failure.evidence, site_refuses_all=blackout != Blackout.NONE)
     clears_exit = failure.control == Result.OK and evidence.page_was_refused
     return replace(failure, evidence=evidence, streaks=streaks, clears_exit=clears_exit), blackout
+
+
+def _find_verdict(case: Case, failure: _Failure, blackout: Blackout) -> tuple[Verdict, str]:
+    """Returns who is at fault, and the reason for the log."""
+    verdict, reason = classify(failure.evidence, failure.control)
+    if verdict == Verdict.UNDECIDED and (presumption := _presume_ban(case, failure, blackout)):
+        return Verdict.BANNED_EXIT, presumption
+    return verdict, reason
+
+
+def _carry_out(case: Case, verdict: Verdict, failure: _Failure, blackout: Blackout) -> Progress:
+    """Reports or leaves the exit if the verdict calls for that. Returns the page's progress after the failure."""
+    if verdict == Verdict.UNDECIDED:
+        return _keep_undecided(case, failure, blackout)
+    if verdict == Verdict.BANNED_EXIT:
+        _ban(case)
+        # The ban explains the page's failures through this exit, so only the others still count.
+        others = [it for it in case.progress.failures if it.ticket.exit.name != case.ticket.exit.name]
+        return case.progress._replace(failures=tuple(others))
+    return case.progress
+
+
+def _count_retry(progress: Progress, outcome: Outcome, blackout: Blackout, *, is_last: bool) -> Progress:
+    """Returns the progress with the retry that follows, and with that retry's priority."""
+    uses_no_retry = is_last or blackout in (Blackout.RECENT, Blackout.OF_BANS)
+    retries = progress.retries if uses_no_retry else progress.retries + 1
+    # After an error, only the first retry comes before new pages, because a site that is down needs time.
+    is_urgent = bool(progress.failures) and (outcome.result != Result.ERROR or retries == 1)
+    return progress._replace(retries=retries, is_urgent=is_urgent)
+
+
+def _proxy_result(outcome: Outcome, verdict: Verdict, *, gives_up: bool) -> str | None:
+    """Returns "Error" if the failure counts against the proxy."""
+    if outcome.is_proxy_failure:
+        return "Error"
+    # Without a retry, nothing will show whose error page it was.
+    is_unexplained = outcome.result == Result.ERROR and verdict == Verdict.UNDECIDED and gives_up
+    return "Error" if is_unexplained and not outcome.is_from_site else None
 
 
 def _presume_ban(case: Case, failure: _Failure, blackout: Blackout) -> str | None:
@@ -246,10 +276,7 @@ def _keep_undecided(case: Case, failure: _Failure, blackout: Blackout) -> Progre
     outcome = case.outcome
     not_before = case.progress.not_before
     if outcome.result == Result.RATE_LIMITED:
-        ignores_retry_after = evidence.page_was_refused and outcome.is_rate_limit
-        retry_after = 0 if ignores_retry_after else outcome.retry_after or 0
-        pause = retry_after if 0 < retry_after <= MAX_PAGE_PAUSE else 1
-        not_before = max(not_before, failure.at + pause)
+        not_before = max(not_before, failure.at + _pause_seconds(outcome, evidence))
     if _must_leave(case, failure, blackout):
         _replace_exit(case, Outcome(Result.OK))
         failure = replace(failure, was_left=True)
@@ -257,6 +284,14 @@ def _keep_undecided(case: Case, failure: _Failure, blackout: Blackout) -> Progre
             case.memory.record.swap_left(failure)
     failures = (*case.progress.failures, failure)
     return case.progress._replace(failures=failures, failed_at=failure.at, not_before=not_before)
+
+
+def _pause_seconds(outcome: Outcome, evidence: Evidence) -> float:
+    """Returns how long a page that was told to wait stays away from the exits that it has tried."""
+    if evidence.page_was_refused and outcome.is_rate_limit:
+        return _DEFAULT_PAGE_PAUSE
+    retry_after = outcome.retry_after or 0
+    return retry_after if 0 < retry_after <= MAX_PAGE_PAUSE else _DEFAULT_PAGE_PAUSE
 
 
 def _must_leave(case: Case, failure: _Failure, blackout: Blackout) -> bool:
@@ -274,7 +309,7 @@ def _must_leave(case: Case, failure: _Failure, blackout: Blackout) -> bool:
     return is_worth_it and _refuses_exit(case, failure)
 
 
-def _log(case: Case, verdict: Verdict, reason: str, gives_up: bool = False) -> None:
+def _log(case: Case, verdict: Verdict, reason: str, *, gives_up: bool = False) -> None:
     usual = logging.DEBUG if verdict is Verdict.UNDECIDED else logging.INFO
     news.log_verdict(case, verdict, reason, news.level_of_loss(case) if gives_up else usual, gives_up=gives_up)
 

@@ -49,8 +49,9 @@ class Retries:
         self._used = used
         self._is_robots_txt = is_robots_txt
         self._time = Stopwatch()
+        #: All failed attempts, except for those with a bad certificate.
         self._failures = 0
-        #: The failures that were not certainly the proxy's.
+        #: The failures that were not certainly the proxy's. A slow one may count twice, and a better exit resets it.
         self._tries = 0
         self._exits: set[str] = set()
         self._strikes = Strikes(limit, used, is_robots_txt=is_robots_txt)
@@ -77,26 +78,32 @@ class Retries:
         if attempt.returns_challenge:
             # The program may answer it through this exit. If the host counted it, its breaker would hold that back.
             return Decision(Owner.UNKNOWN, None, NO_BACKOFF, awaits_answer=attempt.may_be_answered)
-        row = TABLE[self._examine(host, attempt, control)]
+        finding = self._examine(host, attempt, control)
+        row = TABLE[finding]
         host.breaker.plan_probe(attempt, pauses_exit=row.pauses_exit)
         is_outage = host.has_tripped_breaker and attempt.kind is not Kind.PROXY_ERROR
         owner = Owner.HOST if is_outage else row.owner
+
+        # What the page does next.
         delay = self._delay(host, attempt, row.retry) if self._may_go_on(host, attempt, owner) else None
         if delay is None:
             next_step = self._last_resort(host, attempt, owner)
         else:
             next_step = self._retry(host, attempt, control, row._replace(owner=owner), delay)
-        awaits_answer = attempt.may_be_answered and next_step.delay is None and not next_step.falls_back
-        lease = NO_BACKOFF if attempt.has_better_exit else attempt.remaining_backoff
+        is_given_up = next_step.delay is None and not next_step.falls_back
+        awaits_answer = attempt.may_be_answered and is_given_up
+
+        # What its lease does.
+        lease_backoff = NO_BACKOFF if attempt.has_better_exit else attempt.remaining_backoff
         if row.owner is Owner.PROXY:
-            lease = lease.after_failure(attempt.ended)
-            leaves_exit = moves.leaves_broken_proxy(attempt, lease)
+            lease_backoff = lease_backoff.after_failure(attempt.ended)
+            leaves_exit = moves.leaves_broken_proxy(attempt, lease_backoff)
         else:
             leaves_exit = self._leaves_exit(host, attempt, owner, delay, awaits_answer=awaits_answer)
         return Decision(
             owner,
             next_step.delay,
-            lease,
+            lease_backoff,
             pauses_exit=row.pauses_exit,
             leaves_exit=leaves_exit,
             falls_back=next_step.falls_back,
@@ -129,7 +136,7 @@ class Retries:
             return attempt.status == 402
         if self._is_robots_txt or attempt.returns_challenge or host.is_down:
             return False
-        evidence = self._evidence(host, attempt, None)
+        evidence = self._evidence(host, attempt, control=None)
         if evidence.blames_exit:
             return False
         if evidence.is_last_strike:
@@ -144,7 +151,7 @@ class Retries:
     def _examine(self, host: Host, attempt: Attempt, control: Attempt | None) -> Finding:
         """Adds the attempt to the records of the page and of the host, and returns what it shows."""
         if attempt.has_better_exit:
-            self._record(host, attempt, None)
+            self._record(host, attempt, control=None)
             self._strikes.pardon()
             self._tries = 0
             host.note_better_exit()
@@ -153,6 +160,7 @@ class Retries:
             is_repeated = self._has_had_bad_certificate
             self._has_had_bad_certificate = True
             return Finding.BAD_CERTIFICATE if is_repeated else Finding.DOUBTFUL_CERTIFICATE
+        # These two are about the time before the attempt, so they are read before it is recorded.
         evidence = self._evidence(host, attempt, control)
         is_new_exit = attempt.exit not in self._exits
         self._record(host, attempt, control)
@@ -173,14 +181,19 @@ class Retries:
         return self._examine_strike(host, attempt, evidence)
 
     def _evidence(self, host: Host, attempt: Attempt, control: Attempt | None) -> _Evidence:
-        is_last = self._strikes.would_be_last(host, attempt)
-        if control is not None:
-            if _may_be_used_link(attempt, control):
-                return _Evidence(blames_exit=False, others_work=self._tries >= self._limit, is_last_strike=is_last)
-            control_works = control.kind is Kind.OK
-            return _Evidence(blames_exit=not control_works, others_work=control_works, is_last_strike=is_last)
-        others_work = self._strikes.have_others_worked(host, attempt)
-        return _Evidence(self._blames_exit_at_once(host, attempt), others_work, is_last)
+        """Returns what speaks against the exit and against the page. It changes no count."""
+        is_last_strike = self._strikes.would_be_last(host, attempt)
+        if control is None:
+            others_work = self._strikes.have_others_worked(host, attempt)
+            blames_exit = self._blames_exit_at_once(host, attempt)
+        elif _may_be_used_link(attempt, control):
+            # This control request proves nothing, so only the end of its retries speaks against the page.
+            others_work = self._tries >= self._limit
+            blames_exit = False
+        else:
+            others_work = control.kind is Kind.OK
+            blames_exit = not others_work
+        return _Evidence(blames_exit, others_work, is_last_strike)
 
     def _blames_exit_at_once(self, host: Host, attempt: Attempt) -> bool:
         """Whether the exit is at fault even without a control request."""
@@ -193,6 +206,7 @@ class Retries:
         return host.exit(attempt.exit).is_blamed and host.bad_status is None
 
     def _record(self, host: Host, attempt: Attempt, control: Attempt | None) -> None:
+        """Adds the attempt and its control request to the counts of the page and of the host."""
         self._failures += 1
         self._was_blocked = attempt.is_block
         self._time.add(attempt)

@@ -89,14 +89,16 @@ class SiteRecord:
         if not self._streaks:
             return False
         of_section = self._streaks.pop((exit, section), None)
-        if of_section:
+        if of_section is not None:
             of_section.has_passed = True
-        streak = self._streaks.pop((exit, None), None)
-        if streak:
-            streak.has_passed = True
-            if streak.witnesses:
-                self._accidents.appendleft(self.successes)
-        return streak is not None and streak.witnesses > 0
+        of_site = self._streaks.pop((exit, None), None)
+        if of_site is None:
+            return False
+        of_site.has_passed = True
+        was_suspected = of_site.witnesses > 0
+        if was_suspected:
+            self._accidents.appendleft(self.successes)
+        return was_suspected
 
     # --- Bans ----------------------------------------------------------------------------------
 
@@ -145,25 +147,38 @@ class SiteRecord:
     @property
     def refusals_needed(self) -> int:
         """The consecutive refusals that indicate a ban. They grow with the crawl, so that errors do not add up."""
-        # Each accident yields an estimate of the share of random refusals since then. The highest one counts.
-        # The 5 extra requests keep a very recent accident from yielding a share near 1.
-        shares = ((count + 1) / (self.successes - at + 5) for count, at in enumerate(self._accidents))
-        share = min(0.5, max(shares, default=0))
+        share = self._share_of_random_refusals()
         if not share:
             return MIN_REFUSALS
         # The shortest streak that random refusals are unlikely to cause: share ** length <= chance.
         chance = ACCEPTED_CHANCE / (self.successes + 1)
         return max(MIN_REFUSALS, math.ceil(math.log(chance, share)))
 
+    def _share_of_random_refusals(self) -> float:
+        """Estimates which share of all requests the site refuses at random. The result is at most one half."""
+        highest = 0.0
+        # Each accident yields an estimate for the time since then.
+        for accidents_since, successes_then in enumerate(self._accidents, start=1):
+            # The 5 extra requests keep a very recent accident from yielding a share near 1.
+            requests_since = self.successes - successes_then + 5
+            highest = max(highest, accidents_since / requests_since)
+        return min(0.5, highest)
+
+    @property
+    def _has_recent_witness(self) -> bool:
+        return self.successes - self._successes_at_witness <= BAN_WAVE
+
     @property
     def has_open_case(self) -> bool:
         """Whether an exit needs more requests, so that it is either cleared or reported."""
-        is_recent = self.successes - self._successes_at_witness <= BAN_WAVE
-        return is_recent and any(streak.witnesses for (_, section), streak in self._streaks.items() if section is None)
+        if not self._has_recent_witness:
+            return False
+        return any(streak.witnesses for (_, section), streak in self._streaks.items() if section is None)
 
     def may_report_without_proof(self, exit: str) -> bool:
         """Whether this exit may be reported although no other can confirm its ban. Only the first to ask may be."""
-        self._doubtful_exit = self._doubtful_exit or exit
+        if not self._doubtful_exit:
+            self._doubtful_exit = exit
         return self._doubtful_exit == exit
 
     def swap_left(self, refusal: object) -> object:
@@ -187,7 +202,7 @@ class SiteRecord:
             return Blackout.NONE
         if now < self._blackout_since + PATIENCE:
             return Blackout.RECENT
-        is_wave = self.successes - self._successes_at_witness <= BAN_WAVE and self.refusals_needed == MIN_REFUSALS
+        is_wave = self._has_recent_witness and self.refusals_needed == MIN_REFUSALS
         return Blackout.OF_BANS if is_wave else Blackout.LASTING
 
     @property
