@@ -17,6 +17,7 @@ import logging
 import math
 from collections.abc import Callable, Coroutine, Mapping
 from dataclasses import dataclass, replace
+from functools import partial
 from time import monotonic
 from typing import Any
 from weakref import WeakKeyDictionary
@@ -31,7 +32,7 @@ from .move_warnings import MoveWarnings
 from .outbox import Outbox
 from .pace import Pace, Refusal
 from .pacer import Pacer
-from .sender import AT_ONCE, COUNTS_SECONDS, ONLY_COUNTS, ROUTINE, SOON, Message, Sender, Spec
+from .sender import AT_ONCE, COUNTS_SECONDS, ONLY_COUNTS, ROUTINE, SOON, Message, MessageAnswer, Sender, Spec
 from .wanted import Wanted
 
 log = logging.getLogger("crawl_leases")
@@ -144,12 +145,12 @@ class Holding:
         #: Whether another host than its target has used it. From then on, each request names its host to the pacer.
         self.was_lent = False
         self.move_warnings = MoveWarnings(wanted.target)
-        self._created: Create | None = None
+        self._last_create: Create | None = None
         self._outbox = Outbox.of(api)
         #: The reports and deletes that a delete or a create waits for. A report comes with its sender.
         self._unsent: dict[asyncio.Future[Any], Sender | None] = {}
         #: The exit and the result of the last report, so that many threads report one ban once.
-        self._reported: tuple[Exit, str] | None = None
+        self._last_replace_report: tuple[Exit, str] | None = None
         #: The senders of the exits that the lease has left, for as long as a request refers to the exit.
         self._senders: WeakKeyDictionary[Exit, Sender] = WeakKeyDictionary()
 
@@ -183,7 +184,8 @@ class Holding:
     def join(self, on_change: Callable[[], None], target: str | None) -> None:
         """Lets another site of this process use the lease too."""
         self._listeners.append(on_change)
-        self.was_lent |= not self.is_for(target)
+        if not self.is_for(target):
+            self.was_lent = True
 
     def is_for(self, target: str | None) -> bool:
         return target == self._wanted.target
@@ -262,9 +264,9 @@ class Holding:
         is_bound = self.has_exit(used)
         if is_bound:
             spec["then"] = "Replace"
-        elif self._reported == (used, spec["result"]) and "retryAfterSeconds" not in spec:
+        elif self._last_replace_report == (used, spec["result"]) and "retryAfterSeconds" not in spec:
             return None
-        self._reported = (used, spec["result"])
+        self._last_replace_report = (used, spec["result"])
         message = self._send(sender, spec, AT_ONCE, f"a report on {used.name}", logging.WARNING)
         if is_bound:
             self._change(lambda: self._follow_lease(used), previous=used)
@@ -293,46 +295,51 @@ class Holding:
 
     async def offer_exit(self, used: Exit, request: Spec, *, dry_run: bool, gap: float = SOON) -> OfferAnswer | None:
         """Lets the server exchange the exit, or give it to a waiting lease. Returns None if it does not answer."""
-
-        def offer() -> Spec:
-            idle = min(monotonic() - pacer.keeper.last_start, REPORT_SECONDS) if pacer else 0
-            return {"result": "OK", "rotation": {**request, "idleMilliseconds": int(1000 * idle)}}
-
         bound = self._bound_to(used)
         if not bound or (self._api.outage and not dry_run):
             return None
-        pacer = bound.pacer
-        if pacer and not dry_run:
+        # A dry run changes nothing, so only a real offer has to keep in step with the reports on the pace.
+        pacer = None if dry_run else bound.pacer
+        if pacer:
             await pacer.wait_for_report()
             if self.state is not bound or pacer.has_refusal:
                 return None
-        if pacer and pacer.has_last_report and not dry_run:
-            message = pacer.send_with(offer, OFFER_SECONDS)
+        build_offer = partial(_offer_spec, request, bound.pacer)
+        if pacer and pacer.has_last_report:
+            message = pacer.send_with(build_offer, OFFER_SECONDS)
         else:
-            message = bound.sender.send(Message(offer, gap, patience=0 if dry_run else OFFER_SECONDS, dry_run=dry_run))
-        await asyncio.wait([message], timeout=UNSENT_OFFER_SECONDS)
-        if message.attempts:
-            await asyncio.wait([message], timeout=OFFER_SECONDS - UNSENT_OFFER_SECONDS)
-        message.cancel()
-        status = self._outage() if message.cancelled() else message.result()
+            patience = 0 if dry_run else OFFER_SECONDS
+            message = bound.sender.send(Message(build_offer, gap, patience=patience, dry_run=dry_run))
+
+        status = await self._wait_for_offer(message)
         if isinstance(status, LeaseError):
             log.debug("lease %s keeps its exit: %s", self._name, status)
-            if pacer and message.attempts and not dry_run:
+            if pacer and message.attempts:
                 pacer.doubt_share()
             self.check_lease(used)
             return None
-        if (fields := status.get("rotation")) is None:
+        rotation = status.get("rotation")
+        if rotation is None:
             self.lose(used)
             return None
-        answer = OfferAnswer(fields["outcome"], fields["retryAfterMilliseconds"] / 1000, fields["freeExits"])
+
+        answer = OfferAnswer(rotation["outcome"], rotation["retryAfterMilliseconds"] / 1000, rotation["freeExits"])
         if dry_run or self.state is not bound:
             return answer
         if answer.outcome == "Exchanged":
-            self._take_exchanged_exit(bound, fields["lease"])
+            self._take_exchanged_exit(bound, rotation["lease"])
         elif answer.outcome == "GaveWay":
             log.debug("lease %s has left %s to another crawler", self._name, used.label)
             self._enter(Unheld(LeaseError("the lease has given way")))
         return answer
+
+    async def _wait_for_offer(self, message: Message) -> MessageAnswer:
+        """Returns the answer to an offer. If that takes too long, it withdraws the offer and returns an error."""
+        await asyncio.wait([message], timeout=UNSENT_OFFER_SECONDS)
+        if message.attempts:
+            await asyncio.wait([message], timeout=OFFER_SECONDS - UNSENT_OFFER_SECONDS)
+        message.cancel()  # This does nothing if it has its answer.
+        return self._outage() if message.cancelled() else message.result()
 
     def _take_exchanged_exit(self, previous: Bound, status: Mapping[str, Any]) -> None:
         lease = Lease(self._name, "", "Bound", status, self._keeps_pace, rotates=True)
@@ -342,7 +349,7 @@ class Holding:
             following.pacer.keeper.take_over(previous.pacer.keeper)
             # The first success needs no report of its own if this process has had the exit before.
             following.last_result = "OK" if following.pacer.keeper.last_start > -math.inf else ""
-        self._enter(following, self._keep(following))
+        self._enter(following, self._keep_renewing(following))
 
     def add_counts(self, used: Exit, counts: Mapping[str, int]) -> Message | None:
         """Adds to the counts of `used`. If the lease has left that exit, returns the report that carries them."""
@@ -372,37 +379,42 @@ class Holding:
 
         With `has_backoff`, the caller decides what follows from errors.
         """
-        if not (bound := self._bound_to(used)):
-            return self.add_counts(used, {"bytes": size} | ({COUNTED_AS[result]: 1} if result else {}))
+        bound = self._bound_to(used)
+        if bound is None:
+            late_counts = {"bytes": size}
+            if result:
+                late_counts[COUNTED_AS[result]] = 1
+            return self.add_counts(used, late_counts)
         bound.sender.add({"bytes": size})
         if result is None:
             return None
         if result == "OK":
             self.move_warnings.note_success()
-        if result == "OK" and bound.pacer is not None:
-            bound.pacer.succeed(host, started, ended)
-        # If the exit pauses because of its errors, the server decides when the lease gets another one.
-        is_paused = bound.pacer is not None and bound.pacer.is_pausing(host)
-        counts_against_exit = result == "Error" and not (is_paused or has_backoff)
-        bound.errors = bound.errors + 1 if counts_against_exit else 0
-        is_news = result != bound.last_result
-        is_first = not bound.last_result
+            if bound.pacer is not None:
+                bound.pacer.succeed(host, started, ended)
+
+        has_too_many_errors = _update_error_streak(bound, result, host, has_backoff=has_backoff)
+        previous_result = bound.last_result
         bound.last_result = result
-        replaces = bound.errors == MAX_ERRORS
-        if replaces:
-            bound.errors = 0
-            is_news = True
-        # An older server counts the report.
-        if used.has_full_counts or not is_news:
+        needs_report = has_too_many_errors or result != previous_result
+        # An older server counts the report itself as a request.
+        if used.has_full_counts or not needs_report:
             bound.sender.add({COUNTED_AS[result]: 1})
-        # A session keeps its exit, unless a site bans it. But its password may have changed.
-        if replaces and self._wanted.session is None:
+
+        # A session keeps its exit, unless a site bans it. It only reports, because its password may have changed.
+        if has_too_many_errors and self._wanted.session is None:
             bound.last_result = ""
             return _background.keep_running(self._leave_after_errors(used))
-        if not is_news:
-            return None
-        # Without `then`, the server would take a success for a report that only has counts.
-        spec = {"result": result} | ({"inTraffic": True, "then": "Keep"} if used.has_full_counts else {})
+        if needs_report:
+            return self._report_result(bound, used, result, is_first=not previous_result)
+        return None
+
+    def _report_result(self, bound: Bound, used: Exit, result: str, *, is_first: bool) -> asyncio.Task[None]:
+        """Tells the server that the exit works or fails. Returns the task that waits for the answer."""
+        spec: dict[str, Any] = {"result": result}
+        if used.has_full_counts:
+            # Without `then`, the server would take a success for a report that only has counts.
+            spec |= {"inTraffic": True, "then": "Keep"}
         can_wait = result == "OK" and is_first and bound.has_rotated
         due = monotonic() + COUNTS_SECONDS if can_wait else 0
         gap = ROUTINE if result == "OK" else SOON
@@ -484,7 +496,7 @@ class Holding:
                 self._enter(Lost(failure), self._recover(failure))
             else:
                 log.debug("lease %s has %r", self._name, bound.exit)
-                self._enter(bound, self._keep(bound))
+                self._enter(bound, self._keep_renewing(bound))
 
         self._enter(Changing(previous), change())
 
@@ -497,8 +509,8 @@ class Holding:
         # The earlier lease may have the same name, or an exit whose ban the server does not know yet.
         self._delete_lease()
         await self._flush()
-        self._created = Create(self._api, self._wanted, self._patience)
-        created = await self._created.result()
+        self._last_create = Create(self._api, self._wanted, self._patience)
+        created = await self._last_create.result()
         self.domain = created.status.get("target")
         lease = await self._wait_while_pending(created)
         if lease.phase != "Bound":
@@ -560,7 +572,7 @@ class Holding:
 
     # --- Bound ---------------------------------------------------------------------------------
 
-    async def _keep(self, bound: Bound) -> None:
+    async def _keep_renewing(self, bound: Bound) -> None:
         """Renews the lease for as long as it is in this state."""
         # A lease with a name may have been created earlier.
         pause = 0 if self._wanted.name else self._wanted.ttl * RENEW_AFTER
@@ -596,12 +608,17 @@ class Holding:
                 self._change(lambda: self._follow_lease(used))
             elif error.status == 404 or error.reason in ("LeaseExpired", "LeaseRevoked"):
                 log.info("lease %s has lost its proxy: %s", self._name, error)
-                self._created = None
+                self._last_create = None
                 self._change(self._create_lease)
             else:
                 raise
-            return
-        if (pools := tuple(renewal.get("fallbackPools") or ())) != bound.exit.fallback_pools:
+        else:
+            self._follow_renewal(bound, used, renewal)
+
+    def _follow_renewal(self, bound: Bound, used: Exit, renewal: Mapping[str, Any]) -> None:
+        """Takes over the new end of the lease, and reacts if the server has changed its exit or its pace."""
+        pools = tuple(renewal.get("fallbackPools") or ())
+        if pools != bound.exit.fallback_pools:
             bound.exit = replace(bound.exit, fallback_pools=pools)
         bound.expires = monotonic() + renewal["remainingSeconds"]
         if renewal.get("binding", used.binding) != used.binding:
@@ -633,8 +650,10 @@ class Holding:
 
     def _send_late_counts(self, sender: Sender, *, is_last: bool = False) -> Message | None:
         """Reports the counts that the server lacks, unless a report that is waiting will carry them anyway."""
-        is_planned = any(it in self._unsent and (sender.failures or not it.attempts) for it in sender.waiting)
-        if is_planned or sender.totals == sender.confirmed:
+        waiting_reports = [it for it in sender.waiting if it in self._unsent]
+        # A report gets the newest counts whenever it leaves: for the first time, or again after a failure.
+        will_be_carried = any(sender.failures or not it.attempts for it in waiting_reports)
+        if will_be_carried or sender.totals == sender.confirmed:
             return None
         return self._send(sender, ONLY_COUNTS, SOON, "the last counts of an exit", is_last=is_last)
 
@@ -644,7 +663,8 @@ class Holding:
             self._send(bound.sender, spec, AT_ONCE, "the last report of a lease", is_last=True)
 
     def _delete_lease(self) -> None:
-        if (created := self._created) is None:
+        """Deletes the lease of the last create in the background, once the reports before it have arrived."""
+        if (created := self._last_create) is None:
             return
 
         async def delete(earlier: list[asyncio.Future[Any]]) -> None:
@@ -662,7 +682,7 @@ class Holding:
             except Exception as error:
                 log.warning("the server did not get the release of a lease: %s", as_lease_error(error))
 
-        self._created = None
+        self._last_create = None
         deleting = _background.keep_running(delete(self._hurry()))
         self._unsent[deleting] = None
         deleting.add_done_callback(self._unsent.pop)
@@ -683,6 +703,26 @@ class Holding:
 
     def _outage(self) -> LeaseError:
         return self._api.outage or ApiUnreachable("no response from the API server")
+
+
+def _offer_spec(request: Spec, pacer: Pacer | None) -> Spec:
+    """Returns the report that offers an exit, with the time since its last request. Call it as its batch leaves."""
+    idle = min(monotonic() - pacer.keeper.last_start, REPORT_SECONDS) if pacer else 0
+    return {"result": "OK", "rotation": {**request, "idleMilliseconds": int(1000 * idle)}}
+
+
+def _update_error_streak(bound: Bound, result: str, host: str | None, *, has_backoff: bool) -> bool:
+    """Counts the errors in a row. Returns whether they have reached MAX_ERRORS, and then starts again at 0."""
+    # If the exit pauses because of its errors, the server decides when the lease gets another one.
+    is_paused = bound.pacer is not None and bound.pacer.is_pausing(host)
+    if result != "Error" or is_paused or has_backoff:
+        bound.errors = 0
+        return False
+    bound.errors += 1
+    if bound.errors < MAX_ERRORS:
+        return False
+    bound.errors = 0
+    return True
 
 
 async def wait_for_releases(api: Api, releases: set[asyncio.Future[Any]]) -> None:

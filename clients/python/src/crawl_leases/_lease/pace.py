@@ -56,6 +56,11 @@ class Refusal:
     block: str | None = None
 
     @property
+    def _is_from_program(self) -> bool:
+        """Whether the program has reported it as a rate limit, and no adapter has judged the response."""
+        return self.is_unexplained is None
+
+    @property
     def asked(self) -> int:
         """The seconds of pause that the site has asked for.
 
@@ -63,7 +68,7 @@ class Refusal:
         decides, because a single page may ask everybody for that time.
         """
         seconds = self.retry_after or 0
-        return seconds if seconds <= MAX_PAUSE or self.is_unexplained is None else 0
+        return seconds if seconds <= MAX_PAUSE or self._is_from_program else 0
 
 
 @dataclass(frozen=True)
@@ -145,45 +150,65 @@ class Gate:
 
 
 class Timekeeper:
-    """The turns and the counts of one lease or of one of its hosts, for as long as the lease has the same exit."""
+    """The turns and the counts of one lease or of one of its hosts, for as long as the lease has the same exit.
+
+    The exit is in one of three states:
+
+    - Working: requests follow each other at the rate of `pace`. A refusal begins a pause.
+    - Pausing: nothing is sent before `paused_until`. The responses that still come belong to the same refusal.
+    - Probing: the pause is over, and further requests wait briefly for the result of the first. A success leads back
+      to working, and another refusal to a pause that is twice as long.
+
+    `is_doubtful` is true in the last two.
+    """
 
     def __init__(self, gate: Gate, granted: float, last_start: float = -math.inf) -> None:
+        # The turns.
         self.pace: Pace | None = None
         self.adopted_at = granted
-        self.paused_until = -math.inf
-        #: When the last request really left, which is a moment after its turn. The threads of the crawler write it.
-        self.last_sent = -math.inf
-        #: When the next report should be sent.
-        self.report_due = math.inf
         self._gate = gate
         #: Under a ceiling, the first request comes one interval after this time.
         self.granted = granted
+        #: The end of the wait that the server has set before the first request.
         self._first_turn = -math.inf
         self._last_turn = last_start
-        #: The beginning and the end of the last pause that the site has asked for.
+        #: When the last request really left, which is a moment after its turn. The threads of the crawler write it.
+        self.last_sent = -math.inf
+
+        # The pauses.
+        #: Whether the exit has paused, and has not worked since.
+        self.is_doubtful = False
+        #: The beginning and the end of the last pause, as its first refusal or the server has set it.
         self._refused_from = -math.inf
         self._refused_until = -math.inf
+        #: When requests may go on. That is after `_refused_until` if a later refusal has asked for more time.
+        self.paused_until = -math.inf
+        #: Until then, requests wait for the result of the first one after a pause.
+        self._probed_until = -math.inf
+        #: The refusals that have begun a pause since the last success.
         self.refusal_streak = 0
         #: When the first refusal since the last success came.
         self._refused_since = math.inf
         #: The latest start of a request that has worked.
         self._worked_from = -math.inf
-        #: Whether the exit has paused, and has not worked since.
-        self.is_doubtful = False
-        #: Until then, requests wait for the result of the first one after a pause.
-        self._probed_until = -math.inf
-        #: The refusal that the server does not know yet, and the one in the last report.
+
+        # What the next report says.
+        #: The refusal that the server does not know yet.
         self.refusal: Refusal | None = None
-        self.reported: Refusal | None = None
         self._successes = 0
         #: Late successes were on their way when a pause began, so they do not show that it has helped.
         self._late_successes = 0
         self._counted_since: float | None = None
         self._last_response = -math.inf
         self._held_back = False
+
+        # The last report, and the time of the next one.
+        #: The refusal in the last report.
+        self.reported: Refusal | None = None
         #: `heldBack` of the last report. It is None before the first one.
         self._reported_held_back: bool | None = None
         self._failed_reports = 0
+        self.report_due = math.inf
 
     # --- Turns ---------------------------------------------------------------------------------
 
@@ -211,7 +236,8 @@ class Timekeeper:
         Without `counts_pages`, only the first request after a pause has that effect, because the program may need a
         second request to judge the first.
         """
-        if self.is_doubtful and (counts_pages or self._last_turn < self._refused_until):
+        is_first_after_pause = self._last_turn < self._refused_until
+        if self.is_doubtful and (counts_pages or is_first_after_pause):
             self._probed_until = now + PROBE_SECONDS
         self._last_turn = now
         if self.pace is not None and self.pace.under_ceiling:
@@ -261,10 +287,11 @@ class Timekeeper:
     def succeed(self, started: float, now: float) -> None:
         """Counts a response that is no refusal. `started` is when its request began."""
         self._count_response(started, now)
-        self._late_successes += 1
         if self.is_doubtful and self._belongs_to_last_refusal(started, now):
+            self._late_successes += 1
             return
-        self._successes += self._late_successes
+        # The exit works, so the late successes count too.
+        self._successes += self._late_successes + 1
         self._late_successes = 0
         if self.is_doubtful:
             self.report_soon(now)
@@ -278,7 +305,8 @@ class Timekeeper:
         """Returns whether the exit begins a pause. A refusal after which it has worked only counts for the rate."""
         self._count_response(refusal.started, now)
         if self._has_passed(refusal):
-            self.refusal = self.refusal or refusal
+            if self.refusal is None:
+                self.refusal = refusal
             self.report_soon(now)
             return False
         self._refused_since = min(self._refused_since, refusal.at)
@@ -295,7 +323,7 @@ class Timekeeper:
 
     def _has_passed(self, refusal: Refusal) -> bool:
         """Whether a later request has worked. That does not count for a rate limit that the program has reported."""
-        return refusal.is_unexplained is not None and refusal.at <= self._worked_from
+        return not refusal._is_from_program and refusal.at <= self._worked_from
 
     def _belongs_to_last_refusal(self, started: float, now: float) -> bool:
         """Whether a request has begun before the last pause, or has ended during it."""
@@ -310,7 +338,8 @@ class Timekeeper:
 
     def _count_response(self, started: float, now: float) -> None:
         """Notes the time of a response. Before the first report, a gap without requests restarts the counts."""
-        if self._reported_held_back is None and started > self._last_response + IDLE_GAP:
+        has_reported = self._reported_held_back is not None
+        if not has_reported and started > self._last_response + IDLE_GAP:
             self._counted_since = started
             self._successes = 0
             self._late_successes = 0
@@ -347,21 +376,27 @@ class Timekeeper:
 
     def _describe(self, refusal: Refusal, counts: dict[str, Any]) -> dict[str, Any]:
         """Returns the spec of a report on this refusal."""
-        if refusal.is_unexplained is not None:
+        if not refusal._is_from_program:
             counts["evidence"] = {
                 "unexplained": refusal.is_unexplained,
                 "otherExitWorked": refusal.worked_from >= self._refused_since,
                 "hasPassed": self._has_passed(refusal),
             }
         # A program that holds one lease keeps its exit for one pause.
-        counts["mayMove"] = refusal.may_move and (refusal.is_unexplained is not None or self.refusal_streak > 1)
-        fields = {"result": "RateLimited", "httpStatus": refusal.status, "retryAfterSeconds": refusal.retry_after}
-        fields["block"] = refusal.block
+        keeps_exit_for_now = refusal._is_from_program and self.refusal_streak <= 1
+        counts["mayMove"] = refusal.may_move and not keeps_exit_for_now
+        fields = {
+            "result": "RateLimited",
+            "httpStatus": refusal.status,
+            "retryAfterSeconds": refusal.retry_after,
+            "block": refusal.block,
+        }
         return {name: value for name, value in fields.items() if value is not None} | {"pace": counts}
 
     def report_failed(self, now: float) -> None:
         """Schedules another report after a backoff. The counts are lost, but a refusal is repeated in its pause."""
-        self.report_due = now + min(2.0 ** min(self._failed_reports, 10), MAX_BACKOFF)
+        doublings = min(self._failed_reports, 10)  # The bound keeps the power from overflowing.
+        self.report_due = now + min(2.0**doublings, MAX_BACKOFF)
         self._failed_reports += 1
         if self.refusal is None and self.report_due < self._refused_until:
             self.refusal = self.reported

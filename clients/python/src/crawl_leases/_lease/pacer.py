@@ -63,8 +63,14 @@ class Holder(Protocol):
 
 
 class Pacer:
-    """Throttles one lease for as long as it has the same exit. While the site has no limit, it sends no routine
-    reports.
+    """Throttles one lease for as long as it has the same exit.
+
+    Its reports follow each other, one at a time. While the site has no limit, it sends no routine ones.
+
+    1. A report is planned (`_planned`): the sender has it, but it has no counts yet, and can still be withdrawn.
+    2. It is unanswered (`_unanswered`) once it has its counts, which is when its batch leaves. A report of a refusal,
+       or one that carries an offer of the exit, begins in this state.
+    3. Its answer brings the next pace, and with that the time for which the next report is planned.
     """
 
     def __init__(self, sender: Sender, holder: Holder, exit: Exit, site: str, pace: Pace | None) -> None:
@@ -82,11 +88,10 @@ class Pacer:
         self._queue = asyncio.Lock()
         self._changed = asyncio.Event()
         self._has_stopped = False
-        #: The next report, and the one that has its counts already and waits for its answer.
         self._planned: Message | None = None
-        self._reporting: Message | None = None
-        #: The refusal in that report.
-        self._reported: Refusal | None = None
+        self._unanswered: Message | None = None
+        #: The refusal in the unanswered report.
+        self._reported_refusal: Refusal | None = None
         #: Whether the next report may change the pace, so that it does not wait for a routine batch.
         self._has_news = False
         self._has_warned = False
@@ -152,7 +157,7 @@ class Pacer:
 
     def offer(self, pace: Pace | None) -> None:
         """Takes the pace of a grant or a renewal, unless a report has given one or is about to."""
-        if pace is not None and self.keeper.pace is None and self._reporting is None:
+        if pace is not None and self.keeper.pace is None and self._unanswered is None:
             self._adopt(pace)
 
     def report_soon(self) -> None:
@@ -166,14 +171,14 @@ class Pacer:
         return any(keeper.refusal for keeper in self.turns.all)
 
     async def wait_for_report(self) -> None:
-        while self._reporting is not None and not self._has_stopped:
-            await asyncio.wait([self._reporting])
+        while self._unanswered is not None and not self._has_stopped:
+            await asyncio.wait([self._unanswered])
 
     def send_with(self, offer: Callable[[], Spec], patience: float) -> Message:
         """Adds `offer`, which lets the server exchange the exit, to the next report. Call `wait_for_report` first."""
-        report = self._next_report()
+        report = self._collect_report()
         message = self._send(Message(lambda: {**report, **offer()}, SOON, patience=patience))
-        self._reporting = message
+        self._unanswered = message
         self._plan_report()
         return message
 
@@ -198,7 +203,7 @@ class Pacer:
 
     def last_report(self) -> Spec:
         """Returns the report that goes before the release. Call it just before `stop`."""
-        return self._next_report() if self.has_last_report else ONLY_COUNTS
+        return self._collect_report() if self.has_last_report else ONLY_COUNTS
 
     async def _wait_for_change(self, until: float) -> None:
         self._changed.clear()
@@ -216,7 +221,7 @@ class Pacer:
         if pace is not None and not had_pace:
             # The site has just got a limit, so this process's other leases ask for their paces too.
             for other in self._site.pacers:
-                if other.keeper.pace is None and other._reporting is None:
+                if other.keeper.pace is None and other._unanswered is None:
                     other.report_soon()
         elif pace is None and had_pace:
             # Either the limit is gone, or the lease has another exit by now.
@@ -239,55 +244,81 @@ class Pacer:
 
         The report of a refusal is built now, and any other one when its batch leaves.
         """
-        due = math.inf if self._has_stopped or self._reporting else min(keeper.report_due for keeper in self.turns.all)
-        pace = self.keeper.pace
+        due = self._next_report_due()
+        gap = self._next_report_gap()
         now = monotonic()
-        gap = SOON if self._has_news or (pace and pace.report_after < ROUTINE) else ROUTINE
-        reports_refusal = due <= now and self.has_refusal
-        if self._planned and (reports_refusal or (self._planned.due, self._planned.gap) != (due, gap)):
+        if due <= now and self.has_refusal:
+            self._withdraw_planned()
+            pause = max(keeper.paused_until for keeper in self.turns.all) - now
+            self._unanswered = self._send(Message(self._collect_report(), SOON, patience=max(pause, ROUTINE)))
+            return
+        if self._planned is not None and self._planned.due == due and self._planned.gap == gap:
+            return
+        self._withdraw_planned()
+        if due < math.inf:
+            self._planned = self._send(Message(self._fill_planned, gap, due=due, early=EARLY_SECONDS))
+
+    def _next_report_due(self) -> float:
+        """Returns when the next report is due. That is never after `stop`, or while another one is unanswered."""
+        if self._has_stopped or self._unanswered is not None:
+            return math.inf
+        return min(keeper.report_due for keeper in self.turns.all)
+
+    def _next_report_gap(self) -> float:
+        """Returns the seconds after the previous batch before the next report may cause a batch of its own."""
+        pace = self.keeper.pace
+        server_wants_it_sooner = pace is not None and pace.report_after < ROUTINE
+        return SOON if self._has_news or server_wants_it_sooner else ROUTINE
+
+    def _withdraw_planned(self) -> None:
+        if self._planned is not None:
             self._planned.cancel()
             self._planned = None
-        if reports_refusal:
-            pause = max(keeper.paused_until for keeper in self.turns.all) - now
-            self._reporting = self._send(Message(self._next_report(), SOON, patience=max(pause, ROUTINE)))
-        elif self._planned is None and due < math.inf:
-            self._planned = self._send(Message(self._start_report, gap, due=due, early=EARLY_SECONDS))
 
-    def _start_report(self) -> Spec:
-        spec = self._next_report()
-        self._reporting = self._planned
+    def _fill_planned(self) -> Spec:
+        """Returns the counts for the planned report, whose batch is leaving. From now on, it is the unanswered one."""
+        spec = self._collect_report()
+        self._unanswered = self._planned
         self._planned = None
         return spec
 
-    def _next_report(self) -> Spec:
+    def _collect_report(self) -> Spec:
+        """Takes the counts and any refusal out of the timekeepers, and returns them as the spec of a report."""
         spec = self.turns.report(monotonic())
         self._has_news = False
-        if self._reporting is None:
-            self._reported = self.turns.reported
-        return spec | {"inTraffic": True} if spec["result"] != "OK" and self._exit.has_full_counts else spec
+        if self._unanswered is None:
+            self._reported_refusal = self.turns.reported
+        if spec["result"] != "OK" and self._exit.has_full_counts:
+            return spec | {"inTraffic": True}
+        return spec
 
     def _send(self, message: Message) -> Message:
         message.add_done_callback(lambda _: self._take_answer(message))
         return self._sender.send(message)
 
     def _take_answer(self, message: Message) -> None:
-        if message is not self._reporting:
+        """Acts on the answer to a report: the lease takes the new pace, or leaves its exit."""
+        if message is not self._unanswered:
             return  # It was only planned, and never got its counts.
-        self._reporting = None
+        self._unanswered = None
         status = LeaseError("it got no answer in time") if message.cancelled() else message.result()
         if isinstance(status, LeaseError):
             self._handle_failure(status)
             return
         is_in_cooldown = bool(status.get("restUntil"))
-        if is_in_cooldown and (refusal := self._reported):
+        if is_in_cooldown and (refusal := self._reported_refusal):
             log.debug("%s goes on refusing %s, so this exit is in cooldown", self._site_name, self._exit.label)
             refusal.on_cooldown()
-        if self._has_stopped or status.get("rotation", {}).get("outcome", "Kept") != "Kept":
+        if self._has_stopped:
             return
+        outcome_of_offer = status.get("rotation", {}).get("outcome", "Kept")
+        if outcome_of_offer != "Kept":
+            return  # The holder follows that answer itself.
         if self._sender.has_left(status):
             self._holder.lose(self._exit)
         elif is_in_cooldown:
-            self._holder.start_replace(self._exit, {key: it for key, it in message.spec.items() if key != "pace"})
+            report_without_pace = {key: it for key, it in message.spec.items() if key != "pace"}
+            self._holder.start_replace(self._exit, report_without_pace)
         else:
             self._adopt(Pace.of(status))
 
@@ -295,9 +326,10 @@ class Pacer:
         if isinstance(error, ApiError) and error.reason == "NotFound":
             self._holder.lose(self._exit)
             return
-        is_news = isinstance(error, ApiError) and not is_outage(error) and not self._has_warned
-        self._has_warned |= is_news
-        level = logging.WARNING if is_news else logging.DEBUG
+        level = logging.DEBUG
+        if isinstance(error, ApiError) and not is_outage(error) and not self._has_warned:
+            self._has_warned = True
+            level = logging.WARNING
         log.log(level, "lease %s keeps its rate, because its report has failed: %s", self._exit.lease_name, error)
         for keeper in self.turns.all:
             keeper.report_failed(monotonic())

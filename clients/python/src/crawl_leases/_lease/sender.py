@@ -115,15 +115,19 @@ class Sender:
         self._changed_at = math.inf
 
     def add(self, counts: Mapping[str, int]) -> None:
+        """Adds to the totals. The first change after a batch asks the outbox for the next one."""
         for name, count in counts.items():
             if name == "errorStatus":
                 self._latest[name] = count
+                continue
             # A server without full counts takes each refusal from its report.
-            elif count and (name != "refusals" or self.has_full_counts):
-                self.totals[name] += count
-                if self._changed_at == math.inf:
-                    self._changed_at = monotonic()
-                    self._on_change(self)
+            is_counted_by_server = name == "refusals" and not self.has_full_counts
+            if not count or is_counted_by_server:
+                continue
+            self.totals[name] += count
+            if self._changed_at == math.inf:
+                self._changed_at = monotonic()
+                self._on_change(self)
 
     def send(self, message: Message) -> Message:
         self._messages = [*self.waiting, message]
@@ -171,21 +175,31 @@ class Sender:
                 message.spec = message.build()
                 message.build = None
         reports = [message for message in ready if not message.is_renewal]
-        # The answer to an offer decides what the lease has, so a renewal waits for it.
-        renewals = [] if any(it.is_offer for it in reports) else [it for it in ready if it.is_renewal]
-        is_due = now >= max(self._changed_at + ROUTINE, self.not_before) or renewals
-        carries_totals = any(not message.dry_run for message in reports)
-        if is_due and self.totals != self.confirmed and not carries_totals:
-            self.routine_counts = Message(ONLY_COUNTS, ROUTINE)
-            reports.append(self.routine_counts)
-        if is_due or carries_totals:
+        renewals = [message for message in ready if message.is_renewal]
+        if any(report.is_offer for report in reports):
+            renewals = []  # The answer to an offer decides what the lease has, so a renewal waits for it.
+
+        if any(not report.dry_run for report in reports):
+            self._changed_at = math.inf  # Such a report carries the totals.
+        elif renewals or now >= max(self._changed_at + ROUTINE, self.not_before):
+            # The totals are due, and need a report of their own.
+            if self.totals != self.confirmed:
+                self.routine_counts = Message(ONLY_COUNTS, ROUTINE)
+                reports.append(self.routine_counts)
             self._changed_at = math.inf
-        # The server would ignore a report that has failed while a later one has succeeded.
+
+        self._assign_sequences(reports)
+        return sorted(reports, key=lambda message: message.sequence) + renewals
+
+    def _assign_sequences(self, reports: list[Message]) -> None:
+        """Numbers the new reports. A repeated one keeps its number, unless a later report has been answered.
+
+        The server would ignore such a report under its old number.
+        """
         for message in reports:
             if message.sequence <= self._answered and not message.dry_run:
                 self._sequence += 1
                 message.sequence = self._sequence
-        return sorted(reports, key=lambda message: message.sequence) + renewals
 
     def report_of(self, message: Message) -> dict[str, Any]:
         """Returns the spec for the next attempt, with the newest totals."""
@@ -222,13 +236,18 @@ class Sender:
         """Takes the answer to an attempt. The message ends, unless the failure is temporary and it has time left."""
         if is_temporary and self.totals != self.confirmed:
             self._changed_at = min(self._changed_at, monotonic())
+        # Renewals and dry runs have no sequence number, and a report that was not worth sending has an empty answer.
         if message.sequence and not isinstance(answer, LeaseError) and answer:
-            self._answered = message.sequence
-            self.is_understood = "sequence" in answer
-            if self.is_understood:
-                self.confirmed = message.totals
-            if message is self.routine_counts and self.has_left(answer):
-                self.renew_soon()
+            self._confirm(message, answer)
         is_repeated = is_temporary and monotonic() < message.expires
         if not message.done() and not is_repeated:
             message.set_result(answer)
+
+    def _confirm(self, report: Message, status: Mapping[str, Any]) -> None:
+        """Records that the server has got this report, and its totals if it reads those."""
+        self._answered = report.sequence
+        self.is_understood = "sequence" in status
+        if self.is_understood:
+            self.confirmed = report.totals
+        if report is self.routine_counts and self.has_left(status):
+            self.renew_soon()  # Nobody waits for this answer, so a renewal has to tell the lease.

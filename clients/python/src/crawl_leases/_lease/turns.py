@@ -43,7 +43,7 @@ class Turns:
         if cannot_be_named and host not in (OTHER_HOSTS, UNNAMED_HOSTS):
             return self.of(UNNAMED_HOSTS)
         keeper = Timekeeper(Gate(), -math.inf)
-        keeper.adopt(self.own.pace and self.own.pace.hosts.get(host), self.own.adopted_at)
+        keeper.adopt(_pace_of_host(self.own.pace, host), self.own.adopted_at)
         self._hosts = self._hosts | {host: keeper}
         return keeper
 
@@ -53,9 +53,12 @@ class Turns:
 
     def _keepers_for(self, host: str | None) -> set[Timekeeper]:
         """Returns the timekeepers in which a request to this host needs a turn."""
-        listed = self.own.pace.hosts if self.own.pace else {}
-        is_other = OTHER_HOSTS in listed and host is not None and self.of(host).pace is None
-        return {self.own, self.of(host), self.of(OTHER_HOSTS if is_other else None)}
+        own_pace = self.own.pace
+        limits_other_hosts = own_pace is not None and OTHER_HOSTS in own_pace.hosts
+        of_host = self.of(host)
+        if limits_other_hosts and host is not None and of_host.pace is None:
+            return {self.own, of_host, self.of(OTHER_HOSTS)}
+        return {self.own, of_host}
 
     def turn(self, host: str | None) -> float:
         return max(keeper.turn for keeper in self._keepers_for(host))
@@ -94,21 +97,32 @@ class Turns:
     def adopt(self, pace: Pace | None, now: float) -> None:
         self.own.adopt(pace, now)
         for name, keeper in self._hosts.items():
-            keeper.adopt(pace and pace.hosts.get(name), now)
+            keeper.adopt(_pace_of_host(pace, name), now)
 
     def report(self, now: float) -> dict[str, Any]:
         """Returns the spec of the next report, with the counts of all hosts. It has room for only one refusal."""
         spec = self.own.report(now)
         for name, keeper in self._hosts.items():
-            host_spec = keeper.report(now, with_refusal=spec["result"] == "OK")
-            counts = {key: host_spec["pace"].pop(key) for key in ("successes", "milliseconds", "heldBack")}
-            spec["pace"].setdefault("hosts", []).append(counts | {"name": name, "refused": bool(keeper.reported)})
-            if keeper.reported:
-                # This host's refusal becomes the result of the report, which keeps the counts collected so far.
-                evidence = {key: value for key, value in host_spec["pace"].items() if key in ("evidence", "mayMove")}
-                spec = host_spec | {"pace": spec["pace"] | evidence}
+            has_room_for_refusal = spec["result"] == "OK"
+            host_spec = keeper.report(now, with_refusal=has_room_for_refusal)
+            entry = {key: host_spec["pace"][key] for key in ("successes", "milliseconds", "heldBack")}
+            entry["name"] = name
+            entry["refused"] = keeper.reported is not None
+            spec["pace"].setdefault("hosts", []).append(entry)
+            if keeper.reported is not None:
+                spec = _with_refusal_of_host(spec, host_spec)
         return spec
 
     @property
     def reported(self) -> Refusal | None:
         return next((keeper.reported for keeper in self.all if keeper.reported), None)
+
+
+def _pace_of_host(pace_of_lease: Pace | None, host: str) -> Pace | None:
+    return None if pace_of_lease is None else pace_of_lease.hosts.get(host)
+
+
+def _with_refusal_of_host(spec: dict[str, Any], host_spec: dict[str, Any]) -> dict[str, Any]:
+    """Returns a report with the result and the evidence of a host's refusal, and with the counts of `spec`."""
+    evidence = {key: value for key, value in host_spec["pace"].items() if key in ("evidence", "mayMove")}
+    return host_spec | {"pace": spec["pace"] | evidence}
