@@ -84,7 +84,8 @@ fn judge(
         return judge_without_lease(state, route, to, waited, now);
     };
     // If the connection's page has failed through all leases, it waits a little for one that it has not tried.
-    let needs_untried = waited < SHORT_WAIT && lacks_untried_exit(state, route, &connection.tried);
+    let tried = connection.tried.as_deref().unwrap_or_default();
+    let needs_untried = waited < SHORT_WAIT && lacks_untried_exit(state, route, tried);
     if !needs_untried && let Some(verdict) = judge_by_best_lease(state, route, best, waited, now) {
         return verdict;
     }

@@ -100,7 +100,7 @@ impl State {
             to: connection.to.clone(),
             client_port: connection.client_port,
             retry: connection.retry,
-            tried: connection.tried.unwrap_or_default().to_vec(),
+            tried: connection.tried.map(<[LeaseId]>::to_vec),
             preferred_exit: connection.preferred_exit.map(str::to_owned),
             can_retry: connection.can_retry,
             since: now,

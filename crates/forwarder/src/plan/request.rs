@@ -64,7 +64,7 @@ pub(super) struct WaitingConnection {
     pub(super) to: Destination,
     pub(super) client_port: u16,
     pub(super) retry: Option<RetryCause>,
-    pub(super) tried: Vec<LeaseId>,
+    pub(super) tried: Option<Vec<LeaseId>>,
     pub(super) preferred_exit: Option<String>,
     pub(super) can_retry: bool,
     pub(super) since: Duration,
@@ -76,7 +76,7 @@ impl WaitingConnection {
             to: &self.to,
             client_port: self.client_port,
             retry: self.retry,
-            tried: Some(&self.tried),
+            tried: self.tried.as_deref(),
             preferred_exit: self.preferred_exit.as_deref(),
             can_retry: self.can_retry,
         }

@@ -14,7 +14,7 @@ use super::choice::{choose, choose_for_retry, is_held_back};
 use super::connections::plan_connections;
 use super::events::{Admission, LINGER};
 use super::lease::{LeaseId, OfferStep};
-use super::request::{Connection, ConnectionId, Purpose, Request, Step, Wait, WaiterId};
+use super::request::{ConnectionId, Purpose, Request, Step, Wait, WaiterId};
 use super::requests::plan_requests;
 use super::room::{NEEDED_PAUSE, plan_room};
 use super::rotation::plan_rotation;
@@ -205,11 +205,7 @@ impl State {
         let wanted = self.waiting.get(&(route, id))?.connection();
         let lease = choose_for_retry(self, self.routes.get(&route)?, wanted, now)?.id;
         let waiting = self.waiting.remove(&(route, id))?;
-        let connection = Connection {
-            tried: None,
-            ..waiting.connection()
-        };
-        let admission = self.admit(route, lease, connection, now)?;
+        let admission = self.admit(route, lease, waiting.connection(), now)?;
         Some(Effect::Serve(id, admission))
     }
 

@@ -15,6 +15,7 @@ mod world;
 
 use std::collections::BTreeSet;
 use std::ops::Range;
+use std::sync::Arc;
 use std::time::Duration;
 
 use crawl_api::lease::ProxyLeaseSpec;
@@ -28,7 +29,7 @@ use super::choice::choose_for_retry;
 use super::line::MAX_UNDER_WAY;
 use super::request::Connection;
 use super::request::Step;
-use super::{Demand, Settings};
+use super::{Arrival, Demand, Settings};
 use crate::destination::Destination;
 
 const SHOP: &str = "shop.example";
@@ -552,6 +553,39 @@ fn a_retry_takes_the_turn_that_follows_the_refusal_of_another_page() {
     };
     assert_eq!(choose(&[own]), other);
     assert!(![own, other].contains(&choose(&[])), "a new page waits");
+}
+
+#[test]
+fn a_connection_without_turns_stays_on_the_oldest_lease_although_it_had_to_wait() {
+    let mut world = paced_crawl(RateFor::EachExit);
+    let state = &mut world.forwarders[0].state;
+    let now = world.now;
+    let route = state.routes.values_mut().next().unwrap();
+    // Another client of this route takes turns.
+    route.reported_sites.insert(SHOP.into());
+    let key = Arc::clone(&route.key);
+    for (_, lease) in state.leases.values_mut() {
+        lease.paused_at = Some(now);
+    }
+    let to = Destination::parse(SHOP, Some(443)).unwrap();
+    let arrival = state.add_connection(&key, Connection::new(&to, 0), now);
+    let Ok(Arrival::Waits(route_id, connection_id)) = arrival else {
+        panic!("the connection does not wait for the end of the pause");
+    };
+
+    // All leases become equally good, except that the oldest was used last, so a turn would avoid it.
+    let leases: Vec<_> = state.leases.keys().copied().collect();
+    let oldest = leases[0];
+    for id in leases {
+        state.update_pace(id, Some(Outlook::default()));
+        let lease = state.lease_mut(id).unwrap();
+        lease.paused_at = None;
+        lease.open_connections = 0;
+        lease.last_connection = u64::from(id == oldest);
+    }
+    let waiting = state.waiting[&(route_id, connection_id)].connection();
+    let choice = choose_for_retry(state, &state.routes[&route_id], waiting, now);
+    assert_eq!(choice.unwrap().id, oldest);
 }
 
 #[test]
