@@ -113,16 +113,19 @@ fn combine<'a>(
 ) -> Result<Configuration, &'a Unlisted> {
     let policies = policies.as_ref()?;
     let bindings = bindings.as_ref()?;
-    let bound = policies.iter().filter_map(|policy| {
-        let own: Vec<_> = bindings
+    let mut bound_policies = Vec::new();
+    for policy in policies {
+        let own_bindings: Vec<_> = bindings
             .iter()
             .filter(|binding| binding.policy == policy.check.name)
             .cloned()
             .collect();
-        (!own.is_empty()).then(|| (Arc::clone(policy), own))
-    });
+        if !own_bindings.is_empty() {
+            bound_policies.push((Arc::clone(policy), own_bindings));
+        }
+    }
     Ok(Configuration {
-        policies: bound.collect(),
+        policies: bound_policies,
         webhooks: webhooks.as_ref()?.clone(),
         unlisted: None,
     })
@@ -163,11 +166,15 @@ where
     updates.boxed()
 }
 
-/// The parts of each object that can match the group. An unreadable object makes the whole kind [`Unlisted`], because
-/// nobody knows which requests it would deny.
+/// What each object was prepared as, by its name. Objects that cannot match the group are left out. An unreadable object
+/// makes the whole kind [`Unlisted`], because nobody knows which requests it would deny.
 type ByName<T> = BTreeMap<String, Listed<T>>;
 
 /// The state of the watch of one kind `K`, whose objects are prepared as values of `T`.
+///
+/// - Before the first list is complete, `current` is `None`, and an error of the watch makes the kind [`Unlisted`].
+/// - A list collects its objects in `listing`, and puts them all into force when it is complete.
+/// - From then on, events change single objects in `current`, and errors change nothing. The watch may list again at any time.
 struct KindState<K, T> {
     group: Arc<str>,
     prepare: fn(&str, K) -> Vec<T>,
@@ -186,54 +193,74 @@ where
 {
     /// Handles an event of the watch. Returns all prepared objects of the kind, if they may have changed.
     async fn handle(&mut self, event: watcher::Result<Event<Decoded<K>>>) -> Option<Listed<T>> {
-        match event {
-            Err(error) => return self.fail(&error),
+        let has_changed = match event {
+            Err(error) => return self.handle_error(&error),
             Ok(Event::Init) => {
                 self.listing.clear();
-                return None;
+                false
             },
             Ok(Event::InitApply(object)) => {
-                let (name, parts) = self.prepare(object).await;
-                if !parts.as_ref().is_ok_and(Vec::is_empty) {
-                    self.listing.insert(name, parts);
-                }
-                return None;
+                self.add_to_listing(object).await;
+                false
             },
-            Ok(Event::InitDone) => self.current = Some(std::mem::take(&mut self.listing)),
-            Ok(Event::Apply(object)) => {
-                let (name, parts) = self.prepare(object).await;
-                let current = self.current.as_mut()?;
-                if parts.as_ref().is_ok_and(Vec::is_empty) {
-                    // The object cannot match. That is only a change if it could before.
-                    drop(current.remove(&name)?);
-                } else {
-                    current.insert(name, parts);
-                }
+            Ok(Event::InitDone) => {
+                self.current = Some(std::mem::take(&mut self.listing));
+                true
             },
-            Ok(Event::Delete(object)) => {
-                let current = self.current.as_mut()?;
-                let removed = current.remove(&name_of(&object));
-                drop(removed?);
-            },
+            Ok(Event::Apply(object)) => self.put_into_force(object).await,
+            Ok(Event::Delete(object)) => self.remove(&name_of(&object)),
+        };
+        if !has_changed {
+            return None;
         }
         self.is_failing = false;
-        let current = self.current.as_ref()?;
-        let parts: Result<Vec<_>, _> = current.values().cloned().collect();
-        Some(parts.map(|parts| parts.concat()))
+        self.current.as_ref().map(join_objects)
+    }
+
+    /// Adds an object to the list that is being read, unless it cannot match the group.
+    async fn add_to_listing(&mut self, object: Decoded<K>) {
+        let (name, prepared) = self.prepare_in_background(object).await;
+        if !cannot_match(&prepared) {
+            self.listing.insert(name, prepared);
+        }
+    }
+
+    /// Adds or replaces an object in `current`, or removes it if it no longer matches the group. Returns whether that is a change.
+    async fn put_into_force(&mut self, object: Decoded<K>) -> bool {
+        let (name, prepared) = self.prepare_in_background(object).await;
+        if cannot_match(&prepared) {
+            return self.remove(&name);
+        }
+        let Some(current) = &mut self.current else {
+            return false;
+        };
+        current.insert(name, prepared);
+        true
+    }
+
+    /// Removes an object from `current`. Returns whether it was there.
+    fn remove(&mut self, name: &str) -> bool {
+        let Some(current) = &mut self.current else {
+            return false;
+        };
+        current.remove(name).is_some()
     }
 
     /// Prepares an object, and returns its name with the result. Compiling is slow, so it runs on a blocking thread.
-    fn prepare(&self, object: Decoded<K>) -> impl Future<Output = (String, Listed<T>)> + use<K, T> {
+    fn prepare_in_background(
+        &self,
+        object: Decoded<K>,
+    ) -> impl Future<Output = (String, Listed<T>)> + use<K, T> {
         let name = name_of(&object);
         let group = Arc::clone(&self.group);
         let prepare = self.prepare;
-        let parts = tokio::task::spawn_blocking(move || match object {
+        let task = tokio::task::spawn_blocking(move || match object {
             Ok(object) => Ok(prepare(&group, object).into_iter().map(Arc::new).collect()),
             Err(unreadable) => Err(Unlisted::Failed(unreadable.to_string())),
         });
         async move {
-            match parts.await.map_err(tokio::task::JoinError::try_into_panic) {
-                Ok(parts) => (name, parts),
+            match task.await.map_err(tokio::task::JoinError::try_into_panic) {
+                Ok(prepared) => (name, prepared),
                 // To go on without the object would let requests pass.
                 Err(Ok(panic)) => std::panic::resume_unwind(panic),
                 // The task was cancelled, which only happens when the process ends.
@@ -244,7 +271,7 @@ where
 
     /// Handles an error of the watch. Returns a new state only before the first list. After that, the objects that
     /// are already known stay in force.
-    fn fail(&mut self, error: &watcher::Error) -> Option<Listed<T>> {
+    fn handle_error(&mut self, error: &watcher::Error) -> Option<Listed<T>> {
         let why = if let watcher::Error::InitialListFailed(kube::Error::Api(status)) = error {
             // A cluster that does not serve the kind has no such objects.
             if status.code == 404 && self.current.is_none() {
@@ -262,9 +289,26 @@ where
                 "{kind} cannot be watched, trying again (this needs list and watch on them)"
             );
         }
-        let why = format!("{kind} cannot be listed: {why}");
-        self.current.is_none().then_some(Err(Unlisted::Failed(why)))
+        if self.current.is_some() {
+            return None;
+        }
+        let message = format!("{kind} cannot be listed: {why}");
+        Some(Err(Unlisted::Failed(message)))
     }
+}
+
+/// Whether an object is readable, and has nothing that can match the group.
+fn cannot_match<T>(prepared: &Listed<T>) -> bool {
+    prepared.as_ref().is_ok_and(Vec::is_empty)
+}
+
+/// Joins what all objects were prepared as into one list. Fails if one of them is unreadable.
+fn join_objects<T>(objects: &ByName<T>) -> Listed<T> {
+    let mut all = Vec::new();
+    for prepared in objects.values() {
+        all.extend(prepared.clone()?);
+    }
+    Ok(all)
 }
 
 #[cfg(test)]

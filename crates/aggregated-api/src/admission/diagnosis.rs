@@ -18,9 +18,11 @@ use super::configuration::Configuration;
 use super::expression::{self, Expression, Scope};
 use super::matching::Matcher;
 use super::namespace_objects::NamespaceObject;
-use super::params::Params;
+use super::params::{Found, Params};
 use super::policy::{Binding, Evaluation, Policy};
-use super::report::{Cause, Check, CheckReport, MAX_PROBLEM_BYTES, RefusedRequest, Reporter};
+use super::report::{
+    AdmissionFailure, Cause, Check, CheckReport, MAX_PROBLEM_BYTES, RefusedRequest, Reporter,
+};
 use super::request::{Operation, Request, Target, Variant};
 use super::validating::Mode;
 use super::webhook::Webhook;
@@ -53,8 +55,41 @@ pub enum Impact {
     Refuses,
 }
 
-/// A problem, with the impact that it has under `failurePolicy: Fail`.
-type Problem = (Impact, String);
+/// Something that is wrong with a policy or webhook.
+#[derive(Clone)]
+struct Problem {
+    /// The impact that it has under `failurePolicy: Fail`.
+    impact: Impact,
+    why: String,
+}
+
+impl Problem {
+    /// A problem that certainly `refuses` writes, or otherwise only may refuse some.
+    fn new(why: String, refuses: bool) -> Self {
+        let impact = if refuses {
+            Impact::Refuses
+        } else {
+            Impact::MayRefuse
+        };
+        Self { impact, why }
+    }
+}
+
+/// The namespaces in which a policy or webhook applies.
+struct Selection<'a> {
+    /// There is at least one. If a request was refused, its namespace is the first.
+    namespaces: Vec<&'a NamespaceObject>,
+    /// The request that the policy or webhook has recently refused in one of them.
+    refused: Option<RefusedRequest>,
+}
+
+/// The results of reading a policy's parameters for a [`Selection`].
+struct ParamReads {
+    /// Whether each namespace has its own parameters. If not, they are read only for the first one.
+    is_per_namespace: bool,
+    /// One result for each namespace that was read, in the order of the selection. There is at least one.
+    results: Vec<Found>,
+}
 
 /// The inputs of one diagnosis.
 pub(super) struct Diagnoser<'a> {
@@ -70,40 +105,45 @@ pub(super) struct Diagnoser<'a> {
 
 impl Diagnoser<'_> {
     pub(super) async fn diagnose(&self, configuration: &Configuration) -> Vec<Diagnosis> {
-        let mut policies = Vec::new();
-        let mut webhooks = Vec::new();
+        let mut policy_tries = Vec::new();
         for (policy, bindings) in &configuration.policies {
-            policies.push(join_all(
-                bindings
-                    .iter()
-                    .map(|binding| self.try_policy(policy, binding)),
-            ));
+            policy_tries.push(self.try_policy(policy, bindings));
         }
+        let mut webhook_tries = Vec::new();
         for webhook in &configuration.webhooks {
-            webhooks.push(self.try_webhook(webhook));
+            webhook_tries.push(self.try_webhook(webhook));
         }
-        let (policies, webhooks) = join(join_all(policies), join_all(webhooks)).await;
-        let problems = policies.into_iter().map(|of_bindings| of_bindings.concat());
+        let (of_policies, of_webhooks) =
+            join(join_all(policy_tries), join_all(webhook_tries)).await;
+        // `checks` has the same order: first the policies, then the webhooks.
+        let problems_by_check = of_policies.into_iter().chain(of_webhooks);
         configuration
             .checks()
-            .zip(problems.chain(webhooks))
+            .zip(problems_by_check)
             .map(|(check, problems)| self.summarize(check, problems))
             .collect()
     }
 
     /// Reports the first of the problems with the greatest impact.
     fn summarize(&self, check: &Check, mut problems: Vec<Problem>) -> Diagnosis {
-        if let Err(why) = &self.namespaces {
-            let why = format!("it cannot be tried, because the namespaces cannot be listed: {why}");
-            problems.push((Impact::MayRefuse, why));
+        if let Err(error) = &self.namespaces {
+            problems.push(Problem {
+                impact: Impact::MayRefuse,
+                why: format!(
+                    "it cannot be tried, because the namespaces cannot be listed: {error}"
+                ),
+            });
         }
         let mut diagnosis = Diagnosis {
             check: self.reporter.describe(check),
             impact: Impact::NoRefusal,
         };
         // `max_by_key` returns the last of equal items, so the order is reversed.
-        let worst = problems.into_iter().rev().max_by_key(|(impact, _)| *impact);
-        if let Some((impact, why)) = worst {
+        let worst = problems
+            .into_iter()
+            .rev()
+            .max_by_key(|problem| problem.impact);
+        if let Some(Problem { impact, why }) = worst {
             diagnosis.check.problem = Some(shortened(&why, MAX_PROBLEM_BYTES));
             if !check.ignores_failures {
                 diagnosis.impact = impact;
@@ -112,68 +152,105 @@ impl Diagnoser<'_> {
         diagnosis
     }
 
+    /// Finds the problems of a policy with all its bindings.
+    async fn try_policy(&self, policy: &Policy, bindings: &[Arc<Binding>]) -> Vec<Problem> {
+        let mut tries = Vec::new();
+        for binding in bindings {
+            tries.push(self.try_binding(policy, binding));
+        }
+        join_all(tries).await.concat()
+    }
+
     /// Finds the problems of a policy with one binding: a recent refusal, unreadable parameters, and expressions that fail.
-    async fn try_policy(&self, policy: &Policy, binding: &Binding) -> Vec<Problem> {
+    async fn try_binding(&self, policy: &Policy, binding: &Binding) -> Vec<Problem> {
         let matchers = [&policy.matcher, &binding.matcher];
-        let (namespaces, refused) = self.select_namespaces(&policy.check, &matchers);
-        // A refusal counts only for the binding that caused it, and only until that binding is changed.
-        let refused = refused.filter(|refused| refused.failure.binding_version == binding.version);
-        let Some(first) = namespaces.first() else {
+        let Some(mut selection) = self.select_namespaces(&policy.check, &matchers) else {
             return Vec::new();
         };
-        // The first read also finds out whether the kind of the parameters has namespaces.
-        let mut params_by_namespace =
-            vec![policy.read_params(binding, &first.name, self.params).await];
-        let is_per_namespace = policy.has_params_per_namespace(binding);
-        if is_per_namespace {
-            let reads: Vec<_> = namespaces
-                .iter()
-                .take(MAX_NAMESPACES)
-                .skip(1)
-                .map(|other| policy.read_params(binding, &other.name, self.params))
-                .collect();
-            params_by_namespace.extend(join_all(reads).await);
+        // A refusal counts only for the binding that caused it, and only until that binding is changed.
+        if let Some(refused) = &selection.refused
+            && refused.failure.binding_version != binding.version
+        {
+            selection.refused = None;
         }
-        let mut problems = Vec::from_iter(unrepeatable_problem(refused.as_ref()));
+        let reads = self.read_params(policy, binding, &selection).await;
 
-        // Report the namespaces whose parameters cannot be read.
-        let (failed, errors): (Vec<_>, Vec<_>) = namespaces
-            .iter()
-            .zip(&params_by_namespace)
-            .filter_map(|(namespace, found)| Some((&*namespace.name, found.as_ref().err()?)))
-            .unzip();
-        if let Some(&why) = errors.first() {
-            let fails_everywhere = !is_per_namespace || failed.len() == namespaces.len();
-            let user = sample_user(first);
-            let options = Map::new();
-            let applies = matches_all(&matchers, &self.request(first, &user, &options), first);
-            // If a request was refused, `select_namespaces` has put its namespace first.
-            let still_fails = refused.is_some() && params_by_namespace[0].is_err();
-            let refuses = still_fails || (applies && fails_everywhere);
-            let why = if is_per_namespace {
-                format!("in the namespaces {}: {why}", name_some(&failed))
-            } else {
-                why.clone()
-            };
-            problems.push((impact(refuses), why));
-        }
-
-        // Evaluate the policy in the first namespace that has parameters.
-        let readable = namespaces
-            .iter()
-            .zip(params_by_namespace)
-            .find_map(|(namespace, found)| {
-                let params = found.ok().filter(|params| !params.is_empty())?;
-                Some((namespace, params))
-            });
-        if let Some((namespace, params)) = readable {
-            problems.extend(self.evaluate(policy, binding, namespace, params).await);
+        let mut problems = Vec::new();
+        problems.extend(unrepeatable_problem(&selection));
+        problems.extend(self.params_problem(&matchers, &selection, &reads));
+        if let Some((namespace, params)) = first_with_params(&selection, &reads) {
+            let problem = self
+                .expression_problem(policy, binding, namespace, params)
+                .await;
+            problems.extend(problem);
         }
         problems
     }
 
-    /// Evaluates a policy for the sample. A denial is what the policy is for, so only a failure is a problem.
-    async fn evaluate(
+    /// Reads a policy's parameters for the first namespace, or for up to [`MAX_NAMESPACES`] if each has its own.
+    async fn read_params(
+        &self,
+        policy: &Policy,
+        binding: &Binding,
+        selection: &Selection<'_>,
+    ) -> ParamReads {
+        let first = selection.namespaces[0];
+        let mut results = vec![policy.read_params(binding, &first.name, self.params).await];
+        // This must follow the first read, which finds out whether the kind of the parameters has namespaces.
+        let is_per_namespace = policy.has_params_per_namespace(binding);
+        if is_per_namespace {
+            let mut other_reads = Vec::new();
+            for other in selection.namespaces.iter().take(MAX_NAMESPACES).skip(1) {
+                other_reads.push(policy.read_params(binding, &other.name, self.params));
+            }
+            results.extend(join_all(other_reads).await);
+        }
+        ParamReads {
+            is_per_namespace,
+            results,
+        }
+    }
+
+    /// The problem of parameters that cannot be read, if there are such.
+    fn params_problem(
+        &self,
+        matchers: &[&Matcher],
+        selection: &Selection<'_>,
+        reads: &ParamReads,
+    ) -> Option<Problem> {
+        let first_error = reads
+            .results
+            .iter()
+            .find_map(|found| found.as_ref().err())?;
+        let mut failed_namespaces = Vec::new();
+        for (namespace, found) in selection.namespaces.iter().zip(&reads.results) {
+            if found.is_err() {
+                failed_namespaces.push(namespace.name.as_str());
+            }
+        }
+        let why = if reads.is_per_namespace {
+            format!(
+                "in the namespaces {}: {first_error}",
+                name_some(&failed_namespaces)
+            )
+        } else {
+            first_error.clone()
+        };
+
+        let first = selection.namespaces[0];
+        let user = sample_user(first);
+        let options = Map::new();
+        let request = self.request(first, &user, &options);
+        let fails_everywhere =
+            !reads.is_per_namespace || failed_namespaces.len() == selection.namespaces.len();
+        let refuses_sample = matches_all(matchers, &request, first) && fails_everywhere;
+        // The first result is that for the namespace of the refused request.
+        let still_refuses = selection.refused.is_some() && reads.results[0].is_err();
+        Some(Problem::new(why, refuses_sample || still_refuses))
+    }
+
+    /// The problem of a policy's expressions, if one of them fails for the sample or cannot be compiled.
+    async fn expression_problem(
         &self,
         policy: &Policy,
         binding: &Binding,
@@ -183,71 +260,64 @@ impl Diagnoser<'_> {
         let user = sample_user(namespace);
         let options = Map::new();
         let request = self.request(namespace, &user, &options);
-        let mut failure = None;
-        if matches_all(&[&policy.matcher, &binding.matcher], &request, namespace) {
-            let evaluation = Evaluation {
-                policy,
-                binding,
-                request: &request,
-                variant: &request.requested,
-                namespace: Some(namespace),
-                reporter: None,
-                denial: &mut None,
-                failure: &mut failure,
-            };
-            evaluation.run(Ok(Arc::clone(&params))).await;
+        let failure =
+            evaluate_policy(policy, binding, &request, namespace, Arc::clone(&params)).await;
+        if let Some(defect) = &policy.check.defect {
+            // An expression cannot be compiled. Even if the sample does not reach it, other requests may.
+            let refuses_sample = failure.is_some();
+            let may_refuse_others = binding.denies()
+                && may_apply(&request, &policy.conditions, &policy.variables, &params).await;
+            if refuses_sample || may_refuse_others {
+                return Some(Problem::new(defect.clone(), refuses_sample));
+            }
+            return None;
         }
-        let Some(defect) = &policy.check.defect else {
-            return failure
-                .filter(|_| self.mode == Mode::Report)
-                .map(|failure| sample_problem(&failure.why));
-        };
-        // An expression cannot be compiled. Even if the sample does not reach it, other requests may.
-        let refuses = failure.is_some();
-        let may_refuse = binding.denies()
-            && may_apply(&request, &policy.conditions, &policy.variables, &params).await;
-        (refuses || may_refuse).then(|| (impact(refuses), defect.clone()))
+        match self.mode {
+            Mode::Report => failure.map(|failure| sample_problem(&failure.why)),
+            Mode::Enforce => None,
+        }
     }
 
     /// Finds the problems of a webhook: no connection, a recent refusal, and match conditions that fail.
     async fn try_webhook(&self, webhook: &Webhook) -> Vec<Problem> {
         let matchers = [&webhook.matcher];
-        let (namespaces, refused) = self.select_namespaces(&webhook.check, &matchers);
-        let Some(namespace) = namespaces.first() else {
+        let Some(selection) = self.select_namespaces(&webhook.check, &matchers) else {
             return Vec::new();
         };
+        let has_refused = selection.refused.is_some();
+        let namespace = selection.namespaces[0];
         let user = sample_user(namespace);
         let options = Map::new();
         let request = self.request(namespace, &user, &options);
         let no_params = [expression::Value::Null];
-        if refused.is_none() && !may_apply(&request, &webhook.conditions, &[], &no_params).await {
+        let is_relevant =
+            has_refused || may_apply(&request, &webhook.conditions, &[], &no_params).await;
+        if !is_relevant {
             return Vec::new();
         }
         let mut scope = Scope::new(&request, &request.requested, &[]);
-        let conditions = scope.matches(&webhook.conditions).await;
-        let applies = matches_all(&matchers, &request, namespace) && conditions != Ok(false);
+        let conditions_hold = scope.matches(&webhook.conditions).await;
+        let applies_to_sample =
+            matches_all(&matchers, &request, namespace) && conditions_hold != Ok(false);
+
         let mut problems = Vec::new();
         if let Err(why) = webhook.probe().await {
-            problems.push((impact(applies || refused.is_some()), why));
+            problems.push(Problem::new(why, applies_to_sample || has_refused));
         }
-        problems.extend(unrepeatable_problem(refused.as_ref()));
-        match (&webhook.check.defect, conditions) {
-            (Some(defect), _) => problems.push((impact(applies), defect.clone())),
-            (None, Err(why)) if applies && self.mode == Mode::Report => {
-                problems.push(sample_problem(&why));
-            },
-            (None, _) => {},
+        problems.extend(unrepeatable_problem(&selection));
+        if let Some(defect) = &webhook.check.defect {
+            problems.push(Problem::new(defect.clone(), applies_to_sample));
+        } else if let Err(why) = conditions_hold
+            && applies_to_sample
+            && self.mode == Mode::Report
+        {
+            problems.push(sample_problem(&why));
         }
         problems
     }
 
-    /// The namespaces that all matchers select, and the request that the check has recently refused in one of them. The
-    /// namespace of that request comes first.
-    fn select_namespaces(
-        &self,
-        check: &Check,
-        matchers: &[&Matcher],
-    ) -> (Vec<&NamespaceObject>, Option<RefusedRequest>) {
+    /// Finds the namespaces that all matchers select. Returns `None` if there are none, or if they cannot be listed.
+    fn select_namespaces(&self, check: &Check, matchers: &[&Matcher]) -> Option<Selection<'_>> {
         let mut selected: Vec<_> = self
             .namespaces
             .iter()
@@ -259,18 +329,22 @@ impl Diagnoser<'_> {
                     .all(|matcher| matcher.selects_namespace(&namespace.labels))
             })
             .collect();
+        if selected.is_empty() {
+            return None;
+        }
+        let is_selected = |name: &str| selected.iter().any(|namespace| namespace.name == name);
         let refused = self
             .reporter
             .recently_refused(check, self.resource)
-            .filter(|refused| {
-                selected
-                    .iter()
-                    .any(|namespace| namespace.name == refused.namespace)
-            });
-        if let Some(refused) = &refused {
-            selected.sort_by_key(|namespace| namespace.name != refused.namespace);
+            .filter(|request| is_selected(&request.namespace));
+        if let Some(request) = &refused {
+            // This moves the request's namespace to the front, because `false` sorts before `true`.
+            selected.sort_by_key(|namespace| namespace.name != request.namespace);
         }
-        (selected, refused)
+        Some(Selection {
+            namespaces: selected,
+            refused,
+        })
     }
 
     /// The request that creates the sample in a namespace.
@@ -304,27 +378,67 @@ impl Diagnoser<'_> {
     }
 }
 
-fn impact(refuses: bool) -> Impact {
-    if refuses {
-        Impact::Refuses
-    } else {
-        Impact::MayRefuse
+/// The first namespace for which parameters were found, with those parameters.
+fn first_with_params<'a>(
+    selection: &Selection<'a>,
+    reads: &ParamReads,
+) -> Option<(&'a NamespaceObject, Arc<[expression::Value]>)> {
+    for (&namespace, found) in selection.namespaces.iter().zip(&reads.results) {
+        if let Ok(params) = found
+            && !params.is_empty()
+        {
+            return Some((namespace, Arc::clone(params)));
+        }
     }
+    None
+}
+
+/// Evaluates a policy if it matches the request, and returns its failure. A denial is what the policy is for, so it is ignored.
+async fn evaluate_policy(
+    policy: &Policy,
+    binding: &Binding,
+    request: &Request<'_>,
+    namespace: &NamespaceObject,
+    params: Arc<[expression::Value]>,
+) -> Option<AdmissionFailure> {
+    if !matches_all(&[&policy.matcher, &binding.matcher], request, namespace) {
+        return None;
+    }
+    let mut ignored_denial = None;
+    let mut failure = None;
+    let evaluation = Evaluation {
+        policy,
+        binding,
+        request,
+        variant: &request.requested,
+        namespace: Some(namespace),
+        reporter: None,
+        denial: &mut ignored_denial,
+        failure: &mut failure,
+    };
+    evaluation.run(Ok(params)).await;
+    failure
 }
 
 /// The problem of an expression that fails for the sample, perhaps only because the sample lacks a field that real objects
 /// have. It is reported only in [`Mode::Report`], because in [`Mode::Enforce`] real requests show whether the expression fails.
 fn sample_problem(why: &str) -> Problem {
-    (
-        Impact::MayRefuse,
-        format!("for an ordinary object without labels, {why}"),
-    )
+    Problem {
+        impact: Impact::MayRefuse,
+        why: format!("for an ordinary object without labels, {why}"),
+    }
 }
 
 /// The problem of a recent refusal whose cause cannot be tried again without a real request.
-fn unrepeatable_problem(refused: Option<&RefusedRequest>) -> Option<Problem> {
-    let failure = &refused?.failure;
-    (failure.cause == Cause::Other).then(|| (Impact::Refuses, failure.why.clone()))
+fn unrepeatable_problem(selection: &Selection<'_>) -> Option<Problem> {
+    let failure = &selection.refused.as_ref()?.failure;
+    match failure.cause {
+        Cause::Params | Cause::Connection => None,
+        Cause::Other => Some(Problem {
+            impact: Impact::Refuses,
+            why: failure.why.clone(),
+        }),
+    }
 }
 
 fn matches_all(matchers: &[&Matcher], request: &Request<'_>, namespace: &NamespaceObject) -> bool {
@@ -341,9 +455,9 @@ async fn may_apply(
     params: &[expression::Value],
 ) -> bool {
     let variant = request.requested.with_kind_only(request);
-    for params in params {
+    for object in params {
         let mut scope = Scope::new(request, &variant, variables);
-        scope.params = params.clone();
+        scope.params = object.clone();
         if scope.matches(conditions).await != Ok(false) {
             return true;
         }
@@ -353,10 +467,13 @@ async fn may_apply(
 
 /// Lists the first [`MAX_NAMED_NAMESPACES`] namespaces for a message.
 fn name_some(namespaces: &[&str]) -> String {
-    match namespaces.split_at_checked(MAX_NAMED_NAMESPACES) {
-        Some((named, [_, ..])) => format!("{} and others", named.join(", ")),
-        Some(_) | None => namespaces.join(", "),
+    if namespaces.len() <= MAX_NAMED_NAMESPACES {
+        return namespaces.join(", ");
     }
+    format!(
+        "{} and others",
+        namespaces[..MAX_NAMED_NAMESPACES].join(", ")
+    )
 }
 
 /// The user who creates the sample: the default ServiceAccount of its namespace.

@@ -46,9 +46,15 @@ struct ListOrStatus {
 
 /// The `paramKind` of a policy: the kind of its parameter objects.
 pub(super) struct ParamKind {
-    kind: GroupVersionKind,
-    /// From discovery: the resource, and whether it is namespaced.
-    resource: OnceCell<(ApiResource, bool)>,
+    gvk: GroupVersionKind,
+    /// It is filled by the first read.
+    discovered: OnceCell<DiscoveredKind>,
+}
+
+/// What the cluster's discovery says about a kind.
+struct DiscoveredKind {
+    resource: ApiResource,
+    is_namespaced: bool,
 }
 
 impl ParamKind {
@@ -56,16 +62,39 @@ impl ParamKind {
         let api_version = declared.api_version.unwrap_or_default();
         let (group, version) = api_version.split_once('/').unwrap_or(("", &api_version));
         Self {
-            kind: GroupVersionKind::gvk(group, version, &declared.kind.unwrap_or_default()),
-            resource: OnceCell::new(),
+            gvk: GroupVersionKind::gvk(group, version, &declared.kind.unwrap_or_default()),
+            discovered: OnceCell::new(),
         }
     }
 
     /// Whether the kind is known to have no namespaces. It is not known before the first read.
     pub(super) fn is_cluster_scoped(&self) -> bool {
-        self.resource
+        self.discovered
             .get()
-            .is_some_and(|(_, namespaced)| !namespaced)
+            .is_some_and(|discovered| !discovered.is_namespaced)
+    }
+
+    /// Asks the cluster about the kind, unless an earlier call has succeeded.
+    async fn discover(&self, client: &Client) -> Result<&DiscoveredKind, String> {
+        let ask_cluster = async || {
+            pinned_kind(client, &self.gvk)
+                .await
+                .map(|(resource, abilities)| DiscoveredKind {
+                    resource,
+                    is_namespaced: abilities.scope == Scope::Namespaced,
+                })
+        };
+        self.discovered
+            .get_or_try_init(ask_cluster)
+            .await
+            .map_err(|error| {
+                let api_version = self.gvk.api_version();
+                let name = &self.gvk.kind;
+                format!(
+                    "the paramKind {name} of {api_version} is not found: {}",
+                    chain(&error)
+                )
+            })
     }
 }
 
@@ -91,19 +120,19 @@ impl Params {
         }
     }
 
-    /// The parameters for a request in `namespace`.
+    /// The parameters for a request in `request_namespace`.
     pub(super) async fn find(
         &self,
         kind: &ParamKind,
         reference: &ParamRef,
-        namespace: &str,
+        request_namespace: &str,
     ) -> Found {
         let namespace = match reference.namespace.as_deref() {
             Some(named) if !named.is_empty() => named,
             _ if kind.is_cluster_scoped() => "",
-            _ => namespace,
+            _ => request_namespace,
         };
-        let key = format!("{:?} {namespace} {reference:?}", kind.kind);
+        let key = format!("{:?} {namespace} {reference:?}", kind.gvk);
         let cell = self.shared_read(key);
         let read = async || {
             timeout(
@@ -137,22 +166,11 @@ impl Params {
         Arc::clone(&read.result)
     }
 
+    /// Reads the parameters from the cluster, and converts them to CEL values. `namespace` is empty at cluster scope.
     async fn read(&self, kind: &ParamKind, reference: &ParamRef, namespace: &str) -> Found {
-        let discover = async || {
-            pinned_kind(&self.client, &kind.kind)
-                .await
-                .map(|(resource, abilities)| (resource, abilities.scope == Scope::Namespaced))
-        };
-        let (resource, namespaced) =
-            kind.resource.get_or_try_init(discover).await.map_err(|e| {
-                let api_version = kind.kind.api_version();
-                let kind = &kind.kind.kind;
-                format!(
-                    "the paramKind {kind} of {api_version} is not found: {}",
-                    chain(&e)
-                )
-            })?;
-        if *namespaced && namespace.is_empty() {
+        let discovered = kind.discover(&self.client).await?;
+        let resource = &discovered.resource;
+        if discovered.is_namespaced && namespace.is_empty() {
             let why = "cannot use namespaced paramRef in policy binding that matches cluster-scoped resources";
             return Err(why.to_owned());
         }
@@ -160,12 +178,12 @@ impl Params {
             .namespace
             .as_deref()
             .is_some_and(|name| !name.is_empty());
-        if !namespaced && names_namespace {
+        if !discovered.is_namespaced && names_namespace {
             let why = "paramRef.namespace must not be provided for a cluster-scoped `paramKind`";
             return Err(why.to_owned());
         }
-        let namespace = namespaced.then_some(namespace);
-        let collection = Request::new(DynamicObject::url_path(resource, namespace));
+        let namespace_in_path = discovered.is_namespaced.then_some(namespace);
+        let collection = Request::new(DynamicObject::url_path(resource, namespace_in_path));
         let objects = self
             .objects(&collection, reference)
             .await
@@ -198,23 +216,27 @@ impl Params {
         };
         let response = self.client.send(request.map(Into::into)).await?;
         let code = response.status();
-        let body = Limited::new(response.into_body(), MAX_BYTES)
+        let collected = Limited::new(response.into_body(), MAX_BYTES)
             .collect()
             .await?;
         if code == StatusCode::NOT_FOUND {
             return Ok(Vec::new());
         }
         // Untrusted users can also write `managedFields`, with any bytes and any depth. `RawObject` skips that field.
-        let body = body.to_bytes();
-        let body = String::from_utf8_lossy(&body);
-        let items = if code.is_success() && name.is_some() {
-            vec![serde_json::from_str(&body)?]
+        let bytes = collected.to_bytes();
+        let text = String::from_utf8_lossy(&bytes);
+        if !code.is_success() {
+            let status: ListOrStatus = serde_json::from_str(&text)?;
+            return Err(status
+                .message
+                .unwrap_or_else(|| code.as_str().to_owned())
+                .into());
+        }
+        let items: Vec<RawObject<Object>> = if name.is_some() {
+            vec![serde_json::from_str(&text)?]
         } else {
-            let ListOrStatus { items, message } = serde_json::from_str(&body)?;
-            if !code.is_success() {
-                return Err(message.unwrap_or_else(|| code.as_str().to_owned()).into());
-            }
-            items.unwrap_or_default()
+            let list: ListOrStatus = serde_json::from_str(&text)?;
+            list.items.unwrap_or_default()
         };
         if items.len() > MAX_OBJECTS {
             return Err(format!("paramRef selects more than {MAX_OBJECTS} objects").into());

@@ -5,7 +5,7 @@
 
 use http::StatusCode;
 use k8s_openapi::api::admissionregistration::v1::{
-    ParamRef, ValidatingAdmissionPolicy, ValidatingAdmissionPolicyBinding,
+    self, ParamRef, ValidatingAdmissionPolicy, ValidatingAdmissionPolicyBinding,
 };
 
 use super::expression::{Expression, Scope, Value};
@@ -32,11 +32,33 @@ pub(super) struct Policy {
     annotations: Vec<(String, Expression)>,
 }
 
+/// One rule of a policy, with what the client is told if it is false.
 struct Validation {
     expression: Expression,
     message_expression: Option<Expression>,
     message: String,
     reason: Option<String>,
+}
+
+impl Validation {
+    /// Compiles a validation. If it has no message, its message quotes the expression.
+    fn new(declared: v1::Validation) -> Self {
+        let given_message = declared.message.as_deref().unwrap_or_default().trim();
+        let message = if given_message.is_empty() {
+            format!("failed expression: {}", declared.expression.trim())
+        } else {
+            given_message.to_owned()
+        };
+        Self {
+            expression: Expression::compile(&declared.expression),
+            message_expression: declared
+                .message_expression
+                .as_deref()
+                .map(Expression::compile),
+            message,
+            reason: declared.reason,
+        }
+    }
 }
 
 /// A ValidatingAdmissionPolicyBinding, which puts a policy into effect for some requests.
@@ -72,17 +94,7 @@ impl Policy {
             .validations
             .into_iter()
             .flatten()
-            .map(|validation| {
-                let message = validation.message.filter(|text| !text.trim().is_empty());
-                let fallback = || format!("failed expression: {}", validation.expression.trim());
-                let message_expression = validation.message_expression.as_deref();
-                Validation {
-                    expression: Expression::compile(&validation.expression),
-                    message_expression: message_expression.map(Expression::compile),
-                    message: message.map_or_else(fallback, |text| text.trim().to_owned()),
-                    reason: validation.reason,
-                }
-            })
+            .map(Validation::new)
             .collect();
         let defect = conditions
             .iter()
@@ -117,10 +129,10 @@ impl Policy {
 
     /// Whether the parameters are read from the namespace of each request.
     pub(super) fn has_params_per_namespace(&self, binding: &Binding) -> bool {
-        let both = self.param_kind.as_ref().zip(binding.param_ref.as_ref());
-        both.is_some_and(|(kind, reference)| {
-            !kind.is_cluster_scoped() && reference.namespace.as_deref().is_none_or(str::is_empty)
-        })
+        let (Some(kind), Some(reference)) = (&self.param_kind, &binding.param_ref) else {
+            return false;
+        };
+        !kind.is_cluster_scoped() && reference.namespace.as_deref().is_none_or(str::is_empty)
     }
 }
 
@@ -164,66 +176,71 @@ pub(super) struct Evaluation<'a> {
 
 impl<'a> Evaluation<'a> {
     /// Evaluates the policy once for each of its parameter objects.
-    pub(super) async fn run(mut self, params: Found) {
-        match params {
-            Ok(found) => {
-                for params in &*found {
-                    self.validate(params.clone()).await;
+    pub(super) async fn run(mut self, found: Found) {
+        match found {
+            Ok(objects) => {
+                for params in &*objects {
+                    self.evaluate_with(params.clone()).await;
                 }
             },
-            // As in kube-apiserver, this denies whatever the actions of the binding are.
             Err(why) => {
-                self.report_failure(&why);
-                if !self.policy.check.ignores_failures {
-                    self.note_refusal(&why, Cause::Params);
-                    self.deny(&format!("failed to configure binding: {why}"), None);
-                }
+                let message = format!("failed to configure binding: {why}");
+                self.fail_with_denial(&why, Cause::Params, &message);
             },
         }
     }
 
     /// Evaluates the match conditions, the validations and the audit annotations for one parameter object.
-    async fn validate(&mut self, params: Value) {
+    async fn evaluate_with(&mut self, params: Value) {
         let policy = self.policy;
-        let mut scope = Scope::new(self.request, self.variant, &policy.variables);
-        scope.params = params.clone();
-        match scope.matches(&policy.conditions).await {
+        let mut conditions_scope = Scope::new(self.request, self.variant, &policy.variables);
+        conditions_scope.params = params.clone();
+        match conditions_scope.matches(&policy.conditions).await {
             Ok(true) => {},
             Ok(false) => return,
-            Err(why) => return self.fail(&why),
+            Err(why) => return self.fail_with_actions(&why),
         }
         // Validations need a new scope: the conditions have evaluated their variables without `namespaceObject`.
         let mut scope = Scope::new(self.request, self.variant, &policy.variables);
         scope.params = params;
         scope.namespace = self.namespace.map_or(Value::Null, NamespaceObject::value);
-        let mut is_valid = true;
+        self.check_validations(&mut scope).await;
+        self.log_annotations(&mut scope).await;
+    }
+
+    /// Evaluates all validations, and takes the binding's actions for each one that is not true.
+    async fn check_validations(&mut self, scope: &mut Scope<'a>) {
+        let policy = self.policy;
+        let mut are_all_true = true;
         for validation in &policy.validations {
             match scope.evaluate(&validation.expression).await {
-                Ok(Value::Bool(true)) => continue,
+                Ok(Value::Bool(true)) => {},
                 Ok(_) => {
-                    let message = self.message(validation, &mut scope).await;
+                    are_all_true = false;
+                    let message = self.message(validation, scope).await;
                     self.take_actions(&message, validation.reason.as_deref());
                 },
-                Err(why) => self.fail(&why),
+                Err(why) => {
+                    are_all_true = false;
+                    self.fail_with_actions(&why);
+                },
             }
-            is_valid = false;
         }
-        if is_valid {
+        if are_all_true {
             self.count("allowed");
         }
+    }
+
+    /// Evaluates the audit annotations, and logs those that have a text.
+    async fn log_annotations(&mut self, scope: &mut Scope<'a>) {
+        let policy = self.policy;
         for (key, expression) in &policy.annotations {
             match scope.evaluate(expression).await {
                 Ok(Value::String(text)) if !text.trim().is_empty() => {
                     self.audit(key, text.trim());
                 },
-                Err(why) => {
-                    self.report_failure(&why);
-                    if !policy.check.ignores_failures {
-                        self.note_refusal(&why, Cause::Other);
-                        self.deny(&why, None);
-                    }
-                },
                 Ok(_) => {},
+                Err(why) => self.fail_with_denial(&why, Cause::Other, &why),
             }
         }
     }
@@ -252,6 +269,7 @@ impl<'a> Evaluation<'a> {
         }
     }
 
+    /// Counts and logs a failure. That alone has no effect on the request.
     fn report_failure(&self, why: &str) {
         if let Some(reporter) = self.reporter {
             reporter.fail(&self.policy.check, why);
@@ -268,13 +286,23 @@ impl<'a> Evaluation<'a> {
     }
 
     /// Reports a failure, and treats it like a failed validation unless the `failurePolicy` is `Ignore`.
-    fn fail(&mut self, why: &str) {
+    fn fail_with_actions(&mut self, why: &str) {
         self.report_failure(why);
         if !self.policy.check.ignores_failures {
             if self.binding.denies() {
                 self.note_refusal(why, Cause::Other);
             }
             self.take_actions(why, None);
+        }
+    }
+
+    /// Reports a failure, and denies with `message` unless the `failurePolicy` is `Ignore`. As in kube-apiserver, the actions of
+    /// the binding do not matter here.
+    fn fail_with_denial(&mut self, why: &str, cause: Cause, message: &str) {
+        self.report_failure(why);
+        if !self.policy.check.ignores_failures {
+            self.note_refusal(why, cause);
+            self.deny(message, None);
         }
     }
 

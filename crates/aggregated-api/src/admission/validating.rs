@@ -78,34 +78,52 @@ impl ValidatingAdmission {
 
     /// Watches the policies and webhooks until the future is dropped.
     pub async fn run(&self) {
-        // Two loops run side by side. The first follows the configuration, and the second watches the namespaces while
-        // there is a policy or webhook to enforce.
-        let (needs_namespaces, mut needed) = watch::channel(false);
-        let configurations = async {
-            let mut configurations = configuration::watch(&self.client, &self.group).boxed();
-            let mut logged = Vec::new();
-            while let Some(configuration) = configurations.next().await {
+        let (tell_need, learn_need) = watch::channel(false);
+        let both = async {
+            tokio::join!(
+                self.follow_configuration(&tell_need),
+                self.watch_namespaces_while_needed(learn_need)
+            )
+        };
+        Box::pin(both).await;
+    }
+
+    /// Puts each new configuration into force, and logs its changes. It tells `needs_namespaces` whether there is a policy or
+    /// webhook to enforce.
+    async fn follow_configuration(&self, needs_namespaces: &watch::Sender<bool>) {
+        let mut configurations = configuration::watch(&self.client, &self.group).boxed();
+        let mut logged = Vec::new();
+        while let Some(configuration) = configurations.next().await {
+            let has_checks_to_enforce = self.mode == Mode::Enforce && !configuration.is_empty();
+            needs_namespaces.send_replace(has_checks_to_enforce);
+            self.configuration.store(Arc::new(configuration));
+            let checks = self.report().checks;
+            for check in checks.iter().filter(|check| !logged.contains(*check)) {
+                self.log(check);
+            }
+            logged = checks;
+        }
+    }
+
+    /// Watches the namespaces whenever `needs_namespaces` is true, and empties their cache when it becomes false.
+    async fn watch_namespaces_while_needed(&self, mut needs_namespaces: watch::Receiver<bool>) {
+        while needs_namespaces
+            .wait_for(|is_needed| *is_needed)
+            .await
+            .is_ok()
+        {
+            let end_of_need = async {
                 needs_namespaces
-                    .send_replace(self.mode == Mode::Enforce && !configuration.is_empty());
-                self.configuration.store(Arc::new(configuration));
-                let checks = self.report().checks;
-                for check in checks.iter().filter(|check| !logged.contains(*check)) {
-                    self.log(check);
-                }
-                logged = checks;
+                    .wait_for(|is_needed| !is_needed)
+                    .await
+                    .is_ok()
+            };
+            tokio::select! {
+                () = self.namespaces.watch() => {},
+                _ = end_of_need => {},
             }
-        };
-        let namespaces = async {
-            while needed.wait_for(|needed| *needed).await.is_ok() {
-                let unneeded = async { needed.wait_for(|needed| !needed).await.is_ok() };
-                tokio::select! {
-                    () = self.namespaces.watch() => {},
-                    _ = unneeded => {},
-                }
-                self.namespaces.forget();
-            }
-        };
-        Box::pin(async { tokio::join!(configurations, namespaces) }).await;
+            self.namespaces.forget();
+        }
     }
 
     /// Logs a policy or webhook that is new, or whose report has changed.
@@ -201,21 +219,22 @@ impl ValidatingAdmission {
             let Some(variant) = policy.matcher.matches(request, labels) else {
                 continue;
             };
-            let bindings: Vec<_> = bindings
+            let matching_bindings: Vec<_> = bindings
                 .iter()
                 .filter(|binding| binding.matcher.matches(request, labels).is_some())
                 .collect();
-            for binding in &bindings {
+            for binding in &matching_bindings {
                 reads.push(policy.read_params(binding, request.target.namespace, &self.params));
             }
-            matched.push((policy, variant, bindings));
+            matched.push((policy, variant, matching_bindings));
         }
         // All parameters are read at once, because many policies match every resource and only then look at the kind.
-        let mut params = join_all(reads).await.into_iter();
+        // There is one result for each matching binding. The loops below visit the bindings in the same order, and take one each.
+        let mut read_results = join_all(reads).await.into_iter();
         let mut denial = None;
         for (policy, variant, bindings) in matched {
             let mut failure = None;
-            for (binding, params) in bindings.into_iter().zip(&mut params) {
+            for (binding, params) in bindings.into_iter().zip(&mut read_results) {
                 let evaluation = Evaluation {
                     policy,
                     binding,

@@ -19,6 +19,8 @@ use super::{operators, patterns, urls};
 
 /// Matches a quantity with ten or more decimals, or with an exponent of -10 or less.
 const TOO_FINE_QUANTITY: &str = r"\.\d{10}|[eE]-0*[1-9]\d";
+/// Matches a valid duration, such as `1h30m`.
+const DURATION_SYNTAX: &str = r"^(0|-?((\d+\.?\d*|\.\d+)(ns|us|ms|s|m|h))+)$";
 /// Quantities of this size or more are refused.
 const MAX_QUANTITY: f64 = 1e19;
 
@@ -76,21 +78,8 @@ pub(super) fn call(
     constants: Option<&ConstantPatterns>,
     budget: &mut Budget,
 ) -> EvalResult {
-    use Value::{Bool, Bytes, Duration, Int, List, Map, String, Timestamp};
-    // These functions take constant time, so their operands cost nothing.
-    match (name, operands) {
-        ("dyn", [value]) => return Ok(value.clone()),
-        ("type", [value]) => return Ok(value::type_of(value)),
-        ("size", [List(items)]) => return Ok(value::int(items.len())),
-        ("size", [Map(map)]) => return Ok(value::int(map.map.len())),
-        ("hasValue" | "value", [optional]) => {
-            return match (name, as_optional(optional).ok_or_else(no_overload)?) {
-                ("hasValue", value) => Ok(value.is_some().into()),
-                (_, Some(value)) => Ok(value.clone()),
-                (_, None) => Err(failed("optional.none() dereference")),
-            };
-        },
-        _ => {},
+    if let Some(outcome) = call_if_free(name, operands) {
+        return outcome;
     }
     let weights = operands
         .iter()
@@ -103,60 +92,136 @@ pub(super) fn call(
         return Ok(result);
     }
     match (name, operands) {
+        ("size" | "contains" | "startsWith" | "endsWith", _) => inspect_text(name, operands),
+        ("matches" | "find" | "findAll", _) => search_text(name, operands, constants, budget),
+        // A negative limit means that there is no limit.
+        ("replace" | "split", [without_limit @ .., Value::Int(..0)]) => {
+            call(name, without_limit, constants, budget)
+        },
+        ("split", [Value::String(text), Value::String(separator), limit @ ..])
+            if separator.is_empty() =>
+        {
+            let max_items = match limit {
+                [Value::Int(number)] => max_results(*number),
+                _ => usize::MAX,
+            };
+            Ok(split_into_characters(text, max_items))
+        },
+        ("join" | "sum" | "min" | "max", _) => reduce_list(name, operands, budget),
+        ("bool" | "bytes" | "double" | "duration" | "int" | "string" | "timestamp" | "uint", _) => {
+            convert(name, operands, budget)
+        },
+        ("quantity", [Value::String(text)]) => {
+            let quantity = call_library(name, operands, budget)?;
+            check_quantity(&quantity, text, budget)?;
+            Ok(quantity)
+        },
+        ("format.named", _) => match call_library(name, operands, budget)? {
+            Value::Null => Ok(value::optional(None)),
+            format => Ok(value::optional(Some(format))),
+        },
+        _ => call_library(name, operands, budget),
+    }
+}
+
+/// Calls a function that takes constant time, so that its operands cost nothing. Returns `None` for any other call.
+fn call_if_free(name: &str, operands: &[Value]) -> Option<EvalResult> {
+    let outcome = match (name, operands) {
+        ("dyn", [operand]) => Ok(operand.clone()),
+        ("type", [operand]) => Ok(value::type_of(operand)),
+        ("size", [Value::List(items)]) => Ok(value::int(items.len())),
+        ("size", [Value::Map(map)]) => Ok(value::int(map.map.len())),
+        ("hasValue", [optional]) => match as_optional(optional) {
+            Some(content) => Ok(content.is_some().into()),
+            None => Err(no_overload()),
+        },
+        ("value", [optional]) => match as_optional(optional) {
+            Some(Some(content)) => Ok(content.clone()),
+            Some(None) => Err(failed("optional.none() dereference")),
+            None => Err(no_overload()),
+        },
+        _ => return None,
+    };
+    Some(outcome)
+}
+
+/// Calls `size`, `contains`, `startsWith` or `endsWith`.
+fn inspect_text(name: &str, operands: &[Value]) -> EvalResult {
+    use Value::{Bytes, String};
+    match (name, operands) {
         ("size", [String(text)]) => Ok(value::int(text.chars().count())),
         ("size", [Bytes(bytes)]) => Ok(value::int(bytes.len())),
         ("contains", [String(text), String(part)]) => Ok(text.contains(&**part).into()),
         ("startsWith", [String(text), String(part)]) => Ok(text.starts_with(&**part).into()),
         ("endsWith", [String(text), String(part)]) => Ok(text.ends_with(&**part).into()),
-        ("matches" | "find" | "findAll", [String(text), String(pattern), limit @ ..]) => {
-            let constant = constants.and_then(|constants| constants.get(pattern));
-            let regex = constant.map_or_else(|| patterns::compile(pattern, budget), Ok)?;
-            let mut found = regex.find_iter(text).map(|found| found.as_str().into());
-            Ok(match (name, limit) {
-                ("matches", _) => regex.is_match(text).into(),
-                ("find", _) => found.next().unwrap_or_else(|| "".into()),
-                (_, []) => value::list(found.collect()),
-                (_, [Int(n)]) => value::list(found.take(count(*n)).collect()),
-                _ => return Err(no_overload()),
-            })
+        _ => Err(no_overload()),
+    }
+}
+
+/// Calls `matches`, `find` or `findAll`, which search a text for a regular expression.
+fn search_text(
+    name: &str,
+    operands: &[Value],
+    constants: Option<&ConstantPatterns>,
+    budget: &mut Budget,
+) -> EvalResult {
+    let [Value::String(text), Value::String(pattern), limit @ ..] = operands else {
+        return Err(no_overload());
+    };
+    let regex = match constants.and_then(|constants| constants.get(pattern)) {
+        Some(compiled) => compiled,
+        None => patterns::compile(pattern, budget)?,
+    };
+    let mut matched_texts = regex
+        .find_iter(text)
+        .map(|found| Value::from(found.as_str()));
+    match (name, limit) {
+        ("matches", _) => Ok(regex.is_match(text).into()),
+        ("find", _) => Ok(matched_texts.next().unwrap_or_else(|| "".into())),
+        ("findAll", []) => Ok(value::list(matched_texts.collect())),
+        ("findAll", [Value::Int(number)]) => {
+            let first_texts = matched_texts.take(max_results(*number));
+            Ok(value::list(first_texts.collect()))
         },
-        ("size" | "contains" | "startsWith" | "endsWith" | "matches" | "find" | "findAll", _) => {
-            Err(no_overload())
-        },
-        // A negative limit means that there is no limit.
-        ("replace" | "split", [rest @ .., Int(..0)]) => call(name, rest, constants, budget),
-        ("split", [String(text), String(separator), limit @ ..]) if separator.is_empty() => {
-            let limit = match limit {
-                [Int(n)] => count(*n),
-                _ => usize::MAX,
-            };
-            Ok(split_into_characters(text, limit))
-        },
+        _ => Err(no_overload()),
+    }
+}
+
+/// Calls `join`, `sum`, `min` or `max`, which make one value of the items of a list.
+fn reduce_list(name: &str, operands: &[Value], budget: &mut Budget) -> EvalResult {
+    use Value::{Bytes, Int, List, String};
+    match (name, operands) {
         ("join", [List(items), ..]) if !items.iter().all(|item| matches!(item, String(_))) => {
             Err(no_overload())
         },
         ("sum", [List(items)]) => {
-            let mut items = items.iter().cloned();
-            let first = items.next().unwrap_or(Int(0));
+            let mut terms = items.iter().cloned();
+            let first = terms.next().unwrap_or(Int(0));
             if matches!(first, String(_) | Bytes(_) | List(_)) {
                 return Err(no_overload());
             }
-            items.try_fold(first, |sum, item| operators::arithmetic(op::ADD, sum, item))
+            terms.try_fold(first, |sum, term| operators::arithmetic(op::ADD, sum, term))
         },
         ("min" | "max", [other]) if !matches!(other, List(_)) => Err(no_overload()),
-        ("bool", [value @ Bool(_)])
-        | ("bytes", [value @ Bytes(_)])
-        | ("duration", [value @ Duration(_)])
-        | ("timestamp", [value @ Timestamp(_)]) => Ok(value.clone()),
+        _ => call_library(name, operands, budget),
+    }
+}
+
+/// Calls a function that converts its operand to the type `name`, such as `int('5')`.
+fn convert(name: &str, operands: &[Value], budget: &mut Budget) -> EvalResult {
+    use Value::{Bool, Bytes, Duration, Float, String, Timestamp};
+    match (name, operands) {
+        ("bool", [same @ Bool(_)])
+        | ("bytes", [same @ Bytes(_)])
+        | ("duration", [same @ Duration(_)])
+        | ("timestamp", [same @ Timestamp(_)]) => Ok(same.clone()),
         ("bool", [String(text)]) => match text.as_str() {
             "1" | "t" | "T" | "true" | "TRUE" | "True" => Ok(true.into()),
             "0" | "f" | "F" | "false" | "FALSE" | "False" => Ok(false.into()),
             _ => Err(conversion_error("bool")),
         },
         ("int", [Timestamp(time)]) => Ok(time.timestamp().into()),
-        ("int" | "uint", [Value::Float(number)]) if number.is_nan() => {
-            Err(failed("integer overflow"))
-        },
+        ("int" | "uint", [Float(number)]) if number.is_nan() => Err(failed("integer overflow")),
         ("int" | "uint" | "double", [String(_)]) => {
             call_library(name, operands, budget).map_err(|error| match error {
                 value::Error::Failed(_) => conversion_error(name),
@@ -166,37 +231,15 @@ pub(super) fn call(
         ("string", [Bool(value)]) => Ok(value.to_string().into()),
         ("string", [Duration(duration)]) => Ok(format!("{}s", duration.as_seconds_f64()).into()),
         ("string", [Timestamp(time)]) => {
-            let time: jiff::Timestamp = time.to_rfc3339().parse().map_err(|_| no_overload())?;
-            Ok(time.to_string().into())
+            let in_utc: jiff::Timestamp = time.to_rfc3339().parse().map_err(|_| no_overload())?;
+            Ok(in_utc.to_string().into())
         },
         // The syntax is checked first, because the library would read the invalid `1h30` as one hour.
         ("duration", [String(text)]) => {
-            let syntax = r"^(0|-?((\d+\.?\d*|\.\d+)(ns|us|ms|s|m|h))+)$";
-            if !patterns::compile(syntax, budget)?.is_match(text) {
+            if !patterns::compile(DURATION_SYNTAX, budget)?.is_match(text) {
                 return Err(conversion_error("google.protobuf.Duration"));
             }
             call_library(name, operands, budget)
-        },
-        // The library overflows when it compares quantities with very different exponents.
-        ("quantity", [String(text)]) => {
-            let quantity = call_library(name, operands, budget)?;
-            let size = call_library(
-                "asApproximateFloat",
-                std::slice::from_ref(&quantity),
-                budget,
-            )?;
-            let is_too_fine = patterns::compile(TOO_FINE_QUANTITY, budget)?.is_match(text);
-            let is_in_range = matches!(size, Value::Float(size) if size.abs() < MAX_QUANTITY);
-            if is_too_fine || !is_in_range {
-                return Err(failed("the quantity is too large or has too many digits"));
-            }
-            Ok(quantity)
-        },
-        ("format.named", _) => {
-            let format = call_library(name, operands, budget)?;
-            Ok(value::optional(
-                Some(format).filter(|found| *found != Value::Null),
-            ))
         },
         // Convert to UTC, so that `getHours` and similar functions do not depend on the offset in the text.
         ("timestamp", _) => match call_library(name, operands, budget)? {
@@ -205,6 +248,18 @@ pub(super) fn call(
         },
         _ => call_library(name, operands, budget),
     }
+}
+
+/// Refuses a quantity that is very large or very fine, because the library overflows when it compares quantities with very
+/// different exponents. `text` is what it was parsed from.
+fn check_quantity(quantity: &Value, text: &str, budget: &mut Budget) -> Result<(), value::Error> {
+    let size = call_library("asApproximateFloat", std::slice::from_ref(quantity), budget)?;
+    let is_too_fine = patterns::compile(TOO_FINE_QUANTITY, budget)?.is_match(text);
+    let is_in_range = matches!(size, Value::Float(number) if number.abs() < MAX_QUANTITY);
+    if is_too_fine || !is_in_range {
+        return Err(failed("the quantity is too large or has too many digits"));
+    }
+    Ok(())
 }
 
 /// Splits a text into its characters. The result has at most `limit` items, and the last one has the rest of the text.
@@ -223,7 +278,7 @@ fn split_into_characters(text: &str, limit: usize) -> Value {
 }
 
 /// The number of results that the `limit` argument of a function allows. A negative limit allows any number.
-fn count(limit: i64) -> usize {
+fn max_results(limit: i64) -> usize {
     usize::try_from(limit).unwrap_or(usize::MAX)
 }
 
@@ -276,9 +331,7 @@ fn call_library(name: &str, operands: &[Value], budget: &mut Budget) -> EvalResu
         context.add_variable_from_value(format!("@{index}"), operand.clone());
         args.push(node(Expr::Ident(format!("@{index}"))));
     }
-    let is_global = name.contains('.') || args.len() == 1;
-    let is_always_method = matches!(name, "flatten" | "join" | "min" | "max");
-    let target = if is_always_method || !is_global {
+    let target = if is_method_in_library(name, args.len()) {
         Some(Box::new(args.remove(0)))
     } else {
         None
@@ -298,4 +351,13 @@ fn call_library(name: &str, operands: &[Value], budget: &mut Budget) -> EvalResu
         })?;
     budget.weigh(&result)?;
     Ok(result)
+}
+
+/// Whether the library expects the first operand as a receiver, as in `a.f(b)`, and not as an argument, as in `f(a, b)`.
+fn is_method_in_library(name: &str, operand_count: usize) -> bool {
+    if matches!(name, "flatten" | "join" | "min" | "max") {
+        return true;
+    }
+    let has_prefix = name.contains('.');
+    !has_prefix && operand_count != 1
 }

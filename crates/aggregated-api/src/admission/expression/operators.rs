@@ -102,25 +102,35 @@ pub(super) fn arithmetic(name: &str, left: Value, right: Value) -> EvalResult {
 
 /// Looks up a field of a map or an element of a list. Depending on `lookup`, a missing one is an error, an empty optional,
 /// or `false`.
-pub(super) fn look_up(container: &Value, key: &Value, mut lookup: Lookup) -> EvalResult {
-    // After `.?`, all further steps are optional.
-    let container = match as_optional(container) {
-        Some(inner) => {
-            if lookup == Lookup::Value {
-                lookup = Lookup::Optional;
-            }
-            inner.unwrap_or(&Value::Null)
-        },
-        None => container,
+pub(super) fn look_up(container: &Value, key: &Value, lookup: Lookup) -> EvalResult {
+    let Some(content) = as_optional(container) else {
+        return look_up_in_plain(container, &to_key(key)?, lookup);
     };
-    // A whole number such as `1.0` is a valid index.
-    let converted = match key {
+    // The container is an optional, as after `.?`. All further steps are then optional, too.
+    let further_lookup = match lookup {
+        Lookup::Value | Lookup::Optional => Lookup::Optional,
+        Lookup::Presence => Lookup::Presence,
+    };
+    look_up_in_plain(
+        content.unwrap_or(&Value::Null),
+        &to_key(key)?,
+        further_lookup,
+    )
+}
+
+/// Converts a value to the key of a map or the index of a list. A whole number such as `1.0` is a valid index.
+fn to_key(value: &Value) -> Result<Key, Error> {
+    let converted: Option<Key> = match value {
         Value::Float(number) => number.to_string().parse().map(Key::Int).ok(),
         other => other.clone().try_into().ok(),
     };
-    let key: Key = converted.ok_or_else(|| failed("unsupported key type"))?;
-    let found = match (container, &key) {
-        (Value::Map(map), _) => map.get(&key),
+    converted.ok_or_else(|| failed("unsupported key type"))
+}
+
+/// Like [`look_up`], but it does not look into an optional.
+fn look_up_in_plain(container: &Value, key: &Key, lookup: Lookup) -> EvalResult {
+    let found = match (container, key) {
+        (Value::Map(map), _) => map.get(key),
         (Value::List(items), Key::Int(i)) => usize::try_from(*i).ok().and_then(|i| items.get(i)),
         (Value::List(items), Key::Uint(i)) => usize::try_from(*i).ok().and_then(|i| items.get(i)),
         (Value::List(_), Key::Bool(_)) => return Err(no_overload()),

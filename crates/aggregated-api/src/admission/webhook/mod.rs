@@ -137,7 +137,9 @@ impl Webhook {
 
     /// Checks that the webhook can be called, as far as that is possible without sending a review.
     pub(super) async fn probe(&self) -> Result<(), String> {
-        self.api_version.as_ref().ok_or(NO_VERSION)?;
+        if self.api_version.is_none() {
+            return Err(NO_VERSION.to_owned());
+        }
         self.endpoint
             .connect()
             .await
@@ -155,24 +157,30 @@ impl Webhook {
         described["uid"] = uid.as_str().into();
         described["object"] = variant.object.clone();
         described["oldObject"] = variant.old_object.clone();
-        let review =
+        let sent =
             json!({"kind": "AdmissionReview", "apiVersion": api_version, "request": described});
-        let body = self.endpoint.post(review.to_string()).await;
-        let review = body
-            .and_then(|body| Review::parse(&body).map_err(|error| error.to_string().into()))
+        let received = self
+            .exchange(sent.to_string())
+            .await
             .map_err(|error| CallError {
                 why: format!("failed to call webhook: {}", error.why),
                 ..error
             })?;
-        verify(review, &uid, api_version == V1)
+        verify(received, &uid, api_version)
             .map_err(|why| format!("received invalid webhook response: {why}").into())
+    }
+
+    /// Posts the JSON of a review, and parses the review that comes back.
+    async fn exchange(&self, review: String) -> Result<Review, CallError> {
+        let body = self.endpoint.post(review).await?;
+        Review::parse(&body).map_err(|error| CallError::from(error.to_string()))
     }
 }
 
 /// Checks a review that a webhook has sent back, and returns its response. A v1beta1 response is accepted as it is.
-fn verify(review: Review, uid: &str, is_v1: bool) -> Result<Response, String> {
+fn verify(review: Review, uid: &str, sent_version: &str) -> Result<Response, String> {
     let response = review.response.ok_or("webhook response was absent")?;
-    if !is_v1 {
+    if sent_version != V1 {
         return Ok(response);
     }
     if response.uid != uid {
@@ -212,17 +220,19 @@ fn denial(webhook: &str, status: Status) -> ApiError {
         .ok()
         .filter(|code| *code >= 400)
         .and_then(|code| StatusCode::from_u16(code).ok());
-    let reason = status.reason;
-    let message = status.message;
-    let explanation = match [&message, &reason]
-        .into_iter()
-        .find(|text| !text.is_empty())
-    {
-        Some(text) => format!(": {text}"),
-        None => " without explanation".to_owned(),
+    let explanation = if !status.message.is_empty() {
+        format!(": {}", status.message)
+    } else if !status.reason.is_empty() {
+        format!(": {}", status.reason)
+    } else {
+        " without explanation".to_owned()
     };
-    let message = format!("admission webhook {webhook:?} denied the request{explanation}");
-    let mut error = ApiError::new(code.unwrap_or(StatusCode::BAD_REQUEST), &reason, message);
+    let summary = format!("admission webhook {webhook:?} denied the request{explanation}");
+    let mut error = ApiError::new(
+        code.unwrap_or(StatusCode::BAD_REQUEST),
+        &status.reason,
+        summary,
+    );
     let Some(details) = status.details else {
         return error;
     };

@@ -2,6 +2,8 @@
 //!
 //! The two look alike, but differ in classes, braces, escapes and flags. So no part of a pattern is passed on as it is: all
 //! of it is parsed by Go's rules, and written again in a form that has only one reading.
+//!
+//! For example, `(a|\d)+` becomes `(?:[\u{61}-\u{61}]|[0-9]){1,}`: each character is a class, and each repetition has counts.
 
 use regex::Regex;
 
@@ -43,6 +45,14 @@ struct Flags {
     is_lazy: bool,
 }
 
+/// How often an operand is repeated, as in `*` or `{2,5}`.
+#[derive(Clone, Copy)]
+struct Repetition {
+    min: u32,
+    /// `None` if there is no upper limit.
+    max: Option<u32>,
+}
+
 /// The part of the pattern that a repetition would apply to.
 #[derive(Clone, Copy)]
 struct Operand {
@@ -55,9 +65,11 @@ struct Operand {
 
 /// A group whose closing parenthesis is still to come.
 struct OpenGroup {
+    /// Where it begins in the output.
     start: usize,
+    /// The translator's `flags` and `max_copies` before the group. They are restored after it.
     outer_flags: Flags,
-    outer_copies: u32,
+    outer_max_copies: u32,
 }
 
 /// Reads a pattern from left to right, and writes its translation.
@@ -70,7 +82,7 @@ struct Translator<'a> {
     /// The last operand, as long as a repetition can still follow it.
     operand: Option<Operand>,
     /// The largest [`Operand::copies`] among the earlier operands of the innermost open group.
-    copies: u32,
+    max_copies: u32,
 }
 
 pub(super) fn translate(pattern: &str) -> Result<String> {
@@ -80,17 +92,20 @@ pub(super) fn translate(pattern: &str) -> Result<String> {
         flags: Flags::default(),
         groups: Vec::new(),
         operand: None,
-        copies: 1,
+        max_copies: 1,
     };
     let mut follows_repetition = false;
-    while let Some(next) = translator.next() {
-        let counts = translator.counts(next);
-        match counts {
-            Some(_) if follows_repetition => return Err(SyntaxError::Repetition),
-            Some((min, max)) => translator.repeat(min, max)?,
-            None => translator.token(next)?,
+    while let Some(first) = translator.take_char() {
+        if let Some(repetition) = translator.take_repetition(first) {
+            if follows_repetition {
+                return Err(SyntaxError::Repetition);
+            }
+            translator.repeat(repetition)?;
+            follows_repetition = true;
+        } else {
+            translator.token(first)?;
+            follows_repetition = false;
         }
-        follows_repetition = counts.is_some();
     }
     if !translator.groups.is_empty() {
         return Err(SyntaxError::Parentheses);
@@ -99,7 +114,7 @@ pub(super) fn translate(pattern: &str) -> Result<String> {
 }
 
 impl<'a> Translator<'a> {
-    fn next(&mut self) -> Option<char> {
+    fn take_char(&mut self) -> Option<char> {
         let next = self.rest.chars().next()?;
         self.rest = &self.rest[next.len_utf8()..];
         Some(next)
@@ -107,13 +122,15 @@ impl<'a> Translator<'a> {
 
     /// Skips `prefix` if the rest begins with it, and returns whether it did.
     fn skip(&mut self, prefix: &str) -> bool {
-        let rest = self.rest.strip_prefix(prefix);
-        self.rest = rest.unwrap_or(self.rest);
-        rest.is_some()
+        let Some(rest) = self.rest.strip_prefix(prefix) else {
+            return false;
+        };
+        self.rest = rest;
+        true
     }
 
     /// Takes the text before `end`, and skips `end`.
-    fn until(&mut self, end: &str) -> Option<&'a str> {
+    fn take_until(&mut self, end: &str) -> Option<&'a str> {
         let (taken, rest) = self.rest.split_once(end)?;
         self.rest = rest;
         Some(taken)
@@ -147,7 +164,7 @@ impl<'a> Translator<'a> {
     /// Ends the last operand, so that no repetition can apply to it any more.
     fn end_operand(&mut self) {
         if let Some(operand) = self.operand.take() {
-            self.copies = self.copies.max(operand.copies);
+            self.max_copies = self.max_copies.max(operand.copies);
         }
     }
 
@@ -174,36 +191,41 @@ impl<'a> Translator<'a> {
         self.push_class(&range(code, code));
     }
 
-    /// The minimum and maximum of the repetition that begins with `first`, if it begins one. A brace that begins no
-    /// well-formed count is a literal.
-    fn counts(&mut self, first: char) -> Option<(u32, Option<u32>)> {
-        match first {
-            '*' => return Some((0, None)),
-            '+' => return Some((1, None)),
-            '?' => return Some((0, Some(1))),
-            '{' => {},
+    /// Takes the repetition that begins with `first`, if it begins one.
+    fn take_repetition(&mut self, first: char) -> Option<Repetition> {
+        let (min, max) = match first {
+            '*' => (0, None),
+            '+' => (1, None),
+            '?' => (0, Some(1)),
+            '{' => return self.take_counts(),
             _ => return None,
-        }
-        let rest = self
-            .rest
-            .trim_start_matches(|c: char| c.is_ascii_digit() || c == ',');
-        let inside = &self.rest[..self.rest.len() - rest.len()];
-        let number = |digits: &str| {
-            let has_leading_zero = digits.starts_with('0') && digits != "0";
-            let is_number = !digits.is_empty() && !has_leading_zero && !digits.contains(',');
-            is_number.then(|| digits.parse().unwrap_or(u32::MAX))
         };
-        let counts = match inside.split_once(',') {
-            None => (number(inside)?, number(inside)),
-            Some((min, "")) => (number(min)?, None),
-            Some((min, max)) => (number(min)?, Some(number(max)?)),
-        };
-        self.rest = rest.strip_prefix('}')?;
-        Some(counts)
+        Some(Repetition { min, max })
     }
 
-    /// Applies a repetition to the last operand. Without `max`, it has no upper limit.
-    fn repeat(&mut self, min: u32, max: Option<u32>) -> Result<()> {
+    /// Takes what follows the opening brace of `{2}`, `{2,}` or `{2,5}`. If anything else follows, it takes nothing, because
+    /// the brace is then a literal.
+    fn take_counts(&mut self) -> Option<Repetition> {
+        let after_counts = self
+            .rest
+            .trim_start_matches(|c: char| c.is_ascii_digit() || c == ',');
+        let after_brace = after_counts.strip_prefix('}')?;
+        let counts = &self.rest[..self.rest.len() - after_counts.len()];
+        let (min, max) = match counts.split_once(',') {
+            None => {
+                let exact = parse_count(counts)?;
+                (exact, Some(exact))
+            },
+            Some((lower, "")) => (parse_count(lower)?, None),
+            Some((lower, upper)) => (parse_count(lower)?, Some(parse_count(upper)?)),
+        };
+        self.rest = after_brace;
+        Some(Repetition { min, max })
+    }
+
+    /// Applies a repetition to the last operand.
+    fn repeat(&mut self, repetition: Repetition) -> Result<()> {
+        let Repetition { min, max } = repetition;
         let mut operand = self.operand.ok_or(SyntaxError::Repetition)?;
         operand.copies = match max {
             Some(0) => 1,
@@ -220,15 +242,14 @@ impl<'a> Translator<'a> {
         }
         operand.is_repetition = true;
         self.operand = Some(operand);
-        let max = max.map(|max| max.to_string()).unwrap_or_default();
-        let has_question_mark = self.skip("?");
+        let max_text = max.map(|max| max.to_string()).unwrap_or_default();
+        let counts = format!("{{{min},{max_text}}}");
+        self.out.push_str(&counts);
         // A question mark makes the repetition lazy, and the flag `U` reverses that.
-        let lazy = if has_question_mark == self.flags.is_lazy {
-            ""
-        } else {
-            "?"
-        };
-        self.out.extend([format!("{{{min},{max}}}{lazy}")]);
+        let has_question_mark = self.skip("?");
+        if has_question_mark != self.flags.is_lazy {
+            self.out.push('?');
+        }
         Ok(())
     }
 
@@ -236,19 +257,9 @@ impl<'a> Translator<'a> {
     fn open_group(&mut self) -> Result<()> {
         let outer_flags = self.flags;
         if self.skip("?P<") || self.skip("?<") {
-            let name = self.until(">").unwrap_or_default();
-            if name.is_empty() || !name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_') {
-                return Err(SyntaxError::Group);
-            }
+            self.skip_group_name()?;
         } else if self.skip("?") {
-            // In `(?i-s)`, the flags before the minus are switched on, and those after it off.
-            self.set_flags_to(true);
-            if self.skip("-") {
-                let has_flags = self.set_flags_to(false);
-                if !has_flags {
-                    return Err(SyntaxError::Group);
-                }
-            }
+            self.take_flags()?;
             // Flags without a group last until the end of the group around them.
             if self.skip(")") {
                 return Ok(());
@@ -261,9 +272,31 @@ impl<'a> Translator<'a> {
         self.groups.push(OpenGroup {
             start: self.out.len(),
             outer_flags,
-            outer_copies: std::mem::replace(&mut self.copies, 1),
+            outer_max_copies: self.max_copies,
         });
+        self.max_copies = 1;
         self.out.push_str("(?:");
+        Ok(())
+    }
+
+    /// Skips the name of a group and the `>` after it.
+    fn skip_group_name(&mut self) -> Result<()> {
+        let name = self.take_until(">").unwrap_or_default();
+        if name.is_empty() || !name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_') {
+            return Err(SyntaxError::Group);
+        }
+        Ok(())
+    }
+
+    /// Takes the flags of a group and applies them. In `(?i-s)`, those before the minus are switched on, and those after it off.
+    fn take_flags(&mut self) -> Result<()> {
+        self.set_flags_to(true);
+        if self.skip("-") {
+            let has_flags = self.set_flags_to(false);
+            if !has_flags {
+                return Err(SyntaxError::Group);
+            }
+        }
         Ok(())
     }
 
@@ -279,7 +312,7 @@ impl<'a> Translator<'a> {
                 _ => return self.rest.len() < before,
             };
             *flag = value;
-            self.next();
+            self.take_char();
         }
     }
 
@@ -290,9 +323,10 @@ impl<'a> Translator<'a> {
         self.flags = group.outer_flags;
         self.operand = Some(Operand {
             start: group.start,
-            copies: std::mem::replace(&mut self.copies, group.outer_copies),
+            copies: self.max_copies,
             is_repetition: false,
         });
+        self.max_copies = group.outer_max_copies;
         Ok(())
     }
 
@@ -305,11 +339,16 @@ impl<'a> Translator<'a> {
             ("b", r"(?-u:\b)"),
             ("B", r"(?-u:\B)"),
         ];
-        if let Some((_, assertion)) = assertions.iter().find(|(letter, _)| self.skip(letter)) {
-            self.push(assertion);
-        } else if self.skip("Q") {
+        for (letter, assertion) in assertions {
+            if self.skip(letter) {
+                self.push(assertion);
+                return Ok(());
+            }
+        }
+        if self.skip("Q") {
+            // The quotation lasts until `\E`, or else until the end of the pattern.
             let quoted = self
-                .until(r"\E")
+                .take_until(r"\E")
                 .unwrap_or_else(|| std::mem::take(&mut self.rest));
             for literal in quoted.chars() {
                 self.push_literal(literal.into());
@@ -328,21 +367,24 @@ impl<'a> Translator<'a> {
         let Some(letter) = self.rest.chars().next().filter(|c| "dDsSwWpP".contains(*c)) else {
             return Ok(None);
         };
-        self.next();
+        self.take_char();
         let mut is_negated = letter.is_ascii_uppercase();
         let items = match letter.to_ascii_lowercase() {
             'd' => "0-9".to_owned(),
             's' => r"\t\n\f\r ".to_owned(),
             'w' => "0-9A-Za-z_".to_owned(),
-            _ if self.skip("{") => {
-                is_negated ^= self.skip("^");
-                self.until("}")
-                    .and_then(unicode_class)
-                    .ok_or(SyntaxError::Class)?
-            },
+            // The letter is `p`. A Unicode class follows, as in `\pL`, `\p{Greek}` or `\p{^Greek}`.
             _ => {
-                let name = self.next().map(String::from).unwrap_or_default();
-                unicode_class(&name).ok_or(SyntaxError::Class)?
+                let class = if self.skip("{") {
+                    if self.skip("^") {
+                        is_negated = !is_negated;
+                    }
+                    self.take_until("}").and_then(unicode_class)
+                } else {
+                    let name = self.take_char().map(String::from).unwrap_or_default();
+                    unicode_class(&name)
+                };
+                class.ok_or(SyntaxError::Class)?
             },
         };
         Ok(Some(if is_negated {
@@ -362,7 +404,7 @@ impl<'a> Translator<'a> {
             self.rest = rest;
             return u32::from_str_radix(digits, 8).ok();
         }
-        let character = match self.next()? {
+        let character = match self.take_char()? {
             'x' => return self.hexadecimal(),
             'a' => '\x07',
             'f' => '\x0c',
@@ -379,14 +421,18 @@ impl<'a> Translator<'a> {
     /// Reads what follows `\x`: two digits, or any number of them in braces.
     fn hexadecimal(&mut self) -> Option<u32> {
         let digits = if self.skip("{") {
-            self.until("}")?
+            self.take_until("}")?
         } else {
             let (digits, rest) = self.rest.split_at_checked(2)?;
             self.rest = rest;
             digits
         };
         let code = u32::from_str_radix(digits, 16).ok()?;
-        (!digits.starts_with('+') && code <= char::MAX.into()).then_some(code)
+        // Rust accepts a plus sign before the digits, and Go does not.
+        if digits.starts_with('+') || code > u32::from(char::MAX) {
+            return None;
+        }
+        Some(code)
     }
 
     /// Translates what follows an opening bracket, and returns it without the brackets. Go has no nested classes and no
@@ -405,23 +451,31 @@ impl<'a> Translator<'a> {
         }
     }
 
+    /// Translates one item of a class: a POSIX class, an escaped class, a range or a character. It tries them in this order, and
+    /// goes back to `item_start` after each try.
     fn class_item(&mut self) -> Result<String> {
-        let before = self.rest;
+        let item_start = self.rest;
         if self.skip("[:")
-            && let Some(name) = self.until(":]")
+            && let Some(name) = self.take_until(":]")
         {
-            let is_known = POSIX_CLASSES.contains(&name.strip_prefix('^').unwrap_or(name));
-            return is_known
-                .then(|| format!("[:{name}:]"))
-                .ok_or(SyntaxError::Class);
+            let without_negation = name.strip_prefix('^').unwrap_or(name);
+            if !POSIX_CLASSES.contains(&without_negation) {
+                return Err(SyntaxError::Class);
+            }
+            return Ok(format!("[:{name}:]"));
         }
-        self.rest = before;
+        self.rest = item_start;
         if self.skip(r"\")
             && let Some(class) = self.escaped_class()?
         {
             return Ok(class);
         }
-        self.rest = before;
+        self.rest = item_start;
+        self.class_range()
+    }
+
+    /// Translates a range such as `a-z`, or a single character. A minus before the closing bracket begins no range.
+    fn class_range(&mut self) -> Result<String> {
         let first = self.class_character()?;
         let is_range = !self.rest.starts_with("-]") && self.skip("-");
         let last = if is_range {
@@ -436,11 +490,20 @@ impl<'a> Translator<'a> {
     }
 
     fn class_character(&mut self) -> Result<u32> {
-        match self.next().ok_or(SyntaxError::Bracket)? {
+        match self.take_char().ok_or(SyntaxError::Bracket)? {
             '\\' => self.escaped_character().ok_or(SyntaxError::Escape),
             literal => Ok(literal.into()),
         }
     }
+}
+
+/// Parses one count in braces. Returns `None` if Go does not take it for a number. One that overflows becomes `u32::MAX`.
+fn parse_count(digits: &str) -> Option<u32> {
+    let has_leading_zero = digits.starts_with('0') && digits != "0";
+    if digits.is_empty() || has_leading_zero || digits.contains(',') {
+        return None;
+    }
+    Some(digits.parse().unwrap_or(u32::MAX))
 }
 
 /// Writes a range of code points as an item of a class. Go lets it begin or end with a surrogate. No text contains
