@@ -17,11 +17,14 @@ use super::shape::Shape;
 pub(super) fn fields_of(shape: &Shape, value: &Value) -> FieldSet {
     let mut set = FieldSet::leaf(shape.is_atomic(value));
     for (step, values) in shape.parts(value) {
-        let part = if let [value] = values[..] {
-            let mut part = fields_of(shape.part(&step), value);
-            let is_empty = value.is_null() || value.as_object().is_some_and(Map::is_empty);
-            part.has_self |= is_empty || !shape.declares(&step);
-            part
+        let part = if let Some(part_value) = only(&values) {
+            let mut fields = fields_of(shape.part(&step), part_value);
+            let is_empty =
+                part_value.is_null() || part_value.as_object().is_some_and(Map::is_empty);
+            if is_empty || !shape.declares(&step) {
+                fields.has_self = true;
+            }
+            fields
         } else {
             // Several items of a list have the same key, so they are owned as one value.
             FieldSet::root()
@@ -70,16 +73,26 @@ fn compare(shape: &Shape, old: Option<&Value>, new: Option<&Value>) -> Changes {
     }
     let steps: BTreeSet<_> = old_parts.keys().chain(new_parts.keys()).collect();
     for step in steps {
-        let old = old_parts.get(step).map(Vec::as_slice).unwrap_or_default();
-        let new = new_parts.get(step).map(Vec::as_slice).unwrap_or_default();
-        let mut part = compare(shape.part(step), only(old), only(new));
-        // Several list items with the same key count as one atomic value.
-        let had_duplicates = old.len() > 1;
-        let has_duplicates = new.len() > 1;
-        part.written.has_self |= has_duplicates && old != new;
-        part.removed.has_self |= had_duplicates && !has_duplicates;
+        let old_values = old_parts.get(step).map(Vec::as_slice).unwrap_or_default();
+        let new_values = new_parts.get(step).map(Vec::as_slice).unwrap_or_default();
+        let part = compare_part(shape.part(step), old_values, new_values);
         changes.written.add_part(step.clone(), part.written);
         changes.removed.add_part(step.clone(), part.removed);
+    }
+    changes
+}
+
+/// Compares what two values have at one step. That is nothing, one value, or several list items with the same key, which count
+/// as one atomic value.
+fn compare_part(shape: &Shape, old: &[&Value], new: &[&Value]) -> Changes {
+    let mut changes = compare(shape, only(old), only(new));
+    let had_duplicates = old.len() > 1;
+    let has_duplicates = new.len() > 1;
+    if has_duplicates && old != new {
+        changes.written.has_self = true;
+    }
+    if had_duplicates && !has_duplicates {
+        changes.removed.has_self = true;
     }
     changes
 }

@@ -3,6 +3,8 @@
 //! The *parts* of a value are its fields or list items, and a [`Step`] identifies one of them. An *atomic* value has no
 //! parts, and is replaced as a whole. The [`Shape`] of the schema says which is which.
 
+use std::collections::VecDeque;
+
 use serde_json::{Map, Value};
 
 use super::field_set::{FieldSet, Step};
@@ -14,16 +16,16 @@ pub(super) fn merge(shape: &Shape, live: &Value, manifest: &Value) -> Value {
     if live_parts.is_empty() || shape.is_atomic(manifest) {
         return manifest.clone();
     }
-    let Value::Object(fields) = live else {
+    let Value::Object(live_fields) = live else {
         return merge_lists(shape, live, &live_parts, manifest);
     };
-    let mut fields = fields.clone();
+    let mut merged = live_fields.clone();
     for (step, value) in &shape.ordered_parts(manifest) {
         if let Step::Field(name) = step {
-            fields.insert(name.clone(), merge_part(shape, &live_parts, step, value));
+            merged.insert(name.clone(), merge_part(shape, &live_parts, step, value));
         }
     }
-    Value::Object(fields)
+    Value::Object(merged)
 }
 
 /// Merges one part of the manifest into the stored part with the same step. If there is none, or more than one, the
@@ -36,35 +38,72 @@ fn merge_part(shape: &Shape, live_parts: &Parts<'_>, step: &Step, given: &Value)
 }
 
 /// Merges two lists whose items have identities. The manifest's items get the manifest's order. Items that only the
-/// stored list has stay near their neighbours.
+/// stored list has stay near their neighbours. For example, the stored `[a, x, b, y]` and the manifest `[a, n, b]` give
+/// `[a, x, n, b, y]`.
 fn merge_lists(shape: &Shape, live: &Value, live_parts: &Parts<'_>, manifest: &Value) -> Value {
-    let given_items = shape.ordered_parts(manifest);
-    let given_parts = shape.parts(manifest);
-    let mut live_items = shape.ordered_parts(live).into_iter().peekable();
-    // The items that are in both lists, in the manifest's order.
-    let mut shared_items = given_items
+    let manifest_items = shape.ordered_parts(manifest);
+    let mut merger = ListMerger {
+        manifest_parts: shape.parts(manifest),
+        unread_live_items: shape.ordered_parts(live).into(),
+        list: Vec::new(),
+    };
+    // The items that are in both lists and are not merged yet, in the manifest's order.
+    let mut shared_steps = manifest_items
         .iter()
         .map(|(step, _)| step)
         .filter(|step| live_parts.contains_key(step))
         .peekable();
-    let mut list = Vec::new();
-    for (step, item) in &given_items {
-        // First copy the items that only the stored list has, up to this item or to the next shared one.
-        let next_shared = shared_items.peek().copied();
-        let is_due = |live_step: &Step| live_step == step || Some(live_step) != next_shared;
-        while let Some((live_step, live_item)) = live_items.next_if(|(next, _)| is_due(next)) {
-            if !given_parts.contains_key(&live_step) {
-                list.push(live_item.clone());
-            } else if live_step == *step || next_shared.is_none() {
-                break;
+    for (step, item) in &manifest_items {
+        let next_shared = shared_steps.peek().copied();
+        merger.copy_live_items_before(step, next_shared);
+        if next_shared == Some(step) {
+            shared_steps.next();
+        }
+        merger.list.push(merge_part(shape, live_parts, step, item));
+    }
+    merger.finish()
+}
+
+/// Reads a stored list from its start, and copies the items that the manifest does not have into the merged list.
+struct ListMerger<'a> {
+    manifest_parts: Parts<'a>,
+    unread_live_items: VecDeque<(Step, &'a Value)>,
+    /// The merged list so far.
+    list: Vec<Value>,
+}
+
+impl ListMerger<'_> {
+    /// Copies the stored items that belong before the manifest's item `current`. `next_shared` is the first item of the
+    /// manifest, from `current` on, that the stored list also has.
+    fn copy_live_items_before(&mut self, current: &Step, next_shared: Option<&Step>) {
+        while let Some((step, item)) = self.unread_live_items.pop_front() {
+            if step == *current {
+                return;
+            }
+            if next_shared == Some(&step) {
+                // `current` is new, and goes before this item. So this item stays unread until its own turn.
+                self.unread_live_items.push_front((step, item));
+                return;
+            }
+            let is_only_stored = !self.manifest_parts.contains_key(&step);
+            if is_only_stored {
+                self.list.push(item.clone());
+            } else if next_shared.is_none() {
+                // The manifest has moved this item to an earlier place, and has only new items left. `current` takes its place.
+                return;
             }
         }
-        shared_items.next_if_eq(&step);
-        list.push(merge_part(shape, live_parts, step, item));
     }
-    let remaining = live_items.filter(|(step, _)| !given_parts.contains_key(step));
-    list.extend(remaining.map(|(_, item)| item.clone()));
-    Value::Array(list)
+
+    /// Copies the stored items that are left, and returns the merged list.
+    fn finish(mut self) -> Value {
+        for (step, item) in self.unread_live_items {
+            if !self.manifest_parts.contains_key(&step) {
+                self.list.push(item.clone());
+            }
+        }
+        Value::Array(self.list)
+    }
 }
 
 /// Returns a copy of `value` without these fields.
@@ -72,17 +111,18 @@ pub(super) fn remove(shape: &Shape, value: &Value, fields: &FieldSet) -> Value {
     if !fields.has_parts() || shape.is_atomic(value) {
         return value.clone();
     }
+    // The value is an object or a list, so at most one of these two is filled.
     let mut object = Map::new();
     let mut list = Vec::new();
     for (step, part) in shape.ordered_parts(value) {
-        let part = match fields.part(&step) {
-            Some(fields) if fields.has_self => continue,
-            Some(fields) => remove(shape.part(&step), part, fields),
+        let remainder = match fields.part(&step) {
+            Some(to_remove) if to_remove.has_self => continue,
+            Some(to_remove) => remove(shape.part(&step), part, to_remove),
             None => part.clone(),
         };
         match step {
-            Step::Field(name) => drop(object.insert(name, part)),
-            Step::Keys(_) | Step::Item(_) | Step::Index(_) => list.push(part),
+            Step::Field(name) => drop(object.insert(name, remainder)),
+            Step::Keys(_) | Step::Item(_) | Step::Index(_) => list.push(remainder),
         }
     }
     if !list.is_empty() {

@@ -11,6 +11,7 @@ use super::compare::{Changes, fields_of};
 use super::field_set::FieldSet;
 use super::managers::{Managers, Owned};
 use super::merge::remove;
+use super::shape::Shape;
 use super::writer::Kind;
 
 /// Removes the abandoned fields from `merged`, which is the object after the merge, in `api_version`.
@@ -27,56 +28,103 @@ pub(super) fn prune(
     // The paths of the old fields are those of the version in which they were applied, so the work is done in that one.
     let version = &*last_applied.api_version;
     let shape = kind.shape(version)?;
-    let merged = kind.convert(merged, api_version, version)?;
-    let mut owned_by_version = BTreeMap::<&str, FieldSet>::new();
-    let mut all_owned = FieldSet::default();
-    for owned in managers.0.values() {
-        let in_version = owned_by_version.entry(&owned.api_version).or_default();
-        in_version.add(owned.fields.clone());
-        all_owned.add(owned.fields.clone());
-    }
-    let all_fields = shape.with_parents(&fields_of(shape, &merged));
-    // All fields that disappear if `removed` is removed. That includes the fields within them.
-    let lost_by_removing = |removed: &FieldSet| {
-        let remainder = remove(shape, &merged, removed);
-        all_fields.without(&shape.with_parents(&fields_of(shape, &remainder)))
+    let converted = kind.convert(merged, api_version, version)?;
+    let object = MergedObject {
+        kind,
+        version,
+        shape,
+        value: &converted,
+        all_fields: shape.with_parents(&fields_of(shape, &converted)),
     };
+
+    // A field is abandoned if it would go with the manager's old fields, and nobody owns it now.
     let last_fields = shape.with_parents(&last_applied.fields);
-    let mut abandoned = lost_by_removing(&last_fields).without(&shape.with_parents(&all_owned));
+    let owned_by_anybody = shape.with_parents(&fields_of_all(managers));
+    let mut abandoned = object
+        .lost_by_removing(&last_fields)
+        .without(&owned_by_anybody);
 
     // Managers in other versions can own the same fields at other paths. Those fields are not abandoned.
-    owned_by_version.remove(version);
-    for (other_version, owned) in owned_by_version {
-        let pruned = remove(shape, &merged, &abandoned);
-        let restored = restore_owned(kind, &merged, &pruned, version, other_version, &owned);
-        if let Some(restored) = restored {
-            let still_missing = Changes::between(shape, &merged, &restored).all();
+    for (other_version, owned) in fields_in_other_versions(managers, version) {
+        if let Some(restored) = object.remove_unless_owned(&abandoned, other_version, &owned) {
+            let still_missing = Changes::between(shape, object.value, &restored).all();
             abandoned = abandoned.intersection(&still_missing);
         }
     }
+
     // Fields that this manager never had stay, unless they are within one that it abandons.
-    let to_remove = lost_by_removing(&abandoned).intersection(&last_fields);
-    let pruned = remove(shape, &merged, &to_remove);
+    let to_remove = object
+        .lost_by_removing(&abandoned)
+        .intersection(&last_fields);
+    let pruned = remove(shape, object.value, &to_remove);
     Some(kind.convert(&pruned, version, api_version)?.into_owned())
 }
 
-/// Gives `pruned` back those fields of `merged` that are `owned` in the version `other`. Both objects and the result are in
-/// `version`. Returns `None` if `pruned` has lost none of them, or if a conversion fails.
-fn restore_owned(
-    kind: &dyn Kind,
-    merged: &Value,
-    pruned: &Value,
-    version: &str,
-    other: &str,
-    owned: &FieldSet,
-) -> Option<Value> {
-    let shape = kind.shape(other)?;
-    let merged = kind.convert(merged, version, other)?;
-    let pruned = kind.convert(pruned, version, other)?;
-    let lost = Changes::between(shape, &merged, &pruned).all();
-    if lost.intersection(owned).is_empty() {
-        return None;
+/// The fields of all managers together, whatever their versions are.
+fn fields_of_all(managers: &Managers) -> FieldSet {
+    let mut fields = FieldSet::default();
+    for owned in managers.0.values() {
+        fields.add(owned.fields.clone());
     }
-    let kept = remove(shape, &merged, &lost.without(&shape.with_parents(owned)));
-    Some(kind.convert(&kept, other, version)?.into_owned())
+    fields
+}
+
+/// The fields of all managers in each API version except `version`.
+fn fields_in_other_versions<'a>(
+    managers: &'a Managers,
+    version: &str,
+) -> BTreeMap<&'a str, FieldSet> {
+    let mut by_version = BTreeMap::<&str, FieldSet>::new();
+    for owned in managers.0.values() {
+        if owned.api_version != version {
+            let fields = by_version.entry(&owned.api_version).or_default();
+            fields.add(owned.fields.clone());
+        }
+    }
+    by_version
+}
+
+/// The object after the merge, in the API version in which it is pruned.
+struct MergedObject<'a> {
+    kind: &'a dyn Kind,
+    version: &'a str,
+    shape: &'a Shape,
+    value: &'a Value,
+    /// The fields of `value`, with parents such as `spec`.
+    all_fields: FieldSet,
+}
+
+impl MergedObject<'_> {
+    /// All fields that would disappear if `removed` were removed. That includes the fields within them.
+    fn lost_by_removing(&self, removed: &FieldSet) -> FieldSet {
+        let remainder = remove(self.shape, self.value, removed);
+        let remaining_fields = self.shape.with_parents(&fields_of(self.shape, &remainder));
+        self.all_fields.without(&remaining_fields)
+    }
+
+    /// Returns the object without the `abandoned` fields, except those that are `owned` at their paths in `other_version`.
+    /// Returns `None` if none of them is owned there, or if a conversion fails.
+    fn remove_unless_owned(
+        &self,
+        abandoned: &FieldSet,
+        other_version: &str,
+        owned: &FieldSet,
+    ) -> Option<Value> {
+        let pruned = remove(self.shape, self.value, abandoned);
+        // Comparing the object before and after the removal, both in the other version, gives the paths in that version.
+        let other_shape = self.kind.shape(other_version)?;
+        let before = self.kind.convert(self.value, self.version, other_version)?;
+        let after = self.kind.convert(&pruned, self.version, other_version)?;
+        let lost = Changes::between(other_shape, &before, &after).all();
+        if lost.intersection(owned).is_empty() {
+            return None;
+        }
+        let lost_and_unowned = lost.without(&other_shape.with_parents(owned));
+        let restored = remove(other_shape, &before, &lost_and_unowned);
+        Some(
+            self.kind
+                .convert(&restored, other_version, self.version)?
+                .into_owned(),
+        )
+    }
 }

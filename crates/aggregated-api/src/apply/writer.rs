@@ -100,56 +100,71 @@ impl Writer<'_> {
         force: bool,
         normalize: impl Fn(&mut Value),
     ) -> Result<Applied, ApiError> {
-        self.check(manifest)?;
-        let mut manifest = manifest.clone();
-        normalize(&mut manifest);
-        let manifest = &manifest;
-        let client_side = last_applied::unchanged_fields(self.shape, live, normalize);
+        self.check_manifest(manifest)?;
+        let mut normalized = manifest.clone();
+        normalize(&mut normalized);
+        let client_side_fields = last_applied::unchanged_fields(self.shape, live, normalize);
         if managers.is_empty() {
-            self.start_tracking(&mut managers, live, client_side.clone());
+            self.start_tracking(&mut managers, live, client_side_fields.clone());
         }
         self.fit_to_schema(&mut managers);
+
+        // This manager's entry is left out until the end, because it cannot conflict with itself.
         let applier = self.manager_for(Operation::Apply);
-        let last_applied_fields = managers.0.remove(&applier);
-        let mut owned = Owned {
-            fields: self.without_ignored(fields_of(self.shape, manifest)),
+        let old_entry = managers.0.remove(&applier);
+        let mut new_entry = Owned {
+            fields: self.without_ignored(fields_of(self.shape, &normalized)),
             api_version: self.api_version.to_owned(),
-            time: last_applied_fields.as_ref().and_then(|last| last.time),
+            time: old_entry.as_ref().and_then(|entry| entry.time),
         };
 
-        let mut object = merge(self.shape, live, manifest);
-        if let Some(last) = &last_applied_fields {
-            // Pruning must see the applier's new fields. The search for conflicts below must see only those of others.
-            managers.0.insert(applier.clone(), owned.clone());
-            let pruned = prune(self.kind, &object, self.api_version, last, &managers);
-            object = pruned.ok_or_else(|| not_convertible(&last.api_version))?;
+        let mut object = merge(self.shape, live, &normalized);
+        if let Some(old_entry) = &old_entry {
+            // Only pruning must see the new entry, so that it keeps what this manager still applies.
+            managers.0.insert(applier.clone(), new_entry.clone());
+            let pruned = prune(self.kind, &object, self.api_version, old_entry, &managers);
+            object = pruned.ok_or_else(|| not_convertible(&old_entry.api_version))?;
             managers.0.remove(&applier);
         }
 
-        let mut conflicts = self.take_changed_fields(&mut managers, live, &object);
-        if self.manager == last_applied::SERVER_SIDE {
-            // kubectl may take over what its own client-side apply has set.
-            let own = client_side.unwrap_or_default();
-            for fields in conflicts.values_mut() {
-                *fields = fields.without(&own);
-            }
-        }
+        let conflicts = self.take_changed_fields(&mut managers, live, &object);
         if !force {
-            conflicts::refuse(&conflicts)?;
+            self.refuse_conflicts(conflicts, client_side_fields)?;
         }
 
         if !are_equal(live, &object) {
-            owned.time = Some(self.now);
+            new_entry.time = Some(self.now);
         }
-        owned.fields = owned.fields.without(&UNOWNED);
-        managers.0.insert(applier, owned);
-        if self.manager == last_applied::SERVER_SIDE {
-            last_applied::update_annotation(&mut object, manifest);
+        new_entry.fields = new_entry.fields.without(&UNOWNED);
+        managers.0.insert(applier, new_entry);
+        if self.is_kubectl() {
+            last_applied::update_annotation(&mut object, &normalized);
         }
         Ok(Applied { object, managers })
     }
 
-    fn check(&self, manifest: &Value) -> Result<(), ApiError> {
+    /// Whether this manager is `kubectl apply --server-side`.
+    fn is_kubectl(&self) -> bool {
+        self.manager == last_applied::SERVER_SIDE
+    }
+
+    /// Fails with 409 if there is a conflict. kubectl may take over `client_side_fields`, which its own client-side apply has set.
+    fn refuse_conflicts(
+        &self,
+        mut conflicts: Conflicts,
+        client_side_fields: Option<FieldSet>,
+    ) -> Result<(), ApiError> {
+        if self.is_kubectl() {
+            let own_fields = client_side_fields.unwrap_or_default();
+            for fields in conflicts.values_mut() {
+                *fields = fields.without(&own_fields);
+            }
+        }
+        conflicts::refuse(&conflicts)
+    }
+
+    /// Fails with 400 if a manifest has `managedFields`, or does not fit the schema.
+    fn check_manifest(&self, manifest: &Value) -> Result<(), ApiError> {
         let metadata = &manifest["metadata"];
         if !metadata["managedFields"].is_null() {
             return Err(ApiError::bad_request("metadata.managedFields must be nil"));
@@ -172,33 +187,34 @@ impl Writer<'_> {
     /// then removes the fields that are not in the manifest, which would include the labels of others.
     fn start_tracking(&self, managers: &mut Managers, live: &Value, client_side: Option<FieldSet>) {
         let mut fields = self.changes(self.shape, &json!({}), live).written;
-        let named = |manager| Writer {
+        // An apply to the scale must not claim that all other fields were written there.
+        let subresource = if self.subresource == "scale" {
+            ""
+        } else {
+            self.subresource
+        };
+        let writer_named = |manager| Writer {
             manager,
-            // An apply to the scale must not claim that all other fields were written there.
-            subresource: if self.subresource == "scale" {
-                ""
-            } else {
-                self.subresource
-            },
+            subresource,
             ..*self
         };
-        if let Some(mut client_side) = client_side {
-            client_side.add(last_applied::annotation_field());
-            named(last_applied::CLIENT_SIDE)
-                .add_update(managers, &fields.intersection(&client_side));
-            fields = fields.without(&client_side);
+        if let Some(mut kubectl_fields) = client_side {
+            kubectl_fields.add(last_applied::annotation_field());
+            let kubectl = writer_named(last_applied::CLIENT_SIDE);
+            kubectl.add_update(managers, &fields.intersection(&kubectl_fields));
+            fields = fields.without(&kubectl_fields);
         }
-        named(BEFORE_FIRST_APPLY).add_update(managers, &fields);
+        writer_named(BEFORE_FIRST_APPLY).add_update(managers, &fields);
     }
 
     /// Removes the managers of versions that the kind does not have any more, and follows changes of its schema.
     fn fit_to_schema(&self, managers: &mut Managers) {
         managers.0.retain(|_, owned| {
-            let shape = self.kind.shape(&owned.api_version);
-            if let Some(shape) = shape {
-                owned.fields = shape.widen_to_atomic(&owned.fields);
-            }
-            shape.is_some()
+            let Some(shape) = self.kind.shape(&owned.api_version) else {
+                return false;
+            };
+            owned.fields = shape.widen_to_atomic(&owned.fields);
+            true
         });
     }
 
