@@ -52,8 +52,8 @@ struct RemoveRunningCall<K, V> {
 impl<K, V> Drop for RemoveRunningCall<K, V> {
     fn drop(&mut self) {
         let mut state = self.state.lock();
-        let call = state.running.get(&self.hash);
-        if call.is_some_and(|call| call.id == self.id) {
+        let registered = state.running.get(&self.hash);
+        if registered.is_some_and(|call| call.id == self.id) {
             state.running.remove(&self.hash);
         }
     }
@@ -110,20 +110,21 @@ where
         F: Future<Output = ReviewResult<V>> + Send + 'static,
     {
         let hash = self.hasher.hash_one(request);
+        // The block releases the lock before the call is awaited, because the call takes the same lock when it ends.
         let call = {
             let mut state = self.state.lock();
-            if let Some(value) = state.lookup(hash, &is_same_request, self.clock.elapsed()) {
+            if let Some(value) = state.get_unexpired(hash, &is_same_request, self.clock.elapsed()) {
                 return Ok(value);
             }
             match state.running_call(hash, &is_same_request) {
-                Some(call) => call,
+                Some(running) => running,
                 None => self.start_call(&mut state, hash, Arc::new(to_key()), review),
             }
         };
         call.await
     }
 
-    /// Registers a call that others can share. When it ends, it stores its result.
+    /// Creates the call for a request, and registers it in `state`, which the caller has locked, so that others can share it.
     fn start_call<F>(
         &self,
         state: &mut State<K, V>,
@@ -136,46 +137,60 @@ where
     {
         let id = state.next_id;
         state.next_id += 1;
-        let review = review(Arc::clone(&key));
-        let cache = Arc::clone(&self.state);
-        let clock = Arc::clone(&self.clock);
-        let generation_size = self.generation_size;
-        let stored = Arc::clone(&key);
-        let running = RemoveRunningCall {
-            state: Arc::clone(&self.state),
-            hash,
-            id,
-        };
-        let call = async move {
-            let result = review.await;
-            drop(running);
-            let mut state = cache.lock();
-            let (value, lifetime) = result?;
-            if let Some(lifetime) = lifetime {
-                let expires = clock.elapsed() + lifetime;
-                state.store(
-                    hash,
-                    Entry {
-                        key: stored,
-                        value: value.clone(),
-                        expires,
-                    },
-                    generation_size,
-                );
-            }
-            Ok(value)
-        }
-        .boxed()
-        .shared();
+        let answer = review(Arc::clone(&key));
+        let call = self
+            .store_when_answered(answer, Arc::clone(&key), hash, id)
+            .shared();
         if let Some(result) = call.downgrade() {
             state.running.insert(hash, RunningCall { key, id, result });
         }
         call
     }
+
+    /// Returns the future of the call `id`. It waits for `answer`, removes the call from the running ones, and caches the answer.
+    ///
+    /// The future locks the state, also when it is dropped. So never poll or drop it while the state is locked.
+    fn store_when_answered<F>(
+        &self,
+        answer: F,
+        key: Arc<K>,
+        hash: u64,
+        id: u64,
+    ) -> BoxFuture<'static, Result<V, AuthError>>
+    where
+        F: Future<Output = ReviewResult<V>> + Send + 'static,
+    {
+        let state_mutex = Arc::clone(&self.state);
+        let clock = Arc::clone(&self.clock);
+        let generation_size = self.generation_size;
+        let removal_guard = RemoveRunningCall {
+            state: Arc::clone(&self.state),
+            hash,
+            id,
+        };
+        Box::pin(async move {
+            let result = answer.await;
+            // Keep this order. Dropping the guard locks the state, so it would deadlock after the `lock()` below.
+            drop(removal_guard);
+            let mut state = state_mutex.lock();
+            let (value, lifetime) = result?;
+            if let Some(lifetime) = lifetime {
+                let expires = clock.elapsed() + lifetime;
+                let entry = Entry {
+                    key,
+                    value: value.clone(),
+                    expires,
+                };
+                state.store(hash, entry, generation_size);
+            }
+            Ok(value)
+        })
+    }
 }
 
 impl<K, V: Clone> State<K, V> {
-    fn lookup(
+    /// Returns the cached answer to a request. If it has expired, this removes it instead.
+    fn get_unexpired(
         &mut self,
         hash: u64,
         is_same_request: impl Fn(&K) -> bool,
@@ -190,6 +205,7 @@ impl<K, V: Clone> State<K, V> {
         is_same_request(&entry.key).then(|| entry.value.clone())
     }
 
+    /// Returns the call that is already under way for a request, if somebody still waits for it.
     fn running_call(
         &self,
         hash: u64,
@@ -203,6 +219,7 @@ impl<K, V: Clone> State<K, V> {
         }
     }
 
+    /// Adds an entry to the young generation. If that is full, it first becomes the old one.
     fn store(&mut self, hash: u64, entry: Entry<K, V>, generation_size: usize) {
         if self.young.len() >= generation_size && !self.young.contains_key(&hash) {
             self.old = std::mem::take(&mut self.young);
@@ -244,7 +261,7 @@ mod tests {
                 .cache
                 .get_or_review(
                     &request,
-                    |review| *review == request,
+                    |key| *key == request,
                     || request,
                     |_| {
                         self.times.fetch_add(1, Ordering::Relaxed);
@@ -291,12 +308,10 @@ mod tests {
     #[tokio::test]
     async fn a_call_that_nobody_waits_for_is_dropped() {
         let reviews = CountedReviews::new(8);
-        let silent = reviews.cache.get_or_review(
-            &1_u32,
-            |review| *review == 1,
-            || 1,
-            |_| std::future::pending(),
-        );
+        let silent =
+            reviews
+                .cache
+                .get_or_review(&1_u32, |key| *key == 1, || 1, |_| std::future::pending());
         assert!(futures::poll!(Box::pin(silent)).is_pending());
         assert_eq!(reviews.len(), 0);
         assert!(reviews.is_reviewed(1).await);

@@ -7,7 +7,7 @@ use std::{sync::Arc, time::Duration};
 use async_trait::async_trait;
 use data_encoding::BASE64URL_NOPAD;
 use http::{HeaderMap, header, request};
-use k8s_openapi::api::authentication::v1::{TokenReview, TokenReviewSpec};
+use k8s_openapi::api::authentication::v1::{TokenReview, TokenReviewSpec, TokenReviewStatus};
 use kube::Client;
 use runtime_kit::Clock;
 use sha2::{Digest, Sha256};
@@ -25,7 +25,7 @@ pub(crate) struct TokenReviewAuthenticator {
     client: Client,
     audiences: Vec<String>,
     /// The keys are digests, so that no token stays in memory.
-    cache: ReviewCache<[u8; 32], Result<User, Arc<str>>>,
+    cache: ReviewCache<[u8; 32], TokenResult>,
 }
 
 impl TokenReviewAuthenticator {
@@ -69,26 +69,31 @@ async fn review(
     token: String,
     audiences: Vec<String>,
 ) -> Result<(TokenResult, Option<Duration>), AuthError> {
-    let review = TokenReview {
+    let request = TokenReview {
         spec: TokenReviewSpec {
             token,
             audiences: (!audiences.is_empty()).then(|| audiences.clone()),
         },
         ..Default::default()
     };
-    let status = delegated_call::post(client, "TokenReview", &review)
+    let status = delegated_call::post(client, "TokenReview", &request)
         .await?
         .status
         .ok_or_else(|| AuthError::Unavailable {
             review: "TokenReview",
             cause: "the review has no status".into(),
         })?;
+    Ok((user_of(status, &audiences), Some(CACHE_TTL)))
+}
+
+/// Reads the user from the status of a review. The token must be for one of `audiences`, unless there are none.
+fn user_of(status: TokenReviewStatus, audiences: &[String]) -> TokenResult {
     if !status.authenticated.unwrap_or(false) {
         let why = status
             .error
             .filter(|error| !error.is_empty())
             .map_or_else(|| "the token is not valid".into(), Arc::from);
-        return Ok((Err(why), Some(CACHE_TTL)));
+        return Err(why);
     }
     // An API server that does not support audiences leaves the list empty. Accepting that would accept every
     // token of the cluster.
@@ -99,10 +104,7 @@ async fn review(
             .flatten()
             .any(|audience| audiences.contains(audience));
     if !has_audience {
-        return Ok((
-            Err("the token is for another audience".into()),
-            Some(CACHE_TTL),
-        ));
+        return Err("the token is for another audience".into());
     }
     let info = status.user.unwrap_or_default();
     let user = User {
@@ -112,19 +114,25 @@ async fn review(
         extra: info.extra.unwrap_or_default(),
     };
     if user.name.is_empty() {
-        return Ok((Err("the TokenReview names no user".into()), Some(CACHE_TTL)));
+        return Err("the TokenReview names no user".into());
     }
-    Ok((Ok(user), Some(CACHE_TTL)))
+    Ok(user)
 }
 
 /// The token in the header `Authorization`, or else in a WebSocket subprotocol. Returns `None` if there is none, or if the
 /// scheme is not Bearer.
 fn bearer_token(headers: &HeaderMap) -> Option<String> {
     if let Some(value) = headers.get(header::AUTHORIZATION) {
-        let (scheme, token) = value.to_str().ok()?.trim().split_once(' ')?;
-        let token = token.trim_start().split(' ').next().unwrap_or_default();
-        return (scheme.eq_ignore_ascii_case("bearer") && !token.is_empty())
-            .then(|| token.to_owned());
+        let (scheme, after_scheme) = value.to_str().ok()?.trim().split_once(' ')?;
+        let token = after_scheme
+            .trim_start()
+            .split(' ')
+            .next()
+            .unwrap_or_default();
+        if !scheme.eq_ignore_ascii_case("bearer") || token.is_empty() {
+            return None;
+        }
+        return Some(token.to_owned());
     }
     subprotocols(headers)
         .filter_map(|protocol| protocol.strip_prefix(TOKEN_SUBPROTOCOL))

@@ -31,17 +31,18 @@ pub(super) fn validation(
     authorized: &AuthorizedRequest,
     max_values: usize,
 ) -> Option<Box<Validation>> {
-    validation_with(admission, request, |is_delete| {
-        options(authorized, is_delete, max_values)
+    validation_with(admission, request, || match request.verb {
+        "delete" | "deletecollection" => delete_options(authorized, max_values),
+        _ => options_from_query(&authorized.info.query, &WRITE_OPTIONS),
     })
 }
 
-/// Like [`validation`], for a caller that builds the options itself. `options` is called only if a policy or webhook can
-/// match, and its argument says whether the request deletes.
+/// Like [`validation`], for a caller that builds the options itself. `build_options` is called only if a policy or webhook
+/// can match.
 pub(super) fn validation_with(
     admission: &Arc<ValidatingAdmission>,
     request: &ResourceRequest,
-    options: impl FnOnce(bool) -> Map<String, Value>,
+    build_options: impl FnOnce() -> Map<String, Value>,
 ) -> Option<Box<Validation>> {
     let operations: &[Operation] = match request.verb {
         "create" => &[Operation::Create],
@@ -63,11 +64,10 @@ pub(super) fn validation_with(
     if !is_concerned {
         return None;
     }
-    let is_delete = operations == [Operation::Delete];
     Some(Box::new(Validation {
         admission: Arc::clone(admission),
         subresource: request.subresource.clone(),
-        options: options(is_delete),
+        options: build_options(),
     }))
 }
 
@@ -85,29 +85,38 @@ fn option_from_query(query: &Query, name: &str) -> Option<Value> {
     }
 }
 
-/// The options of a request, as policies and webhooks see them. The handler refuses invalid ones before admission.
-fn options(request: &AuthorizedRequest, is_delete: bool, max_values: usize) -> Map<String, Value> {
-    let names: &[&str] = if is_delete {
-        &DELETE_OPTIONS
-    } else {
-        &WRITE_OPTIONS
+/// Those of the options `names` that a query has.
+fn options_from_query(query: &Query, names: &[&str]) -> Map<String, Value> {
+    let mut options = Map::new();
+    for &name in names {
+        if let Some(value) = option_from_query(query, name) {
+            options.insert(name.to_owned(), value);
+        }
+    }
+    options
+}
+
+/// The options of a delete. They are in its body if it has one, and otherwise in the query.
+fn delete_options(request: &AuthorizedRequest, max_values: usize) -> Map<String, Value> {
+    let Some(body) = decode_body(request, max_values) else {
+        return options_from_query(&request.info.query, &DELETE_OPTIONS);
     };
-    // The options of a delete are in its body, if it has one. All others are in the query.
-    let has_options_in_body = is_delete && !request.body.is_empty();
-    let body = body_format(&request.parts.headers)
-        .ok()
-        .filter(|_| has_options_in_body)
-        .and_then(|format| decode(&request.body, format, max_values).ok());
-    let option = |name: &str| match &body {
-        Some(body) => body
-            .value
-            .get(name)
-            .filter(|value| !value.is_null())
-            .cloned(),
-        None => option_from_query(&request.info.query, name),
-    };
-    names
-        .iter()
-        .filter_map(|&name| Some((name.to_owned(), option(name)?)))
-        .collect()
+    let mut options = Map::new();
+    for name in DELETE_OPTIONS {
+        let value = &body[name];
+        if !value.is_null() {
+            options.insert(name.to_owned(), value.clone());
+        }
+    }
+    options
+}
+
+/// Decodes the body. Returns `None` if it is empty or invalid. The handler refuses an invalid one before admission.
+fn decode_body(request: &AuthorizedRequest, max_values: usize) -> Option<Value> {
+    if request.body.is_empty() {
+        return None;
+    }
+    let format = body_format(&request.parts.headers).ok()?;
+    let decoded = decode(&request.body, format, max_values).ok()?;
+    Some(decoded.value)
 }

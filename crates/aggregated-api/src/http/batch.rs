@@ -74,6 +74,12 @@ impl ItemCounter {
         }
         Ok(Self { items })
     }
+
+    /// Counts one item.
+    fn count(&self, resource: &str, subresource: &str, code: StatusCode) {
+        let labels = [resource, subresource, code.as_str()];
+        self.items.with_label_values(&labels).inc();
+    }
 }
 
 /// One request in a batch: a create on a subresource of the object `name`.
@@ -96,7 +102,7 @@ struct Batch<'a> {
     authorized: &'a AuthorizedRequest,
     options: WriteOptions,
     /// The part of [`SHARED_BYTES`] that each item has.
-    share: usize,
+    bytes_per_item: usize,
 }
 
 impl Router {
@@ -113,41 +119,30 @@ impl Router {
         let options = WriteOptions::parse(&authorized.info.query, "CreateOptions", is_apply)?;
         let format = body_format(&authorized.parts.headers)?;
         let max_values = self.max_values.saturating_add(MAX_ITEMS * VALUES_PER_ITEM);
-        let mut body = decode(&authorized.body, format, max_values)?.value;
-        check_fields(&body)?;
-        let items = match body.get_mut("items").map(Value::take) {
-            Some(Value::Array(items)) if items.len() <= MAX_ITEMS => items,
-            Some(_) | None => {
-                let why = format!("items: must be a list of at most {MAX_ITEMS} requests");
-                return Err(ApiError::bad_request(why));
-            },
-        };
-        let batch = &Batch {
+        let items = items_of(decode(&authorized.body, format, max_values)?.value)?;
+        let batch = Batch {
             router: self,
             served,
             request,
             authorized,
             options,
-            share: SHARED_BYTES / items.len().max(1),
+            bytes_per_item: SHARED_BYTES / items.len().max(1),
         };
-        let mut answers = vec![Value::Null; items.len()];
-        let mut by_name = BTreeMap::<String, Vec<(usize, Value)>>::new();
-        for (index, item) in items.into_iter().enumerate() {
-            let name = item["name"].as_str().unwrap_or_default().to_owned();
-            by_name.entry(name).or_default().push((index, item));
-        }
-        let objects: Vec<_> = by_name
-            .into_values()
-            .map(|items| batch.answer_in_order(items))
-            .collect();
-        let mut done = futures::stream::iter(objects).buffer_unordered(CONCURRENT_OBJECTS);
-        while let Some(of_object) = done.next().await {
-            for (index, answer) in of_object {
-                answers[index] = answer;
-            }
-        }
+        let answers = batch.answer_all(items).await;
         let body = Map::from_iter([("items".to_owned(), answers.into())]);
         value(StatusCode::CREATED, &body.into(), representation)
+    }
+}
+
+/// Checks the body of a batch, and returns its items. Each item is checked later, so that it can fail alone.
+fn items_of(mut body: Value) -> Result<Vec<Value>, ApiError> {
+    check_fields(&body)?;
+    match body.get_mut("items").map(Value::take) {
+        Some(Value::Array(items)) if items.len() <= MAX_ITEMS => Ok(items),
+        Some(_) | None => {
+            let why = format!("items: must be a list of at most {MAX_ITEMS} requests");
+            Err(ApiError::bad_request(why))
+        },
     }
 }
 
@@ -168,6 +163,27 @@ fn check_fields(body: &Value) -> Result<(), ApiError> {
 }
 
 impl Batch<'_> {
+    /// Groups the items by their object, and carries out the groups concurrently. Returns the answers in the order of the items.
+    async fn answer_all(&self, items: Vec<Value>) -> Vec<Value> {
+        let mut answers = vec![Value::Null; items.len()];
+        let mut items_by_object = BTreeMap::<String, Vec<(usize, Value)>>::new();
+        for (index, item) in items.into_iter().enumerate() {
+            let name = item["name"].as_str().unwrap_or_default().to_owned();
+            items_by_object.entry(name).or_default().push((index, item));
+        }
+        let groups: Vec<_> = items_by_object
+            .into_values()
+            .map(|group| self.answer_in_order(group))
+            .collect();
+        let mut running = futures::stream::iter(groups).buffer_unordered(CONCURRENT_OBJECTS);
+        while let Some(answers_of_group) = running.next().await {
+            for (index, answer) in answers_of_group {
+                answers[index] = answer;
+            }
+        }
+        answers
+    }
+
     /// Carries out items one after the other. Each item and its answer come with the item's index in the batch.
     async fn answer_in_order(&self, items: Vec<(usize, Value)>) -> Vec<(usize, Value)> {
         let mut answers = Vec::new();
@@ -178,10 +194,10 @@ impl Batch<'_> {
     }
 
     /// Carries out one item, and counts it. A malformed item counts without a subresource.
-    async fn answer(&self, item: Value) -> Value {
+    async fn answer(&self, raw_item: Value) -> Value {
         let resource = &self.served.kind.info().resource;
         let warnings = Warnings::default();
-        let (subresource, result) = match self.parse(item) {
+        let (subresource_label, result) = match self.parse(raw_item) {
             Ok((item, subresource)) => {
                 let name = item.name.clone();
                 let result = self
@@ -195,26 +211,25 @@ impl Batch<'_> {
         };
         let (code, body) = match result {
             Ok(body) => (StatusCode::CREATED, body),
-            Err(error) => {
-                let fits = error.to_json().len() <= self.share;
-                let error = if fits { error } else { error.brief() };
-                let status = serde_json::from_slice(&error.to_json());
-                (error.code(), status.unwrap_or_default())
-            },
+            Err(error) => (error.code(), self.status_of(error)),
         };
-        let labels = [resource.resource.as_str(), subresource, code.as_str()];
         self.router
             .batch_items
-            .items
-            .with_label_values(&labels)
-            .inc();
+            .count(&resource.resource, subresource_label, code);
         let mut answer = json!({"code": code.as_u16()});
         answer["body"] = body;
-        let warnings = limit(warnings.take(), self.share);
-        if !warnings.is_empty() {
-            answer["warnings"] = warnings.into();
+        let warning_texts = limit(warnings.take(), self.bytes_per_item);
+        if !warning_texts.is_empty() {
+            answer["warnings"] = warning_texts.into();
         }
         answer
+    }
+
+    /// The `Status` object of an item's error. It is shortened if it does not fit into the item's part of the response.
+    fn status_of(&self, error: ApiError) -> Value {
+        let fits = error.to_json().len() <= self.bytes_per_item;
+        let reported = if fits { error } else { error.brief() };
+        serde_json::from_slice(&reported.to_json()).unwrap_or_default()
     }
 
     /// Logs a failed item, which the audit log does not show. 404 and 409 are routine, and are not logged. Any other client
@@ -247,21 +262,22 @@ impl Batch<'_> {
     }
 
     /// Reads an item, and finds its subresource among those that can be batched.
-    fn parse(&self, item: Value) -> Result<(Item, &ServedSubresource), ApiError> {
+    fn parse(&self, raw_item: Value) -> Result<(Item, &ServedSubresource), ApiError> {
         let description = &self.served.description;
-        let item: Item = serde_json::from_value(item)
+        let item: Item = serde_json::from_value(raw_item)
             .map_err(|error| ApiError::bad_request(format!("the item is invalid: {error}")))?;
         if item.name.is_empty() || !path_segment_errors(&item.name).is_empty() {
             return Err(ApiError::bad_request("name: must be the name of an object"));
         }
-        let subresource = description.subresource(&item.subresource);
-        let Some(subresource) =
-            subresource.filter(|found| description.batched.contains(&found.name))
-        else {
-            let why = format!("subresource: must be one of {:?}", description.batched);
-            return Err(ApiError::bad_request(why));
-        };
-        Ok((item, subresource))
+        match description.subresource(&item.subresource) {
+            Some(subresource) if description.batched.contains(&subresource.name) => {
+                Ok((item, subresource))
+            },
+            Some(_) | None => {
+                let why = format!("subresource: must be one of {:?}", description.batched);
+                Err(ApiError::bad_request(why))
+            },
+        }
     }
 
     /// Authorizes an item and runs it as a single create on its subresource. Returns the body of the response.
@@ -287,9 +303,38 @@ impl Batch<'_> {
         let body = Value::Object(item.body);
         check_subresource_body(&body, &subresource.kind, &kind.info().api_version, name)?;
         let dry_run = item.dry_run || self.options.dry_run;
-        let options = |_| Map::from_iter(dry_run.then(|| ("dryRun".to_owned(), json!(["All"]))));
+        let ctx = self.context(&request, dry_run, warnings);
+        let decoded = Decoded {
+            value: body,
+            duplicates: Vec::new(),
+        };
+        let write = WriteRequest::CreateSubresource(subresource.name, decoded);
+        let field_validation = self.options.field_validation;
+        match kind
+            .write(&ctx, &*router.namespaces, name, field_validation, write)
+            .await?
+        {
+            WriteResponse::Subresource(response) => Ok(response),
+            WriteResponse::Stored(_) | WriteResponse::Created(_) | WriteResponse::Deleted(_) => {
+                Err(ApiError::method_not_allowed())
+            },
+        }
+    }
+
+    /// The context that an item would have as the single `request`.
+    fn context(&self, request: &ResourceRequest, dry_run: bool, warnings: Warnings) -> RequestCtx {
+        let Self {
+            router, authorized, ..
+        } = self;
+        let admission_options = || {
+            let mut options = Map::new();
+            if dry_run {
+                options.insert("dryRun".to_owned(), json!(["All"]));
+            }
+            options
+        };
         let admission = router.admission.as_ref();
-        let ctx = RequestCtx {
+        RequestCtx {
             user: Arc::clone(&authorized.user),
             namespace: request.namespace.clone(),
             dry_run,
@@ -297,27 +342,12 @@ impl Batch<'_> {
             clock: Arc::clone(&router.clock),
             deadline: authorized.deadline,
             validation: admission
-                .and_then(|admission| validation_with(admission, &request, options)),
+                .and_then(|admission| validation_with(admission, request, admission_options)),
             authorizer: Arc::clone(&router.authorizer),
             warnings,
             field_manager: field_manager(&authorized.info.query, &authorized.parts.headers),
             max_values: router.max_values,
             kept: Mutex::default(),
-        };
-        let body = Decoded {
-            value: body,
-            duplicates: Vec::new(),
-        };
-        let write = WriteRequest::CreateSubresource(subresource.name, body);
-        let field_validation = self.options.field_validation;
-        match kind
-            .write(&ctx, &*router.namespaces, name, field_validation, write)
-            .await?
-        {
-            WriteResponse::Subresource(body) => Ok(body),
-            WriteResponse::Stored(_) | WriteResponse::Created(_) | WriteResponse::Deleted(_) => {
-                Err(ApiError::method_not_allowed())
-            },
         }
     }
 }

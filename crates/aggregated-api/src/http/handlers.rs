@@ -149,23 +149,44 @@ fn check_route<'a>(
     info: &ResourceInfo,
     served: &'a ServedKind,
 ) -> Result<Option<&'a ServedSubresource>, ApiError> {
-    let name = &request.name;
-    let verb = request.verb;
-    if request.namespaced && !info.namespaced {
-        return Err(ApiError::unknown_resource());
-    }
-    // Without a namespace in the path, a namespaced kind can only be listed and watched.
-    if info.namespaced && !request.namespaced {
-        if !name.is_empty() {
+    check_namespace(request, info)?;
+    let subresource = check_verb(request, served)?;
+    check_name(request)?;
+    Ok(subresource)
+}
+
+/// Checks that the path has a namespace if, and only if, the request needs one.
+fn check_namespace(request: &ResourceRequest, info: &ResourceInfo) -> Result<(), ApiError> {
+    let path_has_namespace = request.namespaced;
+    if !info.namespaced {
+        if path_has_namespace {
             return Err(ApiError::unknown_resource());
         }
-        if !matches!(verb, "list" | "watch") {
+        return Ok(());
+    }
+    // Without a namespace, a namespaced kind can only be listed and watched.
+    let needs_namespace = !matches!(request.verb, "list" | "watch");
+    if !path_has_namespace {
+        if !request.name.is_empty() {
+            return Err(ApiError::unknown_resource());
+        }
+        if needs_namespace {
             return Err(ApiError::method_not_allowed());
         }
     }
-    if request.namespaced && request.namespace.is_empty() && !matches!(verb, "list" | "watch") {
+    if needs_namespace && request.namespace.is_empty() {
         return Err(ApiError::bad_request("Namespace parameter required."));
     }
+    Ok(())
+}
+
+/// Checks that the resource, or the subresource in the path, has the request's verb. Returns that subresource.
+fn check_verb<'a>(
+    request: &ResourceRequest,
+    served: &'a ServedKind,
+) -> Result<Option<&'a ServedSubresource>, ApiError> {
+    let name = &request.name;
+    let verb = request.verb;
     let subresource = served.subresource(&request.subresource);
     let allowed = if request.subresource.is_empty() {
         let path_fits_verb = match verb {
@@ -181,15 +202,22 @@ fn check_route<'a>(
     if !allowed {
         return Err(ApiError::method_not_allowed());
     }
-    if !name.is_empty() && !matches!(verb, "create" | "watch") {
-        let errors = path_segment_errors(name);
-        if !errors.is_empty() {
-            let why = errors.join(";");
-            let message = format!("Name parameter invalid: {name:?}: {why}");
-            return Err(ApiError::bad_request(message));
-        }
-    }
     Ok(subresource)
+}
+
+/// Checks that the name in the path is valid. Creates and watches are exempt.
+fn check_name(request: &ResourceRequest) -> Result<(), ApiError> {
+    let name = &request.name;
+    if name.is_empty() || matches!(request.verb, "create" | "watch") {
+        return Ok(());
+    }
+    let errors = path_segment_errors(name);
+    if errors.is_empty() {
+        return Ok(());
+    }
+    let why = errors.join(";");
+    let message = format!("Name parameter invalid: {name:?}: {why}");
+    Err(ApiError::bad_request(message))
 }
 
 /// A request other than a watch.
@@ -231,7 +259,7 @@ impl Call<'_> {
             Some(n) => ReadAt::NotOlderThan(n),
         };
         let entry = self.resource.get(&self.ctx, self.name, read_at).await?;
-        self.object(StatusCode::OK, &entry, representation)
+        self.respond_with_object(StatusCode::OK, &entry, representation)
     }
 
     async fn list(&self) -> HandlerResult {
@@ -243,7 +271,7 @@ impl Call<'_> {
 
     async fn create(&mut self) -> HandlerResult {
         let representation = self.representation.clone()?;
-        let field_validation = self.write_options("CreateOptions")?;
+        let field_validation = self.adopt_write_options("CreateOptions")?;
         let body = self.decode_body()?;
         let request = WriteRequest::Create(body);
         let response = self.write(field_validation, request).await?;
@@ -259,7 +287,7 @@ impl Call<'_> {
                 info.resource
             )));
         }
-        let field_validation = self.write_options("CreateOptions")?;
+        let field_validation = self.adopt_write_options("CreateOptions")?;
         let body = if self.body.is_empty() {
             Decoded {
                 value: json!({}),
@@ -277,7 +305,7 @@ impl Call<'_> {
 
     async fn update(&mut self) -> HandlerResult {
         let representation = self.representation.clone()?;
-        let field_validation = self.write_options("UpdateOptions")?;
+        let field_validation = self.adopt_write_options("UpdateOptions")?;
         let body = self.decode_body()?;
         if self.part == Part::Scale {
             let (group, version) = scale::GROUP_VERSION;
@@ -292,7 +320,8 @@ impl Call<'_> {
     async fn patch(&mut self) -> HandlerResult {
         let format = PatchFormat::from_headers(self.headers)?;
         let representation = self.representation.clone()?;
-        let field_validation = self.parse_options("PatchOptions", format == PatchFormat::Apply)?;
+        let is_apply = format == PatchFormat::Apply;
+        let field_validation = self.adopt_options("PatchOptions", is_apply)?;
         let body = &self.body;
         let max_values = self.ctx.max_values;
         let change = match format {
@@ -312,7 +341,7 @@ impl Call<'_> {
 
     async fn delete(&mut self) -> HandlerResult {
         let representation = self.representation.clone()?;
-        let options = self.delete_options()?;
+        let options = self.adopt_delete_options()?;
         let expects_accepted = options.expects_accepted;
         let request = WriteRequest::Delete(options);
         let response = self.write(FieldValidation::Ignore, request).await?;
@@ -329,7 +358,7 @@ impl Call<'_> {
     async fn delete_collection(&mut self) -> HandlerResult {
         let representation = self.representation.clone()?;
         let list_options = self.list_options()?;
-        let options = self.delete_options()?;
+        let options = self.adopt_delete_options()?;
         let page = self.resource.list(&self.ctx, &list_options).await?;
         for entry in &page.entries {
             entry.namespace.as_ref().clone_into(&mut self.ctx.namespace);
@@ -360,15 +389,15 @@ impl Call<'_> {
         ListOptions::parse(self.query, is_watch, selectable)
     }
 
-    /// Reads the options of a create or update, as [`Self::parse_options`] does.
-    fn write_options(&mut self, kind: &str) -> Result<FieldValidation, ApiError> {
+    /// Reads the options of a create or update, as [`Self::adopt_options`] does.
+    fn adopt_write_options(&mut self, kind: &str) -> Result<FieldValidation, ApiError> {
         let is_apply = false;
-        self.parse_options(kind, is_apply)
+        self.adopt_options(kind, is_apply)
     }
 
     /// Reads the options of a write from the query. It puts the field manager and `dryRun` into the context, and returns
     /// `fieldValidation`. `kind` is the name of the options in error messages.
-    fn parse_options(&mut self, kind: &str, is_apply: bool) -> Result<FieldValidation, ApiError> {
+    fn adopt_options(&mut self, kind: &str, is_apply: bool) -> Result<FieldValidation, ApiError> {
         let options = WriteOptions::parse(self.query, kind, is_apply)?;
         self.ctx.field_manager = field_manager(self.query, self.headers);
         self.ctx.dry_run = options.dry_run;
@@ -376,7 +405,7 @@ impl Call<'_> {
     }
 
     /// Reads the options of a delete, and puts `dryRun` into the context.
-    fn delete_options(&mut self) -> Result<DeleteOptions, ApiError> {
+    fn adopt_delete_options(&mut self) -> Result<DeleteOptions, ApiError> {
         let options = delete_options(self.query, &self.body, self.headers, self.ctx.max_values)?;
         self.ctx.dry_run = options.dry_run;
         Ok(options)
@@ -407,9 +436,11 @@ impl Call<'_> {
     ) -> HandlerResult {
         let info = self.resource.info();
         match response {
-            WriteResponse::Stored(entry) => self.object(status, &entry, representation),
+            WriteResponse::Stored(entry) => {
+                self.respond_with_object(status, &entry, representation)
+            },
             WriteResponse::Created(entry) => {
-                self.object(StatusCode::CREATED, &entry, representation)
+                self.respond_with_object(StatusCode::CREATED, &entry, representation)
             },
             WriteResponse::Deleted(entry) => {
                 let plain = Representation {
@@ -423,7 +454,7 @@ impl Call<'_> {
     }
 
     /// Responds with an object, or with its scale for the subresource `scale`.
-    fn object(
+    fn respond_with_object(
         &self,
         status: StatusCode,
         entry: &Entry,

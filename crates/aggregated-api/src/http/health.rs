@@ -13,6 +13,7 @@ pub type ReadyCheck = Arc<dyn Fn() -> Result<(), String> + Send + Sync>;
 
 /// Name of the check that always passes.
 const PING: &str = "ping";
+const ENDPOINTS: [&str; 3] = ["healthz", "livez", "readyz"];
 
 /// The checks of a server. `/livez` and `/healthz` have only `ping`.
 pub(super) struct Health {
@@ -48,19 +49,19 @@ impl Health {
 
     /// The paths of the three endpoints and of each of their checks, such as `/readyz/ping`.
     pub(super) fn paths(&self) -> Vec<String> {
-        ["healthz", "livez", "readyz"]
-            .into_iter()
-            .flat_map(|name| {
-                let each = self.checks(name).iter();
-                std::iter::once(format!("/{name}"))
-                    .chain(each.map(move |(check, _)| format!("/{name}/{check}")))
-            })
-            .collect()
+        let mut paths = Vec::new();
+        for endpoint in ENDPOINTS {
+            paths.push(format!("/{endpoint}"));
+            for (name, _) in self.checks_of(endpoint) {
+                paths.push(format!("/{endpoint}/{name}"));
+            }
+        }
+        paths
     }
 
-    /// The checks of the endpoint with this name: all for `readyz`, and otherwise only `ping`.
-    fn checks(&self, name: &str) -> &[(String, ReadyCheck)] {
-        if name == "readyz" {
+    /// The checks of an endpoint: all for `readyz`, and otherwise only `ping`.
+    fn checks_of(&self, endpoint: &str) -> &[(String, ReadyCheck)] {
+        if endpoint == "readyz" {
             &self.checks
         } else {
             self.checks.get(..1).unwrap_or_default()
@@ -70,64 +71,80 @@ impl Health {
     /// Responds for a whole endpoint, such as `/readyz`, or for a single check, such as `/readyz/ping`. Returns `None` for
     /// any other path.
     pub(super) fn respond(&self, path: &str, query: &Query) -> Option<Response<Body>> {
-        let path = path.strip_prefix('/')?;
-        let (name, single) = path
-            .split_once('/')
-            .map_or((path, None), |(name, check)| (name, Some(check)));
-        if !matches!(name, "healthz" | "livez" | "readyz") {
+        let relative = path.strip_prefix('/')?;
+        let (endpoint, check_name) = match relative.split_once('/') {
+            Some((endpoint, check_name)) => (endpoint, Some(check_name)),
+            None => (relative, None),
+        };
+        if !ENDPOINTS.contains(&endpoint) {
             return None;
         }
-        let checks = self.checks(name);
-        match single {
-            None => Some(run_all(name, checks, query)),
-            Some(single) => checks
-                .iter()
-                .find(|(check, _)| check == single)
-                .map(|(_, check)| match check() {
-                    Ok(()) => text(StatusCode::OK, "ok".to_owned()),
-                    Err(why) => failed(format!("internal server error: {why}\n")),
-                }),
+        let checks = self.checks_of(endpoint);
+        match check_name {
+            None => Some(run_all(endpoint, checks, query)),
+            Some(name) => find_check(checks, name).map(run_one),
         }
     }
 }
 
-/// Runs all checks of the endpoint `name`. The request needs no authorization, so the reasons of failures go only to the log.
-fn run_all(name: &str, checks: &[(String, ReadyCheck)], query: &Query) -> Response<Body> {
+fn find_check<'a>(checks: &'a [(String, ReadyCheck)], wanted: &str) -> Option<&'a ReadyCheck> {
+    let (_, check) = checks.iter().find(|(name, _)| name == wanted)?;
+    Some(check)
+}
+
+/// Runs a single check. The response has the reason of a failure.
+fn run_one(check: &ReadyCheck) -> Response<Body> {
+    match check() {
+        Ok(()) => text(StatusCode::OK, "ok".to_owned()),
+        Err(why) => failed(format!("internal server error: {why}\n")),
+    }
+}
+
+/// Runs all checks of an endpoint. The request needs no authorization, so the reasons of failures go only to the log.
+fn run_all(endpoint: &str, checks: &[(String, ReadyCheck)], query: &Query) -> Response<Body> {
     let excluded: Vec<_> = query.all("exclude").collect();
     let mut lines = String::new();
     let mut has_failed = false;
-    for (name_of_check, check) in checks {
-        let line = if excluded.contains(&name_of_check.as_str()) {
-            format!("[+]{name_of_check} excluded: ok\n")
+    for (name, check) in checks {
+        let line = if excluded.contains(&name.as_str()) {
+            format!("[+]{name} excluded: ok\n")
         } else if let Err(why) = check() {
-            tracing::info!(check = name_of_check, why, "{name} check failed");
+            tracing::info!(check = name, why, "{endpoint} check failed");
             has_failed = true;
-            format!("[-]{name_of_check} failed: reason withheld\n")
+            format!("[-]{name} failed: reason withheld\n")
         } else {
-            format!("[+]{name_of_check} ok\n")
+            format!("[+]{name} ok\n")
         };
         lines.push_str(&line);
     }
-    let mut unknown: Vec<_> = excluded
-        .iter()
-        .filter(|name| !checks.iter().any(|(check, _)| check == *name))
-        .map(|name| format!("{name:?}"))
-        .collect();
-    if !unknown.is_empty() {
-        unknown.sort();
-        unknown.dedup();
-        let unknown = unknown.join(",");
-        let line =
-            format!("warn: some health checks cannot be excluded: no matches for {unknown}\n");
-        lines.push_str(&line);
+    if let Some(warning) = warning_of_unknown(checks, &excluded) {
+        lines.push_str(&warning);
     }
     if has_failed {
-        return failed(format!("{lines}{name} check failed\n"));
+        return failed(format!("{lines}{endpoint} check failed\n"));
     }
     if query.get("verbose").is_none() {
         return text(StatusCode::OK, "ok".to_owned());
     }
-    text(StatusCode::OK, format!("{lines}{name} check passed\n"))
+    text(StatusCode::OK, format!("{lines}{endpoint} check passed\n"))
+}
+
+/// The line that names those of the `excluded` checks which do not exist, if there are any.
+fn warning_of_unknown(checks: &[(String, ReadyCheck)], excluded: &[&str]) -> Option<String> {
+    let mut unknown: Vec<_> = excluded
+        .iter()
+        .filter(|name| find_check(checks, name).is_none())
+        .map(|name| format!("{name:?}"))
+        .collect();
+    if unknown.is_empty() {
+        return None;
+    }
+    unknown.sort();
+    unknown.dedup();
+    let names = unknown.join(",");
+    Some(format!(
+        "warn: some health checks cannot be excluded: no matches for {names}\n"
+    ))
 }
 
 fn failed(body: String) -> Response<Body> {

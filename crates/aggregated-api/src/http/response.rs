@@ -27,11 +27,16 @@ pub(super) type HandlerResult = Result<Response<Body>, ApiError>;
 
 /// Responds with a body that is already encoded as JSON.
 pub(super) fn json_bytes(status: StatusCode, body: Bytes) -> Response<Body> {
+    encoded(status, "application/json", body)
+}
+
+/// Responds with a body that is already encoded in `media_type`.
+fn encoded(status: StatusCode, media_type: &'static str, body: Bytes) -> Response<Body> {
     let mut response = Response::new(Body::from(body));
     *response.status_mut() = status;
     response
         .headers_mut()
-        .insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
+        .insert(CONTENT_TYPE, HeaderValue::from_static(media_type));
     response
 }
 
@@ -44,44 +49,38 @@ pub(super) fn value(
     value: &Value,
     representation: Representation,
 ) -> HandlerResult {
-    let unencodable =
-        |e: &dyn std::fmt::Display| ApiError::internal("the response cannot be encoded", e);
     match representation.format {
-        Format::Json => {
+        Format::Json if representation.pretty => {
             // Indented JSON has no final newline, as from Go's `MarshalIndent`.
-            let text = if representation.pretty {
-                let mut text = Vec::new();
-                let formatter = serde_json::ser::PrettyFormatter::with_indent(b"    ");
-                value
-                    .serialize(&mut serde_json::Serializer::with_formatter(
-                        &mut text, formatter,
-                    ))
-                    .map_err(|e| unencodable(&e))?;
-                text
-            } else {
-                let mut text = serde_json::to_vec(value).map_err(|e| unencodable(&e))?;
-                text.push(b'\n');
-                text
-            };
+            let mut text = Vec::new();
+            let formatter = serde_json::ser::PrettyFormatter::with_indent(b"    ");
+            let mut serializer = serde_json::Serializer::with_formatter(&mut text, formatter);
+            value.serialize(&mut serializer).map_err(unencodable)?;
+            Ok(json_bytes(status, text.into()))
+        },
+        Format::Json => {
+            let mut text = serde_json::to_vec(value).map_err(unencodable)?;
+            text.push(b'\n');
             Ok(json_bytes(status, text.into()))
         },
         Format::Yaml => {
-            let text = serde_saphyr::to_string(value).map_err(|e| unencodable(&e))?;
-            let mut response = json_bytes(status, text.into());
-            response
-                .headers_mut()
-                .insert(CONTENT_TYPE, HeaderValue::from_static("application/yaml"));
-            Ok(response)
+            let text = serde_saphyr::to_string(value).map_err(unencodable)?;
+            Ok(encoded(status, "application/yaml", text.into()))
         },
         Format::Protobuf => {
-            let message = protobuf::encode(value).map_err(|e| unencodable(&e))?;
-            let mut response = json_bytes(status, message);
-            response
-                .headers_mut()
-                .insert(CONTENT_TYPE, HeaderValue::from_static(protobuf::MEDIA_TYPE));
-            Ok(response)
+            let message = protobuf::encode(value).map_err(unencodable)?;
+            Ok(encoded(status, protobuf::MEDIA_TYPE, message))
         },
     }
+}
+
+fn unencodable(cause: impl std::fmt::Display) -> ApiError {
+    ApiError::internal("the response cannot be encoded", cause)
+}
+
+/// Whether the client asks for the format in which the cache has objects and their `v1` metadata.
+fn is_compact_json(representation: Representation) -> bool {
+    representation.format == Format::Json && !representation.pretty
 }
 
 /// Responds with an object.
@@ -95,10 +94,11 @@ pub(super) fn object(
     representation: Representation,
     now: Timestamp,
 ) -> HandlerResult {
-    let is_compact_json = representation.format == Format::Json && !representation.pretty;
     match representation.view {
-        View::Whole if is_compact_json => Ok(json_bytes(status, with_newline(&entry.body))),
-        View::Metadata(MetaVersion::V1) if is_compact_json => {
+        View::Whole if is_compact_json(representation) => {
+            Ok(json_bytes(status, with_newline(&entry.body)))
+        },
+        View::Metadata(MetaVersion::V1) if is_compact_json(representation) => {
             Ok(json_bytes(status, with_newline(entry.metadata_body())))
         },
         View::Whole => value(status, &entry.value(), representation),
@@ -144,47 +144,46 @@ pub(super) fn list(
         metadata["remainingItemCount"] = json!(remaining);
     }
     let entries = page.entries.iter();
-    let (api_version, kind) = match representation.view {
+    match representation.view {
+        View::Whole => {
+            let kind = format!("{}List", info.kind);
+            let mut list =
+                json!({"kind": kind, "apiVersion": info.api_version, "metadata": metadata});
+            if is_compact_json(representation) {
+                let items: Vec<&Bytes> = entries.map(|entry| &entry.body).collect();
+                return Ok(json_bytes(StatusCode::OK, join_items(&list, &items)));
+            }
+            list["items"] = entries.map(|entry| entry.value()).collect();
+            value(StatusCode::OK, &list, representation)
+        },
+        View::Metadata(version) => {
+            let kind = "PartialObjectMetadataList";
+            let api_version = version.api_version();
+            let mut list = json!({"kind": kind, "apiVersion": api_version, "metadata": metadata});
+            if is_compact_json(representation) && version == MetaVersion::V1 {
+                let items: Vec<&Bytes> = entries.map(|entry| entry.metadata_body()).collect();
+                return Ok(json_bytes(StatusCode::OK, join_items(&list, &items)));
+            }
+            list["items"] = entries
+                .map(|entry| partial_metadata(&entry.value(), version))
+                .collect();
+            value(StatusCode::OK, &list, representation)
+        },
         View::Table(version) => {
             let rows = entries.map(|entry| entry.value()).collect();
-            let columns = &info.columns;
-            let include = representation.include;
             let with_definitions = true;
             let table = table(
                 version,
-                columns,
+                &info.columns,
                 rows,
                 &metadata,
-                include,
+                representation.include,
                 now,
                 with_definitions,
             );
-            return value(StatusCode::OK, &table, representation);
+            value(StatusCode::OK, &table, representation)
         },
-        View::Metadata(version) => (
-            version.api_version(),
-            "PartialObjectMetadataList".to_owned(),
-        ),
-        View::Whole => (info.api_version.as_str(), format!("{}List", info.kind)),
-    };
-    let mut list = json!({"kind": kind, "apiVersion": api_version, "metadata": metadata});
-    let is_compact_json = representation.format == Format::Json && !representation.pretty;
-    let encoded: Option<Vec<&Bytes>> = match representation.view {
-        View::Whole if is_compact_json => Some(entries.clone().map(|entry| &entry.body).collect()),
-        View::Metadata(MetaVersion::V1) if is_compact_json => {
-            Some(entries.clone().map(|entry| entry.metadata_body()).collect())
-        },
-        View::Whole | View::Metadata(_) | View::Table(_) => None,
-    };
-    if let Some(items) = encoded {
-        return Ok(json_bytes(StatusCode::OK, join_items(&list, &items)));
     }
-    let items = entries.map(|entry| match representation.view {
-        View::Metadata(version) => partial_metadata(&entry.value(), version),
-        View::Whole | View::Table(_) => entry.value(),
-    });
-    list["items"] = items.collect();
-    value(StatusCode::OK, &list, representation)
 }
 
 /// The metadata of a list or table. Objects that are not stored have the revision 0, and no resourceVersion.

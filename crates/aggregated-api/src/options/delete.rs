@@ -54,57 +54,53 @@ struct RawPreconditions {
     resource_version: Option<String>,
 }
 
-impl DeleteOptions {
-    /// Reads the body, or the query if there is no body.
-    ///
-    /// # Errors
-    /// 400 for a body that is not a DeleteOptions, 422 for options that contradict each other.
-    pub(crate) fn parse(query: &Query, body: Option<serde_json::Value>) -> Result<Self, ApiError> {
-        let raw = match body {
-            // This needs its own check, because serde would also read the struct from a JSON list.
-            Some(value) if !value.is_object() => {
-                return Err(ApiError::bad_request(
-                    "the body cannot be handled as DeleteOptions: it is not an object",
-                ));
-            },
-            Some(value) => serde_json::from_value::<RawDeleteOptions>(value).map_err(|e| {
-                ApiError::bad_request(format!("the body cannot be handled as DeleteOptions: {e}"))
-            })?,
-            None => RawDeleteOptions {
-                _grace_period_seconds: query
-                    .get("gracePeriodSeconds")
-                    .map(parse_int)
-                    .transpose()
-                    .map_err(ApiError::bad_request)?,
-                propagation_policy: query.non_empty("propagationPolicy").map(ToOwned::to_owned),
-                orphan_dependents: query
-                    .non_empty("orphanDependents")
-                    .map(|_| query.flag("orphanDependents")),
-                dry_run: Some(query.all("dryRun").map(ToOwned::to_owned).collect()),
-                ..RawDeleteOptions::default()
-            },
-        };
-        if raw
-            .kind
-            .as_deref()
-            .is_some_and(|kind| !kind.is_empty() && kind != "DeleteOptions")
-        {
+impl RawDeleteOptions {
+    /// Reads the options from a body. Fails with 400 if it is something else than a DeleteOptions.
+    fn from_body(body: serde_json::Value) -> Result<Self, ApiError> {
+        // This needs its own check, because serde would also read the struct from a JSON list.
+        if !body.is_object() {
+            return Err(ApiError::bad_request(
+                "the body cannot be handled as DeleteOptions: it is not an object",
+            ));
+        }
+        let raw: Self = serde_json::from_value(body).map_err(|e| {
+            ApiError::bad_request(format!("the body cannot be handled as DeleteOptions: {e}"))
+        })?;
+        let kind = raw.kind.as_deref().unwrap_or_default();
+        if !matches!(kind, "" | "DeleteOptions") {
             return Err(ApiError::bad_request(format!(
-                "the body must be DeleteOptions, not {}",
-                raw.kind.unwrap_or_default()
+                "the body must be DeleteOptions, not {kind}"
             )));
         }
-        let mut errors = Vec::new();
-        if raw.orphan_dependents.is_some() && raw.propagation_policy.is_some() {
+        Ok(raw)
+    }
+
+    /// Reads the options from a query, which cannot have preconditions.
+    fn from_query(query: &Query) -> Result<Self, ApiError> {
+        let grace_period = query.get("gracePeriodSeconds").map(parse_int);
+        Ok(Self {
+            _grace_period_seconds: grace_period.transpose().map_err(ApiError::bad_request)?,
+            propagation_policy: query.non_empty("propagationPolicy").map(ToOwned::to_owned),
+            orphan_dependents: query
+                .non_empty("orphanDependents")
+                .map(|_| query.flag("orphanDependents")),
+            dry_run: Some(query.all("dryRun").map(ToOwned::to_owned).collect()),
+            ..Self::default()
+        })
+    }
+
+    /// What the client wants to happen to dependents. An invalid choice adds to `errors`.
+    fn parse_propagation(&self, errors: &mut Vec<FieldError>) -> Option<Propagation> {
+        if self.orphan_dependents.is_some() && self.propagation_policy.is_some() {
             errors.push(FieldError::invalid(
                 "propagationPolicy",
-                &raw.propagation_policy,
+                &self.propagation_policy,
                 "orphanDependents and deletionPropagation cannot be both set",
             ));
         }
-        let propagation = match raw.propagation_policy.as_deref() {
+        match self.propagation_policy.as_deref() {
             // Without a policy, the deprecated option `orphanDependents` decides.
-            None | Some("") => match raw.orphan_dependents {
+            None | Some("") => match self.orphan_dependents {
                 None => None,
                 Some(true) => Some(Propagation::Orphan),
                 Some(false) => Some(Propagation::Background),
@@ -121,7 +117,22 @@ impl DeleteOptions {
                 ));
                 None
             },
+        }
+    }
+}
+
+impl DeleteOptions {
+    /// Reads the body, or the query if there is no body.
+    ///
+    /// # Errors
+    /// 400 for a body that is not a DeleteOptions, 422 for options that contradict each other.
+    pub(crate) fn parse(query: &Query, body: Option<serde_json::Value>) -> Result<Self, ApiError> {
+        let raw = match body {
+            Some(value) => RawDeleteOptions::from_body(value)?,
+            None => RawDeleteOptions::from_query(query)?,
         };
+        let mut errors = Vec::new();
+        let propagation = raw.parse_propagation(&mut errors);
         let dry_run = parse_dry_run(&raw.dry_run.unwrap_or_default(), &mut errors);
         if !errors.is_empty() {
             return Err(ApiError::invalid(META_GROUP, "DeleteOptions", "", &errors));

@@ -28,7 +28,7 @@ use tokio_util::sync::CancellationToken;
 use tower::{Service, ServiceExt};
 
 use super::{
-    activity::{Activity, TrackedBody},
+    activity::{Activity, OpenRequest, TrackedBody},
     buffered_io::BufferedIo,
     limits::Limits,
     response_timer::{ResponseTimer, StreamExecutor},
@@ -60,6 +60,58 @@ pub(super) struct ConnectionContext {
     pub(super) shutdown: CancellationToken,
     /// Cancelled when open connections must close immediately.
     pub(super) abort: CancellationToken,
+}
+
+/// What one connection does before and after the API handles each of its requests.
+struct RequestHooks {
+    is_h2: bool,
+    address: SocketAddr,
+    certificates: Option<PeerCertificates>,
+    shutdown: CancellationToken,
+    activity: Arc<Activity>,
+    /// The timer for all responses of an HTTP/1.1 connection. With HTTP/2, each stream has its own.
+    connection_timer: Arc<ResponseTimer>,
+    response_timeout: Duration,
+    /// If the API accepts a watch as a WebSocket, it leaves the watch here. Only HTTP/1.1 connections can become one.
+    websocket_slot: WebSocketSlot,
+}
+
+impl RequestHooks {
+    /// Counts a request as open, and puts what the API needs to know about the connection into its extensions.
+    fn begin_request(&self, request: &mut Request<Incoming>) -> OpenRequest {
+        let open_request = self.activity.begin();
+        let extensions = request.extensions_mut();
+        extensions.insert(PeerAddress(self.address));
+        extensions.insert(ShutdownToken(self.shutdown.clone()));
+        if let Some(certificates) = &self.certificates {
+            extensions.insert(certificates.clone());
+        }
+        if !self.is_h2 {
+            extensions.insert(self.websocket_slot.clone());
+        }
+        open_request
+    }
+
+    /// Starts the time that the client has for reading a response. The request stays open until the body is dropped.
+    fn begin_response<B: Body>(
+        &self,
+        mut response: Response<B>,
+        open_request: OpenRequest,
+    ) -> Response<TrackedBody<B>> {
+        if self.is_h2 {
+            open_request.handle_connection_header(response.headers_mut());
+        } else if response.status() != StatusCode::SWITCHING_PROTOCOLS {
+            // A layer around the API may have refused a watch that the API had accepted.
+            drop(self.websocket_slot.take());
+        }
+        let timer =
+            ResponseTimer::of_stream().unwrap_or_else(|| Arc::clone(&self.connection_timer));
+        // Watches and other streams have no known size, and may take any time.
+        if response.body().size_hint().exact().is_some() {
+            timer.start(self.response_timeout);
+        }
+        response.map(|body| TrackedBody::new(body, timer, open_request))
+    }
 }
 
 impl ConnectionContext {
@@ -101,10 +153,7 @@ impl ConnectionContext {
         TlsAcceptor::from(self.tls.current()).accept(stream).await
     }
 
-    /// Serves HTTP/2 or HTTP/1.1, whichever the TLS handshake has chosen.
-    ///
-    /// Around `service`, it adds the peer's address and certificates to each request, counts the open requests, and limits
-    /// the time that the client has for reading a response.
+    /// Serves HTTP/2 or HTTP/1.1, whichever the TLS handshake has chosen. Each request passes the [`RequestHooks`].
     async fn serve_http<S, B>(
         &self,
         stream: TlsStream<TcpStream>,
@@ -125,67 +174,43 @@ impl ConnectionContext {
         });
         let activity = Activity::new();
         let connection_timer = Arc::<ResponseTimer>::default();
-        // If the API accepts a watch as a WebSocket, it leaves the watch here. Only HTTP/1.1 connections can become one.
         let websocket_slot = WebSocketSlot::default();
-        let service = {
-            let websocket_slot = (!is_h2).then(|| websocket_slot.clone());
-            let activity = Arc::clone(&activity);
-            let shutdown = self.shutdown.clone();
-            let connection_timer = Arc::clone(&connection_timer);
-            let response_timeout = self.limits.response_timeout;
-            service_fn(move |mut request: Request<Incoming>| {
-                let open_request = activity.begin();
-                let connection_timer = Arc::clone(&connection_timer);
-                let extensions = request.extensions_mut();
-                extensions.insert(PeerAddress(address));
-                extensions.insert(ShutdownToken(shutdown.clone()));
-                if let Some(certificates) = &certificates {
-                    extensions.insert(certificates.clone());
+        let shared_hooks = Arc::new(RequestHooks {
+            is_h2,
+            address,
+            certificates,
+            shutdown: self.shutdown.clone(),
+            activity: Arc::clone(&activity),
+            connection_timer: Arc::clone(&connection_timer),
+            response_timeout: self.limits.response_timeout,
+            websocket_slot: websocket_slot.clone(),
+        });
+        let with_hooks = service_fn(move |mut request: Request<Incoming>| {
+            let hooks = Arc::clone(&shared_hooks);
+            let open_request = hooks.begin_request(&mut request);
+            let handling = service.clone().oneshot(request);
+            async move {
+                if is_h2 {
+                    // hyper drops the request of a reset stream only when its future is pending. Otherwise a client
+                    // could reset streams immediately and cause any amount of work (CVE-2023-44487).
+                    tokio::task::yield_now().await;
                 }
-                let websocket_slot = websocket_slot.clone();
-                if let Some(slot) = &websocket_slot {
-                    extensions.insert(slot.clone());
-                }
-                let response = service.clone().oneshot(request);
-                async move {
-                    if is_h2 {
-                        // hyper drops the request of a reset stream only when its future is pending. Otherwise a client
-                        // could reset streams immediately and cause any amount of work (CVE-2023-44487).
-                        tokio::task::yield_now().await;
-                    }
-                    let Ok(mut response) = response.await;
-                    if is_h2 {
-                        open_request.handle_connection_header(response.headers_mut());
-                    }
-                    if let Some(slot) = websocket_slot
-                        && response.status() != StatusCode::SWITCHING_PROTOCOLS
-                    {
-                        // A layer around the API may have refused a watch that the API had accepted.
-                        drop(slot.take());
-                    }
-                    // Each HTTP/2 stream has a timer of its own. HTTP/1.1 has one for the whole connection.
-                    let timer = ResponseTimer::of_stream().unwrap_or(connection_timer);
-                    // Watches and other streams have no known size, and may take any time.
-                    if response.body().size_hint().exact().is_some() {
-                        timer.start(response_timeout);
-                    }
-                    let response = response.map(|body| TrackedBody::new(body, timer, open_request));
-                    Ok::<_, Infallible>(response)
-                }
-            })
-        };
+                let Ok(response) = handling.await;
+                Ok::<_, Infallible>(hooks.begin_response(response, open_request))
+            }
+        });
         if is_h2 {
             let io = BufferedIo::new(stream);
             let connection = self
                 .http2()
-                .serve_connection(TokioIo::new(io.clone()), service);
+                .serve_connection(TokioIo::new(io.clone()), with_hooks);
             let served =
                 self.run_until_closed(connection, &activity, http2::Connection::graceful_shutdown);
             Ok(io.run_and_flush(served).await??)
         } else {
             let connection = self
                 .http1()
-                .serve_connection(TokioIo::new(stream), service)
+                .serve_connection(TokioIo::new(stream), with_hooks)
                 .with_upgrades();
             let begin_shutdown = http1::UpgradeableConnection::graceful_shutdown;
             tokio::select! {

@@ -78,28 +78,30 @@ pub(in crate::http) async fn limit_requests_in_flight(
     next: Next,
 ) -> Result<Response, ApiError> {
     let (parts, body) = request.into_parts();
-    let mut body_bytes = in_flight.body_bytes.share(&user);
-    let (limit, body) = match info.verb() {
+    let mut body_share = in_flight.body_bytes.share(&user);
+    let (request_limit, body_in_memory) = match info.verb() {
         "watch" => (None, Bytes::new()),
         "" | "get" | "list" => (Some(&in_flight.reads), Bytes::new()),
         // The body is read before the request is counted, so that slow clients do not use up the limit.
         _ => {
-            let body = read_body(body, &mut body_bytes).await?;
-            (Some(&in_flight.writes), body)
+            let bytes = read_body(body, &mut body_share).await?;
+            (Some(&in_flight.writes), bytes)
         },
     };
-    let mut request_share = limit
-        .filter(|_| !is_always_allowed(&info.path))
-        .map(|limit| limit.share(&user));
-    if let Some(request_share) = &mut request_share {
-        let is_admitted = request_share.grow(1);
-        if !is_admitted {
+    let is_health_probe = is_always_allowed(&info.path);
+    let mut request_share = None;
+    if !is_health_probe && let Some(limit) = request_limit {
+        let mut share = limit.share(&user);
+        if !share.try_grow(1) {
             return Ok(too_many_requests());
         }
+        request_share = Some(share);
     }
-    let request = Request::from_parts(parts, Body::from(body));
+    let request = Request::from_parts(parts, Body::from(body_in_memory));
     let mut response = next.run(request).await;
-    drop((request_share, body_bytes));
+    // Both shares must be held until here, because dropping them releases what the request uses.
+    drop(request_share);
+    drop(body_share);
     if matches!(info.verb(), "get" | "list") {
         response.extensions_mut().insert(Reader(user));
     }
@@ -136,14 +138,10 @@ fn limit_response(response: Response, mut held: Share) -> Result<Response, ApiEr
     let Some(size) = size.filter(|size| *size > SMALL_RESPONSE_BYTES) else {
         return Ok(response);
     };
-    let fits = held.grow(size);
-    if !fits {
-        return Err(ApiError::new(
-            StatusCode::TOO_MANY_REQUESTS,
-            "TooManyRequests",
+    if !held.try_grow(size) {
+        return Err(try_again_later(
             "too many large responses have not been read yet; try again later",
-        )
-        .retry_after(1));
+        ));
     }
     Ok(response.map(|body| Body::new(HeldBody { body, _held: held })))
 }
@@ -176,19 +174,7 @@ impl http_body::Body for HeldBody {
 
 /// Reads a whole body, and counts its memory in `held`.
 async fn read_body(body: Body, held: &mut Share) -> Result<Bytes, ApiError> {
-    let mut hold = |bytes| {
-        let fits = held.grow(bytes);
-        if fits {
-            return Ok(());
-        }
-        Err(ApiError::new(
-            StatusCode::TOO_MANY_REQUESTS,
-            "TooManyRequests",
-            "the request bodies that you are sending take too much memory together; try again later",
-        )
-        .retry_after(1))
-    };
-    hold(REQUEST_BYTES)?;
+    hold_body_bytes(held, REQUEST_BYTES)?;
     let mut body = Limited::new(body, MAX_BODY_BYTES);
     let mut bytes = BytesMut::new();
     while let Some(frame) = body.frame().await {
@@ -200,13 +186,29 @@ async fn read_body(body: Body, held: &mut Share) -> Result<Bytes, ApiError> {
             }
         })?;
         if let Ok(data) = frame.into_data() {
-            hold(data.len())?;
+            hold_body_bytes(held, data.len())?;
             bytes.extend_from_slice(&data);
         }
     }
     Ok(bytes.freeze())
 }
 
+/// Adds `bytes` to a request's share of the memory for bodies. Fails with 429 if that is too much for its user.
+fn hold_body_bytes(held: &mut Share, bytes: usize) -> Result<(), ApiError> {
+    if held.try_grow(bytes) {
+        return Ok(());
+    }
+    Err(try_again_later(
+        "the request bodies that you are sending take too much memory together; try again later",
+    ))
+}
+
+/// The 429 for a limit of memory.
+fn try_again_later(message: &str) -> ApiError {
+    ApiError::new(StatusCode::TOO_MANY_REQUESTS, "TooManyRequests", message).retry_after(1)
+}
+
+/// The 429 for a limit of concurrent requests. It is plain text, and no `Status`.
 fn too_many_requests() -> Response {
     let body = "Too many requests, please try again later.\n".to_owned();
     let mut response = text(StatusCode::TOO_MANY_REQUESTS, body);
@@ -247,7 +249,7 @@ impl Limit {
 impl Share {
     /// Uses more of the limit. Returns false if that is too much for this user. `system:masters` have no limit, and neither
     /// has the first request while nothing is in use.
-    fn grow(&mut self, by: usize) -> bool {
+    fn try_grow(&mut self, by: usize) -> bool {
         let name = &self.user.name;
         let mut held = self.limit.held.lock();
         let is_fair = held.allows(name, by, self.limit.capacity);
@@ -308,10 +310,10 @@ mod tests {
         };
         let mut others: Vec<_> = (0..20).map(|n| share(&n.to_string())).collect();
         for other in &mut others {
-            while other.grow(1) {}
+            while other.try_grow(1) {}
         }
         let mut alice = share("alice");
-        assert!(alice.grow(4));
-        assert!(!alice.grow(1));
+        assert!(alice.try_grow(4));
+        assert!(!alice.try_grow(1));
     }
 }

@@ -9,7 +9,7 @@ use axum::response::Response;
 use http::StatusCode;
 use prometheus::{IntCounterVec, Opts, Registry};
 
-use crate::http::request::RequestInfo;
+use crate::http::request::{RequestInfo, ResourceRequest};
 use crate::http::router::Kinds;
 use crate::replicas::is_forwarded;
 
@@ -43,6 +43,22 @@ impl RequestCounter {
             has_replicas,
         })
     }
+
+    /// Counts one request. Only names that exist become labels, because each new label value needs memory.
+    fn count(&self, request: &ResourceRequest, code: StatusCode) {
+        let (resource, subresource) = match self.kinds.get(request) {
+            Some(served) => {
+                let known = served.description.subresource(&request.subresource);
+                (
+                    request.resource.as_str(),
+                    known.map_or("", |found| found.name),
+                )
+            },
+            None => ("", ""),
+        };
+        let labels = [request.verb, resource, subresource, code.as_str()];
+        self.requests.with_label_values(&labels).inc();
+    }
 }
 
 /// Counts requests for API objects and collections. The replica that gets a request from the client counts it, not the one
@@ -53,21 +69,13 @@ pub(in crate::http) async fn count_request(
     request: Request,
     next: Next,
 ) -> Response {
-    let is_forwarded = counter.has_replicas && is_forwarded(request.headers());
+    let claims_to_be_forwarded = counter.has_replicas && is_forwarded(request.headers());
     let response = next.run(request).await;
     // Any client can send the header that marks a request as forwarded. If the sender is not accepted as a replica, the
     // response is 401, and the request is counted like any other from a client.
-    let is_counted = !is_forwarded || response.status() == StatusCode::UNAUTHORIZED;
-    if let Some(request) = info.resource.as_ref().filter(|_| is_counted) {
-        // Only names that exist become labels, because each new label value needs memory.
-        let served = counter.kinds.get(request);
-        let resource = served.map_or("", |_| request.resource.as_str());
-        let subresource = served
-            .and_then(|served| served.description.subresource(&request.subresource))
-            .map_or("", |subresource| subresource.name);
-        let code = response.status();
-        let labels = [request.verb, resource, subresource, code.as_str()];
-        counter.requests.with_label_values(&labels).inc();
+    let is_from_replica = claims_to_be_forwarded && response.status() != StatusCode::UNAUTHORIZED;
+    if !is_from_replica && let Some(resource_request) = &info.resource {
+        counter.count(resource_request, response.status());
     }
     response
 }
