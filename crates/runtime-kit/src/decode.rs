@@ -69,23 +69,15 @@ impl<K: DeserializeOwned> RawObject<K> {
     /// Decodes the object. If that fails, it removes one unreadable field after the other, to get the readable part.
     pub fn decode(self) -> Decoded<K> {
         let mut json = Value::Object(self.fields);
-        let mut first_problem = None;
-        let readable_part = loop {
-            match serde_path_to_error::deserialize(&json) {
-                Ok(object) if first_problem.is_none() => return Ok(object),
-                Ok(part) => break Some(part),
-                Err(error) => {
-                    first_problem.get_or_insert_with(|| error.to_string());
-                    let removed = remove_field(&mut json, error.path());
-                    if removed.is_none() {
-                        break None;
-                    }
-                },
-            }
+        let first_error = match serde_path_to_error::deserialize(&json) {
+            Ok(object) => return Ok(object),
+            Err(error) => error,
         };
+        let problem = first_error.to_string();
+        let readable_part = decode_readable_part(&mut json, first_error);
         Err(Box::new(Unreadable {
             identity: self.identity,
-            problem: first_problem.unwrap_or_default(),
+            problem,
             readable_part,
         }))
     }
@@ -96,8 +88,22 @@ impl<K: DeserializeOwned> RawObject<K> {
     }
 }
 
-/// Removes the field that contains an unreadable value, such as `spec.boost` for the path `spec.boost.until`. It removes
-/// the whole field, because half of a selector or of a list could mean something else.
+/// Removes the field that `error` names and decodes again, until that succeeds. Returns `None` if a field cannot be removed.
+fn decode_readable_part<K: DeserializeOwned>(
+    json: &mut Value,
+    mut error: serde_path_to_error::Error<serde_json::Error>,
+) -> Option<K> {
+    while remove_field(json, error.path()).is_some() {
+        match serde_path_to_error::deserialize(&*json) {
+            Ok(part) => return Some(part),
+            Err(next_error) => error = next_error,
+        }
+    }
+    None
+}
+
+/// Removes and returns the field that contains an unreadable value, such as `spec.boost` for the path `spec.boost.until`. It
+/// removes the whole field, because half of a selector or of a list could mean something else.
 fn remove_field(json: &mut Value, path: &Path) -> Option<Value> {
     let mut segments = path.iter();
     let Segment::Map { key: section } = segments.next()? else {

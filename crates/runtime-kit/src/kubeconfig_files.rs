@@ -24,11 +24,19 @@ pub fn read() -> Result<Option<Kubeconfig>, KubeconfigError> {
     if files.is_empty() {
         files.push(Kubeconfig::read());
     }
-    files.retain(|file| !file.as_ref().is_err_and(is_missing));
-    files
-        .into_iter()
-        .reduce(|first, next| first?.merge(next?))
-        .transpose()
+    let mut merged: Option<Kubeconfig> = None;
+    for file in files {
+        let next = match file {
+            Ok(kubeconfig) => kubeconfig,
+            Err(error) if is_missing(&error) => continue,
+            Err(error) => return Err(error),
+        };
+        merged = match merged {
+            Some(earlier) => Some(earlier.merge(next)?),
+            None => Some(next),
+        };
+    }
+    Ok(merged)
 }
 
 fn is_missing(error: &KubeconfigError) -> bool {
@@ -39,18 +47,21 @@ fn is_missing(error: &KubeconfigError) -> bool {
 /// Returns the configuration of the current context in the kubeconfig that [`read`] finds. If there is no usable kubeconfig,
 /// it falls back to the pod's ServiceAccount, as [`Config::infer`] does.
 pub async fn infer() -> Result<Config, Error> {
-    let from_files = match read().transpose() {
-        Some(Ok(file)) => {
-            Some(Config::from_custom_kubeconfig(file, &KubeConfigOptions::default()).await)
-        },
-        Some(Err(error)) => Some(Err(error)),
-        None => None,
-    };
-    let mut config = match from_files {
-        Some(Ok(config)) => config,
-        Some(Err(error)) => Config::incluster().or(Err(Error::Kubeconfig(error)))?,
-        None => Config::incluster().map_err(Error::NoCluster)?,
+    let mut config = match current_context().await {
+        Ok(Some(config)) => config,
+        Ok(None) => Config::incluster().map_err(Error::NoCluster)?,
+        // Outside a pod, the fault of the kubeconfig is the one to report.
+        Err(unusable) => Config::incluster().map_err(|_| Error::Kubeconfig(unusable))?,
     };
     config.apply_debug_overrides();
     Ok(config)
+}
+
+/// The configuration of the kubeconfig's current context, or `None` if there is no kubeconfig.
+async fn current_context() -> Result<Option<Config>, KubeconfigError> {
+    let Some(file) = read()? else {
+        return Ok(None);
+    };
+    let config = Config::from_custom_kubeconfig(file, &KubeConfigOptions::default()).await?;
+    Ok(Some(config))
 }

@@ -100,14 +100,14 @@ fn plan_step(
 /// A process that wants to become the leader.
 #[derive(Debug)]
 pub struct Candidate {
-    lease: LeaseRecord,
+    record: LeaseRecord,
 }
 
 /// This process is the leader.
 #[derive(Debug)]
 #[must_use = "leadership that is not held expires"]
 pub struct Leadership {
-    lease: LeaseRecord,
+    record: LeaseRecord,
     last_write: WrittenLease,
 }
 
@@ -140,7 +140,7 @@ impl Candidate {
     pub fn new(client: Client, config: LeaderConfig, clock: Arc<dyn Clock>) -> Self {
         let api = Api::namespaced(client, &config.namespace);
         Self {
-            lease: LeaseRecord { api, config, clock },
+            record: LeaseRecord { api, config, clock },
         }
     }
 
@@ -153,52 +153,84 @@ impl Candidate {
     }
 
     async fn campaign_forever(self) -> Leadership {
-        let Self { lease } = self;
+        let Self { record } = self;
         let mut seen: Option<SeenSpec> = None;
-        let mut logged_holder: Option<String> = None;
-        let mut failing = false;
+        let mut log = CampaignLog::default();
         loop {
-            let wait = match lease
-                .within_renew_deadline(lease.try_acquire(&mut seen))
-                .await
-            {
+            let attempt = record.try_acquire(&mut seen);
+            let outcome = record
+                .with_timeout(record.config.renew_deadline, attempt)
+                .await;
+            let wait = match outcome {
                 Ok(Attempt::Acquired(written)) => {
-                    tracing::info!(identity = lease.config.identity, "leading");
+                    tracing::info!(identity = record.config.identity, "leading");
                     return Leadership {
-                        lease,
+                        record,
                         last_write: *written,
                     };
                 },
                 Ok(Attempt::Busy(remaining)) => {
-                    failing = false;
                     let holder = seen
                         .as_ref()
                         .and_then(|seen| seen.spec.holder_identity.clone());
-                    if holder != logged_holder {
-                        tracing::info!(holder = holder.as_deref(), "standing by");
-                        logged_holder = holder;
-                    }
-                    remaining.min(lease.retry_wait())
+                    log.standing_by(holder);
+                    remaining.min(record.retry_wait())
                 },
-                Err(error) => {
-                    let error = describe_failure(error.as_ref());
-                    if failing {
-                        tracing::debug!(error, "still cannot campaign for leadership");
-                    } else {
-                        tracing::warn!(error, "cannot campaign for leadership, trying again");
-                    }
-                    failing = true;
-                    lease.retry_wait()
+                Err(failure) => {
+                    log.failed(&failure);
+                    record.retry_wait()
                 },
             };
-            lease.clock.sleep(wait).await;
+            record.clock.sleep(wait).await;
         }
     }
 }
 
-/// Describes an error for the log. `None` stands for a request without a response.
-fn describe_failure(error: Option<&kube::Error>) -> String {
-    error.map_or_else(|| "no response".into(), |error| chain(error).to_string())
+/// Logs the attempts of a candidate that did not make it the leader, without repeating itself at each attempt.
+#[derive(Default)]
+struct CampaignLog {
+    /// The holder that was logged last.
+    holder: Option<String>,
+    /// Whether the previous attempt has failed.
+    is_failing: bool,
+}
+
+impl CampaignLog {
+    /// Logs who holds the lease, if that has changed.
+    fn standing_by(&mut self, holder: Option<String>) {
+        self.is_failing = false;
+        if holder != self.holder {
+            tracing::info!(holder = holder.as_deref(), "standing by");
+            self.holder = holder;
+        }
+    }
+
+    /// Logs a failure. Only the first of a series is a warning.
+    fn failed(&mut self, failure: &RequestFailure) {
+        let error = failure.describe();
+        if self.is_failing {
+            tracing::debug!(error, "still cannot campaign for leadership");
+        } else {
+            tracing::warn!(error, "cannot campaign for leadership, trying again");
+        }
+        self.is_failing = true;
+    }
+}
+
+/// Why a request with a time limit has failed.
+enum RequestFailure {
+    NoResponse,
+    Error(kube::Error),
+}
+
+impl RequestFailure {
+    /// The text for the log.
+    fn describe(&self) -> String {
+        match self {
+            Self::NoResponse => "no response".to_owned(),
+            Self::Error(error) => chain(error).to_string(),
+        }
+    }
 }
 
 /// The spec of the lease as a candidate has read it last.
@@ -206,6 +238,17 @@ struct SeenSpec {
     spec: LeaseSpec,
     /// The monotonic time at which the candidate first read this spec.
     since: Duration,
+}
+
+/// Notes the spec that was read at `now`, which is `None` if there is no lease. Returns how long it has been unchanged.
+fn note_spec(seen: &mut Option<SeenSpec>, spec: Option<&LeaseSpec>, now: Duration) -> Duration {
+    if let Some(earlier) = seen.as_ref()
+        && spec == Some(&earlier.spec)
+    {
+        return now.saturating_sub(earlier.since);
+    }
+    *seen = spec.cloned().map(|spec| SeenSpec { spec, since: now });
+    Duration::ZERO
 }
 
 /// The result of one attempt to become the leader.
@@ -223,23 +266,15 @@ enum Claim {
 }
 
 impl LeaseRecord {
-    /// Runs a request for at most the renew deadline. The error is `None` if no response came in that time.
-    async fn within_renew_deadline<T>(
-        &self,
-        call: impl Future<Output = Result<T, kube::Error>>,
-    ) -> Result<T, Option<kube::Error>> {
-        self.with_timeout(self.config.renew_deadline, call).await
-    }
-
-    /// Runs a request for at most `limit`. The error is `None` if no response came in that time.
+    /// Runs a request for at most `limit`.
     async fn with_timeout<T>(
         &self,
         limit: Duration,
         call: impl Future<Output = Result<T, kube::Error>>,
-    ) -> Result<T, Option<kube::Error>> {
+    ) -> Result<T, RequestFailure> {
         tokio::select! {
-            response = call => response.map_err(Some),
-            () = self.clock.sleep(limit) => Err(None),
+            response = call => response.map_err(RequestFailure::Error),
+            () = self.clock.sleep(limit) => Err(RequestFailure::NoResponse),
         }
     }
 
@@ -255,16 +290,7 @@ impl LeaseRecord {
         let spec = found
             .as_ref()
             .map(|lease| lease.spec.clone().unwrap_or_default());
-        let now = self.clock.elapsed();
-        let unchanged_for = match (&spec, &*seen) {
-            (Some(spec), Some(earlier)) if *spec == earlier.spec => {
-                now.saturating_sub(earlier.since)
-            },
-            (spec, _) => {
-                *seen = spec.clone().map(|spec| SeenSpec { spec, since: now });
-                Duration::ZERO
-            },
-        };
+        let unchanged_for = note_spec(seen, spec.as_ref(), self.clock.elapsed());
         let identity = &self.config.identity;
         let step = plan_step(
             spec.as_ref(),
@@ -343,9 +369,9 @@ impl Leadership {
     pub async fn hold(mut self, release: CancellationToken) -> Result<(), Lost> {
         loop {
             // Counted from the last request, because a slow response uses up part of the deadline.
-            let due = self.last_write.sent_at + self.lease.config.retry_period;
-            let remaining = due.saturating_sub(self.lease.clock.elapsed());
-            let pause = self.lease.clock.sleep(remaining);
+            let due = self.last_write.sent_at + self.record.config.retry_period;
+            let remaining = due.saturating_sub(self.record.clock.elapsed());
+            let pause = self.record.clock.sleep(remaining);
             let is_released = release.run_until_cancelled(pause).await.is_none();
             if is_released {
                 Box::pin(self.release()).await;
@@ -357,11 +383,11 @@ impl Leadership {
 
     /// Repeats the renewal until it succeeds or the deadline has passed.
     async fn renew(&mut self) -> Result<(), Lost> {
-        let deadline = self.lease.config.renew_deadline;
+        let deadline = self.record.config.renew_deadline;
         let mut last_error = None;
         loop {
             let since_last_write = self
-                .lease
+                .record
                 .clock
                 .elapsed()
                 .saturating_sub(self.last_write.sent_at);
@@ -372,14 +398,14 @@ impl Leadership {
                     source: last_error,
                 });
             }
-            match self.lease.with_timeout(remaining, self.try_renew()).await {
+            match self.record.with_timeout(remaining, self.try_renew()).await {
                 Ok(Renewal::Done(written)) => {
                     self.last_write = *written;
                     return Ok(());
                 },
                 Ok(Renewal::TakenOver(holder)) => return Err(Lost::TakenOver { holder }),
-                Err(None) => {},
-                Err(Some(error)) => {
+                Err(RequestFailure::NoResponse) => {},
+                Err(RequestFailure::Error(error)) => {
                     let text = chain(&error).to_string();
                     if last_error.is_none() {
                         tracing::warn!(error = text, "cannot renew leadership, trying again");
@@ -387,60 +413,65 @@ impl Leadership {
                         tracing::debug!(error = text, "still cannot renew leadership");
                     }
                     last_error = Some(error);
-                    let wait = self.lease.retry_wait().min(remaining);
-                    self.lease.clock.sleep(wait).await;
+                    let wait = self.record.retry_wait().min(remaining);
+                    self.record.clock.sleep(wait).await;
                 },
             }
         }
     }
 
+    /// Writes the lease once more, as this process has left it.
     async fn try_renew(&self) -> Result<Renewal, kube::Error> {
-        let error = match self
-            .lease
-            .write(self.last_write.lease.clone(), Claim::Renew)
-            .await
-        {
+        let lease = self.last_write.lease.clone();
+        let error = match self.record.write(lease, Claim::Renew).await {
             Ok(written) => return Ok(Renewal::Done(Box::new(written))),
             Err(error) => error,
         };
-        if !matches!(error.class(), ErrorClass::Conflict | ErrorClass::NotFound) {
+        let has_changed_or_is_gone =
+            matches!(error.class(), ErrorClass::Conflict | ErrorClass::NotFound);
+        if !has_changed_or_is_gone {
             return Err(error);
         }
-        // The lease has changed or is gone, but that need not be a takeover. The cause may be an earlier renewal whose
-        // response was lost, or a changed label. So read who holds the lease.
-        let Some(current) = self.lease.api.get_opt(&self.lease.config.name).await? else {
-            return self.lease.create().await.map(Box::new).map(Renewal::Done);
+        self.renew_changed_lease().await
+    }
+
+    /// Renews a lease that has changed or is gone, unless it was taken over. The cause may also be an earlier renewal whose
+    /// response was lost, or a changed label.
+    async fn renew_changed_lease(&self) -> Result<Renewal, kube::Error> {
+        let record = &self.record;
+        let Some(current) = record.api.get_opt(&record.config.name).await? else {
+            let created = record.create().await?;
+            return Ok(Renewal::Done(Box::new(created)));
         };
         let holder = current
             .spec
             .as_ref()
             .and_then(|spec| spec.holder_identity.clone());
-        if holder.as_ref() != Some(&self.lease.config.identity) {
-            return Ok(Renewal::TakenOver(
-                holder.unwrap_or_else(|| "nobody".to_owned()),
-            ));
+        if holder.as_ref() != Some(&record.config.identity) {
+            let new_holder = holder.unwrap_or_else(|| "nobody".to_owned());
+            return Ok(Renewal::TakenOver(new_holder));
         }
-        self.lease
-            .write(current, Claim::Renew)
-            .await
-            .map(Box::new)
-            .map(Renewal::Done)
+        let written = record.write(current, Claim::Renew).await?;
+        Ok(Renewal::Done(Box::new(written)))
     }
 
     /// Clears the holder of the lease, so that another candidate can take it at once.
     async fn release(self) {
-        let Self { lease, last_write } = self;
+        let Self { record, last_write } = self;
         let mut released = last_write.lease;
         let spec = released.spec.get_or_insert_default();
         spec.holder_identity = None;
         spec.lease_duration_seconds = Some(1);
-        spec.renew_time = Some(MicroTime(lease.clock.now()));
+        spec.renew_time = Some(MicroTime(record.clock.now()));
         let params = PostParams::default();
-        let replace = lease.api.replace(&lease.config.name, &params, &released);
-        match lease.with_timeout(lease.config.retry_period, replace).await {
+        let replace = record.api.replace(&record.config.name, &params, &released);
+        match record
+            .with_timeout(record.config.retry_period, replace)
+            .await
+        {
             Ok(_) => tracing::info!("leadership released"),
-            Err(error) => {
-                let error = describe_failure(error.as_ref());
+            Err(failure) => {
+                let error = failure.describe();
                 tracing::warn!(error, "leadership not released, it will expire");
             },
         }

@@ -89,16 +89,17 @@ fn without_unreadable(json: &str) -> String {
     let Ok(document) = serde_json::from_str::<Document<'_>>(json) else {
         return json.to_owned(); // The caller's decoder says what is wrong, if anything is.
     };
-    document
-        .items
-        .iter()
-        .flatten()
-        .chain([&document])
-        .filter_map(|object| object.metadata.as_ref()?.managed_fields)
-        .filter(|fields| !is_readable(fields))
-        .fold(json.to_owned(), |json, fields| {
-            json.replace(fields.get(), "null")
-        })
+    let mut repaired = json.to_owned();
+    // The document is either a list with items, or an object itself.
+    for object in document.items.iter().flatten().chain([&document]) {
+        if let Some(metadata) = &object.metadata
+            && let Some(fields) = metadata.managed_fields
+            && !is_readable(fields)
+        {
+            repaired = repaired.replace(fields.get(), "null");
+        }
+    }
+    repaired
 }
 
 fn is_readable(fields: &RawValue) -> bool {

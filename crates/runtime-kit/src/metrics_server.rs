@@ -163,6 +163,18 @@ enum Access {
 
 /// Asks the API server whose token this is, and then whether that user may get `/metrics`.
 async fn check_access(client: Client, token: String) -> kube::Result<Access> {
+    let Some(user) = authenticate(client.clone(), token).await? else {
+        return Ok(Access::InvalidToken);
+    };
+    if may_get_metrics(client, user).await? {
+        Ok(Access::Allowed)
+    } else {
+        Ok(Access::Forbidden)
+    }
+}
+
+/// Returns the user of a token, or `None` if the token is invalid.
+async fn authenticate(client: Client, token: String) -> kube::Result<Option<UserInfo>> {
     let review = TokenReview {
         spec: TokenReviewSpec {
             token,
@@ -170,13 +182,17 @@ async fn check_access(client: Client, token: String) -> kube::Result<Access> {
         },
         ..TokenReview::default()
     };
-    let reviews: Api<TokenReview> = Api::all(client.clone());
-    let review = reviews.create(&PostParams::default(), &review).await?;
-    let status = review.status.unwrap_or_default();
-    let user = status.user.filter(|_| status.authenticated == Some(true));
-    let Some(user) = user else {
-        return Ok(Access::InvalidToken);
-    };
+    let reviews: Api<TokenReview> = Api::all(client);
+    let answer = reviews.create(&PostParams::default(), &review).await?;
+    let status = answer.status.unwrap_or_default();
+    if status.authenticated != Some(true) {
+        return Ok(None);
+    }
+    Ok(status.user)
+}
+
+/// Whether the cluster's authorizer lets this user get the path `/metrics`.
+async fn may_get_metrics(client: Client, user: UserInfo) -> kube::Result<bool> {
     let UserInfo {
         username,
         uid,
@@ -198,10 +214,6 @@ async fn check_access(client: Client, token: String) -> kube::Result<Access> {
         ..SubjectAccessReview::default()
     };
     let reviews: Api<SubjectAccessReview> = Api::all(client);
-    let review = reviews.create(&PostParams::default(), &review).await?;
-    if review.status.is_some_and(|status| status.allowed) {
-        Ok(Access::Allowed)
-    } else {
-        Ok(Access::Forbidden)
-    }
+    let answer = reviews.create(&PostParams::default(), &review).await?;
+    Ok(answer.status.is_some_and(|status| status.allowed))
 }
