@@ -7,9 +7,11 @@
 use std::cell::OnceCell;
 use std::collections::BTreeMap;
 use std::fs::File;
+use std::io::Read as _;
 use std::path::{Path, PathBuf};
-use std::process::{Command, ExitStatus, Stdio};
-use std::time::Duration;
+use std::process::{Child, Command, ExitStatus, Stdio};
+use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
+use std::time::{Duration, Instant};
 
 use crate::error::{Error, Result};
 use crate::settings;
@@ -230,28 +232,39 @@ impl Store {
 
     /// Looks for a binary in the user's assets, then among the downloads, and then among the builds.
     fn find(&self, binary: Binary) -> Option<PathBuf> {
-        let find_in =
-            |folder: PathBuf| Some(folder.join(binary.name())).filter(|path| path.is_file());
-        if let Some(path) = self.assets.clone().and_then(find_in) {
-            return Some(path);
-        }
+        self.find_in_assets(binary)
+            .or_else(|| self.find_download(binary))
+            .or_else(|| self.find_build(binary))
+    }
+
+    fn find_in_assets(&self, binary: Binary) -> Option<PathBuf> {
+        find_in(self.assets.as_deref()?, binary)
+    }
+
+    fn find_download(&self, binary: Binary) -> Option<PathBuf> {
         let cache = self.cache.as_deref()?;
         let release = self
             .releases
             .iter()
-            .find(|release| release.binary == binary);
-        if let Some(path) = release.and_then(|release| find_in(release.folder(cache))) {
-            return Some(path);
-        }
+            .find(|release| release.binary == binary)?;
+        find_in(&release.folder(cache), binary)
+    }
+
+    /// Looks for a binary that the installed version of Go has built. The first call runs `go` to learn that version.
+    fn find_build(&self, binary: Binary) -> Option<PathBuf> {
+        let cache = self.cache.as_deref()?;
         let go_version = self
             .go_version
             .get_or_init(|| build::go_version(cache, &[binary]).ok());
-        find_in(build::folder(
-            binary.module(),
-            go_version.as_deref()?,
-            cache,
-        ))
+        let folder = build::folder(binary.module(), go_version.as_deref()?, cache);
+        find_in(&folder, binary)
     }
+}
+
+/// The path of a binary in a folder, if it is there.
+fn find_in(folder: &Path, binary: Binary) -> Option<PathBuf> {
+    let path = folder.join(binary.name());
+    path.is_file().then_some(path)
 }
 
 /// Locks the cache against other processes until the returned file is dropped.
@@ -285,34 +298,41 @@ fn run(command: &mut Command, doing: &str) -> std::io::Result<(ExitStatus, Strin
         .stderr(Stdio::piped())
         .spawn()?;
     std::thread::scope(|scope| {
-        let (done, finished) = std::sync::mpsc::channel::<()>();
-        scope.spawn(move || {
-            while finished.recv_timeout(PROGRESS_EVERY)
-                == Err(std::sync::mpsc::RecvTimeoutError::Timeout)
-            {
-                say(&format!(
-                    "      still {doing}, {} s",
-                    started.elapsed().as_secs()
-                ));
-            }
-        });
-        let mut error_output = String::new();
-        let read = child.stderr.take().map_or(Ok(0), |mut stderr| {
-            std::io::Read::read_to_string(&mut stderr, &mut error_output)
-        });
+        let (running, ended) = mpsc::channel::<()>();
+        scope.spawn(move || print_progress(doing, started, &ended));
+        let error_output = read_error_output(&mut child);
+        // Wait even if the read has failed, so that the child is reaped.
         let status = child.wait();
-        drop(done);
-        read?;
-        Ok((status?, error_output))
+        // This ends the thread, for which the scope waits.
+        drop(running);
+        let error_text = error_output?;
+        Ok((status?, error_text))
     })
+}
+
+/// Prints a line at every [`PROGRESS_EVERY`], until the sender of `ended` is dropped.
+fn print_progress(doing: &str, started: Instant, ended: &Receiver<()>) {
+    while ended.recv_timeout(PROGRESS_EVERY) == Err(RecvTimeoutError::Timeout) {
+        let seconds = started.elapsed().as_secs();
+        say(&format!("      still {doing}, {seconds} s"));
+    }
+}
+
+/// Reads the standard error of a child until the child closes it.
+fn read_error_output(child: &mut Child) -> std::io::Result<String> {
+    let mut text = String::new();
+    if let Some(mut stderr) = child.stderr.take() {
+        stderr.read_to_string(&mut text)?;
+    }
+    Ok(text)
 }
 
 #[expect(
     clippy::disallowed_methods,
     reason = "elapsed seconds of a build, printed and never decided on"
 )]
-fn now() -> std::time::Instant {
-    std::time::Instant::now()
+fn now() -> Instant {
+    Instant::now()
 }
 
 #[expect(

@@ -51,6 +51,13 @@ pub struct Cluster {
     ports: Mutex<Vec<ReservedPort>>,
 }
 
+/// The commands that start the components of a control plane.
+struct Commands {
+    etcd: Command,
+    apiserver: Command,
+    controller_manager: Command,
+}
+
 impl Cluster {
     /// Starts a control plane and waits until it is ready. The first use downloads or builds the
     /// binaries, which takes minutes.
@@ -97,8 +104,36 @@ impl Cluster {
         })
     }
 
-    /// Writes the certificates and kubeconfigs, starts the three components, and waits for them.
+    /// Starts the three components, and waits for them.
     async fn start_control_plane(&mut self, options: &Options) -> Result<()> {
+        let commands = self.configure_components(options)?;
+        self.processes.push(self.spawn("etcd", commands.etcd)?);
+        self.processes
+            .push(self.spawn("kube-apiserver", commands.apiserver)?);
+        let client = self.client().await?;
+        let starting = self.start_controller_manager(&client, commands.controller_manager);
+        let Ok(started) = tokio::time::timeout(DEADLINE, starting).await else {
+            return Err(Error::Timeout {
+                what: "the control plane".to_owned(),
+                waited: DEADLINE,
+                detail: format!(": see {}", self.group.log_folder().display()),
+            });
+        };
+        self.processes.push(started?);
+        Ok(())
+    }
+
+    /// Starts kube-controller-manager once kube-apiserver is ready, and waits until its controllers work.
+    async fn start_controller_manager(&self, client: &Client, command: Command) -> Result<Process> {
+        // The controller manager exits if the API server is not ready within ten seconds.
+        self.wait_for_apiserver(client).await?;
+        let manager = self.spawn("kube-controller-manager", command)?;
+        self.wait_for_controllers(client, &manager).await?;
+        Ok(manager)
+    }
+
+    /// Writes the certificates and kubeconfigs, reserves the remaining ports, and returns the commands that use them.
+    fn configure_components(&self, options: &Options) -> Result<Commands> {
         let pki_dir = self.pki_folder();
         let serving = self
             .ca
@@ -122,11 +157,11 @@ impl Cluster {
             &Credential::Certificate(&admin),
             "default",
         )?;
-        let manager = self.ca.client("system:kube-controller-manager", &[])?;
+        let manager_identity = self.ca.client("system:kube-controller-manager", &[])?;
         let manager_kubeconfig = self.write_kubeconfig(
             "kube-controller-manager.kubeconfig",
             "system:kube-controller-manager",
-            &Credential::Certificate(&manager),
+            &Credential::Certificate(&manager_identity),
             "default",
         )?;
         let layout = Layout {
@@ -154,42 +189,28 @@ impl Cluster {
         if options.private_etcd {
             components::require_etcd_certificate(&pki_dir, &mut etcd, &mut apiserver)?;
         }
-        let mut manager = self.command(Binary::KubeControllerManager)?;
-        manager
+        let mut controller_manager = self.command(Binary::KubeControllerManager)?;
+        controller_manager
             .args(components::controller_manager_args(&layout))
             .args(&options.controller_manager_args)
             .envs(options.controller_manager_env.iter().cloned());
 
-        self.processes.push(self.spawn("etcd", etcd)?);
-        self.processes
-            .push(self.spawn("kube-apiserver", apiserver)?);
-        let client = self.client().await?;
-        let starting = tokio::time::timeout(DEADLINE, async {
-            self.wait_for_apiserver(&client).await?;
-            // The controller manager exits if the API server is not ready within ten seconds.
-            let manager = self.spawn("kube-controller-manager", manager)?;
-            self.wait_for_controllers(&client, &manager).await?;
-            Ok::<_, Error>(manager)
-        });
-        let manager = starting.await.map_err(|_| Error::Timeout {
-            what: "the control plane".to_owned(),
-            waited: DEADLINE,
-            detail: format!(": see {}", self.group.log_folder().display()),
-        })??;
-        self.processes.push(manager);
-        Ok(())
+        Ok(Commands {
+            etcd,
+            apiserver,
+            controller_manager,
+        })
     }
 
     async fn wait_for_apiserver(&self, client: &Client) -> Result<()> {
         wait_for("kube-apiserver to be ready", DEADLINE, async || {
             self.check_running()?;
             let request = http_get("/readyz")?;
-            Ok(client
+            let is_ready = client
                 .request_text(request)
                 .await
-                .ok()
-                .filter(|answer| answer == "ok")
-                .map(drop))
+                .is_ok_and(|answer| answer == "ok");
+            Ok(is_ready.then_some(()))
         })
         .await
     }

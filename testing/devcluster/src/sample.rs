@@ -91,11 +91,8 @@ pub async fn sample_apiserver(cluster: &Cluster) -> Result<SampleApiserver> {
 /// Allows sample-apiserver to delegate authentication and authorization, and to read what its
 /// admission plugins need.
 async fn grant_roles(client: &Client) -> Result<()> {
-    let subjects =
-        json!([{ "apiGroup": "rbac.authorization.k8s.io", "kind": "User", "name": USER }]);
-    let reference = |kind: &str, name: &str| json!({ "apiGroup": "rbac.authorization.k8s.io", "kind": kind, "name": name });
     let reads = |group: &str, resources: &[&str]| json!({ "apiGroups": [group], "resources": resources, "verbs": ["get", "list", "watch"] });
-    let role = json!({
+    let own_role = json!({
         "apiVersion": "rbac.authorization.k8s.io/v1",
         "kind": "ClusterRole",
         "metadata": { "name": USER },
@@ -105,41 +102,29 @@ async fn grant_roles(client: &Client) -> Result<()> {
             reads("flowcontrol.apiserver.k8s.io", &["*"]),
         ],
     });
-    let binding = |kind: &str, name: &str, role: serde_json::Value| {
-        json!({
-            "apiVersion": "rbac.authorization.k8s.io/v1",
-            "kind": kind,
-            "metadata": { "name": name },
-            "subjects": subjects,
-            "roleRef": role,
-        })
-    };
-    let delegator = format!("{USER}:auth-delegator");
+    apply(&Api::<ClusterRole>::all(client.clone()), USER, own_role).await?;
+
     let cluster_bindings: Api<ClusterRoleBinding> = Api::all(client.clone());
-    apply(&Api::<ClusterRole>::all(client.clone()), USER, role).await?;
-    apply(
-        &cluster_bindings,
-        USER,
-        binding("ClusterRoleBinding", USER, reference("ClusterRole", USER)),
-    )
-    .await?;
-    let delegation = binding(
-        "ClusterRoleBinding",
-        &delegator,
-        reference("ClusterRole", "system:auth-delegator"),
-    );
-    apply(&cluster_bindings, &delegator, delegation).await?;
-    let reader = binding(
-        "RoleBinding",
-        USER,
-        reference("Role", "extension-apiserver-authentication-reader"),
-    );
-    apply(
-        &Api::<RoleBinding>::namespaced(client.clone(), "kube-system"),
-        USER,
-        reader,
-    )
-    .await
+    let own_binding = binding(USER, "ClusterRole", USER);
+    apply(&cluster_bindings, USER, own_binding).await?;
+    let delegator_name = format!("{USER}:auth-delegator");
+    let delegator = binding(&delegator_name, "ClusterRole", "system:auth-delegator");
+    apply(&cluster_bindings, &delegator_name, delegator).await?;
+
+    let system_bindings: Api<RoleBinding> = Api::namespaced(client.clone(), "kube-system");
+    let reader = binding(USER, "Role", "extension-apiserver-authentication-reader");
+    apply(&system_bindings, USER, reader).await
+}
+
+/// The binding `name`, which gives sample-apiserver a role. `role_kind` is `Role` or `ClusterRole`.
+fn binding(name: &str, role_kind: &str, role_name: &str) -> serde_json::Value {
+    json!({
+        "apiVersion": "rbac.authorization.k8s.io/v1",
+        "kind": format!("{role_kind}Binding"),
+        "metadata": { "name": name },
+        "subjects": [{ "apiGroup": "rbac.authorization.k8s.io", "kind": "User", "name": USER }],
+        "roleRef": { "apiGroup": "rbac.authorization.k8s.io", "kind": role_kind, "name": role_name },
+    })
 }
 
 async fn apply<K>(api: &Api<K>, name: &str, object: serde_json::Value) -> Result<()>

@@ -52,17 +52,11 @@ impl Release {
             ));
         }
         let name = self.binary.name();
-        let mut program = file.to_owned();
-        if self.url.ends_with(".tar.gz") {
-            let folder = file.with_extension("unpacked");
-            fs::create_dir_all(&folder).map_err(|error| error.to_string())?;
-            let mut tar = Command::new("tar");
-            tar.arg("--extract").arg("--gzip").arg("--file").arg(file);
-            tar.arg("--directory").arg(&folder);
-            tar.args(["--strip-components=1", "--wildcards"]);
-            run_tool(tar.arg(format!("*/{name}")))?;
-            program = folder.join(name);
-        }
+        let program = if self.url.ends_with(".tar.gz") {
+            unpack(file, name)?
+        } else {
+            file.to_owned()
+        };
         let folder = self.folder(cache);
         fs::create_dir_all(&folder)
             .and_then(|()| fs::set_permissions(&program, fs::Permissions::from_mode(0o755)))
@@ -71,7 +65,23 @@ impl Release {
     }
 }
 
-/// Downloads the `binaries` that have a release. Returns an error message if a download fails.
+/// Extracts the program `name` from the top folder of an archive, and returns its path.
+fn unpack(archive: &Path, name: &str) -> std::result::Result<PathBuf, String> {
+    let folder = archive.with_extension("unpacked");
+    fs::create_dir_all(&folder).map_err(|error| error.to_string())?;
+    let mut tar = Command::new("tar");
+    tar.args(["--extract", "--gzip", "--file"]).arg(archive);
+    tar.arg("--directory").arg(&folder);
+    tar.args(["--strip-components=1", "--wildcards"]);
+    tar.arg(format!("*/{name}"));
+    run_tool(&mut tar)?;
+    Ok(folder.join(name))
+}
+
+/// Downloads the `binaries` that have a release.
+///
+/// A failed download is no `Err`, because the caller can build that binary instead. The result is then a message that says
+/// which binaries are missing and why. It is `None` if all went well.
 pub(super) fn download(
     releases: &[Release],
     binaries: &[Binary],
@@ -93,17 +103,19 @@ pub(super) fn download(
         .prefix(".download-")
         .tempdir_in(cache)
         .map_err(Error::file("create a folder in", cache))?;
-    // One file may contain several binaries.
-    let file = |release: &Release| scratch.path().join(&release.sha256);
-    let files = releases
+    // A file is named after its checksum, so that an archive with several binaries is downloaded once.
+    let file_of = |release: &Release| scratch.path().join(&release.sha256);
+    let urls_by_file: BTreeMap<PathBuf, &str> = releases
         .iter()
-        .map(|release| (file(release), &*release.url));
-    let mut reason = fetch(&files.collect()).err();
+        .map(|release| (file_of(release), &*release.url))
+        .collect();
+    // Some files may have arrived although curl has failed, so try to install all.
+    let mut first_error = fetch(&urls_by_file).err();
     let mut failed = Vec::new();
     for release in releases {
-        if let Err(error) = release.install(&file(release), cache) {
+        if let Err(error) = release.install(&file_of(release), cache) {
             failed.push(release.binary);
-            reason.get_or_insert(error);
+            first_error.get_or_insert(error);
         }
     }
     if failed.is_empty() {
@@ -113,7 +125,7 @@ pub(super) fn download(
         ));
         return Ok(None);
     }
-    let reason = reason.unwrap_or_default();
+    let reason = first_error.unwrap_or_default();
     Ok(Some(format!(
         "cannot download {}: {reason}",
         names(&failed)
@@ -277,18 +289,22 @@ mod tests {
         let cache = tempfile::tempdir().unwrap();
         let try_to_download = |releases: Vec<Release>| {
             let failure = download(&releases, &Binary::ALL, cache.path()).unwrap();
-            let is_kept = |release: &Release| {
+            let is_kept = |release: &&Release| {
                 let folder = release.folder(cache.path());
                 folder.join(release.binary.name()).is_file()
             };
-            let kept = releases.iter().map(is_kept).collect::<Vec<_>>();
+            let kept: Vec<_> = releases
+                .iter()
+                .filter(is_kept)
+                .map(|release| release.binary)
+                .collect();
             (kept, failure.unwrap())
         };
         let (kept, failure) = try_to_download(vec![
             release(Binary::Kubectl, b"good", format!("{url}/good")),
             release(Binary::OlderKubectl, b"original", format!("{url}/changed")),
         ]);
-        assert_eq!(kept, [true, false]);
+        assert_eq!(kept, [Binary::Kubectl]);
         assert_eq!(
             failure,
             format!(
@@ -302,7 +318,7 @@ mod tests {
             release(Binary::Etcdutl, b"one", format!("{url}/silent/1")),
             release(Binary::KubeApiserver, b"two", format!("{url}/silent/2")),
         ]);
-        assert_eq!(kept, [true, false, false, false]);
+        assert_eq!(kept, [Binary::Etcd]);
         assert!(
             failure.starts_with("cannot download kubectl-1.32, etcdutl, kube-apiserver: curl: ("),
             "{failure}"

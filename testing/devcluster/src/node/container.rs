@@ -10,10 +10,13 @@ use super::network::PodNetwork;
 use super::volumes::Volumes;
 use crate::error::{Error, Result};
 
-/// The script that builds a container's root folder and runs its command there. Its arguments are the root
-/// folder, the programs, /etc/hosts, the user, the group, `ro` or `rw`, and whether this is a user
-/// namespace with a single user. Then follow the source, the mount path and the mode of each volume, `--`,
-/// and the command.
+/// The script that builds a container's root folder and runs its command there. [`build_command`] passes it these arguments:
+///
+/// 1. The root folder, the folder of the programs, and the file that becomes /etc/hosts.
+/// 2. The user and the group.
+/// 3. `ro` or `rw` for the root folder, and whether this is a user namespace with a single user.
+/// 4. For each volume: its folder, its mount path, and `ro` or `rw`.
+/// 5. `--`, and the container's command.
 const START_SCRIPT: &str = r#"
 set -eu
 root=$1 programs=$2 hosts=$3 user=$4 group=$5 mode=$6 single_user=$7
@@ -50,6 +53,38 @@ exec chroot "$root" setpriv --reuid "$user" --regid "$group" --groups "$group" \
     --no-new-privs --inh-caps=-all --ambient-caps=-all --bounding-set=-all "$@"
 "#;
 
+/// What the security contexts of a pod and its container say about the process.
+struct Security {
+    user: i64,
+    group: i64,
+    /// `ro` or `rw`.
+    root_mode: &'static str,
+}
+
+impl Security {
+    /// The container's user overrides that of the pod. The user and the group are root by default.
+    fn of(pod: &Pod, container: &Container) -> Self {
+        let of_pod = pod
+            .spec
+            .as_ref()
+            .and_then(|spec| spec.security_context.as_ref());
+        let of_container = container.security_context.as_ref();
+        let pod_user = of_pod.and_then(|context| context.run_as_user);
+        let container_user = of_container.and_then(|context| context.run_as_user);
+        let read_only = of_container.and_then(|context| context.read_only_root_filesystem);
+        Self {
+            user: container_user.or(pod_user).unwrap_or(0),
+            group: of_pod.and_then(|context| context.run_as_group).unwrap_or(0),
+            root_mode: mount_mode(read_only),
+        }
+    }
+}
+
+/// The script's word for a `readOnly` field.
+fn mount_mode(read_only: Option<bool>) -> &'static str {
+    if read_only == Some(true) { "ro" } else { "rw" }
+}
+
 /// Returns the command that starts the container. `folder` is an empty folder that becomes its root.
 pub(super) fn build_command(
     pod: &Pod,
@@ -64,25 +99,14 @@ pub(super) fn build_command(
         container: container.name.clone(),
         problem: problem.to_owned(),
     };
-    let pod_security = pod
-        .spec
-        .as_ref()
-        .and_then(|spec| spec.security_context.as_ref());
-    let security = container.security_context.as_ref();
-    let user = security
-        .and_then(|context| context.run_as_user)
-        .or_else(|| pod_security.and_then(|context| context.run_as_user))
-        .unwrap_or(0);
-    let group = pod_security
-        .and_then(|context| context.run_as_group)
-        .unwrap_or(0);
-    let read_only = security.and_then(|context| context.read_only_root_filesystem);
+    let security = Security::of(pod, container);
     let words = container
         .command
         .as_ref()
         .ok_or_else(|| refuse("it has no command, and there are no images"))?;
 
     let environment = Environment::of(pod, container, network)?;
+    // `ip netns exec` also gives the script a mount namespace of its own. The second `sh` is the script's `$0`.
     let mut command = Command::new("ip");
     command
         .args([
@@ -97,8 +121,8 @@ pub(super) fn build_command(
         .arg(folder)
         .arg(programs)
         .arg(hosts)
-        .args([user.to_string(), group.to_string()])
-        .arg(if read_only == Some(true) { "ro" } else { "rw" })
+        .args([security.user.to_string(), security.group.to_string()])
+        .arg(security.root_mode)
         .arg(super::has_single_user().to_string());
     for mount in container.volume_mounts.iter().flatten() {
         let source = volumes
@@ -107,11 +131,7 @@ pub(super) fn build_command(
         if mount.sub_path.is_some() || mount.sub_path_expr.is_some() {
             return Err(refuse("subPath is not supported"));
         }
-        let mode = if mount.read_only == Some(true) {
-            "ro"
-        } else {
-            "rw"
-        };
+        let mode = mount_mode(mount.read_only);
         command.arg(source).arg(&mount.mount_path).arg(mode);
     }
     let arguments = words.iter().chain(container.args.iter().flatten());

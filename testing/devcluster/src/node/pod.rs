@@ -32,9 +32,21 @@ pub(super) struct RunningPod {
     pub(super) reported: Option<Value>,
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Role {
+    /// An init container that keeps running. The later containers wait until it has started.
+    Sidecar,
+    Main,
+}
+
+/// A container, which passes through these states:
+///
+/// - Without a `process`, it does not run. [`RunningPod::update`] starts it.
+/// - With a `process`, it is starting, until its startup probe succeeds and sets `is_started`.
+/// - From then on, its liveness and readiness probes decide `is_ready`. An exit leads back to the first state.
 struct RunningContainer {
-    container: Container,
-    is_sidecar: bool,
+    spec: Container,
+    role: Role,
     process: Option<Process>,
     last_start: Option<Instant>,
     starts: u32,
@@ -60,17 +72,17 @@ impl RunningPod {
             .init_containers
             .into_iter()
             .flatten()
-            .map(|container| RunningContainer::new(container, true));
+            .map(|container| RunningContainer::new(container, Role::Sidecar));
         let others = spec
             .containers
             .into_iter()
-            .map(|container| RunningContainer::new(container, false));
+            .map(|container| RunningContainer::new(container, Role::Main));
         let containers: Vec<_> = sidecars.chain(others).collect();
         for container in &containers {
-            let policy = container.container.restart_policy.as_deref();
-            if container.is_sidecar && policy != Some("Always") {
+            let policy = container.spec.restart_policy.as_deref();
+            if container.role == Role::Sidecar && policy != Some("Always") {
                 return Err(Error::Pod {
-                    container: container.container.name.clone(),
+                    container: container.spec.name.clone(),
                     problem: "init containers are not supported, except sidecars".to_owned(),
                 });
             }
@@ -95,11 +107,11 @@ impl RunningPod {
         for running in &mut self.containers {
             running.notice_exit()?;
             if running.needs_start() {
-                let root = self.folder.join(format!("{}-root", running.container.name));
+                let root = self.folder.join(format!("{}-root", running.spec.name));
                 std::fs::create_dir_all(&root).map_err(Error::file("create", &root))?;
                 let mut command = build_command(
                     pod,
-                    &running.container,
+                    &running.spec,
                     &self.network,
                     &self.volumes,
                     programs,
@@ -111,14 +123,14 @@ impl RunningPod {
                     crate::components::FIRST_SERVICE_IP,
                 );
                 command.env("KUBERNETES_SERVICE_PORT", cluster.port().to_string());
-                let name = format!("{}-{}", pod.name_any(), running.container.name);
+                let name = format!("{}-{}", pod.name_any(), running.spec.name);
                 running.process = Some(cluster.spawn(&name, command)?);
                 running.last_start = Some(Instant::now());
                 running.starts += 1;
             }
-            running.probe(&self.network).await;
+            running.update_from_probes(&self.network).await;
             // The later containers wait until this sidecar has started.
-            if running.is_sidecar && !running.is_started {
+            if running.role == Role::Sidecar && !running.is_started {
                 break;
             }
         }
@@ -152,10 +164,10 @@ impl RunningPod {
     fn status(&self) -> Value {
         let is_ready = self.containers.iter().all(|container| container.is_ready);
         let ready = if is_ready { "True" } else { "False" };
-        let statuses = |sidecars: bool| -> Vec<Value> {
+        let statuses = |role: Role| -> Vec<Value> {
             self.containers
                 .iter()
-                .filter(|container| container.is_sidecar == sidecars)
+                .filter(|container| container.role == role)
                 .map(RunningContainer::status)
                 .collect()
         };
@@ -172,17 +184,17 @@ impl RunningPod {
                 condition("ContainersReady", ready),
                 condition("Ready", ready),
             ],
-            "initContainerStatuses": statuses(true),
-            "containerStatuses": statuses(false),
+            "initContainerStatuses": statuses(Role::Sidecar),
+            "containerStatuses": statuses(Role::Main),
         })
     }
 }
 
 impl RunningContainer {
-    fn new(container: Container, is_sidecar: bool) -> Self {
+    fn new(spec: Container, role: Role) -> Self {
         Self {
-            container,
-            is_sidecar,
+            spec,
+            role,
             process: None,
             last_start: None,
             starts: 0,
@@ -208,8 +220,9 @@ impl RunningContainer {
         self.process.is_none() && self.last_start.is_none_or(has_paused)
     }
 
-    async fn probe(&mut self, network: &PodNetwork) {
-        let container = &self.container;
+    /// Runs the probes that are due in the present state, and sets `is_started` and `is_ready`.
+    async fn update_from_probes(&mut self, network: &PodNetwork) {
+        let container = &self.spec;
         let address = network.address;
         let is_running = self.process.is_some();
         if is_running && !self.is_started {
@@ -227,8 +240,8 @@ impl RunningContainer {
 
     fn status(&self) -> Value {
         json!({
-            "name": self.container.name,
-            "image": self.container.image,
+            "name": self.spec.name,
+            "image": self.spec.image,
             "imageID": "",
             "ready": self.is_ready,
             "started": self.is_started,

@@ -26,7 +26,7 @@ pub(super) async fn create(
     folder: &Path,
 ) -> Result<Volumes> {
     let spec = pod.spec.clone().unwrap_or_default();
-    let group = spec
+    let fs_group = spec
         .security_context
         .and_then(|context| context.fs_group)
         .and_then(|group| u32::try_from(group).ok());
@@ -38,29 +38,41 @@ pub(super) async fn create(
             None => folder.join(&name),
         };
         fs::create_dir_all(&path).map_err(Error::file("create", &path))?;
-        if volume.persistent_volume_claim.is_some() || volume.empty_dir.is_some() {
-            // Everybody may write to an `emptyDir`. A persistent volume is writable only for the
-            // pod's `fsGroup`, if it has one.
-            let mode = if volume.empty_dir.is_some() {
-                0o777
-            } else if group.is_some() {
-                0o2775
-            } else {
-                0o555
-            };
-            let group = group.filter(|_| !super::has_single_user());
-            chown(&path, None, group).map_err(Error::file("change the group of", &path))?;
-            set_mode(&path, mode)?;
+        if volume.empty_dir.is_some() {
+            // Everybody may write to an `emptyDir`.
+            set_access(&path, fs_group, 0o777)?;
+        } else if volume.persistent_volume_claim.is_some() {
+            // A persistent volume is writable only for the pod's `fsGroup`, if it has one.
+            let mode = if fs_group.is_some() { 0o2775 } else { 0o555 };
+            set_access(&path, fs_group, mode)?;
         } else {
-            for (file, content) in read_files(cluster, client, pod, volume).await? {
-                let path = path.join(file);
-                fs::write(&path, content).map_err(Error::file("write", &path))?;
-                set_mode(&path, 0o644)?;
-            }
+            let files = read_files(cluster, client, pod, volume).await?;
+            write_files(&path, files)?;
         }
         volumes.insert(name, path);
     }
     Ok(volumes)
+}
+
+/// Sets the group and the mode of a volume's folder. The group stays in a user namespace that has no other.
+fn set_access(folder: &Path, fs_group: Option<u32>, mode: u32) -> Result<()> {
+    let group = if super::has_single_user() {
+        None
+    } else {
+        fs_group
+    };
+    chown(folder, None, group).map_err(Error::file("change the group of", folder))?;
+    set_mode(folder, mode)
+}
+
+/// Writes the files into a folder, readable for everybody.
+fn write_files(folder: &Path, files: Files) -> Result<()> {
+    for (name, content) in files {
+        let path = folder.join(name);
+        fs::write(&path, content).map_err(Error::file("write", &path))?;
+        set_mode(&path, 0o644)?;
+    }
+    Ok(())
 }
 
 fn set_mode(path: &Path, mode: u32) -> Result<()> {

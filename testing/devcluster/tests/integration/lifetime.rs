@@ -71,6 +71,29 @@ async fn two_clusters_run_at_the_same_time_and_end_when_dropped() {
     assert!(of_second.get_opt("default").await.unwrap().is_some());
 }
 
+/// How a run of the command `devcluster` has ended.
+#[derive(Debug)]
+struct Outcome {
+    succeeded: bool,
+    stdout: String,
+    stderr: String,
+}
+
+/// Runs the command `devcluster` for the cluster in `dir`.
+fn run_devcluster(dir: &Path, args: &[&str]) -> Outcome {
+    let output = Command::new(env!("CARGO_BIN_EXE_devcluster"))
+        .arg("--dir")
+        .arg(dir)
+        .args(args)
+        .output()
+        .unwrap();
+    Outcome {
+        succeeded: output.status.success(),
+        stdout: String::from_utf8_lossy(&output.stdout).into_owned(),
+        stderr: String::from_utf8_lossy(&output.stderr).into_owned(),
+    }
+}
+
 /// Reads the process IDs that the owner has written.
 fn components(dir: &Path) -> Vec<i32> {
     let pids = std::fs::read_to_string(dir.join("pids")).unwrap();
@@ -82,63 +105,56 @@ fn components(dir: &Path) -> Vec<i32> {
 #[ignore = "group: own-control-plane"]
 async fn a_cluster_started_by_the_command_ends_with_its_owner_and_can_restart() {
     let folder = tempfile::tempdir().unwrap();
-    // Runs the command, and returns whether it has succeeded, its output and its errors.
-    let devcluster = |args: &[&str]| {
-        let output = Command::new(env!("CARGO_BIN_EXE_devcluster"))
-            .arg("--dir")
-            .arg(folder.path())
-            .args(args)
-            .output()
-            .unwrap();
-        let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-        (
-            output.status.success(),
-            text(&output.stdout),
-            text(&output.stderr),
-        )
-    };
-    let (succeeded, _, remedy) = devcluster(&["kubeconfig"]);
-    assert!(!succeeded, "{remedy}");
-    assert!(remedy.contains("devcluster up"), "{remedy}");
+    let dir = folder.path();
+    let too_early = run_devcluster(dir, &["kubeconfig"]);
+    assert!(!too_early.succeeded, "{too_early:?}");
+    assert!(too_early.stderr.contains("devcluster up"), "{too_early:?}");
 
-    let (started, instructions, error) = devcluster(&["up"]);
-    assert!(started, "{instructions}{error}");
-    let pids = components(folder.path());
+    let start = run_devcluster(dir, &["up"]);
+    assert!(start.succeeded, "{start:?}");
+    let first_pids = components(dir);
+    assert!(first_pids.len() >= 3, "{first_pids:?}");
     assert!(
-        pids.len() >= 3 && pids.iter().all(|&pid| is_alive(pid)),
-        "{pids:?}"
+        first_pids.iter().all(|&pid| is_alive(pid)),
+        "{first_pids:?}"
     );
+
     // Killing the owner ends all components, and the cluster can then be started again.
-    let owner = std::fs::read_to_string(folder.path().join("pid")).unwrap();
+    let owner = std::fs::read_to_string(dir.join("pid")).unwrap();
     kill(Pid::from_raw(owner.parse().unwrap()), Signal::SIGKILL).unwrap();
-    wait_until_gone(&pids).await;
+    wait_until_gone(&first_pids).await;
+    let restart = run_devcluster(dir, &["up"]);
+    assert!(restart.succeeded, "{restart:?}");
+    let second_pids = components(dir);
 
-    let (started, instructions, error) = devcluster(&["up"]);
-    assert!(started, "{instructions}{error}");
-    let pids = components(folder.path());
-    let (succeeded, said, _) = devcluster(&["up"]);
-    assert!(succeeded, "{said}");
-    assert!(said.starts_with("Already running"), "{said}");
-    let (_, kubeconfig, _) = devcluster(&["kubeconfig"]);
+    // The other subcommands find the running cluster.
+    let needless = run_devcluster(dir, &["up"]);
+    assert!(needless.succeeded, "{needless:?}");
     assert!(
-        instructions.contains(kubeconfig.trim()) && Path::new(kubeconfig.trim()).is_file(),
-        "{instructions}"
+        needless.stdout.starts_with("Already running"),
+        "{needless:?}"
     );
-    let (_, log, _) = devcluster(&["logs", "kube-apiserver"]);
+    let kubeconfig = run_devcluster(dir, &["kubeconfig"]).stdout;
+    assert!(restart.stdout.contains(kubeconfig.trim()), "{restart:?}");
+    assert!(Path::new(kubeconfig.trim()).is_file(), "{kubeconfig}");
+    let log = run_devcluster(dir, &["logs", "kube-apiserver"]).stdout;
     assert!(log.contains("Serving securely"), "{log}");
-    let (known, _, error) = devcluster(&["logs", "kubelet"]);
+    let unknown = run_devcluster(dir, &["logs", "kubelet"]);
+    assert!(!unknown.succeeded, "{unknown:?}");
     assert!(
-        !known && error.contains("kube-controller-manager"),
-        "{error}"
+        unknown.stderr.contains("kube-controller-manager"),
+        "{unknown:?}"
     );
 
-    let (stopped, _, error) = devcluster(&["down", "--purge"]);
-    assert!(stopped && !folder.path().exists(), "{error}");
-    wait_until_gone(&pids).await;
-    let (nothing_to_do, said, _) = devcluster(&["down"]);
+    let stop = run_devcluster(dir, &["down", "--purge"]);
+    assert!(stop.succeeded, "{stop:?}");
+    assert!(!dir.exists(), "{stop:?}");
+    wait_until_gone(&second_pids).await;
+    let second_stop = run_devcluster(dir, &["down"]);
+    assert!(second_stop.succeeded, "{second_stop:?}");
     assert!(
-        nothing_to_do && said.starts_with("No control plane runs"),
-        "{said}"
+        second_stop.stdout.starts_with("No control plane runs"),
+        "{second_stop:?}"
     );
 }
 
