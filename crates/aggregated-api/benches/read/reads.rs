@@ -66,6 +66,15 @@ struct ClientResult {
     milliseconds: Vec<f64>,
 }
 
+/// What all clients of a measurement have achieved together.
+struct Measurement {
+    reads_per_second: f64,
+    /// The duration of each read that began after the warm-up, in ascending order.
+    milliseconds: Vec<f64>,
+    /// The server's processor time for one read.
+    processor_milliseconds: f64,
+}
+
 /// The length and the first bytes of a response's body.
 struct BodySummary {
     bytes: usize,
@@ -110,73 +119,88 @@ pub(crate) async fn round(
     figures: &mut Figures,
 ) -> Result<()> {
     running.forget_peak()?;
-    let warm_up = time / 4;
     for (read, clients) in MEASUREMENTS {
-        let sender = running.server.connect().await?;
-        let looping = (0..clients).map(|client| {
-            let client = Client {
-                running,
-                sender: sender.clone(),
-                number: u32::try_from(client).unwrap_or_default(),
-            };
-            client.repeat(launcher, read, warm_up, time)
-        });
-        let before = running.processor_time()?;
-        let begin = launcher.clock.elapsed();
-        let results = try_join_all(looping)
-            .await
-            .with_context(|| format!("{} from {}", read.name(), kind.name()))?;
-        let took = launcher.clock.elapsed().saturating_sub(begin);
-        let used = running.processor_time()?.saturating_sub(before);
-        let reads: usize = results.iter().map(|result| result.reads).sum();
-        let reads = f64::from(u32::try_from(reads)?);
-        let mut durations: Vec<f64> = results
-            .into_iter()
-            .flat_map(|result| result.milliseconds)
-            .collect();
-        durations.sort_by(f64::total_cmp);
-        let processor_milliseconds = used.as_secs_f64() * 1000.0 / reads;
-        let name = read.name();
+        let measurement = measure(launcher, kind, running, read, clients, time).await?;
         if read == Read::Get {
-            let by = if clients == 1 {
-                "1 client"
-            } else {
-                "64 clients"
-            };
-            let rate = reads / took.as_secs_f64();
-            figures.add(format!("{name}, {by}"), "1/s", kind, rate);
-            figures.add(
-                format!("p50 of a {name}, {by}"),
-                "ms",
-                kind,
-                percentile(&durations, 50),
-            );
-            figures.add(
-                format!("p99 of a {name}, {by}"),
-                "ms",
-                kind,
-                percentile(&durations, 99),
-            );
-            let processor_time_name = format!("processor time of 1,000 gets, {by}");
-            figures.add(
-                processor_time_name,
-                "ms",
-                kind,
-                processor_milliseconds * 1000.0,
-            );
+            measurement.add_get_figures(figures, kind, clients);
         } else {
-            figures.add(name.clone(), "ms", kind, percentile(&durations, 50));
-            figures.add(
-                format!("processor time of a {name}"),
-                "ms",
-                kind,
-                processor_milliseconds,
-            );
+            measurement.add_list_figures(figures, kind, read);
         }
     }
     let peak = format!("peak resident memory while {OBJECTS} objects are listed");
     figures.add(peak, "MiB", kind, running.peak()?);
     Ok(())
+}
+
+/// Lets `clients` concurrent clients repeat one kind of read, during a warm-up and then for `time`.
+async fn measure(
+    launcher: &Launcher<'_>,
+    kind: ServerKind,
+    running: &Running,
+    read: Read,
+    clients: usize,
+    time: Duration,
+) -> Result<Measurement> {
+    let warm_up = time / 4;
+    let sender = running.server.connect().await?;
+    let loops = (0..clients).map(|index| {
+        let client = Client {
+            running,
+            sender: sender.clone(),
+            number: u32::try_from(index).unwrap_or_default(),
+        };
+        client.repeat(launcher, read, warm_up, time)
+    });
+    let processor_time_before = running.processor_time()?;
+    let begin = launcher.clock.elapsed();
+    let results = try_join_all(loops)
+        .await
+        .with_context(|| format!("{} from {}", read.name(), kind.name()))?;
+    let took = launcher.clock.elapsed().saturating_sub(begin);
+    let processor_time = running
+        .processor_time()?
+        .saturating_sub(processor_time_before);
+
+    let read_count: usize = results.iter().map(|result| result.reads).sum();
+    let reads = f64::from(u32::try_from(read_count)?);
+    let mut milliseconds: Vec<f64> = results
+        .into_iter()
+        .flat_map(|result| result.milliseconds)
+        .collect();
+    milliseconds.sort_by(f64::total_cmp);
+    Ok(Measurement {
+        reads_per_second: reads / took.as_secs_f64(),
+        milliseconds,
+        processor_milliseconds: processor_time.as_secs_f64() * 1000.0 / reads,
+    })
+}
+
+impl Measurement {
+    /// Adds the rate, the median, the 99th percentile and the processor time of gets.
+    fn add_get_figures(&self, figures: &mut Figures, kind: ServerKind, clients: usize) {
+        let name = Read::Get.name();
+        let by = if clients == 1 {
+            "1 client"
+        } else {
+            "64 clients"
+        };
+        let p50 = percentile(&self.milliseconds, 50);
+        let p99 = percentile(&self.milliseconds, 99);
+        let time_of_1000 = self.processor_milliseconds * 1000.0;
+        figures.add(format!("{name}, {by}"), "1/s", kind, self.reads_per_second);
+        figures.add(format!("p50 of a {name}, {by}"), "ms", kind, p50);
+        figures.add(format!("p99 of a {name}, {by}"), "ms", kind, p99);
+        let processor_time_name = format!("processor time of 1,000 gets, {by}");
+        figures.add(processor_time_name, "ms", kind, time_of_1000);
+    }
+
+    /// Adds the median duration and the processor time of one kind of list.
+    fn add_list_figures(&self, figures: &mut Figures, kind: ServerKind, read: Read) {
+        let name = read.name();
+        let processor_time_name = format!("processor time of a {name}");
+        figures.add(name, "ms", kind, percentile(&self.milliseconds, 50));
+        figures.add(processor_time_name, "ms", kind, self.processor_milliseconds);
+    }
 }
 
 impl Client<'_> {
@@ -227,21 +251,26 @@ impl Client<'_> {
                 ensure!(list.bytes > least, "a short list");
             },
             Read::ListGzip => drop(self.ask(&path, Encoding::Gzip).await?),
-            Read::Paged => {
-                let mut token = String::new();
-                for page in 0..OBJECTS / PAGE {
-                    let path = format!("{path}?limit={PAGE}{token}");
-                    let answer = self.ask(&path, Encoding::Plain).await?;
-                    let next = answer.continue_token();
-                    ensure!(
-                        next.is_some() == (page + 1 < OBJECTS / PAGE),
-                        "page {page} ends the list, or does not"
-                    );
-                    token = next
-                        .map(|next| format!("&continue={next}"))
-                        .unwrap_or_default();
-                }
-            },
+            Read::Paged => self.read_all_pages(&path).await?,
+        }
+        Ok(())
+    }
+
+    /// Reads a list page by page, and checks that all pages but the last have a token for the next.
+    async fn read_all_pages(&mut self, collection: &str) -> Result<()> {
+        let pages = OBJECTS / PAGE;
+        let mut continue_parameter = String::new();
+        for page in 0..pages {
+            let path = format!("{collection}?limit={PAGE}{continue_parameter}");
+            let token = self.ask(&path, Encoding::Plain).await?.continue_token();
+            let has_next_page = page + 1 < pages;
+            ensure!(
+                token.is_some() == has_next_page,
+                "page {page} ends the list, or does not"
+            );
+            if let Some(token) = token {
+                continue_parameter = format!("&continue={token}");
+            }
         }
         Ok(())
     }

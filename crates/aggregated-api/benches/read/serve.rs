@@ -37,13 +37,14 @@ pub(crate) async fn serve(flags: ServeFlags) -> Result<()> {
         },
     };
     let kubeconfig = Kubeconfig::read_from(kubeconfig)?;
-    let config = Config::from_custom_kubeconfig(kubeconfig, &KubeConfigOptions::default()).await?;
+    let client_config =
+        Config::from_custom_kubeconfig(kubeconfig, &KubeConfigOptions::default()).await?;
     let certificate = KeyPairFiles {
         certificate: cert,
         key,
     };
     let config = ServerConfig::new(
-        Client::try_from(config)?,
+        Client::try_from(client_config)?,
         store,
         TcpListener::bind(SocketAddr::from((Ipv4Addr::LOCALHOST, port))).await?,
         ReloadingCertificate::load(certificate).await?,

@@ -46,6 +46,40 @@ struct Seen {
     fault: Option<String>,
 }
 
+/// What all watchers together have seen.
+#[derive(Default)]
+struct SeenByAll {
+    /// The lags of all watchers in milliseconds, in ascending order.
+    lags: Vec<f64>,
+    /// The number of watchers that have missed events.
+    incomplete_watchers: usize,
+    first_fault: Option<String>,
+}
+
+/// The result of a series of writes: either the steady ones, or the burst.
+struct Phase {
+    /// The number of deliveries that the writes should cause.
+    deliveries: usize,
+    /// The time from the first write until the last delivery.
+    took: Duration,
+    /// An error if the deliveries have stalled.
+    outcome: Result<()>,
+}
+
+/// Everything that one round has measured.
+struct Measurements {
+    watchers: usize,
+    opened_in: Duration,
+    /// How much the server's memory grew when the watches were opened.
+    growth_mib: f64,
+    steady: Phase,
+    /// The server's processor time during `steady`.
+    steady_processor_time: Duration,
+    burst: Phase,
+    peak_mib: f64,
+    seen: SeenByAll,
+}
+
 /// Reads one watch, and checks that its events come in the order of the writes.
 struct Watcher {
     body: Incoming,
@@ -71,11 +105,12 @@ pub(crate) async fn round(
     let running = launcher.start(kind, Data::Watched).await?;
     let steady = steady_writes(watchers, STEADY_DURATION);
     let burst = (BURST_DELIVERIES / watchers).max(1);
+
     // Open the watches, and measure their memory.
     let idle_mib = settled_mib(launcher, &running).await?;
     let begin = launcher.clock.elapsed();
     let bodies = open(&running, watchers).await?;
-    let opened = launcher.clock.elapsed().saturating_sub(begin);
+    let opened_in = launcher.clock.elapsed().saturating_sub(begin);
     let delivered = Arc::new(AtomicUsize::new(0));
     let stop = CancellationToken::new();
     let mut tasks = JoinSet::new();
@@ -97,88 +132,137 @@ pub(crate) async fn round(
         sender: running.server.connect().await?,
         running: &running,
         launcher,
+        watchers,
+        delivered: &delivered,
         prefix: format!("w{round}-{watchers}"),
         number: 0,
     };
-    // Write at the steady rate.
-    let used = running.processor_time()?;
-    let begin = launcher.clock.elapsed();
-    writer
-        .write(steady, STEADY_DURATION / u32::try_from(steady)?)
+    // Write at the steady rate, and then in a burst without pauses.
+    let interval = STEADY_DURATION / u32::try_from(steady)?;
+    let processor_time_before = running.processor_time()?;
+    let steady_phase = writer.write_and_await_deliveries(steady, interval).await?;
+    let steady_processor_time = running
+        .processor_time()?
+        .saturating_sub(processor_time_before);
+    let burst_phase = writer
+        .write_and_await_deliveries(burst, Duration::ZERO)
         .await?;
-    let reached = wait(launcher, &delivered, watchers * steady).await;
-    let took = launcher.clock.elapsed().saturating_sub(begin);
-    let used = running.processor_time()?.saturating_sub(used);
-
-    // Write the burst, without pauses.
-    let begin = launcher.clock.elapsed();
-    writer.write(burst, Duration::ZERO).await?;
-    let burst_reached = wait(launcher, &delivered, watchers * (steady + burst)).await;
-    let burst_took = launcher.clock.elapsed().saturating_sub(begin);
-    let peak = running.peak()?;
+    let peak_mib = running.peak()?;
     stop.cancel();
 
-    // Turn what the watchers have seen into figures.
-    let mut lags = Vec::new();
-    let mut incomplete_watchers = 0_usize;
-    let mut fault = None;
-    for seen in tasks.join_all().await {
-        lags.extend(seen.lags);
-        incomplete_watchers += usize::from(seen.events < steady + burst);
-        fault = fault.or(seen.fault);
-    }
-    lags.sort_by(f64::total_cmp);
-    let label = |what: &str| format!("{watchers} watchers: {what}");
-    let count = |n: usize| u32::try_from(n).map(f64::from);
-    figures.add(label("opened in"), "s", kind, opened.as_secs_f64());
-    let memory = (watched_mib - idle_mib) * 1024.0 / count(watchers)?;
-    figures.add(label("resident memory of a watcher"), "KiB", kind, memory);
-    let rate = count(watchers * steady)? / took.as_secs_f64();
-    let cost = used.as_secs_f64() * 1e6 / count(watchers * steady)?;
-    let at_rate = [
-        (label("events delivered at a fixed rate"), "1/s", rate),
-        (label("lag p50"), "ms", percentile(&lags, 50)),
-        (label("lag p99"), "ms", percentile(&lags, 99)),
-        (label("processor time of a delivery"), "us", cost),
-    ];
-    for (name, unit, value) in at_rate {
-        match &reached {
-            Ok(()) => figures.add(name, unit, kind, value),
-            Err(error) => {
-                let why = describe_failure(error, fault.as_deref(), incomplete_watchers);
-                figures.fail(name, unit, kind, why);
-            },
+    let measurements = Measurements {
+        watchers,
+        opened_in,
+        growth_mib: watched_mib - idle_mib,
+        steady: steady_phase,
+        steady_processor_time,
+        burst: burst_phase,
+        peak_mib,
+        seen: SeenByAll::merge(tasks.join_all().await, steady + burst),
+    };
+    measurements.add_to(figures, kind)
+}
+
+impl SeenByAll {
+    /// Merges the results of the watchers, each of which should have got `expected_events` events.
+    fn merge(results: Vec<Seen>, expected_events: usize) -> Self {
+        let mut all = Self::default();
+        for seen in results {
+            all.lags.extend(seen.lags);
+            if seen.events < expected_events {
+                all.incomplete_watchers += 1;
+            }
+            if all.first_fault.is_none() {
+                all.first_fault = seen.fault;
+            }
         }
+        all.lags.sort_by(f64::total_cmp);
+        all
     }
-    let name = label("events delivered in a burst");
-    let rate = count(watchers * burst)? / burst_took.as_secs_f64();
-    match (&burst_reached, &fault) {
-        (Ok(()), None) => figures.add(name, "1/s", kind, rate),
-        (Err(error), fault) => figures.fail(
-            name,
-            "1/s",
+
+    /// Adds what the watchers know to the error of a phase whose deliveries have stalled.
+    fn describe_stall(&self, error: &anyhow::Error) -> String {
+        let incomplete_watchers = self.incomplete_watchers;
+        let fault = self.first_fault.as_deref().unwrap_or("they just waited");
+        format!("{error}; {incomplete_watchers} watchers missed events, the first: {fault}")
+    }
+}
+
+impl Measurements {
+    /// Adds all figures of the round, in the order of the table.
+    fn add_to(&self, figures: &mut Figures, kind: ServerKind) -> Result<()> {
+        figures.add(
+            self.label("opened in"),
+            "s",
             kind,
-            describe_failure(error, fault.as_deref(), incomplete_watchers),
-        ),
-        (Ok(()), Some(fault)) => figures.fail(name, "1/s", kind, fault.clone()),
+            self.opened_in.as_secs_f64(),
+        );
+        let kib_per_watcher = self.growth_mib * 1024.0 / to_f64(self.watchers)?;
+        figures.add(
+            self.label("resident memory of a watcher"),
+            "KiB",
+            kind,
+            kib_per_watcher,
+        );
+        self.add_steady_phase_to(figures, kind)?;
+        self.add_burst_to(figures, kind)?;
+        figures.add(
+            self.label("peak resident memory"),
+            "MiB",
+            kind,
+            self.peak_mib,
+        );
+        Ok(())
     }
-    figures.add(label("peak resident memory"), "MiB", kind, peak);
-    Ok(())
+
+    /// Adds the figures of the steady writes, or marks them all as failed if the deliveries have stalled.
+    fn add_steady_phase_to(&self, figures: &mut Figures, kind: ServerKind) -> Result<()> {
+        let deliveries = to_f64(self.steady.deliveries)?;
+        let rate = deliveries / self.steady.took.as_secs_f64();
+        let microseconds_each = self.steady_processor_time.as_secs_f64() * 1e6 / deliveries;
+        for (what, unit, value) in [
+            ("events delivered at a fixed rate", "1/s", rate),
+            ("lag p50", "ms", percentile(&self.seen.lags, 50)),
+            ("lag p99", "ms", percentile(&self.seen.lags, 99)),
+            ("processor time of a delivery", "us", microseconds_each),
+        ] {
+            let name = self.label(what);
+            match &self.steady.outcome {
+                Ok(()) => figures.add(name, unit, kind, value),
+                Err(error) => figures.fail(name, unit, kind, self.seen.describe_stall(error)),
+            }
+        }
+        Ok(())
+    }
+
+    /// Adds the rate of the burst, or marks it as failed if the deliveries have stalled or any watcher has seen a fault.
+    fn add_burst_to(&self, figures: &mut Figures, kind: ServerKind) -> Result<()> {
+        let name = self.label("events delivered in a burst");
+        let rate = to_f64(self.burst.deliveries)? / self.burst.took.as_secs_f64();
+        if let Err(error) = &self.burst.outcome {
+            figures.fail(name, "1/s", kind, self.seen.describe_stall(error));
+        } else if let Some(fault) = &self.seen.first_fault {
+            figures.fail(name, "1/s", kind, fault.clone());
+        } else {
+            figures.add(name, "1/s", kind, rate);
+        }
+        Ok(())
+    }
+
+    /// The name of a figure in the table.
+    fn label(&self, what: &str) -> String {
+        format!("{} watchers: {what}", self.watchers)
+    }
+}
+
+fn to_f64(count: usize) -> Result<f64> {
+    Ok(f64::from(u32::try_from(count)?))
 }
 
 /// The number of writes that cause [`DELIVERIES_PER_SECOND`] deliveries a second during `time`.
 fn steady_writes(watchers: usize, time: Duration) -> usize {
     let seconds = usize::try_from(time.as_secs()).unwrap_or(1);
     (DELIVERIES_PER_SECOND * seconds / watchers).max(1)
-}
-
-fn describe_failure(
-    error: &anyhow::Error,
-    fault: Option<&str>,
-    incomplete_watchers: usize,
-) -> String {
-    let fault = fault.unwrap_or("they just waited");
-    format!("{error}; {incomplete_watchers} watchers missed events, the first: {fault}")
 }
 
 /// Reads the server's resident memory once the machine is quiet.
@@ -189,7 +273,11 @@ async fn settled_mib(launcher: &Launcher<'_>, running: &Running) -> Result<f64> 
 }
 
 /// Waits until there have been `goal` deliveries. Fails if none comes for [`STALL_TIMEOUT`].
-async fn wait(launcher: &Launcher<'_>, delivered: &AtomicUsize, goal: usize) -> Result<()> {
+async fn wait_for_deliveries(
+    launcher: &Launcher<'_>,
+    delivered: &AtomicUsize,
+    goal: usize,
+) -> Result<()> {
     let mut count_before = 0;
     let mut last_progress = launcher.clock.elapsed();
     loop {
@@ -250,13 +338,34 @@ struct Writer<'a> {
     sender: SendRequest<Full<Bytes>>,
     running: &'a Running,
     launcher: &'a Launcher<'a>,
+    /// The number of watchers, each of which gets an event for each write.
+    watchers: usize,
+    /// The deliveries to all watchers together.
+    delivered: &'a AtomicUsize,
     /// What the names of its objects begin with.
     prefix: String,
-    /// The number of its next write.
+    /// The number of its writes so far, which is also the number that the next one gets.
     number: usize,
 }
 
 impl Writer<'_> {
+    /// Makes `writes` writes, and waits until all watchers have got all events so far.
+    async fn write_and_await_deliveries(
+        &mut self,
+        writes: usize,
+        interval: Duration,
+    ) -> Result<Phase> {
+        let begin = self.launcher.clock.elapsed();
+        self.write(writes, interval).await?;
+        let goal = self.watchers * self.number;
+        let outcome = wait_for_deliveries(self.launcher, self.delivered, goal).await;
+        Ok(Phase {
+            deliveries: self.watchers * writes,
+            took: self.launcher.clock.elapsed().saturating_sub(begin),
+            outcome,
+        })
+    }
+
     /// Creates objects, one after the other, not sooner than `interval` after each other.
     async fn write(&mut self, count: usize, interval: Duration) -> Result<()> {
         let mut due = self.launcher.clock.elapsed();
@@ -320,7 +429,7 @@ impl Watcher {
 
     /// Checks that a line is the next event, and notes its lag.
     fn check_event(&self, line: &[u8], seen: &mut Seen) {
-        let Some((number, at)) = written(line) else {
+        let Some((number, sent_at)) = read_number_and_time(line) else {
             let line = String::from_utf8_lossy(line);
             seen.fault = Some(line.chars().take(300).collect());
             return;
@@ -330,7 +439,7 @@ impl Watcher {
             return;
         }
         if seen.events < self.steady {
-            let lag = self.clock.elapsed().saturating_sub(at);
+            let lag = self.clock.elapsed().saturating_sub(sent_at);
             seen.lags.push(lag.as_secs_f64() * 1000.0);
         }
         seen.events += 1;
@@ -339,15 +448,14 @@ impl Watcher {
 }
 
 /// Reads the number and the time of a write from the line of its event, without parsing the JSON.
-fn written(line: &[u8]) -> Option<(usize, Duration)> {
-    let mark = format!("\"{WRITTEN}\":\"");
-    let at = line
-        .windows(mark.len())
-        .position(|window| window == mark.as_bytes())?;
-    let text = line
-        .get(at + mark.len()..)?
-        .split(|&byte| byte == b'"')
-        .next()?;
-    let (number, at) = std::str::from_utf8(text).ok()?.split_once(' ')?;
-    Some((number.parse().ok()?, Duration::from_nanos(at.parse().ok()?)))
+fn read_number_and_time(line: &[u8]) -> Option<(usize, Duration)> {
+    let key = format!("\"{WRITTEN}\":\"");
+    let key_start = line
+        .windows(key.len())
+        .position(|window| window == key.as_bytes())?;
+    let after_key = line.get(key_start + key.len()..)?;
+    let value = after_key.split(|&byte| byte == b'"').next()?;
+    let (number, nanoseconds) = std::str::from_utf8(value).ok()?.split_once(' ')?;
+    let sent_at = Duration::from_nanos(nanoseconds.parse().ok()?);
+    Some((number.parse().ok()?, sent_at))
 }

@@ -43,14 +43,15 @@ async fn main() -> anyhow::Result<()> {
     install_default_provider();
     let args = Args::parse();
     let kubeconfig = Kubeconfig::read_from(&args.kubeconfig)?;
-    let config = Config::from_custom_kubeconfig(kubeconfig, &KubeConfigOptions::default()).await?;
+    let client_config =
+        Config::from_custom_kubeconfig(kubeconfig, &KubeConfigOptions::default()).await?;
     let certificate = KeyPairFiles {
         certificate: args.tls_cert_file,
         key: args.tls_private_key_file,
     };
     let address = SocketAddr::new(Ipv4Addr::LOCALHOST.into(), args.secure_port);
     let config = ServerConfig::new(
-        Client::try_from(config)?,
+        Client::try_from(client_config)?,
         Arc::new(RedbStore::in_memory(Options::default())?),
         TcpListener::bind(address).await?,
         ReloadingCertificate::load(certificate).await?,

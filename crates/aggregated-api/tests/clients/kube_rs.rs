@@ -96,8 +96,7 @@ fn version<K: Resource>(object: &K) -> u64 {
 #[async_trait]
 trait Watcher {
     fn name(&self) -> &str;
-    /// Whether it has a label selector.
-    fn selects(&self) -> bool;
+    fn has_selector(&self) -> bool;
     fn received(&self) -> Received;
     /// The difference between the reflector and the server.
     async fn difference(&self) -> Option<String>;
@@ -142,6 +141,8 @@ where
         let events = reflector::reflector(writer, events);
         tokio::spawn(async move {
             let mut events = std::pin::pin!(events);
+            // Each round waits until the watcher is enabled, and then for an event, unless `enabled` changes first. The
+            // task ends when the test drops its sender.
             while enabled.wait_for(|enabled| *enabled).await.is_ok() {
                 tokio::select! {
                     biased;
@@ -193,7 +194,7 @@ where
         &self.name
     }
 
-    fn selects(&self) -> bool {
+    fn has_selector(&self) -> bool {
         self.labels.is_some()
     }
 
@@ -208,8 +209,8 @@ where
         };
         let listed = self.api.list(&params).await.unwrap();
         let served = by_name(&listed.items);
-        let kept = self.store.state();
-        let kept = by_name(kept.iter().map(Arc::as_ref));
+        let cached = self.store.state();
+        let kept = by_name(cached.iter().map(Arc::as_ref));
         (served != kept).then(|| format!("served {served:#?}\nkept {kept:#?}"))
     }
 }
@@ -236,18 +237,17 @@ fn start_watchers(cluster: &TestCluster, enabled: &watch::Receiver<bool>) -> Vec
         let metadata: Api<PartialObjectMeta<DynamicObject>> =
             Api::namespaced_with(cluster.client.clone(), NAMESPACE, &flunders());
         let of_metadata = format!("metadata, {name}");
-        let enabled = || enabled.clone();
         watchers.push(Box::new(ReflectedWatcher::start(
             name.to_owned(),
             whole,
             config.clone(),
-            enabled(),
+            enabled.clone(),
         )));
         watchers.push(Box::new(ReflectedWatcher::start(
             of_metadata,
             metadata,
             config,
-            enabled(),
+            enabled.clone(),
         )));
     }
     watchers
@@ -301,9 +301,12 @@ fn watchers_of_every_mode_survive_restarts_and_list_again_after_compaction() {
             assert_eq!(received.initial_lists, 1, "{name} lost its place");
             assert_eq!(received.expired, 0, "{name} lost its place");
             // A watcher without a selector must have seen every write.
+            if watcher.has_selector() {
+                continue;
+            }
             let missed: Vec<_> = acknowledged
                 .iter()
-                .filter(|version| !watcher.selects() && !received.changes.contains(version))
+                .filter(|version| !received.changes.contains(version))
                 .collect();
             assert!(missed.is_empty(), "{name} has not received {missed:?}");
         }

@@ -21,29 +21,38 @@ pub(crate) async fn write_flunders(
     let mut acknowledged = Vec::new();
     for step in 0..steps {
         let name = format!("{prefix}-{}", step % 11);
-        let mut is_repeat = false;
-        let written = tokio::time::timeout(TIMEOUT, async {
-            loop {
-                match write(flunders, &name, step).await {
-                    Ok(version) => break version,
-                    // The first attempt may have succeeded without a response.
-                    Err(kube::Error::Api(status)) if is_repeat && status.code == 409 => break None,
-                    Err(kube::Error::Api(status)) if is_repeat && status.code == 404 => break None,
-                    Err(kube::Error::Api(status)) if (400..500).contains(&status.code) => {
-                        unreachable!("{prefix}, step {step}: {status:?}")
-                    },
-                    Err(_) => is_repeat = true,
-                }
-                tokio::time::sleep(PAUSE).await;
-            }
-        })
-        .await
-        .expect("the server comes back");
-        if !is_repeat {
-            acknowledged.extend(written);
+        let writing = write_until_answered(flunders, prefix, &name, step);
+        let outcome = tokio::time::timeout(TIMEOUT, writing).await;
+        if let Some(version) = outcome.expect("the server comes back") {
+            acknowledged.push(version);
         }
     }
     acknowledged
+}
+
+/// Repeats a write until the server answers it. Returns a resource version only if the first attempt has succeeded.
+async fn write_until_answered(
+    flunders: &Api<DynamicObject>,
+    prefix: &str,
+    name: &str,
+    step: usize,
+) -> Option<u64> {
+    let mut is_repeat = false;
+    loop {
+        match write(flunders, name, step).await {
+            Ok(_) if is_repeat => return None,
+            Ok(version) => return version,
+            // An earlier attempt may have succeeded without a response.
+            Err(kube::Error::Api(status)) if is_repeat && matches!(status.code, 404 | 409) => {
+                return None;
+            },
+            Err(kube::Error::Api(status)) if (400..500).contains(&status.code) => {
+                unreachable!("{prefix}, step {step}: {status:?}")
+            },
+            Err(_) => is_repeat = true,
+        }
+        tokio::time::sleep(PAUSE).await;
+    }
 }
 
 /// Makes one write, and returns the flunder's new resource version if the response has one. A

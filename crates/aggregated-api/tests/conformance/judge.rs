@@ -27,32 +27,24 @@ pub(crate) enum Verdict {
     Failed(Vec<String>),
 }
 
-/// The transcripts of one case for each route: ours, and the oracle's if it was asked.
-pub(crate) type Played = BTreeMap<Route, (Transcript, Option<Transcript>)>;
+/// What the two servers have answered to a case on one route.
+pub(crate) struct Transcripts {
+    pub(crate) ours: Transcript,
+    /// `None` if the oracle was not asked.
+    pub(crate) oracle: Option<Transcript>,
+}
+
+/// The transcripts of one case for each route.
+pub(crate) type Played = BTreeMap<Route, Transcripts>;
 
 /// Judges a case by its transcripts.
 pub(crate) fn judge(case: &Case, played: &Played) -> Verdict {
-    let mut by_route = Vec::new();
-    let mut oracle_failures = Vec::new();
-    for (route, (ours, oracle)) in played {
-        let mut lines = ours.failures.clone();
-        if let Some(oracle) = oracle {
-            lines.extend(compare(ours, oracle));
-            oracle_failures.extend(
-                oracle
-                    .failures
-                    .iter()
-                    .map(|failure| format!("{}, the oracle: {failure}", route.name())),
-            );
-        }
-        let more = lines.len().saturating_sub(MAX_LINES);
-        lines.truncate(MAX_LINES);
-        if more > 0 {
-            lines.push(format!("{more} more"));
-        }
-        by_route.push((*route, lines));
-    }
+    let by_route = played
+        .iter()
+        .map(|(route, transcripts)| (*route, our_problems(transcripts)))
+        .collect();
     let problems = merge_problems_of_routes(by_route);
+    let oracle_failures = failures_of_oracle(played);
     let was_oracle_asked = case.compare != Compare::Ours;
     let is_marked_as_different = case.oracle_disagrees.is_some() || case.deviation.is_some();
     // A case that is marked as differing must have an expectation that the oracle does not meet.
@@ -80,6 +72,35 @@ pub(crate) fn judge(case: &Case, played: &Played) -> Verdict {
         Some(reason) => Verdict::Deviates(reason.clone()),
         None => Verdict::Passed,
     }
+}
+
+/// The expectations that our server has missed on one route, and its differences from the oracle. Lines beyond
+/// [`MAX_LINES`] are only counted.
+fn our_problems(transcripts: &Transcripts) -> Vec<String> {
+    let mut lines = transcripts.ours.failures.clone();
+    if let Some(oracle) = &transcripts.oracle {
+        lines.extend(compare(&transcripts.ours, oracle));
+    }
+    if lines.len() > MAX_LINES {
+        let more = lines.len() - MAX_LINES;
+        lines.truncate(MAX_LINES);
+        lines.push(format!("{more} more"));
+    }
+    lines
+}
+
+/// The expectations that the oracle has missed, on all routes.
+fn failures_of_oracle(played: &Played) -> Vec<String> {
+    let mut lines = Vec::new();
+    for (route, transcripts) in played {
+        let Some(oracle) = &transcripts.oracle else {
+            continue;
+        };
+        for failure in &oracle.failures {
+            lines.push(format!("{}, the oracle: {failure}", route.name()));
+        }
+    }
+    lines
 }
 
 /// Joins the problems of all routes, each with the name of its route. If both routes have the same

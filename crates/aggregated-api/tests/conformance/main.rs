@@ -32,8 +32,9 @@ use std::process::ExitCode;
 
 use case::{Case, Compare, Route};
 use fault_list::FAULTS;
+use faults::Fault;
 use futures::StreamExt as _;
-use judge::{Played, Verdict, compare, judge};
+use judge::{Played, Transcripts, Verdict, compare, judge};
 use page::Results;
 use play::{Transcript, play};
 use subjects::Subject;
@@ -72,32 +73,19 @@ async fn run(filters: &[String]) -> anyhow::Result<bool> {
     let sections = rows::load()?;
     let mut cases = case::load()?;
     let runs_all = filters.is_empty();
-    cases.retain(|case| runs_all || filters.iter().any(|filter| case.id.contains(filter)));
+    if !runs_all {
+        cases.retain(|case| filters.iter().any(|filter| case.id.contains(filter)));
+    }
     if cases.is_empty() {
         println!("0 passed, 0 failed, 0 skipped");
         return Ok(true);
     }
     let (ours, oracle) = tokio::try_join!(Subject::ours(), Subject::oracle())?;
-    // Play and judge the cases. The exclusive ones come last, one at a time.
-    let (together, alone): (Vec<_>, Vec<_>) = cases.into_iter().partition(|case| !case.exclusive);
-    let mut results = Results::new();
-    let mut oracle_transcripts = HashMap::new();
-    for (cases, at_once) in [(together, AT_ONCE), (alone, 1)] {
-        let mut playing = futures::stream::iter(cases)
-            .map(|case| async {
-                let played = play_everywhere(&case, &ours, &oracle).await;
-                (case, played)
-            })
-            .buffer_unordered(at_once);
-        while let Some((case, played)) = playing.next().await {
-            let verdict = judge(&case, &played);
-            print_verdict(&case, &verdict, !runs_all);
-            if let Some((_, Some(oracle))) = played.get(&Route::Direct) {
-                oracle_transcripts.insert(case.id.clone(), oracle.clone());
-            }
-            results.push((case, verdict));
-        }
-    }
+    let shows_known_failures = !runs_all;
+    let JudgedCases {
+        mut results,
+        oracle_transcripts,
+    } = play_and_judge(cases, &ours, &oracle, shows_known_failures).await;
 
     // Check the run as a whole.
     ours.check_running()?;
@@ -108,28 +96,78 @@ async fn run(filters: &[String]) -> anyhow::Result<bool> {
     problems.extend(unknown_rows(&sections, &results));
     if runs_all {
         problems.extend(unnoticed_faults(&results, &ours, &oracle_transcripts).await);
-        problems.extend(stale_page(&page::render(&sections, &results, FAULTS.len())));
+        let page_text = page::render(&sections, &results, FAULTS.len());
+        problems.extend(check_or_update_page(&page_text).err());
         print!("{}", page::summary(&sections, &results));
     }
     ours.stop().await?;
     for problem in &problems {
         println!("FAILED: {problem}");
     }
-    Ok(summary(&results, problems.len()))
+    let failed = print_counts(&results, problems.len());
+    Ok(failed == 0)
+}
+
+/// What [`play_and_judge`] has found.
+struct JudgedCases {
+    results: Results,
+    /// The oracle's answers on the direct route, by the id of the case. The runs with deliberate faults are compared with
+    /// them.
+    oracle_transcripts: HashMap<String, Transcript>,
+}
+
+/// Plays and judges the cases, and prints the verdicts. The exclusive cases come last, one at a time.
+async fn play_and_judge(
+    cases: Vec<Case>,
+    ours: &Subject,
+    oracle: &Subject,
+    shows_known_failures: bool,
+) -> JudgedCases {
+    let (together, alone): (Vec<_>, Vec<_>) = cases.into_iter().partition(|case| !case.exclusive);
+    let mut results = Results::new();
+    let mut oracle_transcripts = HashMap::new();
+    for (group, at_once) in [(together, AT_ONCE), (alone, 1)] {
+        let mut playing = futures::stream::iter(group)
+            .map(|case| async move {
+                let played = play_everywhere(&case, ours, oracle).await;
+                (case, played)
+            })
+            .buffer_unordered(at_once);
+        while let Some((case, played)) = playing.next().await {
+            let verdict = judge(&case, &played);
+            print_verdict(&case, &verdict, shows_known_failures);
+            if let Some(direct) = played.get(&Route::Direct)
+                && let Some(transcript) = &direct.oracle
+            {
+                oracle_transcripts.insert(case.id.clone(), transcript.clone());
+            }
+            results.push((case, verdict));
+        }
+    }
+    JudgedCases {
+        results,
+        oracle_transcripts,
+    }
 }
 
 /// Runs a case on each of its routes, against our server and, unless the case excludes that, against the oracle.
 async fn play_everywhere(case: &Case, ours: &Subject, oracle: &Subject) -> Played {
     let mut played = BTreeMap::new();
     for route in &case.routes {
-        let mine = play(case, ours, *route, None);
-        let pair = if case.compare == Compare::Ours {
-            (mine.await, None)
+        let against_ours = play(case, ours, *route, None);
+        let transcripts = if case.compare == Compare::Ours {
+            Transcripts {
+                ours: against_ours.await,
+                oracle: None,
+            }
         } else {
-            let (mine, theirs) = tokio::join!(mine, play(case, oracle, *route, None));
-            (mine, Some(theirs))
+            let (of_ours, of_oracle) = tokio::join!(against_ours, play(case, oracle, *route, None));
+            Transcripts {
+                ours: of_ours,
+                oracle: Some(of_oracle),
+            }
         };
-        played.insert(*route, pair);
+        played.insert(*route, transcripts);
     }
     played
 }
@@ -189,23 +227,11 @@ fn unknown_rows(sections: &[rows::Section], results: &Results) -> Vec<String> {
 async fn unnoticed_faults(
     results: &Results,
     ours: &Subject,
-    oracle: &HashMap<String, Transcript>,
+    oracle_transcripts: &HashMap<String, Transcript>,
 ) -> Vec<String> {
     let outcomes = futures::stream::iter(FAULTS).map(|fault| async move {
-        for id in fault.cases {
-            let passing = results
-                .iter()
-                .find(|(case, verdict)| case.id == *id && *verdict == Verdict::Passed);
-            let Some((case, _)) = passing else {
-                continue;
-            };
-            let played = play(case, ours, Route::Direct, Some(fault.name)).await;
-            let differs = oracle
-                .get(case.id.as_str())
-                .is_some_and(|oracle| !compare(&played, oracle).is_empty());
-            if !played.failures.is_empty() || differs {
-                return None;
-            }
+        if is_noticed(fault, results, ours, oracle_transcripts).await {
+            return None;
         }
         Some(format!(
             "no passing case of {:?} notices the fault {}: {}",
@@ -225,21 +251,46 @@ async fn unnoticed_faults(
     unnoticed
 }
 
-/// Returns a problem if `conformance.md` differs from `page`. With `UPDATE_GOLDEN`, it writes the file instead.
-fn stale_page(page: &str) -> Option<String> {
-    let path = page::path();
-    if std::env::var_os("UPDATE_GOLDEN").is_some() {
-        return std::fs::write(&path, page)
-            .err()
-            .map(|error| format!("{}: {error}", path.display()));
+/// Whether one of the fault's cases, which has passed without the fault, fails with it.
+async fn is_noticed(
+    fault: &Fault,
+    results: &Results,
+    ours: &Subject,
+    oracle_transcripts: &HashMap<String, Transcript>,
+) -> bool {
+    for id in fault.cases {
+        let passing = results
+            .iter()
+            .find(|(case, verdict)| case.id == *id && *verdict == Verdict::Passed);
+        let Some((case, _)) = passing else {
+            continue;
+        };
+        let spoiled = play(case, ours, Route::Direct, Some(fault.name)).await;
+        let misses_expectation = !spoiled.failures.is_empty();
+        let differs_from_oracle = oracle_transcripts
+            .get(case.id.as_str())
+            .is_some_and(|oracle| !compare(&spoiled, oracle).is_empty());
+        if misses_expectation || differs_from_oracle {
+            return true;
+        }
     }
-    let current = std::fs::read_to_string(&path).is_ok_and(|text| text == page);
-    (!current)
-        .then(|| "conformance.md is stale: UPDATE_GOLDEN=1 make conformance rewrites it".to_owned())
+    false
 }
 
-/// Prints the counts of the run, and returns whether nothing has failed.
-fn summary(results: &Results, problems: usize) -> bool {
+/// Checks that `conformance.md` has this text. With `UPDATE_GOLDEN`, it writes the file instead.
+fn check_or_update_page(text: &str) -> Result<(), String> {
+    let path = page::path();
+    if std::env::var_os("UPDATE_GOLDEN").is_some() {
+        return std::fs::write(&path, text).map_err(|error| format!("{}: {error}", path.display()));
+    }
+    if std::fs::read_to_string(&path).is_ok_and(|present| present == text) {
+        return Ok(());
+    }
+    Err("conformance.md is stale: UPDATE_GOLDEN=1 make conformance rewrites it".to_owned())
+}
+
+/// Prints the counts of the run. Returns the number of failures, which includes the `problems` of the run as a whole.
+fn print_counts(results: &Results, problems: usize) -> usize {
     let count = |wanted: fn(&Verdict) -> bool| {
         results
             .iter()
@@ -252,5 +303,5 @@ fn summary(results: &Results, problems: usize) -> bool {
     let passed = count(|verdict| *verdict == Verdict::Passed) + deviating;
     println!("{deviating} of those that passed deviate with a reason; {known} fail as is known");
     println!("{passed} passed, {failed} failed, 0 skipped");
-    failed == 0
+    failed
 }

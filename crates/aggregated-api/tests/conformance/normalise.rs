@@ -114,24 +114,26 @@ pub(crate) fn transcript(answers: &[(usize, Value)]) -> Vec<(usize, Value)> {
     answers
         .iter()
         .map(|(number, answer)| {
-            let mut answer = answer.clone();
-            if let Some(headers) = answer.get_mut("headers") {
+            let mut normalised = answer.clone();
+            if let Some(headers) = normalised.get_mut("headers") {
                 *headers = allowed_headers(headers);
             }
-            // The formatting of an error is not compared. `pretty` says whether the body was
-            // indented, and `newline` whether it ended with one.
-            if answer["status"]
-                .as_u64()
-                .is_some_and(|status| status >= 400)
-                && let Some(members) = answer.as_object_mut()
-            {
-                members.remove("pretty");
-                members.remove("newline");
-            }
-            rewrite(&mut answer, &ranks, &mut uids);
-            (*number, answer)
+            remove_form_of_error(&mut normalised);
+            rewrite(&mut normalised, &ranks, &mut uids);
+            (*number, normalised)
         })
         .collect()
+}
+
+/// Removes from an error whether its body was indented (`pretty`), and whether it ended with a newline.
+fn remove_form_of_error(answer: &mut Value) {
+    let is_error = answer["status"]
+        .as_u64()
+        .is_some_and(|status| status >= 400);
+    if is_error && let Some(members) = answer.as_object_mut() {
+        members.remove("pretty");
+        members.remove("newline");
+    }
 }
 
 /// Keeps only the headers that are compared. Of `etag` and `audit-id`, it keeps only their
@@ -254,21 +256,38 @@ fn rewrite_object(
 /// Removes `kind` and `apiVersion` from the items of a list, where they only repeat those of the
 /// list.
 fn remove_kind_of_items(members: &mut Map<String, Value>) {
-    let list_kind = members
-        .get("kind")
-        .and_then(Value::as_str)
-        .map(ToOwned::to_owned);
-    if let (Some(kind), Some(Value::Array(items))) = (list_kind, members.get_mut("items")) {
-        let item_kind = kind.strip_suffix("List").unwrap_or_default();
-        for item in items.iter_mut().filter_map(Value::as_object_mut) {
-            if item_kind != "PartialObjectMetadata"
-                && item.get("kind").and_then(Value::as_str) == Some(item_kind)
-            {
-                item.remove("kind");
-                item.remove("apiVersion");
-            }
+    let Some(list_kind) = members.get("kind").and_then(Value::as_str) else {
+        return;
+    };
+    let item_kind = list_kind
+        .strip_suffix("List")
+        .unwrap_or_default()
+        .to_owned();
+    if item_kind == "PartialObjectMetadata" {
+        return;
+    }
+    let Some(Value::Array(items)) = members.get_mut("items") else {
+        return;
+    };
+    for item in items.iter_mut().filter_map(Value::as_object_mut) {
+        if item.get("kind").and_then(Value::as_str) == Some(item_kind.as_str()) {
+            item.remove("kind");
+            item.remove("apiVersion");
         }
     }
+}
+
+/// Sorts the `managedFields` if they have an entry of an apply, and removes them otherwise.
+fn sort_or_remove_managed_fields(metadata: &mut Map<String, Value>) {
+    if let Some(Value::Array(entries)) = metadata.get_mut("managedFields")
+        && entries.iter().any(|entry| entry["operation"] == "Apply")
+    {
+        entries.sort_by_key(|entry| {
+            ["manager", "operation", "subresource"].map(|field| entry[field].to_string())
+        });
+        return;
+    }
+    metadata.remove("managedFields");
 }
 
 fn rewrite_metadata(
@@ -288,14 +307,7 @@ fn rewrite_metadata(
             format!("<at or after version {rank}>")
         };
     }
-    match metadata.get_mut("managedFields") {
-        Some(Value::Array(entries)) if entries.iter().any(|e| e["operation"] == "Apply") => {
-            entries.sort_by_key(|entry| {
-                ["manager", "operation", "subresource"].map(|field| entry[field].to_string())
-            });
-        },
-        _ => drop(metadata.remove("managedFields")),
-    }
+    sort_or_remove_managed_fields(metadata);
     metadata.remove("generation");
     if metadata.get("creationTimestamp") == Some(&Value::Null) {
         metadata.remove("creationTimestamp");

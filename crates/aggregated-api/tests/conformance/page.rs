@@ -68,25 +68,17 @@ impl Status {
     }
 }
 
-/// The status of a row, and the reasons for it.
-fn status(results: &Results, row: &Row) -> (Status, Vec<String>) {
+fn status_of(results: &Results, row: &Row) -> Status {
     let cases = cases_of_row(results, row);
-    let mut reasons: Vec<_> = row.deviation.iter().cloned().collect();
-    let mut fails = false;
-    for (case, verdict) in &cases {
-        let reason = match verdict {
-            Verdict::Passed => continue,
-            Verdict::Deviates(reason) | Verdict::KnownFailure(reason, _) => reason,
-            Verdict::Failed(_) => &case.id,
-        };
-        fails |= !matches!(verdict, Verdict::Deviates(_));
-        if !reasons.contains(reason) {
-            reasons.push(reason.clone());
-        }
-    }
-    let status = if fails {
+    let has_failing_case = cases
+        .iter()
+        .any(|(_, verdict)| matches!(verdict, Verdict::Failed(_) | Verdict::KnownFailure(..)));
+    let has_deviating_case = cases
+        .iter()
+        .any(|(_, verdict)| matches!(verdict, Verdict::Deviates(_)));
+    if has_failing_case {
         Status::Fails
-    } else if !reasons.is_empty() {
+    } else if has_deviating_case || row.deviation.is_some() {
         Status::Deviates
     } else if cases.is_empty() && row.tests.is_empty() {
         Status::NoCase
@@ -96,18 +88,30 @@ fn status(results: &Results, row: &Row) -> (Status, Vec<String>) {
         Status::ShownByTests
     } else {
         Status::Passes
-    };
-    reasons.extend(row.unchecked.iter().map(|what| match status {
-        Status::NoCase => what.clone(),
-        Status::Passes
-        | Status::ShownByTests
-        | Status::Partly
-        | Status::Deviates
-        | Status::Fails => {
-            format!("not checked: {what}")
-        },
-    }));
-    (status, reasons)
+    }
+}
+
+/// Why a row does not simply pass: its own deviation, the reasons of its cases, and what is not checked.
+fn reasons_for(status: Status, results: &Results, row: &Row) -> Vec<String> {
+    let mut reasons: Vec<_> = row.deviation.iter().cloned().collect();
+    for (case, verdict) in cases_of_row(results, row) {
+        let reason = match verdict {
+            Verdict::Passed => continue,
+            Verdict::Deviates(reason) | Verdict::KnownFailure(reason, _) => reason,
+            Verdict::Failed(_) => &case.id,
+        };
+        if !reasons.contains(reason) {
+            reasons.push(reason.clone());
+        }
+    }
+    if let Some(unchecked) = &row.unchecked {
+        if status == Status::NoCase {
+            reasons.push(unchecked.clone());
+        } else {
+            reasons.push(format!("not checked: {unchecked}"));
+        }
+    }
+    reasons
 }
 
 /// A table of how many rows have each status.
@@ -116,10 +120,7 @@ pub(crate) fn summary(sections: &[Section], results: &Results) -> String {
         String::from("| status | meaning | P0 | P1 | P2 | all |\n|---|---|---|---|---|---|\n");
     for wanted in Status::ALL {
         let rows: Vec<_> = rows::all(sections)
-            .filter(|row| {
-                let (found, _) = status(results, row);
-                found == wanted
-            })
+            .filter(|row| status_of(results, row) == wanted)
             .collect();
         if rows.is_empty() {
             continue;
@@ -137,12 +138,14 @@ pub(crate) fn summary(sections: &[Section], results: &Results) -> String {
 
 /// The line of a requirement in the table of its section.
 fn line(results: &Results, row: &Row) -> String {
-    let (status, reasons) = status(results, row);
+    let status = status_of(results, row);
+    let reasons = reasons_for(status, results, row);
     let (status_name, _) = status.words();
-    let mut status = status_name.to_owned();
-    if !reasons.is_empty() {
-        status = format!("**{status}**: {}", cell(&reasons.join("; ")));
-    }
+    let status_cell = if reasons.is_empty() {
+        status_name.to_owned()
+    } else {
+        format!("**{status_name}**: {}", cell(&reasons.join("; ")))
+    };
     let cases = cases_of_row(results, row).into_iter();
     let tests = row.tests.iter().flat_map(|(file, names)| {
         names
@@ -154,7 +157,7 @@ fn line(results: &Results, row: &Row) -> String {
         .chain(tests)
         .collect();
     format!(
-        "| {} | {} | {} | {status} | {} |\n",
+        "| {} | {} | {} | {status_cell} | {} |\n",
         row.number,
         row.priority,
         cell(&row.title),

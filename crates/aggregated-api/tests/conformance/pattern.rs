@@ -3,7 +3,7 @@
 //!
 //! A pattern is a JSON value. An object matches if each of its members does, whatever else the answer
 //! has. An array matches item by item, and anything else must be equal. An object with a single member
-//! whose name begins with `$` is an operator, such as `{"$regex": "^a"}`. The function `operate` has
+//! whose name begins with `$` is an operator, such as `{"$regex": "^a"}`. The function `holds` has
 //! them all.
 
 use std::collections::BTreeMap;
@@ -24,40 +24,45 @@ pub(crate) fn fill(text: &str, variables: &Variables) -> Result<String, String> 
     let mut out = String::new();
     let mut rest = text;
     while let Some((before, tail)) = rest.split_once("${") {
-        let (name, after) = tail
+        let (expression, after) = tail
             .split_once('}')
             .ok_or_else(|| format!("{text:?}: a variable without its end"))?;
+        let value = evaluate(expression, variables).map_err(|why| format!("{text:?}: {why}"))?;
         out.push_str(before);
-        // Take the modifiers `|base64url`, `*N` and `+N` off the name.
-        let encoded = name.strip_suffix("|base64url");
-        let name = encoded.unwrap_or(name);
-        let (name, times) = name.split_once('*').unwrap_or((name, "1"));
-        let times = times
-            .parse()
-            .map_err(|_| format!("{text:?}: {times:?} is no number"))?;
-        let (name, plus) = name
-            .split_once('+')
-            .map_or((name, None), |(name, plus)| (name, Some(plus)));
-        let value = variables
-            .get(name)
-            .ok_or_else(|| format!("{text:?}: the variable {name} is not set"))?;
-        match plus {
-            None if encoded.is_some() => out.push_str(&BASE64URL_NOPAD.encode(value.as_bytes())),
-            None => out.push_str(&value.repeat(times)),
-            Some(plus) => {
-                let sum = value
-                    .parse::<u64>()
-                    .ok()
-                    .zip(plus.parse::<u64>().ok())
-                    .map(|(value, plus)| value + plus)
-                    .ok_or_else(|| format!("{text:?}: {value:?} is no number"))?;
-                out.push_str(&sum.to_string());
-            },
-        }
+        out.push_str(&value);
         rest = after;
     }
     out.push_str(rest);
     Ok(out)
+}
+
+/// Returns the value of what stands between `${` and `}`: the name of a variable, perhaps with a modifier.
+fn evaluate(expression: &str, variables: &Variables) -> Result<String, String> {
+    // Take the modifiers off, from right to left.
+    let is_base64 = expression.ends_with("|base64url");
+    let product = expression.strip_suffix("|base64url").unwrap_or(expression);
+    let (sum, factor) = product.split_once('*').unwrap_or((product, "1"));
+    let times: usize = factor
+        .parse()
+        .map_err(|_| format!("{factor:?} is no number"))?;
+    let (name, addend) = match sum.split_once('+') {
+        Some((name, addend)) => (name, Some(addend)),
+        None => (sum, None),
+    };
+
+    let value = variables
+        .get(name)
+        .ok_or_else(|| format!("the variable {name} is not set"))?;
+    if let Some(addend) = addend {
+        let (Ok(left), Ok(right)) = (value.parse::<u64>(), addend.parse::<u64>()) else {
+            return Err(format!("{value:?} is no number"));
+        };
+        return Ok((left + right).to_string());
+    }
+    if is_base64 {
+        return Ok(BASE64URL_NOPAD.encode(value.as_bytes()));
+    }
+    Ok(value.repeat(times))
 }
 
 /// Replaces the variables in every string of a value, including the names of members.
@@ -86,8 +91,11 @@ pub(crate) fn fill_value(value: &Value, variables: &Variables) -> Result<Value, 
 /// Returns a line for each part of `found` that does not match the pattern. `path` is the place of
 /// `found` in the answer, with which each line begins.
 pub(crate) fn mismatches(pattern: &Value, found: Option<&Value>, path: &str) -> Vec<String> {
-    if let Some((operator, argument)) = operator(pattern) {
-        return operate(operator, argument, found, path);
+    if let Some((operator, argument)) = as_operator(pattern) {
+        if holds(operator, argument, found) {
+            return Vec::new();
+        }
+        return vec![describe_failed_operator(operator, argument, found, path)];
     }
     let Some(found) = found else {
         return vec![format!("{path}: missing, expected {pattern}")];
@@ -123,71 +131,88 @@ pub(crate) fn mismatches(pattern: &Value, found: Option<&Value>, path: &str) -> 
 }
 
 /// Returns the name and the argument of the operator, if the pattern is one.
-fn operator(pattern: &Value) -> Option<(&str, &Value)> {
+fn as_operator(pattern: &Value) -> Option<(&str, &Value)> {
     let members = pattern.as_object()?;
     let (name, argument) = members.iter().next()?;
     (members.len() == 1 && name.starts_with('$')).then_some((name.as_str(), argument))
 }
 
-/// Applies an operator to `found`. Returns a line if it does not hold, or if the operator is unknown.
-fn operate(operator: &str, argument: &Value, found: Option<&Value>, path: &str) -> Vec<String> {
-    let text = found.map_or_else(String::new, as_text);
-    let number = |text: &str| text.parse::<u64>().ok();
-    let wanted = as_text(argument);
-    let holds = match operator {
+fn is_match(pattern: &Value, found: Option<&Value>) -> bool {
+    mismatches(pattern, found, "").is_empty()
+}
+
+/// Whether an operator holds for `found`, which is `None` if the answer has no such part. An unknown operator never holds.
+fn holds(operator: &str, argument: &Value, found: Option<&Value>) -> bool {
+    let found_text = found.map_or_else(String::new, as_text);
+    let argument_text = as_text(argument);
+    let found_number = found_text.parse::<u64>().ok();
+    let bound = argument_text.parse::<u64>().ok();
+    match operator {
         "$absent" => found.is_none(),
         "$present" => found.is_some_and(|found| !found.is_null()),
-        "$regex" => Regex::new(&wanted).is_ok_and(|regex| regex.is_match(&text)),
+        "$regex" => Regex::new(&argument_text).is_ok_and(|regex| regex.is_match(&found_text)),
         "$contains" => match found {
             Some(Value::Array(items)) => items.iter().any(|item| {
-                mismatches(argument, Some(item), path).is_empty()
-                    || item.as_str().is_some_and(|item| item.contains(&wanted))
+                let has_text = item
+                    .as_str()
+                    .is_some_and(|text| text.contains(&argument_text));
+                has_text || is_match(argument, Some(item))
             }),
             Some(Value::Object(members)) => members
                 .values()
-                .any(|member| mismatches(argument, Some(member), path).is_empty()),
-            _ => text.contains(&wanted),
+                .any(|member| is_match(argument, Some(member))),
+            _ => found_text.contains(&argument_text),
         },
-        "$notContains" => !text.contains(&wanted),
-        "$not" => !mismatches(argument, found, path).is_empty(),
-        "$anyOf" => argument.as_array().is_some_and(|patterns| {
-            patterns
-                .iter()
-                .any(|pattern| mismatches(pattern, found, path).is_empty())
-        }),
-        "$allOf" => argument.as_array().is_some_and(|patterns| {
-            patterns
-                .iter()
-                .all(|pattern| mismatches(pattern, found, path).is_empty())
-        }),
-        "$length" => found.is_some_and(|found| {
-            let length = match found {
-                Value::Array(items) => items.len(),
-                Value::Object(members) => members.len(),
-                Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => text.len(),
-            };
-            Some(length) == argument.as_u64().and_then(|n| usize::try_from(n).ok())
-        }),
-        "$above" => number(&text) > number(&wanted) && number(&wanted).is_some(),
-        "$atLeast" => number(&text) >= number(&wanted) && number(&wanted).is_some(),
+        "$notContains" => !found_text.contains(&argument_text),
+        "$not" => !is_match(argument, found),
+        "$anyOf" => argument
+            .as_array()
+            .is_some_and(|patterns| patterns.iter().any(|pattern| is_match(pattern, found))),
+        "$allOf" => argument
+            .as_array()
+            .is_some_and(|patterns| patterns.iter().all(|pattern| is_match(pattern, found))),
+        "$length" => found.is_some_and(|found| *argument == length(found)),
+        "$above" => found_number
+            .zip(bound)
+            .is_some_and(|(number, bound)| number > bound),
+        "$atLeast" => found_number
+            .zip(bound)
+            .is_some_and(|(number, bound)| number >= bound),
         _ => false,
-    };
-    if holds {
-        Vec::new()
-    } else if let Some(place) = text.find(&wanted).filter(|_| operator == "$notContains") {
+    }
+}
+
+/// The number of items or members of a value, or else the number of bytes of its text.
+fn length(value: &Value) -> usize {
+    match value {
+        Value::Array(items) => items.len(),
+        Value::Object(members) => members.len(),
+        Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => as_text(value).len(),
+    }
+}
+
+/// The line of the report about an operator that does not hold. For `$notContains`, it shows the surroundings of the
+/// unwanted text, and for the others the beginning of what was found.
+fn describe_failed_operator(
+    operator: &str,
+    argument: &Value,
+    found: Option<&Value>,
+    path: &str,
+) -> String {
+    let found_text = found.map_or_else(String::new, as_text);
+    if operator == "$notContains"
+        && let Some(place) = found_text.find(&as_text(argument))
+    {
         let start = place.saturating_sub(CONTEXT_CHARACTERS);
-        let around: String = text
+        let around: String = found_text
             .chars()
             .skip(start)
             .take(2 * CONTEXT_CHARACTERS)
             .collect();
-        vec![format!(
-            "{path}: …{around}…, expected {operator} {argument}"
-        )]
-    } else {
-        let found = found.map_or_else(|| "missing".to_owned(), shortened);
-        vec![format!("{path}: {found}, expected {operator} {argument}")]
+        return format!("{path}: …{around}…, expected {operator} {argument}");
     }
+    let shown = found.map_or_else(|| "missing".to_owned(), shortened);
+    format!("{path}: {shown}, expected {operator} {argument}")
 }
 
 /// A string without its quotes, or any other value as JSON.

@@ -96,6 +96,18 @@ impl Player<'_> {
             namespace = format!("{namespace}-{fault}");
         }
         self.subject.make_namespace(&namespace).await?;
+        self.set_common_variables(namespace);
+        for (index, step) in self.case.steps.iter().enumerate() {
+            let number = index + 1;
+            self.step(number, step)
+                .await
+                .with_context(|| format!("step {number}"))?;
+        }
+        Ok(())
+    }
+
+    /// Sets the variables that all cases can use, such as the paths of the collections in their namespace.
+    fn set_common_variables(&mut self, namespace: String) {
         let group = "/apis/wardle.example.com/v1alpha1";
         for (name, value) in [
             ("gv", group.to_owned()),
@@ -123,26 +135,20 @@ impl Player<'_> {
         ] {
             self.variables.insert(name.to_owned(), value);
         }
-        for (index, step) in self.case.steps.iter().enumerate() {
-            let number = index + 1;
-            self.step(number, step)
-                .await
-                .with_context(|| format!("step {number}"))?;
-        }
-        Ok(())
     }
 
+    /// Carries out one step. A step has exactly one of the fields that are tested here, and only the first three can be repeated.
     async fn step(&mut self, number: usize, step: &Step) -> anyhow::Result<()> {
         for count in 1..=step.repeat.unwrap_or(1) {
             self.variables.insert("i".to_owned(), format!("{count:03}"));
             if let Some(request) = &step.request {
-                self.exchange(number, step, request).await?;
+                self.send_request(number, step, request).await?;
             }
             if let Some(request) = &step.watch {
-                self.open(number, step, request).await?;
+                self.open_watch(number, step, request).await?;
             }
             if let Some(events) = &step.events {
-                self.events(number, step, events).await?;
+                self.expect_events(number, step, events).await?;
             }
         }
         if let Some(sending) = &step.send {
@@ -154,15 +160,7 @@ impl Player<'_> {
             websocket.send(&sending.message).await?;
         }
         if let Some(name) = &step.ended {
-            let step_timeout = self.step_timeout();
-            let stream = self.stream(name)?;
-            let line = tokio::time::timeout(step_timeout, stream.line())
-                .await
-                .map_err(|_| anyhow!("the stream {name} does not end"))??;
-            if let Some(line) = line {
-                let line = String::from_utf8_lossy(&line).into_owned();
-                self.fail(number, &[format!("the stream goes on: {line}")]);
-            }
+            self.expect_end(number, name).await?;
         }
         if let Some(run) = &step.kubectl {
             self.kubectl(number, step, run).await?;
@@ -171,10 +169,34 @@ impl Player<'_> {
             self.streams.remove(name);
         }
         if let Some(revision) = &step.compact {
-            let revision = fill(revision, &self.variables).map_err(|e| anyhow!(e))?;
+            let revision = self.fill(revision)?;
             self.subject.compact(revision.parse()?).await?;
         }
         Ok(())
+    }
+
+    /// Checks that the stream with this name ends without another line.
+    async fn expect_end(&mut self, number: usize, name: &str) -> anyhow::Result<()> {
+        let step_timeout = self.step_timeout();
+        let stream = self.stream(name)?;
+        let next_line = tokio::time::timeout(step_timeout, stream.line())
+            .await
+            .map_err(|_| anyhow!("the stream {name} does not end"))??;
+        if let Some(line) = next_line {
+            let text = String::from_utf8_lossy(&line);
+            self.record_mismatches(number, &[format!("the stream goes on: {text}")]);
+        }
+        Ok(())
+    }
+
+    /// Replaces the variables in a text.
+    fn fill(&self, text: &str) -> anyhow::Result<String> {
+        fill(text, &self.variables).map_err(|e| anyhow!(e))
+    }
+
+    /// Replaces the variables in all strings of a value.
+    fn fill_value(&self, value: &Value) -> anyhow::Result<Value> {
+        fill_value(value, &self.variables).map_err(|e| anyhow!(e))
     }
 
     fn stream(&mut self, name: &str) -> anyhow::Result<&mut Stream> {
@@ -197,7 +219,7 @@ impl Player<'_> {
     }
 
     /// Records the unmet expectations of the step with this number.
-    fn fail(&mut self, number: usize, mismatches: &[String]) {
+    fn record_mismatches(&mut self, number: usize, mismatches: &[String]) {
         for mismatch in mismatches {
             self.transcript
                 .failures
@@ -206,7 +228,7 @@ impl Player<'_> {
     }
 
     /// Sends a request, and checks the answer. A step with `eventually` is repeated until its expectation holds.
-    async fn exchange(
+    async fn send_request(
         &mut self,
         number: usize,
         step: &Step,
@@ -220,9 +242,9 @@ impl Player<'_> {
         loop {
             tries += 1;
             self.variables.insert("try".to_owned(), tries.to_string());
-            let built = self.build(request)?;
+            let built = self.build_request(request)?;
             let reply = connections.send(&built).await?;
-            let answer = answer(&reply, route);
+            let answer = whole_answer(&reply, route);
             let missed = expected
                 .as_ref()
                 .map(|pattern| mismatches(pattern, Some(&answer), ""))
@@ -231,40 +253,40 @@ impl Player<'_> {
                 tokio::time::sleep(RETRY_PAUSE).await;
                 continue;
             }
-            self.fail(number, &missed);
+            self.record_mismatches(number, &missed);
             return self.record_answer(number, step, answer);
         }
     }
 
     /// Opens a watch, and keeps its stream under the request's name. If the server refuses it, the error is the answer.
-    async fn open(
+    async fn open_watch(
         &mut self,
         number: usize,
         step: &Step,
         request: &case::Request,
     ) -> anyhow::Result<()> {
-        let built = self.build(request)?;
+        let built = self.build_request(request)?;
         let route = self.route_of(request);
         let (connections, _) = self.subject.connections(route, &request.user)?;
         let expected = self.expectation(step)?;
         let stream = connections.open(&built).await?;
         let answer = if matches!(stream.status, 101 | 200) {
             let head = stream_head(&stream, route);
-            let name = fill(&request.name, &self.variables).map_err(|e| anyhow!(e))?;
+            let name = self.fill(&request.name)?;
             self.streams.insert(name, stream);
             head
         } else {
-            answer(&stream.rest().await?, route)
+            whole_answer(&stream.rest().await?, route)
         };
         if let Some(pattern) = &expected {
             let missed = mismatches(pattern, Some(&answer), "");
-            self.fail(number, &missed);
+            self.record_mismatches(number, &missed);
         }
         self.record_answer(number, step, answer)
     }
 
     /// Reads as many events from a stream as the step expects, and checks them.
-    async fn events(
+    async fn expect_events(
         &mut self,
         number: usize,
         step: &Step,
@@ -272,25 +294,9 @@ impl Player<'_> {
     ) -> anyhow::Result<()> {
         let mut seen = Vec::new();
         let step_timeout = self.step_timeout();
-        let name = fill(&events.of, &self.variables).map_err(|e| anyhow!(e))?;
+        let name = self.fill(&events.of)?;
         let stream = self.stream(&name)?;
-        let reading = async {
-            while seen.len() < events.expect.len() {
-                match stream.line().await? {
-                    Some(line) => {
-                        let event: Value = serde_json::from_slice(&line).with_context(|| {
-                            format!("no event: {}", String::from_utf8_lossy(&line))
-                        })?;
-                        let expected = &events.expect[seen.len()];
-                        if !is_unasked_bookmark(&event, expected) {
-                            seen.push(event);
-                        }
-                    },
-                    None => return Err(anyhow!("the stream {name} has ended")),
-                }
-            }
-            Ok(())
-        };
+        let reading = read_events(stream, &name, &events.expect, &mut seen);
         let outcome = match tokio::time::timeout(step_timeout, reading).await {
             Ok(outcome) => outcome,
             Err(_) => Err(anyhow!("not all events in {step_timeout:?}")),
@@ -304,14 +310,14 @@ impl Player<'_> {
         outcome.with_context(|| format!("seen: {}", Value::from(seen.clone())))?;
         let mut missed = Vec::new();
         for (index, (pattern, event)) in events.expect.iter().zip(&seen).enumerate() {
-            let pattern = fill_value(pattern, &self.variables).map_err(|e| anyhow!(e))?;
+            let pattern = self.fill_value(pattern)?;
             missed.extend(mismatches(
                 &pattern,
                 Some(event),
                 &format!("/events/{index}"),
             ));
         }
-        self.fail(number, &missed);
+        self.record_mismatches(number, &missed);
         self.record_answer(number, step, json!({ "events": seen }))
     }
 
@@ -321,27 +327,26 @@ impl Player<'_> {
         step: &Step,
         run: &case::Kubectl,
     ) -> anyhow::Result<()> {
-        let filled = |text: &str| fill(text, &self.variables).map_err(|e| anyhow!(e));
         let args = run
             .args
             .iter()
-            .map(|arg| filled(arg))
+            .map(|arg| self.fill(arg))
             .collect::<anyhow::Result<Vec<_>>>()?;
-        let input = filled(&run.input)?;
+        let input = self.fill(&run.input)?;
         let editor = run.editor.as_deref();
         let answer = self.subject.kubectl(&args, &input, editor).await?;
         if let Some(pattern) = self.expectation(step)? {
-            self.fail(number, &mismatches(&pattern, Some(&answer), ""));
+            self.record_mismatches(number, &mismatches(&pattern, Some(&answer), ""));
         }
         self.record_answer(number, step, answer)
     }
 
+    /// The pattern that the answer to a step must match, with the variables filled in.
     fn expectation(&self, step: &Step) -> anyhow::Result<Option<Value>> {
         step.expect
             .as_ref()
-            .map(|pattern| fill_value(pattern, &self.variables))
+            .map(|pattern| self.fill_value(pattern))
             .transpose()
-            .map_err(|e| anyhow!(e))
     }
 
     /// Takes variables from an answer, and keeps it for the comparison.
@@ -369,22 +374,27 @@ impl Player<'_> {
         Ok(())
     }
 
-    /// Builds the HTTP request, with the variables filled in and the headers that name its user.
-    fn build(&self, request: &case::Request) -> anyhow::Result<http::Request<Bytes>> {
-        let fill = |text: &str| fill(text, &self.variables).map_err(|e| anyhow!(e));
-        let mut uri = fill(&request.path)?;
+    /// The path and the query of a request, with the variables filled in.
+    fn build_uri(&self, request: &case::Request) -> anyhow::Result<String> {
+        let path = self.fill(&request.path)?;
         let mut query = Vec::new();
-        for (name, value) in &request.query {
-            let value = fill(value)?;
+        for (name, template) in &request.query {
+            let value = self.fill(template)?;
             let encoded = utf8_percent_encode(&value, QUERY);
             query.push(format!("{}={encoded}", utf8_percent_encode(name, QUERY)));
         }
         if let Some(raw) = &request.raw_query {
-            query.push(fill(raw)?);
+            query.push(self.fill(raw)?);
         }
-        if !query.is_empty() {
-            uri = format!("{uri}?{}", query.join("&"));
+        if query.is_empty() {
+            return Ok(path);
         }
+        Ok(format!("{path}?{}", query.join("&")))
+    }
+
+    /// Builds the HTTP request, with the variables filled in and the headers that name its user.
+    fn build_request(&self, request: &case::Request) -> anyhow::Result<http::Request<Bytes>> {
+        let uri = self.build_uri(request)?;
         let mut built = http::Request::builder()
             .method(request.method.as_str())
             .uri(uri)
@@ -394,28 +404,48 @@ impl Player<'_> {
         for (name, value) in identity {
             built = built.header(name, value);
         }
-        let mut has_content_type = false;
         for (name, value) in &request.headers {
-            has_content_type |= name.eq_ignore_ascii_case("content-type");
-            built = built.header(name, fill(value)?);
+            built = built.header(name, self.fill(value)?);
         }
         if let Some(fault) = self.fault {
             built = built.header(FAULT_HEADER, fault);
         }
         let body = match &request.body {
             None => String::new(),
-            Some(Value::String(text)) => fill(text)?.repeat(request.body_times.unwrap_or(1)),
+            Some(Value::String(text)) => self.fill(text)?.repeat(request.body_times.unwrap_or(1)),
             Some(value) => {
+                let has_content_type = request
+                    .headers
+                    .keys()
+                    .any(|name| name.eq_ignore_ascii_case("content-type"));
                 if !has_content_type {
                     built = built.header("content-type", "application/json");
                 }
-                fill_value(value, &self.variables)
-                    .map_err(|e| anyhow!(e))?
-                    .to_string()
+                self.fill_value(value)?.to_string()
             },
         };
         Ok(built.body(Bytes::from(body))?)
     }
+}
+
+/// Reads one event for each of the `expected` patterns into `seen`, where the caller also finds them after an error or a timeout.
+async fn read_events(
+    stream: &mut Stream,
+    stream_name: &str,
+    expected: &[Value],
+    seen: &mut Vec<Value>,
+) -> anyhow::Result<()> {
+    while let Some(next_pattern) = expected.get(seen.len()) {
+        let Some(line) = stream.line().await? else {
+            return Err(anyhow!("the stream {stream_name} has ended"));
+        };
+        let event: Value = serde_json::from_slice(&line)
+            .with_context(|| format!("no event: {}", String::from_utf8_lossy(&line)))?;
+        if !is_unasked_bookmark(&event, next_pattern) {
+            seen.push(event);
+        }
+    }
+    Ok(())
 }
 
 /// Whether an event is an ordinary bookmark that the case does not expect here. A server may send
@@ -451,7 +481,7 @@ fn leave_out(answer: &mut Value, pointer: &str) {
 }
 
 /// The headers as a JSON object. A header with several values becomes an array.
-fn headers(headers: &HeaderMap, route: Route) -> Value {
+fn headers_as_json(headers: &HeaderMap, route: Route) -> Value {
     let mut out = Map::new();
     for name in headers.keys() {
         let mut values: Vec<_> = headers
@@ -475,7 +505,7 @@ fn headers(headers: &HeaderMap, route: Route) -> Value {
 /// The head of a stream as a value that patterns are matched with. For a WebSocket, it has only the headers of the handshake,
 /// because upstream writes that response itself and leaves out those of its filters, such as `Audit-Id`.
 fn stream_head(stream: &Stream, route: Route) -> Value {
-    let headers = headers(&stream.headers, route);
+    let headers = headers_as_json(&stream.headers, route);
     let length = stream.headers.contains_key("content-length");
     if stream.websocket.is_none() {
         return json!({"status": stream.status, "headers": headers, "length": length});
@@ -488,8 +518,8 @@ fn stream_head(stream: &Stream, route: Route) -> Value {
 }
 
 /// An answer as a value that patterns are matched with.
-fn answer(reply: &Reply, route: Route) -> Value {
-    let headers = headers(&reply.headers, route);
+fn whole_answer(reply: &Reply, route: Route) -> Value {
+    let headers = headers_as_json(&reply.headers, route);
     let media = headers["content-type"].as_str().unwrap_or_default();
     let text = String::from_utf8_lossy(&reply.body);
     let is_json = media.starts_with("application/json");

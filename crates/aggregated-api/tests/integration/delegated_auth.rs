@@ -2,7 +2,7 @@
 //! directly. The server under test has one resource, `whoami`, which returns the user that it has found. The test also
 //! checks how the server sees namespaces that are active, terminating or missing.
 
-use std::{sync::Arc, time::Duration};
+use std::{path::Path, sync::Arc, time::Duration};
 
 use aggregated_api::{
     admission::{KubeNamespaces, NamespaceError, NamespaceLifecycle},
@@ -188,35 +188,7 @@ async fn clients_are_authenticated_through_the_aggregator_and_directly() {
         config.state() == ConfigState::Forbidden
     })
     .await;
-    create(
-        Api::<RoleBinding>::namespaced(admin.clone(), "kube-system"),
-        json!({
-            "metadata": {"name": "server-auth-reader"}, "subjects": [account],
-            "roleRef": {
-                "apiGroup": "rbac.authorization.k8s.io", "kind": "Role",
-                "name": "extension-apiserver-authentication-reader",
-            },
-        }),
-    )
-    .await;
-    bind(
-        &admin,
-        "server-auth-delegator",
-        "system:auth-delegator",
-        &account,
-    )
-    .await;
-    create(
-        Api::<ClusterRole>::all(admin.clone()),
-        json!({
-            "metadata": {"name": "namespace-reader"},
-            "rules": [{
-                "apiGroups": [""], "resources": ["namespaces"], "verbs": ["get", "list", "watch"],
-            }],
-        }),
-    )
-    .await;
-    bind(&admin, "server-namespaces", "namespace-reader", &account).await;
+    grant_server_roles(&admin, &account).await;
     tokio::time::timeout(DEADLINE, config.wait_until_synced())
         .await
         .unwrap();
@@ -257,7 +229,54 @@ async fn clients_are_authenticated_through_the_aggregator_and_directly() {
         .await
         .unwrap();
 
-    // A pod connects through kube-apiserver.
+    check_pod_through_aggregator(&cluster, &admin, &account).await;
+    check_direct_clients(&cluster, port).await;
+    check_namespaces(&admin, &namespaces).await;
+
+    stop.cancel();
+    let aborted = tokio::time::timeout(DEADLINE, served)
+        .await
+        .unwrap()
+        .unwrap();
+    assert_eq!(aborted, 0);
+}
+
+/// Allows the server's ServiceAccount to read the cluster's CAs, to delegate its decisions, and to watch namespaces.
+async fn grant_server_roles(admin: &Client, account: &Value) {
+    create(
+        Api::<RoleBinding>::namespaced(admin.clone(), "kube-system"),
+        json!({
+            "metadata": {"name": "server-auth-reader"}, "subjects": [account],
+            "roleRef": {
+                "apiGroup": "rbac.authorization.k8s.io", "kind": "Role",
+                "name": "extension-apiserver-authentication-reader",
+            },
+        }),
+    )
+    .await;
+    bind(
+        admin,
+        "server-auth-delegator",
+        "system:auth-delegator",
+        account,
+    )
+    .await;
+    create(
+        Api::<ClusterRole>::all(admin.clone()),
+        json!({
+            "metadata": {"name": "namespace-reader"},
+            "rules": [{
+                "apiGroups": [""], "resources": ["namespaces"], "verbs": ["get", "list", "watch"],
+            }],
+        }),
+    )
+    .await;
+    bind(admin, "server-namespaces", "namespace-reader", account).await;
+}
+
+/// Creates the pod `crawler-0`, allows its ServiceAccount to ask `whoami`, and checks the identity that the server sees if
+/// the pod connects through kube-apiserver.
+async fn check_pod_through_aggregator(cluster: &Cluster, admin: &Client, account: &Value) {
     create(
         Api::<ClusterRole>::all(admin.clone()),
         json!({
@@ -277,14 +296,17 @@ async fn clients_are_authenticated_through_the_aggregator_and_directly() {
         }),
     )
     .await;
-    bind(&admin, "whoami-server", "whoami", &account).await;
-    let pod = cluster
+    bind(admin, "whoami-server", "whoami", account).await;
+    let kubeconfig = cluster
         .pod_kubeconfig("servers", "crawler-0")
         .await
         .unwrap();
-    let pod = devcluster::client_for(&pod).await.unwrap();
-    wait_until("the role to be seen", async || ask(&pod).await.is_ok()).await;
-    let seen = ask(&pod).await.unwrap();
+    let pod_client = devcluster::client_for(&kubeconfig).await.unwrap();
+    wait_until("the role to be seen", async || {
+        ask(&pod_client).await.is_ok()
+    })
+    .await;
+    let seen = ask(&pod_client).await.unwrap();
     assert_eq!(seen["name"], "system:serviceaccount:servers:server");
     assert_eq!(
         seen["extra"]["authentication.kubernetes.io/pod-name"],
@@ -301,40 +323,31 @@ async fn clients_are_authenticated_through_the_aggregator_and_directly() {
             .unwrap()
             .contains(&json!("system:authenticated"))
     );
+}
 
-    check_direct_clients(&cluster, port).await;
-    check_namespaces(&admin, &namespaces).await;
-
-    stop.cancel();
-    let aborted = tokio::time::timeout(DEADLINE, served)
+/// Reads a kubeconfig, and points it at the server's own port instead of kube-apiserver.
+async fn direct_config(kubeconfig: &Path, port: u16) -> kube::Config {
+    let file = kube::config::Kubeconfig::read_from(kubeconfig).unwrap();
+    let options = kube::config::KubeConfigOptions::default();
+    let mut config = kube::Config::from_custom_kubeconfig(file, &options)
         .await
-        .unwrap()
         .unwrap();
-    assert_eq!(aborted, 0);
+    config.cluster_url = format!("https://localhost:{port}").parse().unwrap();
+    config.tls_server_name = Some("whoami-example-com.aggregated-apis.svc".to_owned());
+    config.default_retry = false;
+    config
+}
+
+/// Like [`ask`], with a new client.
+async fn ask_with(config: kube::Config) -> Result<Value, u16> {
+    ask(&Client::try_from(config).unwrap()).await
 }
 
 /// Checks clients that connect to the server's own port: with a certificate, with a token, without rights, with forged
-/// headers, and with an invalid token.
+/// headers, and with an invalid token. The token is that of the pod which [`check_pod_through_aggregator`] has created.
 async fn check_direct_clients(cluster: &Cluster, port: u16) {
-    // Reads a kubeconfig, and points it at the server instead of kube-apiserver.
-    let direct = |kubeconfig: &std::path::Path| {
-        let kubeconfig = kubeconfig.to_owned();
-        async move {
-            let file = kube::config::Kubeconfig::read_from(&kubeconfig).unwrap();
-            let options = kube::config::KubeConfigOptions::default();
-            let mut config = kube::Config::from_custom_kubeconfig(file, &options)
-                .await
-                .unwrap();
-            config.cluster_url = format!("https://localhost:{port}").parse().unwrap();
-            config.tls_server_name = Some("whoami-example-com.aggregated-apis.svc".to_owned());
-            config.default_retry = false;
-            config
-        }
-    };
-    let by_certificate = direct(cluster.kubeconfig_path()).await;
-    let seen = ask(&Client::try_from(by_certificate).unwrap())
-        .await
-        .unwrap();
+    let by_certificate = direct_config(cluster.kubeconfig_path(), port).await;
+    let seen = ask_with(by_certificate).await.unwrap();
     assert!(
         seen["groups"]
             .as_array()
@@ -342,26 +355,19 @@ async fn check_direct_clients(cluster: &Cluster, port: u16) {
             .contains(&json!("system:masters"))
     );
 
-    let by_token = direct(
-        &cluster
-            .pod_kubeconfig("servers", "crawler-0")
-            .await
-            .unwrap(),
-    )
-    .await;
-    let seen = ask(&Client::try_from(by_token.clone()).unwrap())
+    let pod_kubeconfig = cluster
+        .pod_kubeconfig("servers", "crawler-0")
         .await
         .unwrap();
+    let by_token = direct_config(&pod_kubeconfig, port).await;
+    let seen = ask_with(by_token.clone()).await.unwrap();
     assert_eq!(
         seen["extra"]["authentication.kubernetes.io/pod-name"],
         json!(["crawler-0"])
     );
 
-    let nobody = direct(&cluster.user_kubeconfig("nobody", &[]).unwrap()).await;
-    assert_eq!(
-        ask(&Client::try_from(nobody.clone()).unwrap()).await,
-        Err(403)
-    );
+    let nobody = direct_config(&cluster.user_kubeconfig("nobody", &[]).unwrap(), port).await;
+    assert_eq!(ask_with(nobody).await, Err(403));
 
     let mut spoofing = by_token.clone();
     spoofing.auth_info = kube::config::AuthInfo::default();
@@ -372,14 +378,14 @@ async fn check_direct_clients(cluster: &Cluster, port: u16) {
             "system:masters".parse().unwrap(),
         ),
     ];
-    assert_eq!(ask(&Client::try_from(spoofing).unwrap()).await, Err(403));
+    assert_eq!(ask_with(spoofing).await, Err(403));
 
     let mut bad = by_token;
     bad.auth_info = kube::config::AuthInfo {
         token: Some("nonsense".to_owned().into()),
         ..kube::config::AuthInfo::default()
     };
-    assert_eq!(ask(&Client::try_from(bad).unwrap()).await, Err(401));
+    assert_eq!(ask_with(bad).await, Err(401));
 }
 
 /// Checks that objects can be created in an active namespace, but not in one that is terminating or missing.

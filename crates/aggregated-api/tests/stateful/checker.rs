@@ -48,8 +48,20 @@ pub(crate) enum Observed {
     Error(u64),
 }
 
+/// The parts of a watch event that are checked.
+struct Event<'a> {
+    /// Its type, such as `ADDED`.
+    kind: &'a str,
+    revision: Revision,
+    object: &'a Value,
+}
+
 /// One assumption about the revision at which the watch began, with how far the watch has come
-/// under that assumption.
+/// under that assumption. It passes through these stages:
+///
+/// 1. While `remaining` has objects, each event must be the initial event of one of them.
+/// 2. While `awaits_bookmark` is set, the bookmark that ends the initial events must come.
+/// 3. After that, each event must be the next change in the model, or an ordinary bookmark.
 #[derive(Clone)]
 struct Hypothesis {
     /// Objects without an initial event yet.
@@ -106,9 +118,7 @@ impl Checker {
         let (view, hypotheses) = self.hypotheses(model);
         hypotheses.iter().all(|hypothesis| {
             let changes = &model.changes()[hypothesis.next..];
-            !hypothesis.remaining.is_empty()
-                || hypothesis.awaits_bookmark
-                || changes.iter().any(|change| change.is_shown(view))
+            hypothesis.is_in_initial_events() || changes.iter().any(|change| change.is_shown(view))
         })
     }
 
@@ -121,50 +131,49 @@ impl Checker {
         }
         let revision =
             version(object).ok_or_else(|| Fault(format!("no resourceVersion in {event}")))?;
-        let is_initial_events_end =
-            object["metadata"]["annotations"]["k8s.io/initial-events-end"] == "true";
-        let not_older_than = match self.start {
-            Start::State { not_older_than, .. } => not_older_than,
-            Start::After(_) => 0,
+        let is_bookmark = kind == "BOOKMARK";
+        let received = Event {
+            kind,
+            revision,
+            object,
         };
-        let resume = self.resume.unwrap_or_default();
+        let oldest_bookmark = self.oldest_allowed_bookmark();
         let (view, hypotheses) = self.hypotheses(model);
+        let may_be_initial_event =
+            !is_bookmark && hypotheses.iter().any(Hypothesis::is_in_initial_events);
+
         // Keep the hypotheses that agree with the event. If none does, report the last objection.
-        let mut fault = Fault(format!("unexpected event {event}"));
-        let mut is_past_initial_events = true;
+        let mut last_objection = Fault(format!("unexpected event {event}"));
         let mut surviving = Vec::new();
         for mut hypothesis in hypotheses.drain(..) {
-            let verdict = if kind == "BOOKMARK" {
-                let too_old = revision < not_older_than.max(resume);
-                let verdict = hypothesis.bookmark(model, view, revision, is_initial_events_end);
-                if too_old {
-                    Err(Fault(format!("the bookmark at {revision} is too old")))
-                } else {
-                    verdict
-                }
-            } else if hypothesis.remaining.is_empty() && !hypothesis.awaits_bookmark {
-                hypothesis.change(model, view, kind, revision, object)
-            } else {
-                is_past_initial_events = false;
-                hypothesis.initial(kind, object)
-            };
-            match verdict {
+            match hypothesis.accept(model, view, &received, oldest_bookmark) {
                 Ok(()) => surviving.push(hypothesis),
-                Err(why) => fault = why,
+                Err(objection) => last_objection = objection,
             }
         }
         if surviving.is_empty() {
-            return Err(fault);
+            return Err(last_objection);
         }
         *hypotheses = surviving;
-        if is_past_initial_events {
+
+        // An initial event has the revision of its object, from which a client cannot resume.
+        if !may_be_initial_event {
             self.resume = Some(revision);
         }
-        Ok(if kind == "BOOKMARK" {
-            Observed::Bookmark
+        if is_bookmark {
+            Ok(Observed::Bookmark)
         } else {
-            Observed::Change
-        })
+            Ok(Observed::Change)
+        }
+    }
+
+    /// A bookmark may be older neither than the watch has asked for, nor than what it has received.
+    fn oldest_allowed_bookmark(&self) -> Revision {
+        let received_up_to = self.resume.unwrap_or_default();
+        match self.start {
+            Start::State { not_older_than, .. } => not_older_than.max(received_up_to),
+            Start::After(_) => received_up_to,
+        }
     }
 
     /// Returns the view and the present hypotheses. On the first call, it makes one for each revision at
@@ -172,8 +181,18 @@ impl Checker {
     fn hypotheses(&mut self, model: &Model) -> (&View, &mut Vec<Hypothesis>) {
         let view = &self.view;
         let start = self.start;
-        let hypotheses = self.hypotheses.get_or_insert_with(|| match start {
-            Start::After(revision) => vec![Hypothesis {
+        let hypotheses = self
+            .hypotheses
+            .get_or_insert_with(|| Hypothesis::all_for(start, model, view));
+        (view, hypotheses)
+    }
+}
+
+impl Hypothesis {
+    /// Makes a hypothesis for each revision at which a watch with this start may have begun.
+    fn all_for(start: Start, model: &Model, view: &View) -> Vec<Self> {
+        match start {
+            Start::After(revision) => vec![Self {
                 remaining: BTreeMap::new(),
                 awaits_bookmark: false,
                 next: model.count_at(revision),
@@ -183,27 +202,70 @@ impl Checker {
                 not_older_than,
                 not_newer_than,
                 bookmark,
-            } => (model.count_at(not_older_than)..=model.count_at(not_newer_than))
-                .map(|count| Hypothesis {
-                    remaining: model
-                        .state(count)
-                        .iter()
-                        .filter(|(key, object)| view.selects(key, object))
-                        .map(|(key, object)| (key.clone(), Arc::clone(object)))
-                        .collect(),
-                    awaits_bookmark: bookmark,
-                    next: count,
-                    position: model.revision_after(count),
-                })
-                .collect(),
-        });
-        (view, hypotheses)
+            } => {
+                let change_counts = model.count_at(not_older_than)..=model.count_at(not_newer_than);
+                change_counts
+                    .map(|count| Self::starting_with_state(count, bookmark, model, view))
+                    .collect()
+            },
+        }
     }
-}
 
-impl Hypothesis {
+    /// Assumes that the initial events show the objects as they were after `change_count` changes.
+    fn starting_with_state(
+        change_count: usize,
+        awaits_bookmark: bool,
+        model: &Model,
+        view: &View,
+    ) -> Self {
+        let remaining = model
+            .state(change_count)
+            .iter()
+            .filter(|(key, object)| view.selects(key, object))
+            .map(|(key, object)| (key.clone(), Arc::clone(object)))
+            .collect();
+        Self {
+            remaining,
+            awaits_bookmark,
+            next: change_count,
+            position: model.revision_after(change_count),
+        }
+    }
+
+    /// Whether an initial event, or the bookmark after them, is still missing.
+    fn is_in_initial_events(&self) -> bool {
+        !self.remaining.is_empty() || self.awaits_bookmark
+    }
+
+    /// Moves on past an event, or says why that event contradicts this hypothesis.
+    fn accept(
+        &mut self,
+        model: &Model,
+        view: &View,
+        event: &Event<'_>,
+        oldest_bookmark: Revision,
+    ) -> Result<(), Fault> {
+        let Event {
+            kind,
+            revision,
+            object,
+        } = *event;
+        if kind == "BOOKMARK" {
+            if revision < oldest_bookmark {
+                return Err(Fault(format!("the bookmark at {revision} is too old")));
+            }
+            let is_initial_events_end =
+                object["metadata"]["annotations"]["k8s.io/initial-events-end"] == "true";
+            self.accept_bookmark(model, view, revision, is_initial_events_end)
+        } else if self.is_in_initial_events() {
+            self.accept_initial_event(kind, object)
+        } else {
+            self.accept_change(model, view, kind, revision, object)
+        }
+    }
+
     /// Checks an initial event, and crosses its object off.
-    fn initial(&mut self, kind: &str, object: &Value) -> Result<(), Fault> {
+    fn accept_initial_event(&mut self, kind: &str, object: &Value) -> Result<(), Fault> {
         let key = Key::of(object).ok_or_else(|| Fault(format!("no name in {object}")))?;
         if kind != "ADDED" {
             return Err(Fault(format!("{kind} {key} among the initial events")));
@@ -218,7 +280,7 @@ impl Hypothesis {
     }
 
     /// Checks that an event is the next change that this watch should get, and moves on.
-    fn change(
+    fn accept_change(
         &mut self,
         model: &Model,
         view: &View,
@@ -232,7 +294,7 @@ impl Hypothesis {
                 self.position
             )));
         }
-        let Some((index, expected)) = self.expected(model, view) else {
+        let Some((index, expected)) = self.next_expected_change(model, view) else {
             return Err(Fault(format!("{kind} at {revision} did not happen")));
         };
         if revision != expected.revision {
@@ -259,7 +321,7 @@ impl Hypothesis {
     }
 
     /// Checks that a bookmark neither goes back nor skips an event, and moves on to its revision.
-    fn bookmark(
+    fn accept_bookmark(
         &mut self,
         model: &Model,
         view: &View,
@@ -281,7 +343,7 @@ impl Hypothesis {
                 self.position
             )));
         }
-        if let Some((_, skipped)) = self.expected(model, view)
+        if let Some((_, skipped)) = self.next_expected_change(model, view)
             && skipped.revision <= revision
         {
             return Err(Fault(format!(
@@ -296,7 +358,11 @@ impl Hypothesis {
     }
 
     /// The next change that the watch must receive, with its index in the model.
-    fn expected(&self, model: &Model, view: &View) -> Option<(usize, crate::model::Shown)> {
+    fn next_expected_change(
+        &self,
+        model: &Model,
+        view: &View,
+    ) -> Option<(usize, crate::model::Shown)> {
         model
             .changes()
             .iter()

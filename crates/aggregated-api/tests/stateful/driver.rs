@@ -46,6 +46,14 @@ enum Step {
     Compact,
 }
 
+/// What is killed during a step's writes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Kill {
+    Nothing,
+    /// The replica with this index. It is started again after the writes.
+    Replica(usize),
+}
+
 /// How often each step occurs in 50 steps.
 const STEP_COUNTS: [(Step, usize); 13] = [
     (Step::Write, 12),
@@ -143,10 +151,10 @@ impl Driver {
             self.next_steps.shuffle(&mut self.rng);
         }
         match self.next_steps.pop().expect("just filled") {
-            Step::Write => self.write(1, None).await,
+            Step::Write => self.write(1, Kill::Nothing).await,
             Step::ConcurrentWrites => {
                 let writes = self.rng.random_range(2..8);
-                self.write(writes, None).await;
+                self.write(writes, Kill::Nothing).await;
             },
             Step::DeleteCollection => self.delete_collection().await,
             Step::OpenWatch => self.open_watch().await,
@@ -178,7 +186,7 @@ impl Driver {
         }
         // A wrong extra event of a watch is noticed only if another event follows.
         for _ in 0..20 {
-            self.write(4, None).await;
+            self.write(4, Kill::Nothing).await;
         }
         while !self.lists.is_empty() {
             self.page().await;
@@ -222,9 +230,8 @@ impl Driver {
         self.rng.random_range(oldest..=self.model.latest())
     }
 
-    /// Sends `count` concurrent writes. If `kill` has the index of a replica, that replica is
-    /// killed during the writes and then started again.
-    async fn write(&mut self, count: usize, kill: Option<usize>) {
+    /// Sends `count` concurrent writes, and brings the model up to date.
+    async fn write(&mut self, count: usize, kill: Kill) {
         let mut ops = Vec::new();
         for _ in 0..count {
             self.last_write += 1;
@@ -237,13 +244,13 @@ impl Driver {
         });
         let delay = Duration::from_micros(self.rng.random_range(0..4000));
         let killing = async {
-            if let Some(replica) = kill {
+            if let Kill::Replica(replica) = kill {
                 tokio::time::sleep(delay).await;
                 self.replicas.kill(replica);
             }
         };
         let (responses, ()) = tokio::join!(join_all(writing), killing);
-        if let Some(replica) = kill {
+        if let Kill::Replica(replica) = kill {
             self.replicas.start(replica).await;
             self.allow_ended_watches();
         }
@@ -255,13 +262,13 @@ impl Driver {
                 continue;
             };
             // The status can only be predicted for a single write without a kill.
-            if count == 1 && kill.is_none() {
+            if count == 1 && kill == Kill::Nothing {
                 let expected = op.status(self.model.now());
                 assert_eq!(status, expected, "{op:?}: {response}");
             }
             effects.add_response(&op, &self.model, status, &response);
         }
-        self.write_sentinel(effects).await;
+        self.write_sentinel_and_update_model(effects).await;
     }
 
     async fn delete_collection(&mut self) {
@@ -283,12 +290,12 @@ impl Driver {
         let mut effects = Effects::default();
         effects.collection_deleted(&self.model, &response);
         self.count("collections deleted");
-        self.write_sentinel(effects).await;
+        self.write_sentinel_and_update_model(effects).await;
     }
 
     /// Changes the sentinel, and brings the model up to that change. `effects` are the changes that
     /// the step's writes must have caused.
-    async fn write_sentinel(&mut self, effects: Effects) {
+    async fn write_sentinel_and_update_model(&mut self, effects: Effects) {
         self.last_write += 1;
         let path = format!("{}/sentinel", collection(Some("ns")));
         let annotations = json!({"write": self.last_write.to_string()});
@@ -371,46 +378,56 @@ impl Driver {
     async fn kill_during_write(&mut self) {
         let replica = self.rng.random_range(0..self.replicas.count());
         let writes = self.rng.random_range(1..8);
-        self.write(writes, Some(replica)).await;
+        self.write(writes, Kill::Replica(replica)).await;
         self.count("kills during a write");
     }
 
     /// Advances the servers' clock, if it is a stepped one. Each watch that has timed out is read
     /// to its end.
     async fn advance_clock(&mut self, by: Duration) {
-        if !self.replicas.advance(by) {
+        let has_advanced = self.replicas.advance(by);
+        if !has_advanced {
             return;
         }
         // Watches can also time out after several short steps.
         self.allow_ended_watches();
         for index in 0..self.watchers.len() {
             self.read_events(index, usize::MAX).await;
-            let Some(mut stream) = self.watchers[index].stream.take() else {
-                continue;
-            };
-            if self.watchers[index].opened + WATCH_TIMEOUT <= self.replicas.elapsed() {
-                let mut watcher = self.watchers.remove(index);
-                while let Some(event) = stream.next().await {
-                    match watcher.checker.observe(&self.model, &event) {
-                        Ok(Observed::Change | Observed::Bookmark) => {},
-                        Ok(Observed::Error(410)) => self.check_expiry(&watcher, &event),
-                        other => panic!("{}: {event}: {other:?}", watcher.query),
-                    }
-                }
-                self.watchers.insert(index, watcher);
-                self.count("streams ended");
-            } else {
-                self.watchers[index].stream = Some(stream);
+            let has_timed_out =
+                self.watchers[index].opened + WATCH_TIMEOUT <= self.replicas.elapsed();
+            if has_timed_out {
+                self.read_until_stream_ends(index).await;
             }
         }
     }
 
+    /// Checks the remaining events of the watcher at `index`, if it has a stream, until the server ends that stream.
+    async fn read_until_stream_ends(&mut self, index: usize) {
+        let Some(mut stream) = self.watchers[index].stream.take() else {
+            return;
+        };
+        // The watcher leaves the list meanwhile, because `check_expiry` borrows the whole driver.
+        let mut watcher = self.watchers.remove(index);
+        while let Some(event) = stream.next().await {
+            match watcher.checker.observe(&self.model, &event) {
+                Ok(Observed::Change | Observed::Bookmark) => {},
+                Ok(Observed::Error(410)) => self.check_expiry(&watcher, &event),
+                other => panic!("{}: {event}: {other:?}", watcher.query),
+            }
+        }
+        self.watchers.insert(index, watcher);
+        self.count("streams ended");
+    }
+
     async fn compact(&mut self) {
-        let revision = self.random_revision();
         // Stay below the latest revision, so that the journal's watch does not expire.
-        let latest = self.model.latest();
-        let revision = revision.min(latest.saturating_sub(1));
-        if revision > self.compacted && self.replicas.compact(revision).await {
+        let highest = self.model.latest().saturating_sub(1);
+        let revision = self.random_revision().min(highest);
+        if revision <= self.compacted {
+            return;
+        }
+        let has_compacted = self.replicas.compact(revision).await;
+        if has_compacted {
             self.compacted = revision;
             self.count("compactions");
         }

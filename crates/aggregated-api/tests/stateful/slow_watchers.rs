@@ -30,6 +30,10 @@ const ANNOTATION_BYTES: usize = 2048;
 /// a whole round would exceed the limit.
 const MAX_GROWTH_BYTES: usize = 192 * 1024 * 1024;
 
+/// The query of a watch that begins with the existing objects and a bookmark.
+const INITIAL_EVENTS: &str =
+    "sendInitialEvents=true&resourceVersionMatch=NotOlderThan&allowWatchBookmarks=true";
+
 struct Watch {
     data: BoxStream<'static, Result<Bytes, axum::Error>>,
     /// The last chunk, as far as it is not compared yet.
@@ -91,6 +95,71 @@ impl Watch {
     }
 }
 
+/// One of the many watchers.
+struct Watcher {
+    watch: Watch,
+    /// Whether it begins with the initial events. If not, it begins after a revision.
+    has_initial_events: bool,
+}
+
+/// The watchers in their two groups.
+#[derive(Default)]
+struct Watchers {
+    /// These read all events.
+    readers: Vec<Watcher>,
+    /// These read one chunk, and then nothing until the end of the test.
+    slow: Vec<Watcher>,
+}
+
+impl Watchers {
+    /// Opens all watches. Half of each group begins with the initial events, and half after the revision `begin`.
+    async fn open(server: &Server, begin: u64) -> Self {
+        let after_begin = format!("resourceVersion={begin}");
+        let mut watchers = Self::default();
+        for n in 0..WATCHERS {
+            let has_initial_events = n % 4 < 2;
+            let query = if has_initial_events {
+                INITIAL_EVENTS
+            } else {
+                &after_begin
+            };
+            let watch = Watch::open(server, query).await;
+            let watcher = Watcher {
+                watch,
+                has_initial_events,
+            };
+            if n % 2 == 0 {
+                watchers.readers.push(watcher);
+            } else {
+                watchers.slow.push(watcher);
+            }
+        }
+        watchers
+    }
+}
+
+/// Reads the rest of a slow watcher's stream. It must have the `initial` events if it has asked for them, then the beginning
+/// of `all_changes` without a gap, and then the error `Expired`.
+async fn assert_expires_without_gap(watcher: Watcher, initial: &[u8], all_changes: &[u8]) {
+    let received = watcher.watch.rest().await;
+    let without_final_newline = &received[..received.len() - 1];
+    let last_line_start = without_final_newline
+        .iter()
+        .rposition(|byte| *byte == b'\n')
+        .unwrap()
+        + 1;
+    let (events, last_line) = received.split_at(last_line_start);
+    let error = &parsed(last_line)[0];
+    assert_eq!(error["type"], "ERROR");
+    assert_eq!(error["object"]["reason"], "Expired");
+    let changes = if watcher.has_initial_events {
+        events.strip_prefix(initial).unwrap()
+    } else {
+        events
+    };
+    assert!(all_changes.starts_with(changes), "no gap before the error");
+}
+
 fn lines(bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
     bytes
         .split_inclusive(|byte| *byte == b'\n')
@@ -137,36 +206,23 @@ async fn slow_watchers_expire_and_others_receive_all_events() {
         server.create(&format!("o-{n}"), json!({})).await;
     }
     let begin = version(&patch_all(&server, 0).await[OBJECTS - 1]).unwrap();
-    let before = resident_bytes();
+    let memory_before = resident_bytes();
 
-    let changes = format!("resourceVersion={begin}");
-    let initial_events =
-        "sendInitialEvents=true&resourceVersionMatch=NotOlderThan&allowWatchBookmarks=true";
-    let mut readers = Vec::new();
-    let mut slow = Vec::new();
-    // Half of each group begins with the initial events, and half after a revision.
-    for n in 0..WATCHERS {
-        let has_initial_events = n % 4 < 2;
-        let query = if has_initial_events {
-            initial_events
-        } else {
-            &changes
-        };
-        let watch = Watch::open(&server, query).await;
-        let group = if n % 2 == 0 { &mut readers } else { &mut slow };
-        group.push((has_initial_events, watch));
-    }
+    let Watchers {
+        mut readers,
+        mut slow,
+    } = Watchers::open(&server, begin).await;
     // The events of this watch are parsed and checked. All readers must then get the same bytes.
-    let mut reference = Watch::open(&server, initial_events).await;
+    let mut reference = Watch::open(&server, INITIAL_EVENTS).await;
     let initial = reference.events(OBJECTS + 1).await;
     assert_eq!(parsed(&initial)[OBJECTS]["type"], "BOOKMARK");
-    for (has_initial_events, reader) in &mut readers {
-        if *has_initial_events {
-            reader.expect(&initial).await;
+    for reader in &mut readers {
+        if reader.has_initial_events {
+            reader.watch.expect(&initial).await;
         }
     }
 
-    let mut all = Vec::new();
+    let mut all_changes = Vec::new();
     for number in 1..=ROUNDS {
         let objects = patch_all(&server, number).await;
         let events = reference.events(OBJECTS).await;
@@ -177,20 +233,20 @@ async fn slow_watchers_expire_and_others_receive_all_events() {
         assert_eq!(parsed(&events), expected);
         // The slow watchers read one chunk, and then stop reading.
         if number == 1 {
-            for (_, slow) in &mut slow {
-                slow.read_chunk().await;
+            for watcher in &mut slow {
+                watcher.watch.read_chunk().await;
             }
         }
-        for (_, reader) in &mut readers {
-            reader.expect(&events).await;
+        for reader in &mut readers {
+            reader.watch.expect(&events).await;
         }
-        all.extend(events);
+        all_changes.extend(events);
     }
     assert!(
-        all.len() > 2 * HISTORY_BYTES,
+        all_changes.len() > 2 * HISTORY_BYTES,
         "the history is too short for all events"
     );
-    let growth = resident_bytes().saturating_sub(before);
+    let growth = resident_bytes().saturating_sub(memory_before);
     println!("{growth} bytes for {WATCHERS} watchers");
     assert!(
         growth < MAX_GROWTH_BYTES,
@@ -199,28 +255,14 @@ async fn slow_watchers_expire_and_others_receive_all_events() {
 
     // When the slow watchers read on, they get events without a gap, and then the error.
     store.compact(store.revision()).await.unwrap();
-    for (has_initial_events, slow) in slow {
-        let received = slow.rest().await;
-        // The last line is the error.
-        let end = received[..received.len() - 1]
-            .iter()
-            .rposition(|b| *b == b'\n');
-        let (received, error) = received.split_at(end.unwrap() + 1);
-        let error = &parsed(error)[0];
-        assert_eq!(error["type"], "ERROR");
-        assert_eq!(error["object"]["reason"], "Expired");
-        let received = if has_initial_events {
-            received.strip_prefix(&*initial).unwrap()
-        } else {
-            received
-        };
-        assert!(all.starts_with(received), "no gap before the error");
+    for watcher in slow {
+        assert_expires_without_gap(watcher, &initial, &all_changes).await;
     }
     // The other watchers keep getting events.
     let object = &patch_all(&server, ROUNDS + 1).await[0];
     let events = reference.events(OBJECTS).await;
     assert_eq!(parsed(&events)[0]["object"], *object);
-    for (_, reader) in &mut readers {
-        reader.expect(&events).await;
+    for reader in &mut readers {
+        reader.watch.expect(&events).await;
     }
 }

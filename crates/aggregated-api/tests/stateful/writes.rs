@@ -61,6 +61,23 @@ pub(crate) fn color(rng: &mut StdRng) -> Option<&'static str> {
     rng.random_bool(0.8).then(|| pick(rng, &COLORS))
 }
 
+/// Draws an update that usually starts from the present state of the object, and else from one up to 20 changes ago. If the
+/// object did not exist then, the write is an empty patch.
+fn random_update(rng: &mut StdRng, model: &Model, key: &Key) -> Write {
+    let all_changes = model.changes().len();
+    let fewer_changes = rng.random_range(all_changes.saturating_sub(20)..=all_changes);
+    let is_up_to_date = rng.random_bool(0.7);
+    let known_changes = if is_up_to_date {
+        all_changes
+    } else {
+        fewer_changes
+    };
+    match model.state(known_changes).get(key) {
+        Some(object) => Write::Update((**object).clone()),
+        None => Write::EmptyPatch,
+    }
+}
+
 impl Op {
     /// Draws a write to a random object. A missing object is usually created.
     pub(crate) fn random(rng: &mut StdRng, model: &Model, number: u64) -> Self {
@@ -79,16 +96,7 @@ impl Op {
             20..45 => Write::SetColor(color(rng)),
             45..60 => Write::SetCount(rng.random_range(0..10)),
             60..65 => Write::EmptyPatch,
-            65..75 => {
-                let count = model.changes().len();
-                let recent = rng.random_range(count.saturating_sub(20)..=count);
-                // Some updates start from an outdated state.
-                let state = if rng.random_bool(0.7) { count } else { recent };
-                match model.state(state).get(&key) {
-                    Some(object) => Write::Update((**object).clone()),
-                    None => Write::EmptyPatch,
-                }
-            },
+            65..75 => random_update(rng, model, &key),
             75..82 => Write::RemoveFinalizers,
             _ => Write::Delete,
         };
@@ -169,7 +177,10 @@ fn check_start_of_deletion(before: &Value, object: &Value) -> Result<(), String>
     Ok(())
 }
 
-/// The changes that must follow from the responses to writes.
+/// The changes that must follow from the responses to the writes of one step.
+///
+/// The step first adds each response. [`Self::explain`] then crosses one entry off for each event of the journal, and
+/// [`Self::all_seen`] checks that none is left.
 #[derive(Default)]
 pub(crate) struct Effects {
     /// Created and updated objects by their revision.
@@ -242,18 +253,7 @@ impl Effects {
         let revision = version(object).ok_or("no resourceVersion")?;
         let before = model.now().get(&key).cloned();
         if event["type"] == "DELETED" {
-            let uid = object["metadata"]["uid"].as_str().ok_or("no uid")?;
-            match self.deleted.remove(&(key.clone(), uid.to_owned())) {
-                Some(revision) => {
-                    let last = before.as_deref().and_then(version);
-                    if revision.is_some() && revision != last {
-                        return Err(format!("the response has {revision:?}, expected {last:?}"));
-                    }
-                },
-                None => self.take_unanswered(&key, |write| {
-                    matches!(write, Write::Delete | Write::RemoveFinalizers)
-                })?,
-            }
+            self.take_cause_of_deletion(&key, before.as_deref(), object)?;
             return model.record(revision, key, None);
         }
         if let Some(response) = self.written.remove(&revision) {
@@ -264,26 +264,58 @@ impl Effects {
             let before = before.as_deref().ok_or("it does not exist")?;
             check_start_of_deletion(before, object)?;
         } else {
-            // Only a write whose response was lost can explain this event. A delete is the one that leaves
-            // the annotations alone.
-            let number = object["metadata"]["annotations"][WRITE]
-                .as_str()
-                .and_then(|number| number.parse().ok());
-            let is_deletion = before.is_some_and(|before| {
-                before["metadata"]["annotations"] == object["metadata"]["annotations"]
-            });
-            if is_deletion {
-                self.take_unanswered(&key, |write| matches!(write, Write::Delete))?;
-            } else {
-                let index = self
-                    .unanswered
-                    .iter()
-                    .position(|op| Some(op.number) == number);
-                self.unanswered
-                    .remove(index.ok_or_else(|| "no write explains it".to_owned())?);
-            }
+            self.take_lost_cause_of_change(&key, before.as_deref(), object)?;
         }
         model.record(revision, key, Some(object.clone()))
+    }
+
+    /// Crosses off the write that has deleted `object`. `before` is its last state in the model.
+    fn take_cause_of_deletion(
+        &mut self,
+        key: &Key,
+        before: Option<&Value>,
+        object: &Value,
+    ) -> Result<(), String> {
+        let uid = object["metadata"]["uid"].as_str().ok_or("no uid")?;
+        let Some(in_response) = self.deleted.remove(&(key.clone(), uid.to_owned())) else {
+            // No response has shown this deletion, so its write must be one whose response was lost.
+            return self.take_unanswered(key, |write| {
+                matches!(write, Write::Delete | Write::RemoveFinalizers)
+            });
+        };
+        let last = before.and_then(version);
+        if in_response.is_some() && in_response != last {
+            return Err(format!(
+                "the response has {in_response:?}, expected {last:?}"
+            ));
+        }
+        Ok(())
+    }
+
+    /// Crosses off the write without a response that has created `object`, or has changed `before` into it.
+    fn take_lost_cause_of_change(
+        &mut self,
+        key: &Key,
+        before: Option<&Value>,
+        object: &Value,
+    ) -> Result<(), String> {
+        // A write puts its number into an annotation. Only a delete changes an object without doing so.
+        let annotations = &object["metadata"]["annotations"];
+        let is_start_of_deletion =
+            before.is_some_and(|before| before["metadata"]["annotations"] == *annotations);
+        if is_start_of_deletion {
+            return self.take_unanswered(key, |write| matches!(write, Write::Delete));
+        }
+        let number: Option<u64> = annotations[WRITE]
+            .as_str()
+            .and_then(|text| text.parse().ok());
+        let index = self
+            .unanswered
+            .iter()
+            .position(|op| Some(op.number) == number)
+            .ok_or("no write explains it")?;
+        self.unanswered.remove(index);
+        Ok(())
     }
 
     /// Removes a write to `key` that had no response.

@@ -193,10 +193,20 @@ struct FischerSchema {
     disallowed_flunders: Vec<String>,
 }
 
-/// Implements the traits that a kind needs. The arguments are the Rust type, its version and kind, the type of its schema,
-/// its scope, its plural and singular names, the name of its CustomResourceDefinition, and its description.
+/// Implements the traits that a kind needs. `schema` is the Rust type from which its schema is generated, and `crd` is the
+/// name of its CustomResourceDefinition.
 macro_rules! declare {
-    ($type:ident, $version:expr, $kind:expr, $schema:ident, $scope:ty, $plural:literal, $singular:literal, $crd:literal, $about:literal) => {
+    (
+        $type:ident,
+        version: $version:expr,
+        kind: $kind:expr,
+        schema: $schema:ident,
+        scope: $scope:ty,
+        plural: $plural:literal,
+        singular: $singular:literal,
+        crd: $crd:literal,
+        description: $about:literal,
+    ) => {
         impl Resource for $type {
             type DynamicType = ();
             type Scope = $scope;
@@ -252,39 +262,39 @@ macro_rules! declare {
     };
 }
 
-declare!(
+declare! {
     Flunder,
-    V1BETA1,
-    FLUNDER,
-    FlunderSchema,
-    NamespaceResourceScope,
-    "flunders",
-    "flunder",
-    "flunders.wardle.example.com",
-    "A namespaced kind."
-);
-declare!(
+    version: V1BETA1,
+    kind: FLUNDER,
+    schema: FlunderSchema,
+    scope: NamespaceResourceScope,
+    plural: "flunders",
+    singular: "flunder",
+    crd: "flunders.wardle.example.com",
+    description: "A namespaced kind.",
+}
+declare! {
     FlunderV1alpha1,
-    V1ALPHA1,
-    FLUNDER,
-    FlunderSchemaV1alpha1,
-    NamespaceResourceScope,
-    "flunders",
-    "flunder",
-    "flunders.wardle.example.com",
-    "A namespaced kind."
-);
-declare!(
+    version: V1ALPHA1,
+    kind: FLUNDER,
+    schema: FlunderSchemaV1alpha1,
+    scope: NamespaceResourceScope,
+    plural: "flunders",
+    singular: "flunder",
+    crd: "flunders.wardle.example.com",
+    description: "A namespaced kind.",
+}
+declare! {
     Fischer,
-    V1ALPHA1,
-    FISCHER,
-    FischerSchema,
-    ClusterResourceScope,
-    "fischers",
-    "fischer",
-    "fischers.wardle.example.com",
-    "A cluster-scoped kind."
-);
+    version: V1ALPHA1,
+    kind: FISCHER,
+    schema: FischerSchema,
+    scope: ClusterResourceScope,
+    plural: "fischers",
+    singular: "fischer",
+    crd: "fischers.wardle.example.com",
+    description: "A cluster-scoped kind.",
+}
 
 /// The CustomResourceDefinition with the schema `S`, from which the library reads the description of a kind.
 fn definition<S: JsonSchema>(

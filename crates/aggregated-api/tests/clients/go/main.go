@@ -65,42 +65,38 @@ type follower struct {
 // follow registers the event handlers that keep f.told up to date.
 func (f *follower) follow() error {
 	f.told = byName{}
-	note := func(event string, object any, mustExist bool) {
-		if gone, ok := object.(cache.DeletedFinalStateUnknown); ok {
-			object = gone.Obj
-		}
-		m, err := meta.Accessor(object)
-		if err != nil {
-			f.faults = append(f.faults, err.Error())
-			return
-		}
-		if _, present := f.told[m.GetName()]; present != mustExist {
-			f.faults = append(f.faults, fmt.Sprintf("%s of %s, known: %v", event, m.GetName(), present))
-		}
-		if event == "delete" {
-			delete(f.told, m.GetName())
-		} else {
-			f.told[m.GetName()] = object
-		}
-	}
 	_, err := f.informer.AddEventHandler(cache.ResourceEventHandlerFuncs{
-		AddFunc: func(object any) {
-			f.lock.Lock()
-			defer f.lock.Unlock()
-			note("add", object, false)
-		},
-		UpdateFunc: func(_, object any) {
-			f.lock.Lock()
-			defer f.lock.Unlock()
-			note("update", object, true)
-		},
-		DeleteFunc: func(object any) {
-			f.lock.Lock()
-			defer f.lock.Unlock()
-			note("delete", object, true)
-		},
+		AddFunc:    func(object any) { f.record("add", object) },
+		UpdateFunc: func(_, object any) { f.record("update", object) },
+		DeleteFunc: func(object any) { f.record("delete", object) },
 	})
 	return err
+}
+
+// record applies an event to f.told. It notes a fault if the event adds a known object, or updates
+// or deletes an unknown one.
+func (f *follower) record(event string, object any) {
+	f.lock.Lock()
+	defer f.lock.Unlock()
+	if gone, ok := object.(cache.DeletedFinalStateUnknown); ok {
+		object = gone.Obj
+	}
+	m, err := meta.Accessor(object)
+	if err != nil {
+		f.faults = append(f.faults, err.Error())
+		return
+	}
+	name := m.GetName()
+	_, isKnown := f.told[name]
+	mustBeKnown := event != "add"
+	if isKnown != mustBeKnown {
+		f.faults = append(f.faults, fmt.Sprintf("%s of %s, known: %v", event, name, isKnown))
+	}
+	if event == "delete" {
+		delete(f.told, name)
+	} else {
+		f.told[name] = object
+	}
 }
 
 // compare describes how the informer differs from the server. If they agree, it returns "" and the
@@ -132,42 +128,66 @@ func (f *follower) compare(ctx context.Context) (string, int) {
 	return "", len(served)
 }
 
-func run(namespace string) error {
+// awaitAgreement waits until the informer agrees with the server, and returns the number of objects.
+func (f *follower) awaitAgreement(ctx context.Context) (int, error) {
+	difference, count := f.compare(ctx)
+	deadline := time.Now().Add(timeout)
+	for difference != "" {
+		if time.Now().After(deadline) {
+			return 0, fmt.Errorf("%s: %s", f.name, difference)
+		}
+		time.Sleep(50 * time.Millisecond)
+		difference, count = f.compare(ctx)
+	}
+	return count, nil
+}
+
+// wholeFollower makes a follower of whole objects. An empty selector selects all.
+func wholeFollower(client dynamic.Interface, namespace, name, selector string) *follower {
+	setSelector := func(options *metav1.ListOptions) { options.LabelSelector = selector }
+	factory := dynamicinformer.NewFilteredDynamicSharedInformerFactory(client, 0, namespace, setSelector)
+	list := func(ctx context.Context) (runtime.Object, error) {
+		return client.Resource(flunders).Namespace(namespace).List(ctx, metav1.ListOptions{LabelSelector: selector})
+	}
+	return &follower{name: name, informer: factory.ForResource(flunders).Informer(), list: list}
+}
+
+// metadataFollower makes a follower of the objects' metadata. An empty selector selects all.
+func metadataFollower(client metadata.Interface, namespace, name, selector string) *follower {
+	setSelector := func(options *metav1.ListOptions) { options.LabelSelector = selector }
+	factory := metadatainformer.NewFilteredSharedInformerFactory(client, 0, namespace, setSelector)
+	list := func(ctx context.Context) (runtime.Object, error) {
+		return client.Resource(flunders).Namespace(namespace).List(ctx, metav1.ListOptions{LabelSelector: selector})
+	}
+	return &follower{name: name, informer: factory.ForResource(flunders).Informer(), list: list}
+}
+
+// newFollowers makes the four followers, in the order in which their counts are printed.
+func newFollowers(namespace string) ([]*follower, error) {
 	config, err := clientcmd.BuildConfigFromFlags("", os.Getenv("KUBECONFIG"))
 	if err != nil {
-		return err
+		return nil, err
 	}
-	whole, err := dynamic.NewForConfig(config)
+	wholeClient, err := dynamic.NewForConfig(config)
+	if err != nil {
+		return nil, err
+	}
+	metadataClient, err := metadata.NewForConfig(config)
+	if err != nil {
+		return nil, err
+	}
+	return []*follower{
+		wholeFollower(wholeClient, namespace, "whole", ""),
+		wholeFollower(wholeClient, namespace, "whole, selected", "app=x"),
+		metadataFollower(metadataClient, namespace, "metadata", ""),
+		metadataFollower(metadataClient, namespace, "metadata, selected", "app=x"),
+	}, nil
+}
+
+func run(namespace string) error {
+	followers, err := newFollowers(namespace)
 	if err != nil {
 		return err
-	}
-	partial, err := metadata.NewForConfig(config)
-	if err != nil {
-		return err
-	}
-	everything := func(*metav1.ListOptions) {}
-	selected := func(options *metav1.ListOptions) { options.LabelSelector = "app=x" }
-	ofWhole := func(name string, tweak func(*metav1.ListOptions)) *follower {
-		factory := dynamicinformer.NewFilteredDynamicSharedInformerFactory(whole, 0, namespace, tweak)
-		return &follower{name: name, informer: factory.ForResource(flunders).Informer(), list: func(ctx context.Context) (runtime.Object, error) {
-			options := metav1.ListOptions{}
-			tweak(&options)
-			return whole.Resource(flunders).Namespace(namespace).List(ctx, options)
-		}}
-	}
-	ofMetadata := func(name string, tweak func(*metav1.ListOptions)) *follower {
-		factory := metadatainformer.NewFilteredSharedInformerFactory(partial, 0, namespace, tweak)
-		return &follower{name: name, informer: factory.ForResource(flunders).Informer(), list: func(ctx context.Context) (runtime.Object, error) {
-			options := metav1.ListOptions{}
-			tweak(&options)
-			return partial.Resource(flunders).Namespace(namespace).List(ctx, options)
-		}}
-	}
-	followers := []*follower{
-		ofWhole("whole", everything),
-		ofWhole("whole, selected", selected),
-		ofMetadata("metadata", everything),
-		ofMetadata("metadata, selected", selected),
 	}
 	ctx := context.Background()
 	for _, f := range followers {
@@ -188,12 +208,9 @@ func run(namespace string) error {
 	for commands.Scan() && commands.Text() == "check" {
 		var counts []string
 		for _, f := range followers {
-			difference, count := f.compare(ctx)
-			for end := time.Now().Add(timeout); difference != ""; difference, count = f.compare(ctx) {
-				if time.Now().After(end) {
-					return fmt.Errorf("%s: %s", f.name, difference)
-				}
-				time.Sleep(50 * time.Millisecond)
+			count, err := f.awaitAgreement(ctx)
+			if err != nil {
+				return err
 			}
 			counts = append(counts, fmt.Sprint(count))
 		}

@@ -42,9 +42,24 @@ fn merged(mut base: Value, change: Option<&Value>) -> Value {
 /// operations on gadgets.
 fn complete_rules(rules: Option<&mut Value>) {
     let all = json!({"apiGroups": [GROUP], "apiVersions": ["*"], "operations": ["*"], "resources": ["gadgets"]});
-    for rule in rules.and_then(Value::as_array_mut).into_iter().flatten() {
+    let Some(Value::Array(rules)) = rules else {
+        return;
+    };
+    for rule in rules {
         *rule = merged(all.clone(), Some(rule));
     }
+}
+
+/// Completes both lists of rules in the `matchConstraints` of a policy, or the `matchResources` of a binding.
+fn complete_resource_rules(resources: &mut Value) {
+    complete_rules(resources.get_mut("resourceRules"));
+    complete_rules(resources.get_mut("excludeResourceRules"));
+}
+
+/// Sends the first request of a case, which is a dry run of a create, and returns the answer.
+async fn dry_run(servers: &Servers, side: Side, case_name: &str) -> Value {
+    let steps = Step::all(case_name);
+    servers.send(side, &steps[0]).await
 }
 
 impl Case {
@@ -56,81 +71,102 @@ impl Case {
         servers
             .create("/api/v1/namespaces", json!({"metadata": metadata}))
             .await;
-        let selector = json!({"matchLabels": {"kubernetes.io/metadata.name": name}});
-        let create = async |resource: &str, mut object: Value| {
-            object["metadata"] = json!({"name": name});
-            let path = format!("/apis/admissionregistration.k8s.io/v1/{resource}");
-            servers.create(&path, object).await;
-        };
         if self.policy.is_some() {
-            let policy = json!({"matchConstraints": {"resourceRules": [{}]}, "validations": [{"expression": "false"}]});
-            let mut policy = merged(policy, self.policy.as_ref());
-            let binding = json!({"policyName": name, "validationActions": ["Deny"], "matchResources": {"namespaceSelector": selector}});
-            let mut binding = merged(binding, self.binding.as_ref());
-            for resources in [
-                &mut policy["matchConstraints"],
-                &mut binding["matchResources"],
-            ] {
-                complete_rules(resources.get_mut("resourceRules"));
-                complete_rules(resources.get_mut("excludeResourceRules"));
-            }
-            create("validatingadmissionpolicies", json!({"spec": policy})).await;
-            create(
+            self.create(
+                servers,
+                "validatingadmissionpolicies",
+                json!({"spec": self.policy_spec()}),
+            )
+            .await;
+            self.create(
+                servers,
                 "validatingadmissionpolicybindings",
-                json!({"spec": binding}),
+                json!({"spec": self.binding_spec()}),
             )
             .await;
         }
-        let webhooks = self.webhooks.iter().enumerate().map(|(index, change)| {
+        if !self.webhooks.is_empty() {
+            let configuration = json!({"webhooks": self.complete_webhooks(webhook)});
+            self.create(servers, "validatingwebhookconfigurations", configuration)
+                .await;
+        }
+    }
+
+    /// Creates an object of the group `admissionregistration.k8s.io`, with the name of this case.
+    async fn create(&self, servers: &Servers, resource: &str, mut object: Value) {
+        object["metadata"] = json!({"name": self.name});
+        let path = format!("/apis/admissionregistration.k8s.io/v1/{resource}");
+        servers.create(&path, object).await;
+    }
+
+    /// Selects only the namespace of this case, so that the cases do not affect each other.
+    fn namespace_selector(&self) -> Value {
+        json!({"matchLabels": {"kubernetes.io/metadata.name": self.name}})
+    }
+
+    fn policy_spec(&self) -> Value {
+        let denies_all = json!({"matchConstraints": {"resourceRules": [{}]}, "validations": [{"expression": "false"}]});
+        let mut spec = merged(denies_all, self.policy.as_ref());
+        complete_resource_rules(&mut spec["matchConstraints"]);
+        spec
+    }
+
+    fn binding_spec(&self) -> Value {
+        let base = json!({
+            "policyName": self.name, "validationActions": ["Deny"],
+            "matchResources": {"namespaceSelector": self.namespace_selector()},
+        });
+        let mut spec = merged(base, self.binding.as_ref());
+        complete_resource_rules(&mut spec["matchResources"]);
+        spec
+    }
+
+    /// The webhooks of this case with all their fields. Each calls its `path` at `server`.
+    fn complete_webhooks(&self, server: &TestWebhook) -> Vec<Value> {
+        let mut webhooks = Vec::new();
+        for (index, change) in self.webhooks.iter().enumerate() {
             let base = json!({
-                "name": format!("hook-{index}.example.com"), "rules": [{}], "namespaceSelector": selector,
+                "name": format!("hook-{index}.example.com"), "rules": [{}], "namespaceSelector": self.namespace_selector(),
                 "admissionReviewVersions": ["v1"], "sideEffects": "None", "timeoutSeconds": 30,
-                "clientConfig": webhook.client_config(change["path"].as_str().unwrap()),
+                "clientConfig": server.client_config(change["path"].as_str().unwrap()),
             });
             let mut webhook = merged(base, Some(change));
             webhook.as_object_mut().unwrap().remove("path");
             complete_rules(webhook.get_mut("rules"));
-            webhook
-        });
-        let webhooks: Vec<_> = webhooks.collect();
-        if !webhooks.is_empty() {
-            create(
-                "validatingwebhookconfigurations",
-                json!({"webhooks": webhooks}),
-            )
-            .await;
+            webhooks.push(webhook);
         }
+        webhooks
     }
 
     /// Sends the same requests to both servers. Returns a description of the first difference, if there is one.
-    async fn compare(&self, servers: &Servers, webhook: &TestWebhook) -> Vec<String> {
-        let mut differences = Vec::new();
-        let mut has_effect = false;
-        let mut steps = Step::all(&self.name);
+    async fn first_difference(&self, servers: &Servers, webhook: &TestWebhook) -> Option<String> {
+        let name = &self.name;
+        let mut steps = Step::all(name);
         if self.is_short {
             steps.truncate(1);
         }
+        let mut all_have_passed = true;
         for step in &steps {
             let expected = self
                 .result_of(servers, webhook, Side::Kubernetes, step)
                 .await;
             let ours = self.result_of(servers, webhook, Side::Ours, step).await;
-            has_effect |= expected.get("error").is_some() || expected["warnings"] != json!([]);
             if expected != ours {
                 let patch = json_patch::diff(&expected, &ours);
-                let name = &self.name;
-                differences.push(format!(
+                return Some(format!(
                     "{name}, {}:\n  kube-apiserver: {expected}\n  we: {patch}",
                     step.name
                 ));
-                break;
+            }
+            if expected.get("error").is_some() || expected["warnings"] != json!([]) {
+                all_have_passed = false;
             }
         }
         // A case must cause an error or a warning, unless it is marked with `passes`.
-        if differences.is_empty() && has_effect == self.passes {
-            differences.push(format!("{}: `passes` is wrong", self.name));
+        if all_have_passed != self.passes {
+            return Some(format!("{name}: `passes` is wrong"));
         }
-        differences
+        None
     }
 
     /// Sends a request to one server. Returns its answer, together with the reviews that the webhooks have got for it.
@@ -223,14 +259,16 @@ async fn policies_and_webhooks_give_the_verdicts_of_kube_apiserver() {
     last.install(&servers, &webhook).await;
     for side in [Side::Kubernetes, Side::Ours] {
         servers::wait_for("the last case", async || {
-            let result = servers.send(side, &Step::all("last")[0]).await;
+            let result = dry_run(&servers, side, "last").await;
             result["code"] == 403 && result["warnings"] != json!([])
         })
         .await;
     }
 
-    let compared = futures::stream::iter(&cases).map(|case| case.compare(&servers, &webhook));
-    let differences = compared.buffered(4).concat().await;
+    let compared =
+        futures::stream::iter(&cases).map(|case| case.first_difference(&servers, &webhook));
+    let outcomes: Vec<Option<String>> = compared.buffered(4).collect().await;
+    let differences: Vec<String> = outcomes.into_iter().flatten().collect();
     assert!(differences.is_empty(), "{}", differences.join("\n"));
 
     // Our server's report names the policies and webhooks that could not be evaluated, and leaves
@@ -251,6 +289,14 @@ async fn policies_and_webhooks_give_the_verdicts_of_kube_apiserver() {
     );
 
     what_we_cannot_evaluate_follows_the_failure_policy(&servers, &webhook).await;
+}
+
+/// The problem that our server reports for the policy or the first webhook of a case. It is empty if there is none.
+fn reported_problem(servers: &Servers, case_name: &str) -> String {
+    // A webhook is reported as `<case>/<webhook>`.
+    let mut checks = servers.admission.report().checks.into_iter();
+    let check = checks.find(|check| check.name.split('/').next() == Some(case_name));
+    check.and_then(|check| check.problem).unwrap_or_default()
 }
 
 /// Checks the policies and webhooks that kube-apiserver can evaluate but our server cannot. kube-apiserver admits these
@@ -303,14 +349,8 @@ async fn what_we_cannot_evaluate_follows_the_failure_policy(
         let case: Case = serde_json::from_value(case).unwrap();
         case.install(servers, webhook).await;
         servers::wait_for(&case.name, async || {
-            let result = servers.send(Side::Ours, &Step::all(&case.name)[0]).await;
-            let check = servers
-                .admission
-                .report()
-                .checks
-                .into_iter()
-                .find(|check| check.name.split('/').next() == Some(&case.name));
-            let reported = check.and_then(|check| check.problem).unwrap_or_default();
+            let result = dry_run(servers, Side::Ours, &case.name).await;
+            let reported = reported_problem(servers, &case.name);
             result["code"] == code && reported.contains(problem)
         })
         .await;
@@ -319,7 +359,7 @@ async fn what_we_cannot_evaluate_follows_the_failure_policy(
     let policy = "/apis/admissionregistration.k8s.io/v1/validatingadmissionpolicies/zone";
     servers.delete(policy).await;
     servers::wait_for("the end of the policy", async || {
-        servers.send(Side::Ours, &Step::all("zone")[0]).await["code"] == 201
+        dry_run(servers, Side::Ours, "zone").await["code"] == 201
     })
     .await;
 }

@@ -166,7 +166,11 @@ impl Step {
             "PATCH" => "application/merge-patch+json",
             _ => "application/json",
         };
-        let body = Some(&self.body).filter(|body| !body.is_null());
+        let body = if self.body.is_null() {
+            Vec::new()
+        } else {
+            self.body.to_string().into_bytes()
+        };
         let request = Request::builder()
             .method(self.method)
             .uri(&self.path)
@@ -174,9 +178,7 @@ impl Step {
             .header("x-test-user", "alice")
             .header("x-test-group", "makers")
             .header("x-test-group", "system:authenticated");
-        request
-            .body(body.map(Value::to_string).unwrap_or_default().into_bytes())
-            .unwrap()
+        request.body(body).unwrap()
     }
 }
 
@@ -225,11 +227,16 @@ impl Servers {
         let admin = cluster.client().await.unwrap();
         let clock = SystemClock::shared();
         let metrics = prometheus::Registry::new();
-        let server = cluster.user_client("server", &[]).await.unwrap();
-        let server = holding_back_params(server);
-        let admission =
-            ValidatingAdmission::new(server, GROUP, Mode::Enforce, Arc::clone(&clock), &metrics)
-                .unwrap();
+        let client_of_server =
+            holding_back_params(cluster.user_client("server", &[]).await.unwrap());
+        let admission = ValidatingAdmission::new(
+            client_of_server,
+            GROUP,
+            Mode::Enforce,
+            Arc::clone(&clock),
+            &metrics,
+        )
+        .unwrap();
         let store = Arc::new(RedbStore::in_memory(redb::Options::default()).unwrap());
         let cache = StoreCache::start(store).await.unwrap();
         let gadgets = Collection::<v1::Gadget>::with_versions(&cache, Arc::clone(&clock), |all| {
@@ -253,20 +260,29 @@ impl Servers {
             _watches: AbortOnDropHandle::new(tokio::spawn(async move { running.run().await })),
             _cluster: cluster,
         };
-        let crd = merge_crds(vec![v1::Gadget::crd(), v2::Gadget::crd()], "v1").unwrap();
+        servers.define_gadgets().await;
+        servers.grant_roles().await;
         servers
-            .create(
-                "/apis/apiextensions.k8s.io/v1/customresourcedefinitions",
-                json!(crd),
-            )
-            .await;
-        servers.allow("alice", json!([{"apiGroups": [GROUP], "resources": ["*"], "verbs": ["create", "patch", "delete", "deletecollection"]}])).await;
+    }
+
+    /// Makes kube-apiserver serve both versions of the gadgets.
+    async fn define_gadgets(&self) {
+        let crd = merge_crds(vec![v1::Gadget::crd(), v2::Gadget::crd()], "v1").unwrap();
+        let path = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
+        self.create(path, json!(crd)).await;
+    }
+
+    /// Allows `alice` to write gadgets, and our server to read what its admission needs.
+    async fn grant_roles(&self) {
+        let writes = ["create", "patch", "delete", "deletecollection"];
+        let rules_of_alice = json!([{"apiGroups": [GROUP], "resources": ["*"], "verbs": writes}]);
+        self.allow("alice", rules_of_alice).await;
         let reads = ["get", "list", "watch"];
-        servers.allow("server", json!([
+        let rules_of_server = json!([
             {"apiGroups": ["admissionregistration.k8s.io"], "resources": ["*"], "verbs": reads},
             {"apiGroups": [""], "resources": ["namespaces", "configmaps"], "verbs": reads},
-        ])).await;
-        servers
+        ]);
+        self.allow("server", rules_of_server).await;
     }
 
     /// Gives a user a ClusterRole with these rules.

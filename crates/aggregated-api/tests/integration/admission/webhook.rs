@@ -179,6 +179,26 @@ fn untidy_fields(path: &str) -> Option<Vec<u8>> {
     })
 }
 
+/// What is recorded of a request: its review, and whether it had credentials and a timeout.
+fn describe_request(review: &Value, uri: &Uri, headers: &HeaderMap) -> Value {
+    let has_timeout = uri
+        .query()
+        .is_some_and(|query| query.starts_with("timeout="));
+    let mut seen = comparable(review.clone());
+    seen["hasCredentials"] = headers.contains_key("authorization").into();
+    seen["hasTimeout"] = has_timeout.into();
+    seen
+}
+
+/// Builds a review around [`untidy_fields`]. It joins bytes, because these fields cannot pass through `serde_json`.
+fn untidy_review(uid: &Value, fields: &[u8]) -> Response {
+    let start = format!(
+        r#"{{"apiVersion": "admission.k8s.io/v1", "kind": "AdmissionReview", "response": {{"uid": {uid}, "#
+    );
+    let body = [start.as_bytes(), fields, b"}}"].concat();
+    ([("content-type", "application/json")], body).into_response()
+}
+
 /// Records a review, and sends the response that the request's path selects.
 async fn respond(
     State(reviews): State<Reviews>,
@@ -189,12 +209,7 @@ async fn respond(
     let request = &review["request"];
     let namespace = request["namespace"].as_str().unwrap();
     let path = uri.path().trim_start_matches('/');
-    let mut seen = comparable(review.clone());
-    seen["hasCredentials"] = headers.contains_key("authorization").into();
-    seen["hasTimeout"] = uri
-        .query()
-        .is_some_and(|query| query.starts_with("timeout="))
-        .into();
+    let seen = describe_request(&review, &uri, &headers);
     // A request that times out may arrive late or never.
     if path != "slow" {
         let mut reviews = reviews.lock();
@@ -202,19 +217,32 @@ async fn respond(
         of_namespace.entry(path.to_owned()).or_default().push(seen);
     }
     if let Some(fields) = untidy_fields(path) {
-        let uid = &request["uid"];
-        let start = format!(
-            r#"{{"apiVersion": "admission.k8s.io/v1", "kind": "AdmissionReview", "response": {{"uid": {uid}, "#
-        );
-        let body = [start.as_bytes(), &fields, b"}}"].concat();
-        return ([("content-type", "application/json")], body).into_response();
+        return untidy_review(&request["uid"], &fields);
     }
-    let mut response = match path {
-        "moved" => return Redirect::temporary("/deny").into_response(),
+    match path {
+        "moved" => Redirect::temporary("/deny").into_response(),
         // Only the first request to this path is turned away.
         "busy" if reviews.lock()[namespace][path].len() == 1 => {
-            return (StatusCode::TOO_MANY_REQUESTS, [("retry-after", "0")]).into_response();
+            (StatusCode::TOO_MANY_REQUESTS, [("retry-after", "0")]).into_response()
         },
+        "text" => "allowed".into_response(),
+        "slow" => std::future::pending().await,
+        // Responds only when the other webhook has been called, too.
+        "first" | "second" => {
+            static BOTH: LazyLock<Barrier> = LazyLock::new(|| Barrier::new(2));
+            BOTH.wait().await;
+            answer_review(&review, path, json!({"allowed": true, "warnings": [path]}))
+        },
+        _ => match fixed_verdict(path) {
+            Some(verdict) => answer_review(&review, path, verdict),
+            None => StatusCode::INTERNAL_SERVER_ERROR.into_response(),
+        },
+    }
+}
+
+/// The field `response` of the review, for the paths that answer at once with ordinary JSON. `None` for other paths.
+fn fixed_verdict(path: &str) -> Option<Value> {
+    Some(match path {
         "allow" | "no-kind" | "self-signed" | "untrusted" | "other-name" | "expired"
         | "marked-as-ca" | "untrusted-ca" => {
             json!({"allowed": true})
@@ -236,20 +264,16 @@ async fn respond(
         "other-uid" => json!({"allowed": true, "uid": "other"}),
         "no-response" => Value::Null,
         "huge" => json!({"allowed": true, "padding": "a".repeat(2 << 20)}),
-        "text" => return "allowed".into_response(),
-        "slow" => std::future::pending().await,
-        // Responds only when the other webhook has been called, too.
-        "first" | "second" => {
-            static BOTH: LazyLock<Barrier> = LazyLock::new(|| Barrier::new(2));
-            BOTH.wait().await;
-            json!({"allowed": true, "warnings": [path]})
-        },
-        _ => return StatusCode::INTERNAL_SERVER_ERROR.into_response(),
-    };
+        _ => return None,
+    })
+}
+
+/// Sends `response` as the answer to `review`. It gets the uid of the request, unless it has one of its own.
+fn answer_review(review: &Value, path: &str, mut response: Value) -> Response {
     if let Some(fields) = response.as_object_mut() {
         fields
             .entry("uid")
-            .or_insert_with(|| request["uid"].clone());
+            .or_insert_with(|| review["request"]["uid"].clone());
     }
     if path == "no-kind" {
         return Json(json!({"response": response})).into_response();

@@ -20,7 +20,10 @@ use super::sequences::{Action, Generator, Write, reset};
 use super::{APPLY, JSON, JSON_PATCH, MERGE, Server, request, widget, widgets};
 
 /// The status code and the body of a response.
-type Response = (u16, Value);
+struct Response {
+    code: u16,
+    body: Value,
+}
 
 /// A marker among the status codes, for a write that only kube-apiserver has got.
 const LEFT_OUT: u16 = 0;
@@ -41,24 +44,20 @@ struct Servers {
     theirs: Client,
 }
 
+/// The widget as each server has returned it after the last successful write that was no dry run. Both are null at first.
+#[derive(Default)]
+struct Stored {
+    ours: Value,
+    theirs: Value,
+}
+
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "group: conformance; needs: pinned-kubernetes"]
 async fn random_writes_have_the_same_results_as_on_a_custom_resource() {
     let cluster = Cluster::start(Options::default()).await.unwrap();
     let servers = Servers::start(&cluster).await;
-    // Owner references must name objects that exist, or the garbage collector deletes the widget.
-    let mut owners = Vec::new();
-    for name in ["default", "kube-system"] {
-        let namespaces = Api::<Namespace>::all(servers.theirs.clone());
-        let uid = namespaces.get(name).await.unwrap().metadata.uid;
-        owners.push(json!({"apiVersion": "v1", "kind": "Namespace", "name": name, "uid": uid}));
-    }
-
-    let first = setting("APPLY_SEED", 0);
-    let seeds = first..first + setting("APPLY_SEQUENCES", 300);
-    let known = KNOWN_SEEDS.into_iter().filter(|seed| !seeds.contains(seed));
-    let seeds: Vec<_> = known.chain(seeds.clone()).collect();
-    let runs = futures::stream::iter(seeds).map(async |seed| {
+    let owners = servers.existing_owners().await;
+    let runs = futures::stream::iter(seeds()).map(async |seed| {
         let name = format!("seed-{seed}");
         let writes = Generator::new(seed, &name, &owners).sequence();
         servers.compare(&name, writes).await
@@ -72,13 +71,19 @@ async fn random_writes_have_the_same_results_as_on_a_custom_resource() {
         .map(String::as_str)
         .collect();
     differences.sort_by_key(|request_log| request_log.len());
-    let count = differences.len();
     let all = results.len();
-    let differences = differences.join("\n\n");
-    assert!(count == 0, "{count} of {all} differ:\n{differences}");
+    assert!(
+        differences.is_empty(),
+        "{} of {all} differ:\n{}",
+        differences.len(),
+        differences.join("\n\n")
+    );
+
     let mut codes = BTreeMap::<u16, usize>::new();
-    for code in results.into_iter().flatten().flatten() {
-        *codes.entry(code).or_default() += 1;
+    for result in results {
+        for code in result.unwrap() {
+            *codes.entry(code).or_default() += 1;
+        }
     }
     println!(
         "{all} sequences; responses by status code ({LEFT_OUT}: left out, {DEVIATED}: deviated): {codes:?}"
@@ -91,6 +96,32 @@ async fn random_writes_have_the_same_results_as_on_a_custom_resource() {
                 .all(|code| codes.contains_key(code))
         );
     }
+}
+
+/// The known seeds, followed by the range that the environment selects. No seed occurs twice.
+fn seeds() -> Vec<u64> {
+    let first = setting("APPLY_SEED", 0);
+    let selected = first..first + setting("APPLY_SEQUENCES", 300);
+    let mut seeds = KNOWN_SEEDS.to_vec();
+    seeds.retain(|seed| !selected.contains(seed));
+    seeds.extend(selected);
+    seeds
+}
+
+/// Inserts a reset of the managers after each create, because kube-apiserver tracks managers from the create on, and we only
+/// from the first apply.
+fn with_reset_after_creates(writes: Vec<Write>) -> Vec<Write> {
+    let mut all = Vec::new();
+    for write in writes {
+        all.push(write.clone());
+        if matches!(write.action, Action::Create(_)) {
+            all.push(Write {
+                action: reset(),
+                ..write
+            });
+        }
+    }
+    all
 }
 
 /// A sequence with so many managers that the servers merge the oldest entries of `managedFields`.
@@ -124,92 +155,118 @@ impl Servers {
             .unwrap();
         let served =
             devcluster::wait_for("the CRD is served", Duration::from_mins(2), async || {
-                let (code, _) = servers
+                let response = servers
                     .send_to_theirs(request("GET", &widgets("v2"), JSON, &""))
                     .await;
-                Ok((code == 200).then_some(()))
+                Ok((response.code == 200).then_some(()))
             });
         served.await.unwrap();
         servers
+    }
+
+    /// Owner references to objects that exist. With others, the garbage collector would delete the widget.
+    async fn existing_owners(&self) -> Vec<Value> {
+        let namespaces = Api::<Namespace>::all(self.theirs.clone());
+        let mut owners = Vec::new();
+        for name in ["default", "kube-system"] {
+            let uid = namespaces.get(name).await.unwrap().metadata.uid;
+            owners.push(json!({"apiVersion": "v1", "kind": "Namespace", "name": name, "uid": uid}));
+        }
+        owners
+    }
+
+    async fn send_to_ours(&self, request: Request<String>) -> Response {
+        let (code, body) = self.ours.send(request).await;
+        Response { code, body }
     }
 
     async fn send_to_theirs(&self, request: Request<String>) -> Response {
         let request = request.map(|body| body.into_bytes().into());
         let response = self.theirs.send(request).await.unwrap();
         let code = response.status().as_u16();
-        let body = response.into_body().collect().await.unwrap().to_bytes();
-        (code, serde_json::from_slice(&body).unwrap_or_default())
+        let bytes = response.into_body().collect().await.unwrap().to_bytes();
+        let body = serde_json::from_slice(&bytes).unwrap_or_default();
+        Response { code, body }
     }
 
     /// Sends the writes to both servers. Returns their status codes, or else the requests that have led to the first
     /// difference.
     async fn compare(&self, name: &str, writes: Vec<Write>) -> Result<Vec<u16>, String> {
-        // kube-apiserver tracks managers from the create on, and we only from the first apply. So each create is followed
-        // by a reset.
-        let writes = writes.into_iter().flat_map(|write| {
-            let is_create = matches!(write.action, Action::Create(_));
-            let then = is_create.then(|| Write {
-                action: reset(),
-                ..write.clone()
-            });
-            [Some(write), then].into_iter().flatten()
-        });
         let mut request_log = vec![name.to_owned()];
         let mut codes = Vec::new();
-        let mut our_stored = Value::Null;
-        let mut their_stored = Value::Null;
-        for write in writes {
-            let our_request = write.request(name, &our_stored);
-            let their_request = write.request(name, &their_stored);
+        let mut stored = Stored::default();
+        for write in with_reset_after_creates(writes) {
+            // kube-apiserver goes first, so that we can leave out a write which it refuses by its own fault.
+            let mut theirs = self
+                .send_to_theirs(write.request(name, &stored.theirs))
+                .await;
+            if has_refused_its_own_null(&theirs) {
+                codes.push(LEFT_OUT);
+                continue;
+            }
+            let our_request = write.request(name, &stored.ours);
             request_log.push(format!(
                 "{} {} {}",
                 our_request.method(),
                 our_request.uri(),
                 our_request.body()
             ));
-            let mut their_response = self.send_to_theirs(their_request).await;
-            if has_refused_its_own_null(&their_response) {
-                request_log.pop();
-                codes.push(LEFT_OUT);
-                continue;
-            }
-            let our_response = self.ours.send(our_request).await;
+            let ours = self.send_to_ours(our_request).await;
+
             if matches!(write.action, Action::Create(_)) {
-                let (_, created) = &mut their_response;
-                created["metadata"]["managedFields"].take();
+                // Only kube-apiserver has managers at this point.
+                theirs.body["metadata"]["managedFields"] = Value::Null;
             }
-            if is_documented_deviation(&write, &their_stored, &our_response, &their_response) {
+            if is_documented_deviation(&write, &stored.theirs, &ours, &theirs) {
                 codes.push(DEVIATED);
                 break;
             }
-            let mut ours = comparable(&our_response);
-            let mut theirs = comparable(&their_response);
-            let (code, our_body) = our_response;
-            let (_, their_body) = their_response;
-            if code < 300 && !write.dry_run {
-                // If kube-apiserver stores nothing, we must not store anything either. The reverse
-                // need not hold, because only kube-apiserver stores a mere change in the order of
-                // managers.
-                let version = |object: &Value| object["metadata"]["resourceVersion"].clone();
-                let we_store_nothing = version(&our_body) == version(&our_stored);
-                let they_store_nothing = version(&their_body) == version(&their_stored);
-                ours["stores nothing"] = (we_store_nothing && they_store_nothing).into();
-                theirs["stores nothing"] = they_store_nothing.into();
-                our_stored.clone_from(&our_body);
-                their_stored.clone_from(&their_body);
+            if let Some(difference) = describe_difference(&write, &stored, &ours, &theirs) {
+                return Err(format!("{}\n{difference}", request_log.join("\n")));
             }
-            if ours != theirs {
-                let request_log = request_log.join("\n");
-                let message = [&our_body["message"], &their_body["message"]];
-                return Err(format!(
-                    "{request_log}\nours:   {ours}\ntheirs: {theirs}\nmessages: {message:?}"
-                ));
+            request_log.push(format!("  {}", ours.code));
+            codes.push(ours.code);
+            if takes_effect(&write, &ours) {
+                stored = Stored {
+                    ours: ours.body,
+                    theirs: theirs.body,
+                };
             }
-            request_log.push(format!("  {code}"));
-            codes.push(code);
         }
         Ok(codes)
     }
+}
+
+/// Whether a write has succeeded, and was no dry run.
+fn takes_effect(write: &Write, response: &Response) -> bool {
+    response.code < 300 && !write.dry_run
+}
+
+/// Shows both responses to a write if they differ. `before` is what the servers had stored before it.
+fn describe_difference(
+    write: &Write,
+    before: &Stored,
+    ours: &Response,
+    theirs: &Response,
+) -> Option<String> {
+    let mut our_result = comparable(ours);
+    let mut their_result = comparable(theirs);
+    if takes_effect(write, ours) {
+        // If kube-apiserver stores nothing, we must not store anything either. The reverse need not hold, because only
+        // kube-apiserver stores a mere change in the order of managers.
+        let version = |object: &Value| object["metadata"]["resourceVersion"].clone();
+        let we_store_nothing = version(&ours.body) == version(&before.ours);
+        let they_store_nothing = version(&theirs.body) == version(&before.theirs);
+        our_result["stores nothing"] = (we_store_nothing && they_store_nothing).into();
+        their_result["stores nothing"] = they_store_nothing.into();
+    }
+    if our_result == their_result {
+        return None;
+    }
+    let messages = [&ours.body["message"], &theirs.body["message"]];
+    Some(format!(
+        "ours:   {our_result}\ntheirs: {their_result}\nmessages: {messages:?}"
+    ))
 }
 
 impl Write {
@@ -247,7 +304,7 @@ impl Write {
 ///
 /// When an apply removes the last part of an object or list that somebody still owns, kube-apiserver leaves null, and
 /// refuses that for a custom resource. We accept the apply, as it does for built-in kinds.
-fn has_refused_its_own_null((code, body): &Response) -> bool {
+fn has_refused_its_own_null(Response { code, body }: &Response) -> bool {
     let message = body["message"].as_str().unwrap_or_default();
     *code == 422 && message.contains(r#"Invalid value: "null""#)
 }
@@ -259,10 +316,8 @@ fn is_documented_deviation(write: &Write, old: &Value, ours: &Response, theirs: 
         return false;
     }
     // The apply has a conflict, and its result also cannot be converted. Each server names the fault that it finds first.
-    let (_, our_body) = ours;
-    let (their_code, _) = theirs;
-    let message = our_body["message"].as_str().unwrap_or_default();
-    if message.starts_with("failed to prune fields") && *their_code == 409 {
+    let our_message = ours.body["message"].as_str().unwrap_or_default();
+    if our_message.starts_with("failed to prune fields") && theirs.code == 409 {
         return true;
     }
     let Some(managers) = old["metadata"]["managedFields"].as_array() else {
@@ -271,21 +326,30 @@ fn is_documented_deviation(write: &Write, old: &Value, ours: &Response, theirs: 
         return annotations["kubectl.kubernetes.io/last-applied-configuration"].is_string();
     };
     // kube-apiserver prunes a field that is owned in one version, if its parent is owned only in another.
-    let has_versions = (managers.iter()).any(|m| m["apiVersion"] != managers[0]["apiVersion"]);
-    let parts = |(_, object): &Response| json!([object["spec"], object["status"]]);
-    let missing = json_patch::diff(&parts(ours), &parts(theirs));
+    let has_several_versions = managers
+        .iter()
+        .any(|entry| entry["apiVersion"] != managers[0]["apiVersion"]);
+    has_several_versions && only_lacks_fields(&theirs.body, &ours.body)
+}
+
+/// Whether the spec and status of `pruned` differ from those of `full`, but only in fields that `pruned` lacks.
+fn only_lacks_fields(pruned: &Value, full: &Value) -> bool {
+    let spec_and_status = |object: &Value| json!([object["spec"], object["status"]]);
+    let changes = json_patch::diff(&spec_and_status(full), &spec_and_status(pruned));
     let is_removal = |operation| matches!(operation, &json_patch::PatchOperation::Remove(_));
-    has_versions && !missing.is_empty() && missing.iter().all(is_removal)
+    !changes.is_empty() && changes.iter().all(is_removal)
+}
+
+/// Sorts a JSON array, and the members of all objects in it.
+fn sort(list: &mut Value) {
+    list.sort_all_objects();
+    if let Some(items) = list.as_array_mut() {
+        items.sort_by_key(Value::to_string);
+    }
 }
 
 /// A response without what differs between two servers: identifiers, times, and the orders that depend on them.
-fn comparable((code, body): &Response) -> Value {
-    let sort = |list: &mut Value| {
-        list.sort_all_objects();
-        if let Some(list) = list.as_array_mut() {
-            list.sort_by_key(Value::to_string);
-        }
-    };
+fn comparable(Response { code, body }: &Response) -> Value {
     let mut body = body.clone();
     if body["kind"] == "Status" {
         let mut causes = body["details"]["causes"].take();

@@ -41,7 +41,24 @@ pub(super) fn reset() -> Action {
     Action::MergePatch(json!({"metadata": {"managedFields": [{}]}}))
 }
 
+/// The kind of a write, which is drawn before its content.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Kind {
+    Create,
+    Apply,
+    /// What `kubectl apply` sends without `--server-side`.
+    ClientSideApply,
+    Replace,
+    MergePatch,
+    JsonPatch,
+    Reset,
+    Delete,
+}
+
 /// Draws one sequence of writes to the widget `name`.
+///
+/// A change in the order or number of its random draws gives every seed another sequence, also the seeds that the
+/// comparison keeps because they once showed a difference.
 pub(super) struct Generator<'a> {
     random: StdRng,
     name: &'a str,
@@ -50,6 +67,10 @@ pub(super) struct Generator<'a> {
     /// The fields that this sequence writes.
     focus: Vec<&'static str>,
     versions: &'static [&'static str],
+    /// A sequence with client-side applies neither resets the managers nor deletes the widget. In an object without
+    /// managers, our server gives the fields of a client-side apply to a manager of their own, and would differ from
+    /// kube-apiserver.
+    has_client_side_applies: bool,
 }
 
 impl<'a> Generator<'a> {
@@ -79,73 +100,106 @@ impl<'a> Generator<'a> {
         } else {
             &["v1"]
         };
+        let has_client_side_applies = random.random_ratio(15, 100);
         Self {
             random,
             name,
             owners,
             focus,
             versions,
+            has_client_side_applies,
         }
     }
 
     /// Returns six to ten writes, of which the first creates the widget.
     pub(super) fn sequence(mut self) -> Vec<Write> {
-        // A sequence with client-side applies neither resets the managers nor deletes the widget.
-        // In an object without managers, our server gives the fields of a client-side apply to a
-        // manager of their own, and would differ from kube-apiserver.
-        let is_client_side = self.chance(15);
-        let length = self.random.random_range(6..=10);
-        (0..length)
-            .map(|index| self.write(index, is_client_side))
-            .collect()
+        let length: i32 = self.random.random_range(6..=10);
+        (0..length).map(|index| self.write(index)).collect()
     }
 
-    /// Draws the write at `index` of a sequence. `is_client_side` says whether that sequence has client-side
-    /// applies.
-    fn write(&mut self, index: i32, is_client_side: bool) -> Write {
+    /// Draws the write at `index` of the sequence.
+    fn write(&mut self, index: i32) -> Write {
         let is_first = index == 0;
         let version = self.pick(self.versions);
-        let mut of_status = !is_first && self.chance(15);
-        // The ranges are shares in percent. The last arm, a JSON patch, takes what is left.
-        let action = match self.random.random_range(0..100) {
-            0..25 if is_first && !is_client_side => Action::Create(self.object(version)),
-            percentile if percentile < 60 || is_first => Action::Apply {
+        let wants_status = !is_first && self.chance(15);
+        let kind = if is_first {
+            self.first_kind()
+        } else {
+            self.later_kind()
+        };
+        let needs_main_resource =
+            matches!(kind, Kind::ClientSideApply | Kind::JsonPatch | Kind::Delete);
+        let of_status = wants_status && !needs_main_resource;
+        let action = self.action(kind, version, of_status);
+        let manager = self.manager(kind, is_first);
+        let dry_run = !is_first && self.chance(5);
+        Write {
+            manager,
+            version,
+            of_status,
+            dry_run,
+            action,
+        }
+    }
+
+    /// Draws the kind of the write that creates the widget.
+    fn first_kind(&mut self) -> Kind {
+        let percentile: i32 = self.random.random_range(0..100);
+        if percentile < 25 && !self.has_client_side_applies {
+            Kind::Create
+        } else {
+            Kind::Apply
+        }
+    }
+
+    /// Draws the kind of any write after the first.
+    fn later_kind(&mut self) -> Kind {
+        let percentile: i32 = self.random.random_range(0..100);
+        if percentile < 60 {
+            return Kind::Apply;
+        }
+        if self.has_client_side_applies && self.chance(60) {
+            return Kind::ClientSideApply;
+        }
+        let may_clear_managers = !self.has_client_side_applies;
+        match percentile {
+            60..70 => Kind::Replace,
+            70..83 => Kind::MergePatch,
+            93..96 if may_clear_managers => Kind::Reset,
+            96.. if may_clear_managers => Kind::Delete,
+            _ => Kind::JsonPatch,
+        }
+    }
+
+    /// Draws the content of a write.
+    fn action(&mut self, kind: Kind, version: &str, of_status: bool) -> Action {
+        match kind {
+            Kind::Create => Action::Create(self.object(version)),
+            Kind::Apply => Action::Apply {
                 manifest: self.manifest(version, of_status),
                 force: self.chance(35),
             },
-            _ if is_client_side && self.chance(60) => {
-                of_status = false;
-                self.client_side_apply(version)
-            },
-            60..70 => Action::Replace(self.patch(of_status)),
-            70..83 => Action::MergePatch(self.patch(of_status)),
-            93..96 if !is_client_side => reset(),
-            96.. if !is_client_side => Action::Delete,
-            _ => {
-                of_status = false;
-                // kube-apiserver cannot convert a set with duplicates, or compare it with the annotation.
-                let may_duplicate = self.versions.len() == 1 && !is_client_side;
-                self.json_patch(may_duplicate)
-            },
-        };
-        // Only two managers write without an apply. With more, the servers would merge the oldest
-        // entries of `managedFields`, and the result would depend on the time.
-        let managers: &[_] = match action {
-            Action::Apply { .. } if is_client_side && !is_first => &["a", "kubectl", "kubectl"],
-            Action::Apply { .. } => &["a", "b", "c"],
-            Action::Create(_)
-            | Action::Replace(_)
-            | Action::MergePatch(_)
-            | Action::JsonPatch(_)
-            | Action::Delete => &["a", "b"],
-        };
-        Write {
-            manager: self.pick(managers).to_owned(),
-            version,
-            of_status: of_status && !matches!(action, Action::Delete),
-            dry_run: !is_first && self.chance(5),
-            action,
+            Kind::ClientSideApply => self.client_side_apply(version),
+            Kind::Replace => Action::Replace(self.patch(of_status)),
+            Kind::MergePatch => Action::MergePatch(self.patch(of_status)),
+            Kind::JsonPatch => self.json_patch(),
+            Kind::Reset => reset(),
+            Kind::Delete => Action::Delete,
         }
+    }
+
+    /// Draws the field manager of a write.
+    fn manager(&mut self, kind: Kind, is_first: bool) -> String {
+        let managers: &[&str] = if kind != Kind::Apply {
+            // Only two managers write without an apply. With more, the servers would merge the oldest
+            // entries of `managedFields`, and the result would depend on the time.
+            &["a", "b"]
+        } else if self.has_client_side_applies && !is_first {
+            &["a", "kubectl", "kubectl"]
+        } else {
+            &["a", "b", "c"]
+        };
+        self.pick(managers).to_owned()
     }
 
     fn chance(&mut self, percent: u32) -> bool {
@@ -212,6 +266,7 @@ impl<'a> Generator<'a> {
                 });
                 items.collect()
             },
+            // The field `free` takes any JSON.
             _ => self.map(|this| {
                 let values = [
                     this.word(),
@@ -256,37 +311,49 @@ impl<'a> Generator<'a> {
         object
     }
 
-    /// Draws the manifest of an apply. It sometimes also has the part that the subresource, or the main resource,
-    /// ignores.
+    /// Draws the manifest of an apply. It sometimes also has a part that the server ignores: the spec in an apply to
+    /// `status`, or the status in an apply to the main resource.
     fn manifest(&mut self, version: &str, of_status: bool) -> Value {
+        // With several versions, kube-apiserver would report conflicts in such an ignored part.
+        let may_have_ignored_part = self.versions.len() == 1;
         let mut manifest = self.object(version);
         if of_status {
             manifest["status"] = self.status();
+            let keeps_spec = may_have_ignored_part && self.chance(30);
+            if !keeps_spec {
+                manifest["metadata"] = json!({"name": self.name});
+                manifest.as_object_mut().unwrap().remove("spec");
+                return manifest;
+            }
         }
-        // With several versions, kube-apiserver would report conflicts in such an ignored part.
-        let is_one_version = self.versions.len() == 1;
-        if of_status && !(is_one_version && self.chance(30)) {
-            manifest["metadata"] = json!({"name": self.name});
-            manifest.as_object_mut().unwrap().remove("spec");
-        } else if is_one_version && self.chance(10) {
+        if may_have_ignored_part && self.chance(10) {
             manifest["status"] = self.status();
         }
         manifest
     }
 
+    /// Draws a merge patch, which sets some fields and removes others.
     fn patch(&mut self, of_status: bool) -> Value {
         if of_status {
             return json!({"status": self.status()});
         }
         let mut patch = Value::Object(Map::new());
         for field in self.subset(&self.focus.clone()) {
-            let value = self.chance(80).then(|| self.field(field));
-            patch[Self::parent(field)][field] = value.into();
+            let removes_field = !self.chance(80);
+            let value = if removes_field {
+                Value::Null
+            } else {
+                self.field(field)
+            };
+            patch[Self::parent(field)][field] = value;
         }
         patch
     }
 
-    fn json_patch(&mut self, may_duplicate: bool) -> Action {
+    /// Draws a JSON patch with one operation.
+    fn json_patch(&mut self) -> Action {
+        // kube-apiserver cannot convert a set with duplicates, or compare it with the annotation.
+        let may_duplicate = self.versions.len() == 1 && !self.has_client_side_applies;
         let field = self.pick(&self.focus.clone());
         let path = format!("/{}/{field}", Self::parent(field));
         let adds_whole_field = !self.chance(50);

@@ -24,6 +24,18 @@ pub(super) struct Paging {
     items: Vec<Value>,
 }
 
+impl Paging {
+    /// The path and the query of the next page.
+    fn next_path(&self) -> String {
+        let query = url::form_urlencoded::Serializer::new(String::new())
+            .append_pair("limit", &self.limit.to_string())
+            .append_pair("continue", &self.token)
+            .finish();
+        let all = collection(self.view.namespace);
+        format!("{all}?{query}&{}", self.view.query())
+    }
+}
+
 impl Driver {
     pub(super) async fn list(&mut self) {
         let view = self.random_view();
@@ -62,32 +74,8 @@ impl Driver {
 
     /// Reads the next page of a list, or the first page of a new list.
     pub(super) async fn page(&mut self) {
-        let has_choice = (1..MAX_LISTS).contains(&self.lists.len());
-        let wants_another = if has_choice {
-            self.rng.random_bool(0.5)
-        } else {
-            false
-        };
-        let begins = self.lists.is_empty() || (wants_another && self.last_write > 0);
-        let mut paging = if begins {
-            let view = self.random_view();
-            Paging {
-                view,
-                limit: self.rng.random_range(1..4),
-                revision: 0,
-                token: String::new(),
-                items: Vec::new(),
-            }
-        } else {
-            let index = self.rng.random_range(0..self.lists.len());
-            self.lists.swap_remove(index)
-        };
-        let query = url::form_urlencoded::Serializer::new(String::new())
-            .append_pair("limit", &paging.limit.to_string())
-            .append_pair("continue", &paging.token)
-            .finish();
-        let all = collection(paging.view.namespace);
-        let path = format!("{all}?{query}&{}", paging.view.query());
+        let mut paging = self.take_or_begin_list();
+        let path = paging.next_path();
         let (status, page) = self.any_client().call("GET", &path, None).await.unwrap();
         if status == 410 {
             assert!(paging.revision < self.compacted, "{path}: {page}");
@@ -112,8 +100,8 @@ impl Driver {
         let token = page["metadata"]["continue"].as_str().unwrap_or_default();
         if !paging.view.has_selector() {
             let rest = page["metadata"]["remainingItemCount"].as_u64();
-            let expected = u64::try_from(expected.len() - paging.items.len()).unwrap();
-            assert_eq!(rest.unwrap_or_default(), expected, "{path}: {page}");
+            let expected_rest = u64::try_from(expected.len() - paging.items.len()).unwrap();
+            assert_eq!(rest.unwrap_or_default(), expected_rest, "{path}: {page}");
         }
         self.count("pages");
         if token.is_empty() {
@@ -123,5 +111,32 @@ impl Driver {
             token.clone_into(&mut paging.token);
             self.lists.push(paging);
         }
+    }
+
+    /// Takes a random list out of the unfinished ones, or begins a new one. The caller puts it back if it has more pages.
+    fn take_or_begin_list(&mut self) -> Paging {
+        if !self.draw_whether_to_begin_list() {
+            let index = self.rng.random_range(0..self.lists.len());
+            return self.lists.swap_remove(index);
+        }
+        let view = self.random_view();
+        Paging {
+            view,
+            limit: self.rng.random_range(1..4),
+            revision: 0,
+            token: String::new(),
+            items: Vec::new(),
+        }
+    }
+
+    fn draw_whether_to_begin_list(&mut self) -> bool {
+        if self.lists.is_empty() {
+            return true;
+        }
+        if self.lists.len() >= MAX_LISTS {
+            return false;
+        }
+        let wants_another = self.rng.random_bool(0.5);
+        wants_another && self.last_write > 0
     }
 }
