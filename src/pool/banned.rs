@@ -79,69 +79,92 @@ pub(super) fn plan_bans(
     now: Timestamp,
 ) -> Option<BanPlan> {
     let settings = pool.spec.replace_banned.as_ref()?;
-    let threshold = settings.min_cooldown_seconds;
     let mut status = pool
         .status
         .as_ref()
         .and_then(|status| status.ban_replacement.clone())
         .unwrap_or_default();
     let already_chosen: HashSet<_> = status.members.iter().cloned().collect();
-    forget_sites(&mut status, pool, now);
-    let limit = default_limit(pool);
-    let times = &mut status.start_times;
-    times.retain(|time| limit.is_some() && now.duration_since(time.0) < LIMIT_WINDOW);
-    let allowed = limit.map_or(usize::MAX, |limit| limit.saturating_sub(times.len()));
-    // While the bans are unknown, no member is replaceable.
-    let unknown = |reason, message: String| {
-        let condition = ConditionUpdate::new(c::BAN_REPLACEMENT, None, reason, message);
-        (condition, Vec::new())
+    let hourly_limit = default_limit(pool);
+    forget_history_on_resume(&mut status, pool);
+    forget_old_sites(&mut status.sites, now);
+    forget_old_start_times(&mut status, hourly_limit, now);
+    let may_begin = match hourly_limit {
+        Some(limit) => limit.saturating_sub(status.start_times.len()),
+        None => usize::MAX,
     };
-    let (condition, replaceable) = match view {
-        BanView::Known { bans, first_cooldown, ignored } => {
+
+    // The members that may be deleted. While the bans are unknown, there are none.
+    let mut replaceable = Vec::new();
+    let condition = match view {
+        BanView::Known {
+            bans,
+            first_cooldown,
+            ignored,
+        } => {
             let bans = with_members(bans, members);
             end_stops_for_reissues(&mut status.sites, &bans);
-            count_useless_members(&mut status.sites, &bans);
-            let due = due_bans(&status, &already_chosen, bans, threshold);
-            let replaceable = choose(&mut status, &already_chosen, &due, rollout::width(pool), allowed);
+            record_useless_members(&mut status.sites, &bans);
+
+            let due = due_bans(
+                &status,
+                &already_chosen,
+                bans,
+                settings.min_cooldown_seconds,
+            );
+            replaceable =
+                choose_replaceable(&due, &already_chosen, rollout::width(pool), may_begin);
+            let waiting = choose_waiting(&due, &already_chosen, replaceable.len());
+            status.members = [replaceable.clone(), waiting].concat();
+            status.members.sort();
             record_sites(&mut status, &due, &already_chosen, members, now);
-            let reached_limit = limit.filter(|_| allowed == 0);
-            let mut condition = describe(&status, &due, reached_limit);
+
+            let mut condition = match hourly_limit {
+                Some(limit) if may_begin == 0 && has_postponed_member(&status, &due) => {
+                    describe_limit(limit)
+                },
+                Some(_) | None => describe_members(&status, &due),
+            };
             let mut sentences = vec![condition.message];
             sentences.extend(describe_settings(settings, *first_cooldown, *ignored));
             condition.message = sentences.join(". ");
-            (condition, replaceable)
+            condition
         },
-        BanView::NotListed => unknown(
-            c::REASON_PENDING,
-            "the lease API does not list the bans of this pool yet; that needs lease-apiserver 0.3.0 or later".into(),
-        ),
-        BanView::Unavailable(error) => unknown(
-            c::REASON_LEASE_API_UNAVAILABLE,
-            format!("no banned member is deleted while the bans cannot be read: {error}"),
-        ),
+        BanView::NotListed => describe_missing_list(),
+        BanView::Unavailable(error) => describe_outage(error),
     };
+
     let newly_chosen = replaceable
         .iter()
         .filter(|it| !already_chosen.contains(*it))
         .count();
-    if limit.is_some() {
+    if hourly_limit.is_some() {
         status.start_times.extend(vec![api_time(now); newly_chosen]);
     }
+    Some(BanPlan {
+        condition: describe_stop(pool, &status.sites).unwrap_or(condition),
+        outdated: outdated_members(already_chosen, replaceable),
+        newly_chosen,
+        status,
+    })
+}
+
+/// Says for each member that was chosen earlier whether it may be deleted now, or has to be kept.
+fn outdated_members(
+    already_chosen: HashSet<String>,
+    replaceable: Vec<String>,
+) -> HashMap<String, Outdated> {
     let replaceable: HashSet<_> = replaceable.into_iter().collect();
-    let outdated = already_chosen.into_iter().map(|name| {
+    let mut outdated = HashMap::new();
+    for name in already_chosen {
         let state = if replaceable.contains(&name) {
             Outdated::Banned
         } else {
             Outdated::BannedButKept
         };
-        (name, state)
-    });
-    Some(BanPlan {
-        condition: describe_stop(pool, &status.sites).unwrap_or(condition),
-        outdated: outdated.collect(),
-        newly_chosen,
-        status,
-    })
+        outdated.insert(name, state);
+    }
+    outdated
 }
 
 /// How many replacements may begin within an hour, or `None` if the pool has
@@ -153,7 +176,10 @@ pub(super) fn plan_bans(
 fn default_limit(pool: &ProxyPool) -> Option<usize> {
     let configured = pool.spec.limits.as_ref().and_then(|it| it.creates_per_hour);
     let size = usize::try_from(pool.spec.replicas).unwrap_or_default();
-    configured.is_none().then_some(size.max(MAX_USELESS))
+    match configured {
+        Some(_) => None,
+        None => Some(size.max(MAX_USELESS)),
+    }
 }
 
 /// A ban, and the member that has it.
@@ -189,8 +215,8 @@ fn end_stops_for_reissues(sites: &mut [BanningSite], bans: &[Ban<'_>]) {
     }
 }
 
-/// Forgets all replacements after `kubectl px resume`, and otherwise the sites whose last replacement was long ago.
-fn forget_sites(status: &mut BanReplacementStatus, pool: &ProxyPool, now: Timestamp) {
+/// Forgets all earlier replacements if the owner has run `kubectl px resume`.
+fn forget_history_on_resume(status: &mut BanReplacementStatus, pool: &ProxyPool) {
     // Each new value of the annotation clears the history once. Its time is not compared with the
     // clock, because a time in the future would then keep any site from being stopped.
     let resume = pool
@@ -202,8 +228,26 @@ fn forget_sites(status: &mut BanReplacementStatus, pool: &ProxyPool, now: Timest
         status.sites.clear();
         status.start_times.clear();
     }
+}
+
+/// Forgets the replacements that no longer count for the hourly limit. Without a limit, none does.
+fn forget_old_start_times(
+    status: &mut BanReplacementStatus,
+    hourly_limit: Option<usize>,
+    now: Timestamp,
+) {
+    let times = &mut status.start_times;
+    if hourly_limit.is_some() {
+        times.retain(|time| now.duration_since(time.0) < LIMIT_WINDOW);
+    } else {
+        times.clear();
+    }
+}
+
+/// Keeps only the stopped sites, and the [`MAX_SITES`] others with the latest replacements within
+/// [`SITE_MEMORY`].
+fn forget_old_sites(sites: &mut Vec<BanningSite>, now: Timestamp) {
     let mut room = MAX_SITES;
-    let sites = &mut status.sites;
     sites.sort_by_key(|site| std::cmp::Reverse(site.last_replacement_time.0));
     sites.retain(|site| {
         if is_stopped(site) {
@@ -218,14 +262,14 @@ fn forget_sites(status: &mut BanReplacementStatus, pool: &ProxyPool, now: Timest
 }
 
 /// Notes the new members that a site has refused at once, or whose addresses it had already banned.
-fn count_useless_members(sites: &mut [BanningSite], bans: &[Ban<'_>]) {
+fn record_useless_members(sites: &mut [BanningSite], bans: &[Ban<'_>]) {
     for (ban, member) in bans {
-        let site = sites.iter_mut().find(|site| site.site == ban.site);
-        let Some(site) = site.filter(|site| member.created > site.new_after.0) else {
+        let Some(site) = sites.iter_mut().find(|site| site.site == ban.site) else {
             continue;
         };
+        let is_new = member.created > site.new_after.0;
         let is_counted = site.refused.contains(&ban.member) || site.reissued.contains(&ban.member);
-        if is_counted || is_stopped(site) {
+        if !is_new || is_counted || is_stopped(site) {
             continue;
         }
         if ban.inherited {
@@ -249,55 +293,74 @@ fn due_bans<'a>(
             .sites
             .iter()
             .any(|site| site.site == ban.site && is_stopped(site));
-        let may_begin = ban.seconds_left > threshold
+        let is_worth_replacing = ban.seconds_left > threshold
             && member.readiness == Readiness::Ready
             && member.outdated.is_none();
-        (may_begin || already_chosen.contains(&member.name)) && !has_stopped
+        (is_worth_replacing || already_chosen.contains(&member.name)) && !has_stopped
     });
     bans
 }
 
-/// Writes the members that are being replaced into `status.members`, and returns the names of the
-/// ones that may be deleted. At most `allowed` new replacements begin.
+/// Chooses the banned members that may be deleted. At most `may_begin` of them are newly chosen.
 ///
 /// `width` is how many members a rolling update replaces at a time. No more are chosen, so that the
 /// first new addresses are tried before further machines are bought.
-fn choose(
-    status: &mut BanReplacementStatus,
-    already_chosen: &HashSet<String>,
+fn choose_replaceable(
     due: &[Ban<'_>],
+    already_chosen: &HashSet<String>,
     width: usize,
-    allowed: usize,
+    may_begin: usize,
 ) -> Vec<String> {
-    // The members whose `kept_for` passes a test, beginning with those that were chosen earlier.
-    let names = |applies: fn(Option<KeptFor>) -> bool| {
-        let bans = due.iter().filter(|(ban, _)| applies(ban.kept_for));
-        let mut names: Vec<_> = bans.map(|(ban, _)| ban.member.clone()).collect();
-        names.sort_by_cached_key(|name| (!already_chosen.contains(name), name.clone()));
-        names.dedup();
-        names
-    };
-    let mut replaceable = names(|kept_for| kept_for.is_none());
-    let already_begun = replaceable
+    let mut names = Vec::new();
+    for (ban, _) in due {
+        if ban.kept_for.is_none() {
+            names.push(ban.member.clone());
+        }
+    }
+    // The members that were chosen earlier come first, so that their replacements go on.
+    names.sort_by_cached_key(|name| (!already_chosen.contains(name), name.clone()));
+    names.dedup();
+    let already_begun = names
         .iter()
         .filter(|it| already_chosen.contains(*it))
         .count();
-    replaceable.truncate(width.min(already_begun.saturating_add(allowed)));
-    // If a session or a lease needs a chosen member again, the pool keeps both that member and its
-    // successor, until the successor can replace another banned member. Deleting the successor
-    // would mean buying a machine each time that a lease comes and goes.
-    let mut waiting =
-        names(|kept_for| matches!(kept_for, Some(KeptFor::Session | KeptFor::OtherSite)));
-    waiting.retain(|name| already_chosen.contains(name));
-    let banned: HashSet<_> = due.iter().map(|(ban, _)| &ban.member).collect();
-    let successors = already_chosen.iter().filter(|name| banned.contains(name));
-    waiting.truncate(successors.count().saturating_sub(replaceable.len()));
-    status.members = [replaceable.clone(), waiting].concat();
-    status.members.sort();
-    replaceable
+    names.truncate(width.min(already_begun.saturating_add(may_begin)));
+    names
 }
 
-/// Whether a member is being replaced. Call this after [`choose`], which sorts the members.
+/// Chooses the members that stay chosen, although a session or a lease needs them again.
+///
+/// The pool keeps both such a member and its successor, until the successor can replace another
+/// banned member. Deleting the successor would mean buying a machine each time that a lease comes
+/// and goes. `replaceable` is the number of members that need one of the successors now.
+fn choose_waiting(
+    due: &[Ban<'_>],
+    already_chosen: &HashSet<String>,
+    replaceable: usize,
+) -> Vec<String> {
+    let mut names = Vec::new();
+    for (ban, _) in due {
+        let is_needed = matches!(ban.kept_for, Some(KeptFor::Session | KeptFor::OtherSite));
+        if is_needed && already_chosen.contains(&ban.member) {
+            names.push(ban.member.clone());
+        }
+    }
+    names.sort();
+    names.dedup();
+    // Each member that was chosen earlier, and is still banned, has one successor.
+    let banned: HashSet<_> = due.iter().map(|(ban, _)| &ban.member).collect();
+    let successors = already_chosen.iter().filter(|name| banned.contains(name));
+    names.truncate(successors.count().saturating_sub(replaceable));
+    names
+}
+
+/// Whether a banned member could be replaced, and has not been chosen.
+fn has_postponed_member(status: &BanReplacementStatus, due: &[Ban<'_>]) -> bool {
+    due.iter()
+        .any(|(ban, _)| ban.kept_for.is_none() && !is_chosen(status, &ban.member))
+}
+
+/// Whether a member is being replaced. `status.members` has to be sorted.
 fn is_chosen(status: &BanReplacementStatus, member: &String) -> bool {
     status.members.binary_search(member).is_ok()
 }
@@ -339,21 +402,31 @@ fn record_sites(
     }
 }
 
+/// The condition while the lease API has no list of bans for the pool.
+fn describe_missing_list() -> ConditionUpdate {
+    let message = "the lease API does not list the bans of this pool yet; that needs lease-apiserver 0.3.0 or later";
+    ConditionUpdate::new(c::BAN_REPLACEMENT, None, c::REASON_PENDING, message)
+}
+
+/// The condition while the lease API does not answer.
+fn describe_outage(error: &str) -> ConditionUpdate {
+    let message = format!("no banned member is deleted while the bans cannot be read: {error}");
+    let reason = c::REASON_LEASE_API_UNAVAILABLE;
+    ConditionUpdate::new(c::BAN_REPLACEMENT, None, reason, message)
+}
+
+/// The condition while banned members wait because the hourly limit is used up.
+fn describe_limit(limit: usize) -> ConditionUpdate {
+    let message = format!(
+        "banned members have to wait, because the pool replaces at most {limit} within an hour. To allow more, set \
+         limits.createsPerHour"
+    );
+    let reason = c::REASON_REPLACEMENT_LIMIT;
+    ConditionUpdate::new(c::BAN_REPLACEMENT, false, reason, message)
+}
+
 /// The condition that says which banned members are being replaced, and why the others stay.
-fn describe(
-    status: &BanReplacementStatus,
-    due: &[Ban<'_>],
-    reached_limit: Option<usize>,
-) -> ConditionUpdate {
-    let waits = |(ban, _): &Ban<'_>| ban.kept_for.is_none() && !is_chosen(status, &ban.member);
-    if let Some(limit) = reached_limit.filter(|_| due.iter().any(waits)) {
-        let message = format!(
-            "banned members have to wait, because the pool replaces at most {limit} within an hour. To allow more, set \
-             limits.createsPerHour"
-        );
-        let reason = c::REASON_REPLACEMENT_LIMIT;
-        return ConditionUpdate::new(c::BAN_REPLACEMENT, false, reason, message);
-    }
+fn describe_members(status: &BanReplacementStatus, due: &[Ban<'_>]) -> ConditionUpdate {
     let mut replaced = Vec::new();
     let mut kept = Vec::new();
     for (ban, _) in due {

@@ -8,6 +8,7 @@ use std::time::Duration;
 use crawl_api::conditions as c;
 use crawl_api::pool::{ProxyPool, ProxyPoolStatus};
 use crawl_api::proxy::Proxy;
+use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::runtime::controller::Action as Next;
 use kube::{Api, ResourceExt};
@@ -17,8 +18,9 @@ use tracing::Instrument;
 use super::context::Context;
 use super::error::Error;
 use super::lease_counts::{self, LeaseCounts};
-use super::list_secrets::ListData;
+use super::list_secrets::{self, ListData};
 use super::plan::{self, Action};
+use super::read::Observed;
 use super::state::PoolState;
 use super::{act, banned, cooldown_growth, fallback, list_downloads, member_secrets, read, status};
 use crate::post_params;
@@ -92,24 +94,12 @@ async fn run_pass(ctx: &Context, pool: &ProxyPool, pause: &mut Duration) -> Resu
     let Poll::Ready(list) = Box::pin(read::read_list(ctx, pool)).await else {
         return Ok(Next::requeue(list_downloads::POLL));
     };
-    let bans = Box::pin(read::read_bans(ctx, pool)).await;
+    let ban_view = Box::pin(read::read_bans(ctx, pool)).await;
     // The unreadable Proxies are collected before and after the members are read, because the watch can change them in between.
     let mut unreadable = ctx.unreadable.all();
-    let mut observed = read::read(
-        pool,
-        &ctx.proxies,
-        &ctx.expectations,
-        &ctx.exhausted,
-        now,
-        elapsed,
-    );
-    let check_size = |list: ListData| list.within_limit(ctx.max_list_proxies, &observed.proxies);
-    observed.list = list.map(|list| list.and_then(check_size));
-    *pause = pause_for(observed.proxies.len());
-    let scalers = ctx.scalers.get();
-    observed.max_replicas_for_cooldowns =
-        scalers.and_then(|scalers| cooldown_growth::max_replicas(pool, &scalers.state()));
+    let observed = observe(ctx, pool, list, now, elapsed);
     unreadable.extend(ctx.unreadable.all());
+    *pause = pause_for(observed.proxies.len());
     if let Some(problem) = unreadable_member(&unreadable, &observed.proxies) {
         let status = status::with_unreadable_member(pool, &problem, now);
         write_status(ctx, pool, status).await?;
@@ -118,15 +108,10 @@ async fn run_pass(ctx: &Context, pool: &ProxyPool, pause: &mut Duration) -> Resu
     report_exhausted_placements(ctx, pool, &observed.newly_exhausted).await;
 
     let mut state = PoolState::new(pool, &observed, now);
-    if let Some(list) = &state.list
-        && let Some(history) = list.history.clone()
-    {
-        let uid = pool.uid().unwrap_or_default();
-        ctx.downloads.record(&uid, history, list.needs_download);
-    }
-    let bans = bans.and_then(|bans| banned::plan_bans(pool, &state.members, &bans, now));
-    if let Some(bans) = &bans {
-        bans.mark(&mut state.members);
+    record_download_history(ctx, pool, &state);
+    let ban_plan = ban_view.and_then(|view| banned::plan_bans(pool, &state.members, &view, now));
+    if let Some(ban_plan) = &ban_plan {
+        ban_plan.mark(&mut state.members);
     }
     let mut action = plan::plan(&state);
     if action == Action::CountLeases {
@@ -134,14 +119,8 @@ async fn run_pass(ctx: &Context, pool: &ProxyPool, pause: &mut Duration) -> Resu
         action = plan::plan(&state);
     }
     tracing::debug!(?action, "decided");
-    let list_retry = match &observed.list {
-        // The pool polls, because no watch reports a changed permission or the end of an outage.
-        Some(Err(_)) => Some(LIST_RETRY),
-        // More may be left to do, and an action that wrote only Secrets starts no further pass.
-        Some(Ok(_)) if action != Action::Nothing => Some(CACHE_RETRY),
-        Some(Ok(_)) => Some(member_secrets::RESYNC),
-        None => None,
-    };
+    let list_wait = until_next_read_of_list(&observed, &action);
+
     // `observed` would keep the old states of all members in memory while the writes go on.
     drop(observed);
     let has_many_writes = action.size() >= plan::MIN_BATCH;
@@ -149,8 +128,8 @@ async fn run_pass(ctx: &Context, pool: &ProxyPool, pause: &mut Duration) -> Resu
 
     let shown_failure = failure.as_ref().filter(|error| !error.is_outdated_cache());
     let mut status = status::compute_status(pool, &state, shown_failure, now);
-    let newly_chosen = bans.as_ref().map_or(0, |bans| bans.newly_chosen);
-    banned::set_status(&mut status, bans, now);
+    let newly_chosen = ban_plan.as_ref().map_or(0, |it| it.newly_chosen);
+    banned::set_status(&mut status, ban_plan, now);
     if let Some(pools) = &ctx.pools {
         fallback::set_condition(&mut status, pool, pools, now);
     }
@@ -163,19 +142,80 @@ async fn run_pass(ctx: &Context, pool: &ProxyPool, pause: &mut Duration) -> Resu
     if has_many_writes {
         *pause = Duration::ZERO;
     }
+    Ok(schedule_next_pass(ctx, pool, &state, list_wait))
+}
+
+/// Reads the members from the cache, and adds the pool's list and what its AutoScaler allows.
+fn observe(
+    ctx: &Context,
+    pool: &ProxyPool,
+    list: Option<Result<ListData, list_secrets::Unreadable>>,
+    now: Timestamp,
+    elapsed: Duration,
+) -> Observed {
+    let mut observed = read::read(
+        pool,
+        &ctx.proxies,
+        &ctx.expectations,
+        &ctx.exhausted,
+        now,
+        elapsed,
+    );
+    observed.list = match list {
+        Some(Ok(list)) => Some(list.within_limit(ctx.max_list_proxies, &observed.proxies)),
+        Some(Err(problem)) => Some(Err(problem)),
+        None => None,
+    };
+    if let Some(scalers) = ctx.scalers.get() {
+        observed.max_replicas_for_cooldowns = cooldown_growth::max_replicas(pool, &scalers.state());
+    }
+    observed
+}
+
+/// Stores what this pass has learned from the pool's list, if that was downloaded.
+fn record_download_history(ctx: &Context, pool: &ProxyPool, state: &PoolState) {
+    if let Some(list) = &state.list
+        && let Some(history) = list.history.clone()
+    {
+        let uid = pool.uid().unwrap_or_default();
+        ctx.downloads.record(&uid, history, list.needs_download);
+    }
+}
+
+/// The time until the pool reads its list again, or `None` if it has no list.
+fn until_next_read_of_list(observed: &Observed, action: &Action) -> Option<Duration> {
+    match &observed.list {
+        // The pool polls, because no watch reports a changed permission or the end of an outage.
+        Some(Err(_)) => Some(LIST_RETRY),
+        // More may be left to do, and an action that wrote only Secrets starts no further pass.
+        Some(Ok(_)) if *action != Action::Nothing => Some(CACHE_RETRY),
+        Some(Ok(_)) => Some(member_secrets::RESYNC),
+        None => None,
+    }
+}
+
+/// Schedules the next pass for the first time at which something may change without an event.
+fn schedule_next_pass(
+    ctx: &Context,
+    pool: &ProxyPool,
+    state: &PoolState,
+    list_wait: Option<Duration>,
+) -> Next {
+    let uid = pool.uid().unwrap_or_default();
+    let awaits_lease_api = matches!(state.lease_counts, LeaseCounts::Awaited(_));
+    let replaces_banned = pool.spec.replace_banned.is_some();
     let waits = [
         ctx.expectations.next_expiry(pool, ctx.clock.elapsed()),
-        matches!(state.lease_counts, LeaseCounts::Awaited(_)).then_some(lease_counts::RETRY),
+        awaits_lease_api.then_some(lease_counts::RETRY),
         state.next_change,
-        list_retry,
-        pool.spec.replace_banned.as_ref().map(|_| BAN_POLL),
-        ctx.downloads
-            .take_next_check(&pool.uid().unwrap_or_default()),
+        list_wait,
+        replaces_banned.then_some(BAN_POLL),
+        ctx.downloads.take_next_check(&uid),
     ];
-    Ok(match waits.into_iter().flatten().min() {
+    match waits.into_iter().flatten().min() {
         Some(wait) => Next::requeue(wait),
         None => Next::await_change(),
-    })
+    }
 }
 
 /// Publishes a warning for each placement that has just stopped giving members a machine.
@@ -268,10 +308,13 @@ async fn write_status(
 /// The message about the unused lines of a list, if the list had such lines before and the message
 /// has changed. The condition keeps its reason in that case, so no transition reports it.
 fn changed_lines(before: &[Condition], after: &[Condition]) -> Option<String> {
-    let invalid = |conditions| {
-        let condition = c::find(conditions, c::LIST_VALID)?;
-        (condition.reason == c::REASON_INVALID_LINES).then_some(&condition.message)
-    };
-    let message = invalid(after)?;
-    (invalid(before)? != message).then(|| message.clone())
+    let old = c::find(before, c::LIST_VALID)?;
+    let new = c::find(after, c::LIST_VALID)?;
+    let keeps_reason =
+        old.reason == c::REASON_INVALID_LINES && new.reason == c::REASON_INVALID_LINES;
+    if keeps_reason && old.message != new.message {
+        Some(new.message.clone())
+    } else {
+        None
+    }
 }

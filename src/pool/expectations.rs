@@ -38,6 +38,41 @@ pub(super) struct Expected {
     pub surplus: HashMap<String, (bool, Duration)>,
 }
 
+impl Expected {
+    fn remove_expired(&mut self, elapsed: Duration) {
+        self.created.retain(|_, expiry| *expiry > elapsed);
+        self.deleted.retain(|_, expiry| *expiry > elapsed);
+        self.patched.retain(|_, (_, expiry)| *expiry > elapsed);
+        self.surplus.retain(|_, (_, expiry)| *expiry > elapsed);
+    }
+
+    /// Removes the writes whose effects these members from the cache show.
+    fn remove_fulfilled(&mut self, members: &[Arc<Proxy>]) {
+        // A delete shows as a deletionTimestamp, or as a member that is missing.
+        let mut unseen_deletes = HashSet::new();
+        for member in members {
+            let name = member.metadata.name.as_deref().unwrap_or_default();
+            let uid = member.metadata.uid.as_deref().unwrap_or_default();
+            self.created.remove(name);
+            if let Some((template, _)) = self.patched.get(uid)
+                && member.annotations().get(names::ANNOTATION_APPLIED_TEMPLATE) == Some(template)
+            {
+                self.patched.remove(uid);
+            }
+            if let Some((is_surplus, _)) = self.surplus.get(uid)
+                && member.is_surplus() == *is_surplus
+            {
+                self.surplus.remove(uid);
+            }
+            if self.deleted.contains_key(uid) && member.metadata.deletion_timestamp.is_none() {
+                unseen_deletes.insert(uid);
+            }
+        }
+        self.deleted
+            .retain(|uid, _| unseen_deletes.contains(uid.as_str()));
+    }
+}
+
 impl Expectations {
     /// Call this before the member is created.
     pub(super) fn expect_create(&self, pool: &ProxyPool, name: &str, elapsed: Duration) {
@@ -110,34 +145,8 @@ impl Expectations {
         let Some(expected) = pools.get_mut(&pool.uid().unwrap_or_default()) else {
             return Expected::default();
         };
-        let Expected {
-            created,
-            deleted,
-            patched,
-            surplus,
-        } = expected;
-        created.retain(|_, expiry| *expiry > elapsed);
-        patched.retain(|_, (_, expiry)| *expiry > elapsed);
-        surplus.retain(|_, (_, expiry)| *expiry > elapsed);
-        let mut undeleted = HashSet::new();
-        for member in members {
-            created.remove(member.metadata.name.as_deref().unwrap_or_default());
-            let uid = member.metadata.uid.as_deref().unwrap_or_default();
-            let applied = member.annotations().get(names::ANNOTATION_APPLIED_TEMPLATE);
-            if patched.get(uid).map(|(expected, _)| expected) == applied {
-                patched.remove(uid);
-            }
-            if surplus
-                .get(uid)
-                .is_some_and(|(expected, _)| *expected == member.is_surplus())
-            {
-                surplus.remove(uid);
-            }
-            if deleted.contains_key(uid) && member.metadata.deletion_timestamp.is_none() {
-                undeleted.insert(uid);
-            }
-        }
-        deleted.retain(|uid, expiry| *expiry > elapsed && undeleted.contains(uid.as_str()));
+        expected.remove_expired(elapsed);
+        expected.remove_fulfilled(members);
         expected.clone()
     }
 

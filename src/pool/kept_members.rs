@@ -5,6 +5,9 @@
 //! A vendor may answer with an error that looks like a list, or with a part of the list, and no
 //! parser can tell. So a working member leaves only when a successor has passed a probe, or when
 //! several downloads confirm a shorter list.
+//!
+//! For example, a pool has four working members, and the next list has only two of their lines.
+//! The other two members stay, until the third download with fewer than four lines.
 
 use std::time::Duration;
 
@@ -58,6 +61,13 @@ pub(super) struct Counts {
     pub dropped_working: usize,
 }
 
+/// How many working members stay although they have lost their line, and why.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Kept {
+    pub members: usize,
+    pub doubt: Doubt,
+}
+
 /// Why a downloaded list is not followed yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Doubt {
@@ -94,51 +104,68 @@ impl Download {
 
     /// Adds this download to the history. Returns how many working members stay although they have
     /// lost their line, and why they stay.
-    pub(super) fn keep(&mut self, counts: Counts) -> (usize, Doubt) {
+    pub(super) fn record_and_decide(&mut self, counts: Counts) -> Kept {
         let Counts {
             lines,
             working,
             dropped,
             dropped_working,
         } = counts;
-        let History { size, shorter, .. } = &mut self.history;
         if dropped == 0 {
-            *size = None;
-            shorter.clear();
+            // The pool matches its list, so earlier doubts no longer matter.
+            self.history.size = None;
+            self.history.shorter.clear();
         }
-        let size = size.get_or_insert(working + dropped_working);
+        let earlier_size = self.history.size.unwrap_or(working + dropped_working);
         if working == 0 {
-            *size = dropped_working.max(*size);
-            return (dropped_working, Doubt::NothingWorks);
+            self.history.size = Some(earlier_size.max(dropped_working));
+            return Kept {
+                members: dropped_working,
+                doubt: Doubt::NothingWorks,
+            };
         }
-        let is_further_confirmation = shorter.last().is_none_or(|previous| {
-            if self.may_be_cut_off {
-                self.ended >= previous.ended + CUT_OFF_INTERVAL
-            } else {
-                self.ended > previous.ended
-            }
-        });
-        if lines >= *size {
-            shorter.clear();
-        } else if is_further_confirmation {
-            shorter.push(ShorterDownload {
-                ended: self.ended,
-                lines,
-            });
+
+        if lines >= earlier_size {
+            self.history.shorter.clear();
+        } else if self.is_further_confirmation() {
+            let ended = self.ended;
+            self.history.shorter.push(ShorterDownload { ended, lines });
         }
-        // Once enough downloads agree, the pool shrinks to the longest of those shorter lists.
-        if shorter.len() >= CONFIRMATIONS {
-            *size = shorter
-                .drain(..)
-                .map(|download| download.lines)
-                .max()
-                .unwrap_or(lines);
-        }
-        let doubt = if lines < *size {
+        let size = self.history.take_confirmed_size().unwrap_or(earlier_size);
+        self.history.size = Some(size);
+
+        let lacking = size.saturating_sub(working);
+        let doubt = if lines < size {
             Doubt::Shorter
         } else {
             Doubt::Successors
         };
-        (size.saturating_sub(working).min(dropped_working), doubt)
+        Kept {
+            members: lacking.min(dropped_working),
+            doubt,
+        }
+    }
+
+    /// Whether this download came late enough after the last shorter one to count separately.
+    fn is_further_confirmation(&self) -> bool {
+        let Some(previous) = self.history.shorter.last() else {
+            return true;
+        };
+        if self.may_be_cut_off {
+            self.ended >= previous.ended + CUT_OFF_INTERVAL
+        } else {
+            self.ended > previous.ended
+        }
+    }
+}
+
+impl History {
+    /// If enough downloads were shorter, forgets them and returns the length of the longest. The
+    /// pool then shrinks to that size.
+    fn take_confirmed_size(&mut self) -> Option<usize> {
+        if self.shorter.len() < CONFIRMATIONS {
+            return None;
+        }
+        self.shorter.drain(..).map(|download| download.lines).max()
     }
 }

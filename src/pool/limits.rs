@@ -80,40 +80,67 @@ pub(super) fn compute_headroom(
         price_limit,
     };
     if let (Some(limit), Some(text)) = (price_limit, price_per_hour) {
-        // The cache does not show yet where the expected members are, so they count at the highest price.
-        let highest = placements
-            .iter()
-            .map(PlacementState::price)
-            .max()
-            .unwrap_or_default();
-        let unseen = std::iter::repeat_n(highest, expected);
-        let spent = sum(prices.iter().flatten().copied().chain(unseen));
-        let left = limit.saturating_sub(spent);
-        headroom.exceeded = spent > limit;
+        let spent = total_price(placements, prices, expected);
+        headroom.limit_by_price(placements, limit, spent);
         headroom.limited_by = Some(LimitedBy::PricePerHour(text.clone()));
-        for (index, members) in &mut headroom.placements {
-            if let Some(count) = left.checked_div(placements[*index].price()) {
-                *members = usize::try_from(count).unwrap_or(usize::MAX);
-            }
+    }
+    // This limit comes second, because it only lowers what the price allows.
+    if let Some(limit) = *replicas {
+        headroom.limit_by_replicas(limit, prices.len() + expected);
+    }
+    headroom
+}
+
+impl Headroom {
+    /// Allows only as many members as the rest of the price limit pays for.
+    fn limit_by_price(&mut self, placements: &[PlacementState], limit: Price, spent: Price) {
+        self.exceeded = spent > limit;
+        if placements.is_empty() {
+            return; // Only placements have prices, so new members are free.
         }
-        headroom.placements.retain(|(_, members)| *members > 0);
-        headroom.members = match headroom.placements.first() {
+        let money = limit.saturating_sub(spent);
+        for (index, members) in &mut self.placements {
+            *members = affordable_members(money, placements[*index].price());
+        }
+        self.placements.retain(|(_, members)| *members > 0);
+        self.members = match self.placements.first() {
             Some((_, members)) => *members,
-            None if placements.is_empty() => usize::MAX, // there are no prices
             None => 0,
         };
     }
-    if let Some(limit) = *replicas {
+
+    /// Allows no more members than `limits.replicas` does beside the `present` ones.
+    fn limit_by_replicas(&mut self, limit: u32, present: usize) {
         let most = usize::try_from(limit).unwrap_or(usize::MAX);
-        let present = prices.len() + expected;
-        let left = most.saturating_sub(present);
-        headroom.exceeded |= present > most;
-        if left < headroom.members {
-            headroom.members = left;
-            headroom.limited_by = Some(LimitedBy::Replicas(limit));
+        if present > most {
+            self.exceeded = true;
+        }
+        let room = most.saturating_sub(present);
+        if room < self.members {
+            self.members = room;
+            self.limited_by = Some(LimitedBy::Replicas(limit));
         }
     }
-    headroom
+}
+
+/// What the present and the `expected` members cost. The cache does not show yet where the expected
+/// ones are, so they count at the highest price.
+fn total_price(placements: &[PlacementState], prices: &[Option<Price>], expected: usize) -> Price {
+    let highest = placements
+        .iter()
+        .map(PlacementState::price)
+        .max()
+        .unwrap_or_default();
+    let unseen = std::iter::repeat_n(highest, expected);
+    sum(prices.iter().flatten().copied().chain(unseen))
+}
+
+/// How many members of this price the money pays for. It is `usize::MAX` if they are free.
+fn affordable_members(money: Price, price: Price) -> usize {
+    match money.checked_div(price) {
+        Some(count) => usize::try_from(count).unwrap_or(usize::MAX),
+        None => usize::MAX,
+    }
 }
 
 /// What a member costs, or `None` if it has no price and counts as free.
@@ -148,8 +175,11 @@ pub(super) fn price_per_hour(
     let has_priced_placement = placements
         .iter()
         .any(|it| it.placement.price_per_hour.is_some());
-    let total = sum(prices.iter().flatten().copied());
-    (has_priced_placement || prices.iter().any(Option::is_some)).then(|| format_price(total))
+    let has_priced_member = prices.iter().any(Option::is_some);
+    if !has_priced_placement && !has_priced_member {
+        return None;
+    }
+    Some(format_price(sum(prices.iter().flatten().copied())))
 }
 
 /// Writes a price as a decimal number, without zeros at its end.
@@ -161,11 +191,11 @@ pub(super) fn format_price(price: Price) -> String {
 /// Parses a price. Returns `None` unless the text is a number with at most six decimals.
 fn parse_price(text: &str) -> Option<Price> {
     let (whole, decimals) = text.split_once('.').unwrap_or((text, ""));
-    let is_exact = !whole.is_empty() && decimals.len() <= 6;
-    format!("{whole}{decimals:0<6}")
-        .parse()
-        .ok()
-        .filter(|_| is_exact)
+    if whole.is_empty() || decimals.len() > 6 {
+        return None;
+    }
+    // With exactly six decimals and no point, the digits are the price in millionths.
+    format!("{whole}{decimals:0<6}").parse().ok()
 }
 
 #[cfg(test)]

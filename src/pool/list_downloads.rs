@@ -39,7 +39,11 @@ pub(super) struct ListDownloads {
     pools: Mutex<HashMap<String, PoolDownload>>,
 }
 
-/// The downloads of one pool's list.
+/// The downloads of one pool's list. [`ListDownloads::latest`] moves it between these states:
+///
+/// - New: `last` and `running` are `None`, and the first download is due at once.
+/// - Downloading: `running` has the task, and passes still get the result before it.
+/// - Waiting: the task's result has moved into `last`, until the next download is due.
 struct PoolDownload {
     list: RemoteList,
     /// The result of the last download that has ended.
@@ -54,6 +58,36 @@ struct PoolDownload {
 }
 
 impl PoolDownload {
+    fn new(list: RemoteList) -> Self {
+        Self {
+            list,
+            last: None,
+            running: None,
+            ended: None,
+            repeat_soon: false,
+            asked_at: None,
+        }
+    }
+
+    /// Makes the result of the running download the last one, if that download has ended.
+    fn collect_result(&mut self, now: Duration) {
+        let Some(joined) = self.running.as_mut().and_then(FutureExt::now_or_never) else {
+            return;
+        };
+        let mut result = joined.unwrap_or_else(|_| Err(failed("it was interrupted")));
+        if let Ok(list) = &mut result
+            && let Some(new) = &mut list.download
+        {
+            new.ended = now;
+            let earlier_history = self.last_success().map(|last| last.history.clone());
+            new.history = earlier_history.unwrap_or_default();
+        }
+        self.running = None;
+        self.ended = Some(now);
+        self.repeat_soon = result.is_err();
+        self.last = Some(result);
+    }
+
     /// The monotonic time of the next download.
     fn due(&self) -> Duration {
         let refresh = self.list.refresh;
@@ -66,8 +100,11 @@ impl PoolDownload {
     }
 
     /// What is known about the last download, if it has succeeded.
-    fn download(&mut self) -> Option<&mut Download> {
-        self.last.as_mut()?.as_mut().ok()?.download.as_mut()
+    fn last_success(&mut self) -> Option<&mut Download> {
+        match &mut self.last {
+            Some(Ok(list)) => list.download.as_mut(),
+            Some(Err(_)) | None => None,
+        }
     }
 }
 
@@ -75,33 +112,12 @@ impl ListDownloads {
     /// The result of the last download, or `None` during the first. Starts the next one when it is due.
     pub(super) fn latest(&self, uid: &str, list: RemoteList, now: Duration) -> Option<Downloaded> {
         let mut pools = self.pools.lock();
-        if pools.get(uid).is_none_or(|state| state.list != list) {
-            pools.insert(
-                uid.to_owned(),
-                PoolDownload {
-                    list,
-                    last: None,
-                    running: None,
-                    ended: None,
-                    repeat_soon: false,
-                    asked_at: None,
-                },
-            );
+        let is_new_source = pools.get(uid).is_none_or(|state| state.list != list);
+        if is_new_source {
+            pools.insert(uid.to_owned(), PoolDownload::new(list));
         }
         let state = pools.get_mut(uid)?;
-        let finished_task = state.running.as_mut().and_then(FutureExt::now_or_never);
-        if let Some(joined) = finished_task {
-            let result = joined.unwrap_or_else(|_| Err(failed("it was interrupted")));
-            state.ended = Some(now);
-            state.repeat_soon = result.is_err();
-            let history = state.download().map(|last| last.history.clone());
-            state.last = Some(result);
-            state.running = None;
-            if let Some(download) = state.download() {
-                download.ended = now;
-                download.history = history.unwrap_or_default();
-            }
-        }
+        state.collect_result(now);
         if state.running.is_none() && now >= state.due() {
             let task = tokio::spawn(download(self.downloader.clone(), state.list.clone()));
             state.running = Some(AbortOnDropHandle::new(task));
@@ -116,7 +132,7 @@ impl ListDownloads {
         let Some(state) = pools.get_mut(uid) else {
             return;
         };
-        let Some(download) = state.download() else {
+        let Some(download) = state.last_success() else {
             return;
         };
         download.history = history;
@@ -125,12 +141,8 @@ impl ListDownloads {
 
     /// Records that the new passwords of the last download do not work, so that they are not tried again.
     pub(super) fn record_failed_passwords(&self, uid: &str) {
-        if let Some(download) = self
-            .pools
-            .lock()
-            .get_mut(uid)
-            .and_then(PoolDownload::download)
-        {
+        let mut pools = self.pools.lock();
+        if let Some(download) = pools.get_mut(uid).and_then(PoolDownload::last_success) {
             download.passwords_failed = true;
         }
     }

@@ -95,11 +95,14 @@ async fn read_policy(client: &Client) -> Result<Option<Timestamp>, kube::Error> 
     let policies: Api<ValidatingAdmissionPolicy> = Api::all(client.clone());
     let bindings: Api<ValidatingAdmissionPolicyBinding> = Api::all(client.clone());
     let (policy, binding) = tokio::try_join!(policies.get_metadata(POLICY), bindings.get(POLICY))?;
-    let created = policy
+    let denies = binding.spec.validation_actions.contains(&"Deny".to_owned());
+    if !denies {
+        return Ok(None);
+    }
+    let both_exist_since = policy
         .creation_timestamp()
         .max(binding.creation_timestamp());
-    let denies = binding.spec.validation_actions.contains(&"Deny".to_owned());
-    Ok(created.filter(|_| denies).map(|time| time.0))
+    Ok(both_exist_since.map(|time| time.0))
 }
 
 fn is_true(value: Option<&String>) -> bool {

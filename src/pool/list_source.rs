@@ -54,10 +54,12 @@ pub(super) fn parse<'a>(
         message: format!("key {key} of Secret {name} {problem}"),
     };
     let text = |key: &str| Some(text_file::decode(&data.get(key)?.0).trim().to_owned());
-    let scheme = text(SCHEME)
-        .map_or(Ok(Scheme::Http), |text| list::parse_scheme(&text))
-        .map_err(|_| invalid(SCHEME, "must be http, https or socks5"))?;
-    let Some(url) = text(URL) else {
+    let scheme = match text(SCHEME) {
+        Some(written) => list::parse_scheme(&written)
+            .map_err(|_| invalid(SCHEME, "must be http, https or socks5"))?,
+        None => Scheme::Http,
+    };
+    let Some(url_text) = text(URL) else {
         let file = data.get(key).ok_or_else(|| {
             let message =
                 format!("Secret {name} has no key {key}: add it, or {URL} to download the list");
@@ -71,36 +73,57 @@ pub(super) fn parse<'a>(
             format!("cannot be used with {URL}: only {AUTHORIZATION}, {REFRESH} and {SCHEME} can");
         return Err(invalid(other, &problem));
     }
-    let url = Url::parse(&url)
-        .ok()
-        .filter(|parsed| matches!(parsed.scheme(), "http" | "https") && !url.contains('\n'))
-        .ok_or_else(|| invalid(URL, "must be one http:// or https:// URL"))?;
-    let mut authorization = text(AUTHORIZATION)
-        .map(HeaderValue::try_from)
-        .transpose()
-        .map_err(|_| invalid(AUTHORIZATION, "must be one line, such as: Bearer TOKEN"))?;
-    if let Some(value) = &mut authorization {
-        if !url.username().is_empty() {
-            return Err(invalid(
-                AUTHORIZATION,
-                "cannot be used with a URL that has a user name",
-            ));
-        }
-        value.set_sensitive(true);
-    }
-    let seconds = text(REFRESH)
-        .map_or(Some(DEFAULT_REFRESH_SECONDS), |text| text.parse().ok())
-        .filter(|seconds| REFRESH_SECONDS.contains(seconds))
-        .ok_or_else(|| {
-            let (min, max) = REFRESH_SECONDS.into_inner();
-            invalid(REFRESH, &format!("must be a number from {min} to {max}"))
-        })?;
+    let url = parse_url(&url_text).map_err(|problem| invalid(URL, problem))?;
+    let authorization = match text(AUTHORIZATION) {
+        Some(written) => Some(
+            parse_authorization(written, &url)
+                .map_err(|problem| invalid(AUTHORIZATION, problem))?,
+        ),
+        None => None,
+    };
+    let refresh = match text(REFRESH) {
+        Some(written) => parse_refresh(&written).map_err(|problem| invalid(REFRESH, &problem))?,
+        None => Duration::from_secs(DEFAULT_REFRESH_SECONDS),
+    };
     Ok(Source::Remote(RemoteList {
         url,
         authorization,
-        refresh: Duration::from_secs(seconds),
+        refresh,
         scheme,
     }))
+}
+
+/// Parses the URL of a list. The error says what is wrong with it.
+fn parse_url(text: &str) -> Result<Url, &'static str> {
+    // `Url::parse` drops line breaks, and would join two URLs into one.
+    let is_one_line = !text.contains('\n');
+    match Url::parse(text) {
+        Ok(url) if is_one_line && matches!(url.scheme(), "http" | "https") => Ok(url),
+        Ok(_) | Err(_) => Err("must be one http:// or https:// URL"),
+    }
+}
+
+/// Parses the header `Authorization` for this URL. The error says what is wrong with it.
+fn parse_authorization(text: String, url: &Url) -> Result<HeaderValue, &'static str> {
+    let Ok(mut value) = HeaderValue::try_from(text) else {
+        return Err("must be one line, such as: Bearer TOKEN");
+    };
+    if !url.username().is_empty() {
+        return Err("cannot be used with a URL that has a user name");
+    }
+    value.set_sensitive(true);
+    Ok(value)
+}
+
+/// Parses the seconds between two downloads. The error says what is wrong with them.
+fn parse_refresh(text: &str) -> Result<Duration, String> {
+    if let Ok(seconds) = text.parse::<u64>()
+        && REFRESH_SECONDS.contains(&seconds)
+    {
+        return Ok(Duration::from_secs(seconds));
+    }
+    let (min, max) = REFRESH_SECONDS.into_inner();
+    Err(format!("must be a number from {min} to {max}"))
 }
 
 #[cfg(test)]

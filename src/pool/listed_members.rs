@@ -18,7 +18,7 @@ use runtime_kit::plural::count_with;
 use sha2::{Digest, Sha256};
 
 use super::expectations::Expected;
-use super::kept_members::{Counts, Doubt, History};
+use super::kept_members::{Counts, Doubt, Download, History, Kept};
 use super::list_secrets::{ListData, Unreadable};
 use super::member::{self, Member, Readiness};
 use super::plan::batch_size;
@@ -74,6 +74,16 @@ struct Candidate {
     issued_for: Option<String>,
 }
 
+/// A candidate is large, and each round of pairing moves it.
+type BoxedCandidate = Box<Candidate>;
+
+/// Pairs lines with members, in several rounds. Each round looks only at what is still unpaired.
+struct Pairing<'a> {
+    pairs: Vec<(&'a ListedEndpoint, BoxedCandidate)>,
+    unpaired_lines: Vec<&'a ListedEndpoint>,
+    unpaired_members: Vec<BoxedCandidate>,
+}
+
 impl ListState {
     /// Compares the list with the members. Returns the result, and the members that stay.
     ///
@@ -104,86 +114,50 @@ impl ListState {
             lines: list.endpoints.len(),
             ..Self::default()
         };
-        let mut lines: Vec<_> = list.endpoints.iter().collect();
         let batch = batch_size(members.len());
-        let mut candidates: Vec<_> = members
-            .into_iter()
-            .map(|(proxy, member)| Box::new(Candidate::new(proxy, member, list)))
-            .collect();
-        candidates.sort_by_cached_key(|candidate| {
-            let Member { created, name, .. } = &candidate.member;
-            (candidate.proxy.is_unlisted(), *created, name.clone())
-        });
-        // The first round pairs the lines and members that are equal, including their passwords.
-        let mut pairs = pair(
-            &mut lines,
-            &mut candidates,
-            |line| Some(line.clone()),
-            |candidate| candidate.listed.clone(),
-        );
-        // The second round ignores passwords, and so pairs the members whose password has changed.
-        // It skips logins that occur several times, because only their passwords tell them apart.
-        let ambiguous = if lines.is_empty() || candidates.is_empty() {
-            HashSet::new()
-        } else {
-            let paired = pairs.iter().map(|(_, candidate)| candidate);
-            ambiguous_logins(
-                list,
-                paired.chain(&candidates).map(|candidate| &**candidate),
-            )
-        };
-        let unambiguous = |listed: &ListedEndpoint| {
-            Some(without_password(listed)).filter(|login| !ambiguous.contains(login))
-        };
-        pairs.extend(pair(
-            &mut lines,
-            &mut candidates,
-            unambiguous,
-            |candidate| {
-                candidate
-                    .listed
-                    .as_ref()
-                    .filter(|_| !candidate.proxy.is_unlisted())
-                    .and_then(unambiguous)
-            },
-        ));
-        // The third round pairs the members whose Secret was deleted, so that only their name shows
-        // their line. Anybody can choose that name, so the endpoint has to match too.
-        pairs.extend(pair(
-            &mut lines,
-            &mut candidates,
-            |line| Some((member_name(pool, line, 0), line.endpoint.clone())),
-            |candidate| {
-                let name = &candidate.member.name;
-                let endpoint = candidate.proxy.spec.endpoint.clone()?;
-                candidate.listed.is_none().then(|| (name.clone(), endpoint))
-            },
-        ));
-        let mut staying = Vec::with_capacity(pairs.len());
-        for (line, candidate) in pairs {
-            let member = &candidate.member;
-            if list.download.is_some() && candidate.works_with_other_password(line) {
-                state.new_passwords.push((member.clone(), line.clone()));
-            } else if candidate.needs_secret(line) {
-                state.outdated_secrets.push((member.clone(), line.clone()));
-            }
-            if candidate.proxy.is_unlisted() {
-                state.relisted.push(member.clone());
-            }
+        let mut pairing = Pairing::new(list, members);
+        pairing.pair_unchanged();
+        pairing.pair_changed_passwords(list);
+        pairing.pair_lost_secrets(pool);
+
+        let mut staying = Vec::with_capacity(pairing.pairs.len());
+        for (line, candidate) in pairing.pairs {
+            state.add_member_with_line(list, &candidate, line);
             staying.push(candidate.member);
         }
-        for candidate in candidates {
+        for candidate in pairing.unpaired_members {
             state.add_member_without_line(*candidate);
         }
-        state.missing = name_members(pool, lines, taken_names, expected, batch);
+        state.missing = name_members(pool, pairing.unpaired_lines, taken_names, expected, batch);
+
         let working = staying.iter().filter(|member| works(member)).count();
         if working == 0 && state.problem.is_none() {
             let ignored = state.ignored_columns.clone();
             state.problem = ignored.map(|message| (c::REASON_LOGIN_NOT_FOUND, message));
         }
-        let kept_without_line = state.hold_back_doubtful_changes(list, working);
-        staying.extend(kept_without_line);
+        if let Some(download) = list.download.clone() {
+            let kept_without_line = state.hold_back_doubtful_changes(download, working);
+            staying.extend(kept_without_line);
+        }
         (state, staying)
+    }
+
+    /// Notes what a member needs to match its line: other credentials, or the end of its drain.
+    fn add_member_with_line(
+        &mut self,
+        list: &ListData,
+        candidate: &Candidate,
+        line: &ListedEndpoint,
+    ) {
+        let member = &candidate.member;
+        if list.download.is_some() && candidate.works_with_other_password(line) {
+            self.new_passwords.push((member.clone(), line.clone()));
+        } else if candidate.needs_secret(line) {
+            self.outdated_secrets.push((member.clone(), line.clone()));
+        }
+        if candidate.proxy.is_unlisted() {
+            self.relisted.push(member.clone());
+        }
     }
 
     /// Notes the next step for a member that has no line: it is first drained, and then deleted.
@@ -201,12 +175,13 @@ impl ListState {
 
     /// Holds back the changes by which a downloaded list would take working members away. `working` is the number of
     /// members that have a line and work. Returns the members that stay without a line.
-    fn hold_back_doubtful_changes(&mut self, list: &ListData, working: usize) -> Vec<Member> {
-        let Some(mut download) = list.download.clone() else {
-            return Vec::new();
-        };
-        let (mut keep, doubt) = download.keep(Counts {
-            lines: list.endpoints.len(),
+    fn hold_back_doubtful_changes(
+        &mut self,
+        mut download: Download,
+        working: usize,
+    ) -> Vec<Member> {
+        let mut kept = download.record_and_decide(Counts {
+            lines: self.lines,
             working,
             dropped: self.unlisted.len(),
             dropped_working: self.unlisted.iter().filter(|member| works(member)).count(),
@@ -214,43 +189,54 @@ impl ListState {
         // While no line works, failing members without a line stay too, because they may recover.
         // They are removed only if new members have to be created, so that members do not pile up
         // until a quota for Proxies refuses the new ones.
-        if doubt == Doubt::NothingWorks && self.missing.is_empty() {
-            keep = self.unlisted.len();
+        if kept.doubt == Doubt::NothingWorks && self.missing.is_empty() {
+            kept.members = self.unlisted.len();
         }
         // Working members sort last, so they are the first to be kept.
         self.unlisted.sort_by_key(works);
-        let kept = self.unlisted.split_off(self.unlisted.len() - keep);
-        self.endpoints += keep;
+        let kept_members = self.unlisted.split_off(self.unlisted.len() - kept.members);
+        self.endpoints += kept.members;
+
         download.record_working(working);
-        self.needs_download = download.has_stopped_working(working);
+        let awaits_confirmation = kept.members > 0 && kept.doubt == Doubt::Shorter;
+        let has_new_passwords = !self.new_passwords.is_empty();
+        self.needs_download =
+            download.has_stopped_working(working) || awaits_confirmation || has_new_passwords;
+
+        // The problem also counts passwords that have failed, so it is set before they are dropped.
+        self.report_doubts(kept);
+        if download.passwords_failed {
+            self.new_passwords.clear();
+        }
+        self.history = Some(download.history);
+        kept_members
+    }
+
+    /// Makes the changes that are held back the list's problem, if there are any. An earlier
+    /// problem moves to the end of the message.
+    fn report_doubts(&mut self, kept: Kept) {
         let mut doubts = Vec::new();
-        if keep > 0 {
-            doubts.push(format!(
-                "{}, because {doubt}",
-                count_with(
-                    keep,
-                    "member stays although the downloaded list lacks its line",
-                    "members stay although the downloaded list lacks their lines"
-                )
-            ));
-            self.needs_download |= doubt == Doubt::Shorter;
+        if kept.members > 0 {
+            let members_stay = count_with(
+                kept.members,
+                "member stays although the downloaded list lacks its line",
+                "members stay although the downloaded list lacks their lines",
+            );
+            doubts.push(format!("{members_stay}, because {}", kept.doubt));
         }
         if !self.new_passwords.is_empty() {
             doubts.push(format!(
                 "{} the password that works until a probe with the new password succeeds",
                 count_with(self.new_passwords.len(), "member keeps", "members keep")
             ));
-            self.needs_download = true;
         }
-        if download.passwords_failed {
-            self.new_passwords.clear();
+        if doubts.is_empty() {
+            return;
         }
-        if !doubts.is_empty() {
-            doubts.extend(self.problem.take().map(|(_, message)| message));
-            self.problem = Some((c::REASON_LIST_UNCONFIRMED, doubts.join(". Also, ")));
+        if let Some((_, earlier_message)) = self.problem.take() {
+            doubts.push(earlier_message);
         }
-        self.history = Some(download.history);
-        kept
+        self.problem = Some((c::REASON_LIST_UNCONFIRMED, doubts.join(". Also, ")));
     }
 
     /// The state of a pool whose list cannot be used, so that its members stay as they are.
@@ -277,18 +263,18 @@ impl Candidate {
     fn new(proxy: Arc<Proxy>, member: Member, list: &ListData) -> Self {
         let stored = list.stored.get(&generated_secret_name(&member.name));
         // Somebody may have given the member another Secret. It still belongs to the same line.
-        // `Some(None)` means that it needs no credentials, and `None` that they cannot be read.
-        let credentials = match proxy.credentials_secret() {
-            None => Some(None),
-            Some(_) => stored.map(|stored| Some(stored.credentials.clone())),
-        };
-        let endpoint = proxy.spec.endpoint.clone();
-        let listed = endpoint
-            .zip(credentials)
-            .map(|(endpoint, credentials)| ListedEndpoint {
+        let needs_credentials = proxy.credentials_secret().is_some();
+        let listed = match (proxy.spec.endpoint.clone(), stored) {
+            (Some(endpoint), _) if !needs_credentials => Some(ListedEndpoint {
                 endpoint,
-                credentials,
-            });
+                credentials: None,
+            }),
+            (Some(endpoint), Some(stored)) => Some(ListedEndpoint {
+                endpoint,
+                credentials: Some(stored.credentials.clone()),
+            }),
+            (Some(_), None) | (None, _) => None,
+        };
         Self {
             listed,
             secret_owner: stored.and_then(|stored| stored.owner.clone()),
@@ -316,41 +302,117 @@ fn works(member: &Member) -> bool {
     member.readiness == Readiness::Ready
 }
 
-/// Takes lines and members with equal keys out of both lists, in pairs.
-fn pair<'a, C, K: Eq + Hash>(
-    lines: &mut Vec<&'a ListedEndpoint>,
-    candidates: &mut Vec<C>,
-    line_key: impl Fn(&ListedEndpoint) -> Option<K>,
-    member_key: impl Fn(&C) -> Option<K>,
-) -> Vec<(&'a ListedEndpoint, C)> {
-    if lines.is_empty() || candidates.is_empty() {
-        return Vec::new();
-    }
-    let mut by_key: HashMap<K, VecDeque<usize>> = HashMap::new();
-    for (index, candidate) in candidates.iter().enumerate() {
-        if let Some(key) = member_key(candidate) {
-            by_key.entry(key).or_default().push_back(index);
+impl<'a> Pairing<'a> {
+    /// Begins with nothing paired. If several members fit a line, one that is not being drained
+    /// gets it, and among those the oldest.
+    fn new(list: &'a ListData, members: Vec<(Arc<Proxy>, Member)>) -> Self {
+        let mut candidates: Vec<_> = members
+            .into_iter()
+            .map(|(proxy, member)| Box::new(Candidate::new(proxy, member, list)))
+            .collect();
+        candidates.sort_by_cached_key(|candidate| {
+            let Member { created, name, .. } = &candidate.member;
+            (candidate.proxy.is_unlisted(), *created, name.clone())
+        });
+        Self {
+            pairs: Vec::new(),
+            unpaired_lines: list.endpoints.iter().collect(),
+            unpaired_members: candidates,
         }
     }
-    let mut line_of = HashMap::new();
-    lines.retain(|line| {
-        let indexes = line_key(line).and_then(|key| by_key.get_mut(&key));
-        let index = indexes.and_then(VecDeque::pop_front);
-        if let Some(index) = index {
-            line_of.insert(index, *line);
+
+    /// Pairs the lines and members that are equal, including their passwords.
+    fn pair_unchanged(&mut self) {
+        self.pair_by_key(
+            |line| Some(line.clone()),
+            |candidate| candidate.listed.clone(),
+        );
+    }
+
+    /// Pairs the lines and members that differ only in the password. It skips logins that occur
+    /// several times, because only their passwords tell them apart.
+    fn pair_changed_passwords(&mut self, list: &ListData) {
+        if self.is_finished() {
+            return;
         }
-        index.is_none()
-    });
-    let mut pairs = Vec::new();
-    let mut unpaired = Vec::new();
-    for (index, candidate) in candidates.drain(..).enumerate() {
-        match line_of.remove(&index) {
-            Some(line) => pairs.push((line, candidate)),
-            None => unpaired.push(candidate),
+        let paired_members = self.pairs.iter().map(|(_, candidate)| candidate);
+        let all_members = paired_members.chain(&self.unpaired_members);
+        let ambiguous = ambiguous_logins(list, all_members.map(|candidate| &**candidate));
+        let unique_login = |listed: &ListedEndpoint| {
+            let login = without_password(listed);
+            if ambiguous.contains(&login) {
+                return None;
+            }
+            Some(login)
+        };
+        self.pair_by_key(unique_login, |candidate| {
+            if candidate.proxy.is_unlisted() {
+                return None;
+            }
+            candidate.listed.as_ref().and_then(unique_login)
+        });
+    }
+
+    /// Pairs the members whose Secret was deleted, so that only their name shows their line.
+    /// Anybody can choose that name, so the endpoint has to match too.
+    fn pair_lost_secrets(&mut self, pool: &ProxyPool) {
+        let first_attempt = 0;
+        self.pair_by_key(
+            |line| {
+                Some((
+                    member_name(pool, line, first_attempt),
+                    line.endpoint.clone(),
+                ))
+            },
+            |candidate| {
+                if candidate.listed.is_some() {
+                    return None;
+                }
+                let endpoint = candidate.proxy.spec.endpoint.clone()?;
+                Some((candidate.member.name.clone(), endpoint))
+            },
+        );
+    }
+
+    /// Whether no further pair is possible.
+    fn is_finished(&self) -> bool {
+        self.unpaired_lines.is_empty() || self.unpaired_members.is_empty()
+    }
+
+    /// Pairs each line with the first member that has the same key. Whatever has the key `None`
+    /// stays unpaired.
+    fn pair_by_key<K: Eq + Hash>(
+        &mut self,
+        line_key: impl Fn(&ListedEndpoint) -> Option<K>,
+        member_key: impl Fn(&Candidate) -> Option<K>,
+    ) {
+        if self.is_finished() {
+            return;
+        }
+        // Here a member is known by its index in `unpaired_members`.
+        let mut members_by_key: HashMap<K, VecDeque<usize>> = HashMap::new();
+        for (index, candidate) in self.unpaired_members.iter().enumerate() {
+            if let Some(key) = member_key(candidate) {
+                members_by_key.entry(key).or_default().push_back(index);
+            }
+        }
+        let mut line_by_member = HashMap::new();
+        for line in std::mem::take(&mut self.unpaired_lines) {
+            let fitting = line_key(line).and_then(|key| members_by_key.get_mut(&key));
+            if let Some(index) = fitting.and_then(VecDeque::pop_front) {
+                line_by_member.insert(index, line);
+            } else {
+                self.unpaired_lines.push(line);
+            }
+        }
+        let candidates = std::mem::take(&mut self.unpaired_members);
+        for (index, candidate) in candidates.into_iter().enumerate() {
+            match line_by_member.remove(&index) {
+                Some(line) => self.pairs.push((line, candidate)),
+                None => self.unpaired_members.push(candidate),
+            }
         }
     }
-    *candidates = unpaired;
-    pairs
 }
 
 /// An endpoint and a user name.
@@ -403,12 +465,14 @@ fn name_members(
     let mut members = Vec::new();
     // Lines that differ only in the password try the same sequence of names. There may be thousands
     // of them, so each continues at the attempt where the previous one stopped.
-    let mut attempts = HashMap::new();
+    let mut attempts_by_login = HashMap::new();
     for line in lines {
         if members.len() == batch {
             break;
         }
-        let attempts = attempts.entry(without_password(line)).or_insert(0..);
+        let attempts = attempts_by_login
+            .entry(without_password(line))
+            .or_insert(0..);
         let mut names = attempts.map(|attempt| member_name(pool, line, attempt));
         let name = names.find(|name| !taken_names.contains(name) && !chosen.contains(name));
         if let Some(name) = name {
@@ -434,16 +498,17 @@ fn problem(list: &ListData) -> Option<(&'static str, String)> {
     let ListData {
         endpoints, unused, ..
     } = list;
+    if unused.is_empty() {
+        return None;
+    }
     let lines = endpoints.len() + unused.len();
-    let message = || {
-        let unused_lines = describe(unused);
-        let verb = if unused.len() == 1 { "is" } else { "are" };
-        format!(
-            "{} of {lines} lines {verb} not used{unused_lines}",
-            unused.len()
-        )
-    };
-    (!unused.is_empty()).then(|| (c::REASON_INVALID_LINES, message()))
+    let unused_lines = describe(unused);
+    let verb = if unused.len() == 1 { "is" } else { "are" };
+    let message = format!(
+        "{} of {lines} lines {verb} not used{unused_lines}",
+        unused.len()
+    );
+    Some((c::REASON_INVALID_LINES, message))
 }
 
 /// A sentence that names the ignored columns of a list, if there are any.

@@ -149,34 +149,14 @@ impl Member {
             .spec
             .max_age_seconds
             .and_then(|seconds| created.checked_add(max_age(seconds, &uid)).ok());
-        let until = |at: Timestamp| at.duration_since(now).try_into().unwrap_or(Duration::ZERO);
-        let until_expired = expires.map(until);
-        let requests = &pool.spec.replace_requests;
-        let drifted = proxy.condition(c::DRIFTED);
-        let is_rotation_due = drifted.is_some_and(|it| it.reason == c::REASON_ROTATION_DUE);
-        let request = requests.iter().position(|it| it.applies_to(proxy));
-        let outdated = if replace {
-            Some(Outdated::Template)
-        } else if let Some(since) = proxy.drifted_since().filter(|_| !is_rotation_due) {
-            Some(Outdated::Drifted(since))
-        } else if let Some(index) = request {
-            Some(Outdated::Requested(index))
-        } else if is_rotation_due || until_expired == Some(Duration::ZERO) {
-            Some(Outdated::Age)
-        } else {
-            None
+        let reasons = ReasonsToReplace {
+            template_changed: replace.then_some(template_changed),
+            drifted_since: proxy.drifted_since(),
+            is_rotation_due: is_rotation_due(proxy),
+            first_request: first_request(pool, proxy),
+            requested_since: requested_since(pool, proxy, now),
+            expired_since: expires.filter(|at| *at <= now),
         };
-        let requested_since = requests
-            .iter()
-            .filter(|it| it.applies_to(proxy))
-            .map(|it| requests::since(pool, it).unwrap_or(now))
-            .min();
-        let due_times = [
-            replace.then_some(template_changed),
-            proxy.drifted_since(),
-            requested_since,
-            expires.filter(|at| *at <= now),
-        ];
         let failure = match readiness {
             Readiness::Ready => None,
             Readiness::NeverProvisioned | Readiness::Failed | Readiness::NotReady => {
@@ -184,17 +164,20 @@ impl Member {
             },
         };
         let until_rotation = until_rotation(proxy, now);
-        let has_old_password = is_rotation_due || until_rotation == Some(Duration::ZERO);
-        let until_recheck = (failure.is_some() || has_old_password).then_some(RECHECK);
-        let waits = [
+        let has_old_password = reasons.is_rotation_due || until_rotation == Some(Duration::ZERO);
+        let needs_recheck = failure.is_some() || has_old_password;
+        let until = |at: Timestamp| at.duration_since(now).try_into().unwrap_or(Duration::ZERO);
+        let next_change = shortest_wait(&[
             until_available,
-            until_expired,
+            expires.map(until),
             until_rotation,
-            until_recheck,
+            needs_recheck.then_some(RECHECK),
             until_late(proxy, now),
             placement::provider_deadline(proxy).map(until),
-        ];
-        let is_outside = placement.is_none() && !pool.spec.placements.is_empty();
+        ]);
+        let is_outside =
+            placement.is_none() && !pool.spec.placements.is_empty() && proxy.is_managed();
+        let observed_generation = proxy.status.as_ref().and_then(|it| it.observed_generation);
         Self {
             name: proxy.name_any(),
             version: proxy.resource_version(),
@@ -203,34 +186,24 @@ impl Member {
             available: until_available == Some(Duration::ZERO),
             obstacle: obstacle(proxy, failure.is_some(), now),
             failure,
-            outdated,
-            due_since: due_times.into_iter().flatten().min(),
+            outdated: reasons.main_reason(),
+            due_since: reasons.earliest(),
             has_old_password,
             price: limits::price_of(pool, proxy).unwrap_or_default(),
             paid_until: paid_time::paid_until(pool, proxy, now),
             has_lost_finalizer: has_lost_finalizer(proxy),
-            later_requests: (0..requests.len())
-                .filter(|index| !requests[*index].precedes(proxy))
-                .collect(),
+            later_requests: later_requests(pool, proxy),
             provider: proxy.spec.provider.clone(),
             is_drained: proxy.spec.drain,
             is_paused: proxy.spec.paused,
             patch,
-            has_outdated_status: proxy
-                .status
-                .as_ref()
-                .and_then(|status| status.observed_generation)
-                != proxy.metadata.generation,
+            has_outdated_status: observed_generation != proxy.metadata.generation,
             placement,
-            outside: (is_outside && proxy.is_managed()).then(|| placement::describe_place(proxy)),
+            outside: is_outside.then(|| placement::describe_place(proxy)),
             lacks_capacity: placement::lacks_capacity(proxy),
             stock_remedy: crawl_api::stock::remedy_for(proxy).map(str::to_owned),
             relocatable: placement::is_relocatable(proxy, now),
-            next_change: waits
-                .into_iter()
-                .flatten()
-                .filter(|wait| !wait.is_zero())
-                .min(),
+            next_change,
             uid,
         }
     }
@@ -244,6 +217,86 @@ impl Member {
     pub(super) fn is_reusable(&self) -> bool {
         self.outdated.is_none() && !self.is_drained
     }
+}
+
+/// All reasons to replace a member. Each `Option` is `None` if its reason does not apply.
+struct ReasonsToReplace {
+    template_changed: Option<Timestamp>,
+    /// Since when the condition `Drifted` reports a changed Secret or an old password.
+    drifted_since: Option<Timestamp>,
+    /// The drift is an old password.
+    is_rotation_due: bool,
+    /// The index of the first entry of `replaceRequests` that applies.
+    first_request: Option<usize>,
+    requested_since: Option<Timestamp>,
+    /// When the member reached its maximum age.
+    expired_since: Option<Timestamp>,
+}
+
+impl ReasonsToReplace {
+    /// The reason that counts if there are several. Those that the owner has caused come first.
+    fn main_reason(&self) -> Option<Outdated> {
+        if self.template_changed.is_some() {
+            Some(Outdated::Template)
+        } else if let Some(since) = self.drifted_since
+            && !self.is_rotation_due
+        {
+            Some(Outdated::Drifted(since))
+        } else if let Some(index) = self.first_request {
+            Some(Outdated::Requested(index))
+        } else if self.is_rotation_due || self.expired_since.is_some() {
+            Some(Outdated::Age)
+        } else {
+            None
+        }
+    }
+
+    /// When the first of the reasons arose.
+    fn earliest(&self) -> Option<Timestamp> {
+        let times = [
+            self.template_changed,
+            self.drifted_since,
+            self.requested_since,
+            self.expired_since,
+        ];
+        times.into_iter().flatten().min()
+    }
+}
+
+/// Whether the member itself reports that its password is too old.
+fn is_rotation_due(proxy: &Proxy) -> bool {
+    let drifted = proxy.condition(c::DRIFTED);
+    drifted.is_some_and(|it| it.reason == c::REASON_ROTATION_DUE)
+}
+
+/// The index of the first entry of `replaceRequests` that applies to the member.
+fn first_request(pool: &ProxyPool, proxy: &Proxy) -> Option<usize> {
+    let requests = &pool.spec.replace_requests;
+    requests.iter().position(|it| it.applies_to(proxy))
+}
+
+/// When the operator first saw a request that applies to the member.
+fn requested_since(pool: &ProxyPool, proxy: &Proxy, now: Timestamp) -> Option<Timestamp> {
+    pool.spec
+        .replace_requests
+        .iter()
+        .filter(|it| it.applies_to(proxy))
+        .map(|it| requests::since(pool, it).unwrap_or(now))
+        .min()
+}
+
+/// The indices of the requests that were made after the member was created.
+fn later_requests(pool: &ProxyPool, proxy: &Proxy) -> Vec<usize> {
+    let requests = &pool.spec.replace_requests;
+    (0..requests.len())
+        .filter(|index| !requests[*index].precedes(proxy))
+        .collect()
+}
+
+/// The shortest of the waits that have not ended yet.
+fn shortest_wait(waits: &[Option<Duration>]) -> Option<Duration> {
+    let known = waits.iter().flatten().copied();
+    known.filter(|wait| !wait.is_zero()).min()
 }
 
 /// Estimates for each member when the pool's template changed away from the one that the member
@@ -342,7 +395,10 @@ fn until_late(proxy: &Proxy, now: Timestamp) -> Option<Duration> {
 fn until_rotation(proxy: &Proxy, now: Timestamp) -> Option<Duration> {
     let rotation = Duration::from_secs(proxy.spec.auth.as_ref()?.rotate_seconds?.into());
     // A Proxy without the condition Drifted has no rotation time.
-    proxy.condition(c::DRIFTED)?;
+    let reports_drift = proxy.condition(c::DRIFTED).is_some();
+    if !reports_drift {
+        return None;
+    }
     let running = proxy
         .condition(c::PROVISIONED)
         .filter(|it| it.status == "True")?;
@@ -367,11 +423,14 @@ fn obstacle(proxy: &Proxy, is_failing: bool, now: Timestamp) -> Option<String> {
     let cause = proxy.condition(c::WITHHELD).unwrap_or(ready);
     let is_new = until_late(proxy, now) != Some(Duration::ZERO);
     let is_starting = is_new && !is_failing && STARTING.contains(&cause.reason.as_str());
+    if is_starting {
+        return None;
+    }
     let zone = proxy
         .zone()
         .map(|zone| format!(" in zone {zone}"))
         .unwrap_or_default();
-    (!is_starting).then(|| format!("{}{zone} ({})", proxy.name_any(), cause.reason))
+    Some(format!("{}{zone} ({})", proxy.name_any(), cause.reason))
 }
 
 /// Why a member that is not Ready is unlikely to become Ready: the reason of a False condition,

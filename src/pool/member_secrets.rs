@@ -59,10 +59,21 @@ struct PoolSecrets {
     listed_at: Option<Duration>,
 }
 
+/// Which Secrets a pass has to read.
+enum NeededRead {
+    All,
+    /// Only those with these names. The others are known from the list at `listed_at`.
+    Changed {
+        names: Vec<String>,
+        listed_at: Duration,
+    },
+}
+
 impl PoolSecrets {
     /// Whether the cache has neither this version of the Secret nor a newer one.
     fn lacks(&self, name: &str, version: u64) -> bool {
-        self.stored.get(name).and_then(|stored| stored.version) < Some(version)
+        let cached = self.stored.get(name).and_then(|stored| stored.version);
+        cached.is_none_or(|cached| cached < version)
     }
 
     /// Stores the credentials of a Secret. It forgets them if the Secret does not exist (`None`),
@@ -85,17 +96,19 @@ impl MemberSecrets {
         pool: &ProxyPool,
         now: Duration,
     ) -> Result<Arc<CredentialsBySecret>, kube::Error> {
-        let partial_read = self.begin_read(pool, now);
-        let listed_at = if let Some((changed, listed_at)) = partial_read {
-            for name in changed {
-                let secret = api.get_opt(&name).await?;
-                self.edit(pool, |secrets| secrets.store(&name, secret.as_ref()));
-            }
-            listed_at
-        } else {
-            let all = list_all(api, pool).await?;
-            self.edit(pool, |secrets| secrets.stored = Arc::new(all));
-            now
+        let listed_at = match self.begin_read(pool, now) {
+            NeededRead::Changed { names, listed_at } => {
+                for name in names {
+                    let secret = api.get_opt(&name).await?;
+                    self.edit(pool, |secrets| secrets.store(&name, secret.as_ref()));
+                }
+                listed_at
+            },
+            NeededRead::All => {
+                let all = list_all(api, pool).await?;
+                self.edit(pool, |secrets| secrets.stored = Arc::new(all));
+                now
+            },
         };
         let stored = self.edit(pool, |secrets| {
             secrets.listed_at = Some(listed_at);
@@ -108,9 +121,9 @@ impl MemberSecrets {
         }
     }
 
-    /// Returns the Secrets that have changed and the time of the last list, or `None` if all have to be listed. The cache
-    /// counts as incomplete until the read has succeeded.
-    fn begin_read(&self, pool: &ProxyPool, now: Duration) -> Option<(Vec<String>, Duration)> {
+    /// Decides which Secrets have to be read. It takes the reported changes and `listed_at` out of
+    /// the cache, so that after a failed read the next one lists all Secrets.
+    fn begin_read(&self, pool: &ProxyPool, now: Duration) -> NeededRead {
         let mut pools = self.0.lock();
         let secrets = pools
             .entry(pool.uid().unwrap_or_default())
@@ -121,14 +134,23 @@ impl MemberSecrets {
                 listed_at: None,
             });
         let reported = std::mem::take(&mut secrets.reported);
-        let listed_at = secrets.listed_at.take()?;
+        let Some(listed_at) = secrets.listed_at.take() else {
+            return NeededRead::All;
+        };
         let changed: Vec<_> = reported
             .into_iter()
             .filter(|(name, version)| secrets.lacks(name, *version))
             .map(|(name, _)| name)
             .collect();
         let are_few = changed.len() <= batch_size(secrets.stored.len());
-        (are_few && now < listed_at + RESYNC).then_some((changed, listed_at))
+        if are_few && now < listed_at + RESYNC {
+            NeededRead::Changed {
+                names: changed,
+                listed_at,
+            }
+        } else {
+            NeededRead::All
+        }
     }
 
     /// Records a write of the pool. `written` is `None` if it has failed, in which case it may still have taken effect.

@@ -45,20 +45,25 @@ pub(super) fn describe_wait(state: &PoolState, needs_new_members: bool) -> Strin
 
 /// The condition `Withheld`, if the pool has to replace or delete members that are paused.
 pub(super) fn compute_paused(state: &PoolState, rollout: &Rollout) -> Option<ConditionUpdate> {
-    let has_too_many = state.members.len() > rollout.desired + rollout.surge
-        && state.members.iter().all(|it| it.is_paused);
-    let unwanted = state
-        .members
-        .iter()
-        .filter(|it| has_too_many || it.outdated.is_some());
-    let surplus = state.surplus.iter().map(|it| &it.member);
-    let paused = unwanted
-        .chain(surplus)
-        .filter(|it| it.is_paused)
-        .map(|it| it.name.clone());
-    let unlisted = state.list.iter().flat_map(|list| &list.paused);
-    let awaiting_deletion = state.paused_terminating.iter().chain(unlisted);
-    withheld_by_pause(awaiting_deletion.cloned().chain(paused))
+    // These are the members whose deletion has already been decided.
+    let mut names = state.paused_terminating.clone();
+    if let Some(list) = &state.list {
+        names.extend_from_slice(&list.paused);
+    }
+    let has_too_many = state.members.len() > rollout.desired + rollout.surge;
+    let cannot_shrink = has_too_many && state.members.iter().all(|it| it.is_paused);
+    for member in &state.members {
+        let should_go = cannot_shrink || member.outdated.is_some();
+        if should_go && member.is_paused {
+            names.push(member.name.clone());
+        }
+    }
+    for surplus in &state.surplus {
+        if surplus.member.is_paused {
+            names.push(surplus.member.name.clone());
+        }
+    }
+    withheld_by_pause(names)
 }
 
 /// The condition `Withheld` for paused members with these names, or `None` if there are none.
@@ -84,11 +89,7 @@ pub(super) fn compute_overdue_passwords(
     rollout: &Rollout,
     now: Timestamp,
 ) -> Option<ConditionUpdate> {
-    let is_starting = |it: &Member| !it.available && it.obstacle.is_none() && !it.is_paused;
-    let has_next_step = matches!(rollout.step, Step::Create(_) | Step::Delete(_));
-    let awaits_new_members = state.expected > 0 || state.members.iter().any(is_starting);
-    let awaits_deletions = state.terminating > state.paused_terminating.len();
-    let is_moving = has_next_step || awaits_new_members || awaits_deletions;
+    let is_stuck = !is_update_moving(state, rollout);
     let has_waited = |it: &Member| {
         it.due_since
             .is_some_and(|since| now.duration_since(since) >= LONGEST_WAIT)
@@ -97,7 +98,7 @@ pub(super) fn compute_overdue_passwords(
         .members
         .iter()
         .filter(|it| it.has_old_password)
-        .filter(|it| it.is_paused || !is_moving || has_waited(it));
+        .filter(|it| it.is_paused || is_stuck || has_waited(it));
     let names = first_few(overdue.map(|it| it.name.clone()))?;
     let message = format!(
         "a password that is older than auth.rotateSeconds stays in use, because the pool cannot replace {names}. Its \
@@ -109,4 +110,13 @@ pub(super) fn compute_overdue_passwords(
         c::REASON_PASSWORD_OVERDUE,
         message,
     ))
+}
+
+/// Whether the rolling update has a next step, or waits for something that ends by itself.
+fn is_update_moving(state: &PoolState, rollout: &Rollout) -> bool {
+    let is_starting = |it: &Member| !it.available && it.obstacle.is_none() && !it.is_paused;
+    let has_next_step = matches!(rollout.step, Step::Create(_) | Step::Delete(_));
+    let awaits_new_members = state.expected > 0 || state.members.iter().any(is_starting);
+    let awaits_deletions = state.terminating > state.paused_terminating.len();
+    has_next_step || awaits_new_members || awaits_deletions
 }

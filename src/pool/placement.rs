@@ -79,11 +79,11 @@ pub(super) fn merge(template: &ProxySpec, chosen: &PoolPlacement) -> (Option<Str
     } = chosen;
     let provider = provider.clone().or_else(|| template.provider.clone());
     // The zones, machine types and images of one provider mean nothing at another.
-    let inherited = template
-        .placement
-        .clone()
-        .filter(|_| provider == template.provider)
-        .unwrap_or_default();
+    let inherited = if provider == template.provider {
+        template.placement.clone().unwrap_or_default()
+    } else {
+        Placement::default()
+    };
     let placement = Placement {
         zone: zone.clone().or(inherited.zone),
         machine_type: machine_type.clone().or(inherited.machine_type),
@@ -250,6 +250,51 @@ impl PoolMemory {
         self.exhausted
             .retain(|placement, it| it.until > elapsed && placements.contains(placement));
     }
+
+    /// Remembers that a placement with these members has a problem now, so that new members avoid
+    /// it for [`EXHAUSTED_FOR`].
+    fn record_problem(
+        &mut self,
+        placement: &PoolPlacement,
+        members: &[&Proxy],
+        now: Timestamp,
+        elapsed: Duration,
+    ) {
+        let exhaustion = self.exhausted.entry(placement.clone()).or_default();
+        exhaustion.until = elapsed + EXHAUSTED_FOR;
+        // Only a member that is not being deleted shows the quota. The number of instances may
+        // have changed since a deleted member was refused.
+        let mut staying = members
+            .iter()
+            .filter(|it| it.metadata.deletion_timestamp.is_none());
+        let Some(refused) = staying.find(|it| is_refused(it, now)) else {
+            return;
+        };
+        let is_out_of_stock = stock::remedy_for(refused).is_some();
+        exhaustion.quota = if lacks_capacity(refused) && !is_out_of_stock {
+            Some(count_instances(members))
+        } else {
+            None
+        };
+    }
+
+    /// The state of a placement with these members. One that had a problem earlier stays exhausted,
+    /// unless the problem was a quota and the placement has since fallen below it.
+    fn state_of(
+        &self,
+        placement: &PoolPlacement,
+        members: &[&Proxy],
+        has_problem_now: bool,
+    ) -> PlacementState {
+        let remembered = self.exhausted.get(placement);
+        let quota = remembered.and_then(|it| it.quota);
+        let is_below_quota = quota.is_some_and(|quota| count_instances(members) < quota);
+        PlacementState {
+            placement: placement.clone(),
+            exhausted: has_problem_now || (remembered.is_some() && !is_below_quota),
+            has_reached_quota: quota.is_some(),
+        }
+    }
 }
 
 /// The exhausted placements by the pool's UID. They are only in memory, so after a restart a pool
@@ -271,47 +316,18 @@ impl ExhaustedPlacements {
         let mut pools = self.0.lock();
         let memory = pools.entry(pool.uid().unwrap_or_default()).or_default();
         memory.forget_refusals(pool, elapsed);
-        let exhausted = &mut memory.exhausted;
-        let mut messages = Vec::new();
-        let mut members_by_placement = vec![Vec::new(); placements.len()];
-        for member in members {
-            if let Some(index) = index_of(pool, member) {
-                members_by_placement[index].push(&**member);
-            }
-        }
         let mut states = Vec::new();
-        for (placement, members) in placements.iter().zip(members_by_placement) {
-            let instances = members.iter().filter(|it| uses_quota(it)).count();
-            let cause = exhaustion(placement, &members, now);
-            if let Some(cause) = &cause {
-                if !exhausted.contains_key(placement) {
-                    messages.push(format!(
-                        "{} {cause}; new members go elsewhere for {} min, where there is an alternative",
-                        describe(placement),
-                        EXHAUSTED_FOR.as_secs() / 60
-                    ));
+        let mut messages = Vec::new();
+        for (placement, its_members) in placements.iter().zip(group_by_placement(pool, members)) {
+            let problem = describe_problem(placement, &its_members, now);
+            if let Some(problem) = &problem {
+                let is_news = !memory.exhausted.contains_key(placement);
+                if is_news {
+                    messages.push(announce_exhaustion(placement, problem));
                 }
-                let entry = exhausted.entry(placement.clone()).or_default();
-                entry.until = elapsed + EXHAUSTED_FOR;
-                // Only a member that is not being deleted shows the quota. The number of instances
-                // may have changed since a deleted member was refused.
-                let mut staying = members
-                    .iter()
-                    .filter(|it| it.metadata.deletion_timestamp.is_none());
-                if let Some(refused) = staying.find(|it| is_refused(it, now)) {
-                    let lacks_quota =
-                        lacks_capacity(refused) && stock::remedy_for(refused).is_none();
-                    entry.quota = lacks_quota.then_some(instances);
-                }
+                memory.record_problem(placement, &its_members, now, elapsed);
             }
-            let entry = exhausted.get(placement);
-            let quota = entry.and_then(|it| it.quota);
-            let has_room = cause.is_none() && quota.is_some_and(|quota| instances < quota);
-            states.push(PlacementState {
-                placement: placement.clone(),
-                exhausted: entry.is_some() && !has_room,
-                has_reached_quota: quota.is_some(),
-            });
+            states.push(memory.state_of(placement, &its_members, problem.is_some()));
         }
         (states, messages)
     }
@@ -322,14 +338,43 @@ impl ExhaustedPlacements {
     }
 }
 
+/// The members of each of the pool's placements, in the order of the placements.
+fn group_by_placement<'a>(pool: &ProxyPool, members: &'a [Arc<Proxy>]) -> Vec<Vec<&'a Proxy>> {
+    let mut groups = vec![Vec::new(); pool.spec.placements.len()];
+    for member in members {
+        if let Some(index) = index_of(pool, member) {
+            groups[index].push(&**member);
+        }
+    }
+    groups
+}
+
+/// The message for a placement that has just become exhausted.
+fn announce_exhaustion(placement: &PoolPlacement, problem: &str) -> String {
+    format!(
+        "{} {problem}; new members go elsewhere for {} min, where there is an alternative",
+        describe(placement),
+        EXHAUSTED_FOR.as_secs() / 60
+    )
+}
+
+/// How many instances of these members count for the cloud's quota.
+fn count_instances(members: &[&Proxy]) -> usize {
+    members.iter().filter(|it| uses_quota(it)).count()
+}
+
 /// Whether a member has an instance, or is about to get one.
 fn uses_quota(member: &Proxy) -> bool {
     member.has_instance()
         || (member.metadata.deletion_timestamp.is_none() && !lacks_capacity(member))
 }
 
-/// Why a placement with these members counts as exhausted.
-fn exhaustion(placement: &PoolPlacement, members: &[&Proxy], now: Timestamp) -> Option<String> {
+/// The problem that these members show in their placement now: a refusal, or many preemptions.
+fn describe_problem(
+    placement: &PoolPlacement,
+    members: &[&Proxy],
+    now: Timestamp,
+) -> Option<String> {
     // A paused member does not try again, so its refusal may be very old.
     let mut trying = members.iter().filter(|member| !member.spec.paused);
     if let Some(refused) = trying.find(|member| is_refused(member, now)) {
@@ -351,8 +396,10 @@ fn exhaustion(placement: &PoolPlacement, members: &[&Proxy], now: Timestamp) -> 
         .filter(|failure| failure.reason == c::REASON_PREEMPTED)
         .filter(|failure| now.duration_since(failure.time.0) < PREEMPTION_WINDOW)
         .count();
-    (placement.spot && preemptions > MAX_PREEMPTIONS)
-        .then(|| "preempts spot instances too often".into())
+    if placement.spot && preemptions > MAX_PREEMPTIONS {
+        return Some("preempts spot instances too often".into());
+    }
+    None
 }
 
 /// Names a placement for a message, such as `placement b (spot)`.

@@ -11,7 +11,7 @@ use crawl_api::conditions::{self as c, ConditionUpdate};
 use runtime_kit::plural::count;
 
 use super::limits::{self, Price};
-use super::member::Readiness;
+use super::member::{Member, Readiness};
 use super::obstacles::first_few;
 use super::placement;
 use super::rollout::Rollout;
@@ -57,44 +57,23 @@ fn describe_later_placements(state: &PoolState) -> Option<(&'static str, String)
         .iter()
         .position(|it| !it.placement.paused)?;
     let preferred = &state.placements[preferred_index];
-    let mut names: BTreeMap<usize, Vec<String>> = BTreeMap::new();
-    let mut price = 0;
-    let mut preferred_price = 0;
-    let mut are_all_surplus = true;
-    // Surplus members count too, because a pool that grows reuses them before it creates new ones.
-    let needed = state.members.iter().map(|member| (member, false));
-    let surplus = state.surplus.iter().map(|it| (&it.member, true));
-    for (member, is_surplus) in needed.chain(surplus) {
-        let later = member.placement.filter(|index| *index > preferred_index);
-        if let Some(later) = later.filter(|_| member.readiness != Readiness::NeverProvisioned) {
-            are_all_surplus &= is_surplus;
-            let mark = if is_surplus { " (surplus)" } else { "" };
-            let marked_name = format!("{}{mark}", member.name);
-            names.entry(later).or_default().push(marked_name);
-            price = limits::sum([price, member.price]);
-            preferred_price = limits::sum([preferred_price, preferred.price()]);
-        }
+    let displaced = displaced_members(state, preferred_index);
+    if displaced.is_empty() {
+        return None;
     }
-    let parts = names.into_iter().filter_map(|(later, mut names)| {
-        names.sort();
-        let members = count(names.len(), "member");
-        let place = placement::describe(&state.placements[later].placement);
-        Some(format!(
-            "{members} in {place}, namely {}",
-            first_few(names)?
-        ))
-    });
-    let elsewhere = parts.reduce(|all, part| format!("{all}; {part}"))?;
-    let surcharge = preferred
-        .placement
-        .price_per_hour
-        .as_ref()
-        .and_then(|_| describe_surcharge(price, preferred_price));
+    let elsewhere = list_by_placement(state, &displaced);
+    let surcharge = if preferred.placement.price_per_hour.is_some() {
+        let price = limits::sum(displaced.iter().map(|it| it.member.price));
+        let preferred_price = limits::sum(std::iter::repeat_n(preferred.price(), displaced.len()));
+        describe_surcharge(price, preferred_price)
+    } else {
+        None
+    };
     let reason = match surcharge {
         Some(_) => c::REASON_DEARER_PLACEMENT,
         None => c::REASON_LATER_PLACEMENT,
     };
-    let advice = if are_all_surplus {
+    let advice = if displaced.iter().all(|it| it.is_surplus) {
         "You need not replace them, because the pool deletes surplus members unless it needs them again".into()
     } else if preferred.exhausted {
         advice_after_a_recent_refusal()
@@ -107,6 +86,53 @@ fn describe_later_placements(state: &PoolState) -> Option<(&'static str, String)
         surcharge.unwrap_or_default()
     );
     Some((reason, message))
+}
+
+/// A member that runs in a later placement than the preferred one.
+struct Displaced<'a> {
+    member: &'a Member,
+    placement: usize,
+    is_surplus: bool,
+}
+
+/// Finds the members that have had a machine in a placement after `preferred`. Surplus members
+/// count too, because a pool that grows reuses them before it creates new ones.
+fn displaced_members(state: &PoolState, preferred: usize) -> Vec<Displaced<'_>> {
+    let needed = state.members.iter().map(|member| (member, false));
+    let surplus = state.surplus.iter().map(|it| (&it.member, true));
+    let mut displaced = Vec::new();
+    for (member, is_surplus) in needed.chain(surplus) {
+        if let Some(placement) = member.placement
+            && placement > preferred
+            && member.readiness != Readiness::NeverProvisioned
+        {
+            displaced.push(Displaced {
+                member,
+                placement,
+                is_surplus,
+            });
+        }
+    }
+    displaced
+}
+
+/// Names the members of each placement, as in `1 member in placement b (spot), namely eu-x`.
+fn list_by_placement(state: &PoolState, displaced: &[Displaced<'_>]) -> String {
+    let mut names_by_placement: BTreeMap<usize, Vec<String>> = BTreeMap::new();
+    for it in displaced {
+        let mark = if it.is_surplus { " (surplus)" } else { "" };
+        let names = names_by_placement.entry(it.placement).or_default();
+        names.push(format!("{}{mark}", it.member.name));
+    }
+    let mut parts = Vec::new();
+    for (index, mut names) in names_by_placement {
+        names.sort();
+        let members = count(names.len(), "member");
+        let place = placement::describe(&state.placements[index].placement);
+        let first_names = first_few(names).unwrap_or_default();
+        parts.push(format!("{members} in {place}, namely {first_names}"));
+    }
+    parts.join("; ")
 }
 
 /// A sentence on how much more the members cost than they would where they belong, if they do.
@@ -132,7 +158,10 @@ fn advice_after_a_recent_refusal() -> String {
 /// shrinking or replacing members gets none, because it is uneven only for a moment.
 fn describe_uneven(state: &PoolState, rollout: &Rollout) -> Option<String> {
     let is_settled = rollout.outdated == 0 && state.members.len() == rollout.desired;
-    let spread = state.spread.as_ref().filter(|_| is_settled)?;
+    if !is_settled {
+        return None;
+    }
+    let spread = state.spread.as_ref()?;
     let counts = spread.count(&state.members);
     let shares = spread.shares_if_uneven(&counts)?;
     let parts: Vec<_> = shares
@@ -151,11 +180,14 @@ fn describe_uneven(state: &PoolState, rollout: &Rollout) -> Option<String> {
     let has_prices = shares
         .iter()
         .all(|(index, _)| state.placements[*index].placement.price_per_hour.is_some());
-    let surcharge = describe_surcharge(
-        price_of_spread(state, &present),
-        price_of_spread(state, &shares),
-    )
-    .filter(|_| has_prices);
+    let surcharge = if has_prices {
+        describe_surcharge(
+            price_of_spread(state, &present),
+            price_of_spread(state, &shares),
+        )
+    } else {
+        None
+    };
     Some(format!(
         "{}. {}{}",
         parts.join(", "),
@@ -178,13 +210,11 @@ fn describe_remedy(state: &PoolState, counts: &[usize], shares: &[(usize, usize)
         .iter()
         .filter(|(index, share)| counts[*index] < *share);
     let is_avoided = below_share.any(|(index, _)| state.placements[*index].exhausted);
+    let price_limit = state.headroom.price_limit;
+    let is_too_dear = price_limit.is_some_and(|limit| limit < price_of_spread(state, shares));
     if is_avoided {
         advice_after_a_recent_refusal()
-    } else if state
-        .headroom
-        .price_limit
-        .is_some_and(|limit| limit < price_of_spread(state, shares))
-    {
+    } else if is_too_dear {
         "Replacing members will not help, because limits.pricePerHour cannot pay for these shares"
             .into()
     } else {

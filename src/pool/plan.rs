@@ -17,6 +17,7 @@ use super::listed_members::ListState;
 use super::member::{Member, Readiness};
 use super::placement::PlacementState;
 use super::rollout::{Rollout, Step, failing_successors, moves_elsewhere};
+use super::spread::Spread;
 use super::state::PoolState;
 use super::surplus::plan_surplus;
 
@@ -190,23 +191,31 @@ fn plan_list(state: &PoolState, list: &ListState) -> Action {
 /// in a spread the next passes serve the others.
 fn create(state: &PoolState, count: usize) -> Action {
     let count = count.min(state.batch_size());
-    let open = &state.headroom.placements;
-    let placement = |index: usize| state.placements[index].placement.clone();
-    let Some(spread) = &state.spread else {
-        return Action::Create(count, open.first().map(|(index, _)| placement(*index)));
-    };
+    if let Some(spread) = &state.spread {
+        return create_in_spread(state, spread, count);
+    }
+    let preferred = state.headroom.placements.first();
+    let placement = preferred.map(|(index, _)| state.placements[*index].placement.clone());
+    Action::Create(count, placement)
+}
+
+/// Plans the creation of those among the next `count` members that belong in the most urgent placement.
+fn create_in_spread(state: &PoolState, spread: &Spread, count: usize) -> Action {
     if state.expected > 0 {
         return Action::Nothing; // the cache does not show yet where the last members went
     }
     let mut assigned = spread.next_placements(state);
     assigned.truncate(count);
-    let chosen = open
-        .iter()
-        .find(|(index, _)| assigned.first() == Some(index));
-    chosen.map_or(Action::Nothing, |(index, affordable)| {
-        let share = assigned.iter().filter(|it| *it == index).count();
-        Action::Create(share.min(*affordable), Some(placement(*index)))
-    })
+    let Some(&most_urgent) = assigned.first() else {
+        return Action::Nothing;
+    };
+    let open = &state.headroom.placements;
+    let Some(&(_, affordable)) = open.iter().find(|(index, _)| *index == most_urgent) else {
+        return Action::Nothing;
+    };
+    let share = assigned.iter().filter(|it| **it == most_urgent).count();
+    let placement = state.placements[most_urgent].placement.clone();
+    Action::Create(share.min(affordable), Some(placement))
 }
 
 /// Plans how these members leave a pool that shrinks. Those that never had an address are deleted

@@ -5,7 +5,7 @@ use crawl_api::conditions as c;
 use crawl_api::progress::Progress;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 
-use super::member::{Member, Outdated, Readiness};
+use super::member::{Outdated, Readiness};
 use super::rollout::Rollout;
 use super::state::PoolState;
 
@@ -30,44 +30,79 @@ pub(super) fn compute_progress(
     state: &PoolState,
     rollout: &Rollout,
 ) -> Progress {
-    let find = |type_| c::find(conditions, type_);
-    let any_member = |test: fn(&Member) -> bool| state.members.iter().any(test);
-    let mut causes = [
+    if let Some(cause) = cause_of_stall(conditions) {
+        return Progress::stalled(cause);
+    }
+    // A new pool whose members fail is stalled too. It has no rolling update that could halt, so
+    // none of its conditions has a reason from `NEEDS_ACTION`.
+    let has_ready_member = state
+        .members
+        .iter()
+        .any(|it| it.readiness == Readiness::Ready);
+    if !has_ready_member && let Some(failure) = rollout.failures.first() {
+        let message = format!("no member is ready, and members fail, such as {failure}");
+        return Progress::Stalled(c::REASON_MEMBERS_NOT_READY.into(), message);
+    }
+    if let Some(cause) = cause_of_reconciling(conditions, state) {
+        return Progress::reconciling(cause);
+    }
+    if are_members_changing(state, rollout) {
+        let message =
+            "members are being removed or changed, or have not been ready for minReadySeconds";
+        return Progress::Reconciling(c::REASON_MEMBERS_CHANGING.into(), message.into());
+    }
+    Progress::Done
+}
+
+/// The first condition that shows a problem which stays until somebody acts.
+fn cause_of_stall(conditions: &[Condition]) -> Option<&Condition> {
+    [
         c::PROGRESSING,
         c::WITHHELD,
         c::LIST_VALID,
         c::REQUESTS_VALID,
     ]
     .into_iter()
-    .filter_map(find);
-    if let Some(cause) = causes.find(|cause| NEEDS_ACTION.contains(&cause.reason.as_str())) {
-        return Progress::stalled(cause);
+    .filter_map(|type_| c::find(conditions, type_))
+    .find(|condition| NEEDS_ACTION.contains(&condition.reason.as_str()))
+}
+
+/// The first condition that shows what the pool is still working on: an update that its owner has
+/// asked for, a list that it cannot use yet, or members that are not ready.
+fn cause_of_reconciling<'a>(
+    conditions: &'a [Condition],
+    state: &PoolState,
+) -> Option<&'a Condition> {
+    let has_update_by_owner = state
+        .members
+        .iter()
+        .any(|member| member.outdated.is_some_and(Outdated::is_by_owner));
+    if has_update_by_owner && let Some(progressing) = c::find(conditions, c::PROGRESSING) {
+        return Some(progressing);
     }
-    // A new pool whose members fail is stalled too. It has no rolling update that could halt, so
-    // none of its conditions has a reason from `NEEDS_ACTION`.
-    if let Some(failure) = rollout.failures.first()
-        && !any_member(|member| member.readiness == Readiness::Ready)
+    if let Some(list) = c::find(conditions, c::LIST_VALID)
+        && list.status != "True"
+        && list.reason != c::REASON_INVALID_LINES
     {
-        let message = format!("no member is ready, and members fail, such as {failure}");
-        return Progress::Stalled(c::REASON_MEMBERS_NOT_READY.into(), message);
+        return Some(list);
     }
-    let update_by_owner = find(c::PROGRESSING)
-        .filter(|_| any_member(|member| member.outdated.is_some_and(Outdated::is_by_owner)));
-    let unusable_list = find(c::LIST_VALID)
-        .filter(|list| list.status != "True" && list.reason != c::REASON_INVALID_LINES);
-    let not_ready = find(c::READY)
-        .filter(|ready| ready.status != "True" && ready.reason != c::REASON_SCALED_TO_ZERO);
-    if let Some(cause) = update_by_owner.or(unusable_list).or(not_ready) {
-        return Progress::reconciling(cause);
+    if let Some(ready) = c::find(conditions, c::READY)
+        && ready.status != "True"
+        && ready.reason != c::REASON_SCALED_TO_ZERO
+    {
+        return Some(ready);
     }
+    None
+}
+
+/// Whether the pool has too few available members or too many, or some lack the latest template.
+fn are_members_changing(state: &PoolState, rollout: &Rollout) -> bool {
     let available = state.members.iter().filter(|member| member.available);
     let has_too_few = available.count() < state.replicas;
     let has_too_many = state.members.len() + state.expected > state.replicas + rollout.surge;
-    let is_patching = any_member(|member| member.patch.is_some() || member.has_outdated_status);
-    if has_too_few || has_too_many || is_patching {
-        let message =
-            "members are being removed or changed, or have not been ready for minReadySeconds";
-        return Progress::Reconciling(c::REASON_MEMBERS_CHANGING.into(), message.into());
-    }
-    Progress::Done
+    let is_patching = state
+        .members
+        .iter()
+        .any(|member| member.patch.is_some() || member.has_outdated_status);
+    has_too_few || has_too_many || is_patching
 }

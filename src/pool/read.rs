@@ -57,14 +57,20 @@ pub(super) async fn read_list(
         let reason = REASON_INVALID_REFERENCE;
         return Poll::Ready(Some(Err(Unreadable { reason, message })));
     }
-    let list = list_secrets::read(ctx, pool, secret).await.transpose();
-    list.map_or(Poll::Pending, |list| Poll::Ready(Some(list)))
+    match list_secrets::read(ctx, pool, secret).await {
+        Ok(Some(list)) => Poll::Ready(Some(Ok(list))),
+        Ok(None) => Poll::Pending,
+        Err(problem) => Poll::Ready(Some(Err(problem))),
+    }
 }
 
 /// Reads the bans of the members, if the pool replaces banned ones. Those of paused members are left out, because a paused
 /// Proxy cannot be deleted.
 pub(super) async fn read_bans(ctx: &Context, pool: &ProxyPool) -> Option<BanView> {
-    pool.spec.replace_banned.as_ref()?;
+    let replaces_banned = pool.spec.replace_banned.is_some();
+    if !replaces_banned {
+        return None;
+    }
     let namespace = pool.namespace().unwrap_or_default();
     let mut view = ctx.lease_api.read_bans(&namespace, &pool.name_any()).await;
     if let BanView::Known { bans, .. } = &mut view {

@@ -41,14 +41,10 @@ pub(super) fn count_members(
 ) -> Vec<RequestProgress> {
     let compute = |request: &ReplaceRequest| {
         let remaining = members.iter().filter(|it| request.applies_to(it)).count();
-        let mut progress = stored(pool, request).cloned().unwrap_or_else(|| {
-            // Earlier releases kept no progress, so a request that they have finished must not look as if it selected nobody.
-            let was_finished = remaining == 0 && members.iter().any(|it| request.precedes(it));
-            let mut progress = RequestProgress::default();
-            progress.token.clone_from(&request.token);
-            progress.since = (!was_finished).then(|| c::api_time(now));
-            progress
-        });
+        let mut progress = match stored(pool, request) {
+            Some(progress) => progress.clone(),
+            None => first_progress(request, members, now),
+        };
         progress.remaining = remaining.try_into().unwrap_or(i32::MAX);
         progress.selected = progress.selected.max(progress.remaining);
         progress
@@ -56,19 +52,32 @@ pub(super) fn count_members(
     pool.spec.replace_requests.iter().map(compute).collect()
 }
 
+/// The progress of a request that the status does not have yet.
+fn first_progress(
+    request: &ReplaceRequest,
+    members: &[Arc<Proxy>],
+    now: Timestamp,
+) -> RequestProgress {
+    let mut progress = RequestProgress::default();
+    progress.token.clone_from(&request.token);
+    // Earlier releases kept no progress, so a request that they have finished must not look as if
+    // it selected nobody. Such a request gets no `since`.
+    let has_members_left = members.iter().any(|it| request.applies_to(it));
+    let has_younger_member = members.iter().any(|it| request.precedes(it));
+    let was_finished = has_younger_member && !has_members_left;
+    if !was_finished {
+        progress.since = Some(c::api_time(now));
+    }
+    progress
+}
+
 /// The condition `RequestsValid`, if a request has no effect.
 pub(super) fn compute_requests_valid(
     pool: &ProxyPool,
     state: &PoolState,
 ) -> Option<ConditionUpdate> {
-    let invalid = |reason, message| {
-        Some(ConditionUpdate::new(
-            c::REQUESTS_VALID,
-            false,
-            reason,
-            message,
-        ))
-    };
+    let invalid =
+        |reason, message: String| ConditionUpdate::new(c::REQUESTS_VALID, false, reason, message);
     for request in &pool.spec.replace_requests {
         if let Some(field) = request.unknown_fields.keys().next() {
             let message = format!(
@@ -77,29 +86,28 @@ pub(super) fn compute_requests_valid(
                 request.token,
                 runtime_kit::shortened(field, MAX_FIELD_BYTES)
             );
-            return invalid(c::REASON_UNKNOWN_FIELD, message);
+            return Some(invalid(c::REASON_UNKNOWN_FIELD, message));
         }
     }
-    // A request that has selected nothing is reported only if some member is older than it. A
-    // request never applies to younger members, so one in the manifest of a new pool is no mistake.
-    let has_older_member = |index| {
-        state
-            .live_members()
-            .any(|it| it.later_requests.contains(&index))
-    };
-    let (_, unmatched) = state
-        .requests
-        .iter()
-        .enumerate()
-        .find(|(index, progress)| {
-            // A request without `since` was finished by a release that did not count its members.
-            let has_selected_none = progress.selected == 0 && progress.since.is_some();
-            has_selected_none && has_older_member(*index)
-        })?;
-    let message = format!(
-        "the request {:?} has selected no member. Compare its names, zone and provider with kubectl get proxies -o wide, and \
-         remove it",
-        unmatched.token
-    );
-    invalid(c::REASON_NO_MEMBER_SELECTED, message)
+    for (index, progress) in state.requests.iter().enumerate() {
+        // A request without `since` was finished by a release that did not count its members.
+        let has_selected_none = progress.selected == 0 && progress.since.is_some();
+        if has_selected_none && has_older_member(state, index) {
+            let message = format!(
+                "the request {:?} has selected no member. Compare its names, zone and provider with kubectl get proxies -o wide, and \
+                 remove it",
+                progress.token
+            );
+            return Some(invalid(c::REASON_NO_MEMBER_SELECTED, message));
+        }
+    }
+    None
+}
+
+/// Whether some member is older than the request with this index. A request never applies to
+/// younger members, so one in the manifest of a new pool selects none and is no mistake.
+fn has_older_member(state: &PoolState, request: usize) -> bool {
+    state
+        .live_members()
+        .any(|it| it.later_requests.contains(&request))
 }

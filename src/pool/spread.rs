@@ -5,6 +5,10 @@
 //! a time. So a pool of any size can grow or shrink by one member without moving another. A
 //! placement is identified by its index in the pool's `placements`, and `counts` always has the
 //! number of members for each index.
+//!
+//! For example, with the weights 2 and 1, the members of the first placement raise its [`Load`] to
+//! 1/2, 3/2 and 5/2, and those of the second to 1 and 3. So five members go to the first, the
+//! second, the first, the first and the second placement.
 
 use crawl_api::pool::{PlacementPolicy, ProxyPool};
 
@@ -38,10 +42,12 @@ impl Spread {
             .collect();
         let mut weights = vec![0; placements.len()];
         for (placement, place) in placements.iter().zip(&places) {
+            if placement.paused {
+                continue;
+            }
             // If a place is listed twice, its members count for the first entry.
-            let first = places.iter().position(|other| other == place);
-            if let Some(index) = first.filter(|_| !placement.paused) {
-                weights[index] += u64::try_from(placement.weight.unwrap_or(1)).unwrap_or(0);
+            if let Some(first) = places.iter().position(|other| other == place) {
+                weights[first] += u64::try_from(placement.weight.unwrap_or(1)).unwrap_or(0);
             }
         }
         Some(Self(weights))
@@ -65,16 +71,17 @@ impl Spread {
         counts
     }
 
+    /// The placement among `open` that has the lowest load after it has got one more member.
+    fn emptiest(&self, counts: &[usize], open: impl Iterator<Item = usize>) -> Option<usize> {
+        open.min_by_key(|index| self.load(*index, counts[*index] + 1))
+    }
+
     /// Assigns `new` further members to the `open` placements. Returns the placement of each, the
     /// most urgent first.
     fn assign(&self, mut counts: Vec<usize>, open: &[usize], new: usize) -> Vec<usize> {
         let mut assigned = Vec::new();
         while assigned.len() < new {
-            let emptiest = open
-                .iter()
-                .copied()
-                .min_by_key(|index| self.load(*index, counts[*index] + 1));
-            let Some(index) = emptiest else {
+            let Some(index) = self.emptiest(&counts, open.iter().copied()) else {
                 break;
             };
             counts[index] += 1;
@@ -100,9 +107,9 @@ impl Spread {
         planned.retain(|index| affordable.contains(index));
         // A missing member is worse than an uneven spread, so it goes to any affordable placement.
         // But the pool waits if a running deletion is about to free money for the right placement.
-        let is_short = state.members.len() < state.replicas
-            && state.terminating == state.paused_terminating.len();
-        if planned.is_empty() && is_short {
+        let lacks_members = state.members.len() < state.replicas;
+        let awaits_deletion = state.terminating != state.paused_terminating.len();
+        if planned.is_empty() && lacks_members && !awaits_deletion {
             return self.assign(staying, &affordable, 1);
         }
         planned
@@ -126,21 +133,17 @@ impl Spread {
             .unwrap_or_default();
         let staying: Vec<_> = state.members.iter().filter(|it| !it.is_leaving()).collect();
         let surplus = state.surplus.iter().map(|it| &it.member);
-        let mut money = limit.saturating_sub(limits::sum(
-            staying.iter().copied().chain(surplus).map(|it| it.price),
-        ));
+        let spent = limits::sum(staying.iter().copied().chain(surplus).map(|it| it.price));
+        let mut money = limit.saturating_sub(spent);
         let mut planned = Vec::new();
         while staying.len() + planned.len() < state.replicas {
-            // The size matters more than the spread, so the cheapest price is reserved for each member that comes later.
-            let later = state.replicas - staying.len() - planned.len() - 1;
-            let reserve = cheapest.saturating_mul(later.try_into().unwrap_or(Price::MAX));
-            let highest_price = money.saturating_sub(reserve).max(cheapest).min(money);
+            let later_members = state.replicas - staying.len() - planned.len() - 1;
+            let highest_price = highest_price(money, cheapest, later_members);
             let fitting = open
                 .iter()
                 .copied()
                 .filter(|index| price(*index) <= highest_price);
-            let Some(index) = fitting.min_by_key(|index| self.load(*index, counts[*index] + 1))
-            else {
+            let Some(index) = self.emptiest(&counts, fitting) else {
                 break;
             };
             counts[index] += 1;
@@ -197,4 +200,13 @@ impl Spread {
         let share = |index: &usize| (*index, assigned.iter().filter(|it| *it == index).count());
         Some(open.iter().map(share).collect())
     }
+}
+
+/// The most that the next member may cost. The pool's size matters more than its spread, so the
+/// `cheapest` price is reserved for each later member. If the money is too little even for that, the
+/// next member may still have the cheapest price, as long as the money pays for it.
+fn highest_price(money: Price, cheapest: Price, later_members: usize) -> Price {
+    let reserve = cheapest.saturating_mul(later_members.try_into().unwrap_or(Price::MAX));
+    let unreserved = money.saturating_sub(reserve);
+    unreserved.max(cheapest).min(money)
 }

@@ -14,6 +14,7 @@ use crawl_api::replace_request::RequestProgress;
 use jiff::Timestamp;
 use kube::ResourceExt;
 
+use super::expectations::Expected;
 use super::lease_counts::LeaseCounts;
 use super::limits::{self, Headroom};
 use super::listed_members::ListState;
@@ -90,59 +91,40 @@ impl PoolState {
             max_replicas_for_cooldowns,
         } = observed;
         let template = Template::of(pool);
-        let mut members = undeleted_members(pool, &template, observed, now);
-        let ownerless = members
-            .iter()
-            .filter(|(proxy, _)| proxy.pool().is_none())
-            .map(|(proxy, member)| (member.clone(), proxy.metadata.resource_version.clone()))
-            .collect();
-        let surplus: Vec<_> = members
-            .extract_if(.., |(proxy, member)| {
-                let written = expected.surplus.get(&member.uid);
-                written.map_or_else(|| proxy.is_surplus(), |(is_surplus, _)| *is_surplus)
-            })
-            .map(|(proxy, member)| SurplusMember::new(pool, &proxy, member, now))
-            .collect();
-        let (list, members) = match list {
-            Some(list) => {
-                let (list, staying) = ListState::new(pool, list, members, taken_names, expected);
-                (Some(list), staying)
-            },
-            None => (
-                None,
-                members.into_iter().map(|(_, member)| member).collect(),
-            ),
+        let mut undeleted = undeleted_members(pool, &template, observed, now);
+        let ownerless = ownerless_members(&undeleted);
+        let surplus = take_surplus(pool, &mut undeleted, expected, now);
+
+        let mut replicas = usize::try_from(pool.spec.replicas).unwrap_or_default();
+        let mut list_state = None;
+        let members: Vec<Member> = if let Some(list) = list {
+            let (compared, staying) = ListState::new(pool, list, undeleted, taken_names, expected);
+            replicas = compared.endpoints;
+            list_state = Some(compared);
+            staying
+        } else {
+            undeleted.into_iter().map(|(_, member)| member).collect()
         };
-        let is_outdated = |proxy: &Proxy| {
-            let member = Member::new(pool, &template, proxy, now, now);
-            member.outdated.is_some()
-        };
-        let held = proxies.iter().filter(|it| is_held_by_pause(it));
-        let outdated_paused_terminating = held.filter(|it| is_outdated(it)).count();
+
         // Terminating members count too, because their instances still cost money.
         let prices: Vec<_> = proxies
             .iter()
             .map(|proxy| limits::price_of(pool, proxy))
             .collect();
-        let expected = expected.created.len();
+        let expected_creates = expected.created.len();
         let limits = pool.spec.limits.clone().unwrap_or_default();
-        let replicas = match &list {
-            Some(list) => list.endpoints,
-            None => usize::try_from(pool.spec.replicas).unwrap_or_default(),
-        };
-        let avoids_placement = placements.iter().any(|it| it.exhausted);
         let early_deletion = EarlyDeletion::latest(pool, proxies, now);
         Self {
             replicas,
-            list,
+            list: list_state,
             ownerless,
             terminating: proxies.len() - members.len() - surplus.len(),
             paused_terminating: paused_terminating(proxies),
-            outdated_paused_terminating,
+            outdated_paused_terminating: count_outdated_and_held(pool, &template, proxies, now),
             requests: requests::count_members(pool, proxies, now),
             max_replicas_for_cooldowns: *max_replicas_for_cooldowns,
-            expected,
-            headroom: limits::compute_headroom(&limits, placements, &prices, expected),
+            expected: expected_creates,
+            headroom: limits::compute_headroom(&limits, placements, &prices, expected_creates),
             unpriced: match limits.price_per_hour {
                 Some(_) => prices.iter().filter(|price| price.is_none()).count(),
                 None => 0,
@@ -157,13 +139,7 @@ impl PoolState {
                 .as_ref()
                 .is_some_and(|status| status.delete_first),
             lease_counts: LeaseCounts::NotRead,
-            next_change: members
-                .iter()
-                .filter_map(|member| member.next_change)
-                .chain(surplus.iter().map(SurplusMember::next_check))
-                .chain(avoids_placement.then_some(PLACEMENT_RECHECK))
-                .chain(early_deletion.as_ref().map(|it| it.time_left(now)))
-                .min(),
+            next_change: next_change(&members, &surplus, placements, early_deletion.as_ref(), now),
             early_deletion,
             surplus,
             members,
@@ -244,6 +220,70 @@ fn undeleted_members(
     members
 }
 
+/// The members that have no owner, each with its resourceVersion.
+fn ownerless_members(members: &[(Arc<Proxy>, Member)]) -> Vec<(Member, Option<String>)> {
+    members
+        .iter()
+        .filter(|(proxy, _)| proxy.pool().is_none())
+        .map(|(proxy, member)| (member.clone(), proxy.metadata.resource_version.clone()))
+        .collect()
+}
+
+/// Takes the surplus members out of `members`. A mark that was just set or removed counts, even if
+/// the cache does not show that yet.
+fn take_surplus(
+    pool: &ProxyPool,
+    members: &mut Vec<(Arc<Proxy>, Member)>,
+    expected: &Expected,
+    now: Timestamp,
+) -> Vec<SurplusMember> {
+    members
+        .extract_if(.., |(proxy, member)| {
+            match expected.surplus.get(&member.uid) {
+                Some((is_surplus, _)) => *is_surplus,
+                None => proxy.is_surplus(),
+            }
+        })
+        .map(|(proxy, member)| SurplusMember::new(pool, &proxy, member, now))
+        .collect()
+}
+
+/// The time until the first of these parts of a pool's state changes without an event.
+fn next_change(
+    members: &[Member],
+    surplus: &[SurplusMember],
+    placements: &[PlacementState],
+    early_deletion: Option<&EarlyDeletion>,
+    now: Timestamp,
+) -> Option<Duration> {
+    let avoids_placement = placements.iter().any(|it| it.exhausted);
+    let waits = [
+        members.iter().filter_map(|member| member.next_change).min(),
+        surplus.iter().map(SurplusMember::next_check).min(),
+        avoids_placement.then_some(PLACEMENT_RECHECK),
+        early_deletion.map(|it| it.time_left(now)),
+    ];
+    waits.into_iter().flatten().min()
+}
+
+/// Counts the outdated members whose deletion waits because they are paused.
+fn count_outdated_and_held(
+    pool: &ProxyPool,
+    template: &Template,
+    members: &[Arc<Proxy>],
+    now: Timestamp,
+) -> usize {
+    // The time of the template's change has no influence on whether a member is outdated.
+    let template_changed = now;
+    members
+        .iter()
+        .filter(|proxy| is_held_by_pause(proxy))
+        .map(|proxy| Member::new(pool, template, proxy, template_changed, now))
+        .filter(|member| member.outdated.is_some())
+        .count()
+}
+
+/// The names of the members whose deletion waits because they are paused.
 fn paused_terminating(members: &[Arc<Proxy>]) -> Vec<String> {
     let held = members.iter().filter(|it| is_held_by_pause(it));
     held.map(|it| it.name_any()).collect()

@@ -9,6 +9,7 @@ use crawl_api::names;
 use crawl_api::pool::{ProxyPool, ProxyPoolStatus};
 use crawl_api::progress::Progress;
 use jiff::Timestamp;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::ResourceExt;
 use runtime_kit::plural::{count, count_with};
 
@@ -43,57 +44,7 @@ pub(super) fn compute_status(
     now: Timestamp,
 ) -> ProxyPoolStatus {
     let rollout = Rollout::of(state);
-    let mut conditions = pool.status.clone().unwrap_or_default().conditions;
-    let generation = pool.metadata.generation;
-    if state.list.is_none() {
-        c::remove(&mut conditions, c::LIST_VALID);
-    }
-    let mut set = |condition| c::set(&mut conditions, condition, generation, now);
-    if let Some(list) = &state.list {
-        set(list_valid(list));
-    }
-    set(ready(state, failure));
-    set(progressing(state, &rollout));
-    let optional_conditions = [
-        (c::WITHHELD, withheld(state, &rollout)),
-        (c::SIZE_SUPPORTED, too_large(state)),
-        (c::PLACEMENTS_MET, compute_placements_met(state, &rollout)),
-        (c::REQUESTS_VALID, compute_requests_valid(pool, state)),
-        (
-            c::PASSWORDS_ROTATED,
-            compute_overdue_passwords(state, &rollout, now),
-        ),
-    ];
-    for (type_, condition) in optional_conditions {
-        match condition {
-            Some(condition) => c::set(&mut conditions, condition, generation, now),
-            None => c::remove(&mut conditions, type_),
-        }
-    }
-    paid_time::set_condition(&mut conditions, state.early_deletion.as_ref(), generation);
-    if state.surplus.is_empty() {
-        c::remove(&mut conditions, c::SHRINKING);
-    } else if let Some(shrinking) = compute_shrinking(state) {
-        c::set(&mut conditions, shrinking, generation, now);
-    }
-    let allowed = pool.spec.allowed_namespaces.as_ref();
-    match allowed.and_then(references::allowed_namespaces_problem) {
-        Some(problem) => {
-            let invalid = ConditionUpdate::new(
-                c::ALLOWED_NAMESPACES_VALID,
-                false,
-                c::REASON_INVALID_REFERENCE,
-                problem,
-            );
-            c::set(&mut conditions, invalid, generation, now);
-        },
-        None => c::remove(&mut conditions, c::ALLOWED_NAMESPACES_VALID),
-    }
-    match references::unknown_placeholder(&pool.spec.template.spec) {
-        Some(invalid) => c::set(&mut conditions, invalid, generation, now),
-        None => c::remove(&mut conditions, c::PLACEHOLDERS_VALID),
-    }
-    compute_progress(&conditions, state, &rollout).set(&mut conditions, generation, now);
+    let conditions = compute_conditions(pool, state, &rollout, failure, now);
     let mut status = ProxyPoolStatus {
         desired_replicas: i32::try_from(state.replicas).unwrap_or(i32::MAX),
         // A halted or blocked rollout forgets that it deletes first, because there may be room for
@@ -106,11 +57,71 @@ pub(super) fn compute_status(
         replace_requests: state.requests.clone(),
         selector: Some(format!("{}={}", names::LABEL_POOL, pool.name_any())),
         conditions,
-        observed_generation: generation,
+        observed_generation: pool.metadata.generation,
         ..ProxyPoolStatus::default()
     };
     set_counts(&mut status, state);
     status
+}
+
+/// Brings the pool's stored conditions up to date.
+fn compute_conditions(
+    pool: &ProxyPool,
+    state: &PoolState,
+    rollout: &Rollout,
+    failure: Option<&Error>,
+    now: Timestamp,
+) -> Vec<Condition> {
+    let mut conditions = pool.status.clone().unwrap_or_default().conditions;
+    let generation = pool.metadata.generation;
+    let set_or_remove = |conditions: &mut Vec<Condition>,
+                         type_: &str,
+                         update: Option<ConditionUpdate>| match update {
+        Some(update) => c::set(conditions, update, generation, now),
+        None => c::remove(conditions, type_),
+    };
+    let updates = [
+        (c::LIST_VALID, state.list.as_ref().map(list_valid)),
+        (c::READY, Some(ready(state, failure))),
+        (c::PROGRESSING, Some(progressing(state, rollout))),
+        (c::WITHHELD, withheld(state, rollout)),
+        (c::SIZE_SUPPORTED, too_large(state)),
+        (c::PLACEMENTS_MET, compute_placements_met(state, rollout)),
+        (c::REQUESTS_VALID, compute_requests_valid(pool, state)),
+        (
+            c::PASSWORDS_ROTATED,
+            compute_overdue_passwords(state, rollout, now),
+        ),
+    ];
+    for (type_, update) in updates {
+        set_or_remove(&mut conditions, type_, update);
+    }
+    paid_time::set_condition(&mut conditions, state.early_deletion.as_ref(), generation);
+    // While there are surplus members, the stored condition stays unless there is a newer one.
+    if state.surplus.is_empty() {
+        c::remove(&mut conditions, c::SHRINKING);
+    } else if let Some(shrinking) = compute_shrinking(state) {
+        c::set(&mut conditions, shrinking, generation, now);
+    }
+    let namespaces = invalid_allowed_namespaces(pool);
+    set_or_remove(&mut conditions, c::ALLOWED_NAMESPACES_VALID, namespaces);
+    let placeholders = references::unknown_placeholder(&pool.spec.template.spec);
+    set_or_remove(&mut conditions, c::PLACEHOLDERS_VALID, placeholders);
+    // The progress comes last, because it summarises the other conditions.
+    compute_progress(&conditions, state, rollout).set(&mut conditions, generation, now);
+    conditions
+}
+
+/// The condition `AllowedNamespacesValid`, if a part of `spec.allowedNamespaces` is invalid.
+fn invalid_allowed_namespaces(pool: &ProxyPool) -> Option<ConditionUpdate> {
+    let allowed = pool.spec.allowed_namespaces.as_ref()?;
+    let problem = references::allowed_namespaces_problem(allowed)?;
+    Some(ConditionUpdate::new(
+        c::ALLOWED_NAMESPACES_VALID,
+        false,
+        c::REASON_INVALID_REFERENCE,
+        problem,
+    ))
 }
 
 /// Sets the numbers of the members that the pool has now, and their price.
@@ -273,20 +284,7 @@ fn progressing(state: &PoolState, rollout: &Rollout) -> ConditionUpdate {
     }
     let progress = format!("{updated} of {} updated", members_are(updated + outdated));
     if (rollout.outdated > 0 || *delete_first) && !failures.is_empty() {
-        let mut described = failures
-            .iter()
-            .take(MAX_FAILURES)
-            .cloned()
-            .collect::<Vec<_>>();
-        if failures.len() > MAX_FAILURES {
-            described.push(format!("and {} more", failures.len() - MAX_FAILURES));
-        }
-        let message = format!(
-            "{progress}, and {}: {}. The rollout continues when they recover, or when \
-             the template, its Secret or the placements change",
-            count_with(failures.len(), "of these fails", "of these fail"),
-            described.join("; ")
-        );
+        let message = describe_halt(&progress, failures);
         return condition(false, c::REASON_ROLLOUT_HALTED, message);
     }
     if rollout.is_blocked_by_limit(state) {
@@ -294,22 +292,7 @@ fn progressing(state: &PoolState, rollout: &Rollout) -> ConditionUpdate {
         return condition(true, c::REASON_ROLLING_OUT, message);
     }
     if *delete_first {
-        let lacking = state
-            .members
-            .iter()
-            .filter(|member| member.lacks_capacity)
-            .count();
-        let mut message = format!(
-            "{progress}. There is no room for one more (quota, limits.replicas or \
-             limits.pricePerHour), so each member is deleted before another is created"
-        );
-        if lacking > 0 {
-            message = format!(
-                "{message}. The provider has no room for {}. If this persists, add a placement, or lower replicas",
-                count(lacking, "member")
-            );
-        }
-        message += &describe_wait(state, true);
+        let message = describe_deleting_first(&progress, state);
         return condition(true, c::REASON_DELETING_FIRST, message);
     }
     let mut message = match state.terminating {
@@ -319,8 +302,49 @@ fn progressing(state: &PoolState, rollout: &Rollout) -> ConditionUpdate {
             count_with(terminating, "is", "are")
         ),
     };
-    message += &describe_wait(state, true);
+    message += &describe_wait_in_rollout(state);
     condition(true, c::REASON_ROLLING_OUT, message)
+}
+
+/// The message of a rollout that has halted because these new members fail.
+fn describe_halt(progress: &str, failures: &[String]) -> String {
+    let mut described: Vec<_> = failures.iter().take(MAX_FAILURES).cloned().collect();
+    if failures.len() > MAX_FAILURES {
+        described.push(format!("and {} more", failures.len() - MAX_FAILURES));
+    }
+    format!(
+        "{progress}, and {}: {}. The rollout continues when they recover, or when \
+         the template, its Secret or the placements change",
+        count_with(failures.len(), "of these fails", "of these fail"),
+        described.join("; ")
+    )
+}
+
+/// The message of a rollout that deletes each member before it creates the successor.
+fn describe_deleting_first(progress: &str, state: &PoolState) -> String {
+    let lacking = state
+        .members
+        .iter()
+        .filter(|member| member.lacks_capacity)
+        .count();
+    let mut message = format!(
+        "{progress}. There is no room for one more (quota, limits.replicas or \
+         limits.pricePerHour), so each member is deleted before another is created"
+    );
+    if lacking > 0 {
+        message = format!(
+            "{message}. The provider has no room for {}. If this persists, add a placement, or lower replicas",
+            count(lacking, "member")
+        );
+    }
+    message += &describe_wait_in_rollout(state);
+    message
+}
+
+/// The clause that says what a rollout waits for.
+fn describe_wait_in_rollout(state: &PoolState) -> String {
+    let needs_new_members = true;
+    describe_wait(state, needs_new_members)
 }
 
 /// The condition `Withheld`, which says why the pool has fewer members than `replicas`, or keeps

@@ -83,25 +83,19 @@ fn a_pool_that_is_being_deleted_counts_its_members_down() {
     let mut pool = pool(2);
     pool.status = Some(status_of(&pool, &[ready_member("a"), ready_member("b")]));
     pool.metadata.deletion_timestamp = Some(Time(at(5)));
-    // Returns the desired, present, updated and ready replicas.
-    let columns = |members: &[Proxy]| {
+    let assert_counts = |members: &[Proxy], left: i32| {
         let status = status::of_deleted_pool(&pool, &state_of(&pool, members), at(1_000));
         assert_eq!(
             c::find(&status.conditions, c::READY).unwrap().reason,
             "Deleting"
         );
-        [
-            status.desired_replicas,
-            status.replicas,
-            status.updated_replicas,
-            status.ready_replicas,
-        ]
+        assert_eq!(status.desired_replicas, 0);
+        assert_eq!(status.replicas, left);
+        assert_eq!(status.updated_replicas, left);
+        assert_eq!(status.ready_replicas, left);
     };
-    assert_eq!(
-        columns(&[deleted(ready_member("a")), ready_member("b")]),
-        [0, 1, 1, 1]
-    );
-    assert_eq!(columns(&[deleted(ready_member("b"))]), [0, 0, 0, 0]);
+    assert_counts(&[deleted(ready_member("a")), ready_member("b")], 1);
+    assert_counts(&[deleted(ready_member("b"))], 0);
 }
 
 #[test]

@@ -59,14 +59,20 @@ pub(super) struct SurplusMember {
 impl SurplusMember {
     pub(super) fn new(pool: &ProxyPool, proxy: &Proxy, member: Member, now: Timestamp) -> Self {
         let since = proxy.surplus_since();
-        let timeout = pool
-            .spec
-            .surplus_timeout_seconds
-            .filter(|_| !member.is_paused)
-            .map(|seconds| SignedDuration::from_secs(seconds.into()));
-        let deadline = since
-            .zip(timeout)
-            .and_then(|(since, timeout)| since.checked_add(timeout).ok());
+        let deadline = if member.is_paused {
+            None
+        } else {
+            end_of_leases(pool, since)
+        };
+        let paid_hour_ends = match member.paid_until {
+            Some(end)
+                if end.duration_since(now) > MARGIN_FOR_DELETION
+                    && is_wanted_back(pool, proxy, &member) =>
+            {
+                Some(end)
+            },
+            Some(_) | None => None,
+        };
         Self {
             age: since.map(|since| now.duration_since(since).try_into().unwrap_or_default()),
             deadline,
@@ -75,10 +81,7 @@ impl SurplusMember {
             is_overdue: deadline.is_some_and(|end| end <= now),
             has_address: proxy.endpoint().is_some(),
             is_usable: member.readiness == Readiness::Ready && !proxy.spec.cordoned,
-            paid_hour_ends: member
-                .paid_until
-                .filter(|end| end.duration_since(now) > MARGIN_FOR_DELETION)
-                .filter(|_| is_worth_keeping(pool, proxy, &member)),
+            paid_hour_ends,
             member,
         }
     }
@@ -115,8 +118,17 @@ impl SurplusMember {
     }
 }
 
+/// When `surplusTimeoutSeconds` ends the leases of a member that has been surplus since this time.
+fn end_of_leases(pool: &ProxyPool, surplus_since: Option<Timestamp>) -> Option<Timestamp> {
+    let since = surplus_since?;
+    let seconds = pool.spec.surplus_timeout_seconds?;
+    since
+        .checked_add(SignedDuration::from_secs(seconds.into()))
+        .ok()
+}
+
 /// Whether the pool would want a member back later. Unlike a spare one, it may still be starting.
-fn is_worth_keeping(pool: &ProxyPool, proxy: &Proxy, member: &Member) -> bool {
+fn is_wanted_back(pool: &ProxyPool, proxy: &Proxy, member: &Member) -> bool {
     let is_in_open_placement = match member.placement {
         Some(index) => !pool.spec.placements[index].paused,
         None => pool.spec.placements.is_empty(),
@@ -137,30 +149,53 @@ pub(super) fn plan_surplus(state: &PoolState, rollout: &Rollout) -> Option<Actio
     if state.lease_counts == LeaseCounts::NotRead {
         return Some(Action::CountLeases);
     }
-    let delete = |reason, applies: &dyn Fn(&SurplusMember) -> bool| {
-        let chosen = state
-            .surplus
-            .iter()
-            .filter(|surplus| !surplus.member.is_paused && !surplus.is_kept_for_paid_time(state))
-            .filter(|surplus| applies(surplus));
-        let members: Vec<_> = chosen.map(|surplus| surplus.member.clone()).collect();
-        (!members.is_empty()).then(|| Action::Delete(reason, state.first_batch(&members)))
-    };
-    // Outdated surplus members are deleted only after the owner's update has replaced all other
-    // members. So a template that does not work ends none of their leases.
-    let is_rolled_out = !state
+    let is_idle = |it: &SurplusMember| it.is_idle(&state.lease_counts);
+    if let Some(action) = plan_deletion(state, DeletionReason::Idle, is_idle) {
+        return Some(action); // row: surplus, idle
+    }
+    if let Some(action) = announce_deadlines(state) {
+        return Some(action); // row: surplus, deadline near
+    }
+    if let Some(action) = plan_deletion(state, DeletionReason::Overdue, |it| it.is_overdue) {
+        return Some(action); // row: surplus, overdue
+    }
+    plan_deletion_of_outdated(state) // row: surplus, outdated
+}
+
+/// Plans to delete the surplus members to which a reason `applies`, unless they are paused or paid
+/// for. Returns `None` if there are none.
+fn plan_deletion(
+    state: &PoolState,
+    reason: DeletionReason,
+    applies: impl Fn(&SurplusMember) -> bool,
+) -> Option<Action> {
+    let mut members = Vec::new();
+    for surplus in &state.surplus {
+        let has_to_stay = surplus.member.is_paused || surplus.is_kept_for_paid_time(state);
+        if !has_to_stay && applies(surplus) {
+            members.push(surplus.member.clone());
+        }
+    }
+    if members.is_empty() {
+        return None;
+    }
+    Some(Action::Delete(reason, state.first_batch(&members)))
+}
+
+/// Plans to delete the surplus members that are outdated. Those that the owner has outdated go only
+/// after the update has replaced all other members. So a template that does not work ends none of
+/// their leases.
+fn plan_deletion_of_outdated(state: &PoolState) -> Option<Action> {
+    let is_updating = state
         .members
         .iter()
         .any(|member| member.is_leaving() && member.outdated.is_some_and(Outdated::is_by_owner));
-    let is_due_for_replacement = |surplus: &SurplusMember| {
-        let outdated = surplus.member.outdated;
-        outdated == Some(Outdated::Age)
-            || (is_rolled_out && outdated.is_some_and(Outdated::is_by_owner))
+    let is_due = |surplus: &SurplusMember| match surplus.member.outdated {
+        Some(Outdated::Age) => true,
+        Some(reason) => reason.is_by_owner() && !is_updating,
+        None => false,
     };
-    delete(DeletionReason::Idle, &|it| it.is_idle(&state.lease_counts)) // row: surplus, idle
-        .or_else(|| announce_deadlines(state)) // row: surplus, deadline near
-        .or_else(|| delete(DeletionReason::Overdue, &|it| it.is_overdue)) // row: surplus, overdue
-        .or_else(|| delete(DeletionReason::Outdated, &is_due_for_replacement)) // row: surplus, outdated
+    plan_deletion(state, DeletionReason::Outdated, is_due)
 }
 
 /// The order in which surplus members are used again. The lowest comes first, and the fields are
@@ -177,13 +212,9 @@ struct ReuseOrder {
     name: String,
 }
 
-/// The surplus members that save the pool a new instance.
-fn members_to_reuse(state: &PoolState, rollout: &Rollout) -> Vec<Member> {
+/// The surplus members that the pool could use again, the best first.
+fn rank_for_reuse(state: &PoolState) -> Vec<&SurplusMember> {
     let mut candidates: Vec<_> = state.surplus.iter().collect();
-    if state.list.is_some() {
-        // The marks are from before the pool had a list, which alone decides about its members now.
-        return candidates.iter().map(|it| it.member.clone()).collect();
-    }
     // The pool's owner has drained these on purpose, so they are not used again.
     candidates.retain(|surplus| !surplus.member.is_drained);
     candidates.sort_by_cached_key(|surplus| ReuseOrder {
@@ -202,6 +233,15 @@ fn members_to_reuse(state: &PoolState, rollout: &Rollout) -> Vec<Member> {
         ranked.sort_by_key(|(it, load)| (!it.is_usable, it.member.outdated.is_some(), *load));
         candidates = ranked.into_iter().map(|(surplus, _)| surplus).collect();
     }
+    candidates
+}
+
+/// The surplus members that save the pool a new instance.
+fn members_to_reuse(state: &PoolState, rollout: &Rollout) -> Vec<Member> {
+    if state.list.is_some() {
+        // The marks are from before the pool had a list, which alone decides about its members now.
+        return state.surplus.iter().map(|it| it.member.clone()).collect();
+    }
     let present = state.members.len() + state.expected;
     let missing = state.replicas.saturating_sub(present);
     // The number of members that could be replaced now: by the rollout, or because they fail.
@@ -214,7 +254,7 @@ fn members_to_reuse(state: &PoolState, rollout: &Rollout) -> Vec<Member> {
             .count(),
     };
     let mut reused = Vec::new();
-    for surplus in candidates {
+    for surplus in rank_for_reuse(state) {
         // This candidate is reused if fewer than `wanted` members have been chosen before it.
         let wanted = match surplus.member.outdated {
             // A spare member can also replace a failing one. The pool then has too many members,

@@ -451,35 +451,46 @@ fn a_pool_grows_for_cooldowns_only_while_an_autoscaler_can_add_members_for_them(
     assert!(grows(&world, at_maximum), "the last member is on its way");
 }
 
+/// Lets one random event happen. `number` is the pool's new size, or chooses a member. The kinds
+/// that share an arm make that event twice as likely.
+fn apply_random_event(world: &mut World, kind: i32, number: u8) {
+    let member = world.proxies.keys().cycle().nth(number.into()).cloned();
+    match (kind, member) {
+        (0 | 1, _) => world.pool.spec.replicas = number.into(),
+        (2, _) => world.api_lags = !world.api_lags,
+        (3, _) => world.api_is_down = !world.api_is_down,
+        (4 | 5, Some(name)) if world.grants(&name) => {
+            *world.leases.entry(name).or_default() += 1;
+        },
+        (6, Some(name)) => {
+            world.leases.insert(name, 0);
+        },
+        (7, Some(name)) => {
+            let is_healthy = number.is_multiple_of(2);
+            world.set_healthy(&name, is_healthy);
+        },
+        _ => {},
+    }
+}
+
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
-    /// Each event has a kind and a number. The kinds 0 and 1 scale the pool to that number, 2 lets the
-    /// lease API lag or catch up, and 3 stops or starts it. For the others the number chooses a member,
-    /// which gets a lease (4 and 5), loses its leases (6), or gets a probe result (7).
+    /// Each event is a kind and a number for `apply_random_event`.
     #[test]
     fn scaling_revokes_no_lease_buys_no_needless_member_and_leaves_no_idle_surplus(
         events in prop::collection::vec((0..8, 0..5_u8), 1..40),
     ) {
         let mut world = World::new(&[1, 1, 1]);
         for (kind, number) in events {
-            let created = world.created;
-            let members = world.proxies.len();
-            let name = world.proxies.keys().cycle().nth(number.into()).cloned();
-            match (kind, name) {
-                (0 | 1, _) => world.pool.spec.replicas = number.into(),
-                (2, _) => world.api_lags = !world.api_lags,
-                (3, _) => world.api_is_down = !world.api_is_down,
-                (4 | 5, Some(name)) if world.grants(&name) => *world.leases.entry(name).or_default() += 1,
-                (6, Some(name)) => drop(world.leases.insert(name, 0)),
-                (7, Some(name)) => world.set_healthy(&name, number % 2 == 0),
-                _ => {},
-            }
+            let created_before = world.created;
+            let members_before = world.proxies.len();
+            apply_random_event(&mut world, kind, number);
             world.wait(1_000);
             let replicas = usize::try_from(world.pool.spec.replicas).unwrap();
             prop_assert_eq!(&world.revoked, &[]);
             prop_assert_eq!(world.state().members.len(), replicas);
-            prop_assert_eq!(world.created - created, replicas.saturating_sub(members));
+            prop_assert_eq!(world.created - created_before, replicas.saturating_sub(members_before));
         }
         world.api_lags = false;
         world.api_is_down = false;

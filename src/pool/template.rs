@@ -133,12 +133,13 @@ impl Template {
     ) -> Option<MemberPatch> {
         let lacks_label = member.labels().get(names::LABEL_POOL) != Some(&self.pool);
         let recorded_price = member.annotations().get(names::ANNOTATION_PRICE_PER_HOUR);
-        let price = placement.map(|it| it.price_per_hour.as_ref());
-        let new_price = price.filter(|price| *price != recorded_price);
+        let price = placement.and_then(|it| it.price_per_hour.as_ref());
+        // A member whose placement is gone keeps the price that it has recorded.
+        let has_wrong_price = placement.is_some() && price != recorded_price;
         let non_blocking_owner = member
             .pool()
             .filter(|it| it.block_owner_deletion != Some(true));
-        if !lacks_label && new_price.is_none() && non_blocking_owner.is_none() {
+        if !lacks_label && !has_wrong_price && non_blocking_owner.is_none() {
             return patch;
         }
         let mut patch = patch.unwrap_or_else(|| {
@@ -153,7 +154,8 @@ impl Template {
         if lacks_label {
             metadata["labels"][names::LABEL_POOL] = json!(self.pool);
         }
-        if let Some(price) = new_price {
+        if has_wrong_price {
+            // Without a price, this writes null, which removes the annotation.
             metadata["annotations"][names::ANNOTATION_PRICE_PER_HOUR] = json!(price);
         }
         if let Some(pool) = non_blocking_owner {
