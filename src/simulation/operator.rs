@@ -49,13 +49,18 @@ pub(super) struct Process {
     pub started: Duration,
     /// How long the operator stays down. It is set from a kill until the next start.
     down_for: Option<Duration>,
-    /// The number of writes after which the operator is killed, and how long the operator then stays down.
-    planned_kill: Option<(u32, Duration)>,
+    planned_kill: Option<PlannedKill>,
     /// For each kind, the changes that its watch has not delivered yet, each with the time of its arrival.
     watches: BTreeMap<Kind, VecDeque<(Duration, Write)>>,
     lags: BTreeMap<Kind, Lag>,
     /// Tells the operator of a new change or a kill.
     wake: Arc<Notify>,
+}
+
+/// A kill that happens after some further writes of the operator.
+struct PlannedKill {
+    writes_left: u32,
+    down_for: Duration,
 }
 
 /// A time in which the watch of one kind delivers its changes late.
@@ -67,20 +72,24 @@ struct Lag {
 impl Process {
     /// Plans a kill after this number of further writes. With 0, it happens at once.
     pub(super) fn plan_kill(&mut self, after_writes: u32, down_for: Duration) {
-        // The extra write is counted at once, which triggers the kill if `after_writes` is 0.
-        self.planned_kill = Some((after_writes + 1, down_for));
-        self.count_write();
+        self.planned_kill = Some(PlannedKill {
+            writes_left: after_writes,
+            down_for,
+        });
+        self.kill_if_due();
     }
 
     /// Counts a write to Kubernetes or to the cloud. If the process is killed now, it does not get the answer.
     pub(super) fn count_write(&mut self) {
-        let Some((writes, down_for)) = self.planned_kill.take() else {
-            return;
-        };
-        if writes > 1 {
-            self.planned_kill = Some((writes - 1, down_for));
-        } else {
-            self.down_for = Some(down_for);
+        if let Some(kill) = &mut self.planned_kill {
+            kill.writes_left -= 1;
+        }
+        self.kill_if_due();
+    }
+
+    fn kill_if_due(&mut self) {
+        if let Some(kill) = self.planned_kill.take_if(|kill| kill.writes_left == 0) {
+            self.down_for = Some(kill.down_for);
             self.wake.notify_one();
         }
     }
@@ -250,13 +259,7 @@ impl Operator {
                 self.receive_change(write.object(), write.after.is_some());
             }
             self.start_due_passes(now);
-            let idle = self
-                .queue
-                .iter()
-                .filter(|(key, _)| !self.running.contains(key));
-            let arrival = self.world.lock().process.next_arrival();
-            let next = idle.map(|(_, due)| *due).chain(arrival).min();
-            let pause = next.map_or(Duration::from_hours(1), |next| next.saturating_sub(now));
+            let pause = self.until_next_work(now);
             tokio::select! {
                 biased;
                 Some(done) = self.passes.join_next() => {
@@ -271,6 +274,20 @@ impl Operator {
                 () = wake.notified() => {},
                 () = self.clock.sleep(pause) => {},
             }
+        }
+    }
+
+    /// The time until the next pass is due or the next change arrives. Without either, it is an hour.
+    fn until_next_work(&self, now: Duration) -> Duration {
+        let due_times = self
+            .queue
+            .iter()
+            .filter(|(key, _)| !self.running.contains(key))
+            .map(|(_, due)| *due);
+        let arrival = self.world.lock().process.next_arrival();
+        match due_times.chain(arrival).min() {
+            Some(next) => next.saturating_sub(now),
+            None => Duration::from_hours(1),
         }
     }
 

@@ -88,25 +88,17 @@ fn check_proxy(
 ) -> Result<(), Breach> {
     let now = world.now();
     if let Some(proxy) = after {
-        let record = world.judge.of_mut(proxy);
-        record.drain_began = proxy
-            .is_marked_for_drain()
-            .then(|| record.drain_began.unwrap_or(now));
-        record.paused_since = proxy
-            .spec
-            .paused
-            .then(|| record.paused_since.unwrap_or(now));
-        if is_active(proxy) {
-            record.is_removed_by_pool = false;
-        }
+        record_state(world, proxy);
     }
     let Some(before) = before else {
         return check_new_proxy(world, after.unwrap());
     };
     if author == Author::Operator && !is_deleted(before) {
-        if after.is_none_or(|it| is_deleted(it)) {
+        let deletes_it = after.is_none_or(|it| is_deleted(it));
+        let marks_it_as_surplus = after.is_some_and(|it| it.is_surplus()) && !before.is_surplus();
+        if deletes_it {
             check_member_deletion(world, before)?;
-        } else if after.is_some_and(|it| it.is_surplus()) && !before.is_surplus() {
+        } else if marks_it_as_surplus {
             check_shrinking(world, before)?;
         }
     }
@@ -115,6 +107,25 @@ fn check_proxy(
         check_end_of_proxy(world, before)?;
     }
     Ok(())
+}
+
+/// Records since when a Proxy is drained or paused, and that its pool has taken it back.
+fn record_state(world: &mut World, proxy: &Proxy) {
+    let now = world.now();
+    let record = world.judge.of_mut(proxy);
+    if proxy.is_marked_for_drain() {
+        record.drain_began.get_or_insert(now);
+    } else {
+        record.drain_began = None;
+    }
+    if proxy.spec.paused {
+        record.paused_since.get_or_insert(now);
+    } else {
+        record.paused_since = None;
+    }
+    if is_active(proxy) {
+        record.is_removed_by_pool = false;
+    }
 }
 
 /// What the cache showed when the pool's latest reconciliation began.
@@ -141,36 +152,50 @@ fn check_new_proxy(world: &mut World, member: &Arc<Proxy>) -> Result<(), Breach>
         .map(|price| price..=price);
     spec::update_records(world);
     paid_time::check_purchase(world)?;
-    let View { members, .. } = view(world);
-    let is_unseen = |it: &&Arc<Proxy>| members.iter().all(|seen| seen.uid() != it.uid());
-    let active = staying(world).count()
-        + world
-            .members()
-            .filter(is_unseen)
-            .filter(|it| is_active(it))
-            .count();
+    check_surge(world, &pool)?;
+    world.judge.last_member_change = world.now();
+    check_rate_of_creates(world)?;
+    check_limits(world, &pool)
+}
+
+/// Checks that the pool has no more members than `replicas` and `maxSurge` allow. Members count as
+/// the pool has seen them, and those that it has created since are added.
+fn check_surge(world: &World, pool: &ProxyPool) -> Result<(), Breach> {
+    let seen = &view(world).members;
+    let unseen = world
+        .members()
+        .filter(|member| seen.iter().all(|it| it.uid() != member.uid()))
+        .filter(|member| is_active(member));
+    let active = staying(world).count() + unseen.count();
     require(
-        active <= spec::replicas(&pool) + spec::max_surge(&pool),
+        active <= spec::replicas(pool) + spec::max_surge(pool),
         Promise::LimitsHold,
         || format!("the pool has {active} members, which is more than maxSurge allows"),
-    )?;
-    world.judge.last_member_change = world.now();
+    )
+}
+
+/// Checks that the pool does not create members in a loop.
+fn check_rate_of_creates(world: &World) -> Result<(), Breach> {
     let records = world.judge.records.values();
     let recent = records.filter(|it| world.now() < it.created + Duration::from_mins(1));
     require(
         recent.count() <= MAX_NEW_MEMBERS,
         Promise::NothingIsReplacedUnasked,
         || "the pool keeps exchanging its members".into(),
-    )?;
+    )
+}
+
+/// Checks `limits.replicas` and `limits.pricePerHour`.
+fn check_limits(world: &World, pool: &ProxyPool) -> Result<(), Breach> {
     let members = world.members().count();
     require(
-        spec::replica_limit(&pool).is_none_or(|limit| members <= limit),
+        spec::replica_limit(pool).is_none_or(|limit| members <= limit),
         Promise::LimitsHold,
         || format!("the pool has {members} members"),
     )?;
-    let cost = *spec::cost(world, &pool, world.members()).start();
+    let cost = *spec::cost(world, pool, world.members()).start();
     require(
-        spec::price_limit(&pool).is_none_or(|limit| cost <= limit),
+        spec::price_limit(pool).is_none_or(|limit| cost <= limit),
         Promise::LimitsHold,
         || format!("the members cost {cost} cents"),
     )
@@ -182,9 +207,11 @@ pub(in crate::simulation) fn check_new_machine(world: &mut World, request: &Inst
     let now = world.now();
     // Only members ask for a zone. The Proxy without a pool does not.
     let is_of_pool = |request: &InstanceRequest| request.placement.zone.is_some();
-    let is_known = now > world.judge.last_event + LONGEST_LAG;
-    let limit = world.pool().and_then(|it| spec::create_limit(it));
-    let Some(limit) = limit.filter(|_| is_known && is_of_pool(request)) else {
+    let has_seen_limit = now > world.judge.last_event + LONGEST_LAG;
+    if !has_seen_limit || !is_of_pool(request) {
+        return;
+    }
+    let Some(limit) = world.pool().and_then(|it| spec::create_limit(it)) else {
         return;
     };
     let since = world
@@ -234,7 +261,7 @@ fn check_member_deletion(world: &mut World, member: &Arc<Proxy>) -> Result<(), B
         check_order(world, member)?;
     }
     let min_ready = view(world).pool.spec.strategy.min_ready_seconds;
-    check_enough_ready(world, member, min_ready)
+    record_and_check_removal(world, member, min_ready)
 }
 
 /// The members that counted towards `replicas` in the pool's view, without those that it has removed since.
@@ -302,25 +329,26 @@ fn check_shrinking(world: &mut World, member: &Arc<Proxy>) -> Result<(), Breach>
         },
     )?;
     let min_ready_seconds = 0;
-    check_enough_ready(world, member, min_ready_seconds)
+    record_and_check_removal(world, member, min_ready_seconds)
 }
 
 /// Records that the pool removes a member, and checks that enough others are ready. The pool need
 /// not make up for a member that the owner has drained or paused, nor for a *bystander*, which
 /// fails although this update has neither created it nor has to replace it.
-fn check_enough_ready(
+fn record_and_check_removal(
     world: &mut World,
     removed: &Proxy,
     min_ready_seconds: u32,
 ) -> Result<(), Breach> {
     let ready_by = world.clock.now() - Duration::from_secs(min_ready_seconds.into());
-    let is_ready = |member: &Proxy| {
+    let is_available = |member: &Proxy| {
         is_ready(member) && member.condition(c::READY).unwrap().last_transition_time.0 <= ready_by
     };
+    // This comes before the removal is recorded, which takes the member out of `staying`.
     let was_ready =
-        staying(world).any(|it| it.uid() == removed.uid() && is_ready(it) && !it.spec.drain);
+        staying(world).any(|it| it.uid() == removed.uid() && is_available(it) && !it.spec.drain);
     world.judge.of_mut(removed).is_removed_by_pool = true;
-    let View { pool, members } = view(world);
+
     let update_began = world
         .judge
         .of(removed)
@@ -330,22 +358,10 @@ fn check_enough_ready(
         let record = world.judge.of(member);
         let is_bystander = record.due_since.is_none() && record.created <= update_began;
         let is_set_aside = member.spec.drain || member.spec.paused;
-        is_ready(member) || is_set_aside || is_bystander
+        is_available(member) || is_set_aside || is_bystander
     };
     let left = staying(world).filter(counts_as_ready).count();
-    // The pool's target size is `replicas`, or less if the limits do not allow that many.
-    let members: Vec<_> = members.iter().collect();
-    let allowances =
-        spec::open_placements(pool).map(|it| spec::allowance(world, pool, &members, it));
-    let present = members.iter().filter(|it| !it.is_surplus()).count();
-    let size = spec::replicas(pool).min(present.saturating_add(allowances.min().unwrap_or(0)));
-    // An update without room for a further member may delete one first.
-    let unavailable = if world.judge.has_lacked_room {
-        spec::max_unavailable(pool).max(1)
-    } else {
-        spec::max_unavailable(pool)
-    };
-    let floor = size.saturating_sub(unavailable);
+    let floor = fewest_ready_members(world);
     require(
         !was_ready || left >= floor,
         Promise::EnoughMembersServe,
@@ -356,6 +372,25 @@ fn check_enough_ready(
             )
         },
     )
+}
+
+/// How many members have to stay ready: the pool's target size, less `maxUnavailable`.
+fn fewest_ready_members(world: &World) -> usize {
+    let pool = &view(world).pool;
+    let members: Vec<_> = view(world).members.iter().collect();
+    // The pool's target size is `replicas`, or less if the limits do not allow that many.
+    let allowances =
+        spec::open_placements(pool).map(|it| spec::allowance(world, pool, &members, it));
+    let room = allowances.min().unwrap_or(0);
+    let present = members.iter().filter(|it| !it.is_surplus()).count();
+    let size = spec::replicas(pool).min(present.saturating_add(room));
+    // An update without room for a further member may delete one first.
+    let unavailable = if world.judge.has_lacked_room {
+        spec::max_unavailable(pool).max(1)
+    } else {
+        spec::max_unavailable(pool)
+    };
+    size.saturating_sub(unavailable)
 }
 
 /// Checks that a Proxy that is gone leaves neither a lease nor, unless it was abandoned, a machine.

@@ -3,8 +3,7 @@
 //! time since the last one.
 //!
 //! A *gap* is a difference between the pool and its spec, such as a missing member. The pool has to
-//! close it within a deadline, unless it has an *excuse*, such as a pause or a limit. An excuse is
-//! a list of words, of which the pool's status must have one.
+//! close it within a deadline, unless it has an [`Excuse`], such as a pause or a limit.
 //!
 //! A member *serves* if it is ready and its machine works, and is *due* if it has to be replaced.
 //! The operator is *hindered* while it is down or its watches lag. A *history* is one run of the
@@ -94,11 +93,14 @@ fn run_clock(clock: &mut Duration, lasts: bool, step: Duration) -> Duration {
     *clock
 }
 
+/// Why the pool cannot close a gap until somebody acts. It is a list of words, such as the names of
+/// paused members, and the pool's status must have at least one of them.
+type Excuse = Vec<String>;
+
 /// A difference between the pool and its spec.
 struct Gap {
     what: String,
-    /// Why the pool cannot close it until somebody acts. The status must have one of these words.
-    excuse: Option<Vec<String>>,
+    excuse: Option<Excuse>,
 }
 
 /// Runs all checks of this file, and returns the verdict on the history so far.
@@ -121,15 +123,7 @@ fn run_checks(world: &mut World) -> Result<bool, Breach> {
     let step = now.saturating_sub(world.judge.clocks.last_check);
     world.judge.clocks.last_check = now;
     spec::update_records(world);
-    let is_hindered = world.process.is_hindered(now);
-    let times_since_put = world
-        .judge
-        .records
-        .values_mut()
-        .filter_map(|it| it.time_since_put.as_mut());
-    for time in times_since_put {
-        run_clock(time, !is_hindered, step);
-    }
+    run_clocks_of_puts(world, step);
     let pool = world.live_pool();
     check_stored_passwords(world, step)?;
     let mut gaps = gaps_of_deletions(world);
@@ -140,41 +134,72 @@ fn run_checks(world: &mut World) -> Result<bool, Breach> {
         check_overdue_passwords(world, pool, step)?;
         paid_time::check_idle_hours(world)?;
     }
-    let is_delayed = is_hindered || is_delayed(world, pool.as_deref());
-    let counted_time = if is_delayed { Duration::ZERO } else { step };
+    let has_to_wait = world.process.is_hindered(now) || is_delayed(world, pool.as_deref());
+    let counted_time = if has_to_wait { Duration::ZERO } else { step };
     check_deadlines(world, &gaps, counted_time)?;
 
-    let gaps_before = std::mem::replace(&mut world.judge.clocks.gap_count, gaps.len());
-    let has_new_gap = gaps.len() > gaps_before;
-    let has_nothing_to_do =
-        !is_delayed && !has_new_gap && gaps.iter().all(|it| it.excuse.is_some());
-    let idle_for = run_clock(
-        &mut world.judge.clocks.nothing_to_do,
-        has_nothing_to_do,
-        step,
-    );
+    let idle_for = run_idle_clock(&mut world.judge.clocks, &gaps, has_to_wait, step);
     // The pool now and then replaces a member that gets no machine with one in another placement,
     // and the status needs a moment to name the new member.
     let is_settled = idle_for >= SETTLE_TIME && now > world.judge.last_member_change + LONGEST_LAG;
-    if let Some(pool) = pool.as_deref().filter(|_| is_settled) {
+    if is_settled && let Some(pool) = &pool {
         check_settled_pool(world, pool, &gaps)?;
     }
-    let since_last_event = now.saturating_sub(world.judge.last_event);
     require(
-        since_last_event < LONGEST_HISTORY,
+        time_since_last_event(world) < LONGEST_HISTORY,
         Promise::ReachesItsSpec,
         || "the pool never comes to rest".into(),
     )?;
-    let has_abandoned = world.judge.records.values().any(|it| it.is_abandoned);
-    let mut open_gaps = world.judge.clocks.gaps.values();
-    let is_done = if pool.is_some_and(|it| spec::keeps_rolling(&it)) {
-        since_last_event >= ROLLING_TIME && open_gaps.all(|time| *time < TIME_PER_POOL)
+
+    let never_settles = pool.is_some_and(|it| spec::keeps_rolling(&it));
+    let is_done = if never_settles {
+        has_rolled_long_enough(world)
     } else {
         is_settled
     };
-    let may_collect = has_abandoned && since_last_event < COLLECTOR_TIME;
-    let has_later_deletion = may_collect || paid_time::has_idle_member(world);
-    Ok(world.judge.is_history_over && is_done && !has_later_deletion)
+    Ok(world.judge.is_history_over && is_done && !awaits_later_deletion(world))
+}
+
+fn time_since_last_event(world: &World) -> Duration {
+    world.now().saturating_sub(world.judge.last_event)
+}
+
+/// Advances the time that the operator has had to restore each finalizer that a PUT has removed.
+fn run_clocks_of_puts(world: &mut World, step: Duration) {
+    let is_hindered = world.process.is_hindered(world.now());
+    for record in world.judge.records.values_mut() {
+        if let Some(time) = &mut record.time_since_put {
+            run_clock(time, !is_hindered, step);
+        }
+    }
+}
+
+/// Advances the time for which the pool has had nothing to do, and returns it.
+fn run_idle_clock(
+    clocks: &mut Clocks,
+    gaps: &[Gap],
+    has_to_wait: bool,
+    step: Duration,
+) -> Duration {
+    let has_new_gap = gaps.len() > clocks.gap_count;
+    clocks.gap_count = gaps.len();
+    let are_all_excused = gaps.iter().all(|it| it.excuse.is_some());
+    let has_nothing_to_do = !has_to_wait && !has_new_gap && are_all_excused;
+    run_clock(&mut clocks.nothing_to_do, has_nothing_to_do, step)
+}
+
+/// Whether a pool whose members keep falling due has been watched for long enough, and has no old gap.
+fn has_rolled_long_enough(world: &World) -> bool {
+    let mut gap_times = world.judge.clocks.gaps.values();
+    time_since_last_event(world) >= ROLLING_TIME && gap_times.all(|time| *time < TIME_PER_POOL)
+}
+
+/// Whether a machine could still be deleted much later: an abandoned one by the garbage collector,
+/// which would be a breach, or an idle one at the end of its paid hour.
+fn awaits_later_deletion(world: &World) -> bool {
+    let has_abandoned = world.judge.records.values().any(|it| it.is_abandoned);
+    let may_collect = has_abandoned && time_since_last_event(world) < COLLECTOR_TIME;
+    may_collect || paid_time::has_idle_member(world)
 }
 
 /// Checks that no gap without an excuse lasts too long.
@@ -197,32 +222,41 @@ fn is_delayed(world: &World, pool: Option<&ProxyPool>) -> bool {
     let now = world.now();
     let is_draining =
         |proxy: &Arc<Proxy>| proxy.is_marked_for_drain() && world.leases_on(proxy) > 0;
-    // Whether a Proxy's machine does not serve, and the operator still has time to replace it.
-    let may_recover = |proxy: &Arc<Proxy>| {
-        let Some(machine) = world.machine_of(proxy).filter(|it| !it.serves(now)) else {
-            return false;
-        };
-        let earlier = world
-            .cloud
-            .machines
-            .iter()
-            .filter(|it| it.proxy_uid() == machine.proxy_uid());
-        let backoff = if earlier.count() > 1 {
-            LONGEST_BACKOFF
-        } else {
-            Duration::ZERO
-        };
-        let since = if machine.serves_until <= now {
-            machine.serves_until
-        } else {
-            machine.created
-        };
-        now < since + TIME_TO_GIVE_UP + backoff
-    };
     let outage_ends = world.cloud.outage_ends;
-    let waits_for_proxy = world.proxies().any(|it| is_draining(it) || may_recover(it));
+    let waits_for_proxy = world
+        .proxies()
+        .any(|it| is_draining(it) || may_recover(world, it));
     let waits_for_cloud = outage_ends.is_some_and(|end| now < end + TIME_TO_CALL_AGAIN);
     waits_for_proxy || waits_for_cloud || pool.is_some_and(|it| is_out_of_creates(world, it))
+}
+
+/// Whether a Proxy's machine does not serve, and the operator still has time to replace it.
+fn may_recover(world: &World, proxy: &Proxy) -> bool {
+    let now = world.now();
+    let Some(machine) = world.machine_of(proxy) else {
+        return false;
+    };
+    if machine.serves(now) {
+        return false;
+    }
+    let backoff = if count_machines_ever(world, proxy) > 1 {
+        LONGEST_BACKOFF
+    } else {
+        Duration::ZERO
+    };
+    let failing_since = if machine.serves_until <= now {
+        machine.serves_until
+    } else {
+        machine.created
+    };
+    now < failing_since + TIME_TO_GIVE_UP + backoff
+}
+
+/// How many machines a Proxy has had, including its present one.
+fn count_machines_ever(world: &World, proxy: &Proxy) -> usize {
+    let uid = proxy.metadata.uid.as_deref();
+    let machines = world.cloud.machines.iter();
+    machines.filter(|it| Some(it.proxy_uid()) == uid).count()
 }
 
 /// Whether a member waits for a machine because `limits.createsPerHour` is used up.
@@ -258,7 +292,7 @@ fn paused_names(world: &World) -> Vec<String> {
     paused.map(|it| it.name_any()).collect()
 }
 
-fn words(word: &str) -> Vec<String> {
+fn words(word: &str) -> Excuse {
     vec![word.to_owned()]
 }
 
@@ -293,45 +327,68 @@ impl<'a> GapFinder<'a> {
 
     fn gaps(&self) -> Vec<Gap> {
         let mut gaps = Vec::new();
-        let mut add = |what: String, excuse| gaps.push(Gap { what, excuse });
+        gaps.extend(self.gap_in_size());
+        for member in self.members.iter().filter(|it| !is_deleted(it)) {
+            gaps.extend(self.gap_of_member(member));
+        }
+        gaps
+    }
+
+    /// The gap if the pool has too few members, or too many without an update that explains it.
+    fn gap_in_size(&self) -> Option<Gap> {
         let active = self.active().count();
         let replicas = spec::replicas(self.pool);
         let is_rolling = self.active().any(|it| self.is_due(it) && !it.spec.paused);
         if active < replicas {
-            let excuse = self
-                .excuse_for_missing_member()
-                .or_else(|| self.excuse_for_stalled_update().filter(|_| is_rolling));
-            add("members are missing".into(), excuse);
-        } else if active > replicas && !is_rolling {
-            let are_all_paused = self.active().all(|it| it.spec.paused);
-            add(
-                "there are too many members".into(),
-                are_all_paused.then(|| paused_names(self.world)),
-            );
-        }
-        for member in self.members.iter().filter(|it| !is_deleted(it)) {
-            let name = member.name_any();
-            let paused = member.spec.paused.then(|| paused_names(self.world));
-            if member.is_surplus() {
-                let surplus = self.members.iter().filter(|it| it.is_surplus());
-                let is_leased = self.world.leases_on(member) > 0
-                    && self.pool.spec.surplus_timeout_seconds.is_none();
-                let may_stay = is_leased || paid_time::may_stay(self.world, member);
-                let names = may_stay.then(|| surplus.map(|it| it.name_any()).collect());
-                add(format!("{name} is surplus"), paused.or(names));
-            } else if self.is_due(member) {
-                add(
-                    format!("{name} is not replaced"),
-                    paused.or_else(|| self.excuse_for_stalled_update()),
-                );
-            } else if !self.serves(member) {
-                add(
-                    format!("{name} does not serve"),
-                    self.excuse_for_not_serving(member),
-                );
+            let mut excuse = self.excuse_for_missing_member();
+            if excuse.is_none() && is_rolling {
+                excuse = self.excuse_for_stalled_update();
             }
+            let what = "members are missing".to_owned();
+            return Some(Gap { what, excuse });
         }
-        gaps
+        if active > replicas && !is_rolling {
+            let are_all_paused = self.active().all(|it| it.spec.paused);
+            let excuse = are_all_paused.then(|| paused_names(self.world));
+            let what = "there are too many members".to_owned();
+            return Some(Gap { what, excuse });
+        }
+        None
+    }
+
+    /// The gap if this member should be gone, or does not serve.
+    fn gap_of_member(&self, member: &Proxy) -> Option<Gap> {
+        let name = member.name_any();
+        let pause = member.spec.paused.then(|| paused_names(self.world));
+        if member.is_surplus() {
+            Some(Gap {
+                what: format!("{name} is surplus"),
+                excuse: pause.or_else(|| self.excuse_for_surplus(member)),
+            })
+        } else if self.is_due(member) {
+            Some(Gap {
+                what: format!("{name} is not replaced"),
+                excuse: pause.or_else(|| self.excuse_for_stalled_update()),
+            })
+        } else if self.serves(member) {
+            None
+        } else {
+            Some(Gap {
+                what: format!("{name} does not serve"),
+                excuse: self.excuse_for_not_serving(member),
+            })
+        }
+    }
+
+    /// Why a surplus member stays: it has leases that no timeout ends, or it is paid for.
+    fn excuse_for_surplus(&self, member: &Proxy) -> Option<Excuse> {
+        let has_timeout = self.pool.spec.surplus_timeout_seconds.is_some();
+        let waits_for_leases = self.world.leases_on(member) > 0 && !has_timeout;
+        if !waits_for_leases && !paid_time::may_stay(self.world, member) {
+            return None;
+        }
+        let surplus = self.members.iter().filter(|it| it.is_surplus());
+        Some(surplus.map(|it| it.name_any()).collect())
     }
 
     /// The placements in which the limits allow one more member, if this one leaves.
@@ -357,7 +414,7 @@ impl<'a> GapFinder<'a> {
     }
 
     /// The pause that keeps the pool from creating members, if there is one.
-    fn excuse_for_pause(&self) -> Option<Vec<String>> {
+    fn excuse_for_pause(&self) -> Option<Excuse> {
         if spec::open_placements(self.pool).next().is_none() {
             return Some(words("paused"));
         }
@@ -369,7 +426,7 @@ impl<'a> GapFinder<'a> {
     }
 
     /// Why the pool cannot create a member.
-    fn excuse_for_missing_member(&self) -> Option<Vec<String>> {
+    fn excuse_for_missing_member(&self) -> Option<Excuse> {
         if let Some(excuse) = self.excuse_for_pause() {
             return Some(excuse);
         }
@@ -380,7 +437,7 @@ impl<'a> GapFinder<'a> {
     }
 
     /// Why the pool cannot replace its members. If there are several reasons, the status may name any of them.
-    fn excuse_for_stalled_update(&self) -> Option<Vec<String>> {
+    fn excuse_for_stalled_update(&self) -> Option<Excuse> {
         let mut unready = self
             .active()
             .filter(|it| !self.serves(it) && !it.spec.drain && !it.spec.paused);
@@ -392,38 +449,53 @@ impl<'a> GapFinder<'a> {
             || due.any(|it| self.allowed_placements(Some(it)).is_empty());
         // A failing member counts against the limits, so the status may name a limit instead of that member.
         let limited = (is_limited || failing.is_some()).then(|| words("limits."));
-        let excuses = [self.excuse_for_pause(), failing, limited]
+        let excuses: Vec<Excuse> = [self.excuse_for_pause(), failing, limited]
             .into_iter()
-            .flatten();
-        excuses.reduce(|all, more| [all, more].concat())
+            .flatten()
+            .collect();
+        if excuses.is_empty() {
+            return None;
+        }
+        Some(excuses.concat())
     }
 
     /// Why a member does not serve, if the pool can do nothing about it.
-    fn excuse_for_not_serving(&self, member: &Proxy) -> Option<Vec<String>> {
+    fn excuse_for_not_serving(&self, member: &Proxy) -> Option<Excuse> {
         let world = self.world;
         let is_excused = if member.spec.paused || member.spec.drain {
             true
         } else if world.machine_of(member).is_none() {
-            let has_room_here = world.cloud.refusal(spec::place_of_member(member)).is_none();
-            !has_room_here
-                && !self
-                    .allowed_placements(Some(member))
-                    .iter()
-                    .any(|it| self.has_room(it))
+            !self.has_room_anywhere(member)
         } else {
-            // If more than a fifth of the machines fail, and more than one, the operator replaces
-            // none, because the cause is probably elsewhere.
-            let live = self.members.iter().filter(|it| !is_deleted(it));
-            let has_failed = |it: &&&Arc<Proxy>| {
-                let mut machines = world.cloud.machines.iter();
-                !world.has_serving_machine(it)
-                    && machines
-                        .any(|machine| Some(machine.proxy_uid()) == it.metadata.uid.as_deref())
-            };
-            let are_too_many = live.clone().filter(has_failed).count() > (live.count() / 5).max(1);
-            are_too_many || world.secret_text(CLOUD_INIT, "cloud-init").contains(BROKEN)
+            let is_cloud_init_broken = world.secret_text(CLOUD_INIT, "cloud-init").contains(BROKEN);
+            self.have_too_many_failed() || is_cloud_init_broken
         };
         is_excused.then(|| self.unready_names())
+    }
+
+    /// Whether the cloud would give this member a machine, in its own place or in one that the limits allow.
+    fn has_room_anywhere(&self, member: &Proxy) -> bool {
+        let own_place = spec::place_of_member(member);
+        if self.world.cloud.refusal(own_place).is_none() {
+            return true;
+        }
+        let allowed = self.allowed_placements(Some(member));
+        allowed.iter().any(|it| self.has_room(it))
+    }
+
+    /// Whether more than a fifth of the machines fail, and more than one. The operator then
+    /// replaces none, because the cause is probably elsewhere.
+    fn have_too_many_failed(&self) -> bool {
+        let mut live: usize = 0;
+        let mut failed: usize = 0;
+        for member in self.members.iter().filter(|it| !is_deleted(it)) {
+            live += 1;
+            let has_had_machine = count_machines_ever(self.world, member) > 0;
+            if has_had_machine && !self.world.has_serving_machine(member) {
+                failed += 1;
+            }
+        }
+        failed > (live / 5).max(1)
     }
 
     /// A member that has no machine, although a placement that has not failed lately has room for it.
@@ -442,12 +514,10 @@ impl<'a> GapFinder<'a> {
 /// Checks that a member without a machine soon moves to a placement that has room.
 fn check_placements(world: &mut World, pool: &ProxyPool, step: Duration) -> Result<(), Breach> {
     let is_free = !world.process.is_hindered(world.now()) && !is_out_of_creates(world, pool);
-    let waiting = GapFinder::new(world, pool)
-        .waiting_beside_room()
-        .filter(|_| is_free);
+    let waiting = GapFinder::new(world, pool).waiting_beside_room();
     let time = run_clock(
         &mut world.judge.clocks.waiting_beside_room,
-        waiting.is_some(),
+        is_free && waiting.is_some(),
         step,
     );
     require(
@@ -542,6 +612,17 @@ fn check_stored_passwords(world: &mut World, step: Duration) -> Result<(), Breac
 
 /// Checks a pool that has had nothing to do for [`SETTLE_TIME`].
 fn check_settled_pool(world: &World, pool: &ProxyPool, gaps: &[Gap]) -> Result<(), Breach> {
+    check_shown_excuses(pool, gaps)?;
+    check_shown_requests(world, pool)?;
+    check_shown_price(world, pool)?;
+    if gaps.is_empty() {
+        check_pool_at_rest(world, pool)?;
+    }
+    Ok(())
+}
+
+/// Checks that the status gives the excuse for each gap.
+fn check_shown_excuses(pool: &ProxyPool, gaps: &[Gap]) -> Result<(), Breach> {
     let status = pool.status.as_ref().unwrap();
     let says = |word: &String| status.conditions.iter().any(|it| it.message.contains(word));
     for Gap { what, excuse } in gaps {
@@ -551,6 +632,12 @@ fn check_settled_pool(world: &World, pool: &ProxyPool, gaps: &[Gap]) -> Result<(
             || format!("{what}, and the status has none of the words {excuse:?}"),
         )?;
     }
+    Ok(())
+}
+
+/// Checks that the status says how many members each request still has to replace.
+fn check_shown_requests(world: &World, pool: &ProxyPool) -> Result<(), Breach> {
+    let status = pool.status.as_ref().unwrap();
     for request in &pool.spec.replace_requests {
         let selected = world
             .members()
@@ -571,16 +658,23 @@ fn check_settled_pool(world: &World, pool: &ProxyPool, gaps: &[Gap]) -> Result<(
             },
         )?;
     }
+    Ok(())
+}
+
+/// Checks that the status says what the members cost.
+fn check_shown_price(world: &World, pool: &ProxyPool) -> Result<(), Breach> {
+    let status = pool.status.as_ref().unwrap();
     let cost = spec::cost(world, pool, world.members());
     let shown = status.price_per_hour.as_deref().map_or(0, spec::cents);
     require(
         cost.contains(&shown),
         Promise::MachinesKeepTheirPrice,
         || format!("the members cost {cost:?} cents, and the status says {shown}"),
-    )?;
-    if !gaps.is_empty() {
-        return Ok(());
-    }
+    )
+}
+
+/// Checks that a pool without gaps has stopped writing, and has an even spread.
+fn check_pool_at_rest(world: &World, pool: &ProxyPool) -> Result<(), Breach> {
     let is_quiet = world.judge.last_write + NOTICE_TIME < world.now();
     // The advice for an uneven spread changes once more, when the pool stops avoiding a placement.
     let may_avoid = spec::open_placements(pool).any(|it| spec::has_refused_lately(world, it));

@@ -118,15 +118,15 @@ pub(super) fn allowance(
     placement: &PoolPlacement,
 ) -> usize {
     let spent = *cost(world, pool, members.iter().copied()).end();
-    let affordable = price_limit(pool)
-        .map(|limit| limit.saturating_sub(spent) / price_of(placement))
-        .map(|it| it.try_into().unwrap());
-    let allowed = replica_limit(pool).map(|limit| limit.saturating_sub(members.len()));
-    affordable
-        .into_iter()
-        .chain(allowed)
-        .min()
-        .unwrap_or(usize::MAX)
+    let by_price = match price_limit(pool) {
+        Some(limit) => usize::try_from(limit.saturating_sub(spent) / price_of(placement)).unwrap(),
+        None => usize::MAX,
+    };
+    let by_replicas = match replica_limit(pool) {
+        Some(limit) => limit.saturating_sub(members.len()),
+        None => usize::MAX,
+    };
+    by_price.min(by_replicas)
 }
 
 /// Whether the owner has set a limit below what the pool has.
@@ -273,60 +273,97 @@ pub(super) fn update_records(world: &mut World) {
     let Some(pool) = world.pool().cloned() else {
         return;
     };
-    let now = world.now();
     let members: Vec<_> = world.members().cloned().collect();
     for member in &members {
-        let Due {
-            is_replaceable,
-            is_due,
-        } = compute_due(world, &pool, member);
-        // An operator that is hindered has not seen yet that a reason has ended.
-        let is_hindered = world.process.is_hindered(now);
-        let record = world.judge.of_mut(member);
-        if is_replaceable || (is_hindered && record.last_replaceable.is_some()) {
-            record.last_replaceable = Some(now);
-            record.replaceable_since.get_or_insert(now);
-        }
-        record.due_since = is_due.then(|| record.due_since.unwrap_or(now));
-        if let Some(price) = placement_of(&pool, member).map(price_of) {
-            let known = record.prices.clone().unwrap_or(price..=price);
-            record.prices = Some(price.min(*known.start())..=price.max(*known.end()));
-        }
+        update_due_times(world, &pool, member);
+        update_prices(world, &pool, member);
     }
     paid_time::update_records(world, &pool);
-    let members: Vec<_> = members.iter().collect();
-    update_excuses(world, &pool, &members);
+    update_lack_of_room(world, &pool);
+    update_excuse_for_uneven_spread(world, &pool);
 }
 
-/// Notes whether the present update lacks room for a further member, and whether something explains
-/// an uneven spread.
-fn update_excuses(world: &mut World, pool: &ProxyPool, members: &[&Arc<Proxy>]) {
+/// Records since when the pool may replace a member, and since when it has to.
+fn update_due_times(world: &mut World, pool: &ProxyPool, member: &Proxy) {
     let now = world.now();
-    let is_rolling = members
-        .iter()
+    let due = compute_due(world, pool, member);
+    let is_hindered = world.process.is_hindered(now);
+    let record = world.judge.of_mut(member);
+    // An operator that is hindered has not seen yet that a reason has ended.
+    let may_seem_replaceable = is_hindered && record.last_replaceable.is_some();
+    if due.is_replaceable || may_seem_replaceable {
+        record.last_replaceable = Some(now);
+        record.replaceable_since.get_or_insert(now);
+    }
+    if due.is_due {
+        record.due_since.get_or_insert(now);
+    } else {
+        record.due_since = None;
+    }
+}
+
+/// Widens the range of prices that a member has had, so that it includes the present one.
+fn update_prices(world: &mut World, pool: &ProxyPool, member: &Proxy) {
+    let Some(price) = placement_of(pool, member).map(price_of) else {
+        return;
+    };
+    let record = world.judge.of_mut(member);
+    let known = record.prices.clone().unwrap_or(price..=price);
+    let lowest = price.min(*known.start());
+    let highest = price.max(*known.end());
+    record.prices = Some(lowest..=highest);
+}
+
+/// Whether the pool is in the middle of a change: a member is leaving or may be replaced, or too
+/// few members serve.
+fn is_changing(world: &World, pool: &ProxyPool) -> bool {
+    let now = world.now();
+    let is_rolling = world
+        .members()
         .any(|it| is_deleted(it) || world.judge.of(it).last_replaceable == Some(now));
-    let serving = members
-        .iter()
+    let serving = world
+        .members()
         .filter(|it| is_active(it) && world.has_serving_machine(it))
         .count();
-    let is_short = serving < replicas(pool);
-    let is_limited = |placement| allowance(world, pool, members, placement) == 0;
-    let is_full = |placement| is_limited(placement) || has_refused_lately(world, placement);
-    // A deletion frees money and quota, but no stock.
-    let may_free_room = open_placements(pool).any(is_limited) || has_lacked_quota_lately(world);
+    is_rolling || serving < replicas(pool)
+}
+
+/// Whether the pool has to delete a member before it can create a successor.
+fn lacks_room(world: &World, pool: &ProxyPool) -> bool {
+    let members: Vec<_> = world.members().collect();
+    let is_limited = |placement: &PoolPlacement| allowance(world, pool, &members, placement) == 0;
+    let is_any_limited = open_placements(pool).any(is_limited);
     // In a spread, a successor must not move to another placement only because that is cheaper.
-    let lacks_money = is_spread(pool) && open_placements(pool).any(is_limited);
-    let lacks_room = lacks_money || (may_free_room && open_placements(pool).all(is_full));
-    world.judge.has_lacked_room =
-        lacks_room || (world.judge.has_lacked_room && (is_rolling || is_short));
-    // An excuse ends once the pool is complete and even again.
-    let is_complete = !is_rolling && !is_short && members.len() == replicas(pool);
-    if is_complete && !is_uneven(world, pool) && !world.process.is_hindered(now) {
-        world.judge.may_be_uneven = false;
+    if is_spread(pool) && is_any_limited {
+        return true;
     }
-    let has_refused = open_placements(pool).any(|it| has_refused_lately(world, it));
-    let is_displaced = |it: &&Arc<Proxy>| placement_of(pool, it).is_none_or(|it| it.paused);
-    if has_refused || members.iter().any(is_displaced) || !can_afford_spread(pool) {
+    // A deletion frees money and quota, but no stock.
+    let may_free_room = is_any_limited || has_lacked_quota_lately(world);
+    may_free_room && open_placements(pool).all(|it| is_limited(it) || has_refused_lately(world, it))
+}
+
+/// Notes that the present update lacks room for a further member. The note lasts until the pool has
+/// stopped changing.
+fn update_lack_of_room(world: &mut World, pool: &ProxyPool) {
+    if lacks_room(world, pool) {
+        world.judge.has_lacked_room = true;
+    } else if !is_changing(world, pool) {
+        world.judge.has_lacked_room = false;
+    }
+}
+
+/// Notes that something explains an uneven spread. The note lasts until the pool is complete and
+/// even again.
+fn update_excuse_for_uneven_spread(world: &mut World, pool: &ProxyPool) {
+    let has_refusal = open_placements(pool).any(|it| has_refused_lately(world, it));
+    let has_displaced_member = world
+        .members()
+        .any(|member| placement_of(pool, member).is_none_or(|it| it.paused));
+    let is_complete = !is_changing(world, pool) && world.members().count() == replicas(pool);
+    let is_hindered = world.process.is_hindered(world.now());
+    if has_refusal || has_displaced_member || !can_afford_spread(pool) {
         world.judge.may_be_uneven = true;
+    } else if is_complete && !is_uneven(world, pool) && !is_hindered {
+        world.judge.may_be_uneven = false;
     }
 }
