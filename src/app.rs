@@ -187,28 +187,22 @@ impl Startup {
         } else {
             None
         };
-        // If a watch ends before its first list, the process stops.
-        if let Some(fleet) = &fleet
-            && !fleet.wait_until_listed().await
-        {
-            return Ok(());
-        }
-        if let Some(autoscaling) = &autoscaling
-            && !autoscaling.wait_until_listed().await
-        {
-            return Ok(());
+        let is_listed = wait_until_listed(fleet.as_ref(), autoscaling.as_ref()).await;
+        if !is_listed {
+            return Ok(()); // The process stops.
         }
         self.listed.set_ready();
         let is_leader = self.lead(client, namespace).await;
-        if is_leader {
-            leading.set(1);
-            if let Some(fleet) = fleet {
-                let scalers = autoscaling.as_ref().map(Autoscaling::scalers);
-                fleet.start(&controllers, scalers, tasks);
-            }
-            if let Some(autoscaling) = autoscaling {
-                tasks.spawn("autoscaler controller", autoscaling.run(&controllers));
-            }
+        if !is_leader {
+            return Ok(()); // The process stops.
+        }
+        leading.set(1);
+        if let Some(fleet) = fleet {
+            let scalers = autoscaling.as_ref().map(Autoscaling::scalers);
+            fleet.start(&controllers, scalers, tasks);
+        }
+        if let Some(autoscaling) = autoscaling {
+            tasks.spawn("autoscaler controller", autoscaling.run(&controllers));
         }
         Ok(())
     }
@@ -407,6 +401,19 @@ impl Fleet {
         tasks.spawn("health engine", health_engine.run(shutdown.clone()));
         tasks.spawn_job("garbage collector", garbage_collector.run(shutdown));
         spawn_until_shutdown(tasks, "watch of provider credentials", credentials_watch);
+    }
+}
+
+/// Waits until the caches of the parts that run are filled. Returns `false` if a watch ends before that.
+async fn wait_until_listed(fleet: Option<&Fleet>, autoscaling: Option<&Autoscaling>) -> bool {
+    if let Some(fleet) = fleet
+        && !fleet.wait_until_listed().await
+    {
+        return false;
+    }
+    match autoscaling {
+        Some(autoscaling) => autoscaling.wait_until_listed().await,
+        None => true,
     }
 }
 

@@ -293,10 +293,15 @@ fn is_step_of_start(before: &[Condition], condition: &Condition) -> bool {
         c::REASON_PROBE_SUCCEEDED,
     ];
     let step = |condition: &Condition| STEPS.iter().position(|step| *step == condition.reason);
-    let earlier = c::find(before, &condition.type_).map_or(Some(0), step);
-    earlier
-        .zip(step(condition))
-        .is_some_and(|(earlier, later)| earlier <= later)
+    let earlier_step = match c::find(before, &condition.type_) {
+        Some(earlier) => step(earlier),
+        // A condition that is new begins at the first step.
+        None => Some(0),
+    };
+    match (earlier_step, step(condition)) {
+        (Some(earlier), Some(later)) => earlier <= later,
+        _ => false,
+    }
 }
 
 /// Builds an event for each condition with a new status or reason, and one for the end of a drain.
@@ -305,39 +310,62 @@ fn build_transitions(
     after: &[Condition],
     has_events: impl Fn(&Condition) -> bool,
 ) -> Vec<Event> {
-    let is_unchanged = |condition: &Condition| {
-        c::find(before, &condition.type_)
-            .is_some_and(|old| old.status == condition.status && old.reason == condition.reason)
+    let mut events = Vec::new();
+    for condition in after {
+        if has_events(condition) && is_worth_an_event(before, condition) {
+            events.push(build_condition_event(condition));
+        }
+    }
+    // The end of a drain removes its condition, so the loop above does not see it.
+    let was_drained = c::find(before, c::DRAINED).is_some_and(has_events);
+    if was_drained && c::find(after, c::DRAINED).is_none() {
+        let note = "the drain has ended; leases are granted again when the proxy is ready";
+        let reason = c::REASON_DRAIN_ENDED;
+        events.push(build_event(
+            EventType::Normal,
+            c::DRAINED,
+            reason,
+            Some(note.into()),
+        ));
+    }
+    events
+}
+
+/// Whether a condition has a new status or reason, which is neither a normal stage nor a summary of
+/// other conditions.
+fn is_worth_an_event(before: &[Condition], condition: &Condition) -> bool {
+    if progress::is_summary(condition) || WITHOUT_EVENT.contains(&condition.reason.as_str()) {
+        return false;
+    }
+    match c::find(before, &condition.type_) {
+        Some(old) => old.status != condition.status || old.reason != condition.reason,
+        None => true,
+    }
+}
+
+/// Builds the event for a condition that has changed.
+fn build_condition_event(condition: &Condition) -> Event {
+    let type_ = if is_warning(condition) {
+        EventType::Warning
+    } else {
+        EventType::Normal
     };
-    let was_drained = c::find(before, c::DRAINED).filter(|old| has_events(old));
-    let ended = was_drained
-        .filter(|_| c::find(after, c::DRAINED).is_none())
-        .map(|_| {
-            let note = "the drain has ended; leases are granted again when the proxy is ready";
-            let reason = c::REASON_DRAIN_ENDED;
-            build_event(EventType::Normal, c::DRAINED, reason, Some(note.into()))
-        });
-    let is_normal = |condition: &Condition| {
-        let reason = condition.reason.as_str();
-        let warns_if_true =
-            WARNING_IF_TRUE.contains(&reason) || condition.type_ == c::LOGINS_OUTDATED;
-        ALWAYS_NORMAL.contains(&reason) || (condition.status == "True" && !warns_if_true)
+    let note = if condition.message.is_empty() {
+        None
+    } else {
+        Some(condition.message.clone())
     };
-    let changed = after
-        .iter()
-        .filter(|condition| !progress::is_summary(condition))
-        .filter(|condition| has_events(condition) && !is_unchanged(condition))
-        .filter(|condition| !WITHOUT_EVENT.contains(&condition.reason.as_str()))
-        .map(|condition| {
-            let type_ = if is_normal(condition) {
-                EventType::Normal
-            } else {
-                EventType::Warning
-            };
-            let note = Some(condition.message.clone()).filter(|message| !message.is_empty());
-            build_event(type_, &condition.type_, &condition.reason, note)
-        });
-    changed.chain(ended).collect()
+    build_event(type_, &condition.type_, &condition.reason, note)
+}
+
+/// Whether a condition reports a problem. Most do that by not being True.
+fn is_warning(condition: &Condition) -> bool {
+    let reason = condition.reason.as_str();
+    if ALWAYS_NORMAL.contains(&reason) {
+        return false;
+    }
+    let warns_if_true = WARNING_IF_TRUE.contains(&reason) || condition.type_ == c::LOGINS_OUTDATED;
+    warns_if_true || condition.status != "True"
 }
 
 #[cfg(test)]

@@ -10,7 +10,7 @@ mod plan;
 mod successors;
 mod tags;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -30,7 +30,6 @@ use tokio_util::sync::CancellationToken;
 
 use self::metrics::Metrics;
 use self::plan::{Orphans, OwnedInstances, ProviderInstance};
-use self::successors::Successors;
 use crate::abandoned_instances::AbandonedInstances;
 use crate::providers::{Listing, Provider, Providers, Tags, UnreadableZone};
 
@@ -163,7 +162,7 @@ impl Collector {
         }
         let (unused_tags, all_tags_listed) = self.list_unused_tags().await;
         let all_listed = errors.is_empty() && all_tags_listed;
-        let owned = match self.list_proxies().await {
+        let owned = match self.list_owners().await {
             Ok(owned) => owned,
             Err(error) => {
                 let error = runtime_kit::chain(&error).to_string();
@@ -212,7 +211,7 @@ impl Collector {
         view.interval_seconds = self.args.interval.as_secs();
         let (instances, errors) = self.list_instances().await;
         view.errors = errors;
-        let owned = match self.list_proxies().await {
+        let owned = match self.list_owners().await {
             Ok(owned) => owned,
             Err(error) => {
                 let error = runtime_kit::chain(&error);
@@ -223,20 +222,27 @@ impl Collector {
         let any_age = SignedDuration::MIN;
         let now = self.clock.now();
         let found = plan::find_orphans(&instances, &owned, &self.cluster_id, any_age, now);
-        let kept_because = if self.is_disabled() {
-            Some("it runs with --namespaces and without --gc-allow-namespaced")
-        } else if self.args.dry_run {
-            Some("it runs with --gc-dry-run or --dry-run")
-        } else {
-            let cause = "they are more than a tenth of all instances. It may still delete a few that are much older than the rest";
-            found.too_many.then_some(cause)
-        };
-        view.kept_because = kept_because.map(Into::into);
+        view.kept_because = self.reason_to_keep(&found).map(Into::into);
         for ProviderInstance { provider, instance } in found.orphans {
             let of_provider = view.orphans.entry(provider).or_default();
             of_provider.push(instance.into());
         }
         view
+    }
+
+    /// Why the collector would delete none of these orphans, if there is a reason.
+    fn reason_to_keep(&self, found: &Orphans) -> Option<&'static str> {
+        if self.is_disabled() {
+            Some("it runs with --namespaces and without --gc-allow-namespaced")
+        } else if self.args.dry_run {
+            Some("it runs with --gc-dry-run or --dry-run")
+        } else if found.too_many {
+            Some(
+                "they are more than a tenth of all instances. It may still delete a few that are much older than the rest",
+            )
+        } else {
+            None
+        }
     }
 
     fn is_disabled(&self) -> bool {
@@ -274,50 +280,27 @@ impl Collector {
         (found, errors)
     }
 
-    /// Lists the Proxies at the API server, because the cache may not have new ones yet.
-    async fn list_proxies(&self) -> Result<OwnedInstances, kube::Error> {
-        let mut by_proxy = BTreeMap::new();
-        let mut successors = Successors::default();
+    /// Finds out which instances have an owner. It asks the API server, because the cache may not
+    /// have new Proxies yet.
+    async fn list_owners(&self) -> Result<OwnedInstances, kube::Error> {
+        let mut owned = OwnedInstances {
+            previous_clusters: self.args.previous_clusters.clone(),
+            ..OwnedInstances::default()
+        };
+        if !self.namespaces.is_empty() {
+            owned.namespaces = Some(self.namespaces.iter().cloned().collect());
+        }
         for scope in Scope::of(&self.namespaces) {
-            let pools: Api<RawObject<ProxyPool>> = scope.api(&self.client);
-            for pool in pools.list(&ListParams::default()).await? {
-                if let Ok(pool) = pool.without(&["status"]).decode() {
-                    successors.add_pool(&pool);
-                }
-            }
-            let api: Api<RawObject<Proxy>> = scope.api(&self.client);
-            let mut params = ListParams::default().limit(PAGE_SIZE);
-            loop {
-                let page = api.list(&params).await?;
-                for proxy in page.items {
-                    let Some(uid) = proxy.uid() else {
-                        continue;
-                    };
-                    let Ok(proxy) = proxy.decode() else {
-                        // An unreadable Proxy owns all instances that have its UID.
-                        by_proxy.insert(uid, None);
-                        continue;
-                    };
-                    successors.add_proxy(&proxy);
-                    by_proxy.insert(uid, proxy.status.and_then(|status| status.provider_id));
-                }
-                match page.metadata.continue_ {
-                    Some(token) if !token.is_empty() => params = params.continue_token(&token),
-                    Some(_) | None => break,
-                }
-            }
+            add_pools(&scope.api(&self.client), &mut owned).await?;
+            add_proxies(&scope.api(&self.client), &mut owned).await?;
         }
         // Abandoned instances are read after the Proxies. A Proxy is added to that record before it
         // disappears, so at least one of the two reads has its UID.
         let abandoned = self.abandoned.proxy_uids().await?;
-        by_proxy.extend(abandoned.into_iter().map(|uid| (uid, None)));
-        let namespaces = self.namespaces.iter().cloned().collect();
-        Ok(OwnedInstances {
-            by_proxy,
-            namespaces: (!self.namespaces.is_empty()).then_some(namespaces),
-            successors,
-            previous_clusters: self.args.previous_clusters.clone(),
-        })
+        for uid in abandoned {
+            owned.by_proxy.insert(uid, None);
+        }
+        Ok(owned)
     }
 
     /// Deletes an orphan, or only logs it in a dry run. Returns whether it succeeded.
@@ -351,6 +334,47 @@ impl Collector {
                 span.in_scope(|| tracing::warn!(error, "cannot delete an orphaned instance"));
                 false
             },
+        }
+    }
+}
+
+/// Lists the pools, and notes when each was created.
+async fn add_pools(
+    api: &Api<RawObject<ProxyPool>>,
+    owned: &mut OwnedInstances,
+) -> Result<(), kube::Error> {
+    for pool in api.list(&ListParams::default()).await? {
+        if let Ok(pool) = pool.without(&["status"]).decode() {
+            owned.successors.add_pool(&pool);
+        }
+    }
+    Ok(())
+}
+
+/// Lists the Proxies page by page, and notes the instance of each and when it was created.
+async fn add_proxies(
+    api: &Api<RawObject<Proxy>>,
+    owned: &mut OwnedInstances,
+) -> Result<(), kube::Error> {
+    let mut params = ListParams::default().limit(PAGE_SIZE);
+    loop {
+        let page = api.list(&params).await?;
+        for raw in page.items {
+            let Some(uid) = raw.uid() else {
+                continue;
+            };
+            let Ok(proxy) = raw.decode() else {
+                // An unreadable Proxy owns all instances that have its UID.
+                owned.by_proxy.insert(uid, None);
+                continue;
+            };
+            owned.successors.add_proxy(&proxy);
+            let instance_id = proxy.status.and_then(|status| status.provider_id);
+            owned.by_proxy.insert(uid, instance_id);
+        }
+        match page.metadata.continue_ {
+            Some(token) if !token.is_empty() => params = params.continue_token(&token),
+            Some(_) | None => return Ok(()),
         }
     }
 }

@@ -7,7 +7,7 @@ use crawl_api::names;
 use jiff::{SignedDuration, Timestamp};
 
 use super::successors::Successors;
-use crate::providers::{Instance, InstanceState};
+use crate::providers::{Instance, InstanceState, Tags};
 
 /// A safety limit: at most one in this many instances may be an orphan, but a single orphan is
 /// always allowed. More orphans probably mean another problem, so none is deleted. Orphans that a
@@ -35,6 +35,23 @@ pub(super) struct OwnedInstances {
     pub previous_clusters: Vec<String>,
 }
 
+impl OwnedInstances {
+    /// Whether these tags name the cluster with this ID, or one that it replaces.
+    pub(super) fn is_of_our_clusters(&self, tags: &Tags, cluster_id: &str) -> bool {
+        let cluster = tags.get(names::TAG_CLUSTER);
+        cluster.is_some_and(|it| it == cluster_id || self.previous_clusters.contains(it))
+    }
+
+    /// Whether the Proxies were listed in the namespace that these tags name.
+    pub(super) fn is_of_listed_namespace(&self, tags: &Tags) -> bool {
+        let Some(listed) = &self.namespaces else {
+            return true;
+        };
+        let namespace = tags.get(names::TAG_NAMESPACE);
+        namespace.is_some_and(|it| listed.contains(it))
+    }
+}
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Orphans {
     pub orphans: Vec<ProviderInstance>,
@@ -56,67 +73,65 @@ pub(super) fn find_orphans(
 ) -> Orphans {
     let ours: Vec<_> = instances
         .iter()
-        .filter(|found| {
-            let tag = found.instance.tags.get(names::TAG_CLUSTER);
-            tag.is_some_and(|tag| tag == cluster_id || owned.previous_clusters.contains(tag))
-        })
+        .filter(|found| owned.is_of_our_clusters(&found.instance.tags, cluster_id))
         .collect();
-    let ids: BTreeSet<_> = ours
+    let existing_ids: BTreeSet<_> = ours
         .iter()
         .map(|found| found.instance.id.as_str())
         .collect();
     // A Proxy that was restored with its status has an instance with the tags of its predecessor.
-    let recorded: BTreeSet<_> = owned.by_proxy.values().flatten().collect();
-    let orphans: Vec<_> = ours
+    let recorded_ids: BTreeSet<_> = owned.by_proxy.values().flatten().collect();
+    let mut orphans = Vec::new();
+    for &found in &ours {
+        let instance = &found.instance;
+        let is_old = now.duration_since(instance.created) >= min_age;
+        let is_unowned =
+            !recorded_ids.contains(&instance.id) && lacks_owner(instance, owned, &existing_ids);
+        if is_old && is_unowned && instance.state != InstanceState::Stopping {
+            orphans.push(found.clone());
+        }
+    }
+
+    let explained = orphans
         .iter()
-        .filter(|found| {
-            let instance = &found.instance;
-            let is_old = now.duration_since(instance.created) >= min_age;
-            let is_unowned = !recorded.contains(&instance.id) && lacks_owner(instance, owned, &ids);
-            is_old && is_unowned && instance.state != InstanceState::Stopping
-        })
-        .map(|found| (*found).clone())
-        .collect();
-    // A restore explains an orphan that is from a previous cluster, or whose Proxy or pool was
-    // created again after it.
-    let is_explained = |ProviderInstance { instance, .. }: &&ProviderInstance| {
-        let cluster = instance.tags.get(names::TAG_CLUSTER);
-        cluster.is_some_and(|cluster| cluster != cluster_id)
-            || owned.successors.has_one_for(instance)
-    };
-    let explained = orphans.iter().filter(is_explained).count();
+        .filter(|orphan| is_explained_by_restore(&orphan.instance, owned, cluster_id))
+        .count();
+    let unexplained = orphans.len() - explained;
     let allowed = ((ours.len() - explained) / INSTANCES_PER_ORPHAN).max(1);
     Orphans {
-        too_many: orphans.len() - explained > allowed,
+        too_many: unexplained > allowed,
         orphans,
     }
 }
 
-/// Whether the Proxy in an instance's tags is gone, or has another instance. `ids` has all
-/// instances that exist.
-fn lacks_owner(instance: &Instance, owned: &OwnedInstances, ids: &BTreeSet<&str>) -> bool {
+/// Whether an orphan is from a previous cluster, or its Proxy or pool was created again after it.
+fn is_explained_by_restore(orphan: &Instance, owned: &OwnedInstances, cluster_id: &str) -> bool {
+    let cluster = orphan.tags.get(names::TAG_CLUSTER);
+    cluster.is_some_and(|cluster| cluster != cluster_id) || owned.successors.has_one_for(orphan)
+}
+
+/// Whether the Proxy in an instance's tags is gone, or has another instance that exists.
+fn lacks_owner(instance: &Instance, owned: &OwnedInstances, existing_ids: &BTreeSet<&str>) -> bool {
     let Some(uid) = instance.proxy_uid() else {
         return false;
     };
-    let namespace = instance.tags.get(names::TAG_NAMESPACE);
-    let listed = owned
-        .namespaces
-        .as_ref()
-        .is_none_or(|listed| namespace.is_some_and(|namespace| listed.contains(namespace)));
-    let has_owner = match owned.by_proxy.get(uid) {
-        None => false,
-        // The Proxy will store the id of an instance soon.
-        Some(None) => true,
-        // If the recorded instance does not exist, the Proxy will find this one instead.
-        Some(Some(id)) => !ids.contains(id.as_str()),
+    if !owned.is_of_listed_namespace(&instance.tags) {
+        return false;
+    }
+    let Some(recorded_id) = owned.by_proxy.get(uid) else {
+        return true; // The Proxy is gone.
     };
-    listed && !has_owner
+    match recorded_id {
+        // If the recorded instance does not exist, the Proxy will find this one instead.
+        Some(id) => existing_ids.contains(id.as_str()),
+        // The Proxy will store the id of an instance soon.
+        None => false,
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::providers::Tags;
 
     const MIN_AGE: SignedDuration = SignedDuration::from_mins(20);
 

@@ -33,9 +33,12 @@ impl Collector {
     /// Deletes the obsolete tags, and returns whether that has succeeded for all. `owned` must have
     /// been listed after the tags, so that it has the Proxy of each new tag.
     pub(super) async fn delete_tags(&self, unused: UnusedTags<'_>, owned: &OwnedInstances) -> bool {
+        if self.args.dry_run {
+            return true;
+        }
         let mut all_deleted = true;
         for (provider, tags) in unused {
-            let Some(account) = self.providers.get(provider).filter(|_| !self.args.dry_run) else {
+            let Some(account) = self.providers.get(provider) else {
                 continue;
             };
             for tag in tags {
@@ -67,14 +70,13 @@ fn log_failure(provider: &str, error: &Error) {
 /// The latest tag of an existing Proxy stays, because the cloud may be about to apply it to a new
 /// instance.
 fn is_obsolete(tag: &UnusedTag, owned: &OwnedInstances, cluster_id: &str) -> bool {
-    let value = |key| tag.tags.get(key);
-    let is_ours = value(names::TAG_CLUSTER)
-        .is_some_and(|cluster| cluster == cluster_id || owned.previous_clusters.contains(cluster));
-    let is_listed = owned.namespaces.as_ref().is_none_or(|listed| {
-        value(names::TAG_NAMESPACE).is_some_and(|namespace| listed.contains(namespace))
-    });
-    let has_proxy = value(names::TAG_PROXY_UID).is_none_or(|uid| owned.by_proxy.contains_key(uid));
-    is_ours && is_listed && (tag.is_superseded || !has_proxy)
+    if !owned.is_of_our_clusters(&tag.tags, cluster_id) || !owned.is_of_listed_namespace(&tag.tags)
+    {
+        return false;
+    }
+    let proxy_uid = tag.tags.get(names::TAG_PROXY_UID);
+    let is_proxy_gone = proxy_uid.is_some_and(|uid| !owned.by_proxy.contains_key(uid));
+    tag.is_superseded || is_proxy_gone
 }
 
 #[cfg(test)]

@@ -66,7 +66,10 @@ impl Placements {
     fn totals(&self) -> BTreeMap<Place, Total> {
         let mut totals = BTreeMap::<Place, Total>::new();
         for member in self.proxies.state() {
-            let Some(owner) = member.pool().filter(|_| member.has_instance()) else {
+            if !member.has_instance() {
+                continue;
+            }
+            let Some(owner) = member.pool() else {
                 continue;
             };
             let namespace = member.namespace().unwrap_or_default();
