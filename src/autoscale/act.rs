@@ -67,14 +67,7 @@ pub(super) async fn act(
             delete_binding(&bindings, &name, uid).await?;
         },
         Action::DeleteOrphan(binding) => {
-            let holder = &binding.spec.holder;
-            let scalers: Api<AutoScaler> = Api::namespaced(ctx.client.clone(), &namespace);
-            // The cache may not have the holder yet.
-            let found = scalers
-                .get_metadata_opt(&holder.name)
-                .await
-                .map_err(Error::DeleteBinding)?;
-            if found.is_none_or(|found| found.uid().as_ref() != Some(&holder.uid)) {
+            if is_holder_gone(ctx, &namespace, binding).await? {
                 let uid = binding.uid().unwrap_or_default();
                 delete_binding(&bindings, &binding.name_any(), &uid).await?;
             }
@@ -84,6 +77,22 @@ pub(super) async fn act(
         },
     }
     Ok(None)
+}
+
+/// Whether the AutoScaler that holds a binding no longer exists. This asks the API server, because the cache may not have the
+/// holder yet.
+async fn is_holder_gone(
+    ctx: &Context,
+    namespace: &str,
+    binding: &ScaleBinding,
+) -> Result<bool, Error> {
+    let holder = &binding.spec.holder;
+    let scalers: Api<AutoScaler> = Api::namespaced(ctx.client.clone(), namespace);
+    let found = scalers
+        .get_metadata_opt(&holder.name)
+        .await
+        .map_err(Error::DeleteBinding)?;
+    Ok(found.is_none_or(|found| found.uid().as_ref() != Some(&holder.uid)))
 }
 
 async fn delete_binding(bindings: &Api<ScaleBinding>, name: &str, uid: &str) -> Result<(), Error> {
@@ -98,6 +107,13 @@ async fn delete_binding(bindings: &Api<ScaleBinding>, name: &str, uid: &str) -> 
     }
 }
 
+/// Why an evaluation runs.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Occasion {
+    Poll,
+    Early,
+}
+
 /// Reads the metrics if a poll or an early evaluation is due, and changes the replicas as the engine decides.
 async fn evaluate(
     ctx: &Context,
@@ -110,99 +126,48 @@ async fn evaluate(
     let scaler = state.scaler;
     let started = ctx.clock.elapsed();
     let poll_interval = Duration::from_secs(scaler.spec.poll_interval_seconds.into());
-    // Finds out whether a poll or an early evaluation is due.
-    let is_poll = memory.is_due(started);
-    if is_poll {
-        if let Some(due) = memory.next_evaluation {
-            ctx.metrics.observe_lag(started.saturating_sub(due));
-        }
-        memory.schedule(started, poll_interval);
-    } else if memory.early_evaluation.is_none_or(|early| started < early) {
+    let Some(occasion) = begin_evaluation(ctx, memory, started, poll_interval) else {
         return Ok(None);
-    }
-    memory.early_evaluation.take_if(|early| *early <= started);
+    };
 
-    // Reads the metrics. An early evaluation reuses the values of Prometheus from the last poll.
     let subject = Subject {
         scaler,
         policy,
         target,
         readiness: memory.readiness(target, ctx.clock.now()),
     };
-    let polled = memory
-        .evaluation
-        .as_ref()
-        .filter(|_| !is_poll)
-        .map(|evaluation| evaluation.values.as_slice());
-    let mut values = ctx.metric_reader.read(&subject, polled).await;
-    if is_poll {
-        memory.histories.observe(&subject, &mut values, started);
-    }
-    let samples: Vec<_> = values.iter().map(|value| value.sample).collect();
-    // The decision is dated at the start of this evaluation, because the starts of polls are a full interval apart. With a
-    // later date, this change could still count against the limit on steps in the next poll.
+    let values = read_metrics(ctx, &subject, memory, occasion, started).await;
     let decided_at = ctx.clock.elapsed();
-    let wall = ctx.clock.now();
-    let now = Now {
-        monotonic: SignedDuration::try_from(started).unwrap_or(SignedDuration::MAX),
-        clock_id: ctx.clock_id,
-        wall: wall
-            .checked_sub(decided_at.saturating_sub(started))
-            .unwrap_or(wall),
-    };
-    let engine_target = scaling::Target {
-        uid: &target.uid,
-        replicas: target.replicas,
-    };
-    // The forecast must not learn from a workload that was scaled to 0 by hand, because its load is not typical.
-    let is_switched_off = target.replicas == 0 && policy.min_replicas > 0;
-    let forecasts = if is_switched_off {
-        Vec::new()
-    } else {
-        let measured: Vec<_> = values.iter().map(MetricValue::measured_sample).collect();
-        memory.forecasters.observe(scaler, &measured, now.wall)
-    };
-    let mut decision = scaling::evaluate_with_forecasts(
-        policy,
-        engine_target,
-        &samples,
-        &forecasts,
-        &mut memory.engine,
-        &now,
-    );
-    if !is_poll {
+    let now = date_decision(ctx, started, decided_at);
+
+    let mut evaluation = run_engine(&subject, values, memory, &now);
+    let decision = &mut evaluation.decision;
+    if occasion == Occasion::Early {
         // An early evaluation removes no replicas, because only a poll has new values of all metrics.
         decision.desired = decision.desired.max(target.replicas);
     }
     if state.is_contested {
         decision.desired = limit_removals(decision.desired, target.replicas, policy.max_replicas);
     }
-    // Records the decision, and writes the replicas if they change.
-    let evaluation = Evaluation {
-        values,
-        forecasts,
-        decision,
-    };
     ctx.metrics.count_evaluation(scaler, &evaluation);
     log_decision(&subject, &evaluation, memory.evaluation.as_ref());
+
     let cause = describe_cause(scaler, &evaluation);
-    let desired = if scaler.spec.dry_run {
-        target.replicas
-    } else {
-        evaluation.decision.desired
-    };
-    if desired == target.replicas && !waits_for_next_step(&evaluation.decision) {
+    let desired = evaluation.decision.desired;
+    let keeps_replicas = scaler.spec.dry_run || desired == target.replicas;
+    if keeps_replicas && !waits_for_next_step(&evaluation.decision) {
+        // Nothing is left to write, so earlier failures no longer matter.
         memory.failed_write = None;
         memory.conflicts = 0;
     }
     memory.evaluation = Some(evaluation);
-    if desired == target.replicas {
-        if !is_poll {
+    if keeps_replicas {
+        if occasion == Occasion::Early {
             memory.quiet_until = started + QUIET_AFTER_NO_CHANGE;
         }
         return Ok(None);
     }
-    if !is_poll {
+    if occasion == Occasion::Early {
         // Only one step is allowed within a poll interval, so the next poll comes too soon for another. This evaluates again
         // as soon as a step is allowed.
         memory.evaluate_early(started + poll_interval);
@@ -217,6 +182,101 @@ async fn evaluate(
     };
     let written = write_replicas(ctx, scaler, target, memory, status, change).await?;
     Ok(Some(written))
+}
+
+/// Takes the evaluation that is due from the schedule, and after a poll schedules the next one. Returns None if none is due.
+fn begin_evaluation(
+    ctx: &Context,
+    memory: &mut InMemoryState,
+    now: Duration,
+    poll_interval: Duration,
+) -> Option<Occasion> {
+    let is_early_due = memory.early_evaluation.is_some_and(|early| early <= now);
+    if is_early_due {
+        // If a poll is due as well, it does the work of the early evaluation.
+        memory.early_evaluation = None;
+    }
+    if memory.is_due(now) {
+        if let Some(due) = memory.next_poll {
+            ctx.metrics.observe_lag(now.saturating_sub(due));
+        }
+        memory.schedule(now, poll_interval);
+        Some(Occasion::Poll)
+    } else if is_early_due {
+        Some(Occasion::Early)
+    } else {
+        None
+    }
+}
+
+/// Reads the metrics. A poll records the values in their histories, which may correct them. An early evaluation reuses the
+/// values of Prometheus from the last poll.
+async fn read_metrics(
+    ctx: &Context,
+    subject: &Subject<'_>,
+    memory: &mut InMemoryState,
+    occasion: Occasion,
+    started: Duration,
+) -> Vec<MetricValue> {
+    let reused = match (occasion, &memory.evaluation) {
+        (Occasion::Early, Some(last)) => Some(last.values.as_slice()),
+        (Occasion::Early, None) | (Occasion::Poll, _) => None,
+    };
+    let mut values = ctx.metric_reader.read(subject, reused).await;
+    if occasion == Occasion::Poll {
+        memory.histories.observe(subject, &mut values, started);
+    }
+    values
+}
+
+/// Dates a decision at the start of its evaluation, because the starts of polls are a full interval apart. With a later date,
+/// its change could still count against the limit on steps in the next poll.
+fn date_decision(ctx: &Context, started: Duration, decided_at: Duration) -> Now {
+    let wall = ctx.clock.now();
+    let reading_took = decided_at.saturating_sub(started);
+    Now {
+        monotonic: SignedDuration::try_from(started).unwrap_or(SignedDuration::MAX),
+        clock_id: ctx.clock_id,
+        wall: wall.checked_sub(reading_took).unwrap_or(wall),
+    }
+}
+
+/// Lets the forecasters learn from the values, and then lets the engine decide.
+fn run_engine(
+    subject: &Subject<'_>,
+    values: Vec<MetricValue>,
+    memory: &mut InMemoryState,
+    now: &Now,
+) -> Evaluation {
+    let target = subject.target;
+    // The forecast must not learn from a workload that was scaled to 0 by hand, because its load is not typical.
+    let is_switched_off = target.replicas == 0 && subject.policy.min_replicas > 0;
+    let forecasts = if is_switched_off {
+        Vec::new()
+    } else {
+        let measured: Vec<_> = values.iter().map(MetricValue::measured_sample).collect();
+        memory
+            .forecasters
+            .observe(subject.scaler, &measured, now.wall)
+    };
+    let samples: Vec<_> = values.iter().map(|value| value.sample).collect();
+    let engine_target = scaling::Target {
+        uid: &target.uid,
+        replicas: target.replicas,
+    };
+    let decision = scaling::evaluate_with_forecasts(
+        subject.policy,
+        engine_target,
+        &samples,
+        &forecasts,
+        &mut memory.engine,
+        now,
+    );
+    Evaluation {
+        values,
+        forecasts,
+        decision,
+    }
 }
 
 /// A decision to change the replicas.
@@ -260,6 +320,7 @@ async fn write_replicas(
     let namespace = scaler.namespace().unwrap_or_default();
     let is_decision_too_old = ctx.clock.elapsed().saturating_sub(decided_at) > WRITE_WITHIN;
     let written = if is_decision_too_old {
+        // This is handled as if the workload had changed: the next pass decides anew.
         Written::Changed
     } else {
         let target_ref = &scaler.spec.target_ref;
@@ -279,23 +340,12 @@ async fn write_replicas(
                     is_first_ready: false,
                 });
             }
-            let note = format!(
-                "changed the replicas of {} {} from {} to {desired}: {cause}",
-                scaler.spec.target_ref.kind, scaler.spec.target_ref.name, target.replicas
-            );
-            let events = ctx.events.annotated(&[
-                (names::ANNOTATION_SCALED_FROM, target.replicas.to_string()),
-                (names::ANNOTATION_SCALED_TO, desired.to_string()),
-                (names::ANNOTATION_SCALING_CAUSE, cause),
-            ]);
-            events
-                .publish_normal(scaler, "Scale", c::REASON_SUCCESSFUL_RESCALE, note)
-                .await;
+            publish_rescale(ctx, scaler, target.replicas, desired, cause).await;
         },
         Written::Changed => {
             ctx.metrics.count_conflict(scaler, WORKLOAD_CHANGED);
             memory.engine = engine_before;
-            memory.next_evaluation = None;
+            memory.next_poll = None;
         },
         Written::Refused(_) => memory.engine = engine_before,
         Written::Unknown(Obstacle { message: error, .. }) => {
@@ -303,6 +353,22 @@ async fn write_replicas(
         },
     }
     Ok(written)
+}
+
+/// Publishes the event about a change of the replicas.
+async fn publish_rescale(ctx: &Context, scaler: &AutoScaler, from: u32, to: u32, cause: String) {
+    let note = format!(
+        "changed the replicas of {} {} from {from} to {to}: {cause}",
+        scaler.spec.target_ref.kind, scaler.spec.target_ref.name
+    );
+    let events = ctx.events.annotated(&[
+        (names::ANNOTATION_SCALED_FROM, from.to_string()),
+        (names::ANNOTATION_SCALED_TO, to.to_string()),
+        (names::ANNOTATION_SCALING_CAUSE, cause),
+    ]);
+    events
+        .publish_normal(scaler, "Scale", c::REASON_SUCCESSFUL_RESCALE, note)
+        .await;
 }
 
 /// Remembers the result of a write of these replicas, for the status and to notice other writers.

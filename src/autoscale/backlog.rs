@@ -31,28 +31,13 @@ impl Backlog {
         metric: Metric<'_>,
     ) -> Result<Self, QueryError> {
         let spec = &profile.spec;
-        let empty_is_zero = spec.empty_means == EmptyMeaning::Zero;
-        // A query that the profile does not have counts as 0. An empty answer that does not mean zero gives None.
-        let read = |result: Option<&QueryResult>| match result {
-            None => Ok(Some(0.0)),
-            // Each part is checked by itself, because a negative one could hide in the sum.
-            Some(Ok(value)) => load_of(Measurement::Total(value.number)).map(Some),
-            Some(Err(error)) if error.failure == MetricFailure::Empty => {
-                Ok(empty_is_zero.then_some(0.0))
-            },
-            Some(Err(error)) => Err(error.clone()),
-        };
-        let waiting = read(Some(&responses.value))?;
-        if waiting.is_none()
-            && let Err(empty_answer) = &responses.value
-        {
-            return Err(empty_answer.clone());
-        }
-        let waiting = waiting.unwrap_or_default();
-        let arrival = read(responses.arrival.as_ref())?;
+        let waiting = read_part(&responses.value, spec.empty_means)?;
+        let arrival = read_optional_part(responses.arrival.as_ref(), spec.empty_means)?;
+        let mut in_flight = read_optional_part(responses.in_flight.as_ref(), spec.empty_means)?;
         // Workers often report their own items, so nobody reports any while there are no workers.
-        let in_flight = read(responses.in_flight.as_ref())?
-            .or_else(|| (metric.subject.target.replicas == 0).then_some(0.0));
+        if in_flight.is_none() && metric.subject.target.replicas == 0 {
+            in_flight = Some(0.0);
+        }
 
         let problem = if arrival.is_none() {
             Some("the answer to arrivalQuery has no value".to_owned())
@@ -97,6 +82,33 @@ impl Backlog {
     pub(super) fn wakes(&self, metric: Metric<'_>) -> bool {
         let subject = metric.subject;
         self.load > 0.0 && subject.target.replicas == 0 && subject.scaler.spec.min_replicas == 0
+    }
+}
+
+/// The number in the answer to one of the three queries. An empty answer is an error, unless the profile says that it means 0.
+fn read_part(result: &QueryResult, empty_means: EmptyMeaning) -> Result<f64, QueryError> {
+    let empty_is_zero = empty_means == EmptyMeaning::Zero;
+    match result {
+        // Each part is checked by itself, because a negative one could hide in the sum.
+        Ok(value) => load_of(Measurement::Total(value.number)),
+        Err(error) if error.failure == MetricFailure::Empty && empty_is_zero => Ok(0.0),
+        Err(error) => Err(error.clone()),
+    }
+}
+
+/// Like [`read_part`], for a query without which there is still a load. Returns None in place of the error for an empty answer,
+/// and 0 if the profile does not have the query.
+fn read_optional_part(
+    result: Option<&QueryResult>,
+    empty_means: EmptyMeaning,
+) -> Result<Option<f64>, QueryError> {
+    let Some(result) = result else {
+        return Ok(Some(0.0));
+    };
+    match read_part(result, empty_means) {
+        Ok(number) => Ok(Some(number)),
+        Err(error) if error.failure == MetricFailure::Empty => Ok(None),
+        Err(error) => Err(error),
     }
 }
 

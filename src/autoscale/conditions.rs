@@ -41,27 +41,7 @@ pub(super) fn build_conditions(
     let target = target_available(state);
     let able = able_to_scale(state);
     let metrics = evaluation.map(|evaluation| metrics_available(state, evaluation));
-    let all_failed = metrics
-        .iter()
-        .filter(|metrics| metrics.reason == c::REASON_ALL_METRICS_FAILED);
-    // Ready repeats the first of these conditions that is not True.
-    let first_unmet = [&target, &able]
-        .into_iter()
-        .chain(all_failed)
-        .find(|condition| condition.status != Some(true));
-    let ready = ConditionUpdate {
-        type_: c::READY,
-        ..first_unmet.unwrap_or(&able).clone()
-    };
-    // Builds a condition that only repeats a switch of the spec.
-    let requested = |type_, is_requested, message: &str| {
-        let (reason, message) = if is_requested {
-            (c::REASON_REQUESTED, message)
-        } else {
-            (c::REASON_NOT_REQUESTED, "")
-        };
-        ConditionUpdate::new(type_, is_requested, reason, message)
-    };
+    let ready = ready(&target, &able, metrics.as_ref());
     let mut conditions = vec![
         target,
         able.clone(),
@@ -77,13 +57,7 @@ pub(super) fn build_conditions(
     conditions.extend(able_to_scale_to_zero(state));
     if let Some((evaluation, metrics)) = evaluation.zip(metrics) {
         let decision = &evaluation.decision;
-        let message = if decision.degraded {
-            "no replicas are removed until all metrics are complete"
-        } else {
-            ""
-        };
-        let degraded =
-            ConditionUpdate::new(c::DEGRADED, decision.degraded, &metrics.reason, message);
+        let degraded = degraded(decision, &metrics);
         let limited = scaling_limited(state, decision);
         let served = leases_served(state, evaluation, &able, &limited);
         conditions.extend([degraded, metrics, limited]);
@@ -92,6 +66,49 @@ pub(super) fn build_conditions(
         conditions.extend(out_of_bounds(state, decision));
     }
     conditions
+}
+
+/// Repeats the first of these problems: the workload is not available, it cannot be scaled, or all metrics have failed.
+/// Without any, it repeats `able`.
+fn ready(
+    target: &ConditionUpdate,
+    able: &ConditionUpdate,
+    metrics: Option<&ConditionUpdate>,
+) -> ConditionUpdate {
+    let repeated = if target.status != Some(true) {
+        target
+    } else if able.status != Some(true) {
+        able
+    } else if let Some(metrics) = metrics
+        && metrics.reason == c::REASON_ALL_METRICS_FAILED
+    {
+        metrics
+    } else {
+        able
+    };
+    ConditionUpdate {
+        type_: c::READY,
+        ..repeated.clone()
+    }
+}
+
+/// Builds a condition that only repeats a switch of the spec.
+fn requested(type_: &'static str, is_requested: bool, message: &str) -> ConditionUpdate {
+    if is_requested {
+        ConditionUpdate::new(type_, true, c::REASON_REQUESTED, message)
+    } else {
+        ConditionUpdate::new(type_, false, c::REASON_NOT_REQUESTED, "")
+    }
+}
+
+/// Says whether incomplete metrics keep replicas from being removed. The reason is that of `metrics`.
+fn degraded(decision: &Decision, metrics: &ConditionUpdate) -> ConditionUpdate {
+    let message = if decision.degraded {
+        "no replicas are removed until all metrics are complete"
+    } else {
+        ""
+    };
+    ConditionUpdate::new(c::DEGRADED, decision.degraded, &metrics.reason, message)
 }
 
 /// Sums up the other conditions for GitOps tools: the AutoScaler is done, still reconciling, or stalled until someone acts.
@@ -149,18 +166,25 @@ fn metrics_checked(evaluation: &Evaluation) -> Option<ConditionUpdate> {
         .iter()
         .filter_map(|value| value.checks.as_ref())
         .collect();
-    let lacking = checks.iter().filter_map(|checks| checks.as_ref().err());
-    let mut messages: Vec<_> = lacking.clone().map(|lack| lack.message.as_str()).collect();
+    if checks.is_empty() {
+        return None;
+    }
+    let missing: Vec<_> = checks
+        .iter()
+        .filter_map(|check| check.as_ref().err())
+        .collect();
+    let reason = match missing.first() {
+        Some(first) => first.reason,
+        None => c::REASON_FRESHNESS_AND_COVERAGE,
+    };
+    let mut messages: Vec<_> = missing.iter().map(|check| check.message.as_str()).collect();
     messages.dedup();
-    let reason = lacking.map(|lack| lack.reason).next();
-    (!checks.is_empty()).then(|| {
-        ConditionUpdate::new(
-            c::METRICS_CHECKED,
-            reason.is_none(),
-            reason.unwrap_or(c::REASON_FRESHNESS_AND_COVERAGE),
-            messages.join("; "),
-        )
-    })
+    Some(ConditionUpdate::new(
+        c::METRICS_CHECKED,
+        missing.is_empty(),
+        reason,
+        messages.join("; "),
+    ))
 }
 
 /// Says whether crawlers wait for leases, and why. Of several pools, it describes the first whose crawlers wait.
@@ -193,6 +217,7 @@ fn leases_served(
     } else {
         Growth::Adding
     };
+    // False sorts before True, so a pool whose crawlers wait is the minimum.
     evaluation
         .values
         .iter()
@@ -245,12 +270,19 @@ fn able_to_scale_to_zero(state: &State<'_>) -> Option<ConditionUpdate> {
         .metrics
         .iter()
         .any(|metric| metric.type_ == MetricType::Prometheus);
-    let applies = spec.min_replicas == 0 && has_profile;
+    if spec.min_replicas > 0 || !has_profile {
+        return None;
+    }
     let (is_able, reason, message) = match &state.zero_obstacle {
         None => (true, c::REASON_WAKES_ON_DEMAND, ""),
         Some(obstacle) => (false, obstacle.reason, obstacle.message.as_str()),
     };
-    applies.then(|| ConditionUpdate::new(c::ABLE_TO_SCALE_TO_ZERO, is_able, reason, message))
+    Some(ConditionUpdate::new(
+        c::ABLE_TO_SCALE_TO_ZERO,
+        is_able,
+        reason,
+        message,
+    ))
 }
 
 /// Says whether this AutoScaler may write the replicas. Of several obstacles, it names the first below.

@@ -82,6 +82,7 @@ async fn run_pass(ctx: &Context, scaler: &AutoScaler) -> Result<Next, Error> {
         return Ok(Next::requeue(CACHE_RETRY));
     }
     let shared = ctx.in_memory.get(scaler);
+    // The lock is held for the whole pass.
     let mut memory = shared.lock().await;
     memory.observe_spec(scaler);
 
@@ -95,8 +96,54 @@ async fn run_pass(ctx: &Context, scaler: &AutoScaler) -> Result<Next, Error> {
         Ok(lookup) => lookup.clone(),
         Err(error) => Lookup::Unavailable(error.to_obstacle()),
     };
+    record_changes(ctx, scaler, &lookup, &mut memory);
+
+    // Chooses an action, and carries it out.
+    let mut state = build_state(ctx, scaler, &lookup, &memory);
+    let action = plan::plan(&state);
+    tracing::debug!(?action, "decided");
+    if !matches!(action, Action::Evaluate(..)) {
+        memory.evaluation = None;
+        // Otherwise the status would lack a decision until the next poll.
+        memory.next_poll = None;
+    }
+    let mut status = StatusWriter::new(ctx, scaler);
+    let acted = Box::pin(act::act(ctx, &state, &mut memory, &mut status, &action)).await;
+    let delay = compute_delay(scaler, &action, &memory, ctx.clock.elapsed());
+    let (written, action_error) = match acted {
+        Ok(written) => (written, None),
+        // After these errors the status is not written: the pass has seen outdated objects, or that write has just failed.
+        Err(error) if error.is_outdated_cache() || matches!(error, Error::Status(_)) => {
+            return Err(error);
+        },
+        Err(error) => (None, Some(error)),
+    };
+
+    // Writes the status, with the error of this pass or else of the last failed change of the replicas.
+    let failed_write = memory.failed_write.as_ref();
+    state.failure = match &action_error {
+        Some(error) => Some(error.to_obstacle()),
+        None => failed_write.map(|write| write.cause.clone()),
+    };
+    let status_written = status.write(&state, &mut memory, written.as_ref()).await;
+    if !exists(&ctx.owners.scalers, scaler) {
+        // It was deleted during this pass, which may have stored state for it again.
+        ctx.forget(scaler);
+    }
+    // Errors are returned only now, so that the status shows them.
+    status_written?;
+    read_result?;
+    if let Some(error) = action_error {
+        return Err(error);
+    }
+    ctx.states.reset_backoff(scaler);
+    Ok(Next::requeue(delay))
+}
+
+/// Records how the workload has changed since the last pass, and asks for an early evaluation if a lease has begun to wait.
+fn record_changes(ctx: &Context, scaler: &AutoScaler, lookup: &Lookup, memory: &mut InMemoryState) {
     let elapsed = ctx.clock.elapsed();
-    if let Lookup::Found(target) = &lookup {
+    if let Lookup::Found(target) = lookup {
         let is_overwritten = memory.observe_target(target, elapsed, &ctx.metrics);
         if is_overwritten {
             ctx.metrics.count_conflict(scaler, OVERWRITTEN);
@@ -106,43 +153,6 @@ async fn run_pass(ctx: &Context, scaler: &AutoScaler) -> Result<Next, Error> {
     if has_new_waiting_lease {
         memory.evaluate_early(elapsed);
     }
-    // Chooses an action, and carries it out.
-    let mut state = build_state(ctx, scaler, &lookup, &memory);
-    let action = plan::plan(&state);
-    tracing::debug!(?action, "decided");
-    if !matches!(action, Action::Evaluate(..)) {
-        memory.evaluation = None;
-        // Otherwise the status would lack a decision until the next poll.
-        memory.next_evaluation = None;
-    }
-    let mut status = StatusWriter::new(ctx, scaler);
-    let acted = Box::pin(act::act(ctx, &state, &mut memory, &mut status, &action)).await;
-    let delay = compute_delay(scaler, &action, &memory, ctx.clock.elapsed());
-    let (written, error) = match acted {
-        Ok(written) => (written, None),
-        Err(error) if error.is_outdated_cache() || matches!(error, Error::Status(_)) => {
-            return Err(error);
-        },
-        Err(error) => (None, Some(error)),
-    };
-    // Writes the status, with the error of this pass or else of the last failed change of the replicas.
-    let failed_write = memory.failed_write.as_ref();
-    state.failure = match &error {
-        Some(error) => Some(error.to_obstacle()),
-        None => failed_write.map(|write| write.cause.clone()),
-    };
-    let status_written = status.write(&state, &mut memory, written.as_ref()).await;
-    if !exists(&ctx.owners.scalers, scaler) {
-        ctx.forget(scaler);
-    }
-    // Errors are returned only now, so that the status shows them.
-    status_written?;
-    read_result?;
-    if let Some(error) = error {
-        return Err(error);
-    }
-    ctx.states.reset_backoff(scaler);
-    Ok(Next::requeue(delay))
 }
 
 /// Collects what the choice of an action, and the status, depend on.

@@ -55,11 +55,36 @@ struct Poll {
     ready: f64,
 }
 
-/// What a small gap means for a value.
-struct Gap {
-    /// The factor by which the load may exceed the value.
-    factor: f64,
-    note: Option<String>,
+/// The result of one check of a value's coverage.
+enum Gap {
+    /// The profile does not ask for this check.
+    Unchecked,
+    /// Few replicas are missing, or none.
+    Small {
+        /// The factor by which the load may exceed the value.
+        factor: f64,
+        note: Option<String>,
+    },
+    /// So many are missing that no replica may be removed.
+    Large { problem: String },
+}
+
+/// The lowest and the highest value that a number of replicas has had in the recent polls.
+#[derive(Clone, Copy)]
+struct Extremes {
+    fewest: f64,
+    most: f64,
+}
+
+impl Extremes {
+    /// The share of the replicas that were there in all recent polls.
+    fn stable_share(self) -> f64 {
+        if self.most > 0.0 {
+            self.fewest / self.most
+        } else {
+            1.0
+        }
+    }
 }
 
 /// How far into the past the data of a value reach: the range of its query plus the age of the last sample, which matters because
@@ -72,44 +97,60 @@ fn measured_period(value: &MetricValue) -> Duration {
     value.range.saturating_add(age.min(value.max_age))
 }
 
+/// Whether the ready replicas cannot serve the measured load, and the corrected load would remove a replica nevertheless.
+fn would_shrink_while_overloaded(
+    measured: f64,
+    corrected: f64,
+    ready: u32,
+    metric: Metric<'_>,
+) -> bool {
+    let replicas = metric.subject.target.replicas;
+    if ready >= replicas {
+        return false;
+    }
+    let is_overloaded = measured > metric.policy.capacity(ready);
+    let would_shrink = corrected <= metric.policy.capacity(replicas - 1);
+    is_overloaded && would_shrink
+}
+
 impl CoverageHistory {
     /// Records a poll. Marks its value as incomplete if the gap is large, and corrects the load if it is small.
     pub(super) fn observe(&mut self, value: &mut MetricValue, metric: Metric<'_>, now: Duration) {
-        let ready = self.record(value, metric, now);
+        let ready = self.record_poll(value, metric, now);
         let (Some(coverage), Ok(reading), None) = (value.coverage, value.sample, &value.problem)
         else {
             return;
         };
-        let has_counted_ready_pods = coverage
-            .pods
-            .filter(|pods| pods.found >= FEWEST_TO_CONFIRM)
-            .is_some_and(|pods| (pods.found - f64::from(ready)).abs() < ROUNDING_ERROR);
-        if has_counted_ready_pods {
-            self.confirmed = ready.into();
-        }
+        self.confirm_pod_count(&coverage, ready);
+
         let gaps = [
             self.judge_targets(&coverage),
             self.judge_pods(&coverage, measured_period(value), now),
         ];
-        let mut factor = 1.0_f64;
-        for gap in gaps.into_iter().flatten() {
+        let mut largest_factor = 1.0_f64;
+        for gap in gaps {
             match gap {
-                Ok(gap) => {
-                    factor = factor.max(gap.factor);
-                    value.note = gap.note.or_else(|| value.note.take());
+                Gap::Unchecked => {},
+                Gap::Small { factor, note } => {
+                    largest_factor = largest_factor.max(factor);
+                    if note.is_some() {
+                        value.note = note;
+                    }
                 },
-                Err(problem) => return value.mark_incomplete(problem),
+                Gap::Large { problem } => {
+                    value.mark_incomplete(problem);
+                    return;
+                },
             }
         }
-        let mut load = self.correct(reading.load, factor, &coverage, metric);
-        let replicas = metric.subject.target.replicas;
-        let capacity = |replicas| metric.policy.capacity(replicas);
+
+        let mut load = self.correct(reading.load, largest_factor, &coverage, metric);
         // Overloaded replicas do not count the traffic that they cannot serve, so a total may be too low, and no replica is
         // removed. That does not apply to a queue, in which unserved work stays visible.
-        let is_overloaded = coverage.kind == MetricKind::Total && reading.load > capacity(ready);
-        let would_remove_replicas = || load <= capacity(replicas - 1);
-        if is_overloaded && ready < replicas && would_remove_replicas() {
-            load = capacity(replicas);
+        let is_total = coverage.kind == MetricKind::Total;
+        if is_total && would_shrink_while_overloaded(reading.load, load, ready, metric) {
+            let replicas = metric.subject.target.replicas;
+            load = metric.policy.capacity(replicas);
             value.note = Some(format!(
                 "only {ready} of {replicas} replicas are ready, and the load needs more than these, so none is removed"
             ));
@@ -120,7 +161,7 @@ impl CoverageHistory {
     }
 
     /// Adds a poll, and returns the replicas that should be in its value.
-    fn record(&mut self, value: &MetricValue, metric: Metric<'_>, now: Duration) -> u32 {
+    fn record_poll(&mut self, value: &MetricValue, metric: Metric<'_>, now: Duration) -> u32 {
         // The time that a new replica needs to be scraped and to have a rate, and a removed one to leave the value.
         let settling = value.range + value.max_age;
         self.polls.retain(|poll| now <= poll.time + settling);
@@ -138,67 +179,77 @@ impl CoverageHistory {
         ready
     }
 
-    /// The lowest and the highest value that `number` takes over the recent polls.
-    fn extremes(&self, number: fn(&Poll) -> f64) -> (f64, f64) {
-        self.polls
-            .iter()
-            .map(number)
-            .fold((f64::INFINITY, 0.0), |(fewest, most), number| {
-                (fewest.min(number), most.max(number))
-            })
+    /// Remembers a count of pods that equals the ready replicas, which shows that its query counts the workload's own pods.
+    fn confirm_pod_count(&mut self, coverage: &Coverage, ready: u32) {
+        let Some(pods) = coverage.pods else {
+            return;
+        };
+        let equals_ready = (pods.found - f64::from(ready)).abs() < ROUNDING_ERROR;
+        if equals_ready && pods.found >= FEWEST_TO_CONFIRM {
+            self.confirmed = ready.into();
+        }
     }
 
-    /// Checks the fraction of the scrapes that work. Returns an error for a large gap, and None if the profile asks for no check.
-    fn judge_targets(&self, coverage: &Coverage) -> Option<Result<Gap, String>> {
-        let Covered { found, minimum } =
-            coverage.targets.filter(|targets| targets.minimum > 0.0)?;
+    fn extremes(&self, number: fn(&Poll) -> f64) -> Extremes {
+        Extremes {
+            fewest: self.polls.iter().map(number).fold(f64::INFINITY, f64::min),
+            most: self.polls.iter().map(number).fold(0.0, f64::max),
+        }
+    }
+
+    /// The most replicas that were ready in a poll of the last `period`.
+    fn most_ready_within(&self, period: Duration, now: Duration) -> f64 {
+        self.polls
+            .iter()
+            .filter(|poll| now <= poll.time + period)
+            .map(|poll| poll.ready)
+            .fold(0.0, f64::max)
+    }
+
+    /// Checks the fraction of the scrapes that work.
+    fn judge_targets(&self, coverage: &Coverage) -> Gap {
+        let Covered { found, minimum } = match coverage.targets {
+            Some(targets) if targets.minimum > 0.0 => targets,
+            Some(_) | None => return Gap::Unchecked,
+        };
         // Scrapes of pods that are starting or leaving fail, so only the share of pods that were there in all recent polls is
         // expected to work. A queue's metric comes from an exporter, whose scrapes must work whatever the replicas do.
-        let stable_share =
-            |(fewest, most): (f64, f64)| if most > 0.0 { fewest / most } else { 1.0 };
         let expected = match coverage.kind {
             MetricKind::Backlog => 1.0,
             MetricKind::Total | MetricKind::PerReplicaAverage => {
-                let of_replicas = stable_share(self.extremes(|poll| poll.replicas));
-                let of_ready = stable_share(self.extremes(|poll| poll.ready));
+                let of_replicas = self.extremes(|poll| poll.replicas).stable_share();
+                let of_ready = self.extremes(|poll| poll.ready).stable_share();
                 of_replicas.min(of_ready)
             },
         };
         if found <= 0.0 || found + ROUNDING_ERROR < minimum * expected {
-            return Some(Err(format!(
-                "the coverage is below {minimum}: scrapes fail"
-            )));
+            let problem = format!("the coverage is below {minimum}: scrapes fail");
+            return Gap::Large { problem };
         }
-        Some(Ok(Gap {
+        Gap::Small {
             factor: 1.0 / found,
             note: None,
-        }))
+        }
     }
 
-    /// Compares the pods in the value with the ready replicas. Returns an error for a large gap, and None without such a count.
-    fn judge_pods(
-        &self,
-        coverage: &Coverage,
-        measured_period: Duration,
-        now: Duration,
-    ) -> Option<Result<Gap, String>> {
-        let Covered { found, minimum } = coverage.pods?;
+    /// Compares the pods in the value with the ready replicas.
+    fn judge_pods(&self, coverage: &Coverage, measured_period: Duration, now: Duration) -> Gap {
+        let Some(Covered { found, minimum }) = coverage.pods else {
+            return Gap::Unchecked;
+        };
         let most_expected = if coverage.is_derived {
             self.confirmed
         } else {
             f64::INFINITY
         };
-        let (fewest_ready, _) = self.extremes(|poll| poll.ready);
+        let fewest_ready = self.extremes(|poll| poll.ready).fewest;
         let expected = fewest_ready.min(most_expected);
         let counts = format!("only {found} of {expected} replicas are in the value");
         // While the value was measured, the load may have been spread over more replicas than now.
         let most_ready = self
-            .polls
-            .iter()
-            .filter(|poll| now <= poll.time + measured_period)
-            .map(|poll| poll.ready)
-            .fold(0.0, f64::max)
+            .most_ready_within(measured_period, now)
             .min(most_expected);
+
         // Removed pods stay in the count for a while, which makes a gap look smaller. So a gap of three or more pods is measured
         // against the most replicas that were ready.
         let lacks_three_or_more = found + 2.0 < expected;
@@ -211,35 +262,42 @@ impl CoverageHistory {
         let lacks_at_most_one = found >= 2.0 && found + 1.0 >= expected;
         let is_excused = minimum < 1.0 && lacks_at_most_one;
         if !is_excused && found + ROUNDING_ERROR < minimum * reference {
-            return Some(Err(format!(
-                "{counts}: Prometheus does not scrape the others, or they lack the metric"
-            )));
+            let problem =
+                format!("{counts}: Prometheus does not scrape the others, or they lack the metric");
+            return Gap::Large { problem };
         }
-        Some(Ok(Gap {
-            factor: if most_ready > found {
-                most_ready / found
-            } else {
-                1.0
-            },
-            note: (found < expected)
-                .then(|| format!("{counts}, so the load of the others is estimated")),
-        }))
+
+        let factor = if most_ready > found {
+            most_ready / found
+        } else {
+            1.0
+        };
+        let note = if found < expected {
+            Some(format!("{counts}, so the load of the others is estimated"))
+        } else {
+            None
+        };
+        Gap::Small { factor, note }
     }
 
     /// Returns the load to decide on. The true load may be higher than `load` by `factor`, or lower by the share of removed
     /// replicas. Within that range, this takes the load that is closest to what the present replicas can serve.
     fn correct(&self, load: f64, factor: f64, coverage: &Coverage, metric: Metric<'_>) -> f64 {
+        if coverage.kind == MetricKind::PerReplicaAverage {
+            // Missing replicas do not lower an average.
+            return load;
+        }
         let replicas = metric.subject.target.replicas;
         let capacity = metric.policy.capacity(replicas);
-        let highest = match coverage.kind {
-            MetricKind::PerReplicaAverage => return load,
-            MetricKind::Total | MetricKind::Backlog if factor <= 1.0 + ROUNDING_ERROR => load,
-            MetricKind::Total | MetricKind::Backlog if factor.is_infinite() => f64::INFINITY,
+        let highest = if factor <= 1.0 + ROUNDING_ERROR {
+            load
+        } else if factor.is_infinite() {
+            f64::INFINITY
+        } else if metric.subject.policy.min_replicas == 0 {
             // No factor raises a load of 0, which would remove the last replica although the missing ones may have work.
-            MetricKind::Total | MetricKind::Backlog if metric.subject.policy.min_replicas == 0 => {
-                (load * factor).max(metric.policy.capacity(1))
-            },
-            MetricKind::Total | MetricKind::Backlog => load * factor,
+            (load * factor).max(metric.policy.capacity(1))
+        } else {
+            load * factor
         };
         let lowest = load - capacity * self.share_of_removed(coverage, replicas.into());
         capacity.min(highest).max(lowest)
@@ -248,7 +306,7 @@ impl CoverageHistory {
     /// The share of the load that comes from replicas which were removed, but are still in the value. That load counts twice once
     /// the others have taken it over, and would bring the removed replicas back.
     fn share_of_removed(&self, coverage: &Coverage, replicas: f64) -> f64 {
-        let (_, most) = self.extremes(|poll| poll.replicas);
+        let most = self.extremes(|poll| poll.replicas).most;
         match (coverage.kind, coverage.pods) {
             (MetricKind::Total, Some(pods)) if most > replicas => {
                 (pods.found.min(most) - replicas).max(0.0) / most

@@ -49,34 +49,22 @@ pub(super) enum Growth<'a> {
 
 impl Demand {
     pub(super) fn new(status: LeaseDemandStatus, metric: Metric<'_>) -> Self {
-        let workload = &metric.subject.scaler.spec.target_ref.name;
-        let is_own_pool = metric
-            .spec
-            .pool_ref
-            .iter()
-            .any(|pool| pool.name == *workload);
-        let namespace = metric
-            .subject
-            .scaler
-            .metadata
-            .namespace
-            .as_deref()
-            .unwrap_or_default();
-        let pool = metric
-            .spec
-            .pool_ref
-            .as_ref()
-            .map_or(workload, |pool| &pool.name);
+        let scaler = metric.subject.scaler;
+        let namespace = scaler.metadata.namespace.as_deref().unwrap_or_default();
+        let workload = &scaler.spec.target_ref.name;
+        let pool_name = metric.spec.pool_ref.as_ref().map(|pool| &pool.name);
+        let scales_this_pool = pool_name == Some(workload);
+        let leases_per_member = if scales_this_pool {
+            metric.subject.target.leases_per_member
+        } else {
+            None
+        };
         Self {
-            pool: format!("{namespace}/{pool}"),
+            pool: format!("{namespace}/{}", pool_name.unwrap_or(workload)),
             status,
             count_cooldown: metric.spec.count_cooldown.unwrap_or_default(),
             target_per_replica: metric.policy.target_per_replica,
-            leases_per_member: metric
-                .subject
-                .target
-                .leases_per_member
-                .filter(|_| is_own_pool),
+            leases_per_member,
         }
     }
 
@@ -94,29 +82,46 @@ impl Demand {
     /// The number of leasable proxies that the pool needs. It is the highest of four needs: for all leases together, for the
     /// busiest site, for exits in cooldown, and for a lease that waits although those sums fit.
     fn usable_proxies_needed(&self) -> f64 {
-        let status = &self.status;
-        let scaling = status.scaling();
-        let (largest_target, with_cooldown) = if self.count_cooldown {
-            let proxies = status.proxies_wanted_with_cooldown.unwrap_or(0);
-            (scaling.largest_target_wanted_with_cooldown, proxies)
+        self.proxies_for_leases()
+            .max(self.proxies_for_busiest_site())
+            .max(self.proxies_for_cooldowns().into())
+            .max(self.proxies_for_waiting_lease().into())
+    }
+
+    /// The proxies for the site with the most leases, of which each exit takes only `maxLeasesPerTarget`.
+    fn proxies_for_busiest_site(&self) -> f64 {
+        let scaling = self.status.scaling();
+        let leases = if self.count_cooldown {
+            scaling.largest_target_wanted_with_cooldown
         } else {
-            (scaling.largest_target_wanted, 0)
+            scaling.largest_target_wanted
         };
-        let for_busiest_site =
-            f64::from(largest_target) / f64::from(status.max_leases_per_target.max(1));
-        // A lease can wait although the pool has enough slots, because all free slots are on exits that its site already uses.
-        // Leases are never moved to make room, so only one more proxy helps.
+        f64::from(leases) / f64::from(self.status.max_leases_per_target.max(1))
+    }
+
+    /// The proxies that serve all leases although some exits are in cooldown. It is 0 unless the pool grows for cooldowns.
+    fn proxies_for_cooldowns(&self) -> i32 {
+        if self.count_cooldown {
+            self.status.proxies_wanted_with_cooldown.unwrap_or(0)
+        } else {
+            0
+        }
+    }
+
+    /// One proxy more than are leasable if a lease waits for no other known cause, and otherwise 0.
+    ///
+    /// A lease can wait although the pool has enough slots, because all free slots are on exits that its site already uses.
+    /// Leases are never moved to make room, so only one more proxy helps.
+    fn proxies_for_waiting_lease(&self) -> i32 {
+        let status = &self.status;
         let has_other_cause =
             status.duplicate_exits.is_some() || status.proxies_wanted_with_cooldown.is_some();
-        let needs_another = scaling.waiting > 0 && self.can_grow() && !has_other_cause;
-        let for_waiting = if needs_another && status.leasable > 0 {
+        let needs_another = status.scaling().waiting > 0 && self.can_grow() && !has_other_cause;
+        if needs_another && status.leasable > 0 {
             status.leasable + 1
         } else {
             0
-        };
-        self.proxies_for_leases()
-            .max(for_busiest_site)
-            .max(with_cooldown.max(for_waiting).into())
+        }
     }
 
     /// The proxies for the leases of all sites together, with the spare slots that `targetPerReplica` asks for.
@@ -222,55 +227,54 @@ impl Demand {
         } else if let Some(leases) = status.need_own_exit {
             let cause = "with sessionPolicy Required or sessionWaits a lease accepts only the exit of its session, so more proxies would not help";
             (leases, c::REASON_NEED_OWN_EXIT, cause.to_owned())
-        } else {
+        } else if let Some(leases) = status.fit_no_proxy {
             let cause = "the site is blocked, the budget is spent, or the target, the schemes or the session fit no proxy, so more proxies would not help: see kubectl px why";
-            (
-                status.fit_no_proxy?,
-                c::REASON_FIT_NO_PROXY,
-                cause.to_owned(),
-            )
+            (leases, c::REASON_FIT_NO_PROXY, cause.to_owned())
+        } else {
+            return None;
         };
-        Some((
-            reason,
-            format!(
-                "{} no proxy: {cause}",
-                count_with(leases, "lease has", "leases have")
-            ),
-        ))
+        let leases_have = count_with(leases, "lease has", "leases have");
+        Some((reason, format!("{leases_have} no proxy: {cause}")))
+    }
+
+    /// The number of members that are neither surplus nor being deleted.
+    fn staying_members(&self) -> i32 {
+        let all = self.status.leasable + self.status.not_leasable.values().sum::<i32>();
+        let leaving = self.count_not_leasable(DELETING) + self.count_not_leasable(SURPLUS);
+        all - leaving
     }
 
     /// The reason and the message for leases that more proxies would serve: why the pool does not have those yet.
     fn explain_unserved<'a>(&self, growth: Growth<'a>) -> (&'a str, String) {
-        let status = &self.status;
-        let proxies = |number| count_with(number, "proxy is", "proxies are");
-        let starting = self.count_not_leasable(STARTING);
-        let deleting = self.count_not_leasable(DELETING);
-        let leaving = deleting + self.count_not_leasable(SURPLUS);
-        let members = status.leasable + status.not_leasable.values().sum::<i32>() - leaving;
+        if self.leases_per_member == Some(0) {
+            let cause = "the template of the pool has cordoned, drain or maxLeases 0, so new proxies accept no leases";
+            return (c::REASON_PROXIES_UNUSABLE, cause.to_owned());
+        }
         let lacks_members = match growth {
-            _ if self.leases_per_member == Some(0) => {
-                let cause = "the template of the pool has cordoned, drain or maxLeases 0, so new proxies accept no leases";
-                return (c::REASON_PROXIES_UNUSABLE, cause.to_owned());
-            },
             Growth::Blocked(reason, message) => return (reason, message.to_owned()),
             Growth::Adding => true,
             Growth::Reached(replicas) => {
-                self.can_grow() && i64::from(members) < i64::from(replicas)
+                self.can_grow() && i64::from(self.staying_members()) < i64::from(replicas)
             },
         };
+
+        let status = &self.status;
+        let proxies_are = |number| count_with(number, "proxy is", "proxies are");
+        let starting = self.count_not_leasable(STARTING);
+        let deleting = self.count_not_leasable(DELETING);
         let doctor = format!("kubectl px doctor --pool {}", shell::word(&self.pool));
         let unusable =
             reasons_ended_by(EndedBy::Repair).find(|reason| self.count_not_leasable(reason) > 0);
         if starting > 0 {
             let cause = format!(
                 "{} starting. If this lasts, see {doctor}",
-                proxies(starting)
+                proxies_are(starting)
             );
             (c::REASON_PROXIES_STARTING, cause)
         } else if lacks_members && deleting > 0 {
             let cause = format!(
                 "{} being deleted, and the pool counts them until their leases have ended",
-                proxies(deleting)
+                proxies_are(deleting)
             );
             (c::REASON_PROXIES_DRAINING, cause)
         } else if lacks_members {
@@ -280,13 +284,13 @@ impl Demand {
         } else if let Some(reason) = unusable {
             let cause = format!(
                 "{} not leasable ({reason}): see {doctor}",
-                proxies(self.count_not_leasable(reason))
+                proxies_are(self.count_not_leasable(reason))
             );
             (c::REASON_PROXIES_UNUSABLE, cause)
         } else if let Some(duplicates) = status.duplicate_exits {
             let cause = format!(
                 "{} behind the exit IP of another, and maxLeasesPerTarget counts for each IP",
-                proxies(duplicates)
+                proxies_are(duplicates)
             );
             (c::REASON_DUPLICATE_EXITS, cause)
         } else if status.proxies_wanted_with_cooldown.is_some()

@@ -37,8 +37,8 @@ pub(super) struct InMemoryState {
     /// after the first evaluation of this process, which makes them outdated.
     pub(super) has_predecessor: bool,
     pub(super) evaluation: Option<Evaluation>,
-    /// When the metrics are read next. None: now.
-    pub(super) next_evaluation: Option<Duration>,
+    /// When the next poll is due. None: now.
+    pub(super) next_poll: Option<Duration>,
     /// When an early evaluation is due, if one was asked for. It reads only the demand for leases.
     pub(super) early_evaluation: Option<Duration>,
     /// No early evaluation begins before this.
@@ -114,7 +114,7 @@ impl InMemoryState {
         self.start_up = assumed_start_up(scaler);
         if self.generation != scaler.metadata.generation {
             self.generation = scaler.metadata.generation;
-            self.next_evaluation = None;
+            self.next_poll = None;
             self.other_writers = OtherWriters::default();
             self.failed_write = None;
         }
@@ -127,26 +127,34 @@ impl InMemoryState {
         now: Duration,
         metrics: &Metrics,
     ) -> bool {
-        let mut is_overwritten = false;
-        if target.last_writer.as_deref() != Some(FIELD_MANAGER) {
-            is_overwritten = self.other_writers.observe(target.replicas, now);
-        }
+        let is_last_written_by_us = target.last_writer.as_deref() == Some(FIELD_MANAGER);
+        let is_overwritten = if is_last_written_by_us {
+            false
+        } else {
+            self.other_writers.observe(target.replicas, now)
+        };
         // A write whose response was lost may have succeeded.
         self.failed_write
             .take_if(|write| write.replicas == target.replicas);
         self.replica_history.observe(target, self.start_up, now);
-        if let (Some(increase), Some(ready)) = (&mut self.increase, target.ready) {
-            let took = now.saturating_sub(increase.started);
-            if ready > increase.ready_before && !increase.is_first_ready {
-                increase.is_first_ready = true;
-                metrics.observe_scale_up(FIRST_READY, took);
-            }
-            if ready >= target.replicas {
-                metrics.observe_scale_up(ALL_READY, took);
-                self.increase = None;
-            }
-        }
+        self.time_increase(target, now, metrics);
         is_overwritten
+    }
+
+    /// Records how long the last increase took until its first replica was ready, and until all were. Then the increase ends.
+    fn time_increase(&mut self, target: &Target, now: Duration, metrics: &Metrics) {
+        let (Some(increase), Some(ready)) = (&mut self.increase, target.ready) else {
+            return;
+        };
+        let took = now.saturating_sub(increase.started);
+        if ready > increase.ready_before && !increase.is_first_ready {
+            increase.is_first_ready = true;
+            metrics.observe_scale_up(FIRST_READY, took);
+        }
+        if ready >= target.replicas {
+            metrics.observe_scale_up(ALL_READY, took);
+            self.increase = None;
+        }
     }
 
     /// What is known about the ready replicas of the workload that was observed last.
@@ -165,23 +173,23 @@ impl InMemoryState {
 
     /// When the next evaluation begins. None: now.
     pub(super) fn next_due(&self) -> Option<Duration> {
-        let next = self.next_evaluation?;
+        let next = self.next_poll?;
         Some(self.early_evaluation.map_or(next, |early| early.min(next)))
     }
 
     /// Whether all metrics have to be read now.
     pub(super) fn is_due(&self, now: Duration) -> bool {
-        self.next_evaluation.is_none_or(|next| now >= next)
+        self.next_poll.is_none_or(|next| now >= next)
     }
 
-    /// Schedules the next evaluation. The first interval has a random length, so that AutoScalers that were listed
+    /// Schedules the next poll. The first interval has a random length, so that AutoScalers that were listed
     /// together are not evaluated together for ever.
     pub(super) fn schedule(&mut self, now: Duration, interval: Duration) {
-        let interval = match self.next_evaluation {
+        let interval = match self.next_poll {
             Some(_) => interval,
             None => interval.mul_f64(rand::random()),
         };
-        self.next_evaluation = Some(now + interval);
+        self.next_poll = Some(now + interval);
     }
 }
 
@@ -222,7 +230,7 @@ mod tests {
         memory.observe_spec(&scaler);
         assert!(memory.is_due(now));
 
-        memory.next_evaluation = Some(now + Duration::from_secs(15));
+        memory.next_poll = Some(now + Duration::from_secs(15));
         scaler.status = Some(AutoScalerStatus::default());
         memory.observe_spec(&scaler);
         assert!(!memory.is_due(now));

@@ -210,50 +210,61 @@ impl Responses {
         profile: &MetricProfile,
         metric: Metric<'_>,
     ) -> Result<MetricValue, QueryError> {
-        let empty_is_zero = profile.spec.empty_means == EmptyMeaning::Zero;
-        let number = || match &self.value {
-            Ok(value) => load_of(Measurement::Total(value.number)),
-            Err(error) if error.failure == MetricFailure::Empty && empty_is_zero => Ok(0.0),
-            Err(error) => Err(self.explain_failure(error, profile)),
-        };
-        let mut wakes_workload = false;
-        let load = match profile.spec.kind {
-            MetricKind::Total => Load::exact(number()?),
-            MetricKind::PerReplicaAverage => total_of_average(number()?, metric)?,
-            MetricKind::Backlog => {
-                let backlog = Backlog::read(self, profile, metric)?;
-                wakes_workload = backlog.wakes(metric);
-                Load {
-                    measured: backlog.load,
-                    counted: backlog.keep_busy(backlog.load, metric),
-                    problem: backlog.problem,
-                    note: None,
-                }
-            },
-        };
-        // Any problem keeps the value from removing replicas. A stale value usually may not add any either.
-        let load_problem = load.problem.or_else(|| check_in_flight(profile, metric));
+        let load = self.read_load(profile, metric)?;
         let staleness = self.check_freshness(profile, metric);
-        let is_usable = staleness.is_none() || profile.spec.stale_may_scale_up || wakes_workload;
         let coverage = self.read_coverage(profile);
+
+        // Any problem keeps the value from removing replicas. A stale value usually may not add any either.
+        let is_usable =
+            staleness.is_none() || profile.spec.stale_may_scale_up || load.wakes_workload;
         let problem = staleness
             .or_else(|| coverage.as_ref().err().cloned())
             .or_else(|| self.values().find_map(|value| value.warning.clone()))
-            .or(load_problem);
-        let reading = Reading {
-            load: load.counted,
-            may_decrease: problem.is_none(),
+            .or(load.problem)
+            .or_else(|| check_in_flight(profile, metric));
+        let sample = if is_usable {
+            Ok(Reading {
+                load: load.counted,
+                may_decrease: problem.is_none(),
+            })
+        } else {
+            Err(MetricFailure::Stale)
         };
         Ok(MetricValue {
             measured: Some(load.measured),
             note: load.note,
             age: self.age(),
             coverage: coverage.ok(),
-            ..MetricValue::new(
-                is_usable.then_some(reading).ok_or(MetricFailure::Stale),
-                problem,
-            )
+            ..MetricValue::new(sample, problem)
         })
+    }
+
+    /// Computes the load of all replicas, as the kind of the profile requires.
+    fn read_load(&self, profile: &MetricProfile, metric: Metric<'_>) -> Result<Load, QueryError> {
+        match profile.spec.kind {
+            MetricKind::Total => Ok(Load::exact(self.read_number(profile)?)),
+            MetricKind::PerReplicaAverage => total_of_average(self.read_number(profile)?, metric),
+            MetricKind::Backlog => {
+                let backlog = Backlog::read(self, profile, metric)?;
+                Ok(Load {
+                    measured: backlog.load,
+                    counted: backlog.keep_busy(backlog.load, metric),
+                    wakes_workload: backlog.wakes(metric),
+                    problem: backlog.problem,
+                    note: None,
+                })
+            },
+        }
+    }
+
+    /// The number in the answer to the main query.
+    fn read_number(&self, profile: &MetricProfile) -> Result<f64, QueryError> {
+        let empty_is_zero = profile.spec.empty_means == EmptyMeaning::Zero;
+        match &self.value {
+            Ok(value) => load_of(Measurement::Total(value.number)),
+            Err(error) if error.failure == MetricFailure::Empty && empty_is_zero => Ok(0.0),
+            Err(error) => Err(self.explain_failure(error, profile)),
+        }
     }
 
     /// Adds a hint to an empty answer. If the metric has samples and its rate has none, the range is probably too short.
@@ -312,7 +323,11 @@ impl Responses {
                 "the response is dated more than {limit} s ago: it comes from a cache, or a clock is wrong"
             ));
         }
-        if let Err(error) = self.freshness.as_ref()? {
+        let Some(freshness_answer) = &self.freshness else {
+            // Without the query, nothing more can be checked.
+            return None;
+        };
+        if let Err(error) = freshness_answer {
             return Some(format!("the time of the last scrape is unknown: {error}"));
         }
         match self.age() {
@@ -327,43 +342,58 @@ impl Responses {
     /// Reads the answers to the coverage queries. An error says why the coverage is unknown.
     fn read_coverage(&self, profile: &MetricProfile) -> Result<Coverage, String> {
         let spec = &profile.spec;
-        let read = |result: &QueryResult, minimum| match result {
-            Ok(Value { number, .. }) if !number.is_finite() || *number < 0.0 => {
-                Err(format!("the coverage is {number}"))
-            },
-            Ok(value) => Ok(Covered {
-                found: value.number,
-                minimum,
-            }),
-            Err(error) => Err(format!("the coverage is unknown: {error}")),
-        };
-        let count = |minimum| {
-            Some(match self.pods.as_ref()? {
-                // The count of no series is empty.
-                Err(error) if error.failure == MetricFailure::Empty => Ok(Covered {
-                    found: 0.0,
-                    minimum,
-                }),
-                result => read(result, minimum),
-            })
-        };
-        let targets = spec
-            .coverage
-            .as_ref()
-            .zip(self.coverage.as_ref())
-            .map(|(coverage, result)| read(result, coverage.minimum));
-        let pods = match &spec.replica_coverage {
-            Some(pods) => count(pods.minimum).transpose()?,
-            // The user has not asked for this query, so its failure is no problem.
-            None => derive_replica_coverage(spec).and_then(|pods| count(pods.minimum)?.ok()),
+        let pods = self.read_pods(profile)?;
+        let targets = match (&spec.coverage, &self.coverage) {
+            (Some(coverage), Some(result)) => Some(read_covered(result, coverage.minimum)?),
+            (None, _) | (_, None) => None,
         };
         Ok(Coverage {
             kind: spec.kind,
-            targets: targets.transpose()?,
+            targets,
             pods,
             is_derived: spec.replica_coverage.is_none(),
         })
     }
+
+    /// Reads how many pods are in the value. None if they were not counted.
+    fn read_pods(&self, profile: &MetricProfile) -> Result<Option<Covered>, String> {
+        let Some(result) = &self.pods else {
+            return Ok(None);
+        };
+        if let Some(written) = &profile.spec.replica_coverage {
+            return read_pod_count(result, written.minimum).map(Some);
+        }
+        let Some(derived) = derive_replica_coverage(&profile.spec) else {
+            return Ok(None);
+        };
+        // The user has not asked for this query, so its failure is no problem.
+        Ok(read_pod_count(result, derived.minimum).ok())
+    }
+}
+
+/// Reads the answer to a coverage query. An error says why it cannot be used.
+fn read_covered(result: &QueryResult, minimum: f64) -> Result<Covered, String> {
+    let found = match result {
+        Ok(value) => value.number,
+        Err(error) => return Err(format!("the coverage is unknown: {error}")),
+    };
+    if !found.is_finite() || found < 0.0 {
+        return Err(format!("the coverage is {found}"));
+    }
+    Ok(Covered { found, minimum })
+}
+
+/// Like [`read_covered`], but an empty answer means 0, because the `count()` of no series is empty.
+fn read_pod_count(result: &QueryResult, minimum: f64) -> Result<Covered, String> {
+    if let Err(error) = result
+        && error.failure == MetricFailure::Empty
+    {
+        return Ok(Covered {
+            found: 0.0,
+            minimum,
+        });
+    }
+    read_covered(result, minimum)
 }
 
 /// The load of a measurement. It is an error if the number is negative or not finite.
@@ -380,6 +410,8 @@ struct Load {
     measured: f64,
     /// The load that the decision is made for. It is higher if replicas must be kept.
     counted: f64,
+    /// Whether work waits for a workload without replicas. The load then counts even if it is stale.
+    wakes_workload: bool,
     /// Why it must not remove replicas.
     problem: Option<String>,
     /// What the user should know about it.
@@ -391,6 +423,7 @@ impl Load {
         Self {
             measured: load,
             counted: load,
+            wakes_workload: false,
             problem: None,
             note: None,
         }
@@ -425,11 +458,13 @@ fn total_of_average(average: f64, metric: Metric<'_>) -> Result<Load, QueryError
     let lowest = total(ready.min(wanted))?;
     let highest = total(ready.max(wanted))?;
     let counted = metric.policy.capacity(wanted).min(highest).max(lowest);
+    // An assumption about the ready replicas is worth a note only if it keeps replicas from being added.
+    let keeps_from_adding = counted < highest;
     Ok(Load {
         measured: lowest,
         counted,
+        wakes_workload: false,
         problem: None,
-        // The assumption matters only if it keeps replicas from being added.
-        note: note.filter(|_| counted < highest),
+        note: if keeps_from_adding { note } else { None },
     })
 }

@@ -18,6 +18,10 @@ const SHORTEST_OUTAGE: Duration = Duration::from_secs(10);
 pub(super) struct MetricHistories(HashMap<String, (CoverageHistory, Recovery)>);
 
 /// The recent failures of one metric.
+///
+/// - A poll with a problem begins a failure. It becomes an outage if it lasts, or if an answer is empty.
+/// - The next good poll ends the failure. For one range of the query, the load from before it is a lower limit.
+/// - If the failure was an outage, the values of that range remove no replicas at all.
 #[derive(Debug, Default)]
 struct Recovery {
     /// When the present problems began.
@@ -28,9 +32,16 @@ struct Recovery {
     incomplete_until: Duration,
     /// The load of the last poll without a problem.
     last_load: f64,
-    /// The load before each recent failure, and the time until which it is a lower limit for later loads. Even a short failure may
-    /// have been a restart that lost all data. Treating it as an outage would let a flaky source prevent scaling down for ever.
-    kept_loads: Vec<(f64, Duration)>,
+    /// One for each recent failure.
+    kept_loads: Vec<KeptLoad>,
+}
+
+/// The load before a failure, which is a lower limit for later loads. Even a short failure may have been a restart that lost all
+/// data. Treating it as an outage would let a flaky source prevent scaling down for ever.
+#[derive(Debug)]
+struct KeptLoad {
+    load: f64,
+    until: Duration,
 }
 
 impl MetricHistories {
@@ -62,25 +73,41 @@ impl Recovery {
     /// before that failure, but not above `capacity`, which is what the present replicas can serve.
     fn observe(&mut self, value: &mut MetricValue, capacity: f64, now: Duration) {
         let (Ok(reading), None) = (&mut value.sample, &value.problem) else {
-            let since = *self.failing_since.get_or_insert(now);
-            self.is_outage |= value.has_empty_answer || now >= since + SHORTEST_OUTAGE;
+            self.record_failure(value, now);
             return;
         };
-        if self.is_outage {
-            self.is_outage = false;
-            self.incomplete_until = now + value.range;
-        }
         if self.failing_since.is_some() {
-            self.failing_since = None;
-            self.kept_loads.push((self.last_load, now + value.range));
+            self.end_failure(now + value.range);
         }
-        self.kept_loads.retain(|(_, until)| now < *until);
+        self.kept_loads.retain(|kept| now < kept.until);
         self.last_load = reading.load;
         if now < self.incomplete_until {
             value.mark_incomplete("data were missing within the range of the query".to_owned());
-        } else {
-            let kept = self.kept_loads.iter().map(|(load, _)| load.min(capacity));
-            reading.load = kept.fold(reading.load, f64::max);
+            return;
+        }
+        for kept in &self.kept_loads {
+            reading.load = reading.load.max(kept.load.min(capacity));
+        }
+    }
+
+    /// Begins or continues a failure.
+    fn record_failure(&mut self, value: &MetricValue, now: Duration) {
+        let since = *self.failing_since.get_or_insert(now);
+        if value.has_empty_answer || now >= since + SHORTEST_OUTAGE {
+            self.is_outage = true;
+        }
+    }
+
+    /// Ends the present failure, which stays in the range of the query until `in_range_until`.
+    fn end_failure(&mut self, in_range_until: Duration) {
+        self.failing_since = None;
+        self.kept_loads.push(KeptLoad {
+            load: self.last_load,
+            until: in_range_until,
+        });
+        if self.is_outage {
+            self.is_outage = false;
+            self.incomplete_until = in_range_until;
         }
     }
 }

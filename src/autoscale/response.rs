@@ -41,23 +41,21 @@ impl QueryError {
 
 /// Returns the single number in a response, or an error that tells the user why it has none.
 pub(super) fn read(status: StatusCode, body: &[u8]) -> Result<Value, QueryError> {
+    if status.is_redirection() {
+        let message = "the server redirects: correct the url of the metric source";
+        return Err(QueryError::unavailable(message));
+    }
     let problem = match serde_json::from_slice(body) {
-        _ if status.is_redirection() => {
-            "the server redirects: correct the url of the metric source".to_owned()
-        },
-        Ok(QueryResponse::Error { error }) => runtime_kit::shortened(&error, MAX_TEXT_BYTES),
         Ok(QueryResponse::Success {
             data,
             warnings,
             is_partial,
         }) if status == StatusCode::OK => {
             let warning = find_warning(warnings.unwrap_or_default(), is_partial);
-            match read_data(data, warning) {
-                Some(result) => return result,
-                None => "the answer is not from Prometheus".to_owned(),
-            }
+            return read_data(data, warning);
         },
         Ok(QueryResponse::Success { .. }) => format!("HTTP {status}"),
+        Ok(QueryResponse::Error { error }) => runtime_kit::shortened(&error, MAX_TEXT_BYTES),
         Err(_) => describe_other_body(status, body),
     };
     Err(QueryError::unavailable(problem))
@@ -110,51 +108,60 @@ struct Data {
     result: serde_json::Value,
 }
 
+/// The time of the evaluation, and the number as text.
+type Point = (f64, String);
+
 #[derive(Deserialize)]
 struct Series {
-    /// The time of the evaluation, and the number as text. Absent for native histograms.
-    value: Option<(f64, String)>,
+    /// Absent for native histograms.
+    value: Option<Point>,
 }
 
-/// Takes the single number from a successful response. Returns `None` if the data do not have the format of Prometheus.
-fn read_data(data: Data, warning: Option<String>) -> Option<Result<Value, QueryError>> {
-    let Data {
-        result_type,
-        result,
-    } = data;
-    let found = match result_type.as_str() {
-        "scalar" => Some(serde_json::from_value(result).ok()?),
-        "vector" => {
-            let mut series: Vec<Series> = serde_json::from_value(result).ok()?;
-            let count = series.len();
-            if count > 1 {
-                let message = format!(
-                    "the answer has {count} values: aggregate them, for example with sum()"
-                );
-                return Some(Err(QueryError::new(MetricFailure::SeveralValues, message)));
-            }
-            let Some(series) = series.pop() else {
-                // A MetricProfile may take `Empty` for 0. With a warning, data may be missing, so the failure is `Unavailable`.
-                return Some(Err(match warning {
-                    Some(warning) => {
-                        QueryError::unavailable(format!("the answer has no value, and {warning}"))
-                    },
-                    None => QueryError::new(MetricFailure::Empty, "the answer has no value"),
-                }));
-            };
-            series.value
-        },
-        _ => None,
+/// Takes the single number from a successful response.
+fn read_data(data: Data, warning: Option<String>) -> Result<Value, QueryError> {
+    let (evaluated, text): Point = match data.result_type.as_str() {
+        "scalar" => serde_json::from_value(data.result).map_err(|_| not_from_prometheus())?,
+        "vector" => read_vector(data.result, warning.as_deref())?,
+        _ => return Err(not_a_number()),
     };
-    let Some((evaluated, value)): Option<(f64, String)> = found else {
-        let message = "the query must have a number, not a range, a string or a histogram";
-        return Some(Err(QueryError::unavailable(message)));
-    };
-    Some(Ok(Value {
-        number: value.parse().ok()?,
+    Ok(Value {
+        number: text.parse().map_err(|_| not_from_prometheus())?,
         evaluated,
         warning,
-    }))
+    })
+}
+
+/// Takes the point of a vector's only series.
+fn read_vector(result: serde_json::Value, warning: Option<&str>) -> Result<Point, QueryError> {
+    let mut all_series: Vec<Series> =
+        serde_json::from_value(result).map_err(|_| not_from_prometheus())?;
+    let count = all_series.len();
+    if count > 1 {
+        let message =
+            format!("the answer has {count} values: aggregate them, for example with sum()");
+        return Err(QueryError::new(MetricFailure::SeveralValues, message));
+    }
+    match all_series.pop() {
+        Some(series) => series.value.ok_or_else(not_a_number),
+        None => Err(no_value(warning)),
+    }
+}
+
+/// The error for an empty answer. A MetricProfile may take `Empty` for 0. With a warning, data may be missing, so the failure is
+/// `Unavailable`.
+fn no_value(warning: Option<&str>) -> QueryError {
+    match warning {
+        Some(warning) => QueryError::unavailable(format!("the answer has no value, and {warning}")),
+        None => QueryError::new(MetricFailure::Empty, "the answer has no value"),
+    }
+}
+
+fn not_a_number() -> QueryError {
+    QueryError::unavailable("the query must have a number, not a range, a string or a histogram")
+}
+
+fn not_from_prometheus() -> QueryError {
+    QueryError::unavailable("the answer is not from Prometheus")
 }
 
 #[cfg(test)]

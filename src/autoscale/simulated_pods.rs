@@ -76,37 +76,54 @@ struct Scrape {
 impl Pod {
     /// What the server's `rate()` gives for this pod, for the range that ends at `end`.
     fn rate(&self, setup: Setup, end: f64) -> Option<f64> {
-        let range = f64::from(RANGE);
-        let interval = f64::from(setup.scrape_interval);
-        let start = end - range;
-        let within = |from: f64, to: f64| {
-            self.samples
-                .iter()
-                .copied()
-                .filter(move |scrape| from < scrape.time && scrape.time <= to)
-        };
-        let last = within(start, end).next_back();
-        if setup.server == Server::VictoriaMetrics {
-            // VictoriaMetrics also uses the last sample before the range, if that is at most about one scrape interval older.
-            let previous = within(start - interval * 1.125, start).next_back();
-            let first = previous.or_else(|| within(start, end).next())?;
-            let Some(last) = last else { return Some(0.0) };
-            let sampled = last.time - first.time;
-            return (sampled > 0.0).then(|| (last.requests - first.requests) / sampled);
+        let start = end - f64::from(RANGE);
+        match setup.server {
+            Server::Prometheus => self.prometheus_rate(start, end),
+            Server::VictoriaMetrics => self.victoria_rate(start, end, setup.scrape_interval),
         }
-        let first = within(start, end).next()?;
-        let last = last?;
+    }
+
+    /// The samples after `from`, up to and including `to`.
+    fn samples_within(&self, from: f64, to: f64) -> impl DoubleEndedIterator<Item = Scrape> {
+        self.samples
+            .iter()
+            .copied()
+            .filter(move |scrape| from < scrape.time && scrape.time <= to)
+    }
+
+    fn victoria_rate(&self, start: f64, end: f64, scrape_interval: u32) -> Option<f64> {
+        // VictoriaMetrics also uses the last sample before the range, if that is at most about one scrape interval older.
+        let earliest = start - f64::from(scrape_interval) * 1.125;
+        let previous = self.samples_within(earliest, start).next_back();
+        let first = previous.or_else(|| self.samples_within(start, end).next())?;
+        let Some(last) = self.samples_within(start, end).next_back() else {
+            return Some(0.0);
+        };
+        let sampled = last.time - first.time;
+        if sampled <= 0.0 {
+            return None;
+        }
+        Some((last.requests - first.requests) / sampled)
+    }
+
+    fn prometheus_rate(&self, start: f64, end: f64) -> Option<f64> {
+        let first = self.samples_within(start, end).next()?;
+        let last = self.samples_within(start, end).next_back()?;
+        let steps: f64 = self.samples_within(start, end).skip(1).map(|_| 1.0).sum();
+        if steps <= 0.0 {
+            // A rate needs two samples.
+            return None;
+        }
         let sampled = last.time - first.time;
         let increase = last.requests - first.requests;
-        let steps: f64 = within(start, end).skip(1).map(|_| 1.0).sum();
-        let step = (steps > 0.0).then(|| sampled / steps)?;
+        let step = sampled / steps;
         // Prometheus extrapolates to an end of the range if that is about one step away, and else by half a step.
         let extend = |time: f64| if time < step * 1.1 { time } else { step / 2.0 };
         // The extrapolation stops where the counter would have been zero. Without an increase, the quotient is infinite or NaN,
         // and `min` ignores it.
         let to_start = (first.time - start).min(sampled * first.requests / increase);
         let extrapolated = sampled + extend(to_start) + extend(end - last.time);
-        Some(increase * extrapolated / sampled / range)
+        Some(increase * extrapolated / sampled / f64::from(RANGE))
     }
 }
 
@@ -319,18 +336,25 @@ impl Simulation {
             self.replicas = decision.desired;
             self.changed_at = self.now;
         }
-        // Even complete data show a rise of the load only after the range, a scrape and the delay of VictoriaMetrics.
-        let ticks =
-            usize::try_from((RANGE + self.setup.scrape_interval + VICTORIA_DELAY) / TICK).unwrap();
+        if self.replicas < replicas {
+            let load = self.lasting_load();
+            // The load of missing pods is an estimate, which may be a little off while the replicas change.
+            assert!(
+                f64::from(self.replicas) * LOAD_PER_REPLICA >= load * 0.97,
+                "{replicas} replicas became {} at {} s, with a load of {load}: {value:?}",
+                self.replicas,
+                self.now
+            );
+        }
+    }
+
+    /// The true load that has lasted for so long that the AutoScaler must know of it. Even complete data show a rise only after
+    /// the range, a scrape and the delay of VictoriaMetrics.
+    fn lasting_load(&self) -> f64 {
+        let seconds = RANGE + self.setup.scrape_interval + VICTORIA_DELAY;
+        let ticks = usize::try_from(seconds / TICK).unwrap();
         let recent = self.loads.iter().rev().take(ticks).copied();
-        let load = recent.fold(f64::INFINITY, f64::min);
-        // The load of missing pods is an estimate, which may be a little off while the replicas change.
-        assert!(
-            self.replicas >= replicas || f64::from(self.replicas) * LOAD_PER_REPLICA >= load * 0.97,
-            "{replicas} replicas became {} at {} s, with a load of {load}: {value:?}",
-            self.replicas,
-            self.now
-        );
+        recent.fold(f64::INFINITY, f64::min)
     }
 }
 

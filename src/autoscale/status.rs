@@ -8,6 +8,7 @@ use crawl_api::autoscale::auto_scaler::{
 };
 use crawl_api::conditions::{self, api_time};
 use jiff::{SignedDuration, Timestamp};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use scaling::{Decision, Reason};
 
 use super::conditions::{OPTIONAL_CONDITIONS, build_conditions, compute_progress};
@@ -30,23 +31,20 @@ pub(super) fn compute_status(
 ) -> AutoScalerStatus {
     let target = state.target();
     let decision = evaluation.map(|evaluation| &evaluation.decision);
-    let applied = decision
-        .filter(|_| written == Some(&Written::Applied))
-        .map(|decision| decision.desired);
+    let applied = if written == Some(&Written::Applied) {
+        decision.map(|decision| decision.desired)
+    } else {
+        None
+    };
+    let forecast_history = if state.scaler.spec.effective_forecast().is_some() {
+        before.forecast_history.clone()
+    } else {
+        None
+    };
     let mut conditions = before.conditions.clone();
-    let generation = state.scaler.metadata.generation;
-    let updates = build_conditions(state, evaluation);
-    for type_ in OPTIONAL_CONDITIONS {
-        if !updates.iter().any(|condition| condition.type_ == type_) {
-            conditions::remove(&mut conditions, type_);
-        }
-    }
-    for condition in updates {
-        conditions::set(&mut conditions, condition, generation, now);
-    }
-    compute_progress(&conditions, evaluation.is_some()).set(&mut conditions, generation, now);
+    update_conditions(&mut conditions, state, evaluation, now);
     AutoScalerStatus {
-        observed_generation: generation,
+        observed_generation: state.scaler.metadata.generation,
         target_uid: target.map(|target| target.uid.clone()),
         target_replicas: applied.or_else(|| target.map(|target| target.replicas)),
         ready_replicas: target.and_then(|target| target.ready),
@@ -62,13 +60,30 @@ pub(super) fn compute_status(
             describe_decision(state, evaluation, before.last_decision.as_ref(), now)
         }),
         memory: before.memory.clone(),
-        forecast_history: state
-            .scaler
-            .spec
-            .effective_forecast()
-            .and_then(|_| before.forecast_history.clone()),
+        forecast_history,
         conditions,
     }
+}
+
+/// Sets the conditions that apply now, and removes the optional ones that do not.
+fn update_conditions(
+    list: &mut Vec<Condition>,
+    state: &State<'_>,
+    evaluation: Option<&Evaluation>,
+    now: Timestamp,
+) {
+    let generation = state.scaler.metadata.generation;
+    let updates = build_conditions(state, evaluation);
+    for type_ in OPTIONAL_CONDITIONS {
+        if !updates.iter().any(|condition| condition.type_ == type_) {
+            conditions::remove(list, type_);
+        }
+    }
+    for condition in updates {
+        conditions::set(list, condition, generation, now);
+    }
+    let progress = compute_progress(list, evaluation.is_some());
+    progress.set(list, generation, now);
 }
 
 /// Builds `status.hold`, which says why the replicas are held where they are, and until when. The reason comes from the last
@@ -95,16 +110,20 @@ fn describe_hold(
         reason: holding_stage.reason?.to_string(),
         until: until.map(api_time),
     };
-    // The end of a wait is computed anew each time, and may be rounded to another second.
-    let is_same_end = |before: &&ScalingHold| match (&before.until, &hold.until) {
-        (Some(before), Some(until)) => before.0.duration_since(until.0).abs() <= MAX_ROUNDING,
+    match before {
+        Some(before) if is_same_hold(before, &hold) => Some(before.clone()),
+        Some(_) | None => Some(hold),
+    }
+}
+
+/// Whether two holds differ at most by rounding. The end of a wait is computed anew each time, and may fall on another second.
+fn is_same_hold(old: &ScalingHold, new: &ScalingHold) -> bool {
+    let has_same_end = match (&old.until, &new.until) {
+        (Some(old_end), Some(new_end)) => old_end.0.duration_since(new_end.0).abs() <= MAX_ROUNDING,
         (None, None) => true,
         (None, Some(_)) | (Some(_), None) => false,
     };
-    let unchanged = before
-        .filter(|before| before.reason == hold.reason)
-        .filter(is_same_end);
-    Some(unchanged.cloned().unwrap_or(hold))
+    old.reason == new.reason && has_same_end
 }
 
 /// Builds `status.lastDecision`. It keeps its time for as long as the results stay the same.

@@ -13,7 +13,7 @@ use crawl_api::autoscale::{ScaleTargetRef, conditions as c};
 use futures::future::OptionFuture;
 use k8s_openapi::api::autoscaling::v1::Scale;
 use kube::api::{ApiResource, DynamicObject, GroupVersionKind};
-use kube::core::gvk::{GroupVersion, ParseGroupVersionError};
+use kube::core::gvk::GroupVersion;
 use kube::discovery::{self, Scope};
 use kube::{Api, Client, ResourceExt};
 use parking_lot::Mutex;
@@ -116,6 +116,24 @@ pub(super) enum Written {
     Unknown(Obstacle),
 }
 
+/// Why there is no API for the kind of a workload.
+enum NoApi {
+    /// The kind may not be scaled, or cannot be.
+    Obstacle(Obstacle),
+    /// A request failed, and may succeed if it is repeated.
+    Request(kube::Error),
+}
+
+impl NoApi {
+    fn not_allowed(message: String) -> Self {
+        Self::Obstacle(Obstacle::new(c::REASON_KIND_NOT_ALLOWED, message))
+    }
+
+    fn not_scalable(message: String) -> Self {
+        Self::Obstacle(Obstacle::new(c::REASON_KIND_NOT_SCALABLE, message))
+    }
+}
+
 impl Targets {
     pub(super) fn new(client: Client, scalable: Vec<ScalableKind>) -> Self {
         let slots = |kind: &ScalableKind| (kind.kind.clone(), Semaphore::new(CONCURRENT_READS));
@@ -135,21 +153,28 @@ impl Targets {
         cached: &mut Option<CachedTarget>,
     ) -> Result<Lookup, kube::Error> {
         let namespace = scaler.namespace().unwrap_or_default();
-        let target = &scaler.spec.target_ref;
-        let slots = self.read_slots.get(&target.kind);
+        let target_ref = &scaler.spec.target_ref;
+        let slots = self.read_slots.get(&target_ref.kind);
+        // The slot is held until this function returns.
         let _slot = OptionFuture::from(slots.map(Semaphore::acquire)).await;
-        let api = match self.api(&namespace, target).await? {
+        let api = match self.api(&namespace, target_ref).await {
             Ok(api) => api,
-            Err(obstacle) => return Ok(Lookup::Unavailable(obstacle)),
+            Err(NoApi::Obstacle(obstacle)) => return Ok(Lookup::Unavailable(obstacle)),
+            Err(NoApi::Request(error)) => return Err(error),
         };
+
+        // Reads the scale subresource.
         let unavailable = |reason, message| Ok(Lookup::Unavailable(Obstacle::new(reason, message)));
-        let scale = match api.get_scale(&target.name).await {
+        let scale = match api.get_scale(&target_ref.name).await {
             Ok(scale) => scale,
             Err(error) if error.class() == ErrorClass::NotFound => {
                 // The response is the same if the kind or its subresource was removed, so the next read asks for them again.
                 let mut resources = self.resources.lock();
-                resources.retain(|gvk, _| gvk.kind != target.kind);
-                let message = format!("the namespace has no {} {}", target.kind, target.name);
+                resources.retain(|gvk, _| gvk.kind != target_ref.kind);
+                let message = format!(
+                    "the namespace has no {} {}",
+                    target_ref.kind, target_ref.name
+                );
                 return unavailable(c::REASON_TARGET_NOT_FOUND, message);
             },
             Err(error) if error.class() == ErrorClass::Forbidden => {
@@ -160,113 +185,143 @@ impl Targets {
         if let Some(cached) = cached.as_ref().filter(|cached| cached.scale == scale) {
             return Ok(Lookup::Found(cached.target.clone()));
         }
-        let mut found = Target::from(&scale);
-        match api.get(&target.name).await {
-            Ok(object) if is_known(target) => add_details(&mut found, &object),
-            Ok(object) => add_usual_details(&mut found, &object, scaler.status.as_ref()),
+
+        // The workload has changed, so the whole object is read for the details.
+        let mut target = Target::from(&scale);
+        match api.get(&target_ref.name).await {
+            Ok(object) if is_known(target_ref) => add_details(&mut target, &object),
+            Ok(object) => add_usual_details(&mut target, &object, scaler.status.as_ref()),
             // The permission for the subresource is enough to scale.
             Err(error) if error.class() == ErrorClass::Forbidden => {},
-            Err(error) if is_known(target) => return Err(error),
+            Err(error) if is_known(target_ref) => return Err(error),
             // The API of another kind need not serve more than the subresource.
             Err(error) => {
                 tracing::debug!(
                     error = describe(&error),
                     "only the scale subresource was read"
                 );
-                return Ok(Lookup::Found(found));
+                return Ok(Lookup::Found(target));
             },
         }
-        let target = found.clone();
-        *cached = Some(CachedTarget { scale, target });
-        Ok(Lookup::Found(found))
+        *cached = Some(CachedTarget {
+            scale,
+            target: target.clone(),
+        });
+        Ok(Lookup::Found(target))
     }
 
     /// Sets the replicas, but only if the workload still has the UID and the replicas of `evaluated`, for which the decision was made.
     pub(super) async fn write(
         &self,
         namespace: &str,
-        target: &ScaleTargetRef,
+        target_ref: &ScaleTargetRef,
         evaluated: &Target,
         replicas: u32,
     ) -> Written {
-        let write = async {
-            let Ok(api) = self.api(namespace, target).await? else {
-                return Ok(Written::Changed);
-            };
-            let mut scale = api.get_scale(&target.name).await?;
-            let present = Target::from(&scale);
-            if present.uid != evaluated.uid || present.replicas != evaluated.replicas {
-                return Ok(Written::Changed);
-            }
-            scale.spec.get_or_insert_default().replicas = i32::try_from(replicas).ok();
-            // The resourceVersion in `scale` lets the API server refuse the write if the workload has changed.
-            let params = post_params();
-            let stored = api.replace_scale(&target.name, &params, &scale).await?;
-            let stored = Target::from(&stored).replicas;
-            Ok(check_stored(evaluated.replicas, replicas, stored))
+        let api = match self.api(namespace, target_ref).await {
+            Ok(api) => api,
+            Err(NoApi::Obstacle(_)) => return Written::Changed,
+            Err(NoApi::Request(error)) => return classify_write_error(&error),
         };
-        let written: Result<Written, kube::Error> = write.await;
-        written.unwrap_or_else(|error| classify_write_error(&error))
+        replace_replicas(&api, &target_ref.name, evaluated, replicas)
+            .await
+            .unwrap_or_else(|error| classify_write_error(&error))
     }
 
-    /// The API of a kind. The inner error says why the kind cannot be scaled, and the outer one is a failed request.
+    /// The API of a workload's kind. The API server is asked for each kind only once.
     async fn api(
         &self,
         namespace: &str,
-        target: &ScaleTargetRef,
-    ) -> Result<Result<Api<DynamicObject>, Obstacle>, kube::Error> {
+        target_ref: &ScaleTargetRef,
+    ) -> Result<Api<DynamicObject>, NoApi> {
+        let gvk = self.allowed_kind(target_ref).map_err(NoApi::not_allowed)?;
+        let api = |resource| Api::namespaced_with(self.client.clone(), namespace, resource);
+        let known = self.resources.lock().get(&gvk).cloned();
+        if let Some(resource) = &known {
+            return Ok(api(resource));
+        }
+        let resource = self.discover(&gvk, &target_ref.api_version).await?;
+        self.resources.lock().insert(gvk, resource.clone());
+        Ok(api(&resource))
+    }
+
+    /// The kind of a workload, if `--scalable-kinds` has it. The error is a message for the user.
+    fn allowed_kind(&self, target_ref: &ScaleTargetRef) -> Result<GroupVersionKind, String> {
         let ScaleTargetRef {
             api_version, kind, ..
-        } = target;
-        let not_allowed = |message| Ok(Err(Obstacle::new(c::REASON_KIND_NOT_ALLOWED, message)));
-        let not_scalable = |message| Ok(Err(Obstacle::new(c::REASON_KIND_NOT_SCALABLE, message)));
-        let version: Result<GroupVersion, ParseGroupVersionError> = api_version.parse();
-        let Ok(version) = version else {
-            return not_allowed(format!("{api_version} is not an API version"));
+        } = target_ref;
+        let Ok(version) = api_version.parse::<GroupVersion>() else {
+            return Err(format!("{api_version} is not an API version"));
         };
         let gvk = version.with_kind(kind);
-        let is_scalable =
+        let is_this_kind =
             |scalable: &ScalableKind| scalable.kind == gvk.kind && scalable.group == gvk.group;
-        if !self.scalable.iter().any(is_scalable) {
+        if !self.scalable.iter().any(is_this_kind) {
             let name = format!("{kind}.{}", gvk.group);
-            return not_allowed(format!(
+            return Err(format!(
                 "the operator may not scale the kind {}: check apiVersion and kind of targetRef, or add the kind to --scalable-kinds \
                  and grant the permissions",
                 name.trim_end_matches('.')
             ));
         }
-        let api = |resource| Api::namespaced_with(self.client.clone(), namespace, resource);
-        let discovered = self.resources.lock().get(&gvk).cloned();
-        if let Some(resource) = &discovered {
-            return Ok(Ok(api(resource)));
-        }
-        let (resource, capabilities) = match discovery::pinned_kind(&self.client, &gvk).await {
+        Ok(gvk)
+    }
+
+    /// Asks the API server for the resource of a kind, and checks that it has a scale subresource and a namespace.
+    async fn discover(
+        &self,
+        gvk: &GroupVersionKind,
+        api_version: &str,
+    ) -> Result<ApiResource, NoApi> {
+        let kind = &gvk.kind;
+        let (resource, capabilities) = match discovery::pinned_kind(&self.client, gvk).await {
             Ok(found) => found,
             Err(kube::Error::Discovery(_)) => {
-                return not_allowed(format!("the cluster has no kind {kind} in {api_version}"));
+                let message = format!("the cluster has no kind {kind} in {api_version}");
+                return Err(NoApi::not_allowed(message));
             },
             Err(error) if error.class() == ErrorClass::NotFound => {
-                return not_allowed(format!("the cluster has no API version {api_version}"));
+                let message = format!("the cluster has no API version {api_version}");
+                return Err(NoApi::not_allowed(message));
             },
-            Err(error) => return Err(error),
+            Err(error) => return Err(NoApi::Request(error)),
         };
         let has_scale = capabilities
             .subresources
             .iter()
             .any(|(subresource, _)| subresource.plural == "scale");
         if !has_scale {
-            return not_scalable(format!(
+            return Err(NoApi::not_scalable(format!(
                 "the kind {kind} has no scale subresource in {api_version}"
-            ));
+            )));
         }
         if capabilities.scope == Scope::Cluster {
-            return not_scalable(format!(
+            return Err(NoApi::not_scalable(format!(
                 "the kind {kind} has no namespace, and an AutoScaler only scales workloads in its own namespace"
-            ));
+            )));
         }
-        self.resources.lock().insert(gvk, resource.clone());
-        Ok(Ok(api(&resource)))
+        Ok(resource)
     }
+}
+
+/// Reads the scale subresource, and writes it back with these replicas unless the workload differs from `evaluated`.
+async fn replace_replicas(
+    api: &Api<DynamicObject>,
+    name: &str,
+    evaluated: &Target,
+    replicas: u32,
+) -> Result<Written, kube::Error> {
+    let mut scale = api.get_scale(name).await?;
+    let present = Target::from(&scale);
+    if present.uid != evaluated.uid || present.replicas != evaluated.replicas {
+        return Ok(Written::Changed);
+    }
+    scale.spec.get_or_insert_default().replicas = i32::try_from(replicas).ok();
+    // The resourceVersion in `scale` lets the API server refuse the write if the workload has changed.
+    let params = post_params();
+    let stored = api.replace_scale(name, &params, &scale).await?;
+    let stored_replicas = Target::from(&stored).replicas;
+    Ok(check_stored(evaluated.replicas, replicas, stored_replicas))
 }
 
 /// Tells what a successful write has achieved. A mutating webhook can store other replicas than those that were sent.

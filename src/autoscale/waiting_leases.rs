@@ -56,36 +56,49 @@ pub(crate) fn scalers_of_waiting_leases(
     scalers: &SharedWatch<AutoScaler>,
     ctx: &Arc<Context>,
 ) -> impl Stream<Item = ObjectRef<AutoScaler>> + Send + use<> {
-    let for_watch = Arc::clone(ctx);
+    let leases = watch_pending_leases(scalers, Arc::clone(ctx));
+    let pools = leases.filter_map(|lease| ready(pool_of(&lease)));
+    let groups = tokio_stream::StreamExt::chunks_timeout(pools, GROUP_SIZE, GROUP_TIME);
     let ctx = Arc::clone(ctx);
+    groups.flat_map(move |group| stream::iter(mark_scalers_as_due(&ctx, &group)))
+}
+
+/// Waits for the first AutoScaler with a `poolRef`, and then yields the leases that are Pending.
+fn watch_pending_leases(
+    scalers: &SharedWatch<AutoScaler>,
+    ctx: Arc<Context>,
+) -> impl Stream<Item = Arc<ProxyLease>> + Send + use<> {
     let with_pool = scalers
         .applied_objects()
         .filter(|scaler| ready(pools_of(scaler).next().is_some()));
     // `once` drops the subscription to the AutoScalers, which `take` would keep.
     let first_with_pool = stream::once(async move { Box::pin(with_pool).next().await });
-    let leases = first_with_pool.filter_map(ready).flat_map(move |_| {
+    first_with_pool.filter_map(ready).flat_map(move |_| {
         let pending = watcher::Config::default().fields("status.phase=Pending");
         let WaitingLeases {
             namespaces, tasks, ..
-        } = &for_watch.waiting_leases;
+        } = &ctx.waiting_leases;
         SharedWatch::<ProxyLease>::start_selected(
             pending,
             &["status"],
-            &for_watch.client,
+            &ctx.client,
             namespaces,
             tasks,
         )
         .applied_objects()
-    });
-    let pools = leases.filter_map(|lease| ready(pool_of(&lease)));
-    let groups = tokio_stream::StreamExt::chunks_timeout(pools, GROUP_SIZE, GROUP_TIME);
-    groups.flat_map(move |pools| {
-        let mut scalers = ctx.owners.scalers.state();
-        scalers.retain(|scaler| pools_of(scaler).any(|pool| pools.contains(&pool)));
-        let uids = scalers.iter().filter_map(|scaler| scaler.uid());
-        ctx.waiting_leases.due.lock().extend(uids);
-        stream::iter(scalers).map(|scaler| ObjectRef::from_obj(&*scaler))
     })
+}
+
+/// Notes that leases wait for these pools, and returns the AutoScalers that have a metric for one of them.
+fn mark_scalers_as_due(ctx: &Context, pools: &[Pool]) -> Vec<ObjectRef<AutoScaler>> {
+    let mut scalers = ctx.owners.scalers.state();
+    scalers.retain(|scaler| pools_of(scaler).any(|pool| pools.contains(&pool)));
+    let uids = scalers.iter().filter_map(|scaler| scaler.uid());
+    ctx.waiting_leases.due.lock().extend(uids);
+    scalers
+        .iter()
+        .map(|scaler| ObjectRef::from_obj(&**scaler))
+        .collect()
 }
 
 /// The namespace and the name of a pool.

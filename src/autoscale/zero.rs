@@ -25,47 +25,59 @@ pub(super) fn find_obstacle(
     if spec.min_replicas > 0 {
         return None;
     }
-    let keep_one = |reason, cause: &str| {
-        Some(Obstacle::new(
-            reason,
-            format!("the last replica stays, because {cause}"),
-        ))
-    };
     let mut can_wake_workload = false;
-    let mut missing_check = None;
+    let mut first_missing_check = None;
     for metric in spec.metrics.iter().filter(|metric| !metric.advisory) {
         match metric.type_ {
-            MetricType::LeaseDemand => can_wake_workload |= spec.target_ref.kind == "ProxyPool",
-            MetricType::Prometheus => match find_profile(metric) {
-                Ok(profile) => {
-                    let is_queue = profile.spec.kind == MetricKind::Backlog;
-                    can_wake_workload |= is_queue;
-                    // A queue needs `coverage`, because `replicaCoverage` counts workers and cannot notice that the queue's exporter fails.
-                    let checks_scrapes = profile
-                        .spec
-                        .coverage
-                        .as_ref()
-                        .is_some_and(|coverage| coverage.minimum > 0.0);
-                    if is_queue && !checks_scrapes {
-                        let cause = format!(
-                            "the MetricProfile {} cannot tell an empty queue from a failed exporter: add coverage, with a minimum above 0",
-                            profile.name_any()
-                        );
-                        return keep_one(c::REASON_NO_COVERAGE_QUERY, &cause);
+            MetricType::LeaseDemand => {
+                if spec.target_ref.kind == "ProxyPool" {
+                    can_wake_workload = true;
+                }
+            },
+            MetricType::Prometheus => {
+                let profile = match find_profile(metric) {
+                    Ok(profile) => profile,
+                    Err(error) => {
+                        return Some(keep_one(c::REASON_NO_BACKLOG_METRIC, &error.message));
+                    },
+                };
+                if profile.spec.kind == MetricKind::Backlog {
+                    if let Some(obstacle) = check_queue(&profile) {
+                        return Some(obstacle);
                     }
-                    missing_check = missing_check.or_else(|| find_missing_check(&profile));
-                },
-                Err(error) => return keep_one(c::REASON_NO_BACKLOG_METRIC, &error.message),
+                    can_wake_workload = true;
+                }
+                if first_missing_check.is_none() {
+                    first_missing_check = find_missing_check(&profile);
+                }
             },
         }
     }
     if !can_wake_workload {
-        return keep_one(
+        return Some(keep_one(
             c::REASON_NO_BACKLOG_METRIC,
             "no metric would bring the workload back: use a MetricProfile of the kind Backlog, or set minReplicas to 1",
-        );
+        ));
     }
-    missing_check.and_then(|check| keep_one(check.reason, &check.message))
+    first_missing_check.map(|check| keep_one(check.reason, &check.message))
+}
+
+/// Returns an obstacle if the profile of a queue lacks `coverage`. `replicaCoverage` is not enough, because it counts workers and
+/// cannot notice that the queue's exporter fails.
+fn check_queue(profile: &MetricProfile) -> Option<Obstacle> {
+    let coverage = profile.spec.coverage.as_ref();
+    if coverage.is_some_and(|coverage| coverage.minimum > 0.0) {
+        return None;
+    }
+    let cause = format!(
+        "the MetricProfile {} cannot tell an empty queue from a failed exporter: add coverage, with a minimum above 0",
+        profile.name_any()
+    );
+    Some(keep_one(c::REASON_NO_COVERAGE_QUERY, &cause))
+}
+
+fn keep_one(reason: &'static str, cause: &str) -> Obstacle {
+    Obstacle::new(reason, format!("the last replica stays, because {cause}"))
 }
 
 #[cfg(test)]
