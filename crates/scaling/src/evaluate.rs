@@ -60,55 +60,51 @@ pub fn evaluate_with_forecasts(
     let wanted = stages::with_forecasts(&metrics, &for_forecasts);
     let stabilized = stages::stabilize_increase(forecast.replicas, current, &wanted, memory);
     let after_failures = stages::limit_to_valid_metrics(stabilized.replicas, &metrics, current);
-    let mut decision = Decision {
-        degraded: after_failures.reason.is_some(),
-        metrics,
-        stages: Vec::with_capacity(12),
-        recommended: largest.replicas,
-        desired: current,
-    };
-    decision.stages.push((Stage::Largest, largest));
+    let degraded = after_failures.reason.is_some();
+
+    let floored = stages::raise_to_floor(after_failures.replicas, policy, failing_for);
+    let bounded = stages::limit_to_bounds(floored.replicas, policy, current, degraded);
+    let after_window =
+        stages::stabilize_decrease(bounded.replicas, policy, current, &metrics, memory, now);
+    let after_interval =
+        stages::limit_decrease_interval(after_window.replicas, policy, current, memory, now);
+    let stepped = stages::limit_step(
+        after_interval.replicas,
+        policy,
+        current,
+        &metrics,
+        memory,
+        now,
+    );
+    let enforced = stages::enforce_bounds(stepped.replicas, policy, bounded.replicas);
+    let after_pause = stages::keep_paused_direction(enforced.replicas, policy, current);
+    let capped = stages::never_raise_above_maximum(after_pause.replicas, policy, current);
+
+    // The decision lists the results in the order in which the stages have run.
+    let mut results = Vec::with_capacity(12);
+    results.push((Stage::Largest, largest));
     if !forecasts.is_empty() {
-        decision.stages.push((Stage::Forecast, forecast));
+        results.push((Stage::Forecast, forecast));
     }
-    decision.stages.extend([
+    results.extend([
         (Stage::ScaleUpStabilization, stabilized),
         (Stage::Failures, after_failures),
+        (Stage::Floors, floored),
+        (Stage::Bounds, bounded),
+        (Stage::Stabilization, after_window),
+        (Stage::DecreaseInterval, after_interval),
+        (Stage::Steps, stepped),
+        (Stage::EnforceBounds, enforced),
+        (Stage::PausedDirection, after_pause),
+        (Stage::Maximum, capped),
     ]);
-    let mut replicas = after_failures.replicas;
-    // Runs a stage on the result of the previous one, and records it in the decision.
-    let mut apply = |stage: Stage, run: &dyn Fn(u32) -> StageResult| {
-        let result = run(replicas);
-        replicas = result.replicas;
-        decision.stages.push((stage, result));
-        replicas
-    };
-    apply(Stage::Floors, &|replicas| {
-        stages::raise_to_floor(replicas, policy, failing_for)
-    });
-    let bounded = apply(Stage::Bounds, &|replicas| {
-        stages::limit_to_bounds(replicas, policy, current, decision.degraded)
-    });
-    apply(Stage::Stabilization, &|replicas| {
-        stages::stabilize_decrease(replicas, policy, current, &decision.metrics, memory, now)
-    });
-    apply(Stage::DecreaseInterval, &|replicas| {
-        stages::limit_decrease_interval(replicas, policy, current, memory, now)
-    });
-    apply(Stage::Steps, &|replicas| {
-        stages::limit_step(replicas, policy, current, &decision.metrics, memory, now)
-    });
-    apply(Stage::EnforceBounds, &|replicas| {
-        stages::enforce_bounds(replicas, policy, bounded)
-    });
-    apply(Stage::PausedDirection, &|replicas| {
-        stages::keep_paused_direction(replicas, policy, current)
-    });
-    apply(Stage::Maximum, &|replicas| {
-        stages::never_raise_above_maximum(replicas, policy, current)
-    });
-    decision.desired = replicas;
-    decision
+    Decision {
+        metrics,
+        stages: results,
+        recommended: largest.replicas,
+        desired: capped.replicas,
+        degraded,
+    }
 }
 
 /// Returns the replicas that each metric recommends, and records them for the stabilization windows

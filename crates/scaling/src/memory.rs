@@ -106,9 +106,12 @@ impl Memory {
 
     /// Records whether a metric that is not advisory fails now. Returns for how long it has failed.
     pub(crate) fn record_failure(&mut self, failed: bool, now: &Now) -> Option<SignedDuration> {
-        let since = failed.then(|| self.failing_since.unwrap_or(now.monotonic));
-        self.failing_since = since;
-        since.map(|since| now.monotonic - since)
+        if !failed {
+            self.failing_since = None;
+            return None;
+        }
+        let since = *self.failing_since.get_or_insert(now.monotonic);
+        Some(now.monotonic - since)
     }
 
     /// Whether it has records of the metrics, from which another process could continue the stabilization windows.
@@ -124,11 +127,15 @@ impl Memory {
 
     /// The fewest replicas that this target had before any of the changes that were recorded after `since`.
     pub fn fewest_replicas_since(&self, target_uid: &str, since: Timestamp) -> Option<u32> {
-        let evaluated = self.evaluated.filter(|_| self.target_uid == target_uid)?;
-        let since = evaluated.monotonic - evaluated.wall.duration_since(since);
+        if self.target_uid != target_uid {
+            return None;
+        }
+        // The last evaluation has a time on both clocks, by which `since` is converted.
+        let evaluated = self.evaluated?;
+        let monotonic_since = evaluated.monotonic - evaluated.wall.duration_since(since);
         self.writes
             .iter()
-            .filter(|write| write.at > since)
+            .filter(|write| write.at > monotonic_since)
             .map(|write| write.from)
             .min()
     }

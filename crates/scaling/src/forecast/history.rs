@@ -36,12 +36,21 @@ impl History {
         reason = "an average needs few digits, and the caller limits the load"
     )]
     pub(super) fn record(&mut self, now: Timestamp, load: f64, seconds: f64) {
-        let slots_passed = slot(now).saturating_sub(self.newest);
+        self.move_to(slot(now));
+        // Adds the load to the average of that slot, weighted by its seconds.
+        let before = self.slots[0].map_or(load, f64::from);
+        self.seconds += seconds;
+        let share = seconds / self.seconds.max(1.0);
+        self.slots[0] = Some((before + (load - before) * share) as f32);
+    }
+
+    /// Shifts the slots, so that the one with this number is the first.
+    fn move_to(&mut self, newest: i64) {
+        let slots_passed = newest.saturating_sub(self.newest);
         if slots_passed != 0 {
-            self.newest = slot(now);
+            self.newest = newest;
             self.seconds = 0.0;
         }
-        // Shifts the slots, so that the first one is that of `now`.
         for _ in 0..slots_passed.unsigned_abs().min(MOST_SLOTS.into()) {
             if slots_passed > 0 {
                 self.slots.push_front(None);
@@ -51,11 +60,6 @@ impl History {
             }
         }
         self.slots.resize(MOST_SLOTS.into(), None);
-        // Adds the load to the average of that slot, weighted by its seconds.
-        let before = self.slots[0].map_or(load, f64::from);
-        self.seconds += seconds;
-        let share = seconds / self.seconds.max(1.0);
-        self.slots[0] = Some((before + (load - before) * share) as f32);
     }
 
     /// The median of the load at this time of day, on the seven days before. So one unusual day does not count.
@@ -66,11 +70,13 @@ impl History {
             loads[count] = load;
             count += 1;
         }
-        let loads = &mut loads[..count];
-        loads.sort_unstable_by(f64::total_cmp);
+        if count == 0 {
+            return None;
+        }
+        let known = &mut loads[..count];
+        known.sort_unstable_by(f64::total_cmp);
         // With an odd count, both middle values are the same one.
-        let lower = loads.get(count.checked_sub(1)? / 2)?;
-        Some(f64::midpoint(*lower, loads[count / 2]))
+        Some(f64::midpoint(known[(count - 1) / 2], known[count / 2]))
     }
 
     pub(super) fn a_week_before(&self, time: Timestamp) -> Option<f64> {
@@ -114,18 +120,26 @@ mod as_text {
     pub(super) fn deserialize<'de, D: Deserializer<'de>>(
         deserializer: D,
     ) -> Result<VecDeque<Option<f32>>, D::Error> {
-        let decode = |digits: &[u8]| {
-            let digits = str::from_utf8(digits).ok()?;
-            if digits == EMPTY {
-                return Some(None);
-            }
-            let bits = u32::from(u16::from_str_radix(digits, 16).ok()?);
-            let load = f32::from_bits(bits << DROPPED_BITS);
-            load.is_finite().then_some(Some(load))
-        };
         let text = String::deserialize(deserializer)?;
-        let slots: Option<_> = text.as_bytes().chunks(EMPTY.len()).map(decode).collect();
-        slots.ok_or_else(|| D::Error::custom("a slot of the history is not a load"))
+        let mut slots = VecDeque::new();
+        for digits in text.as_bytes().chunks(EMPTY.len()) {
+            if digits == EMPTY.as_bytes() {
+                slots.push_back(None);
+            } else if let Some(load) = decode_load(digits) {
+                slots.push_back(Some(load));
+            } else {
+                return Err(D::Error::custom("a slot of the history is not a load"));
+            }
+        }
+        Ok(slots)
+    }
+
+    /// The load that these digits stand for. None unless they are a finite number.
+    fn decode_load(digits: &[u8]) -> Option<f32> {
+        let text = str::from_utf8(digits).ok()?;
+        let bits = u32::from(u16::from_str_radix(text, 16).ok()?);
+        let load = f32::from_bits(bits << DROPPED_BITS);
+        load.is_finite().then_some(load)
     }
 }
 

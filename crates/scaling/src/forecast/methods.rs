@@ -41,23 +41,34 @@ const LARGEST_FACTOR: f64 = 2.0;
 impl Smoothed {
     /// Moves the smoothed values towards a load that has lasted for `seconds`.
     fn update(before: Option<Self>, load: f64, seconds: f64) -> Self {
-        let before = before.map_or([load; 3], |before| before.0);
-        Self(std::array::from_fn(|index| match index {
-            UNSMOOTHED => load,
-            _ => before[index] + (load - before[index]) * seconds / (SMOOTHING[index] + seconds),
-        }))
+        let mut smoothed = before.map_or([load; 3], |before| before.0);
+        smoothed[UNSMOOTHED] = load;
+        for index in [QUICK, SLOW] {
+            let old = smoothed[index];
+            smoothed[index] = old + (load - old) * seconds / (SMOOTHING[index] + seconds);
+        }
+        Self(smoothed)
+    }
+
+    /// Predicts by continuing the trend for `look_ahead`.
+    fn with_trend(self, look_ahead: SignedDuration) -> f64 {
+        // A smoothed load lags behind by its smoothing time, so two of them give the slope.
+        let [_, quick, slow] = self.0;
+        let slope = (quick - slow) / (SMOOTHING[SLOW] - SMOOTHING[QUICK]);
+        quick + slope * (SMOOTHING[QUICK] + look_ahead.as_secs_f64())
     }
 
     /// Predicts by adding the usual change to today's load. `usual` is the load at this time on
     /// earlier days, and `usual_then` the one that followed. The change is scaled if today's load
     /// is higher or lower than usual.
     fn with_change(self, usual: Option<Self>, usual_then: Option<f64>) -> [Option<f64>; 3] {
-        std::array::from_fn(|index| {
-            let today = self.0;
-            let usual = usual?.0;
-            let factor = ratio(today[SLOW], usual[SLOW]).clamp(LEAST_FACTOR, LARGEST_FACTOR);
-            Some(today[index] + factor * (usual_then? - usual[index]))
-        })
+        let (Some(Self(usual)), Some(usual_then)) = (usual, usual_then) else {
+            return [None; 3];
+        };
+        let today = self.0;
+        let factor = ratio(today[SLOW], usual[SLOW]).clamp(LEAST_FACTOR, LARGEST_FACTOR);
+        [UNSMOOTHED, QUICK, SLOW]
+            .map(|index| Some(today[index] + factor * (usual_then - usual[index])))
     }
 }
 
@@ -100,22 +111,32 @@ impl Methods {
             weekly: update(self.weekly, history.a_week_before(now)),
         };
         let then = now.checked_add(look_ahead).unwrap_or(now);
-        let daily = history.on_earlier_days(then);
-        let weekly = history.a_week_before(then);
-        // A smoothed load lags behind by its smoothing time, so two of them give the slope.
-        let [_, quick, slow] = today.0;
-        let slope = (quick - slow) / (SMOOTHING[SLOW] - SMOOTHING[QUICK]);
-        let trend = quick + slope * (SMOOTHING[QUICK] + look_ahead.as_secs_f64());
+        let daily_then = history.on_earlier_days(then);
+        let weekly_then = history.a_week_before(then);
 
-        // The order is that of `BASES`: three unchanged loads, the trend, three daily predictions and three weekly ones. The array
-        // starts filled with the trend, and the other nine are overwritten.
-        let mut predictions = [Some(trend); METHODS];
-        predictions[..3].copy_from_slice(&today.0.map(Some));
-        predictions[4..7].copy_from_slice(&today.with_change(self.daily, daily));
-        predictions[7..].copy_from_slice(&today.with_change(self.weekly, weekly));
+        let unchanged = today.0.map(Some);
+        let trend = Some(today.with_trend(look_ahead));
+        let by_day = today.with_change(self.daily, daily_then);
+        let by_week = today.with_change(self.weekly, weekly_then);
+        // The order is that of `BASES`.
+        let predictions: Predictions = [
+            unchanged[UNSMOOTHED],
+            unchanged[QUICK],
+            unchanged[SLOW],
+            trend,
+            by_day[UNSMOOTHED],
+            by_day[QUICK],
+            by_day[SLOW],
+            by_week[UNSMOOTHED],
+            by_week[QUICK],
+            by_week[SLOW],
+        ];
         MethodResults {
-            predictions: predictions.map(|load| Some(load?.max(0.0))),
-            magnitude: daily.into_iter().chain(weekly).fold(load, f64::max),
+            predictions: predictions.map(|predicted| predicted.map(|load| load.max(0.0))),
+            magnitude: daily_then
+                .into_iter()
+                .chain(weekly_then)
+                .fold(load, f64::max),
         }
     }
 }

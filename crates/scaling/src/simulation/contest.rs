@@ -95,43 +95,21 @@ impl Contest {
         let forecasts = look_ahead.map(|look_ahead| Forecasts::new(&scenario.answers, look_ahead));
         let mut search = Search::new(present, scenario, Contender::Present, change_cost);
         search.forecasts = look_ahead.zip(forecasts.as_ref());
-        let mut splits = Vec::new();
+        // Each split replaces the winners, so that those of the last split remain. The first values are never used.
         let [start, _] = Choice::starts(scenario.shortest_window);
         let mut autoscaler = Winner {
             choice: start,
             margin: 0,
         };
         let mut hpa = autoscaler;
-        for part in 1..PARTS {
-            autoscaler = Winner::find(&mut search, Contender::AutoScaler, &(0..part));
-            hpa = Winner::find(&mut search, Contender::Hpa, &(0..part));
-            let unseen = only(part);
-            let present = search.score(Contender::Present, 0, &unseen);
-            let mut missing = |contender, guess| search.fit(contender, &unseen, guess).missing;
-            splits.push(Missing {
-                default_hpa: missing(Contender::DefaultHpa, 0),
-                tuned_hpa: missing(Contender::Hpa(hpa.choice), hpa.margin),
-                present: present.missing_replica_hours,
-                tuned: missing(Contender::AutoScaler(autoscaler.choice), autoscaler.margin),
-            });
+        let mut splits = Vec::new();
+        for unseen_part in 1..PARTS {
+            let seen = 0..unseen_part;
+            autoscaler = Winner::find(&mut search, Contender::AutoScaler, &seen);
+            hpa = Winner::find(&mut search, Contender::Hpa, &seen);
+            splits.push(measure(&mut search, autoscaler, hpa, &only(unseen_part)));
         }
-        let tuned = Contender::AutoScaler(autoscaler.choice);
-        // The settings of the last split are the ones that are recommended, so they are measured in the earlier splits' quarters too.
-        let missed_by_last: Vec<_> = (1..PARTS)
-            .map(|part| search.fit(tuned, &only(part), autoscaler.margin).missing)
-            .collect();
-        // The comparisons above interpolate between margins, but the recommended settings have a whole percentage. With that margin,
-        // they must still miss less than the present ones over the whole load.
-        let missed_by_tuned = search
-            .score(tuned, autoscaler.margin, &(0..PARTS))
-            .missing_replica_hours;
-        let missed_by_present = search
-            .score(Contender::Present, 0, &(0..PARTS))
-            .missing_replica_hours;
-        let verdict = match judge(&splits, &missed_by_last) {
-            Verdict::Better if missed_by_tuned >= missed_by_present => Verdict::NoGain,
-            verdict @ (Verdict::Better | Verdict::NoGain | Verdict::Loses(_)) => verdict,
-        };
+        let verdict = validate(&mut search, autoscaler, &splits);
         Self {
             verdict,
             splits,
@@ -162,6 +140,45 @@ impl Winner {
             choice,
             margin: fit.closest_margin,
         }
+    }
+}
+
+/// Measures what the two winners of a split, the present AutoScaler and the default HPA miss in a quarter.
+fn measure(
+    search: &mut Search<'_>,
+    autoscaler: Winner,
+    hpa: Winner,
+    quarter: &Range<usize>,
+) -> Missing {
+    let present = search.score(Contender::Present, 0, quarter);
+    let mut missing = |contender, guess| search.fit(contender, quarter, guess).missing;
+    Missing {
+        default_hpa: missing(Contender::DefaultHpa, 0),
+        tuned_hpa: missing(Contender::Hpa(hpa.choice), hpa.margin),
+        present: present.missing_replica_hours,
+        tuned: missing(Contender::AutoScaler(autoscaler.choice), autoscaler.margin),
+    }
+}
+
+/// Decides whether to recommend `last`, the AutoScaler that has won the last split.
+fn validate(search: &mut Search<'_>, last: Winner, splits: &[Missing]) -> Verdict {
+    let tuned = Contender::AutoScaler(last.choice);
+    // It is measured in the quarters of the earlier splits too, which had other winners.
+    let missed_by_last: Vec<_> = (1..PARTS)
+        .map(|part| search.fit(tuned, &only(part), last.margin).missing)
+        .collect();
+    let verdict = judge(splits, &missed_by_last);
+
+    // Those comparisons interpolate between margins, but the recommended settings have a whole percentage. With that margin,
+    // they must still miss less than the present ones over the whole load.
+    let whole_load = 0..PARTS;
+    let tuned_score = search.score(tuned, last.margin, &whole_load);
+    let present_score = search.score(Contender::Present, 0, &whole_load);
+    let gains_nothing = tuned_score.missing_replica_hours >= present_score.missing_replica_hours;
+    if verdict == Verdict::Better && gains_nothing {
+        Verdict::NoGain
+    } else {
+        verdict
     }
 }
 

@@ -4,7 +4,8 @@
 use jiff::SignedDuration;
 use serde::Serialize;
 
-use crate::policy::{Amount, Behavior, DirectionBehavior};
+use crate::policy::{Amount, Behavior, Direction, DirectionBehavior};
+use crate::stages::to_replicas;
 
 /// The longest `periodSeconds` that the API server accepts.
 const LONGEST_PERIOD: u32 = 1800;
@@ -111,6 +112,24 @@ impl HpaPolicy {
     fn period(&self) -> SignedDuration {
         SignedDuration::from_secs(self.period_seconds.into())
     }
+
+    /// The most replicas that it allows at the end of a period that began with `start`.
+    fn highest_after(&self, start: f64) -> f64 {
+        let value = f64::from(self.value);
+        match self.kind {
+            HpaPolicyKind::Pods => start + value,
+            HpaPolicyKind::Percent => (start * (1.0 + value / 100.0)).ceil(),
+        }
+    }
+
+    /// The fewest replicas that it allows at the end of a period that began with `start`.
+    fn lowest_after(&self, start: f64) -> f64 {
+        let value = f64::from(self.value);
+        match self.kind {
+            HpaPolicyKind::Pods => start - value,
+            HpaPolicyKind::Percent => (start * (1.0 - value / 100.0)).trunc(),
+        }
+    }
 }
 
 /// The recent changes of the replicas: when, and by how many.
@@ -146,6 +165,18 @@ impl ScaleEvents {
         }
     }
 
+    /// The replicas that there were a `period` ago.
+    fn replicas_before(&self, period: SignedDuration, now: SignedDuration, current: u32) -> f64 {
+        let within_period = |events: &[(SignedDuration, u32)]| -> f64 {
+            events
+                .iter()
+                .filter(|(at, _)| now - *at < period)
+                .map(|(_, change)| f64::from(*change))
+                .sum()
+        };
+        f64::from(current) - within_period(&self.added) + within_period(&self.removed)
+    }
+
     /// Goes from `current` towards `desired`, as far as the policies allow.
     pub(super) fn limit(
         &self,
@@ -154,31 +185,18 @@ impl ScaleEvents {
         current: u32,
         desired: u32,
     ) -> u32 {
-        // `sign` is 1 for an increase and -1 for a decrease, so that one formula serves both directions.
-        let (rules, sign) = match desired.cmp(&current) {
+        let (rules, direction) = match desired.cmp(&current) {
             std::cmp::Ordering::Equal => return current,
-            std::cmp::Ordering::Greater => (&behavior.scale_up, 1.0),
-            std::cmp::Ordering::Less => (&behavior.scale_down, -1.0),
+            std::cmp::Ordering::Greater => (&behavior.scale_up, Direction::Up),
+            std::cmp::Ordering::Less => (&behavior.scale_down, Direction::Down),
         };
         // The number of replicas that each policy still allows to add or remove.
         let changes = rules.policies.iter().map(|policy| {
-            let within_period = |events: &[(SignedDuration, u32)]| -> f64 {
-                events
-                    .iter()
-                    .filter(|(at, _)| now - *at < policy.period())
-                    .map(|(_, change)| f64::from(*change))
-                    .sum()
-            };
-            // The replicas at the start of the policy's period.
-            let start =
-                f64::from(current) - within_period(&self.added) + within_period(&self.removed);
-            let value = sign * f64::from(policy.value);
-            let limit = match policy.kind {
-                HpaPolicyKind::Pods => start + value,
-                HpaPolicyKind::Percent if sign > 0.0 => (start * (1.0 + value / 100.0)).ceil(),
-                HpaPolicyKind::Percent => (start * (1.0 + value / 100.0)).trunc(),
-            };
-            crate::stages::to_replicas(sign * (limit - f64::from(current)))
+            let start = self.replicas_before(policy.period(), now, current);
+            to_replicas(match direction {
+                Direction::Up => policy.highest_after(start) - f64::from(current),
+                Direction::Down => f64::from(current) - policy.lowest_after(start),
+            })
         });
         let selected = match rules.select_policy {
             HpaSelectPolicy::Max => changes.max(),

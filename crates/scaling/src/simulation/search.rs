@@ -69,6 +69,47 @@ struct Trial {
     missing: f64,
 }
 
+/// One end of the range of margins that are still to be tried.
+#[derive(Clone, Copy)]
+struct Bound {
+    margin: Margin,
+    /// None as long as `margin` is just outside of the margins that may be tried.
+    trial: Option<Trial>,
+}
+
+/// Interpolates what a contender achieves at exactly the `budget`. `cheaper` is the trial of `margin`, and `dearer` that of the
+/// next margin. Only if no margin fits the budget, `margin` is the smallest one and belongs to `dearer`.
+fn interpolate(budget: f64, margin: Margin, cheaper: Option<Trial>, dearer: Option<Trial>) -> Fit {
+    let mut closest_margin = margin;
+    let (missing, excess) = match (cheaper, dearer) {
+        (Some(cheaper), Some(dearer)) => {
+            // Where the budget lies between the two costs, from 0 to 1.
+            let position = (budget - cheaper.cost) / (dearer.cost - cheaper.cost);
+            if position > 0.5 {
+                closest_margin += 1;
+            }
+            let missing = cheaper.missing + (dearer.missing - cheaper.missing) * position;
+            (missing, 0.0)
+        },
+        (Some(cheaper), None) => (cheaper.missing, 0.0),
+        (None, Some(dearer)) => (dearer.missing, dearer.cost - budget),
+        (None, None) => (f64::INFINITY, f64::INFINITY),
+    };
+    Fit {
+        margin,
+        closest_margin,
+        missing,
+        excess,
+    }
+}
+
+/// Estimates by how much a margin must change to get from `cost` to `budget`. One percent of margin adds about one percent to the
+/// cost.
+fn estimate_step(cost: f64, budget: f64, least_step: Margin) -> Margin {
+    let percent = crate::stages::to_replicas((budget / cost - 1.0).abs() * 100.0);
+    Margin::try_from(percent).map_or(1, |step| step.clamp(least_step, LARGEST_MARGIN_STEP))
+}
+
 /// Replays contenders, and remembers the results.
 ///
 /// A replay runs only as far as it is needed, and continues when a search on more parts needs it again.
@@ -132,7 +173,7 @@ impl<'a> Search<'a> {
     ) -> (Choice, Fit) {
         let mut best = start;
         let mut fit = self.fit(side(start), parts, 0);
-        let is_autoscaler = side(start) == Contender::AutoScaler(start);
+        let is_autoscaler = matches!(side(start), Contender::AutoScaler(_));
         let has_forecast = self.forecasts.is_some() && is_autoscaler;
         loop {
             let before = best;
@@ -205,60 +246,38 @@ impl<'a> Search<'a> {
         parts: &Range<usize>,
         guess: Margin,
     ) -> Fit {
-        // Both margins begin just outside of the range that is tried.
-        let mut affordable = self.least_margin - 1;
-        let mut too_expensive = MARGINS.end() + 1;
-        let mut affordable_trial = None;
-        let mut expensive_trial = None;
+        let mut affordable = Bound {
+            margin: self.least_margin - 1,
+            trial: None,
+        };
+        let mut too_expensive = Bound {
+            margin: MARGINS.end() + 1,
+            trial: None,
+        };
         let mut margin = guess;
         let mut least_step = 1;
-        while too_expensive - affordable > 1 {
-            margin = margin.clamp(affordable + 1, too_expensive - 1);
+        while too_expensive.margin - affordable.margin > 1 {
+            margin = margin.clamp(affordable.margin + 1, too_expensive.margin - 1);
             let score = self.score(contender, margin, parts);
             let cost = score.cost(self.change_cost);
-            let trial = Trial {
+            let trial = Some(Trial {
                 cost,
                 missing: score.missing_replica_hours,
-            };
-            // One percent of margin adds about one percent to the cost. It adds less where the
-            // bounds of the replicas apply, so the least step doubles each time.
-            let percent = crate::stages::to_replicas((budget / cost - 1.0).abs() * 100.0);
-            let step = Margin::try_from(percent)
-                .map_or(1, |step| step.clamp(least_step, LARGEST_MARGIN_STEP));
+            });
+            let step = estimate_step(cost, budget, least_step);
+            // The estimate is too low where the bounds of the replicas apply, so the least step doubles each time.
             least_step = (least_step * 2).min(LARGEST_MARGIN_STEP);
+            // No step goes beyond the middle of the remaining range.
             if cost <= budget {
-                affordable = margin;
-                affordable_trial = Some(trial);
-                margin += step.min((too_expensive - affordable) / 2);
+                affordable = Bound { margin, trial };
+                margin += step.min((too_expensive.margin - affordable.margin) / 2);
             } else {
-                too_expensive = margin;
-                expensive_trial = Some(trial);
-                margin -= step.min((too_expensive - affordable) / 2);
+                too_expensive = Bound { margin, trial };
+                margin -= step.min((too_expensive.margin - affordable.margin) / 2);
             }
         }
-        // Interpolates the missing capacity at the budget between the two neighbouring margins.
-        let margin = affordable.max(self.least_margin);
-        let mut closest_margin = margin;
-        let (missing, excess) = match (affordable_trial, expensive_trial) {
-            (Some(cheaper), Some(dearer)) => {
-                // Where the budget lies between the two costs, from 0 to 1.
-                let position = (budget - cheaper.cost) / (dearer.cost - cheaper.cost);
-                if position > 0.5 {
-                    closest_margin += 1;
-                }
-                let missing = cheaper.missing + (dearer.missing - cheaper.missing) * position;
-                (missing, 0.0)
-            },
-            (Some(cheaper), None) => (cheaper.missing, 0.0),
-            (None, Some(dearer)) => (dearer.missing, dearer.cost - budget),
-            (None, None) => (f64::INFINITY, f64::INFINITY),
-        };
-        Fit {
-            margin,
-            closest_margin,
-            missing,
-            excess,
-        }
+        let fitted_margin = affordable.margin.max(self.least_margin);
+        interpolate(budget, fitted_margin, affordable.trial, too_expensive.trial)
     }
 
     /// The score of a contender with this margin in some parts. It starts or continues the replay
@@ -269,34 +288,13 @@ impl<'a> Search<'a> {
         margin: Margin,
         parts: &Range<usize>,
     ) -> Score {
-        let policy = &self.present.engine.policy;
+        let present = self.present;
         let scenario = self.scenario;
-        let replay = self
-            .replays
+        let forecasts = self.forecasts;
+        self.replays
             .entry((contender, margin))
-            .or_insert_with(|| match contender {
-                Contender::Present => Replay::new(scenario, self.present.clone()),
-                Contender::DefaultHpa => {
-                    Replay::new(scenario, Hpa::new(hpa_settings(policy, margin)))
-                },
-                Contender::AutoScaler(choice) => {
-                    let tuned =
-                        choice.engine(policy, margin, self.forecasts.map(|(ahead, _)| ahead));
-                    match tuned.forecast.zip(self.forecasts) {
-                        Some((settings, (_, forecasts))) => Replay::new(
-                            scenario,
-                            forecasts.for_engine(tuned.engine, settings.error_margin),
-                        ),
-                        None => Replay::new(scenario, tuned.engine),
-                    }
-                },
-                Contender::Hpa(choice) => Replay::new(scenario, choice.hpa(policy, margin)),
-            });
-        let parts_to_run = parts.end.saturating_sub(replay.scores.len());
-        replay
-            .scores
-            .extend(replay.rest.by_ref().take(parts_to_run));
-        replay.scores[parts.clone()].iter().copied().sum()
+            .or_insert_with(|| Replay::start(contender, margin, present, scenario, forecasts))
+            .score(parts)
     }
 }
 
@@ -307,6 +305,40 @@ pub(super) struct Replay<'a> {
 }
 
 impl<'a> Replay<'a> {
+    /// Builds the autoscaler that a contender with this margin stands for, and begins its replay.
+    fn start(
+        contender: Contender,
+        margin: Margin,
+        present: &'a ForecastingEngine,
+        scenario: &'a Scenario<'a>,
+        forecasts: Option<(SignedDuration, &'a Forecasts)>,
+    ) -> Self {
+        let policy = &present.engine.policy;
+        match contender {
+            Contender::Present => Self::new(scenario, present.clone()),
+            Contender::DefaultHpa => Self::new(scenario, Hpa::new(hpa_settings(policy, margin))),
+            Contender::Hpa(choice) => Self::new(scenario, choice.hpa(policy, margin)),
+            Contender::AutoScaler(choice) => {
+                let look_ahead = forecasts.map(|(look_ahead, _)| look_ahead);
+                let tuned = choice.engine(policy, margin, look_ahead);
+                let (Some(settings), Some((_, stored))) = (tuned.forecast, forecasts) else {
+                    return Self::new(scenario, tuned.engine);
+                };
+                Self::new(
+                    scenario,
+                    stored.for_engine(tuned.engine, settings.error_margin),
+                )
+            },
+        }
+    }
+
+    /// Continues the simulation to the end of these parts, if it has not come so far yet, and adds up their scores.
+    fn score(&mut self, parts: &Range<usize>) -> Score {
+        let parts_to_run = parts.end.saturating_sub(self.scores.len());
+        self.scores.extend(self.rest.by_ref().take(parts_to_run));
+        self.scores[parts.clone()].iter().copied().sum()
+    }
+
     fn new(scenario: &'a Scenario<'a>, autoscaler: impl Autoscaler + Send + 'a) -> Self {
         let mut simulation = scenario.simulate(autoscaler);
         let ends: [_; PARTS] = [0.25, 0.5, 0.75, 1.0].map(|end| scenario.trace.end().mul_f64(end));

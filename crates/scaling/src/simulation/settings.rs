@@ -41,8 +41,14 @@ const SIZES: [usize; 7] = [
     DOWN_STEPS.len(),
 ];
 
-/// The place of the forecast in `Choice::indexes`.
-const FORECAST_SETTING: usize = 0;
+// The place of each setting in `SIZES` and in `Choice::indexes`.
+const FORECAST: usize = 0;
+const UP_TOLERANCE: usize = 1;
+const UP_WINDOW: usize = 2;
+const UP_STEP: usize = 3;
+const DOWN_TOLERANCE: usize = 4;
+const DOWN_WINDOW: usize = 5;
+const DOWN_STEP: usize = 6;
 
 /// How many percent more replicas than the targets ask for. A margin of -10 raises the targets by 10 %.
 pub(super) type Margin = i32;
@@ -63,10 +69,17 @@ impl Choice {
     /// The two choices from which a search starts: the defaults of an AutoScaler, and those of an
     /// HPA.
     pub(super) fn starts(shortest_window: SignedDuration) -> [Self; 2] {
-        // The tolerances are 0 and 5 %, the window is 300 s, and a step down is the default one.
-        let of_autoscaler = [0, 0, 0, 0, 1, 2, 1];
-        // The tolerances are 10 %, the window is 300 s, and a step down has no limit.
-        let of_hpa = [0, 3, 0, 0, 2, 2, 0];
+        // The settings that are not named here begin with the first value of their list.
+        let mut of_autoscaler = [0; 7];
+        of_autoscaler[DOWN_TOLERANCE] = 1; // 5 %
+        of_autoscaler[DOWN_WINDOW] = 2; // 300 s
+        of_autoscaler[DOWN_STEP] = 1; // The default step.
+
+        let mut of_hpa = [0; 7];
+        of_hpa[UP_TOLERANCE] = 3; // 10 %
+        of_hpa[DOWN_TOLERANCE] = 2; // 10 %
+        of_hpa[DOWN_WINDOW] = 2; // 300 s
+
         [of_autoscaler, of_hpa].map(|indexes| Self {
             indexes,
             shortest_window,
@@ -76,7 +89,7 @@ impl Choice {
     /// The places in `indexes`, in the order in which the search varies them. The forecast comes last, so that it is chosen only
     /// if it improves on settings that are already tuned.
     pub(super) fn settings(has_forecast: bool) -> impl Iterator<Item = usize> {
-        (1..SIZES.len()).chain(has_forecast.then_some(FORECAST_SETTING))
+        (UP_TOLERANCE..=DOWN_STEP).chain(has_forecast.then_some(FORECAST))
     }
 
     /// The choices with another value of one setting.
@@ -92,32 +105,20 @@ impl Choice {
     /// The behavior with these values. `present` is the policy that is being tuned. A margin above 0
     /// becomes headroom, so that `target_per_replica` keeps saying what a replica can serve.
     pub(super) fn behavior(self, present: &Policy, margin: Margin) -> Behavior {
-        let [
-            _forecast,
-            up_tolerance,
-            up_window,
-            up_step,
-            down_tolerance,
-            down_window,
-            down_step,
-        ] = self.indexes;
-        let (down_step, interval) = DOWN_STEPS[down_step];
+        let indexes = self.indexes;
+        let up_window = SignedDuration::from_secs(UP_WINDOWS[indexes[UP_WINDOW]]);
+        let up_step = UP_STEPS[indexes[UP_STEP]].unwrap_or_else(|| largest_up_step(present));
+        let down_window = SignedDuration::from_secs(DOWN_WINDOWS[indexes[DOWN_WINDOW]]);
+        let (down_step, interval_seconds) = DOWN_STEPS[indexes[DOWN_STEP]];
+
         let mut behavior = Behavior::default();
-        behavior.up.tolerance = UP_TOLERANCES[up_tolerance];
-        behavior.up.stabilization = SignedDuration::from_secs(UP_WINDOWS[up_window]);
-        let steps = present
-            .metrics
-            .iter()
-            .map(|metric| metric.behavior.up.max_step);
-        let largest = steps.max_by_key(|step| step.step(present.max_replicas));
-        behavior.up.max_step = UP_STEPS[up_step]
-            .or(largest)
-            .unwrap_or(Behavior::DEFAULT_UP_STEP);
-        behavior.down.tolerance = DOWN_TOLERANCES[down_tolerance];
-        behavior.down.stabilization =
-            SignedDuration::from_secs(DOWN_WINDOWS[down_window]).max(self.shortest_window);
+        behavior.up.tolerance = UP_TOLERANCES[indexes[UP_TOLERANCE]];
+        behavior.up.stabilization = up_window;
+        behavior.up.max_step = up_step;
+        behavior.down.tolerance = DOWN_TOLERANCES[indexes[DOWN_TOLERANCE]];
+        behavior.down.stabilization = down_window.max(self.shortest_window);
         behavior.down.max_step = down_step;
-        behavior.scale_down_min_interval = SignedDuration::from_secs(interval);
+        behavior.scale_down_min_interval = SignedDuration::from_secs(interval_seconds);
         behavior.headroom = Amount::percent(margin.max(0).unsigned_abs());
         behavior
     }
@@ -133,12 +134,13 @@ impl Choice {
         for metric in &mut policy.metrics {
             metric.behavior = self.behavior(present, margin);
         }
-        let forecast = look_ahead
-            .zip(FORECASTS[self.indexes[FORECAST_SETTING]])
-            .map(|(look_ahead, error_margin)| ForecastSettings {
-                look_ahead,
-                error_margin,
-            });
+        let forecast =
+            look_ahead
+                .zip(FORECASTS[self.indexes[FORECAST]])
+                .map(|(look_ahead, error_margin)| ForecastSettings {
+                    look_ahead,
+                    error_margin,
+                });
         ForecastingEngine::new(policy, forecast)
     }
 
@@ -147,6 +149,16 @@ impl Choice {
         let behavior = HpaBehavior::like(&self.behavior(present, 0), present.poll_interval);
         Hpa::with_behavior(hpa_settings(present, margin), behavior)
     }
+}
+
+/// The step for scaling up, among those of the metrics, that allows most at `max_replicas`.
+fn largest_up_step(policy: &Policy) -> Amount {
+    policy
+        .metrics
+        .iter()
+        .map(|metric| metric.behavior.up.max_step)
+        .max_by_key(|amount| amount.step(policy.max_replicas))
+        .unwrap_or(Behavior::DEFAULT_UP_STEP)
 }
 
 /// The default settings of an HPA, with the bounds of `present` and its targets changed by `margin`.

@@ -26,63 +26,79 @@ pub fn limit_step(
         Ordering::Equal => return StageResult::unchanged(replicas),
     };
     let already_changed = memory.changed_within(direction, policy.poll_interval, now);
-    // The replicas at the start of this step.
-    let before = match direction {
+    let step_start = match direction {
         Direction::Up => current.saturating_sub(already_changed),
         Direction::Down => current.saturating_add(already_changed),
     };
-    let needs_more = |(metric, decision): &(&MetricPolicy, &MetricDecision)| {
-        let load = decision.sample.map_or(0.0, |reading| reading.load);
-        needed(metric, load) > f64::from(before)
+    let (step_reason, rate_reason) = match direction {
+        Direction::Up => (Reason::ScaleUpStepLimited, Reason::ScaleUpRateLimited),
+        Direction::Down => (Reason::ScaleDownStepLimited, Reason::ScaleDownRateLimited),
     };
-    let metrics = policy.metrics.iter().zip(metrics);
-    // An increase that no metric needs comes from a floor, and then all metrics limit it.
-    let all_metrics_limit =
-        direction == Direction::Down || !metrics.clone().any(|metric| needs_more(&metric));
 
-    let mut change = replicas.abs_diff(current);
-    let mut reason = None;
-    // Shrinks the change to what a limit allows, and keeps the reason of the strictest limit.
-    let mut limit = |allowed: u32, limit_reason: Reason| {
-        if allowed < change {
-            change = allowed;
-            reason = Some(limit_reason);
-        }
+    let mut change = Change {
+        size: replicas.abs_diff(current),
+        limited_by: None,
     };
-    for (metric, _) in metrics.filter(|metric| all_metrics_limit || needs_more(metric)) {
-        let (behavior, step_reason, rate_reason) = match direction {
-            Direction::Up => (
-                &metric.behavior.up,
-                Reason::ScaleUpStepLimited,
-                Reason::ScaleUpRateLimited,
-            ),
-            Direction::Down => (
-                &metric.behavior.down,
-                Reason::ScaleDownStepLimited,
-                Reason::ScaleDownRateLimited,
-            ),
+    for metric in limiting_metrics(policy, metrics, direction, step_start) {
+        let behavior = match direction {
+            Direction::Up => &metric.behavior.up,
+            Direction::Down => &metric.behavior.down,
         };
-        limit(
-            behavior
-                .max_step
-                .step(before)
-                .saturating_sub(already_changed),
-            step_reason,
-        );
+        let whole_step = behavior.max_step.step(step_start);
+        change.limit_to(whole_step.saturating_sub(already_changed), step_reason);
         if let Some(rate) = behavior.max_rate {
             let changed_in_window = memory.changed_within(direction, rate.window, now);
-            limit(rate.replicas.saturating_sub(changed_in_window), rate_reason);
+            change.limit_to(rate.replicas.saturating_sub(changed_in_window), rate_reason);
         }
     }
-    let replicas = match direction {
-        Direction::Up => current.saturating_add(change),
-        Direction::Down => current.saturating_sub(change),
-    };
     StageResult {
-        replicas,
-        reason,
+        replicas: match direction {
+            Direction::Up => current.saturating_add(change.size),
+            Direction::Down => current.saturating_sub(change.size),
+        },
+        reason: change.limited_by,
         wait: None,
     }
+}
+
+/// A number of replicas to add or to remove.
+struct Change {
+    size: u32,
+    /// The strictest limit that has reduced it.
+    limited_by: Option<Reason>,
+}
+
+impl Change {
+    fn limit_to(&mut self, allowed: u32, reason: Reason) {
+        if allowed < self.size {
+            self.size = allowed;
+            self.limited_by = Some(reason);
+        }
+    }
+}
+
+/// The metrics whose limits apply to a step that has begun at `step_start` replicas.
+fn limiting_metrics<'a>(
+    policy: &'a Policy,
+    decisions: &'a [MetricDecision],
+    direction: Direction,
+    step_start: u32,
+) -> impl Iterator<Item = &'a MetricPolicy> {
+    let needs_more = move |metric: &MetricPolicy, decision: &MetricDecision| {
+        let load = decision.sample.map_or(0.0, |reading| reading.load);
+        needed(metric, load) > f64::from(step_start)
+    };
+    let metrics = policy.metrics.iter().zip(decisions);
+    let do_all_limit = match direction {
+        Direction::Down => true,
+        // An increase that no metric needs comes from a floor, and then all metrics limit it.
+        Direction::Up => !metrics
+            .clone()
+            .any(|(metric, decision)| needs_more(metric, decision)),
+    };
+    metrics
+        .filter(move |&(metric, decision)| do_all_limit || needs_more(metric, decision))
+        .map(|(metric, _)| metric)
 }
 
 #[cfg(test)]
