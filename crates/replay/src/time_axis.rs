@@ -41,33 +41,46 @@ pub(super) fn ticks(start: Option<Timestamp>, seconds: f64) -> (Vec<(f64, String
     let ticks = (0..=MOST_LABELS)
         .map(|tick| SignedDuration::from_secs(first + i64::from(step) * i64::from(tick)))
         .take_while(|time| time.as_secs_f64() <= seconds);
-    let Some(start) = start else {
-        let units = [(DAY, "d"), (HOUR, "h"), (MINUTE, "min")];
-        let (unit, name) = units
-            .into_iter()
-            .find(|(unit, _)| step >= *unit)
-            .unwrap_or((1, "s"));
-        let label = |time: SignedDuration| {
-            let count = time.as_secs() / i64::from(unit);
-            (time.as_secs_f64(), format!("{count} {name}"))
+    let mut labels = Vec::new();
+    for time in ticks {
+        let label = match start {
+            Some(start) => date_label(start, time, step),
+            None => Some(elapsed_label(time, step)),
         };
-        return (
-            ticks.map(label).collect(),
-            "time since the start".to_owned(),
-        );
+        if let Some(label) = label {
+            labels.push((time.as_secs_f64(), label));
+        }
+    }
+    let title = match start {
+        Some(start) => format!("time in UTC, from {}", start.strftime("%Y-%m-%d %H:%M")),
+        None => "time since the start".to_owned(),
     };
-    let label = |time: SignedDuration| {
-        let date = start.checked_add(time).ok()?;
-        // Midnight shows the day. Other labels show the time, with seconds only if the step is below a minute.
-        let format = match step {
-            _ if date.as_second() % i64::from(DAY) == 0 => "%a %-d %b",
-            MINUTE.. => "%H:%M",
-            _ => "%H:%M:%S",
-        };
-        Some((time.as_secs_f64(), date.strftime(format).to_string()))
+    (labels, title)
+}
+
+/// A label such as `15 min`, in the largest unit that fits into the step.
+fn elapsed_label(since_start: SignedDuration, step: i32) -> String {
+    let units = [(DAY, "d"), (HOUR, "h"), (MINUTE, "min")];
+    let (unit, name) = units
+        .into_iter()
+        .find(|(unit, _)| step >= *unit)
+        .unwrap_or((1, "s"));
+    let count = since_start.as_secs() / i64::from(unit);
+    format!("{count} {name}")
+}
+
+/// A label with the day at midnight, and otherwise with the time of day. None if the date is out of range.
+fn date_label(start: Timestamp, since_start: SignedDuration, step: i32) -> Option<String> {
+    let date = start.checked_add(since_start).ok()?;
+    let is_midnight = date.as_second() % i64::from(DAY) == 0;
+    let format = if is_midnight {
+        "%a %-d %b"
+    } else if step >= MINUTE {
+        "%H:%M"
+    } else {
+        "%H:%M:%S"
     };
-    let title = format!("time in UTC, from {}", start.strftime("%Y-%m-%d %H:%M"));
-    (ticks.filter_map(label).collect(), title)
+    Some(date.strftime(format).to_string())
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ use regex::Regex;
 use runtime_kit::text_file;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use serde_json::{Value, json};
+use serde_json::{Map, Number, Value, json};
 
 /// The prefix of the CEL rules that apply only if a field that may be a percentage holds a number. Our CEL library has no
 /// `type()`, so `check_rules_for_numbers` strips the prefix and evaluates the rest.
@@ -101,68 +101,87 @@ fn check_metadata(written: &Value, parsed: &ObjectMeta) -> anyhow::Result<()> {
 
 /// Checks names, ranges, lengths and patterns. Wrong types are found when the value is parsed.
 fn check_fields(value: &Value, schema: &Value, path: &str) -> anyhow::Result<()> {
-    // `least_key` and `most_key` are the keys of the limits in the schema, such as `minimum` and `maximum`.
-    let check_range = |what: &str, found: f64, least_key: &str, most_key: &str| {
-        if let Some(least) = schema[least_key].as_f64().filter(|least| found < *least) {
-            bail!("{what} is {found}: it must be at least {least}");
-        }
-        if let Some(most) = schema[most_key].as_f64().filter(|most| found > *most) {
-            bail!("{what} is {found}: it may be at most {most}");
-        }
-        Ok(())
-    };
-    let check_length = |length: usize, least, most| {
-        let length = f64::from(u32::try_from(length)?);
-        check_range(&format!("the length of {path}"), length, least, most)
-    };
     match value {
-        Value::Object(fields) => {
-            let Some(known) = schema["properties"].as_object() else {
-                return Ok(());
-            };
-            for (name, field) in fields {
-                let path = format!("{path}.{name}");
-                let schema = known.get(name).with_context(|| {
-                    let known: Vec<_> = known.keys().map(String::as_str).collect();
-                    format!("unknown field {path:?}: write one of {}", known.join(", "))
-                })?;
-                check_fields(field, schema, &path)?;
-            }
-        },
-        Value::Array(items) => {
-            check_length(items.len(), "minItems", "maxItems")?;
-            for (index, item) in items.iter().enumerate() {
-                check_fields(item, &schema["items"], &format!("{path}[{index}]"))?;
-                // In a list that has a key field, such as `name`, each value of that field must be unique.
-                if let Some(key) = schema["x-kubernetes-list-map-keys"][0].as_str()
-                    && let Some(name) = item.get(key)
-                    && items[..index].iter().any(|other| other[key] == *name)
-                {
-                    bail!("{path} has the {key} {name} twice: give each its own");
-                }
-            }
-        },
-        Value::String(text) => {
-            check_length(text.chars().count(), "minLength", "maxLength")?;
-            if let Some(pattern) = schema["pattern"].as_str()
-                && !Regex::new(pattern)?.is_match(text)
-            {
-                bail!("{path} is {text:?}: it must match {pattern}");
-            }
-        },
+        Value::Object(fields) => check_object(fields, schema, path),
+        Value::Array(items) => check_list(items, schema, path),
+        Value::String(text) => check_text(text, schema, path),
         Value::Number(number) => {
-            check_range(
-                path,
-                number.as_f64().unwrap_or_default(),
-                "minimum",
-                "maximum",
-            )?;
-            if schema["x-kubernetes-int-or-string"] == true && !number.is_i64() {
-                bail!("{path} is {number}: write a whole number, or put it in quotes");
-            }
-            check_rules_for_numbers(value, schema, path)?;
+            check_number(number, schema, path)?;
+            check_rules_for_numbers(value, schema, path)
         },
-        Value::Null | Value::Bool(_) => {},
+        Value::Null | Value::Bool(_) => Ok(()),
+    }
+}
+
+fn check_object(fields: &Map<String, Value>, schema: &Value, path: &str) -> anyhow::Result<()> {
+    let Some(known) = schema["properties"].as_object() else {
+        return Ok(());
+    };
+    for (name, field) in fields {
+        let field_path = format!("{path}.{name}");
+        let Some(field_schema) = known.get(name) else {
+            let names: Vec<_> = known.keys().map(String::as_str).collect();
+            bail!(
+                "unknown field {field_path:?}: write one of {}",
+                names.join(", ")
+            );
+        };
+        check_fields(field, field_schema, &field_path)?;
+    }
+    Ok(())
+}
+
+fn check_list(items: &[Value], schema: &Value, path: &str) -> anyhow::Result<()> {
+    check_length(path, items.len(), &schema["minItems"], &schema["maxItems"])?;
+    for (index, item) in items.iter().enumerate() {
+        check_fields(item, &schema["items"], &format!("{path}[{index}]"))?;
+        // In a list that has a key field, such as `name`, each value of that field must be unique.
+        if let Some(key) = schema["x-kubernetes-list-map-keys"][0].as_str()
+            && let Some(name) = item.get(key)
+            && items[..index].iter().any(|other| other[key] == *name)
+        {
+            bail!("{path} has the {key} {name} twice: give each its own");
+        }
+    }
+    Ok(())
+}
+
+fn check_text(text: &str, schema: &Value, path: &str) -> anyhow::Result<()> {
+    let length = text.chars().count();
+    check_length(path, length, &schema["minLength"], &schema["maxLength"])?;
+    if let Some(pattern) = schema["pattern"].as_str()
+        && !Regex::new(pattern)?.is_match(text)
+    {
+        bail!("{path} is {text:?}: it must match {pattern}");
+    }
+    Ok(())
+}
+
+fn check_number(number: &Number, schema: &Value, path: &str) -> anyhow::Result<()> {
+    let found = number.as_f64().unwrap_or_default();
+    check_range(path, found, &schema["minimum"], &schema["maximum"])?;
+    if schema["x-kubernetes-int-or-string"] == true && !number.is_i64() {
+        bail!("{path} is {number}: write a whole number, or put it in quotes");
+    }
+    Ok(())
+}
+
+fn check_length(path: &str, length: usize, least: &Value, most: &Value) -> anyhow::Result<()> {
+    let found = f64::from(u32::try_from(length)?);
+    check_range(&format!("the length of {path}"), found, least, most)
+}
+
+/// Checks a number against two limits of a schema. A limit that the schema does not have is null.
+fn check_range(what: &str, found: f64, least: &Value, most: &Value) -> anyhow::Result<()> {
+    if let Some(least) = least.as_f64()
+        && found < least
+    {
+        bail!("{what} is {found}: it must be at least {least}");
+    }
+    if let Some(most) = most.as_f64()
+        && found > most
+    {
+        bail!("{what} is {found}: it may be at most {most}");
     }
     Ok(())
 }

@@ -102,6 +102,27 @@ struct Table<'a> {
     uses_points: bool,
 }
 
+/// The indexes of the columns that together give the time of a row.
+#[derive(Clone, Copy)]
+struct TimeColumns {
+    main: usize,
+    /// The column with the time of day, if `main` has only dates.
+    time_of_day: Option<usize>,
+}
+
+impl TimeColumns {
+    const fn single(main: usize) -> Self {
+        Self {
+            main,
+            time_of_day: None,
+        }
+    }
+
+    fn contains(self, column: usize) -> bool {
+        column == self.main || Some(column) == self.time_of_day
+    }
+}
+
 /// Checks the width of the rows, and reads their series. `uses_points` says that 1.234 has a
 /// decimal point, as in JSON and where commas are between the columns.
 pub(super) fn read(
@@ -142,82 +163,111 @@ impl Table<'_> {
     /// Decides what each column holds, and then sorts the cells into series.
     fn read(&self) -> anyhow::Result<Export> {
         let mut export = Export::default();
-        // `time`, `clock`, `labels` and `values` are indexes of columns. `clock` has the time of day, if `time` has only dates.
-        let (time, clock) = match self.find_time() {
+        let time_columns = match self.find_time() {
             Some(found) => found,
-            None => (self.assume_time(&mut export.warnings)?, None),
+            None => TimeColumns::single(self.assume_time(&mut export.warnings)?),
         };
-        // pandas numbers its rows in a first column without a name.
-        let is_index = |column| column == 0 && self.names.first() == Some(&"");
-        let is_other =
-            |column: &usize| *column != time && Some(*column) != clock && !is_index(*column);
-        let (labels, others): (Vec<_>, Vec<_>) = (0..self.width)
-            .filter(is_other)
+        let (label_columns, other_columns): (Vec<_>, Vec<_>) = (0..self.width)
+            .filter(|column| !time_columns.contains(*column) && !self.is_row_number(*column))
             .partition(|column| self.is_label(*column));
-        let values = self.find_values(&others)?;
-        let is_left_out = |column: &&usize| !values.contains(column) && self.varies(**column);
-        let left_out: Vec<_> = others
-            .iter()
-            .filter(is_left_out)
-            .map(|column| self.name(*column))
-            .collect();
-        if !left_out.is_empty() {
-            let names = list(left_out.iter().map(|name| &**name));
-            export
-                .warnings
-                .push(format!("these columns are left out: {names}"));
-        }
+        let value_columns = self.find_values(&other_columns)?;
+        export
+            .warnings
+            .extend(self.warn_of_left_out(&other_columns, &value_columns));
 
-        let times = self.read_times(time, clock)?;
-        // The labels that vary name the series. If none does, the first one gives the name.
-        let varying: Vec<_> = labels
-            .iter()
-            .copied()
-            .filter(|column| self.varies(*column))
-            .collect();
-        let labels = if varying.is_empty() {
-            &labels[..labels.len().min(1)]
-        } else {
-            &varying
-        };
-        for column in &values {
-            let cells: Vec<_> = self.cells(*column).collect();
-            let (numbers, unit) = numbers::parse_values(&cells, self.uses_points)?;
-            let mut title = self.name(*column).into_owned();
-            let is_name_repeated = values
-                .iter()
-                .any(|other| other != column && self.name(*other) == title);
-            if is_name_repeated {
-                title = format!("{title} (column {})", column + 1);
-            }
-            // The place of each series of this column in `export.series`, by its labels.
-            let mut indexes: HashMap<Vec<&str>, usize> = HashMap::new();
-            for ((row, time), value) in self.rows.iter().zip(&times).zip(numbers) {
-                let mut key: Vec<_> = labels.iter().map(|column| row.get(*column)).collect();
-                if key.is_empty() || values.len() > 1 {
-                    key.push(&title);
-                }
-                let index = match indexes.entry(key) {
-                    Entry::Occupied(existing) => *existing.get(),
-                    Entry::Vacant(new) => {
-                        export.series.push(Series {
-                            name: new.key().join(" "),
-                            unit: unit.clone(),
-                            has_fixed_step: false,
-                            samples: Vec::new(),
-                        });
-                        *new.insert(export.series.len() - 1)
-                    },
-                };
-                export.series[index].samples.push(Sample {
-                    time: *time,
-                    value,
-                    position: row.position,
-                });
-            }
+        let times = self.read_times(time_columns)?;
+        let naming_columns = self.choose_naming_labels(&label_columns);
+        for column in &value_columns {
+            let series = self.read_series(*column, &value_columns, &naming_columns, &times)?;
+            export.series.extend(series);
         }
         export.series.iter().try_for_each(check_order)?;
         Ok(export)
+    }
+
+    /// Whether a column only numbers the rows. pandas writes such a first column, without a name.
+    fn is_row_number(&self, column: usize) -> bool {
+        column == 0 && self.names.first() == Some(&"")
+    }
+
+    /// The warning about those of `other_columns` that are not read although their cells vary.
+    fn warn_of_left_out(&self, other_columns: &[usize], value_columns: &[usize]) -> Option<String> {
+        let left_out: Vec<_> = other_columns
+            .iter()
+            .copied()
+            .filter(|column| !value_columns.contains(column) && self.varies(*column))
+            .map(|column| self.name(column))
+            .collect();
+        if left_out.is_empty() {
+            return None;
+        }
+        let names = list(left_out.iter().map(|name| &**name));
+        Some(format!("these columns are left out: {names}"))
+    }
+
+    /// The columns whose labels name the series: those that vary, or else the first one.
+    fn choose_naming_labels(&self, label_columns: &[usize]) -> Vec<usize> {
+        let mut naming = label_columns.to_vec();
+        naming.retain(|column| self.varies(*column));
+        if naming.is_empty() {
+            naming.extend(label_columns.first());
+        }
+        naming
+    }
+
+    /// Reads one column of values into a series for each combination of labels. `times` has the time of each row.
+    fn read_series(
+        &self,
+        column: usize,
+        value_columns: &[usize],
+        naming_columns: &[usize],
+        times: &[f64],
+    ) -> anyhow::Result<Vec<Series>> {
+        let cells: Vec<_> = self.cells(column).collect();
+        let (values, unit) = numbers::parse_values(&cells, self.uses_points)?;
+        let title = self.unique_name(column, value_columns);
+        let is_title_needed = naming_columns.is_empty() || value_columns.len() > 1;
+
+        let mut series: Vec<Series> = Vec::new();
+        let mut index_by_name: HashMap<Vec<&str>, usize> = HashMap::new();
+        for ((row, time), value) in self.rows.iter().zip(times).zip(values) {
+            let mut name_parts: Vec<_> =
+                naming_columns.iter().map(|label| row.get(*label)).collect();
+            if is_title_needed {
+                name_parts.push(&title);
+            }
+            let index = match index_by_name.entry(name_parts) {
+                Entry::Occupied(existing) => *existing.get(),
+                Entry::Vacant(new) => {
+                    series.push(Series {
+                        name: new.key().join(" "),
+                        unit: unit.clone(),
+                        has_fixed_step: false,
+                        samples: Vec::new(),
+                    });
+                    *new.insert(series.len() - 1)
+                },
+            };
+            series[index].samples.push(Sample {
+                time: *time,
+                value,
+                position: row.position,
+            });
+        }
+        Ok(series)
+    }
+
+    /// The name of a column, with its number if another of `value_columns` has the same name.
+    fn unique_name(&self, column: usize, value_columns: &[usize]) -> String {
+        let name = self.name(column);
+        let is_repeated = value_columns
+            .iter()
+            .any(|other| *other != column && self.name(*other) == name);
+        if is_repeated {
+            format!("{name} (column {})", column + 1)
+        } else {
+            name.into_owned()
+        }
     }
 
     fn cells(&self, column: usize) -> impl Iterator<Item = Cell<'_>> {
@@ -249,14 +299,17 @@ impl Table<'_> {
         !cells.is_empty() && cells.iter().filter(|cell| test(cell)).count() * 2 >= cells.len()
     }
 
-    /// The column with the time, and the one with the time of day if the first has only days.
-    fn find_time(&self) -> Option<(usize, Option<usize>)> {
+    /// Finds the time by the names and the cells of the columns. None if no column looks like it.
+    fn find_time(&self) -> Option<TimeColumns> {
         let columns = || 0..self.width;
-        let clock = columns().find(|column| self.mostly(*column, times::is_time_of_day));
+        let time_of_day = columns().find(|column| self.mostly(*column, times::is_time_of_day));
         if let Some(day) = columns().find(|column| self.mostly(*column, times::is_day))
-            && clock.is_some()
+            && time_of_day.is_some()
         {
-            return Some((day, clock));
+            return Some(TimeColumns {
+                main: day,
+                time_of_day,
+            });
         }
         // Among columns with the name of a time, one that has more than the day comes first.
         let named = columns()
@@ -265,7 +318,10 @@ impl Table<'_> {
         let dated = || columns().find(|column| self.mostly(*column, times::is_date));
         let similar =
             || columns().find(|column| simplify(&self.name(*column)).contains("timestamp"));
-        Some((named.or_else(dated).or_else(similar)?, None))
+        named
+            .or_else(dated)
+            .or_else(similar)
+            .map(TimeColumns::single)
     }
 
     /// Takes the first column for the time, because nothing says which one has it. That is an error
@@ -334,10 +390,10 @@ impl Table<'_> {
         Ok(values)
     }
 
-    fn read_times(&self, time: usize, clock: Option<usize>) -> anyhow::Result<Vec<f64>> {
-        let join = |row: &&Row| match clock {
-            Some(clock) => format!("{} {}", row.get(time), row.get(clock)),
-            None => row.get(time).to_owned(),
+    fn read_times(&self, columns: TimeColumns) -> anyhow::Result<Vec<f64>> {
+        let join = |row: &&Row| match columns.time_of_day {
+            Some(time_of_day) => format!("{} {}", row.get(columns.main), row.get(time_of_day)),
+            None => row.get(columns.main).to_owned(),
         };
         let texts: Vec<_> = self.rows.iter().map(join).collect();
         let cells: Vec<_> = self
@@ -346,7 +402,7 @@ impl Table<'_> {
             .zip(&texts)
             .map(|(row, text)| (row.position, text.as_str()))
             .collect();
-        times::parse(&cells, &self.name(time), self.uses_points)
+        times::parse(&cells, &self.name(columns.main), self.uses_points)
     }
 }
 

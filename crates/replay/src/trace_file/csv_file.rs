@@ -14,49 +14,23 @@ const DELIMITERS: [u8; 4] = *b",|;\t";
 /// How many rows are looked at to find the delimiter.
 const PROBED_ROWS: usize = 200;
 
+/// Reads the series of a CSV file.
 pub(super) fn parse(text: &str) -> anyhow::Result<Export> {
     let delimiter = find_delimiter(text);
     let rows: Vec<_> = split(text, delimiter).collect::<Result<_, _>>()?;
-    // Finds the first row of data, and the header above it. If no row has a time and a value, one with a time is enough.
-    let has_time =
-        |row: &Row| filled_cells(row) > 1 && !names_time(row) && row.cells().any(times::is_time);
-    let first_data = rows
-        .iter()
-        .position(is_data)
-        .or_else(|| rows.iter().position(has_time));
-    let first = first_data.context(
-        "no line has a time and a value: write lines such as 2026-09-21 14:14:00,420, with commas, semicolons or \
-         tabs between the columns",
-    )?;
-    let header = find_header(&rows[..first]);
-    // Without a header, the data begins after the titles, which fill only one cell.
-    let start = match header {
-        Some(header) => header + 1,
+    let first_complete = find_first_data(&rows)?;
+    let header_index = find_header(&rows[..first_complete]);
+    let data_start = match header_index {
+        Some(index) => index + 1,
+        // Without a header, the data begins after the titles, which fill only one cell.
         None => rows.iter().take_while(|row| filled_cells(row) < 2).count(),
     };
-    let mut warnings = Vec::new();
-    // An export of CloudWatch has the status of each query above its header.
-    for row in rows[..start]
-        .iter()
-        .filter(|row| row.get(0) == "StatusCode")
-    {
-        for status in row.cells().skip(1).filter(|status| !status.is_empty()) {
-            warnings.extend(check_cloudwatch_status(status)?);
-        }
-    }
-    let header = header.map(|header| &rows[header]);
-    let mut data: Vec<_> = rows[start..].iter().collect();
-    if let Some(header) = header {
-        // Files that were concatenated have the header several times.
-        data.retain(|row| !row.cells().eq(header.cells()));
-    }
-    // A row without any digit below the header has the units.
-    let has_units = |row: &&Row| !row.cells().any(|cell| cell.contains(char::is_numeric));
-    if data.first().is_some_and(has_units) {
-        data.remove(0);
-    }
+    let header = header_index.map(|index| &rows[index]);
+
+    let mut warnings = check_statuses(&rows[..data_start])?;
+    let mut data = without_headers_and_units(&rows[data_start..], header);
     // Spreadsheets may end with rows of totals.
-    while let Some(row) = data.pop_if(|row| is_total(row, &rows[first])) {
+    while let Some(row) = data.pop_if(|row| is_total(row, &rows[first_complete])) {
         let position = row.position;
         let title = quoted(row.get(0));
         warnings.push(format!("{position} ({title}) is left out"));
@@ -74,6 +48,44 @@ pub(super) fn parse(text: &str) -> anyhow::Result<Export> {
     let mut export = columns::read(header, &data, uses_points)?;
     export.warnings.extend(warnings);
     Ok(export)
+}
+
+/// The index of the first row with a time and a value. If no row has both, one with a time is enough.
+fn find_first_data(rows: &[Row]) -> anyhow::Result<usize> {
+    let has_time =
+        |row: &Row| filled_cells(row) > 1 && !names_time(row) && row.cells().any(times::is_time);
+    let index = rows
+        .iter()
+        .position(is_data)
+        .or_else(|| rows.iter().position(has_time));
+    index.context(
+        "no line has a time and a value: write lines such as 2026-09-21 14:14:00,420, with commas, semicolons or \
+         tabs between the columns",
+    )
+}
+
+/// Checks the status of each query, which an export of CloudWatch has above its data. Returns the warnings.
+fn check_statuses(above_data: &[Row]) -> anyhow::Result<Vec<String>> {
+    let mut warnings = Vec::new();
+    for row in above_data.iter().filter(|row| row.get(0) == "StatusCode") {
+        for status in row.cells().skip(1).filter(|status| !status.is_empty()) {
+            warnings.extend(check_cloudwatch_status(status)?);
+        }
+    }
+    Ok(warnings)
+}
+
+/// Leaves out the repeated headers of files that were concatenated, and a first row without any digit, which has the units.
+fn without_headers_and_units<'a>(rows: &'a [Row], header: Option<&Row>) -> Vec<&'a Row> {
+    let mut data: Vec<_> = rows.iter().collect();
+    if let Some(header) = header {
+        data.retain(|row| !row.cells().eq(header.cells()));
+    }
+    let has_units = |row: &&Row| !row.cells().any(|cell| cell.contains(char::is_numeric));
+    if data.first().is_some_and(has_units) {
+        data.remove(0);
+    }
+    data
 }
 
 /// The delimiter that a first line such as `sep=;` names, or else the one that fits best.
@@ -103,23 +115,28 @@ fn split(text: &str, delimiter: u8) -> impl Iterator<Item = Result<Row, csv::Err
         .has_headers(false)
         .flexible(true)
         .from_reader(text.as_bytes());
-    let rows = reader.into_records().map(|record| {
-        let record = record?;
-        let number = |number: u64| usize::try_from(number).unwrap_or_default();
-        let start = record
-            .position()
-            .map(|at| (number(at.line()), number(at.byte())));
-        let (line, byte) = start.unwrap_or_default();
-        // A record begins where the previous one ends, before empty lines.
-        let rest = text.as_bytes().get(byte..).unwrap_or_default();
-        let empty_lines = rest.iter().take_while(|byte| **byte == b'\n').count();
-        let position = Position::Line(line + empty_lines);
-        Ok(Row { position, record })
-    });
-    rows.filter(|row| {
-        !row.as_ref()
-            .is_ok_and(|row| filled_cells(row) == 0 || is_comment(row))
+    let rows = reader
+        .into_records()
+        .map(move |record| -> Result<Row, csv::Error> {
+            let record = record?;
+            let position = Position::Line(line_number(text, &record));
+            Ok(Row { position, record })
+        });
+    rows.filter(|row| match row {
+        Ok(row) => filled_cells(row) > 0 && !is_comment(row),
+        Err(_) => true,
     })
+}
+
+/// The line of `text` in which a record stands.
+fn line_number(text: &str, record: &csv::StringRecord) -> usize {
+    let to_usize = |number: u64| usize::try_from(number).unwrap_or_default();
+    let start_line = record.position().map_or(0, |start| to_usize(start.line()));
+    let start_byte = record.position().map_or(0, |start| to_usize(start.byte()));
+    // For the reader, a record starts where the previous one ends, before empty lines.
+    let rest = text.as_bytes().get(start_byte..).unwrap_or_default();
+    let empty_lines = rest.iter().take_while(|byte| **byte == b'\n').count();
+    start_line + empty_lines
 }
 
 fn is_comment(row: &Row) -> bool {

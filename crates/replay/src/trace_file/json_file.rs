@@ -7,7 +7,7 @@ use anyhow::{Context as _, bail};
 use serde_json::Value;
 
 use super::columns::{self, Row};
-use super::{Export, Position, Sample, Series, numbers, quoted, times};
+use super::{Cell, Export, Position, Sample, Series, numbers, quoted, times};
 
 const UNKNOWN: &str = "it is not a response of Prometheus, CloudWatch, Datadog or Grafana, nor a list of times and \
                        values: save the whole response, or export CSV";
@@ -97,23 +97,19 @@ impl Export {
 
     /// Fails if a response reports an error, and passes on its warnings.
     fn check_response(&mut self, response: &Value) -> anyhow::Result<()> {
-        // The messages under a key, which may hold one text, a list of texts, or CloudWatch's objects with a `Value`.
-        let texts = |key: &str| {
-            std::iter::once(&response[key])
-                .chain(items(&response[key]))
-                .filter_map(|item| item.as_str().or_else(|| item["Value"].as_str()))
-                .filter(|text| !text.is_empty())
-                .map(|text| runtime_kit::shortened(text, 300))
-                .collect::<Vec<_>>()
-        };
-        let errors = [texts("error"), texts("errors")].concat();
+        let errors = [messages(&response["error"]), messages(&response["errors"])].concat();
         if !errors.is_empty() || response["status"] == "error" {
             bail!(
                 "the server responded with an error: {:?}",
                 errors.join("; ")
             );
         }
-        for warning in [texts("warnings"), texts("Messages")].concat() {
+        for warning in [
+            messages(&response["warnings"]),
+            messages(&response["Messages"]),
+        ]
+        .concat()
+        {
             self.warnings.push(format!(
                 "the real load may have been higher, because the server warns: {warning:?}"
             ));
@@ -136,19 +132,7 @@ impl Export {
                 "it is the response to a query of one moment: ask /api/v1/query_range, with start, end and step"
             );
         }
-        let labels: BTreeSet<_> = series["metric"]
-            .as_object()
-            .into_iter()
-            .flatten()
-            .filter(|(label, _)| *label != "__name__")
-            .map(|(label, value)| format!("{label}={}", text(value)))
-            .collect();
-        let name = series["metric"]["__name__"].as_str().unwrap_or("value");
-        let name = if labels.is_empty() {
-            name.to_owned()
-        } else {
-            format!("{name}{{{}}}", Vec::from_iter(labels).join(","))
-        };
+        let name = prometheus_name(&series["metric"]);
         // The export of VictoriaMetrics has the times in a list of their own.
         match series.get("timestamps") {
             Some(times) => self.add_lists(&name, times, &series["values"]),
@@ -164,11 +148,7 @@ impl Export {
             if let Some(status) = last_page.and_then(|page| page["StatusCode"].as_str()) {
                 self.warnings.extend(check_cloudwatch_status(status)?);
             }
-            // The series is named by its label, or by its ID if another query has the same label.
-            let has_own_label = items(results)
-                .all(|other| other["Id"] == result["Id"] || other["Label"] != result["Label"]);
-            let label = result["Label"].as_str().filter(|_| has_own_label);
-            let name = label.map_or_else(|| text(&result["Id"]), str::to_owned);
+            let name = cloudwatch_name(result, results);
             self.add_lists(&name, &result["Timestamps"], &result["Values"])?;
         }
         Ok(())
@@ -209,18 +189,7 @@ impl Export {
             let (_, times) = fields()
                 .find(|(field, _)| field["type"] == "time")
                 .context("a data frame has no times: query a time series")?;
-            let labels = field["labels"]
-                .as_object()
-                .into_iter()
-                .flatten()
-                .map(|(label, value)| format!("{label}={}", text(value)));
-            let name: Vec<_> = [&frame["schema"]["refId"], &field["name"]]
-                .into_iter()
-                .filter_map(Value::as_str)
-                .map(str::to_owned)
-                .chain(labels)
-                .collect();
-            self.add_lists(&name.join(" "), times, values)?;
+            self.add_lists(&grafana_name(frame, field), times, values)?;
         }
         Ok(())
     }
@@ -244,18 +213,11 @@ impl Export {
         name: &str,
         points: impl Iterator<Item = (&'a Value, &'a Value)>,
     ) -> anyhow::Result<()> {
-        let (times, values): (Vec<_>, Vec<_>) = points
+        let (time_texts, value_texts): (Vec<_>, Vec<_>) = points
             .map(|(time, value)| (text(time), text(value)))
             .unzip();
-        let positions = || (1..).map(Position::Entry);
-        let times: Vec<_> = positions()
-            .zip(times.iter().map(|time| time.trim()))
-            .collect();
-        let values: Vec<_> = positions()
-            .zip(values.iter().map(|value| value.trim()))
-            .collect();
-        let times = times::parse(&times, "", USES_POINTS)?;
-        let (values, unit) = numbers::parse_values(&values, USES_POINTS)?;
+        let times = times::parse(&to_cells(&time_texts), "", USES_POINTS)?;
+        let (values, unit) = numbers::parse_values(&to_cells(&value_texts), USES_POINTS)?;
         let samples = positions()
             .zip(times)
             .zip(values)
@@ -274,6 +236,70 @@ impl Export {
     }
 }
 
+/// The messages in a field, which may hold one text, a list of texts, or CloudWatch's objects with a `Value`.
+fn messages(field: &Value) -> Vec<String> {
+    std::iter::once(field)
+        .chain(items(field))
+        .filter_map(|item| item.as_str().or_else(|| item["Value"].as_str()))
+        .filter(|text| !text.is_empty())
+        .map(|text| runtime_kit::shortened(text, 300))
+        .collect()
+}
+
+/// Names a series by its labels, such as `requests{job=shop}`.
+fn prometheus_name(metric: &Value) -> String {
+    let labels: BTreeSet<_> = metric
+        .as_object()
+        .into_iter()
+        .flatten()
+        .filter(|(label, _)| *label != "__name__")
+        .map(|(label, value)| format!("{label}={}", text(value)))
+        .collect();
+    let name = metric["__name__"].as_str().unwrap_or("value");
+    if labels.is_empty() {
+        name.to_owned()
+    } else {
+        format!("{name}{{{}}}", Vec::from_iter(labels).join(","))
+    }
+}
+
+/// Names a series by its label, or by its ID if another query has the same label.
+fn cloudwatch_name(result: &Value, all_results: &Value) -> String {
+    let is_label_shared = items(all_results)
+        .any(|other| other["Id"] != result["Id"] && other["Label"] == result["Label"]);
+    match result["Label"].as_str() {
+        Some(label) if !is_label_shared => label.to_owned(),
+        Some(_) | None => text(&result["Id"]),
+    }
+}
+
+/// Names a series by its query, its field and its labels, such as `A Value job=shop`.
+fn grafana_name(frame: &Value, field: &Value) -> String {
+    let labels = field["labels"]
+        .as_object()
+        .into_iter()
+        .flatten()
+        .map(|(label, value)| format!("{label}={}", text(value)));
+    let parts: Vec<_> = [&frame["schema"]["refId"], &field["name"]]
+        .into_iter()
+        .filter_map(Value::as_str)
+        .map(str::to_owned)
+        .chain(labels)
+        .collect();
+    parts.join(" ")
+}
+
+/// The positions of the entries of a list, from the first on.
+fn positions() -> impl Iterator<Item = Position> {
+    (1..).map(Position::Entry)
+}
+
+fn to_cells(texts: &[String]) -> Vec<Cell<'_>> {
+    positions()
+        .zip(texts.iter().map(|text| text.trim()))
+        .collect()
+}
+
 /// Reads objects such as `{"time": 60, "value": 420}`, or lists such as `[60, 420]`.
 fn read_rows(entries: &[&Value]) -> anyhow::Result<Export> {
     let keys: BTreeSet<_> = entries
@@ -284,7 +310,7 @@ fn read_rows(entries: &[&Value]) -> anyhow::Result<Export> {
         .collect();
     let has_times = keys.len() <= MAX_KEYS && keys.iter().any(|key| columns::is_time_name(key));
     let mut rows = Vec::new();
-    for (entry, position) in entries.iter().zip((1..).map(Position::Entry)) {
+    for (entry, position) in entries.iter().zip(positions()) {
         let cells: Vec<_> = if entry.is_object() && has_times {
             keys.iter().map(|key| &entry[key]).collect()
         } else if entry.is_array() && keys.is_empty() && !items(entry).any(is_nested) {

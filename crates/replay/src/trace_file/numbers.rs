@@ -6,7 +6,7 @@
 use anyhow::{Context as _, bail};
 use scaling::MetricFailure;
 
-use super::{Cell, quoted};
+use super::{Cell, Position, quoted};
 
 /// The characters that may stand between thousands, and never before decimals.
 const SPACES: [char; 6] = [' ', '\u{a0}', '\u{202f}', '\u{2009}', '\'', '’'];
@@ -51,12 +51,20 @@ impl<'a> WrittenNumber<'a> {
         let is_unit = suffix
             .chars()
             .all(|c| c.is_alphabetic() || matches!(c, '%' | '/' | ' '));
-        (is_unit && digits.contains(|c: char| c.is_ascii_digit())).then_some(Self {
+        let has_digit = digits.contains(|c: char| c.is_ascii_digit());
+        if !is_unit || !has_digit {
+            return None;
+        }
+        Some(Self {
             is_negative: text.starts_with(['-', '−']),
             digits,
             exponent,
             suffix,
         })
+    }
+
+    fn has_mark(&self) -> bool {
+        self.digits.contains(['.', ','])
     }
 
     /// The decimal mark, if this number alone shows which it is. `1,234` does not.
@@ -160,27 +168,66 @@ pub(super) fn parse_plain(text: &str, decimal_mark: char) -> Option<f64> {
         .number(decimal_mark)
 }
 
+/// A cell of a column that holds a number.
+struct NumberCell<'a> {
+    position: Position,
+    text: &'a str,
+    written: WrittenNumber<'a>,
+}
+
+/// The cells that hold numbers.
+fn number_cells<'a>(cells: &[Cell<'a>]) -> impl Iterator<Item = NumberCell<'a>> {
+    cells.iter().filter_map(|&(position, text)| {
+        let written = WrittenNumber::split(text)?;
+        Some(NumberCell {
+            position,
+            text,
+            written,
+        })
+    })
+}
+
 /// Finds the decimal mark of a column. `uses_points` says that it is a point unless a number shows otherwise.
 pub(super) fn find_decimal_mark(cells: &[Cell<'_>], uses_points: bool) -> anyhow::Result<char> {
-    let numbers = || {
-        cells
-            .iter()
-            .filter_map(|cell @ (_, text)| Some((cell, WrittenNumber::split(text)?)))
-    };
-    let mut shown = numbers().filter_map(|(cell, written)| Some((cell, written.decimal_mark()?)));
-    if let Some(((first, first_text), mark)) = shown.next() {
-        if let Some(((position, text), _)) = shown.find(|(_, other)| *other != mark) {
+    match find_shown_mark(cells)? {
+        Some(mark) => Ok(mark),
+        None => infer_mark(cells, uses_points),
+    }
+}
+
+/// The decimal mark that some numbers show by themselves, as `1,5` does. Fails if they show different ones.
+fn find_shown_mark(cells: &[Cell<'_>]) -> anyhow::Result<Option<char>> {
+    let mut first_shown: Option<(char, NumberCell<'_>)> = None;
+    for cell in number_cells(cells) {
+        let Some(mark) = cell.written.decimal_mark() else {
+            continue;
+        };
+        let Some((first_mark, first)) = &first_shown else {
+            first_shown = Some((mark, cell));
+            continue;
+        };
+        if mark != *first_mark {
             bail!(
-                "{position}: {} has another decimal mark than {} in {first}: write all numbers in the same way",
-                quoted(text),
-                quoted(first_text)
+                "{}: {} has another decimal mark than {} in {}: write all numbers in the same way",
+                cell.position,
+                quoted(cell.text),
+                quoted(first.text),
+                first.position
             );
         }
-        return Ok(mark);
     }
-    // No number shows the decimal mark by itself, so all numbers with a mark look like 1,234. Those without one may decide it.
-    let is_marked = |written: &WrittenNumber<'_>| written.digits.contains(['.', ',']);
-    let Some(((position, text), doubtful)) = numbers().find(|(_, written)| is_marked(written))
+    Ok(first_shown.map(|(mark, _)| mark))
+}
+
+/// Finds the decimal mark of a column in which all numbers with a mark look like `1,234`. Those without a mark may decide it.
+fn infer_mark(cells: &[Cell<'_>], uses_points: bool) -> anyhow::Result<char> {
+    let marked = || number_cells(cells).filter(|cell| cell.written.has_mark());
+    let unmarked = || number_cells(cells).filter(|cell| !cell.written.has_mark());
+    let Some(NumberCell {
+        position,
+        text,
+        written: doubtful,
+    }) = marked().next()
     else {
         return Ok('.');
     };
@@ -189,17 +236,15 @@ pub(super) fn find_decimal_mark(cells: &[Cell<'_>], uses_points: bool) -> anyhow
     } else {
         ','
     };
-    let unmarked = || numbers().filter(|(_, written)| !is_marked(written));
     // If the column also has a number like 1200, it writes thousands without a mark.
-    let has_unmarked_thousands = unmarked().any(|(_, written)| written.digits.len() > 3);
+    let has_unmarked_thousands = unmarked().any(|cell| cell.written.digits.len() > 3);
     if (uses_points && mark == '.') || has_unmarked_thousands {
         return Ok(mark);
     }
     // A format that writes 900 without decimals drops trailing zeros. So in 1,200 the comma must separate thousands.
-    let ends_with_zero =
-        numbers().any(|(_, written)| is_marked(&written) && written.digits.ends_with('0'));
+    let ends_with_zero = marked().any(|cell| cell.written.digits.ends_with('0'));
     let omits_zero_decimals =
-        unmarked().any(|(_, written)| written.digits != "0" && written.suffix == doubtful.suffix);
+        unmarked().any(|cell| cell.written.digits != "0" && cell.written.suffix == doubtful.suffix);
     if ends_with_zero && omits_zero_decimals {
         return Ok(other_mark(mark));
     }
@@ -216,6 +261,7 @@ pub(super) fn parse_values(
     uses_points: bool,
 ) -> anyhow::Result<(Vec<Result<f64, MetricFailure>>, String)> {
     let mark = find_decimal_mark(cells, uses_points)?;
+    // The unit of the first number that is not 0, with its position and text for the error.
     let mut first_unit = None;
     let mut values = Vec::with_capacity(cells.len());
     for (position, text) in cells {

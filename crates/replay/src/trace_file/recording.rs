@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-use anyhow::{Context as _, bail};
+use anyhow::{Context as _, anyhow, bail};
 use jiff::{SignedDuration, Timestamp};
 use runtime_kit::shell;
 use scaling::simulation::{Point, Trace};
@@ -79,58 +79,35 @@ impl Recording {
         }
     }
 
-    /// Adds the series of a file. `metric` is the one that the user has named for it.
+    /// Adds the series of a file. `named_metric` is the one that the user has named for it.
     pub(crate) fn add(
         &mut self,
         file: &str,
-        metric: Option<&str>,
+        named_metric: Option<&str>,
         export: Export,
     ) -> anyhow::Result<()> {
         let Export {
-            mut series,
+            series: mut all_series,
             mut warnings,
         } = export;
-        series.retain(|series| !series.samples.is_empty());
-        let names: BTreeSet<_> = series.iter().map(|series| series.name.clone()).collect();
-        let find = |name: &str| {
-            let metrics = || self.metrics.iter().map(|(metric, _)| &metric.name);
-            let exact = metrics().position(|metric| metric == name);
-            exact.or_else(|| metrics().position(|metric| metric.eq_ignore_ascii_case(name)))
-        };
-        // Finds the metric for a series, by its index.
-        let assign = |name: &str| match (names.len(), self.metrics.len()) {
-            // With one series and one metric, the names do not matter.
-            (1, 1) => Some(0),
-            (1, _) => find(metric.unwrap_or(name)),
-            _ => find(name),
-        };
-        let indexes: Vec<_> = series.iter().map(|series| assign(&series.name)).collect();
-        let left_out = list(
-            names
-                .iter()
-                .map(String::as_str)
-                .filter(|name| assign(name).is_none()),
-        );
-        if indexes.iter().all(Option::is_none) {
-            let expected = self
-                .metrics
-                .iter()
-                .map(|(metric, _)| metric.name.as_str())
-                .collect::<Vec<_>>()
-                .join(", ");
-            if names.len() > 1 {
-                bail!(
-                    "it has {} series instead of one ({left_out}): add the series up, for example with sum(), or keep \
-                     one, or name them as the metrics of the AutoScaler ({expected})",
-                    names.len()
-                );
-            }
-            bail!(
-                "it has values of {}, and the AutoScaler has the metrics {expected}: write --trace METRIC=FILE",
-                metric.map_or(left_out, quoted)
-            );
+        all_series.retain(|series| !series.samples.is_empty());
+        let names: BTreeSet<_> = all_series
+            .iter()
+            .map(|series| series.name.clone())
+            .collect();
+        let unassigned: Vec<&str> = names
+            .iter()
+            .map(String::as_str)
+            .filter(|name| {
+                self.find_metric_for(name, names.len(), named_metric)
+                    .is_none()
+            })
+            .collect();
+        if unassigned.len() == names.len() {
+            return Err(self.no_series_fits(&unassigned, named_metric));
         }
-        if !left_out.is_empty() {
+        if !unassigned.is_empty() {
+            let left_out = list(unassigned);
             warnings.push(format!(
                 "these series are left out, because the AutoScaler has no such metric: {left_out}"
             ));
@@ -141,8 +118,8 @@ impl Recording {
                 self.warnings.push(warning);
             }
         }
-        for (mut series, index) in series.into_iter().zip(indexes) {
-            if let Some(index) = index {
+        for mut series in all_series {
+            if let Some(index) = self.find_metric_for(&series.name, names.len(), named_metric) {
                 series.samples.sort_by(|a, b| a.time.total_cmp(&b.time));
                 let file = file.to_owned();
                 let (_, parts) = &mut self.metrics[index];
@@ -150,6 +127,50 @@ impl Recording {
             }
         }
         Ok(())
+    }
+
+    fn metric_names(&self) -> impl Iterator<Item = &str> {
+        self.metrics.iter().map(|(metric, _)| metric.name.as_str())
+    }
+
+    /// The index of the metric that a series belongs to. `names_in_file` is the number of different series in its file.
+    fn find_metric_for(
+        &self,
+        series_name: &str,
+        names_in_file: usize,
+        named_metric: Option<&str>,
+    ) -> Option<usize> {
+        let is_only_series = names_in_file == 1;
+        if is_only_series && self.metrics.len() == 1 {
+            // With one series and one metric, the names do not matter.
+            return Some(0);
+        }
+        let wanted = match named_metric {
+            Some(named) if is_only_series => named,
+            Some(_) | None => series_name,
+        };
+        let exact = self.metric_names().position(|name| name == wanted);
+        exact.or_else(|| {
+            self.metric_names()
+                .position(|name| name.eq_ignore_ascii_case(wanted))
+        })
+    }
+
+    /// The error for a file none of whose series belongs to a metric.
+    fn no_series_fits(&self, series_names: &[&str], named_metric: Option<&str>) -> anyhow::Error {
+        let found = list(series_names.iter().copied());
+        let expected = self.metric_names().collect::<Vec<_>>().join(", ");
+        if series_names.len() > 1 {
+            return anyhow!(
+                "it has {} series instead of one ({found}): add the series up, for example with sum(), or keep \
+                 one, or name them as the metrics of the AutoScaler ({expected})",
+                series_names.len()
+            );
+        }
+        anyhow!(
+            "it has values of {}, and the AutoScaler has the metrics {expected}: write --trace METRIC=FILE",
+            named_metric.map_or(found, quoted)
+        )
     }
 
     /// Joins the parts of each metric, checks the length of the load, and builds the trace.
@@ -176,6 +197,7 @@ impl Recording {
             .fold(f64::NEG_INFINITY, f64::max);
         let step = metrics.iter().map(|metric| metric.step).fold(0.0, f64::max);
         check_length(&metrics, (start, end), step, poll_interval.as_secs_f64())?;
+        check_overlap(&metrics)?;
         Ok(Load {
             trace: Trace {
                 metrics: metrics.iter().map(|metric| metric.points(start)).collect(),
@@ -204,7 +226,7 @@ fn join<'a>(metric: &'a Metric, parts: &'a [Part]) -> anyhow::Result<Joined<'a>>
         step: 0.0,
         repeated: 0,
     };
-    let mut previous = Spacing::default();
+    let mut previous_spacing = Spacing::default();
     for Part { file, series } in parts {
         if !series.unit.is_empty() && !joined.unit.is_empty() && series.unit != joined.unit {
             bail!(
@@ -214,33 +236,9 @@ fn join<'a>(metric: &'a Metric, parts: &'a [Part]) -> anyhow::Result<Joined<'a>>
                 joined.unit
             );
         }
-        let own = Spacing::of(series);
-        // The distance from the previous part to this one is judged by the coarser spacing of the two.
-        let mut spacing = if previous.longest > own.longest {
-            previous
-        } else {
-            own
-        };
-        for sample in &series.samples {
-            match joined.samples.last() {
-                Some((_, last)) if sample.time <= last.time => {
-                    joined.check_repeated(file, sample)?;
-                    joined.repeated += 1;
-                    continue;
-                },
-                // No gap is recorded after a failure, because a failure lasts until the next value anyway.
-                Some((_, last))
-                    if last.value.is_ok() && spacing.is_gap(sample.time - last.time) =>
-                {
-                    joined.gaps.push((last.time + spacing.step, sample.time));
-                },
-                _ => {},
-            }
-            joined.samples.push((file, *sample));
-            spacing = own;
-        }
-        joined.step = joined.step.max(own.step);
-        previous = own;
+        let spacing = Spacing::of(series);
+        joined.append(file, series, spacing, previous_spacing)?;
+        previous_spacing = spacing;
     }
     if joined.loads().all(|load| load.is_err()) {
         bail!(
@@ -252,7 +250,40 @@ fn join<'a>(metric: &'a Metric, parts: &'a [Part]) -> anyhow::Result<Joined<'a>>
     Ok(joined)
 }
 
-impl Joined<'_> {
+impl<'a> Joined<'a> {
+    /// Adds the values of the next part, and notes gaps and repeated values.
+    fn append(
+        &mut self,
+        file: &'a str,
+        series: &Series,
+        own_spacing: Spacing,
+        previous_spacing: Spacing,
+    ) -> anyhow::Result<()> {
+        // The distance from the previous part to this one is judged by the coarser spacing of the two.
+        let mut spacing = if previous_spacing.longest > own_spacing.longest {
+            previous_spacing
+        } else {
+            own_spacing
+        };
+        for sample in &series.samples {
+            if let Some(&(_, last)) = self.samples.last() {
+                if sample.time <= last.time {
+                    self.check_repeated(file, sample)?;
+                    self.repeated += 1;
+                    continue;
+                }
+                // No gap is recorded after a failure, because a failure lasts until the next value anyway.
+                if last.value.is_ok() && spacing.is_gap(sample.time - last.time) {
+                    self.gaps.push((last.time + spacing.step, sample.time));
+                }
+            }
+            self.samples.push((file, *sample));
+            spacing = own_spacing;
+        }
+        self.step = self.step.max(own_spacing.step);
+        Ok(())
+    }
+
     pub(super) fn start(&self) -> f64 {
         let (_, first) = self.samples[0];
         first.time
@@ -345,10 +376,7 @@ impl Spacing {
         };
         let step = if series.has_fixed_step {
             // Most values may be missing, so the most frequent distance says more than the median.
-            // Distances within 1 % of each other count as equal.
-            let runs = distances.chunk_by(|a, b| b - a < a * 0.01).rev();
-            runs.max_by_key(|run| run.len())
-                .map_or(median, |run| run[run.len() / 2])
+            most_frequent(&distances).unwrap_or(median)
         } else {
             median
         };
@@ -371,6 +399,14 @@ impl Spacing {
     fn is_gap(self, distance: f64) -> bool {
         self.step > 0.0 && distance > self.longest
     }
+}
+
+/// The most frequent of some sorted distances. Those within 1 % of each other count as equal.
+fn most_frequent(sorted_distances: &[f64]) -> Option<f64> {
+    let groups = sorted_distances.chunk_by(|a, b| b - a < a * 0.01);
+    // Of equally large groups, `max_by_key` takes the last. After `rev`, that has the shortest distances.
+    let largest = groups.rev().max_by_key(|group| group.len())?;
+    Some(largest[largest.len() / 2])
 }
 
 /// Refuses load that is too short to say anything, or too long for the memory of a simulation.
@@ -401,26 +437,11 @@ fn check_length(
     let days = span / 86_400.0;
     if days > MAX_DAYS {
         // A single wrong time may be the cause, so the error names the longest distance between neighbouring values.
-        let mut samples: Vec<_> = metrics.iter().flat_map(|metric| &metric.samples).collect();
-        samples.sort_by(|(_, a), (_, b)| a.time.total_cmp(&b.time));
-        let distance = |pair: &[&(&str, Sample)]| {
-            let (_, earlier) = pair[0];
-            let (_, later) = pair[1];
-            later.time - earlier.time
-        };
-        let widest = samples
-            .windows(2)
-            .max_by(|a, b| distance(a).total_cmp(&distance(b)))
-            .context("the load has one value")?;
-        let (before_file, before) = widest[0];
-        let (file, after) = widest[1];
+        let longest = describe_longest_distance(metrics).context("the load has one value")?;
         bail!(
             "the load spans {days:.0} days ({:.1} years), and the limit is {MAX_DAYS} days: export a shorter time, or \
-             correct a wrong one. The longest distance is {}, from {before_file}, {} to {file}, {}",
-            days / 365.25,
-            duration(distance(widest)),
-            before.position,
-            after.position
+             correct a wrong one. The longest distance is {longest}",
+            days / 365.25
         );
     }
     let polls: f64 = metrics.iter().map(|_| span / poll).sum();
@@ -430,6 +451,33 @@ fn check_length(
              {MAX_POLLS}: export a shorter time, or raise pollIntervalSeconds"
         );
     }
+    Ok(())
+}
+
+/// Says how long the longest distance between neighbouring values is, and where they stand. None if there is only one value.
+fn describe_longest_distance(metrics: &[Joined<'_>]) -> Option<String> {
+    let mut samples: Vec<_> = metrics.iter().flat_map(|metric| &metric.samples).collect();
+    samples.sort_by(|(_, a), (_, b)| a.time.total_cmp(&b.time));
+    let distance = |pair: &[&(&str, Sample)]| {
+        let (_, earlier) = pair[0];
+        let (_, later) = pair[1];
+        later.time - earlier.time
+    };
+    let widest = samples
+        .windows(2)
+        .max_by(|a, b| distance(a).total_cmp(&distance(b)))?;
+    let (earlier_file, earlier) = widest[0];
+    let (later_file, later) = widest[1];
+    Some(format!(
+        "{}, from {earlier_file}, {} to {later_file}, {}",
+        duration(distance(widest)),
+        earlier.position,
+        later.position
+    ))
+}
+
+/// Refuses metrics of which one ends before another begins. A metric with a single value is not checked.
+fn check_overlap(metrics: &[Joined<'_>]) -> anyhow::Result<()> {
     let recorded = || metrics.iter().filter(|metric| metric.samples.len() > 1);
     for early in recorded() {
         if let Some(late) = recorded().find(|late| late.start() > early.end()) {

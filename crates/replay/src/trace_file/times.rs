@@ -7,7 +7,7 @@ use anyhow::{Context as _, anyhow, bail};
 use jiff::Timestamp;
 use jiff::civil::{Date, Time};
 use jiff::tz::Offset;
-use regex::Regex;
+use regex::{Captures, Regex};
 
 use super::{Cell, numbers, quoted};
 
@@ -73,13 +73,115 @@ static DATE: LazyLock<Regex> = LazyLock::new(|| {
     Regex::new(pattern).expect("a valid pattern")
 });
 
+/// The named groups of a match of [`DATE`].
+struct Groups<'a>(Captures<'a>);
+
+impl<'a> Groups<'a> {
+    /// The text of a group. It is empty if the group is missing.
+    fn text(&self, name: &str) -> &'a str {
+        self.0.name(name).map_or("", |group| group.as_str())
+    }
+
+    fn number(&self, name: &str) -> Option<i8> {
+        self.text(name).parse().ok()
+    }
+
+    /// The digits of the year, and the other two parts of the date.
+    fn year_and_day(&self) -> Option<(&'a str, MonthAndDay)> {
+        let known = |month, day| MonthAndDay::Known { month, day };
+        if let Some(month) = month_named(self.text("a")) {
+            // Sep 21, 2026
+            Some((self.text("c"), known(month, self.number("b")?)))
+        } else if self.text("a").len() == 4 {
+            // 2026-09-21 or 2026-Sep-21
+            let month = month_named(self.text("b")).or_else(|| self.number("b"))?;
+            Some((self.text("a"), known(month, self.number("c")?)))
+        } else if let Some(month) = month_named(self.text("b")) {
+            // 21 Sep 2026
+            Some((self.text("c"), known(month, self.number("a")?)))
+        } else if self.text("mark") == "." {
+            // 21.9.2026. With dots, nobody writes the month first.
+            Some((self.text("c"), known(self.number("b")?, self.number("a")?)))
+        } else {
+            // 9/21/2026 or 21/9/2026
+            let first = self.number("a")?;
+            let second = self.number("b")?;
+            Some((self.text("c"), MonthAndDay::Ambiguous { first, second }))
+        }
+    }
+
+    /// Reads a year of four or two digits.
+    fn year(&self, digits: &str) -> Option<i16> {
+        let year: i16 = digits.parse().ok()?;
+        // Two digits are not enough in 26-09-21, which may begin with the year.
+        let may_have_two_digits = self.text("mark") != "-" || month_named(self.text("b")).is_some();
+        match digits.len() {
+            4 => Some(year),
+            2 if may_have_two_digits => Some(2000 + year),
+            _ => None,
+        }
+    }
+
+    /// The time of day with this written hour. None if there is no such time.
+    fn time(&self, written_hour: i8) -> Option<Time> {
+        let am_or_pm = self.text("half").to_ascii_lowercase();
+        let hour = match (written_hour, am_or_pm.as_str()) {
+            (_, "") => written_hour,
+            (1..=12, "pm") => written_hour % 12 + 12,
+            (1..=12, _) => written_hour % 12,
+            _ => return None,
+        };
+        let minute = self.number("minute").unwrap_or(0);
+        let second = self.number("second").unwrap_or(0);
+        // Pads or cuts the fraction of a second to nine digits.
+        let nanoseconds = format!("{:0<9.9}", self.text("fraction")).parse().ok()?;
+        Time::new(hour, minute, second, nanoseconds).ok()
+    }
+
+    /// The offset from UTC, or None if the zone is unknown. An offset such as +02:00 wins over the name of a zone.
+    fn offset(&self) -> Option<Offset> {
+        let hours = i32::from(self.number("hours").unwrap_or(0));
+        let minutes = i32::from(self.number("minutes").unwrap_or(0));
+        let written_seconds = hours * 3600 + minutes * 60;
+        let seconds = match self.text("sign") {
+            "" => {
+                let zone = self.text("zone");
+                let (_, zone_hours) = ZONES
+                    .iter()
+                    .find(|(name, _)| name.eq_ignore_ascii_case(zone))?;
+                zone_hours * 3600
+            },
+            "-" => -written_seconds,
+            _ => written_seconds,
+        };
+        Offset::from_seconds(seconds).ok()
+    }
+}
+
+#[derive(Clone, Copy)]
+enum MonthAndDay {
+    Known {
+        month: i8,
+        day: i8,
+    },
+    /// The text does not show which number is the month, as in `3/4/2026`.
+    Ambiguous {
+        first: i8,
+        second: i8,
+    },
+}
+
+/// A way to read an ambiguous date.
+#[derive(Clone, Copy)]
+enum Order {
+    MonthFirst,
+    DayFirst,
+}
+
 /// A date whose order of day and month may be unknown.
 struct WrittenDate {
     year: i16,
-    /// Month and day, or day and month, as `is_month_first` says.
-    pair: (i8, i8),
-    /// None if the text does not show the order, as in `3/4/2026`.
-    is_month_first: Option<bool>,
+    month_and_day: MonthAndDay,
     time: Option<Time>,
     /// None if the zone is unknown.
     offset: Option<Offset>,
@@ -90,95 +192,36 @@ impl WrittenDate {
     fn split(text: &str) -> Option<Self> {
         // Browsers write a narrow space before AM and PM.
         let text = text.replace(['\u{a0}', '\u{202f}'], " ");
-        let parts = DATE.captures(&text)?;
-        let part = |name| parts.name(name).map_or("", |part| part.as_str());
-        let number = |name| part(name).parse::<i8>().ok();
-        // The three parts of the date, in the order in which they are written.
-        let a = part("a");
-        let b = part("b");
-        let c = part("c");
-        let (year, pair, is_month_first) = match (month(a), month(b)) {
-            // Sep 21, 2026
-            (Some(month), _) => (c, (month, number("b")?), Some(true)),
-            // 2026-09-21 or 2026-Sep-21
-            (None, month) if a.len() == 4 => (
-                a,
-                (month.or_else(|| number("b"))?, number("c")?),
-                Some(true),
-            ),
-            // 21 Sep 2026
-            (None, Some(month)) => (c, (month, number("a")?), Some(true)),
-            // 9/21/2026 or 21/9/2026. With dots, nobody writes the month first.
-            (None, None) => (
-                c,
-                (number("a")?, number("b")?),
-                (part("mark") == ".").then_some(false),
-            ),
-        };
-        let year = match (year.len(), year.parse::<i16>().ok()?) {
-            (4, year) => year,
-            // Two digits are not enough in 26-09-21, which may begin with the year.
-            (2, year) if part("mark") != "-" || month(b).is_some() => 2000 + year,
-            _ => return None,
-        };
-        // The time of day. `half` is AM or PM.
-        let hour = match (number("hour"), part("half").to_ascii_lowercase().as_str()) {
-            (None, _) => None,
-            (Some(hour), "") => Some(hour),
-            (Some(hour @ 1..=12), "pm") => Some(hour % 12 + 12),
-            (Some(hour @ 1..=12), _) => Some(hour % 12),
-            (Some(_), _) => return None,
-        };
-        // Pads or cuts the fraction of a second to nine digits.
-        let nanoseconds = format!("{:0<9.9}", part("fraction")).parse().ok()?;
-        let minute = number("minute").unwrap_or(0);
-        let second = number("second").unwrap_or(0);
-        let time = hour.map(|hour| Time::new(hour, minute, second, nanoseconds));
-        // The zone. An offset such as +02:00 wins over a name.
-        let zone = ZONES
-            .iter()
-            .find(|(name, _)| name.eq_ignore_ascii_case(part("zone")));
-        let seconds = |name, unit: i32| i32::from(number(name).unwrap_or(0)) * unit;
-        let shift = seconds("hours", 3600) + seconds("minutes", 60);
-        let offset = match part("sign") {
-            "" => zone.map(|(_, hours)| hours * 3600),
-            "-" => Some(-shift),
-            _ => Some(shift),
+        let groups = Groups(DATE.captures(&text)?);
+        let (year_digits, month_and_day) = groups.year_and_day()?;
+        let time = match groups.number("hour") {
+            Some(hour) => Some(groups.time(hour)?),
+            None => None,
         };
         Some(Self {
-            year,
-            pair,
-            is_month_first,
-            time: time.transpose().ok()?,
-            offset: offset.and_then(|seconds| Offset::from_seconds(seconds).ok()),
+            year: groups.year(year_digits)?,
+            month_and_day,
+            time,
+            offset: groups.offset(),
         })
     }
 
-    /// The Unix time, or `None` if there is no such date. `is_month_first` applies if the text does
-    /// not show the order.
-    fn seconds(&self, is_month_first: bool) -> Option<f64> {
-        let (first, second) = self.pair;
-        let is_month_first = self.is_month_first.unwrap_or(is_month_first);
-        let (month, day) = if is_month_first {
-            (first, second)
-        } else {
-            (second, first)
+    /// The Unix time, or `None` if there is no such date. `order` applies only to an ambiguous date.
+    fn seconds(&self, order: Order) -> Option<f64> {
+        let (month, day) = match (self.month_and_day, order) {
+            (MonthAndDay::Known { month, day }, _) => (month, day),
+            (MonthAndDay::Ambiguous { first, second }, Order::MonthFirst) => (first, second),
+            (MonthAndDay::Ambiguous { first, second }, Order::DayFirst) => (second, first),
         };
-        let time = Date::new(self.year, month, day)
-            .ok()?
-            .to_datetime(self.time.unwrap_or_default());
-        Some(
-            self.offset?
-                .to_timestamp(time)
-                .ok()?
-                .as_duration()
-                .as_secs_f64(),
-        )
+        let date = Date::new(self.year, month, day).ok()?;
+        let local_time = date.to_datetime(self.time.unwrap_or_default());
+        let timestamp = self.offset?.to_timestamp(local_time).ok()?;
+        Some(timestamp.as_duration().as_secs_f64())
     }
 }
 
 /// The number of the month whose English name begins with `name`.
-fn month(name: &str) -> Option<i8> {
+fn month_named(name: &str) -> Option<i8> {
     let name = name.to_ascii_lowercase();
     (1..)
         .zip(MONTHS)
@@ -209,10 +252,11 @@ pub(super) fn is_time_of_day(text: &str) -> bool {
 
 /// The date of a time, unless it is so low that it counts from the start of a recording.
 pub(super) fn to_date(seconds: f64) -> Option<Timestamp> {
+    if seconds < LOWEST_UNIX_TIME {
+        return None;
+    }
     let since_epoch = jiff::SignedDuration::try_from_secs_f64(seconds).ok()?;
-    Timestamp::from_duration(since_epoch)
-        .ok()
-        .filter(|_| seconds >= LOWEST_UNIX_TIME)
+    Timestamp::from_duration(since_epoch).ok()
 }
 
 /// Converts a Unix time in seconds, milliseconds, microseconds or nanoseconds.
@@ -292,16 +336,17 @@ fn parse_dates(cells: &[Cell<'_>]) -> anyhow::Result<Vec<f64>> {
         dates.push(date);
     }
     // The error is the index of the first date that does not exist.
-    let read = |is_month_first| -> Result<Vec<f64>, usize> {
+    let read = |order: Order| -> Result<Vec<f64>, usize> {
         dates
             .iter()
             .enumerate()
-            .map(|(index, date)| date.seconds(is_month_first).ok_or(index))
+            .map(|(index, date)| date.seconds(order).ok_or(index))
             .collect()
     };
-    let (month_first, day_first) = match (read(true), read(false)) {
+    let (month_first, day_first) = match (read(Order::MonthFirst), read(Order::DayFirst)) {
         (Ok(month_first), Ok(day_first)) => (month_first, day_first),
         (Ok(times), Err(_)) | (Err(_), Ok(times)) => return Ok(times),
+        // The order that has worked for longer is probably the right one, so its error is reported.
         (Err(one), Err(other)) => return Err(not_a_time(&cells[one.max(other)])),
     };
     // All dates exist in both orders. This finds the first one for which the order matters.
