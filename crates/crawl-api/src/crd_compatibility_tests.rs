@@ -34,38 +34,50 @@ fn find_breaks(path: &str, old: &Map<String, Value>, new: &Map<String, Value>) -
         }
     }
     for (keyword, value) in new {
-        let before = old.get(keyword);
-        // Whether the keyword accepts at least what it accepted before.
-        let is_wider = match keyword.as_str() {
-            "default" | "description" | "properties" | "items" | "additionalProperties" => true,
-            "x-kubernetes-preserve-unknown-fields" => *value == true,
-            "required" => elements(Some(value)).iter().all(|name| {
-                let property = new_properties.get(name.as_str().unwrap_or_default());
-                let has_default =
-                    property.is_some_and(|property| property.get("default").is_some());
-                has_default || elements(before).contains(name)
-            }),
-            "enum" => {
-                let allowed = elements(Some(value));
-                before.is_some() && elements(before).iter().all(|value| allowed.contains(value))
-            },
-            "x-kubernetes-validations" => elements(Some(value))
-                .iter()
-                .all(|rule| accepts_old_objects(old, rule)),
-            _ if keyword.starts_with("min") => {
-                before.is_some_and(|old| old.as_f64() >= value.as_f64())
-            },
-            _ if keyword.starts_with("max") => {
-                before.is_some_and(|old| old.as_f64() <= value.as_f64())
-            },
-            _ => before == Some(value),
-        };
-        if !is_wider {
-            let before = before.unwrap_or(&Value::Null);
+        if !accepts_old_values(keyword, old, new) {
+            let before = old.get(keyword).unwrap_or(&Value::Null);
             breaks.push(format!("{path}: {keyword} was {before} and is {value}"));
         }
     }
     breaks
+}
+
+/// Whether a keyword of the `new` schema accepts at least what the `old` schema has accepted.
+fn accepts_old_values(keyword: &str, old: &Map<String, Value>, new: &Map<String, Value>) -> bool {
+    let before = old.get(keyword);
+    let after = &new[keyword];
+    match keyword {
+        // The first two refuse nothing, and `find_breaks` compares the schemas under the others.
+        "default" | "description" | "properties" | "items" | "additionalProperties" => true,
+        "x-kubernetes-preserve-unknown-fields" => *after == true,
+        "required" => {
+            let required_before = elements(before);
+            elements(Some(after))
+                .iter()
+                .all(|name| has_default(new, name) || required_before.contains(name))
+        },
+        "enum" => {
+            let allowed = elements(Some(after));
+            before.is_some() && elements(before).iter().all(|value| allowed.contains(value))
+        },
+        "x-kubernetes-validations" => elements(Some(after))
+            .iter()
+            .all(|rule| accepts_old_objects(old, rule)),
+        _ if keyword.starts_with("min") => {
+            before.is_some_and(|limit| limit.as_f64() >= after.as_f64())
+        },
+        _ if keyword.starts_with("max") => {
+            before.is_some_and(|limit| limit.as_f64() <= after.as_f64())
+        },
+        _ => before == Some(after),
+    }
+}
+
+/// Whether the field with this name has a default in the schema of its object.
+fn has_default(schema: &Map<String, Value>, name: &Value) -> bool {
+    let properties = object_under(schema, "properties");
+    let property = properties.get(name.as_str().unwrap_or_default());
+    property.is_some_and(|property| property.get("default").is_some())
 }
 
 /// Whether a rule has one of the forms that accept every object that the `old` schema accepts.
@@ -91,25 +103,34 @@ fn adds_alternative(old: &Value, rule: &Value) -> bool {
 /// lack the field, so they pass. The first form may begin with further `!has(…)` terms.
 fn restricts_only_new_field(old: &Map<String, Value>, rule: &Value) -> bool {
     let text = rule["rule"].as_str().unwrap();
-    let leading_fields = text
+    let mut fields: Vec<_> = text
         .split(" || ")
-        .map_while(|term| term.strip_prefix("!has(self.")?.strip_suffix(')'));
-    let trailing_field = text
-        .rsplit_once(" || !has(self.")
-        .and_then(|(_, rest)| rest.strip_suffix(')'))
-        .filter(|_| !text.contains('?'));
-    leading_fields
-        .chain(trailing_field)
-        .any(|path| is_new_field(old, path))
+        .map_while(|term| term.strip_prefix("!has(self.")?.strip_suffix(')'))
+        .collect();
+    // After a `?`, the last term would belong to only one branch of the rule.
+    if !text.contains('?')
+        && let Some((_, last_term)) = text.rsplit_once(" || !has(self.")
+    {
+        fields.extend(last_term.strip_suffix(')'));
+    }
+    fields.iter().any(|path| is_new_field(old, path))
 }
 
 /// Whether `path`, such as `auth.perLease`, names a field that the `old` schema does not have.
 fn is_new_field(old: &Map<String, Value>, path: &str) -> bool {
     let is_path = path.chars().all(|c| c.is_alphanumeric() || c == '.');
-    let property = |schema: Map<String, Value>, name: &str| {
-        object_under(&schema, "properties").get(name).map(object)
-    };
-    is_path && path.split('.').try_fold(old.clone(), property).is_none()
+    if !is_path {
+        return false;
+    }
+    let mut schema = old.clone();
+    for name in path.split('.') {
+        let properties = object_under(&schema, "properties");
+        let Some(field_schema) = properties.get(name) else {
+            return true;
+        };
+        schema = object(field_schema);
+    }
+    false
 }
 
 /// Whether a rule of an object is `… || !has(self.LIST) || self.LIST.all(p, !has(p.FIELD))`, where the field is new.

@@ -100,18 +100,7 @@ pub fn host(text: &str) -> Result<String, Error> {
     if let Ok(ip) = text.parse::<Ipv6Addr>() {
         return Ok(ip.to_canonical().to_string());
     }
-    // Make a URL of the text, with a scheme if it has none.
-    let parsed = match text.split_once('/') {
-        // https://example.com
-        Some((scheme, rest)) if scheme.ends_with(':') && rest.starts_with('/') => Url::parse(text),
-        // //example.com
-        Some(("", rest)) if rest.starts_with('/') => Url::parse(&format!("http:{text}")),
-        Some((first, rest)) if !is_host_and_path(first, rest) => return Err(Error::NoHost),
-        _ if text.contains('\\') => return Err(Error::NoHost),
-        Some(_) | None => Url::parse(&format!("http://{text}")),
-    };
-    // Check the URL, and take its host.
-    let url = parsed.map_err(|_| Error::NoHost)?;
+    let url = parse_url(text)?;
     if !matches!(url.scheme(), "http" | "https" | "ws" | "wss") {
         return Err(Error::NoHost);
     }
@@ -122,17 +111,37 @@ pub fn host(text: &str) -> Result<String, Error> {
         None => Err(Error::NoHost),
         Some(Host::Ipv4(ip)) => Ok(ip.to_string()),
         Some(Host::Ipv6(ip)) => Ok(ip.to_canonical().to_string()),
-        Some(Host::Domain(domain)) => {
-            let domain = domain.strip_suffix('.').unwrap_or(domain);
-            let parent = domain
-                .strip_prefix("*.")
-                .or_else(|| domain.strip_prefix('.'));
-            let domain = parent.unwrap_or(domain);
-            if !is_host_name(domain) {
-                return Err(Error::NoHost);
-            }
-            Ok(domain.to_owned())
-        },
+        Some(Host::Domain(domain)) => plain_host_name(domain).map(str::to_owned),
+    }
+}
+
+/// Reads a text as a URL, and adds the scheme `http` if it has none.
+fn parse_url(text: &str) -> Result<Url, Error> {
+    let parsed = match text.split_once('/') {
+        // https://example.com
+        Some((scheme, rest)) if scheme.ends_with(':') && rest.starts_with('/') => Url::parse(text),
+        // //example.com
+        Some(("", rest)) if rest.starts_with('/') => Url::parse(&format!("http:{text}")),
+        Some((first, rest)) if !is_host_and_path(first, rest) => return Err(Error::NoHost),
+        // The parser would take a backslash for a slash.
+        _ if text.contains('\\') => return Err(Error::NoHost),
+        // example.com or example.com/path
+        Some(_) | None => Url::parse(&format!("http://{text}")),
+    };
+    parsed.map_err(|_| Error::NoHost)
+}
+
+/// Removes a final dot and a leading `*.` or `.` from the host of a URL, and checks that a host name remains.
+fn plain_host_name(written: &str) -> Result<&str, Error> {
+    let without_final_dot = written.strip_suffix('.').unwrap_or(written);
+    let name = without_final_dot
+        .strip_prefix("*.")
+        .or_else(|| without_final_dot.strip_prefix('.'))
+        .unwrap_or(without_final_dot);
+    if is_host_name(name) {
+        Ok(name)
+    } else {
+        Err(Error::NoHost)
     }
 }
 

@@ -214,24 +214,6 @@ fn seconds(seconds: u32) -> SignedDuration {
 /// The behavior to write into an AutoScaler for these settings. Values that equal the default are left out.
 pub fn build_scaling_behavior(behavior: &Behavior) -> ScalingBehavior {
     let default = Behavior::default();
-    let changed_seconds = |value: SignedDuration, default: SignedDuration| {
-        let seconds = u32::try_from(value.as_secs()).ok();
-        seconds.filter(|_| value != default)
-    };
-    let changed_amount = |value: Amount, default: Amount| {
-        (value != default).then(|| match value {
-            Amount {
-                replicas,
-                percent: 0,
-            } => IntOrString::Int(i32::try_from(replicas).unwrap_or(i32::MAX)),
-            Amount {
-                replicas: _,
-                percent,
-            } => IntOrString::String(format!("{percent}%")),
-        })
-    };
-    let changed_tolerance =
-        |value: f64, default: f64| (value.total_cmp(&default).is_ne()).then_some(value);
     let Behavior {
         up,
         down,
@@ -242,15 +224,13 @@ pub fn build_scaling_behavior(behavior: &Behavior) -> ScalingBehavior {
         up: changed_tolerance(up.tolerance, default.up.tolerance),
         down: changed_tolerance(down.tolerance, default.down.tolerance),
     };
-    let window =
-        |rate: Option<Rate>| changed_seconds(rate?.window, seconds(DEFAULT_RATE_WINDOW_SECONDS));
     ScalingBehavior {
         scale_up_max_step: changed_amount(up.max_step, default.up.max_step),
         scale_down_max_step: changed_amount(down.max_step, default.down.max_step),
         scale_up_max_per_window: up.max_rate.map(|rate| rate.replicas),
-        scale_up_window_seconds: window(up.max_rate),
+        scale_up_window_seconds: changed_window(up.max_rate),
         scale_down_max_per_window: down.max_rate.map(|rate| rate.replicas),
-        scale_down_window_seconds: window(down.max_rate),
+        scale_down_window_seconds: changed_window(down.max_rate),
         scale_up_stabilization_seconds: changed_seconds(up.stabilization, default.up.stabilization),
         scale_down_stabilization_seconds: changed_seconds(
             down.stabilization,
@@ -263,6 +243,36 @@ pub fn build_scaling_behavior(behavior: &Behavior) -> ScalingBehavior {
         tolerance: (tolerance != Tolerance::default()).then_some(tolerance),
         headroom: changed_amount(*headroom, default.headroom),
     }
+}
+
+/// The seconds to write for a duration. None if it equals the default.
+fn changed_seconds(value: SignedDuration, default: SignedDuration) -> Option<u32> {
+    if value == default {
+        return None;
+    }
+    u32::try_from(value.as_secs()).ok()
+}
+
+/// The seconds to write for the window of a rate. None without a rate, or if it has the default window.
+fn changed_window(rate: Option<Rate>) -> Option<u32> {
+    changed_seconds(rate?.window, seconds(DEFAULT_RATE_WINDOW_SECONDS))
+}
+
+/// The number or the percentage to write for an amount. None if it equals the default.
+fn changed_amount(value: Amount, default: Amount) -> Option<IntOrString> {
+    if value == default {
+        None
+    } else if value.percent == 0 {
+        let replicas = i32::try_from(value.replicas).unwrap_or(i32::MAX);
+        Some(IntOrString::Int(replicas))
+    } else {
+        Some(IntOrString::String(format!("{}%", value.percent)))
+    }
+}
+
+/// The tolerance to write. None if it equals the default.
+fn changed_tolerance(value: f64, default: f64) -> Option<f64> {
+    value.total_cmp(&default).is_ne().then_some(value)
 }
 
 #[cfg(test)]

@@ -86,21 +86,34 @@ impl Proxy {
 
     /// Since when the proxy is surplus. A proxy that was taken out of its pool is not surplus any more.
     pub fn surplus_since(&self) -> Option<Timestamp> {
-        let since = self.annotated_time(ANNOTATION_SURPLUS_SINCE)?;
-        self.pool().map(|_| since)
+        if self.is_pool_member() {
+            self.annotated_time(ANNOTATION_SURPLUS_SINCE)
+        } else {
+            None
+        }
     }
 
     /// When the leases of a surplus proxy end, once its pool has announced that.
     pub fn surplus_deadline(&self) -> Option<Timestamp> {
-        self.surplus_since()?;
-        self.annotated_time(ANNOTATION_SURPLUS_DEADLINE)
+        if self.is_surplus() {
+            self.annotated_time(ANNOTATION_SURPLUS_DEADLINE)
+        } else {
+            None
+        }
     }
 
     /// Since when this member of a pool has an outdated instance, and waits for its pool to replace it.
     pub fn drifted_since(&self) -> Option<Timestamp> {
-        self.pool()?;
         let drifted = self.condition(conditions::DRIFTED)?;
-        (drifted.status == "True").then_some(drifted.last_transition_time.0)
+        if self.is_pool_member() && drifted.status == "True" {
+            Some(drifted.last_transition_time.0)
+        } else {
+            None
+        }
+    }
+
+    fn is_pool_member(&self) -> bool {
+        self.pool().is_some()
     }
 
     fn annotated_time(&self, key: &str) -> Option<Timestamp> {
