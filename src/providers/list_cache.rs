@@ -51,11 +51,21 @@ struct State {
     first_requested_at: Option<Duration>,
     /// When instances were deleted, by id.
     deleted: HashMap<String, Duration>,
-    /// The instances that were created and are in no list yet, and when they were created.
-    created: HashMap<String, (Duration, Instance)>,
-    /// The ID of the last instance that was asked for while the list was missing or out of date,
-    /// and when.
-    last_miss: Option<(String, Duration)>,
+    /// The instances that were created and are in no list yet, by id.
+    created: HashMap<String, NewInstance>,
+    /// The last miss since the list was read.
+    last_miss: Option<Miss>,
+}
+
+struct NewInstance {
+    instance: Instance,
+    created_at: Duration,
+}
+
+/// An instance that was asked for while the list was missing or out of date.
+struct Miss {
+    id: String,
+    at: Duration,
 }
 
 #[derive(Default)]
@@ -91,7 +101,10 @@ impl ListCache {
             ip: None,
             ..instance.clone()
         };
-        let entry = (self.clock.elapsed(), starting);
+        let entry = NewInstance {
+            instance: starting,
+            created_at: self.clock.elapsed(),
+        };
         self.state.lock().created.insert(instance.id.clone(), entry);
     }
 
@@ -115,8 +128,16 @@ impl ListCache {
     ) -> Option<Instance> {
         let _reading = self.reading.lock().await;
         if !self.is_current(max_age) {
-            let is_only_miss = self.record_miss(id, max_age);
-            if is_only_miss && !self.rate_limiter.is_short_of_calls() {
+            let now = self.clock.elapsed();
+            let miss = Miss {
+                id: id.to_owned(),
+                at: now,
+            };
+            let previous_miss = self.state.lock().last_miss.replace(miss);
+            let is_other_needed = previous_miss
+                .is_some_and(|previous| previous.id != id && now <= previous.at + max_age);
+            let is_worth_a_list = is_other_needed || self.rate_limiter.is_short_of_calls();
+            if !is_worth_a_list {
                 return None;
             }
             self.refresh(read_list).await;
@@ -132,15 +153,17 @@ impl ListCache {
         max_age: Duration,
         read_list: impl Future<Output = Result<Listing, Error>>,
     ) -> Option<Instance> {
-        let created_at = self.state.lock().created.get(id).map(|(at, _)| *at);
+        let created_at = self.state.lock().created.get(id).map(|new| new.created_at);
         let is_new = created_at.is_some_and(|at| self.clock.elapsed() < at + max_age);
         let _reading = self.reading.lock().await;
         if !is_new && !self.is_current(max_age) {
             self.refresh(read_list).await;
         }
         let state = self.state.lock();
-        let created = state.created.get(id).map(|(_, instance)| instance.clone());
-        created.or_else(|| state.listed(id))
+        match state.created.get(id) {
+            Some(new) => Some(new.instance.clone()),
+            None => state.listed(id),
+        }
     }
 
     /// Whether a complete list has no instance of this Proxy. `is_inherited` says that an earlier
@@ -158,11 +181,13 @@ impl ListCache {
             self.refresh(read_list).await;
         }
         let state = self.state.lock();
-        let (Some(list), Some(first)) = (&state.list, state.first_requested_at) else {
+        let (Some(list), Some(first_requested_at)) = (&state.list, state.first_requested_at) else {
             return false;
         };
-        let is_late_enough = !is_inherited || list.requested_at >= first + self.consistency_delay;
-        is_late_enough && list.proxies.as_ref().is_some_and(|all| !all.contains(uid))
+        if is_inherited && list.requested_at < first_requested_at + self.consistency_delay {
+            return false;
+        }
+        list.proxies.as_ref().is_some_and(|all| !all.contains(uid))
     }
 
     /// The time until the list may be read again, even for a caller that asks for a fresher one.
@@ -189,53 +214,54 @@ impl ListCache {
             || !self.kept_for().is_zero()
     }
 
-    /// Records that an instance is needed. Returns whether no other one was needed within `max_age`.
-    fn record_miss(&self, id: &str, max_age: Duration) -> bool {
-        let now = self.clock.elapsed();
-        let last = self.state.lock().last_miss.replace((id.to_owned(), now));
-        last.is_none_or(|(other, at)| other == id || now > at + max_age)
-    }
-
     /// Reads the list again. One that fails counts as empty and incomplete, so that it is not
     /// repeated immediately.
     async fn refresh(&self, read_list: impl Future<Output = Result<Listing, Error>>) {
         let requested_at = self.clock.elapsed();
         // Dropped first, so that two long lists are never in memory together.
-        let calls = self.state.lock().list.take().map_or(0, |list| list.calls);
-        let list = match read_list.await {
+        let previous_calls = self.state.lock().list.take().map_or(0, |list| list.calls);
+        let mut list = match read_list.await {
             Ok(listing) => List::of(listing),
             Err(error) => {
                 let is_refused = error.class() == ErrorClass::RateLimited;
                 let error = runtime_kit::chain(&error).to_string();
                 tracing::debug!(error, "cannot list the instances, reading them one by one");
+                // A refused list has cost no calls. Any other is assumed to cost what the last did.
                 List {
-                    calls: if is_refused { 0 } else { calls },
+                    calls: if is_refused { 0 } else { previous_calls },
                     ..List::default()
                 }
             },
         };
         let lag = self.consistency_delay.min(MAX_LAG);
-        // Forget the deletes and creates that the new list reflects, and the creates that it should
-        // have shown by now.
         let mut state = self.state.lock();
         state.first_requested_at.get_or_insert(requested_at);
         state.last_miss = None;
-        state.deleted.retain(|_, at| *at >= requested_at);
-        state
-            .created
-            .retain(|id, (at, _)| !list.instances.contains_key(id) && *at + lag >= requested_at);
-        state.list = Some(List {
-            requested_at,
-            answered_at: self.clock.elapsed(),
-            ..list
-        });
+        list.requested_at = requested_at;
+        state.forget_changes_before(&list, lag);
+        list.answered_at = self.clock.elapsed();
+        state.list = Some(list);
     }
 }
 
 impl State {
+    /// The instance as the list shows it, unless it has been deleted since.
     fn listed(&self, id: &str) -> Option<Instance> {
-        let found = self.list.as_ref()?.instances.get(id);
-        found.filter(|_| !self.deleted.contains_key(id)).cloned()
+        if self.deleted.contains_key(id) {
+            return None;
+        }
+        self.list.as_ref()?.instances.get(id).cloned()
+    }
+
+    /// Forgets the deletes and creates that a new list reflects, and the creates that it should
+    /// have shown by now. `lag` is the time that a new instance may take to appear.
+    fn forget_changes_before(&mut self, list: &List, lag: Duration) {
+        self.deleted
+            .retain(|_, deleted_at| *deleted_at >= list.requested_at);
+        self.created.retain(|id, new| {
+            let may_still_appear = new.created_at + lag >= list.requested_at;
+            may_still_appear && !list.instances.contains_key(id)
+        });
     }
 }
 
@@ -246,10 +272,12 @@ impl List {
             unreadable_zones,
             calls,
         } = listing;
-        let uids = instances.iter().filter_map(Instance::proxy_uid);
-        let proxies = unreadable_zones
-            .is_empty()
-            .then(|| uids.map(str::to_owned).collect());
+        let proxies = if unreadable_zones.is_empty() {
+            let uids = instances.iter().filter_map(Instance::proxy_uid);
+            Some(uids.map(str::to_owned).collect())
+        } else {
+            None
+        };
         let with_id = |instance: Instance| (instance.id.clone(), instance);
         Self {
             instances: instances.into_iter().map(with_id).collect(),

@@ -104,7 +104,11 @@ impl Provider for Mock {
         let lease_key = request.lease_key().map(|key| LeaseKey(key.into()));
         // If the proxy checks a login for each lease, `auth` holds the signing key and not a
         // password.
-        let password_login = auth.as_ref().filter(|_| lease_key.is_none());
+        let password_login = if lease_key.is_none() {
+            auth.as_ref()
+        } else {
+            None
+        };
         let body = CreateInstance {
             name: name.clone(),
             labels: tags.clone(),

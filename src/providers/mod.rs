@@ -56,6 +56,24 @@ pub struct BuildError {
     pub source: Error,
 }
 
+/// A provider that has been built, and has no [`Middleware`] yet.
+struct Unwrapped<'a> {
+    entry: &'a ProviderEntry,
+    provider: Arc<dyn Provider>,
+    rate_limiter: RateLimiter,
+}
+
+impl Unwrapped<'_> {
+    /// The provider with its credentials file, if it has one.
+    fn file_user(&self) -> Option<FileUser<'_>> {
+        Some(FileUser {
+            provider: &self.entry.name,
+            cloud: self.entry.type_name,
+            path: self.provider.credentials_file()?,
+        })
+    }
+}
+
 impl Providers {
     /// Builds the providers of the providers file. Reads their credentials, but makes no call.
     ///
@@ -80,7 +98,7 @@ impl Providers {
                 clock: Arc::clone(clock),
                 rate_limiter: rate_limiter.clone(),
             };
-            let built = entry
+            let provider = entry
                 .config
                 .build(context)
                 .await
@@ -88,33 +106,27 @@ impl Providers {
                     name: name.clone(),
                     source,
                 })?;
-            providers.push((entry, built, rate_limiter.clone()));
+            providers.push(Unwrapped {
+                entry,
+                provider,
+                rate_limiter: rate_limiter.clone(),
+            });
         }
         // The warning about a shared credentials file needs all providers, so they are wrapped
         // last.
-        let file_users: Vec<_> = providers
-            .iter()
-            .filter_map(|(entry, built, _)| {
-                Some(FileUser {
-                    provider: &entry.name,
-                    cloud: entry.type_name,
-                    path: built.credentials_file()?,
-                })
-            })
-            .collect();
-        let wrapped = providers.iter().map(|(entry, built, rate_limiter)| {
-            let warning = shared_credentials::find_warning(&entry.name, &file_users);
+        let file_users: Vec<_> = providers.iter().filter_map(Unwrapped::file_user).collect();
+        let wrapped = providers.iter().map(|unwrapped| {
+            let name = &unwrapped.entry.name;
+            let warning = shared_credentials::find_warning(name, &file_users);
             let middleware = Middleware::new(
-                entry.name.clone(),
-                Arc::clone(built),
+                name.clone(),
+                Arc::clone(&unwrapped.provider),
                 metrics.clone(),
                 Arc::clone(clock),
-                rate_limiter.clone(),
-            );
-            (
-                entry.name.clone(),
-                Arc::new(middleware.with_shared_credentials(warning)),
+                unwrapped.rate_limiter.clone(),
             )
+            .with_shared_credentials(warning);
+            (name.clone(), Arc::new(middleware))
         });
         Ok(wrapped.collect())
     }

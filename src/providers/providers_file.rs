@@ -55,13 +55,18 @@ impl ProviderEntry {
         const MINUTE: Duration = Duration::from_mins(1);
         const HOUR: Duration = Duration::from_hours(1);
         let default = self.config.default_limits();
-        let burst = default.calls.map_or(u32::MAX, Rate::burst);
-        let rate = |count: Option<u32>, window, burst| {
-            count.and_then(|count| Rate::new(count, window, burst))
-        };
+        // `Rate::new` lowers this to the largest burst that it allows.
+        let largest_burst = u32::MAX;
+        let calls_burst = default.calls.map_or(largest_burst, Rate::burst);
+        let calls = self
+            .calls_per_hour
+            .and_then(|count| Rate::new(count, HOUR, calls_burst));
+        let creates = self
+            .creates_per_minute
+            .and_then(|count| Rate::new(count, MINUTE, largest_burst));
         Limits {
-            calls: rate(self.calls_per_hour, HOUR, burst).or(default.calls),
-            creates: rate(self.creates_per_minute, MINUTE, u32::MAX).or(default.creates),
+            calls: calls.or(default.calls),
+            creates: creates.or(default.creates),
         }
     }
 }
@@ -164,6 +169,15 @@ fn parse(text: &str) -> Result<ProvidersFile, Problem> {
         let what = "providers is an empty list".into();
         return Err(problem(&providers, what, "add at least one provider"));
     }
+    check_names(entries)?;
+    let parsed = entries.iter().map(|entry| parse_entry(&entry.value));
+    Ok(ProvidersFile {
+        providers: parsed.collect::<Result<_, _>>()?,
+    })
+}
+
+/// Checks that each entry has a well-formed name of its own.
+fn check_names(entries: &[Spanned<FileEntry>]) -> Result<(), Problem> {
     let mut line_by_name = BTreeMap::new();
     for entry in entries {
         let name = &entry.value.name;
@@ -177,14 +191,15 @@ fn parse(text: &str) -> Result<ProvidersFile, Problem> {
             return Err(problem(name, what, "give each provider a name of its own"));
         }
     }
-    let entries = entries.iter().map(|entry| parse_entry(&entry.value));
-    Ok(ProvidersFile {
-        providers: entries.collect::<Result<_, _>>()?,
-    })
+    Ok(())
 }
 
 fn parse_entry(entry: &FileEntry) -> Result<ProviderEntry, Problem> {
-    let (type_name, line, config) = find_block(entry)?;
+    let Block {
+        type_name,
+        line,
+        config,
+    } = find_block(entry)?;
     config.validate().map_err(|(what, remedy)| Problem {
         line,
         what,
@@ -199,9 +214,15 @@ fn parse_entry(entry: &FileEntry) -> Result<ProviderEntry, Problem> {
     })
 }
 
-/// Finds the block that has the name of the entry's type, and returns the type, the line and the
-/// content. The entry must not have other blocks.
-fn find_block(entry: &FileEntry) -> Result<(&'static str, u64, Arc<dyn ProviderConfig>), Problem> {
+/// The block of an entry, and the line on which it is.
+struct Block {
+    type_name: &'static str,
+    line: u64,
+    config: Arc<dyn ProviderConfig>,
+}
+
+/// Finds the block that has the name of the entry's type. The entry must not have other blocks.
+fn find_block(entry: &FileEntry) -> Result<Block, Problem> {
     let name = &entry.name.value;
     let wanted = &entry.type_name.value;
     let (own, foreign): (Vec<_>, Vec<_>) = entry
@@ -231,7 +252,11 @@ fn find_block(entry: &FileEntry) -> Result<(&'static str, u64, Arc<dyn ProviderC
         let remedy = format!("add {type_name}: {example}");
         return Err(problem(&entry.type_name, what, remedy));
     };
-    Ok((type_name, line, config))
+    Ok(Block {
+        type_name,
+        line,
+        config,
+    })
 }
 
 /// Checks that a provider's name has the pattern of `Proxy.spec.provider`.

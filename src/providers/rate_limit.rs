@@ -112,6 +112,13 @@ impl Limits {
             creates: min(self.creates, other.creates),
         }
     }
+
+    /// The time between the turns of two Proxies, in which the account regains what a create costs.
+    fn time_between_turns(self) -> Duration {
+        let call_interval = self.calls.map_or(Duration::ZERO, Rate::interval);
+        let create_interval = self.creates.map_or(Duration::ZERO, Rate::interval);
+        create_interval.max(call_interval * CALLS_PER_CREATE)
+    }
 }
 
 /// Why a call was not made. It is the source of an error of the class [`ErrorClass::RateLimited`].
@@ -127,6 +134,35 @@ pub enum CallRefused {
     Paused,
     #[error("the provider does not answer; one call every {seconds} s tries again")]
     NoAnswer { seconds: u64 },
+}
+
+impl CallRefused {
+    fn account_limit(rate: Rate) -> Self {
+        Self::AccountLimit {
+            count: rate.count,
+            seconds: rate.window.as_secs(),
+        }
+    }
+
+    fn proxy_limit(rate: Rate) -> Self {
+        Self::ProxyLimit {
+            count: rate.count,
+            seconds: rate.window.as_secs(),
+        }
+    }
+
+    fn create_limit(rate: Rate) -> Self {
+        Self::CreateLimit {
+            count: rate.count,
+            seconds: rate.window.as_secs(),
+        }
+    }
+}
+
+/// A limit that is used up, and the time until it allows a create again.
+struct Shortage {
+    wait: Duration,
+    why: CallRefused,
 }
 
 /// Counts the calls of an account. Clones share the counts.
@@ -171,7 +207,8 @@ struct ProxyUsage {
     turn_at: Duration,
 }
 
-/// A token bucket. Stores only the time at which it is full again.
+/// A token bucket that counts in time, and stores only when it is full again. If an account regains
+/// a call every 2 s and has a burst of 10, a call costs 2 s and the bucket's capacity is 20 s.
 #[derive(Clone, Copy, Debug, Default)]
 struct Bucket {
     full_at: Duration,
@@ -212,7 +249,7 @@ impl RateLimiter {
     /// left.
     pub fn take(&self, priority: Priority, proxy: Option<&str>) -> Result<(), Error> {
         let mut usage = self.0.usage.lock();
-        self.check(&mut usage, priority, proxy)?;
+        self.check_calls_left(&mut usage, priority, proxy)?;
         self.start_call(&mut usage, proxy);
         Ok(())
     }
@@ -244,38 +281,17 @@ impl RateLimiter {
         self.check_pause(&usage)?;
         let now = self.0.clock.elapsed();
         let proxy_usage = usage.proxies.get(proxy).copied().unwrap_or_default();
-        let Limits { calls, creates } = self.0.limits;
-        // The time between the turns of two Proxies.
-        let mut spacing = Duration::ZERO;
-        // Whether the account is used so little that no Proxy can still be waiting for a turn.
-        let mut is_idle = false;
-        let mut refusal = None;
-        if let Some(rate) = calls.filter(|_| !has_searched) {
+        let mut limits_to_wait_for = self.0.limits;
+        if has_searched {
+            limits_to_wait_for.calls = None;
+        }
+        if let Some(rate) = limits_to_wait_for.calls {
             self.check_share(proxy_usage.calls, rate)?;
-            let count = rate.count;
-            let seconds = rate.window.as_secs();
-            let reserve = rate.capacity() / NOT_FOR_CREATES_SHARE;
-            let usable = rate.capacity().saturating_sub(reserve);
-            let wait = usage.calls.wait(now, rate.interval(), usable);
-            spacing = rate.interval() * CALLS_PER_CREATE;
-            is_idle = !self.is_short(&usage);
-            if !wait.is_zero() {
-                refusal = Some((wait, CallRefused::AccountLimit { count, seconds }));
-            }
         }
-        if let Some(rate) = creates {
-            let count = rate.count;
-            let seconds = rate.window.as_secs();
-            let wait = usage.creates.wait(now, rate.interval(), rate.capacity());
-            spacing = spacing.max(rate.interval());
-            is_idle = (is_idle || calls.is_none()) && usage.creates.until_full(now).is_zero();
-            if !wait.is_zero() {
-                refusal = refusal.or(Some((wait, CallRefused::CreateLimit { count, seconds })));
-            }
-        }
-        let Some((wait, why)) = refusal else {
-            if is_idle {
-                // Nobody uses the turns that were given out.
+        let Some(Shortage { wait, why }) = usage.shortage_for_create(limits_to_wait_for, now)
+        else {
+            if self.is_idle(&usage, has_searched, now) {
+                // Nobody uses the turns that were given out, so the queue starts anew.
                 usage.last_turn = now;
             }
             return Ok(());
@@ -286,11 +302,25 @@ impl RateLimiter {
         let turn_at = if has_pending_turn {
             proxy_usage.turn_at.max(soonest)
         } else {
-            soonest.max(usage.last_turn + spacing)
+            soonest.max(usage.last_turn + limits_to_wait_for.time_between_turns())
         };
         usage.last_turn = usage.last_turn.max(turn_at);
-        usage.proxy(proxy, now).turn_at = turn_at;
+        usage.proxy_entry(proxy, now).turn_at = turn_at;
         Err(self.refuse(turn_at.saturating_sub(now).min(MAX_WAIT_FOR_TURN), why))
+    }
+
+    /// Whether the account is used so little that no Proxy can still be waiting for a turn. A Proxy
+    /// that `has_searched` skips the limit on calls, so it cannot show that nobody waits for it.
+    fn is_idle(&self, usage: &Usage, has_searched: bool, now: Duration) -> bool {
+        let has_spare_calls = !has_searched && !self.is_short(usage);
+        let has_all_creates = usage.creates.until_full(now).is_zero();
+        match (self.0.limits.calls, self.0.limits.creates) {
+            (Some(_), Some(_)) => has_spare_calls && has_all_creates,
+            (Some(_), None) => has_spare_calls,
+            (None, Some(_)) => has_all_creates,
+            // Without limits, no turns are given out.
+            (None, None) => false,
+        }
     }
 
     fn check_creates_left(&self, usage: &Usage) -> Result<(), Error> {
@@ -302,9 +332,7 @@ impl RateLimiter {
         if wait.is_zero() {
             return Ok(());
         }
-        let count = rate.count;
-        let seconds = rate.window.as_secs();
-        Err(self.refuse(wait, CallRefused::CreateLimit { count, seconds }))
+        Err(self.refuse(wait, CallRefused::create_limit(rate)))
     }
 
     /// Takes a call that deletes an instance.
@@ -367,7 +395,7 @@ impl RateLimiter {
 
     /// Fails if the account or the Proxy has no call left, and then gives the Proxy a time to try
     /// again.
-    fn check(
+    fn check_calls_left(
         &self,
         usage: &mut Usage,
         priority: Priority,
@@ -378,15 +406,12 @@ impl RateLimiter {
         let Some(rate) = self.0.limits.calls else {
             return Ok(());
         };
-        let count = rate.count;
-        let seconds = rate.window.as_secs();
         let cost = rate.interval();
         let capacity = rate.capacity();
-        let proxy_usage = proxy.and_then(|proxy| usage.proxies.get(proxy).copied());
-        let ProxyUsage {
-            calls, retry_at, ..
-        } = proxy_usage.unwrap_or_default();
-        self.check_share(calls, rate)?;
+        let proxy_usage = proxy
+            .and_then(|uid| usage.proxies.get(uid).copied())
+            .unwrap_or_default();
+        self.check_share(proxy_usage.calls, rate)?;
         let usable = match priority {
             Priority::High => capacity,
             Priority::Low => capacity.saturating_sub(capacity / HIGH_PRIORITY_SHARE),
@@ -403,17 +428,17 @@ impl RateLimiter {
         // A Proxy that tries too early keeps its time. The exception is a time after `last_retry`:
         // that was given to a call of low priority, and a call of high priority need not wait for
         // it.
-        let keeps_retry_time = (soonest..=*last_retry).contains(&retry_at);
+        let keeps_retry_time = (soonest..=*last_retry).contains(&proxy_usage.retry_at);
         let retry_at = if keeps_retry_time {
-            retry_at
+            proxy_usage.retry_at
         } else {
             soonest.max(*last_retry + cost)
         };
         *last_retry = retry_at.max(*last_retry);
         if let Some(proxy) = proxy {
-            usage.proxy(proxy, now).retry_at = retry_at;
+            usage.proxy_entry(proxy, now).retry_at = retry_at;
         }
-        let refused = CallRefused::AccountLimit { count, seconds };
+        let refused = CallRefused::account_limit(rate);
         Err(self.refuse(retry_at.saturating_sub(now), refused))
     }
 
@@ -425,9 +450,7 @@ impl RateLimiter {
         if wait.is_zero() {
             return Ok(());
         }
-        let count = rate.count;
-        let seconds = rate.window.as_secs();
-        Err(self.refuse(wait, CallRefused::ProxyLimit { count, seconds }))
+        Err(self.refuse(wait, CallRefused::proxy_limit(rate)))
     }
 
     /// Takes calls from the buckets of the account and of the Proxy, without checking what is left.
@@ -439,8 +462,10 @@ impl RateLimiter {
         let cost = rate.interval().saturating_mul(calls);
         usage.calls.take(now, cost);
         if let Some(proxy) = proxy {
-            let proxy = usage.proxy(proxy, now);
-            proxy.calls.take(now, cost.saturating_mul(PROXY_SHARE));
+            let proxy_usage = usage.proxy_entry(proxy, now);
+            proxy_usage
+                .calls
+                .take(now, cost.saturating_mul(PROXY_SHARE));
         }
     }
 
@@ -512,8 +537,30 @@ impl RateLimiter {
 }
 
 impl Usage {
-    /// The usage of a Proxy. This also forgets those without recent calls, if there are many.
-    fn proxy(&mut self, uid: &str, now: Duration) -> &mut ProxyUsage {
+    /// The first of these limits that allows no create now.
+    fn shortage_for_create(&self, limits: Limits, now: Duration) -> Option<Shortage> {
+        if let Some(rate) = limits.calls {
+            let reserve = rate.capacity() / NOT_FOR_CREATES_SHARE;
+            let usable = rate.capacity().saturating_sub(reserve);
+            let wait = self.calls.wait(now, rate.interval(), usable);
+            if !wait.is_zero() {
+                let why = CallRefused::account_limit(rate);
+                return Some(Shortage { wait, why });
+            }
+        }
+        if let Some(rate) = limits.creates {
+            let wait = self.creates.wait(now, rate.interval(), rate.capacity());
+            if !wait.is_zero() {
+                let why = CallRefused::create_limit(rate);
+                return Some(Shortage { wait, why });
+            }
+        }
+        None
+    }
+
+    /// The usage of a Proxy, which is added if it is new. This also forgets the Proxies without
+    /// recent calls, if there are many.
+    fn proxy_entry(&mut self, uid: &str, now: Duration) -> &mut ProxyUsage {
         // The limit doubles, so that the map is not searched for each new Proxy while thousands are waiting.
         let limit = MAX_PROXIES.max(self.proxies_kept * 2);
         if self.proxies.len() >= limit && !self.proxies.contains_key(uid) {

@@ -235,34 +235,39 @@ mod tests {
         }
     }
 
-    /// Simulates five minutes in which eight workers create droplets as fast as the limiter allows.
-    /// Each first lists the droplets, and only that call has to wait for the limiter.
+    /// Lets eight workers create droplets until the limiter refuses all of them, and returns the number
+    /// of their calls. Each first lists the droplets, and only that call has to wait for the limiter.
+    fn create_until_refused(limiter: &RateLimiter) -> usize {
+        let mut calls = 0;
+        loop {
+            let mut listed = 0;
+            for _worker in 0..8 {
+                let taken = limiter.take(Priority::High, None);
+                if taken.is_ok() {
+                    listed += 1;
+                }
+            }
+            if listed == 0 {
+                break;
+            }
+            for _ in 0..listed {
+                limiter.take_create(None).unwrap();
+                limiter.add(None, 1);
+            }
+            // Each worker has made its list, a search by name, and its create.
+            calls += 3 * listed;
+        }
+        calls
+    }
+
+    /// Simulates five minutes in which droplets are created as fast as the limiter allows.
     #[test]
     fn the_default_limits_allow_at_most_250_calls_in_a_minute() {
         let clock = Arc::new(SteppedClock::default());
         let limiter = RateLimiter::new("team", config("").default_limits(), clock.clone());
         let mut calls_by_second = Vec::new();
-        for _ in 0..300 {
-            let mut calls = 0_usize;
-            loop {
-                let mut listed = 0;
-                for _worker in 0..8 {
-                    let taken = limiter.take(Priority::High, None);
-                    if taken.is_ok() {
-                        listed += 1;
-                    }
-                }
-                if listed == 0 {
-                    break;
-                }
-                for _ in 0..listed {
-                    limiter.take_create(None).unwrap();
-                    limiter.add(None, 1);
-                }
-                // Each worker has made its list, a search by name, and its create.
-                calls += 3 * listed;
-            }
-            calls_by_second.push(calls);
+        for _second in 0..300 {
+            calls_by_second.push(create_until_refused(&limiter));
             clock.advance(Duration::from_secs(1));
         }
         // The calls of one minute can fall into 61 of the simulated seconds, if both ends count.

@@ -115,12 +115,14 @@ impl Droplet {
             "archive" => InstanceState::Gone(GoneCause::Other),
             _ => InstanceState::Running,
         };
-        let public = self
-            .networks
-            .v4
-            .into_iter()
-            .find(|address| address.kind == "public")
-            .filter(|_| state == InstanceState::Running);
+        let public = if state == InstanceState::Running {
+            self.networks
+                .v4
+                .into_iter()
+                .find(|address| address.kind == "public")
+        } else {
+            None
+        };
         Instance {
             id: format!("{PREFIX}{}/{}", self.region.slug, self.id),
             name: self.name,

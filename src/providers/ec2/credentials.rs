@@ -94,32 +94,28 @@ fn find_pod_identity(
     variables: Variables<'_>,
     context: Context,
 ) -> Result<Signer<Credential>, Error> {
-    let variable = |name| variables(name).filter(|value| !value.is_empty());
+    let non_empty_variable = |name| variables(name).filter(|value| !value.is_empty());
     let refuse = |message: &str| Err(Error::new(ErrorClass::Unauthenticated, message));
     let local_endpoint = config.endpoint.as_ref().filter(|url| is_loopback(url));
     let region = config.regions.first().map_or("", |region| &region.name);
     let signer = RequestSigner::new("ec2", region);
-    if let Some(role) = variable("AWS_ROLE_ARN")
-        && let Some(token_file) = variable("AWS_WEB_IDENTITY_TOKEN_FILE")
+    if let Some(role) = non_empty_variable("AWS_ROLE_ARN")
+        && let Some(token_file) = non_empty_variable("AWS_WEB_IDENTITY_TOKEN_FILE")
     {
         let mut sts =
             AssumeRoleWithWebIdentityCredentialProvider::with_config(role, token_file.into())
                 .with_role_session_name("proxy-operator".into())
-                .with_region(variable("AWS_REGION").unwrap_or_else(|| region.to_owned()))
+                .with_region(non_empty_variable("AWS_REGION").unwrap_or_else(|| region.to_owned()))
                 .with_regional_sts_endpoint();
         if let Some(local) = local_endpoint {
             sts = sts.with_sts_endpoint(local.as_str());
         }
         return Ok(Signer::new(context, sts, signer));
     }
-    if let Some(url) = variable("AWS_CONTAINER_CREDENTIALS_FULL_URI")
-        && let Some(token_file) = variable("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE")
+    if let Some(url) = non_empty_variable("AWS_CONTAINER_CREDENTIALS_FULL_URI")
+        && let Some(token_file) = non_empty_variable("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE")
     {
-        let is_agent = |url: Url| {
-            let is_of_eks = AGENT_HOSTS.contains(&url.host_str().unwrap_or_default());
-            is_loopback(&url) || (is_of_eks && local_endpoint.is_none())
-        };
-        if !Url::parse(&url).is_ok_and(is_agent) {
+        if !is_allowed_agent(&url, local_endpoint) {
             return refuse(
                 "AWS_CONTAINER_CREDENTIALS_FULL_URI is not the Pod Identity agent, or is not on loopback although \
                  ec2.endpoint is: correct it, or set ec2.credentialsFile",
@@ -136,42 +132,64 @@ fn find_pod_identity(
     )
 }
 
+/// Whether the pod's token may be sent to this URL. Loopback is always allowed, and the agent of EKS
+/// only if there is no `local_endpoint`.
+fn is_allowed_agent(agent_url: &str, local_endpoint: Option<&Url>) -> bool {
+    let Ok(url) = Url::parse(agent_url) else {
+        return false;
+    };
+    if is_loopback(&url) {
+        return true;
+    }
+    local_endpoint.is_none() && AGENT_HOSTS.contains(&url.host_str().unwrap_or_default())
+}
+
 /// Reads the profile `default` of a file like `~/.aws/credentials`.
 fn parse_file(text: &str) -> Result<Credential, Error> {
-    let refuse = |problem: &str| {
-        let message = format!(
-            "ec2.credentialsFile {problem}: it needs the line [default], followed by aws_access_key_id = ID and \
-             aws_secret_access_key = SECRET"
-        );
-        Error::new(ErrorClass::Unauthenticated, message)
-    };
-    let lines = || text.lines().map(str::trim);
-    if !lines().any(|line| line == "[default]") {
-        return Err(refuse("has no profile with the name default"));
+    if !text.lines().any(|line| line.trim() == "[default]") {
+        return Err(malformed_file("has no profile with the name default"));
     }
-    // Reads a value from the lines between `[default]` and the next profile.
-    let optional = |key: &str| {
-        let pair = lines()
-            .skip_while(|line| *line != "[default]")
-            .skip(1)
-            .take_while(|line| !line.starts_with('['))
-            .filter_map(|line| line.split_once('='))
-            .find(|(name, _)| name.trim().eq_ignore_ascii_case(key));
-        match pair.map(|(_, value)| value.trim()) {
-            None | Some("") => Ok(None),
-            Some(value) if value.contains([' ', '\t', '"', '\'']) => Err(refuse(&format!(
-                "has quotes or a comment in the value of {key}"
-            ))),
-            Some(value) => Ok(Some(value.to_owned())),
-        }
-    };
-    let required = |key: &str| optional(key)?.ok_or_else(|| refuse(&format!("lacks {key}")));
     Ok(Credential {
-        access_key_id: required("aws_access_key_id")?,
-        secret_access_key: required("aws_secret_access_key")?,
-        session_token: optional("aws_session_token")?,
+        access_key_id: required_value(text, "aws_access_key_id")?,
+        secret_access_key: required_value(text, "aws_secret_access_key")?,
+        session_token: optional_value(text, "aws_session_token")?,
         expires_in: None,
     })
+}
+
+fn required_value(text: &str, key: &str) -> Result<String, Error> {
+    optional_value(text, key)?.ok_or_else(|| malformed_file(&format!("lacks {key}")))
+}
+
+/// Reads a value from the lines between `[default]` and the next profile. An empty one counts as
+/// missing.
+fn optional_value(text: &str, key: &str) -> Result<Option<String>, Error> {
+    let default_profile = text
+        .lines()
+        .map(str::trim)
+        .skip_while(|line| *line != "[default]")
+        .skip(1)
+        .take_while(|line| !line.starts_with('['));
+    let value = default_profile
+        .filter_map(|line| line.split_once('='))
+        .find(|(name, _)| name.trim().eq_ignore_ascii_case(key))
+        .map_or("", |(_, value)| value.trim());
+    if value.is_empty() {
+        return Ok(None);
+    }
+    if value.contains([' ', '\t', '"', '\'']) {
+        let problem = format!("has quotes or a comment in the value of {key}");
+        return Err(malformed_file(&problem));
+    }
+    Ok(Some(value.to_owned()))
+}
+
+fn malformed_file(problem: &str) -> Error {
+    let message = format!(
+        "ec2.credentialsFile {problem}: it needs the line [default], followed by aws_access_key_id = ID and \
+         aws_secret_access_key = SECRET"
+    );
+    Error::new(ErrorClass::Unauthenticated, message)
 }
 
 fn to_error(error: reqsign_core::Error) -> Error {

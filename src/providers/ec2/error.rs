@@ -60,22 +60,28 @@ struct ApiError {
 /// The error for a response that is no success. `what` completes "cannot …", and `action` is the
 /// name of the call.
 pub(super) fn api_error(what: &str, action: &str, response: &Response) -> Error {
-    let body = quick_xml::de::from_reader::<_, ErrorBody>(&*response.body).ok();
-    let first = body.and_then(|body| Some((body.errors.each.into_iter().next()?, body.request)));
-    let Some((ApiError { code, message }, request)) = first else {
+    let Some(mut cause) = parse_first_error(&response.body) else {
         return response.gateway_error(what);
     };
-    let class = class_of(&code, response.status.is_client_error());
-    let pause = (class == ErrorClass::RateLimited).then_some(THROTTLE_PAUSE);
-    let remedy = remedy(&code, &message, action).map(|remedy| format!(": {remedy}"));
-    Error::new(
-        class,
-        format!("cannot {what}{}", remedy.unwrap_or_default()),
-    )
-    .with_retry_after(response.retry_after(class).or(pause))
-    .caused_by(ErrorResponse {
+    let class = class_of(&cause.code, response.status.is_client_error());
+    let default_pause = (class == ErrorClass::RateLimited).then_some(THROTTLE_PAUSE);
+    let message = match remedy(&cause.code, &cause.message, action) {
+        Some(advice) => format!("cannot {what}: {advice}"),
+        None => format!("cannot {what}"),
+    };
+    cause.message = shorten(&cause.message);
+    Error::new(class, message)
+        .with_retry_after(response.retry_after(class).or(default_pause))
+        .caused_by(cause)
+}
+
+/// Reads the first error in the body of a response. Returns `None` if the body is not one of EC2's.
+fn parse_first_error(body: &[u8]) -> Option<ErrorResponse> {
+    let ErrorBody { errors, request } = quick_xml::de::from_reader::<_, ErrorBody>(body).ok()?;
+    let ApiError { code, message } = errors.each.into_iter().next()?;
+    Some(ErrorResponse {
         code,
-        message: shorten(&message),
+        message,
         request,
     })
 }

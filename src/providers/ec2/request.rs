@@ -97,7 +97,11 @@ pub(super) fn build(
     let user_data = cloud_init
         .as_ref()
         .map(|text| BASE64.encode(text.as_bytes()));
-    let credits = config.cpu_credits.as_ref().filter(|_| launch.is_burstable);
+    let credits = if launch.is_burstable {
+        config.cpu_credits.as_ref()
+    } else {
+        None
+    };
     // Without further options, a spot request is made once, has no maximum price, and ends with a termination.
     let market = placement.spot.then_some("spot");
     let groups = &choice.region.security_groups;
@@ -128,19 +132,28 @@ pub(super) fn build(
     let mut all_tags = config.tags.clone();
     all_tags.extend(tags.clone());
     all_tags.insert("Name".into(), name.clone());
-    let spot_request = placement.spot.then_some("spot-instances-request");
-    let resources = ["instance", "volume", "network-interface"].into_iter();
-    for (number, resource) in (1..).zip(resources.chain(spot_request)) {
+    let mut resources = vec!["instance", "volume", "network-interface"];
+    if placement.spot {
+        resources.push("spot-instances-request");
+    }
+    call = with_tags(call, &resources, &all_tags);
+
+    // EC2 recognises a repeated create by its client token. The call includes a tag that numbers
+    // the creates for a Proxy, so only a repetition of this create has the same digest.
+    let token = call.digest();
+    call.with("ClientToken", token)
+}
+
+/// Adds the parameters that give these tags to each of these kinds of resources.
+fn with_tags(mut call: Call, resources: &[&str], tags: &Tags) -> Call {
+    for (number, &resource) in (1..).zip(resources) {
         let prefix = format!("TagSpecification.{number}");
         call = call.with(&format!("{prefix}.ResourceType"), resource);
-        for (tag_number, (key, value)) in (1..).zip(&all_tags) {
+        for (tag_number, (key, value)) in (1..).zip(tags) {
             call = call
                 .with(&format!("{prefix}.Tag.{tag_number}.Key"), key)
                 .with(&format!("{prefix}.Tag.{tag_number}.Value"), value);
         }
     }
-    // EC2 recognises a repeated create by its client token. The call includes a tag that numbers
-    // the creates for a Proxy, so only a repetition of this create has the same digest.
-    let token = call.digest();
-    call.with("ClientToken", token)
+    call
 }

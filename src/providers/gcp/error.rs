@@ -140,17 +140,19 @@ pub(super) fn operation_error(operation: &Operation, zone: &str) -> Option<Error
         (_, 403) => ErrorClass::Forbidden,
         (_, _) => ErrorClass::Transient,
     };
-    let message = first
+    let cause = first
         .and_then(|error| error.message.as_deref())
         .or(operation.http_error_message.as_deref())
         .unwrap_or("no reason is given");
     let hint = if is_policy { POLICY_HINT } else { "" };
-    let message = format!("Compute Engine did not create it{hint}: {code}: {message}");
+    let message = format!("Compute Engine did not create it{hint}: {code}: {cause}");
     let error = Error::new(class, message);
-    match first.filter(|_| is_stockout(code)) {
-        Some(stockout) => Some(error.out_of_stock(&describe_stock(stockout, zone))),
-        None => Some(error.exhausted_in(zone)),
+    if is_stockout(code)
+        && let Some(stockout) = first
+    {
+        return Some(error.out_of_stock(&describe_stock(stockout, zone)));
     }
+    Some(error.exhausted_in(zone))
 }
 
 /// Describes a lack of stock. No call tells which types a zone has capacity for, but the details of

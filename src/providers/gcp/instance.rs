@@ -83,12 +83,10 @@ pub(super) fn from_operation(
     request: &InstanceRequest,
     operation: &Operation,
 ) -> Result<(String, Instance), Error> {
-    let started = operation.insert_time.as_deref();
-    let (Some(operation), Some(number), Some(created)) = (
-        operation.name.clone(),
-        operation.target_id,
-        parse_time(started),
-    ) else {
+    let started = parse_time(operation.insert_time.as_deref());
+    let (Some(operation_name), Some(number), Some(created)) =
+        (operation.name.clone(), operation.target_id, started)
+    else {
         return Err(incomplete_response(&format!(
             "the operation that creates {}",
             request.name
@@ -104,7 +102,7 @@ pub(super) fn from_operation(
         port: None,
         zone: zone.into(),
     };
-    Ok((operation, instance))
+    Ok((operation_name, instance))
 }
 
 /// Converts the status of an instance. One that is being repaired counts as running, and probes

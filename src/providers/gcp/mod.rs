@@ -46,30 +46,31 @@ const MAX_EARLIER_OPERATIONS: usize = 16;
 
 struct Gcp {
     config: GcpConfig,
-    clients: ClientFactory,
+    client_factory: ClientFactory,
     clock: Arc<dyn Clock>,
 }
 
 impl Gcp {
     async fn new(config: GcpConfig, clock: Arc<dyn Clock>) -> Result<Self, Error> {
-        let clients = ClientFactory::new(&config)?;
+        let client_factory = ClientFactory::new(&config)?;
         // Checks the credentials and gcp.endpoint at the start.
-        clients.clients().await?;
+        client_factory.clients().await?;
         Ok(Self {
             config,
-            clients,
+            client_factory,
             clock,
         })
     }
 
-    /// Sends a request with a time limit. `what` completes "cannot …" in errors.
-    async fn request<T>(
+    /// Sends a request with a time limit. `what` completes "cannot …" in errors. If the credentials
+    /// are rejected, the next call gets new clients, and with them a new token.
+    async fn call<T>(
         &self,
         what: &str,
-        request: impl Future<Output = Result<T, ApiError>> + Send,
+        response: impl Future<Output = Result<T, ApiError>> + Send,
     ) -> Result<T, Error> {
         let result = tokio::select! {
-            result = request => result,
+            result = response => result,
             () = self.clock.sleep(REQUEST_TIMEOUT) => {
                 let seconds = REQUEST_TIMEOUT.as_secs();
                 let message = format!("cannot {what}: no response within {seconds} s");
@@ -80,17 +81,17 @@ impl Gcp {
             .map_err(|error| error::call_error(what, error, self.clock.now()))
             .inspect_err(|error| {
                 if error.class() == ErrorClass::Unauthenticated {
-                    self.clients.discard();
+                    self.client_factory.discard();
                 }
             })
     }
 
     /// Sends the request that creates an instance, with this request ID.
-    async fn insert(
+    async fn send_insert(
         &self,
         clients: &Clients,
         insert: &InsertRequest,
-        id: String,
+        request_id: String,
     ) -> Result<Operation, Error> {
         let name = insert.instance.name.as_deref().unwrap_or_default();
         let what = format!("create instance {name} in {}", insert.zone);
@@ -99,17 +100,17 @@ impl Gcp {
             .insert()
             .set_project(&self.config.project)
             .set_zone(&insert.zone)
-            .set_request_id(id)
+            .set_request_id(request_id)
             .set_body(insert.instance.clone())
             .send();
-        Box::pin(self.request(&what, sent))
+        Box::pin(self.call(&what, sent))
             .await
             .map_err(|error| error::insert_error(error, &insert.zone))
     }
 
     /// Reads an instance by name or number.
     async fn read(&self, project: &str, zone: &str, key: &str) -> Result<Option<Instance>, Error> {
-        let clients = self.clients.clients().await?;
+        let clients = self.client_factory.clients().await?;
         let sent = clients
             .instances
             .get()
@@ -118,7 +119,7 @@ impl Gcp {
             .set_instance(key)
             .send();
         match self
-            .request(&format!("read instance {key} in {zone}"), sent)
+            .call(&format!("read instance {key} in {zone}"), sent)
             .await
         {
             Ok(found) => instance::to_instance(project, zone, found).map(Some),
@@ -179,7 +180,7 @@ impl Gcp {
         size: u32,
         token: Option<String>,
     ) -> Result<InstanceList, Error> {
-        let clients = self.clients.clients().await?;
+        let clients = self.client_factory.clients().await?;
         let sent = clients
             .instances
             .list()
@@ -190,7 +191,7 @@ impl Gcp {
             .set_or_clear_page_token(token)
             .send();
         let what = format!("list the instances in {zone}");
-        self.request(&what, sent).await
+        self.call(&what, sent).await
     }
 }
 
@@ -207,23 +208,23 @@ fn build_filter(tags: &Tags) -> Option<String> {
 impl Provider for Gcp {
     async fn create(&self, request: &InstanceRequest) -> Result<Created, Error> {
         let insert = request::build(&self.config, request)?;
-        let clients = self.clients.clients().await?;
+        let clients = self.client_factory.clients().await?;
         let project = &self.config.project;
         let mut after_operation = String::new();
         for _ in 0..MAX_EARLIER_OPERATIONS {
-            let id = insert.request_id(&after_operation)?;
-            let operation = match self.insert(&clients, &insert, id).await {
+            let request_id = insert.request_id(&after_operation)?;
+            let operation = match self.send_insert(&clients, &insert, request_id).await {
                 Ok(operation) => operation,
                 Err(error) if error.class() == ErrorClass::AlreadyExists => {
                     return self.find_existing(&insert, request, error).await;
                 },
                 Err(error) => return Err(error),
             };
-            let (name, accepted) =
+            let (operation_name, accepted) =
                 instance::from_operation(project, &insert.zone, request, &operation)?;
             let created = |instance| Created {
                 instance,
-                operation: Some(format!("{}/{name}", insert.zone)),
+                operation: Some(format!("{}/{operation_name}", insert.zone)),
             };
             if operation.status != Some(OperationStatus::Done) {
                 return Ok(created(accepted));
@@ -231,12 +232,14 @@ impl Provider for Gcp {
             // For at least an hour, Compute Engine answers a repeated request id with the first
             // operation. If that operation is done and there is no instance, the create has failed
             // or the instance was deleted. So this is a new request, which needs another id.
-            let id = Id::parse(&accepted.id)?;
-            let found = self.read(project, id.zone, id.number).await?;
+            let instance_id = Id::parse(&accepted.id)?;
+            let found = self
+                .read(project, instance_id.zone, instance_id.number)
+                .await?;
             if let Some(found) = found {
                 return Ok(created(found));
             }
-            after_operation = name;
+            after_operation = operation_name;
         }
         let message = format!(
             "{MAX_EARLIER_OPERATIONS} earlier operations for {} are done, and none of them has \
@@ -265,7 +268,7 @@ impl Provider for Gcp {
             zone,
             number,
         } = Id::parse(id)?;
-        let clients = self.clients.clients().await?;
+        let clients = self.client_factory.clients().await?;
         let sent = clients
             .instances
             .delete()
@@ -274,7 +277,7 @@ impl Provider for Gcp {
             .set_instance(number)
             .send();
         match self
-            .request(&format!("delete instance {number} in {zone}"), sent)
+            .call(&format!("delete instance {number} in {zone}"), sent)
             .await
         {
             Ok(_) => Ok(()),
@@ -310,7 +313,7 @@ impl Provider for Gcp {
             let message = format!("operation {operation:?} is not of the form ZONE/NAME");
             return Err(Error::new(ErrorClass::Invalid, message));
         };
-        let clients = self.clients.clients().await?;
+        let clients = self.client_factory.clients().await?;
         let sent = clients
             .operations
             .get()
@@ -319,7 +322,7 @@ impl Provider for Gcp {
             .set_operation(name)
             .send();
         match self
-            .request(&format!("read operation {name} in {zone}"), sent)
+            .call(&format!("read operation {name} in {zone}"), sent)
             .await
         {
             Ok(operation) => Ok(error::operation_error(&operation, zone)),
@@ -342,7 +345,7 @@ impl Provider for Gcp {
             zone,
             number,
         } = Id::parse(id)?;
-        let clients = self.clients.clients().await?;
+        let clients = self.client_factory.clients().await?;
         let sent = clients
             .instances
             .get_serial_port_output()
@@ -352,7 +355,7 @@ impl Provider for Gcp {
             .set_start(-CONSOLE_BYTES)
             .send();
         let what = format!("read the console of instance {number} in {zone}");
-        match self.request(&what, sent).await {
+        match self.call(&what, sent).await {
             Ok(output) => Ok(output.contents),
             Err(error) if error.class() == ErrorClass::NotFound => Ok(None),
             Err(error) => Err(error),

@@ -19,7 +19,7 @@ use google_cloud_compute::model::{
 use runtime_kit::ErrorClass;
 use sha2::{Digest, Sha256};
 
-use super::config::{DEFAULT_IMAGE, GcpConfig};
+use super::config::{DEFAULT_IMAGE, Disk, GcpConfig};
 use crate::providers::{Error, InstanceRequest};
 
 #[derive(Clone, Debug, PartialEq)]
@@ -69,25 +69,7 @@ pub(super) fn build(config: &GcpConfig, request: &InstanceRequest) -> Result<Ins
 
     let mut all_labels = labels.clone();
     all_labels.extend(tags.clone());
-    let disk_type = (disk.type_.as_ref())
-        .map(|name| complete_path(name, || format!("zones/{zone}/diskTypes/{name}")));
-    let boot = AttachedDiskInitializeParams::new()
-        .set_source_image(complete_path(image, || format!("global/images/{image}")))
-        .set_or_clear_disk_type(disk_type)
-        .set_disk_size_gb(i64::from(disk.size_gigabytes));
-    let mut interface = NetworkInterface::new()
-        .set_network(complete_path(network, || {
-            format!("global/networks/{network}")
-        }))
-        .set_access_configs([AccessConfig::new()
-            .set_type(AccessType::OneToOneNat)
-            .set_name("External NAT")]);
-    if let Some(subnetwork) = subnetwork {
-        let region = zone.rsplit_once('-').map_or(zone, |(region, _)| region);
-        interface = interface.set_subnetwork(complete_path(subnetwork, || {
-            format!("regions/{region}/subnetworks/{subnetwork}")
-        }));
-    }
+    let mut interface = network_interface(zone, network, subnetwork.map(String::as_str));
     if *ipv6 {
         interface = interface
             .set_stack_type(StackType::Ipv4Ipv6)
@@ -97,14 +79,12 @@ pub(super) fn build(config: &GcpConfig, request: &InstanceRequest) -> Result<Ins
     }
     let mut instance = Instance::new()
         .set_name(name)
-        .set_machine_type(complete_path(machine_type, || {
-            format!("zones/{zone}/machineTypes/{machine_type}")
-        }))
+        .set_machine_type(complete_path(
+            machine_type,
+            &format!("zones/{zone}/machineTypes"),
+        ))
         .set_labels(&all_labels)
-        .set_disks([AttachedDisk::new()
-            .set_boot(true)
-            .set_auto_delete(true)
-            .set_initialize_params(boot)])
+        .set_disks([boot_disk(zone, image, disk)])
         .set_network_interfaces([interface]);
     if !network_tags.is_empty() {
         instance = instance.set_tags(Tags::new().set_items(network_tags));
@@ -120,14 +100,7 @@ pub(super) fn build(config: &GcpConfig, request: &InstanceRequest) -> Result<Ins
         instance = instance.set_service_accounts([identity]);
     }
     if placement.spot {
-        let scheduling = Scheduling::new()
-            .set_provisioning_model(ProvisioningModel::Spot)
-            // A preempted instance is stopped and not deleted, so that we can tell a preemption
-            // from a deletion by somebody else.
-            .set_instance_termination_action(InstanceTerminationAction::Stop)
-            .set_on_host_maintenance(OnHostMaintenance::Terminate)
-            .set_automatic_restart(false);
-        instance = instance.set_scheduling(scheduling);
+        instance = instance.set_scheduling(spot_scheduling());
     }
     Ok(InsertRequest {
         zone: zone.to_owned(),
@@ -137,6 +110,49 @@ pub(super) fn build(config: &GcpConfig, request: &InstanceRequest) -> Result<Ins
     })
 }
 
+/// The boot disk, which is deleted with its instance.
+fn boot_disk(zone: &str, image: &str, disk: &Disk) -> AttachedDisk {
+    let disk_type = disk
+        .type_
+        .as_ref()
+        .map(|name| complete_path(name, &format!("zones/{zone}/diskTypes")));
+    let parameters = AttachedDiskInitializeParams::new()
+        .set_source_image(complete_path(image, "global/images"))
+        .set_or_clear_disk_type(disk_type)
+        .set_disk_size_gb(i64::from(disk.size_gigabytes));
+    AttachedDisk::new()
+        .set_boot(true)
+        .set_auto_delete(true)
+        .set_initialize_params(parameters)
+}
+
+/// A network interface with an external IPv4 address.
+fn network_interface(zone: &str, network: &str, subnetwork: Option<&str>) -> NetworkInterface {
+    let external_address = AccessConfig::new()
+        .set_type(AccessType::OneToOneNat)
+        .set_name("External NAT");
+    let interface = NetworkInterface::new()
+        .set_network(complete_path(network, "global/networks"))
+        .set_access_configs([external_address]);
+    let Some(subnetwork) = subnetwork else {
+        return interface;
+    };
+    // The zone `europe-west1-b` is in the region `europe-west1`.
+    let region = zone.rsplit_once('-').map_or(zone, |(region, _)| region);
+    let folder = format!("regions/{region}/subnetworks");
+    interface.set_subnetwork(complete_path(subnetwork, &folder))
+}
+
+fn spot_scheduling() -> Scheduling {
+    Scheduling::new()
+        .set_provisioning_model(ProvisioningModel::Spot)
+        // A preempted instance is stopped and not deleted, so that we can tell a preemption
+        // from a deletion by somebody else.
+        .set_instance_termination_action(InstanceTerminationAction::Stop)
+        .set_on_host_maintenance(OnHostMaintenance::Terminate)
+        .set_automatic_restart(false)
+}
+
 /// Warns if nothing on the image reads the cloud-init. It is no error, because a startup script of the project may
 /// install the proxy.
 pub(super) fn image_warning(config: &GcpConfig, request: &InstanceRequest) -> Option<String> {
@@ -144,27 +160,28 @@ pub(super) fn image_warning(config: &GcpConfig, request: &InstanceRequest) -> Op
         Some(image) => ("placement.image", image),
         None => ("gcp.image in the providers file", &config.image),
     };
-    (request.cloud_init.is_some() && image.contains("projects/debian-cloud/")).then(|| {
-        format!(
+    let is_debian = image.contains("projects/debian-cloud/");
+    if request.cloud_init.is_some() && is_debian {
+        return Some(format!(
             "the image {image} has no cloud-init, so cloudInit will not run: set {field} to {DEFAULT_IMAGE}"
-        )
-    })
+        ));
+    }
+    None
 }
 
-/// Returns `text` if it is the path of a resource already. If it is a bare name, returns the path
-/// that `complete` builds.
-fn complete_path(text: &str, complete: impl FnOnce() -> String) -> String {
-    if text.contains('/') {
-        text.to_owned()
+/// Returns the path of a resource. A bare name is put into `folder`, and a path stays as it is.
+fn complete_path(name_or_path: &str, folder: &str) -> String {
+    if name_or_path.contains('/') {
+        name_or_path.to_owned()
     } else {
-        complete()
+        format!("{folder}/{name_or_path}")
     }
 }
 
 impl InsertRequest {
     /// The request id. Identical requests have the same, so that Compute Engine recognises a
     /// repetition. `after_operation` is the finished operation of an earlier, identical request, or
-    /// empty. The id is a UUID of version 8 (RFC 9562) with bits of a SHA-256.
+    /// empty.
     pub(super) fn request_id(&self, after_operation: &str) -> Result<String, Error> {
         let Self {
             zone,
@@ -175,36 +192,42 @@ impl InsertRequest {
         // The labels are hashed separately and sorted, because the library keeps them in random
         // order.
         let without_labels = instance.clone().set_labels::<_, String, String>([]);
-        let rest = serde_json::to_string(&without_labels);
-        let (Ok(rest), Ok(labels)) = (rest, serde_json::to_string(labels)) else {
+        let (Ok(instance_json), Ok(labels_json)) = (
+            serde_json::to_string(&without_labels),
+            serde_json::to_string(labels),
+        ) else {
             return Err(Error::new(
                 ErrorClass::Invalid,
                 "the request cannot be encoded",
             ));
         };
         let mut hash = Sha256::new();
-        for part in [project, zone, &rest, &labels, after_operation] {
+        for part in [project, zone, &instance_json, &labels_json, after_operation] {
             hash.update(part);
             hash.update([0]);
         }
-        let digest = hash.finalize();
-        let mut bytes = [0_u8; 16];
-        for (to, from) in bytes.iter_mut().zip(digest) {
-            *to = from;
-        }
-        // These bits mark the version and the variant of the UUID.
-        bytes[6] = (bytes[6] & 0x0f) | 0x80;
-        bytes[8] = (bytes[8] & 0x3f) | 0x80;
-        let text = HEXLOWER.encode(&bytes);
-        let groups = [
-            &text[..8],
-            &text[8..12],
-            &text[12..16],
-            &text[16..20],
-            &text[20..],
-        ];
-        Ok(groups.join("-"))
+        Ok(format_as_uuid(&hash.finalize()))
     }
+}
+
+/// Writes the first 16 bytes of a digest as a UUID of version 8 (RFC 9562).
+fn format_as_uuid(digest: &[u8]) -> String {
+    let mut bytes = [0_u8; 16];
+    for (to, from) in bytes.iter_mut().zip(digest) {
+        *to = *from;
+    }
+    // These bits mark the version and the variant of the UUID.
+    bytes[6] = (bytes[6] & 0x0f) | 0x80;
+    bytes[8] = (bytes[8] & 0x3f) | 0x80;
+    let text = HEXLOWER.encode(&bytes);
+    let groups = [
+        &text[..8],
+        &text[8..12],
+        &text[12..16],
+        &text[16..20],
+        &text[20..],
+    ];
+    groups.join("-")
 }
 
 #[cfg(test)]

@@ -114,14 +114,19 @@ impl Server {
             public_net,
         } = self;
         let state = state(&status);
+        // A server has its address before it boots, but only a running one can be used.
+        let ip = if state == InstanceState::Running {
+            address(public_net)
+        } else {
+            None
+        };
         Instance {
             id: format!("{PREFIX}{location}/{id}"),
             name,
             tags: labels,
             created,
             state,
-            // Servers have their address before they boot.
-            ip: address(public_net).filter(|_| state == InstanceState::Running),
+            ip,
             port: None,
             zone: location,
         }
