@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, net::SocketAddr, sync::Arc, time::Duration};
 
 use axum::{Router, body::Body};
 use bytes::Bytes;
-use http::{Method, Request, StatusCode, header};
+use http::{Method, Request, Response, StatusCode, header};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper_util::{
     client::legacy::{self, connect::HttpConnector},
@@ -28,6 +28,7 @@ use crate::{
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The most bytes that the body of an answer may have.
 const MAX_ANSWER: usize = 64 * 1024 * 1024;
+const NO_BODY: Option<&()> = None;
 
 /// Why a call has failed. After [`Error::Send`], [`Error::Timeout`] and [`Error::Answer`], the
 /// cloud may still have carried it out.
@@ -147,7 +148,7 @@ impl Client {
     /// Starts the deletion. `key` is the ID or the name.
     pub async fn delete(&self, zone: &str, key: &str) -> Result<Deleting, Error> {
         let path = format!("/v1/zones/{zone}/instances/{key}");
-        self.send(Method::DELETE, &path, None::<&()>).await
+        self.send(Method::DELETE, &path, NO_BODY).await
     }
 
     /// Lists the selected instances, the oldest first.
@@ -206,8 +207,7 @@ impl Client {
     }
 
     pub async fn clear_faults(&self) -> Result<(), Error> {
-        self.send(Method::DELETE, "/admin/faults", None::<&()>)
-            .await
+        self.send(Method::DELETE, "/admin/faults", NO_BODY).await
     }
 
     pub async fn set_settings(&self, settings: &Settings) -> Result<(), Error> {
@@ -218,7 +218,7 @@ impl Client {
     /// Stops an instance, as clouds do with spot instances.
     pub async fn preempt(&self, zone: &str, key: &str) -> Result<Instance, Error> {
         let path = format!("/admin/zones/{zone}/instances/{key}/preempt");
-        self.send(Method::POST, &path, None::<&()>).await
+        self.send(Method::POST, &path, NO_BODY).await
     }
 
     /// Changes how an instance's proxy behaves. Closes all connections through it.
@@ -233,7 +233,7 @@ impl Client {
     }
 
     async fn read<T: DeserializeOwned>(&self, path: &str) -> Result<T, Error> {
-        self.send(Method::GET, path, None::<&()>).await
+        self.send(Method::GET, path, NO_BODY).await
     }
 
     /// Makes one call with JSON in both directions. Any status but 200 becomes [`Error::Refused`].
@@ -244,66 +244,84 @@ impl Client {
         body: Option<&(impl Serialize + Sync)>,
     ) -> Result<T, Error> {
         let what = format!("{method} {path}");
-        let unreadable = |source: Box<dyn std::error::Error + Send + Sync>| Error::Answer {
-            what: what.clone(),
-            source,
-        };
-        let body = body
+        let json = body
             .map(serde_json::to_vec)
             .transpose()
-            .map_err(|e| unreadable(e.into()))?;
+            .map_err(|error| unreadable(&what, error))?;
         let request = Request::builder()
             .method(method)
             .uri(format!("{}{path}", self.base))
             .header(header::CONTENT_TYPE, "application/json")
-            .body(Full::from(body.unwrap_or_default()))
+            .body(Full::from(json.unwrap_or_default()))
             .map_err(|source| Error::Request {
                 what: what.clone(),
                 source,
             })?;
-        let exchange = async {
-            let answer = match &self.transport {
-                Transport::Http(http) => {
-                    let answer = http.request(request).await.map_err(|source| Error::Send {
-                        base: self.base.clone(),
-                        source,
-                    })?;
-                    answer.map(Body::new)
-                },
-                Transport::InProcess(api) => {
-                    let answer = server::respond(api.clone(), request.map(Body::new)).await;
-                    answer.map_err(|lost| unreadable(lost.into()))?
-                },
-            };
-            let (head, body) = answer.into_parts();
-            let body = Limited::new(body, MAX_ANSWER)
-                .collect()
-                .await
-                .map_err(unreadable)?;
-            Ok((head, body.to_bytes()))
-        };
-        let (head, body) = tokio::time::timeout(self.timeout, exchange)
-            .await
-            .map_err(|_| Error::Timeout {
+        let Ok(exchanged) = tokio::time::timeout(self.timeout, self.exchange(&what, request)).await
+        else {
+            return Err(Error::Timeout {
                 base: self.base.clone(),
                 after: self.timeout,
-            })??;
-        if head.status == StatusCode::OK {
-            return serde_json::from_slice(&body).map_err(|e| unreadable(e.into()));
-        }
-        let ErrorAnswer { error } =
-            serde_json::from_slice(&body).map_err(|e| unreadable(e.into()))?;
-        let retry_after = head
-            .headers
-            .get(header::RETRY_AFTER)
-            .and_then(|value| value.to_str().ok()?.parse().ok())
-            .map(Duration::from_secs);
-        Err(Error::Refused {
-            status: head.status.as_u16(),
-            code: error.code,
-            message: error.message,
-            retry_after,
-        })
+            });
+        };
+        parse_answer(&what, &exchanged?)
+    }
+
+    /// Sends a request, and reads its whole answer. `what` names the call in errors.
+    async fn exchange(
+        &self,
+        what: &str,
+        request: Request<Full<Bytes>>,
+    ) -> Result<Response<Bytes>, Error> {
+        let answer = match &self.transport {
+            Transport::Http(http) => {
+                let answer = http.request(request).await.map_err(|source| Error::Send {
+                    base: self.base.clone(),
+                    source,
+                })?;
+                answer.map(Body::new)
+            },
+            Transport::InProcess(api) => {
+                let answer = server::respond(api.clone(), request.map(Body::new)).await;
+                answer.map_err(|lost| unreadable(what, lost))?
+            },
+        };
+        let (head, body) = answer.into_parts();
+        let collected = Limited::new(body, MAX_ANSWER)
+            .collect()
+            .await
+            .map_err(|source| Error::Answer {
+                what: what.to_owned(),
+                source,
+            })?;
+        Ok(Response::from_parts(head, collected.to_bytes()))
+    }
+}
+
+/// Parses the value in an answer with the status 200, or else the cloud's refusal.
+fn parse_answer<T: DeserializeOwned>(what: &str, answer: &Response<Bytes>) -> Result<T, Error> {
+    if answer.status() == StatusCode::OK {
+        return serde_json::from_slice(answer.body()).map_err(|error| unreadable(what, error));
+    }
+    let ErrorAnswer { error } =
+        serde_json::from_slice(answer.body()).map_err(|error| unreadable(what, error))?;
+    let retry_after = answer
+        .headers()
+        .get(header::RETRY_AFTER)
+        .and_then(|value| value.to_str().ok()?.parse().ok())
+        .map(Duration::from_secs);
+    Err(Error::Refused {
+        status: answer.status().as_u16(),
+        code: error.code,
+        message: error.message,
+        retry_after,
+    })
+}
+
+fn unreadable(what: &str, source: impl std::error::Error + Send + Sync + 'static) -> Error {
+    Error::Answer {
+        what: what.to_owned(),
+        source: Box::new(source),
     }
 }
 

@@ -29,7 +29,7 @@ use crate::{
     },
     proxy::{self, Gate, Proxy},
     records::{Call, CreatedInstance},
-    state::{Settings, State, contains, refusal},
+    state::{State, contains, refusal},
 };
 
 /// The time until the next attempt if the port of a proxy is in use.
@@ -152,25 +152,16 @@ impl Cloud {
             faults,
         } = config;
         let disk = directory.as_deref().map(Disk::open).transpose()?;
-        let stored = disk.as_ref().map(Disk::read).transpose()?.flatten();
-        let mut state = stored.unwrap_or_else(|| {
-            let seed = directory.map_or_else(
-                || rand::random::<[u8; 16]>().to_vec(),
-                |path| path.into_os_string().into_encoded_bytes(),
-            );
-            State::new(first_address.unwrap_or_else(|| addresses::first_address(&seed)))
-        });
-        let Settings {
-            provision_delay_milliseconds,
-            delete_delay_milliseconds,
-        } = &mut state.settings;
-        for (setting, delay) in [
-            (provision_delay_milliseconds, provision_delay),
-            (delete_delay_milliseconds, delete_delay),
-        ] {
-            if let Some(delay) = delay {
-                *setting = u64::try_from(delay.as_millis()).unwrap_or(u64::MAX);
-            }
+        let stored = match &disk {
+            Some(disk) => disk.read()?,
+            None => None,
+        };
+        let mut state = stored.unwrap_or_else(|| new_state(first_address, directory));
+        if let Some(delay) = provision_delay {
+            state.settings.provision_delay_milliseconds = milliseconds(delay);
+        }
+        if let Some(delay) = delete_delay {
+            state.settings.delete_delay_milliseconds = milliseconds(delay);
         }
         state.faults.extend(faults);
         Ok(Arc::new_cyclic(|this| Self {
@@ -180,6 +171,7 @@ impl Cloud {
             shared_address,
             connect_to: connect_to.into(),
             close_tunnels_after: close_tunnels_after.unwrap_or(CLOSE_TUNNELS_AFTER),
+            // The versions differ, so that the first call writes the state.
             inner: Mutex::new(VersionedState { state, version: 1 }),
             durable: disk.map(|disk| Arc::new(AsyncMutex::new(StoredState { disk, version: 0 }))),
             proxies: AsyncMutex::default(),
@@ -192,28 +184,34 @@ impl Cloud {
     pub async fn run(&self, stop: CancellationToken) {
         loop {
             let all_listen = self.update_proxies().await;
-            let now = self.clock.now();
-            let next_change = self.inner.lock().state.instances.next_proxy_change();
-            let until_next_change = next_change
-                .map(|time| Duration::try_from(now.duration_until(time)).unwrap_or_default());
-            let until_retry = (!all_listen).then_some(RETRY_BIND);
-            let sleep = until_next_change.into_iter().chain(until_retry).min();
-            let clock = &self.clock;
+            let until_retry = if all_listen { None } else { Some(RETRY_BIND) };
+            let until_change = self.time_to_next_proxy_change();
+            let earliest = [until_change, until_retry].into_iter().flatten().min();
             tokio::select! {
                 () = stop.cancelled() => break,
                 () = self.changed.notified() => {},
-                () = async {
-                    match sleep {
-                        Some(duration) => clock.sleep(duration).await,
-                        None => std::future::pending().await,
-                    }
-                } => {},
+                () = self.sleep_or_hang(earliest) => {},
             }
         }
         let mut proxies = self.proxies.lock().await;
         for (id, proxy) in std::mem::take(&mut proxies.running) {
             proxies.to_update.insert(id);
             proxy.stop().await;
+        }
+    }
+
+    /// The time until a proxy may have to start or stop, or `None` if nothing is planned.
+    fn time_to_next_proxy_change(&self) -> Option<Duration> {
+        let now = self.clock.now();
+        let change_at = self.inner.lock().state.instances.next_proxy_change()?;
+        Some(Duration::try_from(now.duration_until(change_at)).unwrap_or_default())
+    }
+
+    /// Sleeps for this time. With `None`, it never returns.
+    async fn sleep_or_hang(&self, duration: Option<Duration>) {
+        match duration {
+            Some(duration) => self.clock.sleep(duration).await,
+            None => std::future::pending().await,
         }
     }
 
@@ -372,9 +370,11 @@ impl Cloud {
             let VersionedState { state, version } = &mut *inner;
             let has_removed_instances = state.remove_deleted(now);
             let fault = state.take_fault(op, zone);
+            // A fault uses up a count of its rule, and a call with a target is recorded.
             let has_changed = has_removed_instances || fault.is_some() || target.is_some();
             let result = match &fault {
                 Some(Fault::Fail { with }) => Err(refusal(with.code())),
+                // Only the record of the call shows this error, because the client gets no answer.
                 Some(Fault::Hang) => Err(refusal(ErrorCode::BackendError)),
                 other => decide(state, now, other.as_ref()),
             };
@@ -432,6 +432,7 @@ impl Cloud {
     /// one write.
     async fn write(&self, needed_version: u64) -> Result<(), disk::Error> {
         let Some(durable) = self.durable.clone() else {
+            // Nothing is written, so the changes are dropped before they pile up.
             self.inner.lock().state.take_changes();
             return Ok(());
         };
@@ -462,21 +463,7 @@ impl Cloud {
     async fn update_proxies(&self) -> bool {
         let mut proxies = self.proxies.lock().await;
         let Proxies { running, to_update } = &mut *proxies;
-        // The settings that the proxy of each of these instances should have, or `None` if it
-        // should not run.
-        let wanted: Vec<(u64, Option<proxy::Spec>)> = {
-            let now = self.clock.now();
-            let instances = &mut self.inner.lock().state.instances;
-            to_update.extend(std::iter::from_fn(|| instances.take_proxy_change(now)));
-            let spec = |id| {
-                let record = instances.get(id)?;
-                let listens = self.has_sockets
-                    && record.state(now) == Some(InstanceState::Running)
-                    && record.behaviour != Behaviour::Dead;
-                listens.then(|| proxy::Spec::of(record, &self.connect_to))
-            };
-            to_update.iter().map(|id| (*id, spec(*id))).collect()
-        };
+        let wanted = self.take_wanted_specs(to_update);
         // All stops come before the starts, because a new proxy may need the port of an old one.
         for (id, spec) in &wanted {
             if running.get(id).map(Proxy::spec) == spec.as_ref() {
@@ -487,28 +474,70 @@ impl Cloud {
             }
         }
         for (id, spec) in wanted {
-            if let Some(spec) = spec.filter(|_| !running.contains_key(&id)) {
-                let address = spec.listen;
-                let gate = spec.lease_key.as_ref().map(|key| Gate {
-                    key: Key::new(key),
-                    cloud: Weak::clone(&self.this),
-                    instance: id,
-                    clock: Arc::clone(&self.clock),
-                    close_tunnels_after: self.close_tunnels_after,
-                    list_changed: Notify::new(),
-                });
-                match Proxy::start(spec, gate.map(Arc::new)) {
-                    Ok(proxy) => {
-                        running.insert(id, proxy);
-                    },
-                    Err(error) => {
-                        tracing::warn!(%address, %error, "cannot listen; trying again");
-                        continue;
-                    },
-                }
+            if let Some(spec) = spec
+                && !running.contains_key(&id)
+            {
+                let Some(proxy) = self.start_proxy(id, spec) else {
+                    // The instance stays in `to_update`, so it is tried again.
+                    continue;
+                };
+                running.insert(id, proxy);
             }
             to_update.remove(&id);
         }
         to_update.is_empty()
     }
+
+    /// Adds the instances whose change is due to `to_update`. Returns each instance of that set with
+    /// the settings that its proxy should have, or with `None` if the proxy should not run.
+    fn take_wanted_specs(&self, to_update: &mut BTreeSet<u64>) -> Vec<(u64, Option<proxy::Spec>)> {
+        let now = self.clock.now();
+        let mut inner = self.inner.lock();
+        let instances = &mut inner.state.instances;
+        while let Some(id) = instances.take_proxy_change(now) {
+            to_update.insert(id);
+        }
+        let wanted_spec = |id: u64| {
+            let record = instances.get(id)?;
+            let listens = self.has_sockets
+                && record.state(now) == Some(InstanceState::Running)
+                && record.behaviour != Behaviour::Dead;
+            listens.then(|| proxy::Spec::of(record, &self.connect_to))
+        };
+        to_update.iter().map(|&id| (id, wanted_spec(id))).collect()
+    }
+
+    /// Starts the proxy of an instance. If it cannot listen, logs that and returns `None`.
+    fn start_proxy(&self, instance: u64, spec: proxy::Spec) -> Option<Proxy> {
+        let address = spec.listen;
+        let gate = spec.lease_key.as_ref().map(|key| Gate {
+            key: Key::new(key),
+            cloud: Weak::clone(&self.this),
+            instance,
+            clock: Arc::clone(&self.clock),
+            close_tunnels_after: self.close_tunnels_after,
+            list_changed: Notify::new(),
+        });
+        match Proxy::start(spec, gate.map(Arc::new)) {
+            Ok(proxy) => Some(proxy),
+            Err(error) => {
+                tracing::warn!(%address, %error, "cannot listen; trying again");
+                None
+            },
+        }
+    }
+}
+
+/// The state of a new cloud. By default, its first address is derived from its directory, or else is
+/// random.
+fn new_state(first_address: Option<Ipv4Addr>, directory: Option<PathBuf>) -> State {
+    let seed = match directory {
+        Some(path) => path.into_os_string().into_encoded_bytes(),
+        None => rand::random::<[u8; 16]>().to_vec(),
+    };
+    State::new(first_address.unwrap_or_else(|| addresses::first_address(&seed)))
+}
+
+fn milliseconds(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }

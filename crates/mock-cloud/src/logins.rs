@@ -170,7 +170,7 @@ impl List {
     }
 }
 
-/// Says whether a login claims to be that of a probe. It cannot be checked before the host is bindings.
+/// Says whether a login claims to be that of a probe. It cannot be checked before the host is known.
 pub(crate) fn names_a_probe(login: &ProxyAuth) -> bool {
     login.username.split('.').next() == Some(PROBE)
 }

@@ -239,7 +239,7 @@ impl State {
     }
 
     /// Applies a change, and notes it for the next write.
-    fn change(&mut self, change: Change) {
+    fn apply_and_note(&mut self, change: Change) {
         self.changes.push(change.clone());
         self.apply(change);
     }
@@ -248,7 +248,7 @@ impl State {
     pub(crate) fn remove_deleted(&mut self, now: Timestamp) -> bool {
         let before = self.changes.len();
         while let Some((at, id)) = self.instances.first_deleted(now) {
-            self.change(Change::Deleted { id, at });
+            self.apply_and_note(Change::Deleted { id, at });
         }
         self.changes.len() != before
     }
@@ -328,7 +328,7 @@ impl State {
         let failed = error.is_some();
         let operation = self.add_operation(OperationKind::Insert, &record, running_at, error);
         if !failed {
-            self.change(Change::Created(CreatedInstance {
+            self.apply_and_note(Change::Created(CreatedInstance {
                 id: instance.id.clone(),
                 name: instance.name.clone(),
                 zone: instance.zone.clone(),
@@ -336,7 +336,7 @@ impl State {
                 created_at: now,
                 deleted_at: None,
             }));
-            self.change(Change::Instance(record));
+            self.apply_and_note(Change::Instance(record));
         }
         Ok((instance, operation))
     }
@@ -352,14 +352,14 @@ impl State {
     ) -> Result<SocketAddrV4, ErrorBody> {
         let with_port = |ip| SocketAddrV4::new(ip, port);
         let fits = |ip| !self.instances.uses_address(ip) && is_free(with_port(ip));
-        let found = match (fault, shared_address) {
-            (Some(Fault::GiveAddress { ip }), _) => Some(*ip).filter(|ip| fits(*ip)).map(with_port),
-            (_, Some(shared)) => (port..=u16::MAX)
-                .map(|port| SocketAddrV4::new(shared, port))
-                .find(|socket| {
-                    !self.instances.uses_port(shared, socket.port()) && is_free(*socket)
-                }),
-            (_, None) => self.addresses.next(fits).map(with_port),
+        let found = if let Some(Fault::GiveAddress { ip }) = fault {
+            fits(*ip).then_some(with_port(*ip))
+        } else if let Some(shared) = shared_address {
+            (port..=u16::MAX)
+                .map(|candidate| SocketAddrV4::new(shared, candidate))
+                .find(|socket| !self.instances.uses_port(shared, socket.port()) && is_free(*socket))
+        } else {
+            self.addresses.next(fits).map(with_port)
         };
         found.ok_or_else(|| ErrorBody {
             code: ErrorCode::ZoneResourcesExhausted,
@@ -414,7 +414,7 @@ impl State {
         record.stop = Some(Stop::Delete(gone_at));
         let operation = self.add_operation(OperationKind::Delete, &record, gone_at, None);
         let instance = record.view(InstanceState::Stopping);
-        self.change(Change::Instance(record));
+        self.apply_and_note(Change::Instance(record));
         Ok((instance, operation))
     }
 
@@ -430,7 +430,7 @@ impl State {
         record.stop.get_or_insert(Stop::Preempt(at));
         let state = record.state(now).unwrap_or(InstanceState::Stopping);
         let instance = record.view(state);
-        self.change(Change::Instance(record));
+        self.apply_and_note(Change::Instance(record));
         Ok(instance)
     }
 
@@ -443,7 +443,7 @@ impl State {
     ) -> Result<(), ErrorBody> {
         let mut record = self.find(now, zone, key)?.clone();
         record.behaviour = behaviour;
-        self.change(Change::Instance(record));
+        self.apply_and_note(Change::Instance(record));
         Ok(())
     }
 
@@ -459,16 +459,16 @@ impl State {
         if let Some(list) = list.replacing(old) {
             let mut record = record.clone();
             record.list = Some(Box::new(list));
-            self.change(Change::Instance(record));
+            self.apply_and_note(Change::Instance(record));
         }
         Ok(serial)
     }
 
     pub(crate) fn get_operation(&self, now: Timestamp, id: &str) -> Result<Operation, ErrorBody> {
-        let position = |id: u64| self.operations.binary_search_by_key(&id, |o| o.id).ok();
-        let index = id.parse().ok().and_then(position);
-        let record = index
-            .and_then(|index| self.operations.get(index))
+        let record = id
+            .parse::<u64>()
+            .ok()
+            .and_then(|number| self.find_operation(number))
             .ok_or_else(|| ErrorBody {
                 code: ErrorCode::NotFound,
                 message: format!("no operation {id:?}"),
@@ -486,7 +486,7 @@ impl State {
     }
 
     pub(crate) fn record(&mut self, call: Call) {
-        self.change(Change::Call(call));
+        self.apply_and_note(Change::Call(call));
     }
 
     fn find(&self, now: Timestamp, zone: &str, key: &str) -> Result<&Record, ErrorBody> {
@@ -494,6 +494,15 @@ impl State {
             .find(zone, key)
             .filter(|record| record.state(now).is_some())
             .ok_or_else(|| not_found(zone, key))
+    }
+
+    fn find_operation(&self, id: u64) -> Option<&OperationRecord> {
+        // The operations are in the order of their IDs.
+        let index = self
+            .operations
+            .binary_search_by_key(&id, |operation| operation.id)
+            .ok()?;
+        self.operations.get(index)
     }
 
     /// Adds an operation on an instance, and returns its ID.
@@ -505,7 +514,7 @@ impl State {
         error: Option<ErrorBody>,
     ) -> u64 {
         let id = self.take_id();
-        self.change(Change::Operation(OperationRecord {
+        self.apply_and_note(Change::Operation(OperationRecord {
             id,
             kind,
             zone: record.zone.clone(),
