@@ -10,7 +10,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE};
 use regex::Regex;
 use serde::Deserialize;
-use serde_json::Value;
+use serde_json::{Map, Value};
 
 /// The part of an API that a fake implements.
 #[derive(Debug, Deserialize)]
@@ -115,15 +115,29 @@ impl Api {
         path: &str,
         query: &[(String, String)],
     ) -> Result<Call<'a>, RouteError> {
-        let method_path = path
-            .strip_prefix('/')
-            .and_then(|path| path.strip_prefix(&self.service_path))
+        let mut call = self
+            .find_method(verb, path)
             .ok_or(RouteError::NoSuchMethod)?;
-        let mut calls = self.methods.iter().filter_map(|method| {
-            let parameters = match_path(&method.path, method_path)?;
-            (method.http_method == verb).then_some(Call { method, parameters })
-        });
-        let mut call = calls.next().ok_or(RouteError::NoSuchMethod)?;
+        self.add_query(&mut call, query)?;
+        check_parameters(&call)?;
+        Ok(call)
+    }
+
+    /// Returns the call for this verb and path, with only the parameters in the path.
+    fn find_method(&self, verb: &str, path: &str) -> Option<Call<'_>> {
+        let method_path = path.strip_prefix('/')?.strip_prefix(&self.service_path)?;
+        for method in &self.methods {
+            if method.http_method == verb
+                && let Some(parameters) = match_path(&method.path, method_path)
+            {
+                return Some(Call { method, parameters });
+            }
+        }
+        None
+    }
+
+    /// Adds the parameters of a query to a call. Its method must declare each, and each may come once.
+    fn add_query(&self, call: &mut Call<'_>, query: &[(String, String)]) -> Result<(), RouteError> {
         for (name, value) in query {
             if self.system_parameters.contains(name) {
                 continue;
@@ -139,21 +153,7 @@ impl Api {
                 return Err(RouteError::Wrong(format!("{name} is given twice")));
             }
         }
-        for (name, parameter) in &call.method.parameters {
-            match call.parameters.get(name) {
-                Some(value) => parameter
-                    .constraints
-                    .check(value)
-                    .map_err(|what| RouteError::Wrong(format!("parameter {name}: {what}")))?,
-                None if parameter.required => {
-                    return Err(RouteError::Wrong(format!(
-                        "Required parameter: {name} not specified"
-                    )));
-                },
-                None => {},
-            }
-        }
-        Ok(call)
+        Ok(())
     }
 
     pub fn check_request(&self, method: &Method, body: Option<&Value>) -> Result<(), String> {
@@ -165,8 +165,10 @@ impl Api {
                 self.check_named(name, body, "")?;
                 let schema = self.schemas.get(name);
                 let properties = schema.into_iter().flat_map(|schema| &schema.properties);
-                for (property, schema) in properties {
-                    if schema.required_by.contains(&method.id) && body.get(property).is_none() {
+                for (property, property_schema) in properties {
+                    if property_schema.required_by.contains(&method.id)
+                        && body.get(property).is_none()
+                    {
                         return Err(format!("Required field '{property}' not specified"));
                     }
                 }
@@ -198,7 +200,6 @@ impl Api {
         if let Some(name) = &schema.reference {
             return self.check_named(name, value, at);
         }
-        let wrong = |what: &str| Err(format!("Invalid value at '{at}': {what}, found {value}"));
         match (schema.type_.as_deref().unwrap_or("any"), value) {
             ("any", _) | ("boolean", Value::Bool(_)) | ("number", Value::Number(_)) => Ok(()),
             ("string", Value::String(text)) => {
@@ -217,43 +218,50 @@ impl Api {
             },
             ("integer", Value::Number(number)) if number.is_i64() || number.is_u64() => Ok(()),
             ("array", Value::Array(items)) => {
-                let Some(schema) = &schema.items else {
+                let Some(item_schema) = &schema.items else {
                     return Ok(());
                 };
                 items
                     .iter()
                     .enumerate()
-                    .try_for_each(|(n, item)| self.check(schema, item, &format!("{at}[{n}]")))
+                    .try_for_each(|(n, item)| self.check(item_schema, item, &format!("{at}[{n}]")))
             },
-            ("object", Value::Object(fields)) => {
-                let missing = schema
-                    .required
-                    .iter()
-                    .find(|name| !fields.contains_key(*name));
-                if let Some(name) = missing {
-                    return Err(format!("Required field '{name}' is missing at '{at}'"));
-                }
-                for (name, field) in fields {
-                    let field_path = if at.is_empty() {
-                        name.clone()
-                    } else {
-                        format!("{at}.{name}")
-                    };
-                    let declared = schema.properties.get(name);
-                    match declared.or(schema.additional_properties.as_deref()) {
-                        Some(schema) => self.check(schema, field, &field_path)?,
-                        None => {
-                            return Err(format!(
-                                "Invalid JSON payload received. Unknown name \"{name}\" at \
-                                 '{at}': Cannot find field."
-                            ));
-                        },
-                    }
-                }
-                Ok(())
-            },
-            (type_, _) => wrong(&format!("want {type_}")),
+            ("object", Value::Object(fields)) => self.check_object(schema, fields, at),
+            (type_, _) => Err(format!(
+                "Invalid value at '{at}': want {type_}, found {value}"
+            )),
         }
+    }
+
+    /// Checks that an object has all required fields and no unknown ones, and checks each field.
+    fn check_object(
+        &self,
+        schema: &Schema,
+        fields: &Map<String, Value>,
+        at: &str,
+    ) -> Result<(), String> {
+        let missing = schema
+            .required
+            .iter()
+            .find(|name| !fields.contains_key(*name));
+        if let Some(name) = missing {
+            return Err(format!("Required field '{name}' is missing at '{at}'"));
+        }
+        for (name, field) in fields {
+            let field_path = if at.is_empty() {
+                name.clone()
+            } else {
+                format!("{at}.{name}")
+            };
+            let declared = schema.properties.get(name);
+            let Some(field_schema) = declared.or(schema.additional_properties.as_deref()) else {
+                return Err(format!(
+                    "Invalid JSON payload received. Unknown name \"{name}\" at '{at}': Cannot find field."
+                ));
+            };
+            self.check(field_schema, field, &field_path)?;
+        }
+        Ok(())
     }
 }
 
@@ -295,16 +303,35 @@ impl Constraints {
                 ));
             }
         }
-        let parse_limit =
-            |limit: &Option<String>| limit.as_ref().and_then(|digits| digits.parse::<i64>().ok());
-        let is_below = |limit: i64| text.parse::<i64>().is_ok_and(|value| value < limit);
-        let is_above = |limit: i64| text.parse::<i64>().is_ok_and(|value| value > limit);
-        if parse_limit(minimum).is_some_and(is_below) || parse_limit(maximum).is_some_and(is_above)
+        let parse_limit = |limit: Option<&str>| limit?.parse::<i64>().ok();
+        let lowest = parse_limit(minimum.as_deref()).unwrap_or(i64::MIN);
+        let highest = parse_limit(maximum.as_deref()).unwrap_or(i64::MAX);
+        if let Ok(number) = text.parse::<i64>()
+            && !(lowest..=highest).contains(&number)
         {
             return Err(format!("{text:?} is out of range"));
         }
         Ok(())
     }
+}
+
+/// Checks that a call has all required parameters, and that their values are allowed.
+fn check_parameters(call: &Call<'_>) -> Result<(), RouteError> {
+    for (name, parameter) in &call.method.parameters {
+        match call.parameters.get(name) {
+            Some(value) => parameter
+                .constraints
+                .check(value)
+                .map_err(|what| RouteError::Wrong(format!("parameter {name}: {what}")))?,
+            None if parameter.required => {
+                return Err(RouteError::Wrong(format!(
+                    "Required parameter: {name} not specified"
+                )));
+            },
+            None => {},
+        }
+    }
+    Ok(())
 }
 
 /// Returns the parameters if the path matches the template.

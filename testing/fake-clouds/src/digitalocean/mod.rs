@@ -31,14 +31,22 @@ use serde_json::{Value, json};
 use self::answers::ApiError;
 use self::state::State;
 use crate::discovery::{Api, Call, RouteError};
-use crate::faults::{self, Fault, Op, Script};
+use crate::faults::{self, Fault, Op, OperationError, Script};
 use crate::journal::Journal;
 use crate::now::Now;
 use crate::proxies::Proxies;
 use crate::serve::{CallEnd, Fake, FakeResponse, Request};
 
-/// The status and the body of a successful response.
-type Success = (u16, Value);
+/// A successful response.
+struct Success {
+    status: u16,
+    body: Value,
+}
+
+const NO_CONTENT: Success = Success {
+    status: 204,
+    body: Value::Null,
+};
 
 #[derive(Debug)]
 pub struct DigitalOcean {
@@ -74,8 +82,8 @@ impl DigitalOcean {
         let verb = request.verb.as_str();
         let checked = match self.api.route(verb, &request.path, &request.query) {
             Ok(call) => {
-                let checked = self.api.check_request(call.method, request.body.as_ref());
-                checked.map(|()| call).map_err(ApiError::unprocessable)
+                let checked_body = self.api.check_request(call.method, request.body.as_ref());
+                checked_body.map(|()| call).map_err(ApiError::unprocessable)
             },
             Err(RouteError::NoSuchMethod) => Err(ApiError::not_found()),
             Err(RouteError::Wrong(what)) => Err(ApiError::new(400, "bad_request", what)),
@@ -101,7 +109,10 @@ impl DigitalOcean {
         };
         let mut state = self.state.lock();
         let droplet = state.droplet(numeric_parameter(call, "droplet_id"));
-        let region = text(droplet.map_or(body, |found| &found.request), "region").to_owned();
+        let region = match droplet {
+            Some(droplet) => droplet.region().to_owned(),
+            None => text(body, "region").to_owned(),
+        };
         state.setup.take_fault(op, &region)
     }
 
@@ -124,13 +135,19 @@ impl DigitalOcean {
                 let name = text(body, "name");
                 catalog::check_tag(name)?;
                 self.state.lock().tags.insert(name.to_owned());
-                Ok((201, json!({"tag": {"name": name}})))
+                Ok(Success {
+                    status: 201,
+                    body: json!({"tag": {"name": name}}),
+                })
             },
             "tags_delete" => {
                 self.state.lock().delete_tag(parameter(call, "tag_id"))?;
-                Ok((204, Value::Null))
+                Ok(NO_CONTENT)
             },
-            _ => self.read(call, now).map(|body| (200, body)),
+            _ => self.read(call, now).map(|found| Success {
+                status: 200,
+                body: found,
+            }),
         }
     }
 
@@ -152,7 +169,10 @@ impl DigitalOcean {
         let links = json!({"actions": [{"id": action, "rel": "create", "href": href}]});
         let tags = self.state.lock().tags_of(&droplet, now);
         let shown = answers::droplet(&droplet, "new", &tags);
-        Ok((202, json!({"droplet": shown, "links": links})))
+        Ok(Success {
+            status: 202,
+            body: json!({"droplet": shown, "links": links}),
+        })
     }
 
     async fn delete(&self, id: u64, now: Now) -> Result<Success, ApiError> {
@@ -161,7 +181,7 @@ impl DigitalOcean {
             let name = format!("droplet-{id}");
             proxies.stop(droplet.region(), &name).await;
         }
-        Ok((204, Value::Null))
+        Ok(NO_CONTENT)
     }
 
     fn read(&self, call: &Call<'_>, now: Now) -> Result<Value, ApiError> {
@@ -212,6 +232,7 @@ impl DigitalOcean {
             "images_get" => {
                 catalog::image(parameter(call, "image_id")).map(|image| json!({"image": image}))
             },
+            // The only other method reads an SSH key.
             _ => catalog::ssh_key(parameter(call, "ssh_key_identifier"))
                 .map(|key| json!({"ssh_key": key})),
         };
@@ -226,20 +247,26 @@ impl DigitalOcean {
         self.journal.record_call(&call.method.id);
         let body = request.body.clone().unwrap_or_default();
         let fault = self.take_fault(&call, &body);
-        let carry_out = async |failure: Option<_>| {
-            let (status, body) = match self.carry_out(&call, &body, failure.is_some()).await {
-                Ok(success) => success,
-                Err(refused) => return refused.into_answer(),
-            };
-            if status != 204
-                && let Err(what) = self.api.check_response(call.method, &body)
-            {
-                self.journal.record_violation(format!("response: {what}"));
-            }
-            FakeResponse::json(status, &body)
+        let carry_out = async |failure: Option<OperationError>| {
+            let result = self.carry_out(&call, &body, failure.is_some()).await;
+            self.answer(&call, result)
         };
         let refuse = |injected| ApiError::from(injected).into_answer();
         faults::run_with_fault(fault, &*self.clock, carry_out, refuse).await
+    }
+
+    /// Builds the response to a call, and records a violation if its body does not match the description.
+    fn answer(&self, call: &Call<'_>, result: Result<Success, ApiError>) -> FakeResponse {
+        let Success { status, body } = match result {
+            Ok(success) => success,
+            Err(refused) => return refused.into_answer(),
+        };
+        if status != 204
+            && let Err(what) = self.api.check_response(call.method, &body)
+        {
+            self.journal.record_violation(format!("response: {what}"));
+        }
+        FakeResponse::json(status, &body)
     }
 
     fn handle_test_request(&self, request: &Request) -> FakeResponse {

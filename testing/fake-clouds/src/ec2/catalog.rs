@@ -119,9 +119,11 @@ pub(super) fn select(
 pub(super) fn filter(mut all: Vec<Value>, request: &Value) -> Result<Vec<Value>, ApiError> {
     for filter in items(&request["Filter"]) {
         let name = text(&filter["Name"]);
-        let unknown = || ApiError::invalid(format!("The filter '{name}' is invalid"));
         // An unknown filter is refused even if there is nothing to filter.
-        properties(&Value::Null, name).ok_or_else(unknown)?;
+        let is_known = properties(&Value::Null, name).is_some();
+        if !is_known {
+            return Err(ApiError::invalid(format!("The filter '{name}' is invalid")));
+        }
         let patterns: Vec<_> = items(&filter["Value"])
             .iter()
             .map(|pattern| text(pattern).as_bytes())
@@ -150,16 +152,17 @@ fn properties<'a>(thing: &'a Value, filter: &str) -> Option<Vec<&'a str>> {
 
 /// Whether a value matches the pattern of a filter, in which `*` matches any characters, and `?` one or none.
 fn matches(pattern: &[u8], value: &[u8]) -> bool {
-    let value_tail = value.get(1..);
+    // Uses up one character of the value, and matches the others with this pattern.
+    let tail_matches = |tail_pattern: &[u8]| {
+        value
+            .get(1..)
+            .is_some_and(|tail| matches(tail_pattern, tail))
+    };
     match pattern {
         [] => value.is_empty(),
-        [b'*', rest @ ..] => {
-            matches(rest, value) || value_tail.is_some_and(|v| matches(pattern, v))
-        },
-        [b'?', rest @ ..] => matches(rest, value) || value_tail.is_some_and(|v| matches(rest, v)),
-        [first, rest @ ..] => {
-            value.first() == Some(first) && value_tail.is_some_and(|v| matches(rest, v))
-        },
+        [b'*', rest @ ..] => matches(rest, value) || tail_matches(pattern),
+        [b'?', rest @ ..] => matches(rest, value) || tail_matches(rest),
+        [literal, rest @ ..] => value.first() == Some(literal) && tail_matches(rest),
     }
 }
 
@@ -197,7 +200,7 @@ pub(super) fn check_launch(region: &str, request: &Value) -> Result<String, ApiE
     let zone = &request["Placement"]["AvailabilityZone"];
     let user_data = STANDARD.decode(text(&request["UserData"]));
     let has_credits = !request["CreditSpecification"].is_null();
-    let tags_spot_request = items(&request["TagSpecification"])
+    let has_tags_for_spot_request = items(&request["TagSpecification"])
         .iter()
         .any(|each| each["ResourceType"] == "spot-instances-request");
     for (is_wrong, message) in [
@@ -230,7 +233,7 @@ pub(super) fn check_launch(region: &str, request: &Value) -> Result<String, ApiE
             "the instance type has no credits",
         ),
         (
-            tags_spot_request && request["InstanceMarketOptions"].is_null(),
+            has_tags_for_spot_request && request["InstanceMarketOptions"].is_null(),
             "there is no spot request to tag",
         ),
     ] {

@@ -34,7 +34,7 @@ use serde_json::{Value, json};
 
 pub use self::catalog::{CLOSED_GROUP, FOREIGN_GROUP, GROUP, OPEN_GROUP, subnet};
 use self::catalog::{filter, select};
-use self::state::State;
+use self::state::{Instance, Launched, State};
 use self::wire::{items, text};
 use crate::faults::{self, InjectedError, Op, OperationError, Script};
 use crate::journal::Journal;
@@ -168,9 +168,11 @@ impl Ec2 {
     fn authenticate(&self, request: &Request) -> Option<String> {
         let scope =
             header(request, "authorization").strip_prefix("AWS4-HMAC-SHA256 Credential=")?;
-        let [key, _date, region, "ec2", _] = scope.split('/').collect::<Vec<_>>()[..] else {
+        let parts: Vec<_> = scope.split('/').collect();
+        let [key, _date, region, "ec2", _] = parts[..] else {
             return None;
         };
+        // The security token of temporary credentials is their number. The permanent key has none.
         let is_valid = match header(request, "x-amz-security-token").parse::<usize>() {
             Ok(number) => {
                 let expires = *self.state.lock().sessions.get(number)?;
@@ -191,9 +193,8 @@ impl Ec2 {
             ApiError::new(400, "UnknownParameter", what)
         };
         let mut parameters = wire::parse_form(&request.text).map_err(violated)?;
-        let mut take = |name| parameters.as_object_mut()?.shift_remove(name);
-        let action = text(&take("Action").unwrap_or_default()).to_owned();
-        let version = take("Version").unwrap_or_default();
+        let action = take_parameter(&mut parameters, "Action");
+        let version = take_parameter(&mut parameters, "Version");
         if version != "2016-11-15" || request.verb != Verb::POST {
             return Err(violated("it is no POST for the version 2016-11-15".into()));
         }
@@ -221,15 +222,7 @@ impl Ec2 {
         Ok(match call.action.as_str() {
             "RunInstances" => self.launch(call, failure).await?,
             "DescribeInstances" => self.describe(call)?,
-            "TerminateInstances" => {
-                let id = &request["InstanceId"][0];
-                let before = self.find_own(region, id)?;
-                self.end(text(id), "Client.UserInitiatedShutdown").await;
-                let after = self.find_own(region, id)?;
-                let before = &before["instanceState"];
-                let after = &after["instanceState"];
-                json!({"instancesSet": [{"instanceId": id, "previousState": before, "currentState": after}]})
-            },
+            "TerminateInstances" => self.terminate(region, &request["InstanceId"][0]).await?,
             "GetConsoleOutput" => {
                 let id = &request["InstanceId"];
                 self.find_own(region, id)?;
@@ -256,6 +249,7 @@ impl Ec2 {
                 let wanted = listed("SubnetId");
                 json!({"subnetSet": select(all, "subnetId", wanted, "InvalidSubnetID.NotFound")?})
             },
+            // The only other action of the model is `DescribeSecurityGroups`.
             _ => {
                 let all = catalog::groups();
                 let wanted = listed("GroupId");
@@ -286,35 +280,43 @@ impl Ec2 {
             let message = format!("There is not enough {instance_type} capacity in {zone}.");
             return Err(ApiError::new(500, "InsufficientInstanceCapacity", message));
         }
-        let (instance, is_new) =
-            self.state
-                .lock()
-                .launch((region, &zone), request, failure, now)?;
-        if let Some(proxies) = &self.proxies
-            && is_new
-            && instance.failure.is_none()
-        {
-            let mut labels = instance.tags();
-            labels.remove("Name");
-            self.set_address(&instance.id, None);
-            let delay = self.state.lock().setup.settings.take_time_to_listen();
-            let decoded = STANDARD
-                .decode(text(&request["UserData"]))
-                .unwrap_or_default();
-            let user_data = String::from_utf8_lossy(&decoded);
-            let address = proxies
-                .start(&zone, &instance.id, labels, &user_data, delay)
-                .await
-                .map_err(|what| ApiError::new(500, "InternalError", what))?;
-            self.set_address(&instance.id, Some(address));
+        let Launched { instance, is_new } = self
+            .state
+            .lock()
+            .launch(region, &zone, request, failure, now)?;
+        if is_new && instance.failure.is_none() {
+            self.start_proxy(&instance).await?;
         }
         let mut shown = instance.show(&self.state.lock().setup.settings, now);
         if is_new {
+            // The response shows a new instance as pending, even if it boots in no time.
             shown["instanceState"] = json!({"code": 0, "name": "pending"});
             shown["stateReason"] = json!({"code": "pending", "message": "pending"});
             shown["ipAddress"] = Value::Null;
         }
         Ok(json!({"instancesSet": [shown]}))
+    }
+
+    /// Starts a real proxy for a new instance, if the fake runs proxies. The instance gets its address.
+    async fn start_proxy(&self, instance: &Instance) -> Result<(), ApiError> {
+        let Some(proxies) = &self.proxies else {
+            return Ok(());
+        };
+        let mut labels = instance.tags();
+        labels.remove("Name");
+        // Reads must not show the invented address while the proxy starts.
+        self.set_address(&instance.id, None);
+        let delay = self.state.lock().setup.settings.take_time_to_listen();
+        let decoded = STANDARD
+            .decode(text(&instance.request["UserData"]))
+            .unwrap_or_default();
+        let user_data = String::from_utf8_lossy(&decoded);
+        let address = proxies
+            .start(&instance.zone, &instance.id, labels, &user_data, delay)
+            .await
+            .map_err(|what| ApiError::new(500, "InternalError", what))?;
+        self.set_address(&instance.id, Some(address));
+        Ok(())
     }
 
     fn set_address(&self, id: &str, address: Option<String>) {
@@ -323,14 +325,32 @@ impl Ec2 {
         }
     }
 
-    /// Begins to shut an instance down, and stops its proxy.
-    async fn end(&self, id: &str, reason: &str) {
-        // Only the first call for an instance gets its zone, so the proxy is stopped once.
-        let zone = self.state.lock().instance(id).and_then(|instance| {
-            let is_first = instance.end(reason, self.now());
-            is_first.then(|| instance.zone.clone())
-        });
-        if let Some((proxies, zone)) = self.proxies.as_ref().zip(zone) {
+    async fn terminate(&self, region: &str, id: &Value) -> Result<Value, ApiError> {
+        let before = self.find_own(region, id)?;
+        self.shut_down(text(id), "Client.UserInitiatedShutdown")
+            .await;
+        let after = self.find_own(region, id)?;
+        Ok(json!({"instancesSet": [{
+            "instanceId": id,
+            "previousState": before["instanceState"],
+            "currentState": after["instanceState"],
+        }]}))
+    }
+
+    /// Begins to shut an instance down, and stops its proxy. A repeated call does nothing.
+    async fn shut_down(&self, id: &str, reason: &str) {
+        let zone = {
+            let mut state = self.state.lock();
+            let Some(instance) = state.instance(id) else {
+                return;
+            };
+            let is_first_call = instance.begin_shutdown(reason, self.now());
+            if !is_first_call {
+                return;
+            }
+            instance.zone.clone()
+        };
+        if let Some(proxies) = &self.proxies {
             proxies.stop(&zone, id).await;
         }
     }
@@ -338,8 +358,10 @@ impl Ec2 {
     fn describe(&self, call: &Call) -> Result<Value, ApiError> {
         let request = &call.parameters;
         let ids = items(&request["InstanceId"]);
-        let size = text(&request["MaxResults"]).parse::<usize>().ok();
-        if size.is_some_and(|size| !ids.is_empty() || !(5..=1_000).contains(&size)) {
+        let max_results = text(&request["MaxResults"]).parse::<usize>().ok();
+        if let Some(count) = max_results
+            && !(ids.is_empty() && (5..=1_000).contains(&count))
+        {
             return Err(ApiError::invalid(
                 "MaxResults must be from 5 to 1000, and excludes instance IDs",
             ));
@@ -350,13 +372,14 @@ impl Ec2 {
         // `NextToken` is the ID of the last instance on the previous page.
         found.retain(|each| text(&each["instanceId"]) > text(&request["NextToken"]));
         let max_size = usize::try_from(state.setup.settings.page_size).unwrap_or(usize::MAX);
-        let size = size.map_or(usize::MAX, |size| size.min(max_size));
-        let has_more = found.len() > size;
-        found.truncate(size);
-        let next = found
-            .last()
-            .filter(|_| has_more)
-            .map(|last| &last["instanceId"]);
+        let page_size = max_results.map_or(usize::MAX, |count| count.min(max_size));
+        let has_more = found.len() > page_size;
+        found.truncate(page_size);
+        let next = if has_more {
+            found.last().map(|last| &last["instanceId"])
+        } else {
+            None
+        };
         let reservations: Vec<_> = found
             .iter()
             .map(|each| json!({"instancesSet": [each]}))
@@ -419,7 +442,7 @@ impl Ec2 {
                 self.state.lock().denied = denied.map_err(|error| error.to_string())?;
             },
             (&Verb::POST, "/fake/interrupt", Some(instance)) if is_spot(&instance.request) => {
-                self.end(id, "Server.SpotInstanceTermination").await;
+                self.shut_down(id, "Server.SpotInstanceTermination").await;
             },
             (&Verb::POST, "/fake/stop", Some(_)) => {
                 if let Some(instance) = self.state.lock().instance(id) {
@@ -434,7 +457,7 @@ impl Ec2 {
                 let started = state.instances.iter().filter(|each| each.failure.is_none());
                 return Ok(FakeResponse::json(
                     200,
-                    &started.map(state::Instance::record).collect(),
+                    &started.map(Instance::record).collect(),
                 ));
             },
             (_, _, _) => {
@@ -461,14 +484,7 @@ impl Fake for Ec2 {
             Err(error) => return CallEnd::Respond(error.answer()),
         };
         if call.parameters["DryRun"] == "true" {
-            let is_launch = call.action == "RunInstances";
-            let launch_error = if is_launch {
-                catalog::check_launch(&call.region, &call.parameters).err()
-            } else {
-                None
-            };
-            let allowed = || ApiError::new(412, "DryRunOperation", "Request would have succeeded.");
-            return CallEnd::Respond(launch_error.unwrap_or_else(allowed).answer());
+            return CallEnd::Respond(dry_run(&call).answer());
         }
         self.journal.record_call(&call.action);
         let (op, zone) = self.classify(&call);
@@ -481,6 +497,24 @@ impl Fake for Ec2 {
         };
         faults::run_with_fault(fault, &*self.clock, carry_out, refuse).await
     }
+}
+
+/// Answers a dry run. Even one that would succeed gets an error, with the code `DryRunOperation`.
+fn dry_run(call: &Call) -> ApiError {
+    if call.action == "RunInstances"
+        && let Err(error) = catalog::check_launch(&call.region, &call.parameters)
+    {
+        return error;
+    }
+    ApiError::new(412, "DryRunOperation", "Request would have succeeded.")
+}
+
+/// Removes a parameter from a form, and returns its text, which is empty if it is missing.
+fn take_parameter(form: &mut Value, name: &str) -> String {
+    let removed = form
+        .as_object_mut()
+        .and_then(|fields| fields.shift_remove(name));
+    text(&removed.unwrap_or_default()).to_owned()
 }
 
 fn header<'a>(request: &'a Request, name: &str) -> &'a str {

@@ -21,10 +21,24 @@ pub(super) struct Instance {
     pub(super) address: Option<String>,
     pub(super) is_stopped: bool,
     launched: Now,
-    /// When it began to shut down, and the code of the reason.
-    ended: Option<(Now, String)>,
+    shutdown: Option<Shutdown>,
     /// The error with which it is terminated before it runs, although its launch was accepted.
     pub(super) failure: Option<OperationError>,
+}
+
+/// When and why an instance began to shut down.
+#[derive(Clone, Debug)]
+struct Shutdown {
+    began: Now,
+    /// EC2's code, such as `Client.UserInitiatedShutdown`.
+    reason: String,
+}
+
+/// The result of a launch.
+pub(super) struct Launched {
+    pub(super) instance: Instance,
+    /// False if the request repeats an earlier one, whose instance this is.
+    pub(super) is_new: bool,
 }
 
 impl Instance {
@@ -40,8 +54,10 @@ impl Instance {
     /// Returns the code and the name of its state.
     pub(super) fn state(&self, settings: &Settings, now: Now) -> (u8, &'static str) {
         let is_booted = self.launched.elapsed + settings.boot() <= now.elapsed;
-        match &self.ended {
-            Some((at, _)) if now.elapsed < at.elapsed + settings.stop() => (32, "shutting-down"),
+        match &self.shutdown {
+            Some(shutdown) if now.elapsed < shutdown.began.elapsed + settings.stop() => {
+                (32, "shutting-down")
+            },
             Some(_) => (48, "terminated"),
             None if self.is_stopped => (80, "stopped"),
             None if !is_booted => (0, "pending"),
@@ -62,19 +78,31 @@ impl Instance {
     }
 
     /// Begins to shut down. Returns false if it has begun before.
-    pub(super) fn end(&mut self, reason: &str, now: Now) -> bool {
-        let is_first = self.ended.is_none();
-        self.ended.get_or_insert_with(|| (now, reason.into()));
-        is_first
+    pub(super) fn begin_shutdown(&mut self, reason: &str, now: Now) -> bool {
+        if self.shutdown.is_some() {
+            return false;
+        }
+        self.shutdown = Some(Shutdown {
+            began: now,
+            reason: reason.into(),
+        });
+        true
     }
 
     /// The instance as the API shows it.
     pub(super) fn show(&self, settings: &Settings, now: Now) -> Value {
         let (code, name) = self.state(settings, now);
-        let reason = match (&self.failure, &self.ended) {
-            (Some(failure), _) if name == "terminated" => Some((&*failure.code, &*failure.message)),
-            (_, Some((_, code))) => Some((&**code, &**code)),
-            (_, None) => None,
+        let reason = match (&self.failure, &self.shutdown) {
+            (Some(failure), _) if name == "terminated" => {
+                json!({"code": failure.code, "message": failure.message})
+            },
+            (_, Some(shutdown)) => json!({"code": shutdown.reason, "message": shutdown.reason}),
+            (_, None) => Value::Null,
+        };
+        let address = if name == "running" {
+            self.address.as_ref()
+        } else {
+            None
         };
         let tags: Vec<_> = self
             .tags()
@@ -85,12 +113,12 @@ impl Instance {
             "instanceId": self.id,
             "imageId": self.request["ImageId"],
             "instanceState": {"code": code, "name": name},
-            "stateReason": reason.map(|(code, message)| json!({"code": code, "message": message})),
+            "stateReason": reason,
             "instanceType": self.request["InstanceType"],
             "launchTime": format!("{:.3}", self.launched.wall),
             "placement": {"availabilityZone": self.zone},
             "privateIpAddress": "172.31.0.5",
-            "ipAddress": self.address.as_ref().filter(|_| name == "running"),
+            "ipAddress": address,
             "clientToken": self.request["ClientToken"],
             "tagSet": tags,
         })
@@ -99,9 +127,11 @@ impl Instance {
     /// The instance as `/fake/created` shows it.
     pub(super) fn record(&self) -> Value {
         let mut labels = self.tags();
+        let name = labels.remove("Name");
+        let deleted = self.shutdown.as_ref().map(|shutdown| shutdown.began.wall);
         json!({
-            "id": self.id, "name": labels.remove("Name"), "zone": self.zone, "labels": labels,
-            "created": self.launched.wall, "deleted": self.ended.as_ref().map(|(at, _)| at.wall),
+            "id": self.id, "name": name, "zone": self.zone, "labels": labels,
+            "created": self.launched.wall, "deleted": deleted,
             "request": self.request,
         })
     }
@@ -150,35 +180,31 @@ impl State {
         visible.map(|each| each.show(settings, now)).collect()
     }
 
-    /// Launches an instance, and returns it and whether it is new. A repeated request with the same client
+    /// Launches an instance. A repeated request with the same client
     /// token in the same zone gets the earlier instance.
     pub(super) fn launch(
         &mut self,
-        (region, zone): (&str, &str),
+        region: &str,
+        zone: &str,
         request: &Value,
         failure: Option<OperationError>,
         now: Now,
-    ) -> Result<(Instance, bool), ApiError> {
-        let settings = &mut self.setup.settings;
-        let token = &request["ClientToken"];
-        let has_token =
-            |each: &&Instance| each.zone == zone && each.request["ClientToken"] == *token;
-        if !token.is_null()
-            && let Some(earlier) = self.instances.iter().find(has_token)
-        {
-            let code = if earlier.request != *request {
-                "IdempotentParameterMismatch"
-            } else if earlier.is_terminated(settings, now) {
-                "IdempotentInstanceTerminated"
-            } else {
-                return Ok((earlier.clone(), false));
-            };
-            return Err(ApiError::new(
-                400,
-                code,
-                "The client token has been used before.",
-            ));
+    ) -> Result<Launched, ApiError> {
+        if let Some(earlier) = self.find_by_client_token(zone, &request["ClientToken"]) {
+            let token_error =
+                |code| ApiError::new(400, code, "The client token has been used before.");
+            if earlier.request != *request {
+                return Err(token_error("IdempotentParameterMismatch"));
+            }
+            if earlier.is_terminated(&self.setup.settings, now) {
+                return Err(token_error("IdempotentInstanceTerminated"));
+            }
+            return Ok(Launched {
+                instance: earlier.clone(),
+                is_new: false,
+            });
         }
+        let settings = &mut self.setup.settings;
         // The addresses of terminated instances can be used again.
         for instance in &mut self.instances {
             if instance.is_terminated(settings, now) {
@@ -202,11 +228,24 @@ impl State {
             address,
             is_stopped: false,
             launched: now,
-            ended: None,
+            shutdown: None,
             failure,
         };
         self.instances.push(instance.clone());
-        Ok((instance, true))
+        Ok(Launched {
+            instance,
+            is_new: true,
+        })
+    }
+
+    /// Finds the instance that an earlier request with this token has launched in the zone.
+    fn find_by_client_token(&self, zone: &str, token: &Value) -> Option<&Instance> {
+        if token.is_null() {
+            return None;
+        }
+        self.instances
+            .iter()
+            .find(|each| each.zone == zone && each.request["ClientToken"] == *token)
     }
 
     /// Issues temporary credentials for a pod's token, and returns their number and their end.

@@ -10,25 +10,31 @@ use serde_json::{Value, json};
 pub(super) fn parse_form(text: &str) -> Result<Value, String> {
     let mut tree = json!({});
     for (name, value) in url::form_urlencoded::parse(text.as_bytes()) {
-        let leaf = name
-            .split('.')
-            .try_fold(&mut tree, child)
-            .filter(|leaf| leaf.is_null())
-            .ok_or_else(|| format!("{name} is repeated or out of order"))?;
-        *leaf = value.into();
+        let out_of_order = || format!("{name} is repeated or out of order");
+        let mut node = &mut tree;
+        for part in name.split('.') {
+            node = get_or_add_child(node, part).ok_or_else(out_of_order)?;
+        }
+        if !node.is_null() {
+            return Err(out_of_order());
+        }
+        *node = value.into();
     }
     Ok(tree)
 }
 
-/// Returns the field or the numbered item that `part` names, and adds it if it is new. Items count from 1.
-fn child<'a>(node: &'a mut Value, part: &str) -> Option<&'a mut Value> {
-    let number = part.parse::<usize>().ok();
-    if node.is_null() {
-        *node = number.map_or_else(|| json!({}), |_| json!([]));
-    }
-    let Some(number) = number else {
+/// Returns the field or the numbered item that `part` names, and adds it as null if it is new. Returns
+/// `None` if `node` is of another kind, or if `part` skips a number. Items count from 1.
+fn get_or_add_child<'a>(node: &'a mut Value, part: &str) -> Option<&'a mut Value> {
+    let Ok(number) = part.parse::<usize>() else {
+        if node.is_null() {
+            *node = json!({});
+        }
         return Some(node.as_object_mut()?.entry(part).or_insert(Value::Null));
     };
+    if node.is_null() {
+        *node = json!([]);
+    }
     let list = node.as_array_mut()?;
     if number == list.len() + 1 {
         list.push(Value::Null);
@@ -36,44 +42,52 @@ fn child<'a>(node: &'a mut Value, part: &str) -> Option<&'a mut Value> {
     list.get_mut(number.checked_sub(1)?)
 }
 
-/// Checks a request or a response against its tree in the model. `at` is its path, for error messages. In the
-/// model, an object with the key `item` is a list, an array has the allowed values, and a string names a type.
+/// Checks a request or a response against its tree in the model. `at` is its path, for error messages.
+///
+/// | in the model | allows |
+/// |---|---|
+/// | `{"item": MODEL}` | a list of such items |
+/// | any other object | an object with some of these fields |
+/// | an array | one of these values |
+/// | a string | a single value of this type |
 pub(super) fn check(model: &Value, value: &Value, at: &str) -> Result<(), String> {
-    let is_valid = match (model, value) {
-        (Value::Object(members), Value::Object(fields)) if !members.contains_key("item") => {
-            return fields.iter().try_for_each(|(name, field)| {
-                let at = format!("{at}.{name}");
-                let member = members.get(name);
-                check(
-                    member.ok_or_else(|| format!("{at} is not recognized"))?,
-                    field,
-                    &at,
-                )
-            });
-        },
-        (Value::Object(list), Value::Array(items)) if list.contains_key("item") => {
-            return items
-                .iter()
-                .try_for_each(|item| check(&model["item"], item, at));
-        },
+    let is_list = model.get("item").is_some();
+    match (model, value) {
         // A response leaves out what is null.
-        (_, Value::Null) => true,
-        (Value::Array(values), _) => values.contains(value),
-        (Value::String(kind), Value::String(_) | Value::Number(_) | Value::Bool(_)) => {
-            let text = leaf_text(value);
-            match kind.as_str() {
-                "boolean" => text.parse::<bool>().is_ok(),
-                "integer" | "long" => text.parse::<i64>().is_ok(),
-                "timestamp" => text.parse::<jiff::Timestamp>().is_ok(),
-                _ => true,
+        (_, Value::Null) => Ok(()),
+        (Value::Object(_), Value::Array(items)) if is_list => {
+            for item in items {
+                check(&model["item"], item, at)?;
             }
+            Ok(())
         },
-        (_, _) => false,
-    };
-    if is_valid {
-        Ok(())
-    } else {
-        Err(format!("{at} cannot be {value}"))
+        (Value::Object(members), Value::Object(fields)) if !is_list => {
+            for (name, field) in fields {
+                let field_path = format!("{at}.{name}");
+                let Some(member) = members.get(name) else {
+                    return Err(format!("{field_path} is not recognized"));
+                };
+                check(member, field, &field_path)?;
+            }
+            Ok(())
+        },
+        (Value::Array(allowed), _) if allowed.contains(value) => Ok(()),
+        (Value::String(type_name), _) if has_type(value, type_name) => Ok(()),
+        (_, _) => Err(format!("{at} cannot be {value}")),
+    }
+}
+
+/// Whether this is a single value whose text can be read as the type.
+fn has_type(value: &Value, type_name: &str) -> bool {
+    if value.is_object() || value.is_array() {
+        return false;
+    }
+    let text = leaf_text(value);
+    match type_name {
+        "boolean" => text.parse::<bool>().is_ok(),
+        "integer" | "long" => text.parse::<i64>().is_ok(),
+        "timestamp" => text.parse::<jiff::Timestamp>().is_ok(),
+        _ => true,
     }
 }
 
@@ -93,10 +107,15 @@ pub(super) fn to_xml(value: &Value) -> String {
         },
     };
     let mut xml = String::new();
-    for (name, content) in elements.into_iter().filter(|(_, each)| !each.is_null()) {
-        let _written = match to_xml(content) {
-            content if content.is_empty() => write!(xml, "\n<{name}/>"),
-            content => write!(xml, "\n<{name}>{content}</{name}>"),
+    for (name, child) in elements {
+        if child.is_null() {
+            continue;
+        }
+        let content = to_xml(child);
+        let _infallible = if content.is_empty() {
+            write!(xml, "\n<{name}/>")
+        } else {
+            write!(xml, "\n<{name}>{content}</{name}>")
         };
     }
     xml

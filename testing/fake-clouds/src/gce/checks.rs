@@ -12,74 +12,90 @@ const NAME: &str = "[a-z](?:[-a-z0-9]{0,61}[a-z0-9])?";
 
 /// Returns the error message of Compute Engine for an invalid insert.
 pub(super) fn check(zone: &str, body: &Value) -> Result<(), String> {
-    let invalid = |field: &str, value: &str, why: &str| {
-        Err(format!(
-            "Invalid value for field 'resource.{field}': '{value}'. {why}"
-        ))
-    };
-    let text = |at: &str| body.pointer(at).and_then(Value::as_str).unwrap_or_default();
-    let items = |at: &str| {
-        let array = body.pointer(at).and_then(Value::as_array);
-        array.map(Vec::as_slice).unwrap_or_default()
-    };
-    let name = text("/name");
+    check_name(body)?;
+    check_machine_type(zone, body)?;
+    check_boot_disk(zone, body)?;
+    check_network_interfaces(body)?;
+    check_labels(body)?;
+    check_network_tags(body)?;
+    check_metadata(body)?;
+    check_scheduling(body)
+}
+
+fn check_name(body: &Value) -> Result<(), String> {
+    let name = text_at(body, "/name");
     if !matches(NAME, name) {
-        return invalid(
+        return refuse(
             "name",
             name,
             "Must be a match of the naming rule of RFC 1035.",
         );
     }
-    let machine_type = text("/machineType");
+    Ok(())
+}
+
+fn check_machine_type(zone: &str, body: &Value) -> Result<(), String> {
+    let machine_type = text_at(body, "/machineType");
     let of_zone = format!(
         "(?:projects/[^/]+/)?zones/{}/machineTypes/[^/]+",
         regex::escape(zone)
     );
     if !matches(&of_zone, machine_type) {
         let why = "The URL is malformed: it has to name a machine type of the zone.";
-        return invalid("machineType", machine_type, why);
+        return refuse("machineType", machine_type, why);
     }
-    let boot = items("/disks").first();
+    Ok(())
+}
+
+fn check_boot_disk(zone: &str, body: &Value) -> Result<(), String> {
+    let boot = items_at(body, "/disks").first();
     let Some(boot) = boot.filter(|disk| disk.get("boot") == Some(&Value::Bool(true))) else {
-        return invalid("disks", "", "At least one boot disk is required.");
+        return refuse("disks", "", "At least one boot disk is required.");
     };
-    let boot_disk_text = |at: &str| boot.pointer(at).and_then(Value::as_str).unwrap_or_default();
-    let image = boot_disk_text("/initializeParams/sourceImage");
+    let image = text_at(boot, "/initializeParams/sourceImage");
     let image_url =
         r"(?:https://[^/]+/compute/v1/)?projects/[^/]+/global/images/.+|global/images/.+";
-    if !matches(image_url, image) && boot_disk_text("/source").is_empty() {
-        return invalid(
+    if !matches(image_url, image) && text_at(boot, "/source").is_empty() {
+        return refuse(
             "disks[0].initializeParams.sourceImage",
             image,
             "The URL is malformed.",
         );
     }
-    let disk_type = boot_disk_text("/initializeParams/diskType");
+    let disk_type = text_at(boot, "/initializeParams/diskType");
     let of_zone = format!(
         "(?:projects/[^/]+/)?zones/{}/diskTypes/[^/]+",
         regex::escape(zone)
     );
     if !disk_type.is_empty() && !matches(&of_zone, disk_type) {
-        return invalid(
+        return refuse(
             "disks[0].initializeParams.diskType",
             disk_type,
             "The URL is malformed.",
         );
     }
-    if items("/networkInterfaces").is_empty() {
-        return invalid(
+    Ok(())
+}
+
+fn check_network_interfaces(body: &Value) -> Result<(), String> {
+    if items_at(body, "/networkInterfaces").is_empty() {
+        return refuse(
             "networkInterfaces",
             "",
             "At least one network interface is required.",
         );
     }
-    for interface in items("/networkInterfaces") {
+    for interface in items_at(body, "/networkInterfaces") {
         let stack = interface.get("stackType").and_then(Value::as_str);
         if interface.get("ipv6AccessConfigs").is_some() && stack.is_none_or(|s| s == "IPV4_ONLY") {
             let why = "IPv6 access configs need a stack type with IPv6.";
-            return invalid("networkInterfaces[0].ipv6AccessConfigs", "", why);
+            return refuse("networkInterfaces[0].ipv6AccessConfigs", "", why);
         }
     }
+    Ok(())
+}
+
+fn check_labels(body: &Value) -> Result<(), String> {
     let labels = body.get("labels").and_then(Value::as_object);
     for (count, (key, value)) in labels.into_iter().flatten().enumerate() {
         let value = value.as_str().unwrap_or_default();
@@ -87,40 +103,52 @@ pub(super) fn check(zone: &str, body: &Value) -> Result<(), String> {
             || !matches("[a-z][-_a-z0-9]{0,62}", key)
             || !matches("[-_a-z0-9]{0,63}", value)
         {
-            return invalid(&format!("labels.{key}"), value, "The label is malformed.");
+            return refuse(&format!("labels.{key}"), value, "The label is malformed.");
         }
     }
-    for tag in items("/tags/items") {
+    Ok(())
+}
+
+fn check_network_tags(body: &Value) -> Result<(), String> {
+    for tag in items_at(body, "/tags/items") {
         let tag = tag.as_str().unwrap_or_default();
         if !matches(NAME, tag) {
-            return invalid(
+            return refuse(
                 "tags",
                 tag,
                 "Must be a match of the naming rule of RFC 1035.",
             );
         }
     }
-    for item in items("/metadata/items") {
+    Ok(())
+}
+
+fn check_metadata(body: &Value) -> Result<(), String> {
+    for item in items_at(body, "/metadata/items") {
         let value = item
             .get("value")
             .and_then(Value::as_str)
             .unwrap_or_default();
         if value.len() > MAX_METADATA_VALUE_BYTES {
-            return invalid(
+            return refuse(
                 "metadata",
                 "",
                 "A value must not be longer than 262144 bytes.",
             );
         }
     }
-    let spot = text("/scheduling/provisioningModel") == "SPOT";
-    let action = text("/scheduling/instanceTerminationAction");
+    Ok(())
+}
+
+fn check_scheduling(body: &Value) -> Result<(), String> {
+    let spot = text_at(body, "/scheduling/provisioningModel") == "SPOT";
+    let action = text_at(body, "/scheduling/instanceTerminationAction");
     if !action.is_empty() && !spot {
         let why = "A termination action needs the provisioning model SPOT.";
-        return invalid("scheduling.instanceTerminationAction", action, why);
+        return refuse("scheduling.instanceTerminationAction", action, why);
     }
     if spot && body.pointer("/scheduling/automaticRestart") == Some(&Value::Bool(true)) {
-        return invalid(
+        return refuse(
             "scheduling.automaticRestart",
             "true",
             "Spot VMs cannot restart.",
@@ -129,6 +157,27 @@ pub(super) fn check(zone: &str, body: &Value) -> Result<(), String> {
     Ok(())
 }
 
+fn refuse(field: &str, value: &str, why: &str) -> Result<(), String> {
+    Err(format!(
+        "Invalid value for field 'resource.{field}': '{value}'. {why}"
+    ))
+}
+
+/// The text at a JSON pointer, which is empty if it is missing.
+fn text_at<'a>(value: &'a Value, pointer: &str) -> &'a str {
+    value
+        .pointer(pointer)
+        .and_then(Value::as_str)
+        .unwrap_or_default()
+}
+
+/// The list at a JSON pointer, which is empty if it is missing.
+fn items_at<'a>(value: &'a Value, pointer: &str) -> &'a [Value] {
+    let array = value.pointer(pointer).and_then(Value::as_array);
+    array.map(Vec::as_slice).unwrap_or_default()
+}
+
+/// Whether the whole text matches the regular expression.
 fn matches(pattern: &str, text: &str) -> bool {
     Regex::new(&format!("^(?:{pattern})$")).is_ok_and(|whole| whole.is_match(text))
 }

@@ -35,7 +35,7 @@ use serde_json::{Value, json};
 
 use self::answers::ApiError;
 use self::filter::Filter;
-use self::state::State;
+use self::state::{FullName, Operation, State};
 use crate::discovery::{Api, Call, RouteError};
 use crate::faults::{self, Op, OperationError, Script};
 use crate::journal::Journal;
@@ -81,21 +81,24 @@ impl Gce {
         Now::of(&*self.clock)
     }
 
-    /// Checks authentication, path, parameters and body, in the same order as the real API.
+    /// Checks path, parameters, authentication and body, in this order.
     fn check(&self, request: &Request) -> Result<Call<'_>, ApiError> {
-        let violated = |what: String| {
+        let record_violation = |what: &str| {
             let text = format!("request {} {}: {what}", request.verb, request.path);
             self.journal.record_violation(text);
+        };
+        let record_and_refuse = |what: String| {
+            record_violation(&what);
             ApiError::invalid(what)
         };
         let query = &request.query;
         let call = match self.api.route(request.verb.as_str(), &request.path, query) {
             Ok(call) => call,
             Err(RouteError::NoSuchMethod) => {
-                violated("no such method".into());
+                record_violation("no such method");
                 return Err(ApiError::new(404, "notFound", "Not Found".into()));
             },
-            Err(RouteError::Wrong(what)) => return Err(violated(what)),
+            Err(RouteError::Wrong(what)) => return Err(record_and_refuse(what)),
         };
         if !self.is_authentic(&request.headers) {
             let message = "Request had invalid authentication credentials.";
@@ -104,7 +107,7 @@ impl Gce {
         let body = request.body.as_ref();
         self.api
             .check_request(call.method, body)
-            .map_err(violated)?;
+            .map_err(record_and_refuse)?;
         Ok(call)
     }
 
@@ -178,58 +181,65 @@ impl Gce {
         let project = parameter(call, "project");
         let zone = parameter(call, "zone");
         let request_id = call.parameters.get("requestId").cloned();
-        let is_nil = |id: &str| id.bytes().all(|b| b == b'0' || b == b'-');
-        if let Some(id) = request_id
-            .as_deref()
-            .filter(|id| !is_uuid(id) || is_nil(id))
-        {
-            let message = format!("Invalid value for field 'requestId': '{id}'.");
-            return Err(ApiError::invalid(message));
+        if let Some(id) = &request_id {
+            check_request_id(id)?;
         }
         checks::check(zone, &body).map_err(ApiError::invalid)?;
         images::check_exists(&body)?;
         disks::check_fits_machine(&body)?;
-        let user_data = images::user_data(&body).unwrap_or_default().to_owned();
-        let has_no_proxy = images::ignores_user_data(&body);
         let name = body
             .get("name")
             .and_then(Value::as_str)
             .unwrap_or_default()
             .to_owned();
-        let (operation, labels) = {
+        // The block ends the lock before the proxy is awaited.
+        let operation = {
             let mut state = self.state.lock();
             let earlier = request_id
                 .as_deref()
-                .and_then(|id| state.requested(project, id));
+                .and_then(|id| state.operation_of_request(project, id));
             if let Some(earlier) = earlier {
                 let done = earlier.ends <= now.elapsed;
                 return Ok(answers::operation(earlier, done));
             }
-            if state.named(project, zone, &name, now).is_some() {
+            if state.find_existing(project, zone, &name, now).is_some() {
                 let resource = format!("projects/{project}/zones/{zone}/instances/{name}");
                 let message = format!("The resource '{resource}' already exists");
                 return Err(ApiError::new(409, "alreadyExists", message));
             }
-            let labels = body.get("labels").cloned().unwrap_or_default();
-            let target = (project, zone, name.as_str());
-            let operation = state.insert(target, body, request_id, failure, now);
-            (operation, labels)
+            let full_name = FullName {
+                project,
+                zone,
+                name: &name,
+            };
+            state.insert(full_name, body.clone(), request_id, failure, now)
         };
-        if let (Some(proxies), None) = (&self.proxies, &operation.failure) {
-            let labels = serde_json::from_value(labels).unwrap_or_default();
-            let failed = |what| ApiError::new(503, "backendError", what);
-            let delay = self.state.lock().setup.settings.take_time_to_listen();
-            let address = proxies
-                .start(zone, &name, labels, &user_data, delay)
-                .await
-                .map_err(failed)?;
-            self.state.lock().set_address(operation.target, address);
-            if has_no_proxy {
-                // The instance keeps its loopback address, where nothing listens.
-                proxies.stop(zone, &name).await;
-            }
+        if operation.failure.is_none() {
+            self.start_proxy(&operation, &body).await?;
         }
-        Ok(answers::operation(&operation, false))
+        let done = false;
+        Ok(answers::operation(&operation, done))
+    }
+
+    /// Starts a real proxy for the instance of an insert, if the fake runs proxies. The instance gets
+    /// its address.
+    async fn start_proxy(&self, insert: &Operation, body: &Value) -> Result<(), ApiError> {
+        let Some(proxies) = &self.proxies else {
+            return Ok(());
+        };
+        let labels = serde_json::from_value(body["labels"].clone()).unwrap_or_default();
+        let user_data = images::user_data(body).unwrap_or_default();
+        let delay = self.state.lock().setup.settings.take_time_to_listen();
+        let address = proxies
+            .start(&insert.zone, &insert.target_name, labels, user_data, delay)
+            .await
+            .map_err(|what| ApiError::new(503, "backendError", what))?;
+        self.state.lock().set_address(insert.target, address);
+        if images::ignores_user_data(body) {
+            // Nothing would install a proxy. The instance keeps its loopback address, where nothing listens.
+            proxies.stop(&insert.zone, &insert.target_name).await;
+        }
+        Ok(())
     }
 
     async fn delete(&self, call: &Call<'_>, now: Now) -> Result<Value, ApiError> {
@@ -237,14 +247,14 @@ impl Gce {
             let mut state = self.state.lock();
             let instance = find_instance(&state, call, now)?;
             let id = instance.id;
-            state.delete(id, now)
+            state.delete(id, now).ok_or_else(|| not_found(call))?
         };
         let zone = parameter(call, "zone");
-        let operation = operation.ok_or_else(|| not_found(call))?;
         if let Some(proxies) = &self.proxies {
             proxies.stop(zone, &operation.target_name).await;
         }
-        Ok(answers::operation(&operation, false))
+        let done = false;
+        Ok(answers::operation(&operation, done))
     }
 
     fn get(&self, call: &Call<'_>, now: Now) -> Result<Value, ApiError> {
@@ -279,21 +289,21 @@ impl Gce {
             .min(MAX_RESULTS)
             .min(state.setup.settings.page_size);
         let mut items = Vec::new();
-        let mut last = after;
-        let mut next = None;
-        for (instance, status) in state.zone(project, zone, after, now) {
+        let mut last_id = after;
+        let mut next_page_after = None;
+        for (instance, status) in state.shown_in_zone(project, zone, after, now) {
             let shown = answers::instance(instance, status);
             if !filter.matches(&shown) {
                 continue;
             }
             if items.len() >= usize::try_from(size).unwrap_or(usize::MAX) {
-                next = Some(last);
+                next_page_after = Some(last_id);
                 break;
             }
-            last = instance.id;
+            last_id = instance.id;
             items.push(shown);
         }
-        Ok(answers::list(project, zone, items, next))
+        Ok(answers::list(project, zone, items, next_page_after))
     }
 
     fn operation(&self, call: &Call<'_>, now: Now) -> Result<Value, ApiError> {
@@ -358,73 +368,71 @@ impl Gce {
     }
 
     fn handle_test_request(&self, request: &Request) -> FakeResponse {
-        let requested = |name: &str| {
-            let pair = request.query.iter().find(|(key, _)| key == name);
-            pair.map(|(_, value)| value.as_str()).unwrap_or_default()
-        };
-        let ok = || FakeResponse::json(200, &json!({}));
-        let wrong = |what: String| FakeResponse::json(400, &json!({"error": what}));
-        match (&request.verb, request.path.as_str()) {
-            (&Verb::PUT, "/fake/script") => match Script::read(&request.text) {
-                Ok(script) => {
-                    self.state.lock().setup.apply(script);
-                    ok()
-                },
-                Err(error) => wrong(error.to_string()),
-            },
-            (&Verb::PUT, "/fake/keys") => match serde_json::from_str(&request.text) {
-                Ok(keys) => {
-                    self.state.lock().keys = keys;
-                    ok()
-                },
-                Err(error) => wrong(error.to_string()),
-            },
-            (&Verb::POST, "/fake/token") => self.token(request),
-            (&Verb::PUT, "/fake/token-status") => match serde_json::from_str(&request.text) {
-                Ok(status) => {
-                    self.state.lock().token_status = status;
-                    ok()
-                },
-                Err(error) => wrong(error.to_string()),
-            },
-            (&Verb::POST, "/fake/preempt") => {
-                let mut state = self.state.lock();
-                let key = requested("instance");
-                let now = self.now();
-                let instance = state.named(requested("project"), requested("zone"), key, now);
-                let id = instance.map(|instance| instance.id);
-                let was_preempted = match id {
-                    Some(id) => state.preempt(id, now),
-                    None => false,
-                };
-                if was_preempted {
-                    ok()
-                } else {
-                    wrong(format!("{key:?} is not a spot instance"))
-                }
-            },
-            (&Verb::PUT, "/fake/console") => {
-                let mut state = self.state.lock();
-                let now = self.now();
-                let key = requested("instance");
-                let instance = state.named(requested("project"), requested("zone"), key, now);
-                if let Some(id) = instance.map(|instance| instance.id) {
-                    state.set_console(id, request.text.clone());
-                    ok()
-                } else {
-                    wrong(format!("there is no instance {key:?}"))
-                }
-            },
+        let changed = match (&request.verb, request.path.as_str()) {
+            (&Verb::PUT, "/fake/script") => Script::read(&request.text)
+                .map(|script| self.state.lock().setup.apply(script))
+                .map_err(|error| error.to_string()),
+            (&Verb::PUT, "/fake/keys") => serde_json::from_str(&request.text)
+                .map(|keys| self.state.lock().keys = keys)
+                .map_err(|error| error.to_string()),
+            (&Verb::PUT, "/fake/token-status") => serde_json::from_str(&request.text)
+                .map(|status| self.state.lock().token_status = status)
+                .map_err(|error| error.to_string()),
+            (&Verb::POST, "/fake/preempt") => self.preempt(request),
+            (&Verb::PUT, "/fake/console") => self.set_console(request),
+            (&Verb::POST, "/fake/token") => return self.token(request),
             (&Verb::GET, "/fake/created") => {
                 let mut state = self.state.lock();
                 state.update(self.now());
-                FakeResponse::json(200, &json!(state.created_instances()))
+                return FakeResponse::json(200, &json!(state.created_instances()));
             },
             (_, _) => {
                 let no_such_path = || FakeResponse::json(404, &json!({"error": "no such path"}));
-                self.journal.answer(request).unwrap_or_else(no_such_path)
+                return self.journal.answer(request).unwrap_or_else(no_such_path);
             },
+        };
+        match changed {
+            Ok(()) => FakeResponse::json(200, &json!({})),
+            Err(what) => FakeResponse::json(400, &json!({"error": what})),
         }
+    }
+
+    /// Preempts the spot instance that a test names.
+    fn preempt(&self, request: &Request) -> Result<(), String> {
+        let FullName {
+            project,
+            zone,
+            name,
+        } = instance_in_query(request);
+        let not_spot = || format!("{name:?} is not a spot instance");
+        let mut state = self.state.lock();
+        let now = self.now();
+        let id = state
+            .find_existing(project, zone, name, now)
+            .ok_or_else(not_spot)?
+            .id;
+        let was_preempted = state.preempt(id, now);
+        if was_preempted {
+            Ok(())
+        } else {
+            Err(not_spot())
+        }
+    }
+
+    /// Writes the body of a test's request to the console of the instance that it names.
+    fn set_console(&self, request: &Request) -> Result<(), String> {
+        let FullName {
+            project,
+            zone,
+            name,
+        } = instance_in_query(request);
+        let mut state = self.state.lock();
+        let Some(instance) = state.find_existing(project, zone, name, self.now()) else {
+            return Err(format!("there is no instance {name:?}"));
+        };
+        let id = instance.id;
+        state.set_console(id, request.text.clone());
+        Ok(())
     }
 }
 
@@ -481,8 +489,31 @@ fn find_instance<'a>(
 ) -> Result<&'a state::Instance, ApiError> {
     let project = parameter(call, "project");
     let zone = parameter(call, "zone");
-    let instance = state.named(project, zone, parameter(call, "instance"), now);
+    let instance = state.find_existing(project, zone, parameter(call, "instance"), now);
     instance.ok_or_else(|| not_found(call))
+}
+
+/// The instance that the query of a test's request names.
+fn instance_in_query(request: &Request) -> FullName<'_> {
+    let value_of = |wanted: &str| {
+        let pair = request.query.iter().find(|(key, _)| key == wanted);
+        pair.map(|(_, value)| value.as_str()).unwrap_or_default()
+    };
+    FullName {
+        project: value_of("project"),
+        zone: value_of("zone"),
+        name: value_of("instance"),
+    }
+}
+
+/// Checks that a request ID is a UUID, and not the one that has only zeros.
+fn check_request_id(id: &str) -> Result<(), ApiError> {
+    let is_nil = id.bytes().all(|b| b == b'0' || b == b'-');
+    if is_uuid(id) && !is_nil {
+        return Ok(());
+    }
+    let message = format!("Invalid value for field 'requestId': '{id}'.");
+    Err(ApiError::invalid(message))
 }
 
 fn is_uuid(text: &str) -> bool {

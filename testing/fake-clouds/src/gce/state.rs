@@ -28,6 +28,14 @@ pub(super) struct Operation {
     pub(super) request_id: Option<String>,
 }
 
+/// The three names that identify an instance.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct FullName<'a> {
+    pub(super) project: &'a str,
+    pub(super) zone: &'a str,
+    pub(super) name: &'a str,
+}
+
 /// What becomes of an instance when it has stopped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum End {
@@ -37,12 +45,12 @@ enum End {
     Halt,
 }
 
-/// An instance is `STOPPING` from `begun` until `at`.
+/// An instance is `STOPPING` from `begun` until `done`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Stop {
     end: End,
     begun: Duration,
-    at: Duration,
+    done: Duration,
 }
 
 /// An instance. Each `Duration` here is a moment on the monotonic clock, like `Now::elapsed`.
@@ -94,19 +102,19 @@ pub(super) struct CreatedInstance {
 
 impl Instance {
     fn exists(&self, at: Duration) -> bool {
-        let deleted = self.deleted().is_some_and(|deleted| deleted <= at);
-        self.accepted <= at && !deleted
+        let is_deleted = self.deleted_at().is_some_and(|deleted| deleted <= at);
+        self.accepted <= at && !is_deleted
     }
 
     /// Returns the time of its deletion.
-    fn deleted(&self) -> Option<Duration> {
+    fn deleted_at(&self) -> Option<Duration> {
         let stop = self.stop.filter(|stop| stop.end == End::Delete)?;
-        Some(stop.at)
+        Some(stop.done)
     }
 
     fn status(&self, at: Duration, boot: Duration) -> &'static str {
         match self.stop {
-            Some(Stop { at: end, .. }) if end <= at => "TERMINATED",
+            Some(Stop { done, .. }) if done <= at => "TERMINATED",
             Some(Stop { begun, .. }) if begun <= at => "STOPPING",
             Some(_) | None if at < self.accepted + boot / 2 => "PROVISIONING",
             Some(_) | None if at < self.accepted + boot => "STAGING",
@@ -148,16 +156,30 @@ impl State {
     /// Catches up with the time: frees the addresses of stopped and deleted instances, records when
     /// instances were deleted, and removes those that no read shows any more.
     pub(super) fn update(&mut self, now: Now) {
+        self.release_addresses(now);
+        self.record_deletions(now);
+        let lag = self.setup.settings.reads_lag();
+        self.instances.retain(|_, instance| {
+            instance
+                .deleted_at()
+                .is_none_or(|deleted| now.elapsed < deleted + lag)
+        });
+    }
+
+    fn release_addresses(&mut self, now: Now) {
         for instance in self.instances.values_mut() {
-            let ended = instance.stop.filter(|stop| stop.at <= now.elapsed);
-            if ended.is_some() && !instance.released {
+            let has_stopped = instance.stop.is_some_and(|stop| stop.done <= now.elapsed);
+            if has_stopped && !instance.released {
                 instance.released = true;
                 self.setup.settings.addresses.push(instance.address.clone());
             }
         }
-        let lag = self.setup.settings.reads_lag();
+    }
+
+    /// Notes in `created_instances` when each deleted instance has ceased to exist.
+    fn record_deletions(&mut self, now: Now) {
         for instance in self.instances.values() {
-            let Some(deleted) = instance.deleted().filter(|time| *time <= now.elapsed) else {
+            let Some(deleted) = instance.deleted_at().filter(|time| *time <= now.elapsed) else {
                 continue;
             };
             let record = self
@@ -170,15 +192,10 @@ impl State {
                 created.deleted = Some(now.wall - ago);
             }
         }
-        self.instances.retain(|_, instance| {
-            instance
-                .deleted()
-                .is_none_or(|deleted| now.elapsed < deleted + lag)
-        });
     }
 
     /// Finds an instance by name or ID, even if reads do not show it yet.
-    pub(super) fn named(
+    pub(super) fn find_existing(
         &self,
         project: &str,
         zone: &str,
@@ -198,13 +215,13 @@ impl State {
         key: &str,
         now: Now,
     ) -> Option<(&Instance, &'static str)> {
-        self.zone(project, zone, 0, now)
+        self.shown_in_zone(project, zone, 0, now)
             .into_iter()
             .find(|(instance, _)| instance.matches(project, zone, key))
     }
 
     /// Returns the instances of a zone as a read shows them, starting after an ID.
-    pub(super) fn zone(
+    pub(super) fn shown_in_zone(
         &self,
         project: &str,
         zone: &str,
@@ -233,7 +250,11 @@ impl State {
     }
 
     /// Finds the operation that an earlier request with this ID has started.
-    pub(super) fn requested(&self, project: &str, request_id: &str) -> Option<&Operation> {
+    pub(super) fn operation_of_request(
+        &self,
+        project: &str,
+        request_id: &str,
+    ) -> Option<&Operation> {
         self.operations.iter().find(|operation| {
             operation.project == project && operation.request_id.as_deref() == Some(request_id)
         })
@@ -243,7 +264,7 @@ impl State {
     /// there is only the operation and no instance.
     pub(super) fn insert(
         &mut self,
-        (project, zone, name): (&str, &str, &str),
+        full_name: FullName<'_>,
         body: Value,
         request_id: Option<String>,
         failure: Option<OperationError>,
@@ -251,40 +272,54 @@ impl State {
     ) -> Operation {
         let id = self.next_id();
         if failure.is_none() {
-            // Each network of 256 addresses gives out those that end in 1 to 250.
-            let fresh = format!(
-                "127.8.{}.{}",
-                self.created_instances.len() / 250,
-                self.created_instances.len() % 250 + 1
-            );
-            let address = self.setup.settings.addresses.pop().unwrap_or(fresh);
-            let labels = body.get("labels").cloned().unwrap_or_default();
-            self.created_instances.push(CreatedInstance {
-                id,
-                name: name.into(),
-                zone: zone.into(),
-                labels,
-                created: now.wall,
-                deleted: None,
-            });
-            let instance = Instance {
-                id,
-                project: project.into(),
-                zone: zone.into(),
-                name: name.into(),
-                body,
-                created: now.wall,
-                address,
-                console: String::new(),
-                accepted: now.elapsed,
-                stop: None,
-                released: false,
-            };
-            self.instances.insert(id, instance);
+            self.add_instance(id, full_name, body, now);
         }
         let ends = now.elapsed + self.setup.settings.boot();
-        let target = (project, zone, name, id);
-        self.start(target, "insert", ends, failure, request_id, now)
+        let operation = Operation {
+            failure,
+            request_id,
+            ..self.new_operation("insert", id, full_name, ends, now)
+        };
+        self.operations.push(operation.clone());
+        operation
+    }
+
+    fn add_instance(&mut self, id: u64, full_name: FullName<'_>, body: Value, now: Now) {
+        let FullName {
+            project,
+            zone,
+            name,
+        } = full_name;
+        // Each network of 256 addresses gives out those that end in 1 to 250.
+        let fresh = format!(
+            "127.8.{}.{}",
+            self.created_instances.len() / 250,
+            self.created_instances.len() % 250 + 1
+        );
+        let address = self.setup.settings.addresses.pop().unwrap_or(fresh);
+        let labels = body.get("labels").cloned().unwrap_or_default();
+        self.created_instances.push(CreatedInstance {
+            id,
+            name: name.into(),
+            zone: zone.into(),
+            labels,
+            created: now.wall,
+            deleted: None,
+        });
+        let instance = Instance {
+            id,
+            project: project.into(),
+            zone: zone.into(),
+            name: name.into(),
+            body,
+            created: now.wall,
+            address,
+            console: String::new(),
+            accepted: now.elapsed,
+            stop: None,
+            released: false,
+        };
+        self.instances.insert(id, instance);
     }
 
     pub(super) fn delete(&mut self, id: u64, now: Now) -> Option<Operation> {
@@ -295,19 +330,18 @@ impl State {
         let stop = earlier_delete.unwrap_or(Stop {
             end: End::Delete,
             begun: now.elapsed,
-            at: ends,
+            done: ends,
         });
         instance.stop = Some(stop);
-        let Instance {
-            project,
-            zone,
-            name,
-            ..
-        } = instance.clone();
-        let target = (project.as_str(), zone.as_str(), name.as_str(), id);
-        let failure = None;
-        let request_id = None;
-        Some(self.start(target, "delete", stop.at, failure, request_id, now))
+        let target = instance.clone();
+        let full_name = FullName {
+            project: &target.project,
+            zone: &target.zone,
+            name: &target.name,
+        };
+        let operation = self.new_operation("delete", id, full_name, stop.done, now);
+        self.operations.push(operation.clone());
+        Some(operation)
     }
 
     /// Stops or deletes a spot instance, depending on its termination action. Returns false for any other instance.
@@ -329,7 +363,7 @@ impl State {
         instance.stop = Some(Stop {
             end,
             begun: now.elapsed,
-            at: ends,
+            done: ends,
         });
         true
     }
@@ -346,31 +380,28 @@ impl State {
         }
     }
 
-    /// Starts an operation, and returns it.
-    fn start(
+    /// Returns an operation with the next ID, which will succeed. The caller stores it.
+    fn new_operation(
         &mut self,
-        (project, zone, target_name, target): (&str, &str, &str, u64),
         kind: &'static str,
+        instance_id: u64,
+        full_name: FullName<'_>,
         ends: Duration,
-        failure: Option<OperationError>,
-        request_id: Option<String>,
         now: Now,
     ) -> Operation {
         let id = self.next_id();
-        let operation = Operation {
+        Operation {
             id,
             name: format!("operation-{id}"),
-            project: project.into(),
-            zone: zone.into(),
+            project: full_name.project.into(),
+            zone: full_name.zone.into(),
             kind,
-            target,
-            target_name: target_name.into(),
+            target: instance_id,
+            target_name: full_name.name.into(),
             started: now.wall,
             ends,
-            failure,
-            request_id,
-        };
-        self.operations.push(operation.clone());
-        operation
+            failure: None,
+            request_id: None,
+        }
     }
 }

@@ -248,7 +248,8 @@ pub(super) fn action(action: &Action, done: bool) -> Value {
         ends: _,
         failure,
     } = action;
-    let failure = failure.as_ref().filter(|_| done);
+    // A failure shows only when the action is done.
+    let failure = if done { failure.as_ref() } else { None };
     json!({
         "id": id,
         "command": command,

@@ -30,7 +30,7 @@ use serde_json::{Value, json};
 
 use self::answers::{ApiError, Page};
 use self::limit::LimitStatus;
-use self::state::{Access, State};
+use self::state::{Access, NewServer, Server, State};
 use crate::discovery::{Api, Call, RouteError};
 use crate::faults::{self, Op, OperationError, Script};
 use crate::journal::Journal;
@@ -82,7 +82,7 @@ impl Hetzner {
 
     /// Checks authentication, path, parameters and body, in the same order as the real API.
     fn check(&self, request: &Request) -> Result<Call<'_>, ApiError> {
-        let violated = |what: &str| {
+        let record_violation = |what: &str| {
             let text = format!("request {} {}: {what}", request.verb, request.path);
             self.journal.record_violation(text);
         };
@@ -91,22 +91,22 @@ impl Hetzner {
         let call = match self.api.route(request.verb.as_str(), &request.path, query) {
             Ok(call) => call,
             Err(RouteError::NoSuchMethod) => {
-                violated("no such method");
+                record_violation("no such method");
                 return Err(ApiError::new(404, "not_found", "Not Found"));
             },
             Err(RouteError::Wrong(what)) => {
-                violated(&what);
+                record_violation(&what);
                 return Err(ApiError::new(400, "invalid_input", what));
             },
         };
         let body = request.body.as_ref();
         if body.is_none() && !request.text.is_empty() {
-            violated("the body is not JSON");
+            record_violation("the body is not JSON");
             return Err(ApiError::new(400, "json_error", "invalid JSON"));
         }
         let checked = self.api.check_request(call.method, body);
         checked.map_err(|what| {
-            violated(&what);
+            record_violation(&what);
             ApiError::new(422, "invalid_input", what)
         })?;
         Ok(call)
@@ -157,55 +157,66 @@ impl Hetzner {
         now: Now,
     ) -> Result<Value, ApiError> {
         checks::check(&body).map_err(|(field, what)| ApiError::invalid(field, &what))?;
-        let name = state::text(&body, "name");
-        let location = match state::text(&body, "location") {
-            none if none.is_empty() => DEFAULT_LOCATION.to_owned(),
-            location => location,
-        };
         let keys = body.get("ssh_keys").and_then(Value::as_array);
         let has_keys = keys.is_some_and(|keys| !keys.is_empty());
-        let labels = body.get("labels").cloned().unwrap_or_else(|| json!({}));
-        let user_data = body["user_data"].as_str().unwrap_or_default().to_owned();
-        let failed = failure.is_some();
-        let (mut server, actions) = {
-            let mut state = self.state.lock();
-            if state.named(&name).is_some() {
-                return Err(ApiError {
-                    field: Some("name"),
-                    ..ApiError::new(409, "uniqueness_error", "server name is already used")
-                });
-            }
-            if state
-                .setup
-                .is_sold_out(&state::text(&body, "server_type"), &location)
-            {
-                return Err(ApiError::new(
-                    412,
-                    "resource_unavailable",
-                    "error during placement",
-                ));
-            }
-            state.create(&location, body, failure, now)
-        };
-        if !failed && let Some(proxies) = &self.proxies {
-            let labels = serde_json::from_value(labels).unwrap_or_default();
-            let broken = |what| ApiError::new(503, "unavailable", what);
-            let delay = self.state.lock().setup.settings.take_time_to_listen();
-            let address = proxies
-                .start(&location, &name, labels, &user_data, delay)
-                .await
-                .map_err(broken)?;
+        let NewServer {
+            mut server,
+            create_action,
+            start_action,
+        } = self.add_server(body, failure, now)?;
+        if create_action.failure.is_none()
+            && let Some(proxies) = &self.proxies
+        {
+            let address = self.start_proxy(proxies, &server).await?;
             server.ipv4 = Some(address.clone());
             self.state.lock().set_address(server.id, address);
         }
-        let mut actions = actions.iter().map(|each| answers::action(each, false));
+        let done = false;
         Ok(json!({
             "server": answers::server(&server, "initializing"),
-            "action": actions.next(),
-            "next_actions": actions.collect::<Vec<_>>(),
+            "action": answers::action(&create_action, done),
+            "next_actions": [answers::action(&start_action, done)],
             // Tests check that nobody logs this password.
             "root_password": (!has_keys).then_some("YItygq1v3GYjjMomLaKc"),
         }))
+    }
+
+    /// Adds a server to the state, unless its name is taken or its type is sold out.
+    fn add_server(
+        &self,
+        body: Value,
+        failure: Option<OperationError>,
+        now: Now,
+    ) -> Result<NewServer, ApiError> {
+        let name = state::text(&body, "name");
+        let server_type = state::text(&body, "server_type");
+        let mut location = state::text(&body, "location");
+        if location.is_empty() {
+            location.push_str(DEFAULT_LOCATION);
+        }
+        let mut state = self.state.lock();
+        if state.named(&name).is_some() {
+            return Err(ApiError {
+                field: Some("name"),
+                ..ApiError::new(409, "uniqueness_error", "server name is already used")
+            });
+        }
+        if state.setup.is_sold_out(&server_type, &location) {
+            let message = "error during placement";
+            return Err(ApiError::new(412, "resource_unavailable", message));
+        }
+        Ok(state.create(&location, body, failure, now))
+    }
+
+    /// Starts a real proxy for a new server, and returns its address.
+    async fn start_proxy(&self, proxies: &Proxies, server: &Server) -> Result<String, ApiError> {
+        let labels = serde_json::from_value(server.body["labels"].clone()).unwrap_or_default();
+        let user_data = server.body["user_data"].as_str().unwrap_or_default();
+        let delay = self.state.lock().setup.settings.take_time_to_listen();
+        proxies
+            .start(&server.location, &server.name, labels, user_data, delay)
+            .await
+            .map_err(|what| ApiError::new(503, "unavailable", what))
     }
 
     async fn delete(&self, id: u64, now: Now) -> Result<Value, ApiError> {
@@ -214,7 +225,8 @@ impl Hetzner {
         if let Some(proxies) = &self.proxies {
             proxies.stop(&server.location, &server.name).await;
         }
-        Ok(json!({"action": answers::action(&action, false)}))
+        let done = false;
+        Ok(json!({"action": answers::action(&action, done)}))
     }
 
     fn get(&self, id: u64, now: Now) -> Result<Value, ApiError> {
@@ -325,6 +337,24 @@ impl Hetzner {
             .with("x-correlation-id", format!("fake-{nanoseconds:x}"))
     }
 
+    /// Checks a call of the API, and carries it out with the fault that a script has for it.
+    async fn handle_call(&self, request: Request) -> CallEnd {
+        let call = match self.check(&request) {
+            Ok(call) => call,
+            Err(refused) => return CallEnd::Respond(self.answer(None, Err(refused))),
+        };
+        self.journal.record_call(&call.method.id);
+        let op = op(&call);
+        let zone = self.zone(&call, request.body.as_ref());
+        let fault = self.state.lock().setup.take_fault(op, &zone);
+        let carry_out = async |failure| {
+            let result = self.carry_out(&call, request.body, failure).await;
+            self.answer(Some(&call), result)
+        };
+        let refuse = |refusal| self.answer(Some(&call), Err(ApiError::from(refusal)));
+        faults::run_with_fault(fault, &*self.clock, carry_out, refuse).await
+    }
+
     fn handle_test_request(&self, request: &Request) -> FakeResponse {
         let server = request
             .query
@@ -369,35 +399,16 @@ impl Fake for Hetzner {
         if request.path.starts_with("/fake/") {
             return CallEnd::Respond(self.handle_test_request(&request));
         }
-        let limit = self.count_request();
-        let call = match limit {
-            Ok(_) => self.check(&request),
-            Err(_) => Err(ApiError::new(
-                429,
-                "rate_limit_exceeded",
-                "limit of requests per hour reached",
-            )),
-        };
-        let outcome = match call {
-            Err(refused) => CallEnd::Respond(self.answer(None, Err(refused))),
-            Ok(call) => {
-                self.journal.record_call(&call.method.id);
-                let op = op(&call);
-                let zone = self.zone(&call, request.body.as_ref());
-                let fault = self.state.lock().setup.take_fault(op, &zone);
-                let carry_out = async |failure| {
-                    let result = self.carry_out(&call, request.body, failure).await;
-                    self.answer(Some(&call), result)
-                };
-                let refuse = |refusal| self.answer(Some(&call), Err(ApiError::from(refusal)));
-                faults::run_with_fault(fault, &*self.clock, carry_out, refuse).await
+        let (outcome, limit_status) = match self.count_request() {
+            Ok(status) => (self.handle_call(request).await, status),
+            Err(status) => {
+                let message = "limit of requests per hour reached";
+                let refused = ApiError::new(429, "rate_limit_exceeded", message);
+                (CallEnd::Respond(self.answer(None, Err(refused))), status)
             },
         };
         match outcome {
-            CallEnd::Respond(answer) => {
-                let (Ok(status) | Err(status)) = limit;
-                CallEnd::Respond(self.with_headers(answer, status))
-            },
+            CallEnd::Respond(answer) => CallEnd::Respond(self.with_headers(answer, limit_status)),
             CallEnd::Drop => CallEnd::Drop,
         }
     }

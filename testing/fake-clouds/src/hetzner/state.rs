@@ -43,10 +43,17 @@ pub(super) struct Server {
     pub(super) ipv4: Option<String>,
     /// The moment on the monotonic clock at which its create was accepted.
     accepted: Duration,
-    /// The time from which it is no longer found.
-    deleted: Option<Duration>,
-    deleting: bool,
-    off: bool,
+    /// The time from which it is no longer found: after a delete, or after a create that fails.
+    disappears_at: Option<Duration>,
+    is_being_deleted: bool,
+    is_switched_off: bool,
+}
+
+/// A server whose create has just been accepted, with its two actions.
+pub(super) struct NewServer {
+    pub(super) server: Server,
+    pub(super) create_action: Action,
+    pub(super) start_action: Action,
 }
 
 /// A server that exists or has been deleted.
@@ -99,7 +106,7 @@ impl State {
 
     /// Removes deleted servers and makes their addresses available.
     pub(super) fn update(&mut self, now: Now) {
-        let is_deleted = |server: &Server| server.deleted.is_some_and(|at| at <= now.elapsed);
+        let is_deleted = |server: &Server| server.disappears_at.is_some_and(|at| at <= now.elapsed);
         let deleted = self.servers.values().filter(|server| is_deleted(server));
         let free: Vec<_> = deleted.filter_map(|server| server.ipv4.clone()).collect();
         self.setup.settings.addresses.extend(free);
@@ -128,9 +135,9 @@ impl State {
     pub(super) fn status(&self, server: &Server, now: Now) -> &'static str {
         let boot = self.setup.settings.boot();
         let age = now.elapsed.saturating_sub(server.accepted);
-        if server.deleting {
+        if server.is_being_deleted {
             "deleting"
-        } else if server.off {
+        } else if server.is_switched_off {
             "off"
         } else if age < boot / 3 {
             "initializing"
@@ -162,15 +169,14 @@ impl State {
             .collect()
     }
 
-    /// Returns the server and two actions: one creates it, the other starts it. With a failure, the
-    /// first action fails, and the server disappears.
+    /// Creates a server. With a failure, its actions fail, and the server disappears.
     pub(super) fn create(
         &mut self,
         location: &str,
         body: Value,
         failure: Option<OperationError>,
         now: Now,
-    ) -> (Server, Vec<Action>) {
+    ) -> NewServer {
         let id = self.next_id();
         let flag = |at: &str| body.pointer(at).and_then(Value::as_bool);
         let wants_ipv4 = flag("/public_net/enable_ipv4").unwrap_or(true);
@@ -191,9 +197,9 @@ impl State {
             created: now.wall,
             ipv4,
             accepted: now.elapsed,
-            deleted: failed.then(|| now.elapsed + boot),
-            deleting: false,
-            off: false,
+            disappears_at: failed.then(|| now.elapsed + boot),
+            is_being_deleted: false,
+            is_switched_off: false,
             body: body.clone(),
         };
         if !failed {
@@ -211,30 +217,37 @@ impl State {
         }
         self.servers.insert(id, server.clone());
         let creation_time = if failed { boot } else { boot / 3 };
-        let mut actions =
-            vec![self.start("create_server", id, creation_time, failure.clone(), now)];
-        actions.push(self.start("start_server", id, boot, failure, now));
-        (server, actions)
+        let create_action =
+            self.add_action("create_server", id, creation_time, failure.clone(), now);
+        let start_action = self.add_action("start_server", id, boot, failure, now);
+        NewServer {
+            server,
+            create_action,
+            start_action,
+        }
     }
 
     pub(super) fn delete(&mut self, id: u64, now: Now) -> Option<(Server, Action)> {
         let stop = self.setup.settings.stop();
         let server = self.servers.get_mut(&id)?;
-        server.deleting = true;
-        server.deleted = Some(now.elapsed + stop);
+        server.is_being_deleted = true;
+        server.disappears_at = Some(now.elapsed + stop);
         let server = server.clone();
-        Some((server, self.start("delete_server", id, stop, None, now)))
+        Some((
+            server,
+            self.add_action("delete_server", id, stop, None, now),
+        ))
     }
 
     /// Switches a server off, as a user can in the console. Returns `None` if there is no such server.
     pub(super) fn switch_off(&mut self, name: &str) -> Option<()> {
-        self.named_mut(name)?.off = true;
+        self.named_mut(name)?.is_switched_off = true;
         Some(())
     }
 
     /// Deletes a server at once, as a user can in the console. Returns `None` if there is no such server.
     pub(super) fn remove(&mut self, name: &str, now: Now) -> Option<()> {
-        self.named_mut(name)?.deleted = Some(now.elapsed);
+        self.named_mut(name)?.disappears_at = Some(now.elapsed);
         Some(())
     }
 
@@ -245,7 +258,7 @@ impl State {
     }
 
     /// Starts an action, and returns it.
-    fn start(
+    fn add_action(
         &mut self,
         command: &'static str,
         server: u64,
