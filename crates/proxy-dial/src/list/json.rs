@@ -18,20 +18,27 @@ pub(super) fn extract(text: &str) -> Option<String> {
         .map(|line| if is_comment(line) { "" } else { line });
     let json = lines.collect::<Vec<_>>().join("\n");
     // An IPv6 address begins with a bracket too.
-    let rest = json.trim_start().strip_prefix(['[', '{'])?.trim_start();
-    rest.starts_with(['"', '{', '}', ']']).then_some(json)
+    let after_bracket = json.trim_start().strip_prefix(['[', '{'])?.trim_start();
+    if !after_bracket.starts_with(['"', '{', '}', ']']) {
+        return None;
+    }
+    Some(json)
 }
 
 /// Parses the entries of all JSON documents in the text. A problem of the whole file is returned as a single error.
 pub(super) fn parse(text: &str, scheme: Scheme) -> Vec<(Position, Parsed)> {
     let mut entries = Vec::new();
     let mut pages = Pages::default();
-    for document in Deserializer::from_str(text).into_iter() {
-        match document.map(|document| unwrap_list(document, &mut pages)) {
-            Ok(Ok(list)) => entries.extend(list.iter().map(|entry| parse_entry(entry, scheme))),
-            Ok(Err(reason)) => return vec![(Position::Line(1), Err(reason))],
+    for document in Deserializer::from_str(text).into_iter::<Value>() {
+        let document = match document {
+            Ok(document) => document,
             Err(error) => return vec![(Position::Line(error.line()), Err(Unused::Json))],
-        }
+        };
+        let list = match unwrap_list(document, &mut pages) {
+            Ok(list) => list,
+            Err(reason) => return vec![(Position::Line(1), Err(reason))],
+        };
+        entries.extend(list.iter().map(|entry| parse_entry(entry, scheme)));
         pages.end_response();
     }
     if let Err(reason) = pages.check(entries.len()) {
@@ -43,11 +50,16 @@ pub(super) fn parse(text: &str, scheme: Scheme) -> Vec<(Position, Parsed)> {
 
 /// The names of the fields of the first entry.
 pub(super) fn field_names(text: &str) -> Vec<String> {
-    let document = Deserializer::from_str(text).into_iter().next();
-    let list =
-        document.and_then(|document| unwrap_list(document.ok()?, &mut Pages::default()).ok());
-    let first = list.iter().flatten().find_map(Value::as_object);
-    let fields = first.map(flatten).unwrap_or_default();
+    let Some(Ok(document)) = Deserializer::from_str(text).into_iter::<Value>().next() else {
+        return Vec::new();
+    };
+    let Ok(entries) = unwrap_list(document, &mut Pages::default()) else {
+        return Vec::new();
+    };
+    let Some(first) = entries.iter().find_map(Value::as_object) else {
+        return Vec::new();
+    };
+    let fields = flatten(first);
     fields.into_iter().map(|(name, _)| name.clone()).collect()
 }
 
@@ -61,35 +73,47 @@ fn unwrap_list(mut document: Value, pages: &mut Pages) -> Result<Vec<Value>, Unu
     let Some(object) = document.as_object_mut() else {
         return Ok(vec![document]);
     };
-    // An API response has the list in exactly one of the fields `ENVELOPES`, possibly nested.
-    let mut inner = None;
-    for (name, value) in &mut *object {
-        let name = record::normalize(name);
-        let is_list = ENVELOPES.contains(&&*name) && (value.is_array() || value.is_object());
-        if !is_list {
-            continue;
-        }
-        if inner.is_some() {
-            return Err(Unused::Conflict("list"));
-        }
-        inner = Some(value.take());
-    }
-    if let Some(inner) = inner {
+    if let Some(list) = take_enveloped_list(object)? {
         let has_error = object.get("error").is_some_and(is_set);
-        let is_empty = inner.as_array().is_some_and(Vec::is_empty);
+        let is_empty = list.as_array().is_some_and(Vec::is_empty);
         if has_error && is_empty {
             return Err(Unused::ErrorMessage);
         }
         pages.read(object);
-        return unwrap_list(inner, pages);
+        // The list may be in another envelope.
+        return unwrap_list(list, pages);
     }
-    // Some vendors send an object with the ID of each proxy as its key.
-    let is_entry =
-        |(name, value): (&String, &Value)| value.is_object() && record::normalize(name) != "error";
-    if !is_proxy && object.iter().all(is_entry) && object.values().any(has_host) {
+    if !is_proxy && has_proxies_by_id(object) {
         return Ok(object.values_mut().map(Value::take).collect());
     }
     Ok(vec![document])
+}
+
+/// Takes the array or object out of the field of an API response that has one of the names in [`ENVELOPES`]. Two such fields
+/// are an error.
+fn take_enveloped_list(response: &mut Map<String, Value>) -> Result<Option<Value>, Unused> {
+    let mut list = None;
+    for (name, value) in response {
+        let is_envelope = ENVELOPES.contains(&record::normalize(name).as_str());
+        if is_envelope && is_nested(value) {
+            if list.is_some() {
+                return Err(Unused::Conflict("list"));
+            }
+            list = Some(value.take());
+        }
+    }
+    Ok(list)
+}
+
+/// Whether an object has the ID of each proxy as a key, and the proxy as its value. Some vendors send that instead of an array.
+fn has_proxies_by_id(object: &Map<String, Value>) -> bool {
+    let has_only_objects = object.values().all(Value::is_object);
+    let has_error = object.keys().any(|name| record::normalize(name) == "error");
+    has_only_objects && !has_error && object.values().any(has_host)
+}
+
+fn is_nested(value: &Value) -> bool {
+    value.is_array() || value.is_object()
 }
 
 /// Whether an entry has a field whose name stands for a host.
@@ -114,12 +138,11 @@ fn parse_entry(entry: &Value, scheme: Scheme) -> Parsed {
     let has_error = fields
         .iter()
         .any(|(name, value)| name == "error" && (value.is_object() || is_set(value)));
-    if has_error && !fields.iter().any(|(name, _)| record::is_port(name)) {
+    let has_port = fields.iter().any(|(name, _)| record::is_port(name));
+    if has_error && !has_port {
         return Err(Unused::ErrorMessage);
     }
-    let has_nested_values = fields
-        .iter()
-        .any(|(_, value)| value.is_array() || value.is_object());
+    let has_nested_values = fields.iter().any(|(_, value)| is_nested(value));
     if has_nested_values && !has_host(entry) {
         return Err(Unused::Nested);
     }

@@ -7,7 +7,7 @@
 use std::net::Ipv6Addr;
 use std::sync::LazyLock;
 
-use crawl_api::endpoint::Scheme;
+use crawl_api::endpoint::{Endpoint, Scheme};
 use crawl_api::proxy_credentials::Credentials;
 use percent_encoding::percent_decode_str;
 use regex::Regex;
@@ -32,8 +32,13 @@ pub(super) fn parse(line: &str, scheme: Scheme) -> Vec<Parsed> {
         return vec![Err(Unused::Several)];
     }
     // The separators are part of a single proxy, or else they divide it into columns.
-    let as_columns = |error| table::read_without_header(line, scheme).unwrap_or(Err(error));
-    vec![parse_proxy(line, scheme).or_else(as_columns)]
+    let as_one_proxy = parse_proxy(line, scheme);
+    if as_one_proxy.is_err()
+        && let Some(as_columns) = table::read_without_header(line, scheme)
+    {
+        return vec![as_columns];
+    }
+    vec![as_one_proxy]
 }
 
 fn is_separator(c: char) -> bool {
@@ -82,52 +87,111 @@ pub(super) fn mentions_proxy(text: &str) -> bool {
 /// Parses one proxy in any notation.
 pub(super) fn parse_proxy(text: &str, default: Scheme) -> Parsed {
     let text = without_link(unquote(text)?)?;
-    let prefix = text.split_once("://");
-    let (scheme, rest) = match prefix.filter(|(scheme, _)| !scheme.contains(':')) {
-        Some((scheme, rest)) => (Some(fields::parse_scheme(scheme)?), rest),
-        None => (None, text),
+    let (scheme, rest) = split_scheme(text)?;
+    let has_scheme = scheme.is_some();
+    let CheckedReadings { mut valid, error } = check_readings(rest, scheme.unwrap_or(default));
+
+    // With a scheme, the text is most likely a URL.
+    if has_scheme && let Some(url) = reading_as_url(&valid) {
+        return url.to_listed(has_scheme);
+    }
+
+    let Some(best_kind) = valid.iter().map(|reading| reading.host_kind).max() else {
+        // No reading is valid, so the error names the most likely cause.
+        if has_bare_ipv6(rest) {
+            return Err(Unused::Brackets);
+        }
+        if has_scheme && is_page(rest) {
+            return Err(Unused::PageUrl);
+        }
+        return Err(error.unwrap_or(Unused::Format));
     };
-    // `fitting` collects the readings with a valid host and port, each as the kind of its host, its endpoint and its login.
-    let mut fitting = Vec::new();
+    if best_kind == HostKind::Word {
+        if has_bare_ipv6(rest) {
+            return Err(Unused::Brackets);
+        }
+        if !has_scheme {
+            return Err(Unused::ShortHost);
+        }
+    }
+    valid.retain(|reading| reading.host_kind == best_kind);
+    match valid.as_slice() {
+        [winner] => winner.to_listed(has_scheme),
+        _ => Err(Unused::AmbiguousHost),
+    }
+}
+
+/// Returns the scheme with which a proxy begins, if it has one, and the rest of the text.
+fn split_scheme(text: &str) -> Result<(Option<Scheme>, &str), Unused> {
+    // After another colon, `://` is not the end of a scheme. It may be part of a password.
+    if let Some((name, rest)) = text.split_once("://")
+        && !name.contains(':')
+    {
+        return Ok((Some(fields::parse_scheme(name)?), rest));
+    }
+    Ok((None, text))
+}
+
+/// A reading whose host and port are valid.
+struct ValidReading<'a> {
+    endpoint: Endpoint,
+    host_kind: HostKind,
+    login: Login<'a>,
+}
+
+impl ValidReading<'_> {
+    /// Checks the login too, and returns the proxy.
+    fn to_listed(&self, has_scheme: bool) -> Parsed {
+        Ok(ListedEndpoint {
+            endpoint: self.endpoint.clone(),
+            credentials: self.login.credentials(has_scheme)?,
+        })
+    }
+}
+
+struct CheckedReadings<'a> {
+    valid: Vec<ValidReading<'a>>,
+    /// The error to report if no reading is valid.
+    error: Option<Unused>,
+}
+
+/// Checks the host and the port of each reading of a proxy without its scheme.
+fn check_readings(text: &str, scheme: Scheme) -> CheckedReadings<'_> {
+    let mut valid = Vec::new();
     let mut error = None;
-    for Reading { host, port, login } in readings(rest) {
-        match fields::endpoint(scheme.unwrap_or(default), host, port) {
-            Ok(endpoint) => fitting.push((HostKind::of(&endpoint.host), endpoint, login)),
+    for Reading { host, port, login } in readings(text) {
+        match fields::endpoint(scheme, host, port) {
+            Ok(endpoint) => valid.push(ValidReading {
+                host_kind: HostKind::of(&endpoint.host),
+                endpoint,
+                login,
+            }),
             // An IP address with an invalid port is an error. Otherwise a later reading could take the login for
             // the address, which is not kept secret.
-            Err(reason) if HostKind::of(host) == HostKind::Address && fitting.is_empty() => {
+            Err(reason) if HostKind::of(host) == HostKind::Address && valid.is_empty() => {
                 error = Some(reason);
                 break;
             },
             Err(reason) => error = error.or(Some(reason)),
         }
     }
-    let best = fitting.iter().map(|(kind, ..)| *kind).max();
-    // With a scheme, the reading as a URL wins, unless it has an IP address as its user name and a mere word as its host.
-    let is_url = match fitting.first() {
-        Some((kind, _, Login::BeforeAt(_))) => {
-            let seems_reversed = *kind == HostKind::Word && best == Some(HostKind::Address);
-            scheme.is_some() && !seems_reversed
-        },
-        Some(_) | None => false,
-    };
-    if is_url {
-        fitting.truncate(1);
-    } else {
-        fitting.retain(|(kind, ..)| Some(*kind) == best);
+    CheckedReadings { valid, error }
+}
+
+/// Returns the reading as `user:password@host:port`, unless it has a mere word as its host while another reading has an IP
+/// address. The line is then probably `host:port@user:password`.
+fn reading_as_url<'a, 'text>(valid: &'a [ValidReading<'text>]) -> Option<&'a ValidReading<'text>> {
+    let first = valid.first()?;
+    if !matches!(first.login, Login::BeforeAt(_)) {
+        return None;
     }
-    // Exactly one reading must be left. Otherwise the error names the most likely cause.
-    match &fitting[..] {
-        [] | [(HostKind::Word, ..), ..] if !is_url && has_bare_ipv6(rest) => Err(Unused::Brackets),
-        [] if scheme.is_some() && is_page(rest) => Err(Unused::PageUrl),
-        [] => Err(error.unwrap_or(Unused::Format)),
-        [(HostKind::Word, ..), ..] if scheme.is_none() => Err(Unused::ShortHost),
-        [(_, endpoint, login)] => Ok(ListedEndpoint {
-            endpoint: endpoint.clone(),
-            credentials: login.credentials(scheme.is_some())?,
-        }),
-        _ => Err(Unused::AmbiguousHost),
+    let any_has_ip = valid
+        .iter()
+        .any(|reading| reading.host_kind == HostKind::Address);
+    if first.host_kind == HostKind::Word && any_has_ip {
+        return None;
     }
+    Some(first)
 }
 
 /// Removes the quotes around a whole proxy, if it has any.
@@ -136,8 +200,10 @@ fn unquote(text: &str) -> Result<&str, Unused> {
         if let Some(rest) = text.strip_prefix(open) {
             let inner = rest.strip_suffix(close).ok_or(Unused::Quotes)?;
             // A quote inside is refused, because CSV and programming languages escape it in different ways.
-            let is_plain = !inner.contains(close);
-            return is_plain.then_some(inner).ok_or(Unused::AmbiguousPassword);
+            if inner.contains(close) {
+                return Err(Unused::AmbiguousPassword);
+            }
+            return Ok(inner);
         }
     }
     Ok(text)
@@ -202,39 +268,66 @@ enum Login<'a> {
 
 /// The ways to split a proxy without its scheme. That of a URL is the first.
 fn readings(text: &str) -> Vec<Reading<'_>> {
-    let mut readings = Vec::new();
-    let mut add = |host, port, login| readings.push(Reading { host, port, login });
+    [
+        read_as_url(text),
+        read_host_first(text),
+        read_host_last(text),
+    ]
+    .into_iter()
+    .flatten()
+    .collect()
+}
+
+/// Splits `user:password@host:port`. The password may contain any character, also an unescaped `@`.
+fn read_as_url(text: &str) -> Option<Reading<'_>> {
     let url = text.strip_suffix('/').unwrap_or(text);
-    // user:password@host:port. Passwords may contain any character, also an unescaped @.
-    if let Some((login, address)) = url.rsplit_once('@')
-        && let Some((host, port)) = address.rsplit_once(':')
-    {
-        add(host, port, Login::BeforeAt(login));
-    }
-    // host:port, host:port:user:password and host:port@user:password
+    let (login, address) = url.rsplit_once('@')?;
+    let (host, port) = address.rsplit_once(':')?;
+    Some(Reading {
+        host,
+        port,
+        login: Login::BeforeAt(login),
+    })
+}
+
+/// Splits `host:port`, `host:port:user:password` or `host:port@user:password`.
+fn read_host_first(text: &str) -> Option<Reading<'_>> {
     // The search for the host's end begins after the brackets of an IPv6 address, which has colons of its own.
-    let bracket = text
-        .find(']')
-        .filter(|_| text.starts_with('['))
-        .unwrap_or(0);
-    if let Some(colon) = text[bracket..].find(':') {
-        let host = &text[..bracket + colon];
-        let rest = &text[bracket + colon + 1..];
-        match rest.split_once([':', '@']) {
-            None => add(host, rest.strip_suffix('/').unwrap_or(rest), Login::None),
-            Some((port, ":")) => add(host, port, Login::None),
-            Some((port, login)) if login.contains(':') => add(host, port, Login::Literal(login)),
-            Some(_) => {},
-        }
+    let search_from = if text.starts_with('[') {
+        text.find(']').unwrap_or(0)
+    } else {
+        0
+    };
+    let colon = search_from + text[search_from..].find(':')?;
+    let host = &text[..colon];
+    let after_host = &text[colon + 1..];
+    let (port, login) = match after_host.split_once([':', '@']) {
+        None => (
+            after_host.strip_suffix('/').unwrap_or(after_host),
+            Login::None,
+        ),
+        // Both the user name and the password are empty.
+        Some((port, ":")) => (port, Login::None),
+        Some((port, login)) if login.contains(':') => (port, Login::Literal(login)),
+        Some(_) => return None,
+    };
+    Some(Reading { host, port, login })
+}
+
+/// Splits `user:password:host:port`.
+fn read_host_last(text: &str) -> Option<Reading<'_>> {
+    let (before_port, port) = text.rsplit_once(':')?;
+    let has_ipv6_host = before_port.ends_with(']');
+    let colon = before_port.rfind(if has_ipv6_host { ":[" } else { ":" })?;
+    let login = &before_port[..colon];
+    if !login.contains(':') {
+        return None;
     }
-    // user:password:host:port
-    if let Some((rest, port)) = text.rsplit_once(':')
-        && let Some(colon) = rest.rfind(if rest.ends_with(']') { ":[" } else { ":" })
-        && rest[..colon].contains(':')
-    {
-        add(&rest[colon + 1..], port, Login::Literal(&rest[..colon]));
-    }
-    readings
+    Some(Reading {
+        host: &before_port[colon + 1..],
+        port,
+        login: Login::Literal(login),
+    })
 }
 
 impl Login<'_> {

@@ -144,18 +144,19 @@ pub fn parse(file: &[u8], scheme: Scheme) -> (Vec<ListedEndpoint>, Vec<UnusedLin
     };
     let mut endpoints = Vec::new();
     let mut unused = Vec::new();
-    let mut positions = HashMap::new();
+    let mut first_positions: HashMap<ListedEndpoint, Position> = HashMap::new();
     for (position, parsed) in entries {
-        let parsed = parsed.and_then(|listed| match positions.get(&listed) {
-            Some(first) => Err(Unused::Repeats(*first)),
-            None => Ok(listed),
-        });
         match parsed {
+            Err(reason) => unused.push(UnusedLine { position, reason }),
             Ok(listed) => {
-                positions.insert(listed.clone(), position);
+                if let Some(first) = first_positions.get(&listed) {
+                    let reason = Unused::Repeats(*first);
+                    unused.push(UnusedLine { position, reason });
+                    continue;
+                }
+                first_positions.insert(listed.clone(), position);
                 endpoints.push(listed);
             },
-            Err(reason) => unused.push(UnusedLine { position, reason }),
         }
     }
     (endpoints, unused)
@@ -195,22 +196,28 @@ fn parse_lines(text: &str, scheme: Scheme) -> Vec<(Position, Parsed)> {
     let mut entries: Vec<(Position, Parsed)> = Vec::new();
     let mut header = None;
     // Whether all lines so far may be a title above a table. If a header follows, their errors are dropped.
-    let mut is_title = true;
+    let mut may_be_title = true;
     for (row, position) in text.lines().zip((1..).map(Position::Line)) {
-        let content = fields::trim(row);
-        if let Some(found) = Header::parse(row) {
-            if is_title {
+        if let Some(new_header) = Header::parse(row) {
+            if may_be_title {
                 entries.clear();
             }
-            header = Some(found);
-            is_title = false;
-        } else if !is_comment(content) {
-            is_title = is_title && !line::mentions_proxy(content);
-            let table_row = header.as_ref().and_then(|header| header.read(row, scheme));
-            let parsed = table_row.map_or_else(|| line::parse(content, scheme), |row| vec![row]);
-            is_title = is_title && parsed.iter().all(Result::is_err);
-            entries.extend(parsed.into_iter().map(|parsed| (position, parsed)));
+            header = Some(new_header);
+            may_be_title = false;
+            continue;
         }
+        let content = fields::trim(row);
+        if is_comment(content) {
+            continue;
+        }
+        let results = match header.as_ref().and_then(|header| header.read(row, scheme)) {
+            Some(table_row) => vec![table_row],
+            None => line::parse(content, scheme),
+        };
+        if results.iter().any(Result::is_ok) || line::mentions_proxy(content) {
+            may_be_title = false;
+        }
+        entries.extend(results.into_iter().map(|parsed| (position, parsed)));
     }
     entries
 }

@@ -39,16 +39,11 @@ impl Pages {
     pub(super) fn read(&mut self, envelope: &Map<String, Value>) {
         for (name, value) in envelope {
             let name = record::normalize(name);
-            if let Some(inner) = value
-                .as_object()
-                .filter(|_| PAGINATION_OBJECTS.contains(&&*name))
+            if PAGINATION_OBJECTS.contains(&name.as_str())
+                && let Some(inner) = value.as_object()
             {
                 self.read(inner);
             }
-            let number: usize = match value.as_str() {
-                Some(text) => text.parse().unwrap_or(0),
-                None => value.to_string().parse().unwrap_or(0),
-            };
             match &*name {
                 "next" | "nextpage" | "nextpageurl" | "nexturl" | "nextlink" | "nextcursor"
                 | "nexttoken" | "nextpagetoken" | "hasmore" | "hasnext" | "hasnextpage"
@@ -56,9 +51,7 @@ impl Pages {
                     self.refers_to_other_page |= is_set(value);
                 },
                 "links" => {
-                    let mut links = value.as_array().into_iter().flatten();
-                    self.refers_to_other_page |=
-                        links.any(|link| link["rel"] == "next" && is_set(&link["href"]));
+                    self.refers_to_other_page |= has_next_link(value);
                 },
                 "prev" | "previous" | "prevpage" | "previouspage" | "prevpageurl"
                 | "haspreviouspage" | "offset" => {
@@ -66,12 +59,12 @@ impl Pages {
                     self.refers_to_other_page |= self.responses == 0 && is_set(value);
                 },
                 "page" | "currentpage" | "pages" | "lastpage" | "totalpages" | "pagecount" => {
-                    self.last_page = self.last_page.max(number);
+                    self.last_page = self.last_page.max(number_or_zero(value));
                 },
                 "count" | "listcount" | "total" | "totalcount" | "totalelements"
                 | "totalentries" | "totalitems" | "totalproxies" | "totalrecords"
                 | "totalresults" => {
-                    self.total = self.total.max(number);
+                    self.total = self.total.max(number_or_zero(value));
                 },
                 _ => {},
             }
@@ -93,6 +86,24 @@ impl Pages {
             Ok(())
         }
     }
+}
+
+/// Reads a number that may be written as a text, such as `"10"`. Any other value counts as 0.
+fn number_or_zero(value: &Value) -> usize {
+    match value.as_str() {
+        Some(text) => text.parse().unwrap_or(0),
+        None => value.to_string().parse().unwrap_or(0),
+    }
+}
+
+/// Whether a value is an array with a link such as `{"rel": "next", "href": "?page=2"}`.
+fn has_next_link(value: &Value) -> bool {
+    let Some(links) = value.as_array() else {
+        return false;
+    };
+    links
+        .iter()
+        .any(|link| link["rel"] == "next" && is_set(&link["href"]))
 }
 
 /// Whether a value means "yes" or refers to something, unlike `null`, `false`, 0, an empty text or a list.

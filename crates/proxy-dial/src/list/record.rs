@@ -3,7 +3,7 @@
 
 use std::net::Ipv6Addr;
 
-use crawl_api::endpoint::Scheme;
+use crawl_api::endpoint::{Endpoint, Scheme};
 
 use super::fields::{self, HostKind};
 use super::{ListedEndpoint, Parsed, Unused, line};
@@ -75,6 +75,12 @@ fn is_one_of(columns: &[Names], name: &str) -> bool {
     columns.iter().any(|names| names.contains(&name))
 }
 
+/// Whether the host's column has more than a host, such as `host:port`.
+fn is_whole_proxy(cell: &str) -> bool {
+    let is_ipv6 = cell.parse::<Ipv6Addr>().is_ok() || cell.ends_with(']');
+    cell.contains(':') && !is_ipv6
+}
+
 /// Pairs of a normalized name and a value.
 pub(super) struct Record<'a>(pub(super) Vec<(&'a str, &'a str)>);
 
@@ -85,45 +91,51 @@ impl Record<'_> {
             return Err(Unused::MissingColumn("host"));
         }
         let host = self.get(HOST)?.ok_or(Unused::Host)?;
-        let (scheme, port) = self.port(self.scheme(default)?)?;
-        let is_ipv6 = host.parse::<Ipv6Addr>().is_ok();
-        let is_whole_proxy = host.contains(':') && !is_ipv6 && !host.ends_with(']');
-        let mut listed = if is_whole_proxy {
+        let wanted_scheme = self.scheme(default)?;
+        let (scheme, port) = self.port(wanted_scheme)?;
+        let mut listed = if is_whole_proxy(host) {
             line::parse_proxy(host, scheme)?
         } else {
-            // Spreadsheets take some IP addresses for numbers, and remove their dots.
-            let is_mere_number = HostKind::of(host) == HostKind::Word
-                && !host.contains(|c: char| c.is_alphabetic() || c == ':');
-            if is_mere_number {
-                return Err(Unused::Host);
-            }
-            let host = if is_ipv6 { &format!("[{host}]") } else { host };
-            let missing = if self.has(PORT) {
-                Unused::Port
-            } else {
-                Unused::MissingColumn("port")
-            };
             ListedEndpoint {
-                endpoint: fields::endpoint(scheme, host, port.ok_or(missing)?)?,
+                endpoint: self.endpoint(scheme, host, port)?,
                 credentials: None,
             }
         };
-        if port.is_some_and(|port| fields::parse_port(port) != Ok(listed.endpoint.port)) {
+        if let Some(port) = port
+            && fields::parse_port(port) != Ok(listed.endpoint.port)
+        {
             return Err(Unused::Conflict("port"));
         }
         if let Some((username, password)) = self.login()? {
             let (username, password) = fields::trim_login(username, password);
             let credentials = fields::credentials(username, password)?;
-            if listed
-                .credentials
-                .as_ref()
-                .is_some_and(|in_host_column| *in_host_column != credentials)
+            if let Some(in_host_column) = &listed.credentials
+                && *in_host_column != credentials
             {
                 return Err(Unused::Conflict("login"));
             }
             listed.credentials = Some(credentials);
         }
         Ok(listed)
+    }
+
+    /// Builds the endpoint from a column that has only the host, and the column of the port.
+    fn endpoint(&self, scheme: Scheme, host: &str, port: Option<&str>) -> Result<Endpoint, Unused> {
+        // Spreadsheets take some IP addresses for numbers, and remove their dots.
+        let is_mere_number = HostKind::of(host) == HostKind::Word
+            && !host.contains(|c: char| c.is_alphabetic() || c == ':');
+        if is_mere_number {
+            return Err(Unused::Host);
+        }
+        let port = match port {
+            Some(port) => port,
+            None if self.has(PORT) => return Err(Unused::Port),
+            None => return Err(Unused::MissingColumn("port")),
+        };
+        if host.parse::<Ipv6Addr>().is_ok() {
+            return fields::endpoint(scheme, &format!("[{host}]"), port);
+        }
+        fields::endpoint(scheme, host, port)
     }
 
     fn has(&self, names: Names) -> bool {
@@ -139,12 +151,16 @@ impl Record<'_> {
     fn get_untrimmed(&self, names: Names) -> Result<Option<&str>, Unused> {
         for wanted in names {
             let mut found = self.0.iter().filter(|(name, _)| name == wanted);
-            if let Some((_, value)) = found.next() {
-                if found.any(|(_, other)| other != value) {
-                    return Err(Unused::Conflict(wanted));
-                }
-                return Ok(Some(*value).filter(|value| !fields::trim(value).is_empty()));
+            let Some((_, value)) = found.next() else {
+                continue;
+            };
+            if found.any(|(_, other)| other != value) {
+                return Err(Unused::Conflict(wanted));
             }
+            if fields::trim(value).is_empty() {
+                return Ok(None);
+            }
+            return Ok(Some(*value));
         }
         Ok(None)
     }
@@ -152,16 +168,20 @@ impl Record<'_> {
     /// Returns the record's protocol, or the default. If it names several, as in `HTTP/SOCKS5`, the default is preferred.
     fn scheme(&self, default: Scheme) -> Result<Scheme, Unused> {
         let is_separator = |c: char| !c.is_alphanumeric();
-        let kind = self
+        let protocol_in_type = self
             .get(TYPE)?
             .filter(|kind| kind.split(is_separator).any(fields::is_protocol));
-        let Some(text) = self.get(SCHEME)?.or(kind) else {
+        let Some(text) = self.get(SCHEME)?.or(protocol_in_type) else {
             return Ok(default);
         };
-        text.split(is_separator)
+        let supported: Vec<Scheme> = text
+            .split(is_separator)
             .flat_map(fields::parse_scheme)
-            .min_by_key(|scheme| *scheme != default)
-            .ok_or(Unused::Scheme)
+            .collect();
+        if supported.contains(&default) {
+            return Ok(default);
+        }
+        supported.first().copied().ok_or(Unused::Scheme)
     }
 
     /// Returns the port, with its protocol. Some vendors have a port for each protocol, and then the wanted one is
@@ -172,28 +192,34 @@ impl Record<'_> {
             (Scheme::Socks5, self.get(SOCKS_PORT)?),
             (wanted, self.get(PORT)?),
         ];
-        let (scheme, port) = ports
-            .into_iter()
-            .filter(|(_, port)| port.is_some())
-            .min_by_key(|(scheme, _)| *scheme != wanted)
-            .unwrap_or((wanted, None));
+        let mut present = ports.iter().copied().filter(|(_, port)| port.is_some());
+        let of_wanted_scheme = present.clone().find(|(scheme, _)| *scheme == wanted);
+        let first_present = present.next();
+        let Some((scheme, Some(port))) = of_wanted_scheme.or(first_present) else {
+            return Ok((wanted, None));
+        };
         // pandas writes 8080.0 if the column has a gap.
-        Ok((
-            scheme,
-            port.map(|port| port.strip_suffix(".0").unwrap_or(port)),
-        ))
+        Ok((scheme, Some(port.strip_suffix(".0").unwrap_or(port))))
     }
 
     /// Returns user name and password, from their two columns or from a common one.
     fn login(&self) -> Result<Option<(&str, &str)>, Unused> {
-        match (self.get_untrimmed(USERNAME)?, self.get_untrimmed(PASSWORD)?) {
-            (None, None) => Ok(self
-                .get_untrimmed(LOGIN)?
-                .and_then(|login| login.split_once(':'))),
-            _ if !self.has(USERNAME) => Err(Unused::MissingColumn("username")),
-            _ if !self.has(PASSWORD) => Err(Unused::MissingColumn("password")),
-            (_, Some(password)) if password.contains(" #") => Err(Unused::AmbiguousPassword),
-            (username, password) => Ok(Some((username.unwrap_or(""), password.unwrap_or("")))),
+        let username = self.get_untrimmed(USERNAME)?;
+        let password = self.get_untrimmed(PASSWORD)?;
+        if username.is_none() && password.is_none() {
+            let login = self.get_untrimmed(LOGIN)?;
+            return Ok(login.and_then(|login| login.split_once(':')));
         }
+        if !self.has(USERNAME) {
+            return Err(Unused::MissingColumn("username"));
+        }
+        if !self.has(PASSWORD) {
+            return Err(Unused::MissingColumn("password"));
+        }
+        // The end of such a password may be a comment.
+        if password.is_some_and(|password| password.contains(" #")) {
+            return Err(Unused::AmbiguousPassword);
+        }
+        Ok(Some((username.unwrap_or(""), password.unwrap_or(""))))
     }
 }

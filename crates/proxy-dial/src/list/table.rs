@@ -30,32 +30,48 @@ impl Header {
         if is_comment || content.contains('@') || line::mentions_proxy(content) {
             return None;
         }
-        let mut delimiters = DELIMITERS.into_iter().chain([':', ' ']);
-        let table = delimiters.find_map(|delimiter| {
-            if !row.contains(delimiter) {
-                return None;
+        for delimiter in DELIMITERS.into_iter().chain([':', ' ']) {
+            if let Some(header) = Self::parse_columns(row, delimiter) {
+                return Some(header);
             }
-            let cells = split(row, delimiter).ok()?;
-            let names: Vec<_> = cells.iter().map(|cell| record::normalize(cell)).collect();
-            let has = |test: fn(&str) -> bool| names.iter().any(|name| test(name));
-            // A name for the host is not enough. A row of data may have a user called "proxy", but it also has a port number. A
-            // sentence may have the word "host", so a header with colons or spaces must name a port too.
-            let has_no_number = !has(|name| name.parse::<u64>().is_ok());
-            let is_no_sentence = has(record::is_port) || DELIMITERS.contains(&delimiter);
-            let is_header = has(record::is_host) && has_no_number && is_no_sentence;
-            is_header.then_some(Self {
-                delimiter: Some(delimiter),
-                names,
-                titles: cells,
-            })
-        });
-        table.or_else(|| {
-            let heading = Self {
-                delimiter: None,
-                names: Vec::new(),
-                titles: Vec::new(),
-            };
-            record::is_host(&record::normalize(content)).then_some(heading)
+        }
+        let is_heading = record::is_host(&record::normalize(content));
+        if !is_heading {
+            return None;
+        }
+        Some(Self {
+            delimiter: None,
+            names: Vec::new(),
+            titles: Vec::new(),
+        })
+    }
+
+    /// Reads a line as the names of columns with this delimiter. Returns `None` if they do not look like a header.
+    fn parse_columns(row: &str, delimiter: char) -> Option<Self> {
+        if !row.contains(delimiter) {
+            return None;
+        }
+        let titles = split(row, delimiter).ok()?;
+        let names: Vec<_> = titles
+            .iter()
+            .map(|title| record::normalize(title))
+            .collect();
+        if !names.iter().any(|name| record::is_host(name)) {
+            return None;
+        }
+        // A row of data may have a user called "proxy", but it also has a port number.
+        if names.iter().any(|name| name.parse::<u64>().is_ok()) {
+            return None;
+        }
+        // A sentence may have the word "host", so a header with colons or spaces must name a port too.
+        let may_be_sentence = !DELIMITERS.contains(&delimiter);
+        if may_be_sentence && !names.iter().any(|name| record::is_port(name)) {
+            return None;
+        }
+        Some(Self {
+            delimiter: Some(delimiter),
+            names,
+            titles,
         })
     }
 
@@ -65,61 +81,85 @@ impl Header {
 
     /// Parses a row of this table. Returns `None` if the line does not belong to the table, and should be parsed by itself.
     pub(super) fn read(&self, row: &str, scheme: Scheme) -> Option<Parsed> {
-        let delimiter = self
-            .delimiter
-            .filter(|delimiter| row.contains(*delimiter))?;
-        let parsed = split(row, delimiter).and_then(|cells| {
-            let found = cells.len();
-            let expected = self.names.len();
-            // A delimiter may end each row, or only the header.
-            let mut unpaired = cells
-                .iter()
-                .skip(expected)
-                .chain(self.names.iter().skip(found));
-            if !unpaired.all(String::is_empty) {
-                return Err(Unused::ColumnCount { found, expected });
-            }
-            read_cells(self.names.iter().map(String::as_str), &cells, scheme)
-        });
-        // A URL is valid anywhere in a list, and the colons of an IPv6 address are not delimiters.
-        let is_whole_proxy = || {
-            (row.contains("://") || row.starts_with('['))
-                && line::parse_proxy(fields::trim(row), scheme).is_ok()
-        };
-        (parsed.is_ok() || !is_whole_proxy()).then_some(parsed)
+        let delimiter = self.delimiter?;
+        if !row.contains(delimiter) {
+            return None;
+        }
+        let parsed = self.read_columns(row, delimiter, scheme);
+        if parsed.is_err() && is_proxy_by_itself(row, scheme) {
+            return None;
+        }
+        Some(parsed)
     }
+
+    /// Splits a row, checks that it has the columns of the header, and builds the proxy.
+    fn read_columns(&self, row: &str, delimiter: char, scheme: Scheme) -> Parsed {
+        let cells = split(row, delimiter)?;
+        let found = cells.len();
+        let expected = self.names.len();
+        // A delimiter may end each row, or only the header, so empty extra columns do not count.
+        let has_extra_cell = cells.iter().skip(expected).any(|cell| !cell.is_empty());
+        let has_extra_name = self.names.iter().skip(found).any(|name| !name.is_empty());
+        if has_extra_cell || has_extra_name {
+            return Err(Unused::ColumnCount { found, expected });
+        }
+        read_cells(self.names.iter().map(String::as_str), &cells, scheme)
+    }
+}
+
+/// Whether a line is a proxy that needs no header. A URL is valid anywhere in a list, and the colons of an IPv6 address are
+/// not delimiters.
+fn is_proxy_by_itself(row: &str, scheme: Scheme) -> bool {
+    let is_url_or_ipv6 = row.contains("://") || row.starts_with('[');
+    is_url_or_ipv6 && line::parse_proxy(fields::trim(row), scheme).is_ok()
 }
 
 /// Reads a row of a table without a header. Its columns must be host and port, or host, port, user and password. Returns `None`
 /// if no cell has a host, so that the line is probably not a row at all.
 pub(super) fn read_without_header(row: &str, scheme: Scheme) -> Option<Parsed> {
-    let is_host = |cell: &String| {
-        let any_port = "1";
-        match HostKind::of(cell) {
-            HostKind::Address => true,
-            HostKind::Domain => fields::endpoint(scheme, cell, any_port).is_ok(),
-            HostKind::Word => false,
-        }
-    };
-    let is_address = |cell: &String| {
-        line::parse_proxy(cell, scheme).is_ok_and(|listed| listed.credentials.is_none())
-    };
-    let delimiters = DELIMITERS.into_iter().chain([' ']);
-    let mut splits = delimiters.flat_map(|delimiter| split(row, delimiter));
-    let cells = splits.find(|cells| {
-        cells.len() > 1 && cells.iter().any(|cell| is_host(cell) || is_address(cell))
-    })?;
+    let cells = split_without_header(row, scheme)?;
     // A protocol or an IP address after the host shows that the columns mean something else.
     let has_other_columns = cells[1..]
         .iter()
         .any(|cell| fields::is_protocol(cell) || HostKind::of(cell) == HostKind::Address);
-    let has_usual_columns =
-        matches!(cells.len(), 2 | 4) && is_host(&cells[0]) && !has_other_columns;
-    Some(if has_usual_columns {
-        read_cells(["host", "port", "username", "password"], &cells, scheme)
-    } else {
-        Err(Unused::NoHeader)
-    })
+    let has_usual_columns = matches!(cells.len(), 2 | 4) && is_host(&cells[0], scheme);
+    if has_other_columns || !has_usual_columns {
+        return Some(Err(Unused::NoHeader));
+    }
+    Some(read_cells(
+        ["host", "port", "username", "password"],
+        &cells,
+        scheme,
+    ))
+}
+
+/// Splits a row at the first delimiter that gives several cells, of which one has a host.
+fn split_without_header(row: &str, scheme: Scheme) -> Option<Vec<String>> {
+    for delimiter in DELIMITERS.into_iter().chain([' ']) {
+        let Ok(cells) = split(row, delimiter) else {
+            continue;
+        };
+        let has_host = |cell: &String| is_host(cell, scheme) || is_host_with_port(cell, scheme);
+        if cells.len() > 1 && cells.iter().any(has_host) {
+            return Some(cells);
+        }
+    }
+    None
+}
+
+/// Whether a cell has an IP address, or a valid name with a domain.
+fn is_host(cell: &str, scheme: Scheme) -> bool {
+    let any_port = "1";
+    match HostKind::of(cell) {
+        HostKind::Address => true,
+        HostKind::Domain => fields::endpoint(scheme, cell, any_port).is_ok(),
+        HostKind::Word => false,
+    }
+}
+
+/// Whether a cell has a whole proxy without a login.
+fn is_host_with_port(cell: &str, scheme: Scheme) -> bool {
+    line::parse_proxy(cell, scheme).is_ok_and(|listed| listed.credentials.is_none())
 }
 
 fn read_cells<'a>(
@@ -134,26 +174,35 @@ fn read_cells<'a>(
 /// Splits a row into its cells, with the quotes of RFC 4180. Spaces around a cell are removed.
 fn split(row: &str, delimiter: char) -> Result<Vec<String>, Unused> {
     let mut cells = Vec::new();
-    let mut next = Some(row.trim_matches([' ', '\u{feff}']));
-    while let Some(text) = next {
-        // If the cell begins with a quote, `quoted` has the text inside the quotes and the rest of the row.
-        let opened = text.trim_start_matches(' ').strip_prefix('"');
-        let quoted = opened.map(split_at_closing_quote).transpose()?;
-        let outside_quotes = match quoted {
-            Some((_, rest)) => rest,
-            None => text.trim_start_matches(' '),
-        };
-        let mut parts = outside_quotes.splitn(2, delimiter);
-        let unquoted = fields::trim(parts.next().unwrap_or(""));
-        let cell = match quoted {
-            None => unquoted.to_owned(),
-            Some((inner, _)) if unquoted.is_empty() => inner.replace("\"\"", "\""),
-            Some(_) => return Err(Unused::Quotes),
-        };
+    let mut rest = Some(row.trim_matches([' ', '\u{feff}']));
+    while let Some(text) = rest {
+        let (cell, after_cell) = split_first_cell(text.trim_start_matches(' '), delimiter)?;
         cells.push(cell);
-        next = parts.next();
+        rest = after_cell;
     }
     Ok(cells)
+}
+
+/// Returns the content of the first cell, and the text after its delimiter unless it is the last cell.
+fn split_first_cell(text: &str, delimiter: char) -> Result<(String, Option<&str>), Unused> {
+    let Some(after_opening_quote) = text.strip_prefix('"') else {
+        let (cell, rest) = split_at_delimiter(text, delimiter);
+        return Ok((fields::trim(cell).to_owned(), rest));
+    };
+    let (quoted, after_closing_quote) = split_at_closing_quote(after_opening_quote)?;
+    let (stray_text, rest) = split_at_delimiter(after_closing_quote, delimiter);
+    if !fields::trim(stray_text).is_empty() {
+        return Err(Unused::Quotes);
+    }
+    Ok((quoted.replace("\"\"", "\""), rest))
+}
+
+/// Returns what comes before the first delimiter, and what comes after it if there is one.
+fn split_at_delimiter(text: &str, delimiter: char) -> (&str, Option<&str>) {
+    match text.split_once(delimiter) {
+        Some((before, after)) => (before, Some(after)),
+        None => (text, None),
+    }
 }
 
 /// Returns what comes before and after the closing quote. A doubled quote closes nothing.
