@@ -85,21 +85,19 @@ impl Downloader {
         let mut url = first.clone();
         for _ in 0..=MAX_REDIRECTS {
             let mut request = self.client_for(&url).await?.get(url.clone());
-            if let Some(value) = authorization.filter(|_| url.origin() == first.origin()) {
+            if let Some(value) = authorization
+                && url.origin() == first.origin()
+            {
                 request = request.header(AUTHORIZATION, value);
             }
             let response = request.send().await?;
-            let location = response.headers().get(LOCATION);
-            let Some(location) = location.filter(|_| response.status().is_redirection()) else {
-                return read_body(response).await;
-            };
-            // A redirect may keep the scheme, or change it to https.
-            url = location
-                .to_str()
-                .ok()
-                .and_then(|next| url.join(next).ok())
-                .filter(|next| ["https", url.scheme()].contains(&next.scheme()))
-                .ok_or(DownloadError::Redirect)?;
+            if response.status().is_redirection()
+                && let Some(location) = response.headers().get(LOCATION)
+            {
+                url = redirect_target(&url, location)?;
+                continue;
+            }
+            return read_body(response).await;
         }
         Err(DownloadError::TooManyRedirects)
     }
@@ -125,6 +123,17 @@ impl Downloader {
             client = client.tls_backend_preconfigured(ClientConfig::clone(tls));
         }
         Ok(client.build()?)
+    }
+}
+
+/// Returns the URL to which a Location header leads. A redirect may keep the scheme, or change it to https.
+fn redirect_target(from: &Url, location: &HeaderValue) -> Result<Url, DownloadError> {
+    let text = location.to_str().map_err(|_| DownloadError::Redirect)?;
+    let target = from.join(text).map_err(|_| DownloadError::Redirect)?;
+    if target.scheme() == from.scheme() || target.scheme() == "https" {
+        Ok(target)
+    } else {
+        Err(DownloadError::Redirect)
     }
 }
 

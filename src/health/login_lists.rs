@@ -104,16 +104,19 @@ impl ProbeLoops {
         loop {
             let result = self.bring_up_to_date(machine, bindings).await;
             let now = self.clock.elapsed();
-            // The problem is shown only for a healthy machine. If it boots or is down, the condition Healthy says so.
-            let problem = result.err().filter(|_| self.proxies.is_healthy(&uid));
-            if problem.is_none() {
-                up_to_date_at = now;
+            match result {
+                Err(problem) if self.proxies.is_healthy(&uid) => {
+                    if now >= up_to_date_at + OUTDATED_AFTER {
+                        self.show_outdated_logins(&uid, Some(problem), now);
+                    }
+                },
+                // A problem is shown only for a healthy machine. If it boots or is down, the condition Healthy says so.
+                Ok(()) | Err(_) => {
+                    up_to_date_at = now;
+                    self.show_outdated_logins(&uid, None, now);
+                },
             }
-            if problem.is_none() || now >= up_to_date_at + OUTDATED_AFTER {
-                self.proxies.record_outdated_logins(&uid, problem);
-                // If the verdict cannot be published now, the next round does it.
-                let _is_published = self.proxies.publish(&uid, now);
-            }
+            // The bindings are read before the wait, and so are sent one round late. `ROUND` says why.
             bindings = self.read_bindings(&machine.proxy).await;
             self.wait_for_next_round().await;
             if let Some(proxy) = self.proxies.with_same_machine(&machine.proxy)
@@ -123,6 +126,13 @@ impl ProbeLoops {
                 machine.proxy = proxy;
             }
         }
+    }
+
+    /// Puts the problem into the proxy's verdict, or removes an earlier one, and publishes the verdict.
+    fn show_outdated_logins(&self, uid: &str, problem: Option<OutdatedLogins>, now: Duration) {
+        self.proxies.record_outdated_logins(uid, problem);
+        // If the verdict cannot be published now, the next round does it.
+        let _is_published = self.proxies.publish(uid, now);
     }
 
     /// Sends the list unless the machine has it. Without bindings the list still has the targets, but is not up to date.
@@ -156,11 +166,15 @@ impl ProbeLoops {
         let serial = self.next_serial(machine);
         let mut error = String::new();
         for _ in 0..ATTEMPTS_OF_LAST_LIST {
-            match self.send(machine, &list, serial).await {
-                Err(why) if machine.serial == serial => error = why,
-                // The machine has this list, or a newer one.
-                Ok(()) | Err(_) => return,
+            let Err(why) = self.send(machine, &list, serial).await else {
+                return;
+            };
+            // `send` raises `machine.serial` if the machine has confirmed a higher one.
+            let has_newer_list = machine.serial != serial;
+            if has_newer_list {
+                return;
             }
+            error = why;
             self.wait_for_next_round().await;
         }
         tracing::warn!(

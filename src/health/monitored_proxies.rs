@@ -46,6 +46,7 @@ pub(super) struct MonitoredProxies {
     entries: Mutex<HashMap<String, Box<Entry>>>,
     /// How many proxies use each Secret. Lock `entries` before you lock this.
     secret_users: Mutex<SecretUsers>,
+    /// Lock `entries` before you lock this.
     latency_updates: Mutex<LatencyUpdates>,
     /// Lock `entries` before you lock this.
     pool_failures: Mutex<PoolFailures>,
@@ -149,16 +150,8 @@ impl Entry {
         let has_new_login = !self.proxy.has_same_login(&proxy);
         let has_new_check = self.proxy.health_check != proxy.health_check
             || self.proxy.must_need_password != proxy.must_need_password;
-        if has_new_route {
-            self.history = ProbeHistory::new(now);
-            self.published = self.history.verdict().clone();
-        } else if has_new_login || has_new_check {
-            self.history.reset_counters();
-            if has_new_login {
-                self.history.note_new_login();
-            }
-        } else {
-            // These have no influence on a running probe.
+        let affects_probes = has_new_route || has_new_login || has_new_check;
+        if !affects_probes {
             self.proxy.logins = proxy.logins;
             self.proxy.credentials_secret = proxy.credentials_secret;
             self.proxy.first_success_timeout = proxy.first_success_timeout;
@@ -166,6 +159,20 @@ impl Entry {
             self.proxy.report_override_limit = proxy.report_override_limit;
             return;
         }
+        if has_new_route {
+            self.history = ProbeHistory::new(now);
+            self.published = self.history.verdict().clone();
+        } else {
+            self.history.reset_counters();
+            if has_new_login {
+                self.history.note_new_login();
+            }
+        }
+        self.restart_probes(proxy);
+    }
+
+    /// Begins a new revision with these settings, and wakes the probe loop.
+    fn restart_probes(&mut self, proxy: MonitoredProxy) {
         self.report_override = ReportOverride::default();
         self.proxy = MonitoredProxy {
             initial_verdict: None,
@@ -184,13 +191,52 @@ impl Entry {
         let Some(seconds) = self.proxy.health_check.healthy_interval_seconds else {
             return;
         };
-        let had_worked = self.skips_until.take().is_some();
+        let was_skipping = self.skips_until.is_some();
+        self.skips_until = None;
         if outcome.failure().is_none() && self.history.verdict().healthy == Some(true) {
             self.skips_until = Some(now + Duration::from_secs(seconds.into()));
             failures.clear(&self.pool_key());
-        } else if had_worked {
+        } else if was_skipping {
             failures.add(self.pool_key());
         }
+    }
+
+    /// Adds a probe to the history, and returns whether the verdict has changed. A latency that replaces an earlier one needs
+    /// room in `latency_updates`, and is counted there.
+    fn add_to_history(
+        &mut self,
+        probe: &FinishedProbe,
+        latency_updates: &mut LatencyUpdates,
+    ) -> bool {
+        let now = probe.ended.monotonic;
+        let thresholds = Thresholds {
+            updates_latency: latency_updates.has_room(now),
+            ..Thresholds::of(&self.proxy)
+        };
+        let was_unhealthy = self.is_unhealthy();
+        let old_latency = self.history.verdict().latency;
+        let changed =
+            self.history
+                .record(&probe.outcome, probe.url.as_ref(), thresholds, probe.ended);
+        self.history.record_bytes(&probe.outcome, probe.bytes);
+        let has_replaced_latency =
+            old_latency.is_some() && self.history.verdict().latency != old_latency;
+        if !was_unhealthy && has_replaced_latency {
+            latency_updates.count(now);
+        }
+        changed
+    }
+
+    fn log_verdict(&self, uid: &str) {
+        let HealthVerdict {
+            healthy,
+            reason,
+            message,
+            correlated_failure,
+            ..
+        } = self.history.verdict();
+        let correlated = correlated_failure.as_ref().map(|failure| &failure.reason);
+        tracing::info!(proxy = %self.proxy.proxy, uid, ?healthy, reason, detail = message, correlated, "health changed");
     }
 
     /// The proxies of a namespace that have no pool count as one pool.
@@ -299,10 +345,11 @@ impl MonitoredProxies {
     pub(super) fn interval_if_decided(&self, uid: &str) -> Option<Duration> {
         let entries = self.entries.lock();
         let entry = entries.get(uid)?;
-        entry
-            .published
-            .healthy
-            .map(|_| entry.proxy.health_check.interval())
+        let is_undecided = entry.published.healthy.is_none();
+        if is_undecided {
+            return None;
+        }
+        Some(entry.proxy.health_check.interval())
     }
 
     pub(super) fn is_healthy(&self, uid: &str) -> bool {
@@ -322,9 +369,11 @@ impl MonitoredProxies {
             return None;
         }
         let pool = entry.pool_key();
-        let has_outage = self.pool_failures.lock().suggest_outage(&pool);
+        if self.pool_failures.lock().suggest_outage(&pool) {
+            return None;
+        }
         let (namespace, _) = pool;
-        (!has_outage).then_some(namespace)
+        Some(namespace)
     }
 
     /// Skips a probe, and returns when the next one is due. Returns `None` if the proxy has new errors.
@@ -387,7 +436,10 @@ impl MonitoredProxies {
         if entry.proxy.managed || entry.is_unhealthy() || !entry.history.login_has_worked() {
             return None;
         }
-        failure.may_be_connection_limit().then(|| VendorRefusal {
+        if !failure.may_be_connection_limit() {
+            return None;
+        }
+        Some(VendorRefusal {
             namespace: entry.proxy.proxy.namespace.clone(),
             account: entry.pool.as_deref().unwrap_or(uid).to_owned(),
             kind_of_answer: failure.kind_of_answer(),
@@ -396,61 +448,36 @@ impl MonitoredProxies {
 
     /// Adds a probe to the history, unless its proxy was removed or changed in the meantime.
     pub(super) fn record(&self, uid: &str, revision: u64, probe: FinishedProbe) {
-        let FinishedProbe {
-            url,
-            outcome,
-            correlated_failure,
-            ended,
-            bytes,
-        } = probe;
         let mut entries = self.entries.lock();
         let Some(entry) = entries.get_mut(uid).filter(|e| e.revision == revision) else {
             return;
         };
+        let outcome = &probe.outcome;
+        let now = probe.ended.monotonic;
         if let Some(failure) = outcome.failure() {
             tracing::debug!(proxy = %entry.proxy.proxy, uid, reason = failure.reason(), %failure, "probe failed");
         }
-        entry.metrics.probe_ended(&outcome, ended);
-        if let Some(url) = &url {
-            entry.report_override.record(url, &outcome, ended.monotonic);
+        entry.metrics.probe_ended(outcome, probe.ended);
+        if let Some(url) = &probe.url {
+            entry.report_override.record(url, outcome, now);
         }
-        let mut latency_updates = self.latency_updates.lock();
-        let thresholds = Thresholds {
-            updates_latency: latency_updates.has_room(ended.monotonic),
-            ..Thresholds::of(&entry.proxy)
-        };
         let was_unhealthy = entry.is_unhealthy();
-        let old_latency = entry.history.verdict().latency;
-        let changed = entry
-            .history
-            .record(&outcome, url.as_ref(), thresholds, ended);
-        entry.history.record_bytes(&outcome, bytes);
-        entry.plan_skips(&outcome, &mut self.pool_failures.lock(), ended.monotonic);
-        let has_replaced_latency =
-            old_latency.is_some() && entry.history.verdict().latency != old_latency;
-        if !was_unhealthy && has_replaced_latency {
-            latency_updates.count(ended.monotonic);
-        }
+        let verdict_changed = entry.add_to_history(&probe, &mut self.latency_updates.lock());
+        entry.plan_skips(outcome, &mut self.pool_failures.lock(), now);
+
+        // The proxy is counted with its new health first, because these counts show whether its vendor fails.
         let mut users = self.secret_users.lock();
         if entry.is_unhealthy() != was_unhealthy {
             users.remove(&entry.proxy, was_unhealthy);
             users.add(&entry.proxy, entry.is_unhealthy());
         }
-        let correlated_failure = match correlated_failure {
-            None if entry.is_unhealthy() => users.failure_of_vendor(&entry.proxy),
-            unchanged => unchanged,
-        };
+        let mut correlated_failure = probe.correlated_failure;
+        if correlated_failure.is_none() && entry.is_unhealthy() {
+            correlated_failure = users.failure_of_vendor(&entry.proxy);
+        }
         let correlation_changed = entry.history.set_correlated_failure(correlated_failure);
-        if changed || correlation_changed {
-            let HealthVerdict {
-                healthy,
-                reason,
-                message,
-                correlated_failure,
-                ..
-            } = entry.history.verdict();
-            let correlated = correlated_failure.as_ref().map(|failure| &failure.reason);
-            tracing::info!(proxy = %entry.proxy.proxy, uid, ?healthy, reason, detail = message, correlated, "health changed");
+        if verdict_changed || correlation_changed {
+            entry.log_verdict(uid);
         }
     }
 

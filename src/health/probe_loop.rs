@@ -10,6 +10,7 @@ use crawl_api::conditions::REASON_DIRECT_PROBE_FAILED;
 use crawl_api::proxy::HealthCheck;
 use crawl_api::proxy_credentials::Credentials;
 use runtime_kit::Clock;
+use tokio::sync::Notify;
 use url::Url;
 
 use super::client_reports::{self, ClientReports};
@@ -50,33 +51,37 @@ impl ProbeLoops {
     /// Probes the proxy whenever it is due, and publishes its verdict, until it is removed.
     pub(super) async fn run(self: Arc<Self>, uid: String, signals: ProbeLoopSignals) {
         let ProbeLoopSignals { removed, changed } = signals;
-        let probe_forever = async {
-            // After a restart the verdict from the status is good enough for up to one interval.
-            let mut due = self.due_within(Duration::MAX, &uid);
-            loop {
-                let published = self.proxies.publish(&uid, self.clock.elapsed());
-                let until_due = due.saturating_sub(self.clock.elapsed());
-                let wait = if published {
-                    until_due
-                } else {
-                    until_due.min(PUBLISH_RETRY_INTERVAL)
-                };
-                tokio::select! {
-                    biased;
-                    () = changed.notified() => due = self.due_within(MAX_DELAY_AFTER_CHANGE, &uid),
-                    () = self.clock.sleep(wait) => {
-                        if self.clock.elapsed() >= due {
-                            // Boxed, so that a task that waits does not have the memory of a probe.
-                            let Some(next) = Box::pin(self.probe_once(&uid, due)).await else {
-                                return;
-                            };
-                            due = next;
-                        }
-                    },
-                }
+        let _removed = removed
+            .run_until_cancelled(self.probe_repeatedly(&uid, &changed))
+            .await;
+    }
+
+    /// Publishes the verdict, waits, and probes, again and again. `changed` says that the proxy has new settings.
+    async fn probe_repeatedly(&self, uid: &str, changed: &Notify) {
+        // After a restart the verdict from the status is good enough for up to one interval.
+        let mut due = self.due_within(Duration::MAX, uid);
+        loop {
+            let published = self.proxies.publish(uid, self.clock.elapsed());
+            let until_due = due.saturating_sub(self.clock.elapsed());
+            let wait = if published {
+                until_due
+            } else {
+                until_due.min(PUBLISH_RETRY_INTERVAL)
+            };
+            tokio::select! {
+                biased;
+                () = changed.notified() => due = self.due_within(MAX_DELAY_AFTER_CHANGE, uid),
+                () = self.clock.sleep(wait) => {
+                    if self.clock.elapsed() >= due {
+                        // Boxed, so that a task that waits does not have the memory of a probe.
+                        let Some(next) = Box::pin(self.probe_once(uid, due)).await else {
+                            return;
+                        };
+                        due = next;
+                    }
+                },
             }
-        };
-        let _removed = removed.run_until_cancelled(probe_forever).await;
+        }
     }
 
     /// Returns when to probe a proxy that is new or has changed: within its interval, and at the latest after `max_delay`.
@@ -117,6 +122,7 @@ impl ProbeLoops {
                 let traffic = Traffic::default();
                 let result = self.prober.probe(&proxy, &url, traffic.clone()).await;
                 let latency = self.clock.elapsed().saturating_sub(started);
+                // The next step may wait for a direct probe or for the lease API, which must not hold up other probes.
                 drop(slot);
                 Box::pin(self.interpret(&proxy, url, result, latency, traffic.bytes())).await
             },
@@ -131,7 +137,11 @@ impl ProbeLoops {
 
         // Record the probe. After a success, also test whether the proxy is open, which means that it needs no password.
         let outcome = probe.outcome.clone();
-        let working_url = probe.url.clone().filter(|_| outcome.failure().is_none());
+        let working_url = if outcome.failure().is_none() {
+            probe.url.clone()
+        } else {
+            None
+        };
         self.proxies.record(uid, revision, probe);
         let next = self.proxies.next_due(uid, &outcome, self.now());
         if let Some(url) = working_url
@@ -175,8 +185,7 @@ impl ProbeLoops {
         }
     }
 
-    /// Decides what a result says about the proxy: a direct probe shows whether the target has failed,
-    /// and client reports may outweigh a failure.
+    /// Decides what the result of a probe says about the proxy.
     async fn interpret(
         &self,
         proxy: &MonitoredProxy,
@@ -185,41 +194,53 @@ impl ProbeLoops {
         latency: Duration,
         bytes: u64,
     ) -> FinishedProbe {
-        let check = &proxy.health_check;
-        let result = match result {
-            Ok(success) => self
-                .reject_own_ip(success, &url, check)
-                .await
-                .map(|success| without_changing_exit(success, proxy, &url)),
-            Err(failure) => {
-                let origin = self
-                    .direct_prober
-                    .find_origin(&failure, &url, check, &proxy.proxy)
-                    .await;
-                Err((failure, origin))
-            },
+        let checked = match result {
+            Ok(success) => self.reject_own_ip(success, &url, &proxy.health_check).await,
+            Err(failure) => Err(failure),
         };
+        let success = match checked {
+            Ok(success) => without_changing_exit(success, proxy, &url),
+            Err(failure) => return self.interpret_failure(proxy, url, failure, bytes).await,
+        };
+        FinishedProbe {
+            url: Some(url),
+            outcome: ProbeOutcome::Succeeded { success, latency },
+            correlated_failure: None,
+            ended: self.now(),
+            bytes,
+        }
+    }
+
+    /// Decides whether a failure counts against the proxy: a direct probe shows whether the target has failed, and the
+    /// traffic of clients may explain or outweigh the failure.
+    async fn interpret_failure(
+        &self,
+        proxy: &MonitoredProxy,
+        url: Url,
+        failure: ProbeFailure,
+        bytes: u64,
+    ) -> FinishedProbe {
+        let origin = self
+            .direct_prober
+            .find_origin(&failure, &url, &proxy.health_check, &proxy.proxy)
+            .await;
         let ended = self.now();
-        let mut correlated_failure = None;
-        let outcome = match result {
-            Ok(success) => ProbeOutcome::Succeeded { success, latency },
-            Err((failure, FailureOrigin::Target)) => ProbeOutcome::TargetFailed(failure),
-            Err((failure, origin)) => {
-                if origin == FailureOrigin::Unknown {
-                    correlated_failure = Some(direct_probe_failed(&url));
-                }
-                if self.is_at_connection_limit(proxy, &failure).await {
-                    ProbeOutcome::AtConnectionLimit(failure)
-                } else if self
-                    .is_outweighed_by_reports(proxy, &url, &failure, ended)
-                    .await
-                {
-                    let url = url.clone();
-                    ProbeOutcome::ContradictedByClients { failure, url }
-                } else {
-                    ProbeOutcome::Failed(failure)
-                }
-            },
+        let correlated_failure = match origin {
+            FailureOrigin::Unknown => Some(direct_probe_failed(&url)),
+            FailureOrigin::Proxy | FailureOrigin::Target => None,
+        };
+        let outcome = if origin == FailureOrigin::Target {
+            ProbeOutcome::TargetFailed(failure)
+        } else if self.is_at_connection_limit(proxy, &failure).await {
+            ProbeOutcome::AtConnectionLimit(failure)
+        } else if self
+            .is_outweighed_by_reports(proxy, &url, &failure, ended)
+            .await
+        {
+            let url = url.clone();
+            ProbeOutcome::ContradictedByClients { failure, url }
+        } else {
+            ProbeOutcome::Failed(failure)
         };
         FinishedProbe {
             url: Some(url),
@@ -239,15 +260,17 @@ impl ProbeLoops {
         success: ProbeSuccess,
         url: &Url,
         check: &HealthCheck,
-    ) -> Result<ProbeSuccess, (ProbeFailure, FailureOrigin)> {
+    ) -> Result<ProbeSuccess, ProbeFailure> {
         let expect = check.expect.as_ref();
-        let is_expected = expect.is_some_and(|expect| expect.exit_ip.is_some());
-        let Some(exit_ip) = success.exit_ip.filter(|_| !is_expected) else {
+        if expect.is_some_and(|expect| expect.exit_ip.is_some()) {
+            return Ok(success);
+        }
+        let Some(exit_ip) = success.exit_ip else {
             return Ok(success);
         };
         let own_ip = self.direct_prober.own_ip(url, check).await;
         if own_ip == Some(exit_ip) {
-            return Err((ProbeFailure::ExitIpIsOwn(exit_ip), FailureOrigin::Proxy));
+            return Err(ProbeFailure::ExitIpIsOwn(exit_ip));
         }
         Ok(success)
     }

@@ -102,24 +102,48 @@ struct TrafficSum {
     bytes: u64,
 }
 
+/// What the latest failures have in common, and how many in a row had it.
+#[derive(Clone, Debug, Default)]
+struct Streak<T> {
+    value: T,
+    length: u32,
+}
+
+impl<T: PartialEq> Streak<T> {
+    /// Lengthens the streak, or begins a new one if the value differs.
+    fn add(&mut self, value: T) {
+        if self.value != value {
+            self.value = value;
+            self.length = 0;
+        }
+        self.length = self.length.saturating_add(1);
+    }
+}
+
 /// The probes of one proxy so far, and the verdict that follows from them.
+///
+/// `verdict.healthy` is the state of the proxy:
+///
+/// - `None`: it is undecided, as every new proxy is. It never returns to this state.
+/// - `Some(true)`: it is healthy, since [`Self::record_success`] has counted enough successes in a row.
+/// - `Some(false)`: it is unhealthy, since [`Self::record_failure`] has counted enough failures in a row.
 #[derive(Clone, Debug)]
 pub(crate) struct ProbeHistory {
     verdict: HealthVerdict,
+
+    // The counters that are compared with the thresholds.
     successes_in_a_row: u32,
     failures_in_a_row: u32,
     /// How many refusals since the last success were explained by the vendor's limit on connections.
     refusals_at_limit: u32,
-    /// The [kind of answer](ProbeFailure::kind_of_answer) that the latest failure had.
-    latest_answer: String,
-    /// How many of the latest failures had `latest_answer`.
-    failures_with_latest_answer: u32,
+    /// The latest failures that had the same reason.
+    same_reason: Streak<&'static str>,
+    /// The latest failures that had the same [kind of answer](ProbeFailure::kind_of_answer).
+    same_answer: Streak<String>,
+
+    // What decides whether the verdict needs a new message.
     /// The kind of answer that the verdict's message quotes.
     quoted_answer: String,
-    /// The credentials have changed, and no probe has succeeded since.
-    login_is_new: bool,
-    /// The reason of the latest failures, and how many in a row had it.
-    latest_failures: Option<(&'static str, u32)>,
     /// The reason of the failure that made the proxy unhealthy. The verdict may have
     /// ProbeNeverSucceeded instead.
     unhealthy_cause: Option<&'static str>,
@@ -127,11 +151,18 @@ pub(crate) struct ProbeHistory {
     message_is_outdated: bool,
     /// No probe has ended since the health check changed, so the message of a failure may name an old URL.
     check_has_changed: bool,
+
+    // The measurements behind the verdict's latency and bytes.
+    /// The credentials have changed, and no probe has succeeded since.
+    login_is_new: bool,
     average_latency: Option<Duration>,
+    /// When the verdict last got a new latency.
     latency_updated: Option<Duration>,
     /// The traffic from which the verdict's `probe_bytes` is computed. It counts the successful probes of a healthy proxy
     /// or the failed ones of an unhealthy proxy, since its health or its health check last changed.
     traffic: TrafficSum,
+
+    // The times that limit changes of the state.
     /// Start of the wait for the first success.
     monitored_since: Timestamp,
     /// When the proxy last became healthy or unhealthy.
@@ -157,14 +188,13 @@ impl ProbeHistory {
             successes_in_a_row: 0,
             failures_in_a_row: 0,
             refusals_at_limit: 0,
-            latest_answer: String::new(),
-            failures_with_latest_answer: 0,
+            same_reason: Streak::default(),
+            same_answer: Streak::default(),
             quoted_answer: String::new(),
-            login_is_new: false,
-            latest_failures: None,
             unhealthy_cause: None,
             message_is_outdated: true,
             check_has_changed: false,
+            login_is_new: false,
             average_latency: verdict.latency,
             latency_updated: None,
             traffic: TrafficSum::default(),
@@ -204,7 +234,7 @@ impl ProbeHistory {
         self.successes_in_a_row = 0;
         self.failures_in_a_row = 0;
         self.refusals_at_limit = 0;
-        self.latest_failures = None;
+        self.same_reason = Streak::default();
         self.quoted_answer.clear();
         self.traffic = TrafficSum::default();
         self.message_is_outdated = true;
@@ -219,16 +249,12 @@ impl ProbeHistory {
         thresholds: Thresholds,
         now: ProbeTime,
     ) -> bool {
-        let changed = match outcome {
+        let outcome_changed_verdict = match outcome {
             ProbeOutcome::Succeeded { success, latency } => {
                 self.record_success(success, *latency, thresholds, now)
             },
             ProbeOutcome::Failed(failure) => {
-                // The latency of an earlier login must not pass for a success of this one.
-                let lost_latency = self.login_is_new && self.verdict.latency.is_some();
-                if lost_latency {
-                    self.verdict.latency = None;
-                }
+                let lost_latency = self.forget_latency_of_earlier_login();
                 let changed = self.record_failure(failure, url, thresholds, now);
                 changed || lost_latency
             },
@@ -241,15 +267,30 @@ impl ProbeHistory {
             ProbeOutcome::TargetFailed(failure) => self.record_target_failure(failure, url),
         };
         self.check_has_changed = false;
-        let was_flapping = self.verdict.flapping;
-        let is_recent = |change: &Duration| now.monotonic.saturating_sub(*change) < FLAPPING_WINDOW;
-        self.changes.retain(is_recent);
-        self.verdict.flapping = self.changes.len() > MAX_STEADY_CHANGES;
-        let changed = changed || self.verdict.flapping != was_flapping;
+        let flapping_changed = self.update_flapping(now);
+        let changed = outcome_changed_verdict || flapping_changed;
         if changed {
             self.verdict.last_probe = Some(now.wall);
         }
         changed
+    }
+
+    /// Removes the latency if the login is new, because the latency of an earlier login must not pass for a success of this one.
+    fn forget_latency_of_earlier_login(&mut self) -> bool {
+        if !self.login_is_new {
+            return false;
+        }
+        let earlier_latency = self.verdict.latency.take();
+        earlier_latency.is_some()
+    }
+
+    /// Forgets old changes between healthy and unhealthy, and decides from the others whether the proxy is flapping.
+    fn update_flapping(&mut self, now: ProbeTime) -> bool {
+        let was_flapping = self.verdict.flapping;
+        let is_recent = |change: &Duration| now.monotonic.saturating_sub(*change) < FLAPPING_WINDOW;
+        self.changes.retain(is_recent);
+        self.verdict.flapping = self.changes.len() > MAX_STEADY_CHANGES;
+        self.verdict.flapping != was_flapping
     }
 
     /// Adds the bytes of the probe that was just recorded. The mean of all probes settles even if their URLs take turns.
@@ -276,48 +317,68 @@ impl ProbeHistory {
         thresholds: Thresholds,
         now: ProbeTime,
     ) -> bool {
-        let with_same_reason = self.count_failure(failure);
-        let is_excused_by_start = self.is_starting(thresholds.start_period, now)
-            && (failure.may_come_from_boot() || with_same_reason < thresholds.failures);
-        let cause = failure.reason();
+        self.count_failure(failure);
         let (reason, message) = self.describe_failure(failure, url, thresholds, now);
-        if self.verdict.healthy == Some(false) {
-            // Only a lasting change is shown. Causes that alternate, or request IDs in the answers, would write the status
-            // after each probe.
-            let is_same_cause = self.verdict.reason == reason
-                && self.unhealthy_cause.is_none_or(|earlier| earlier == cause);
-            let has_new_message = self.verdict.message != message;
-            let has_new_answer = has_new_message
-                && self.latest_answer != self.quoted_answer
-                && self.failures_with_latest_answer >= thresholds.failures.max(2);
-            let is_lasting_change =
-                with_same_reason >= thresholds.failures && (!is_same_cause || has_new_answer);
-            let is_outdated = self.check_has_changed && has_new_message;
-            if !is_outdated && !is_lasting_change {
+        let is_unhealthy = self.verdict.healthy == Some(false);
+        if is_unhealthy {
+            if !self.is_worth_showing(reason, &message, thresholds) {
                 return false;
             }
-        } else {
-            let has_failed_enough = self.failures_in_a_row >= thresholds.failures;
-            if is_excused_by_start || !has_failed_enough || !self.may_change(now) {
-                return self.record_early_failure(failure, url, with_same_reason);
-            }
+        } else if self.has_failed_enough(failure, thresholds, now) {
             self.set_healthy(false, now);
+        } else {
+            return self.record_early_failure(failure, url);
         }
-        self.unhealthy_cause = Some(cause);
+        self.unhealthy_cause = Some(failure.reason());
         self.quoted_answer = failure.kind_of_answer();
         self.verdict.reason = reason.into();
         self.verdict.message = message;
         true
     }
 
-    /// Records a failure that does not yet make the proxy unhealthy. An undecided proxy shows each new reason in its message.
-    fn record_early_failure(
-        &mut self,
+    /// Whether the failure that was just counted makes a healthy or undecided proxy unhealthy.
+    fn has_failed_enough(
+        &self,
         failure: &ProbeFailure,
-        url: Option<&Url>,
-        with_same_reason: u32,
+        thresholds: Thresholds,
+        now: ProbeTime,
     ) -> bool {
-        let is_new_reason = with_same_reason == 1;
+        if self.is_starting(thresholds.start_period, now) {
+            // Only a lasting failure that no boot explains ends the start period early.
+            let is_lasting = self.same_reason.length >= thresholds.failures;
+            if failure.may_come_from_boot() || !is_lasting {
+                return false;
+            }
+        }
+        self.failures_in_a_row >= thresholds.failures && self.may_change(now)
+    }
+
+    /// Whether the verdict of an unhealthy proxy should get the reason and message of the failure that was just counted.
+    ///
+    /// Unless the health check is new, only a lasting change is shown. Causes that alternate, or request IDs in the answers,
+    /// would write the status after each probe.
+    fn is_worth_showing(&self, reason: &str, message: &str, thresholds: Thresholds) -> bool {
+        let has_new_message = self.verdict.message != message;
+        if self.check_has_changed && has_new_message {
+            return true;
+        }
+        if self.same_reason.length < thresholds.failures {
+            return false;
+        }
+        let has_new_cause = self
+            .unhealthy_cause
+            .is_some_and(|shown| shown != self.same_reason.value);
+        if has_new_cause || self.verdict.reason != reason {
+            return true;
+        }
+        let has_new_answer = self.same_answer.value != self.quoted_answer;
+        let is_answer_lasting = self.same_answer.length >= thresholds.failures.max(2);
+        has_new_message && has_new_answer && is_answer_lasting
+    }
+
+    /// Records a failure that does not yet make the proxy unhealthy. An undecided proxy shows each new reason in its message.
+    fn record_early_failure(&mut self, failure: &ProbeFailure, url: Option<&Url>) -> bool {
+        let is_new_reason = self.same_reason.length == 1;
         if !is_new_reason {
             return false;
         }
@@ -394,7 +455,7 @@ impl ProbeHistory {
         self.failures_in_a_row = 0;
         self.refusals_at_limit = 0;
         self.login_is_new = false;
-        self.latest_failures = None;
+        self.same_reason = Streak::default();
         self.successes_in_a_row = self.successes_in_a_row.saturating_add(1);
         let message_was_outdated = std::mem::take(&mut self.message_is_outdated);
         if self.verdict.healthy != Some(true) {
@@ -484,9 +545,10 @@ impl ProbeHistory {
     /// Records that something outside the proxy probably caused its failure. Ignored unless the proxy
     /// is unhealthy. Returns whether the verdict has changed.
     pub(crate) fn set_correlated_failure(&mut self, failure: Option<CorrelatedFailure>) -> bool {
-        let failure = failure.filter(|_| self.verdict.healthy == Some(false));
-        let changed = self.verdict.correlated_failure != failure;
-        self.verdict.correlated_failure = failure;
+        let is_unhealthy = self.verdict.healthy == Some(false);
+        let shown = if is_unhealthy { failure } else { None };
+        let changed = self.verdict.correlated_failure != shown;
+        self.verdict.correlated_failure = shown;
         changed
     }
 
@@ -525,8 +587,8 @@ impl ProbeHistory {
         self.verdict.since = now.wall;
     }
 
-    /// Counts a failure, and returns how many in a row had its reason.
-    fn count_failure(&mut self, failure: &ProbeFailure) -> u32 {
+    /// Adds a failure to the counters. The verdict stays as it is.
+    fn count_failure(&mut self, failure: &ProbeFailure) {
         self.successes_in_a_row = 0;
         self.failures_in_a_row = self.failures_in_a_row.saturating_add(1);
         if failure.may_be_connection_limit() {
@@ -535,19 +597,8 @@ impl ProbeHistory {
             let earlier = std::mem::take(&mut self.refusals_at_limit);
             self.failures_in_a_row = self.failures_in_a_row.saturating_add(earlier);
         }
-        let answer = failure.kind_of_answer();
-        if self.latest_answer != answer {
-            self.latest_answer = answer;
-            self.failures_with_latest_answer = 0;
-        }
-        self.failures_with_latest_answer = self.failures_with_latest_answer.saturating_add(1);
-        let reason = failure.reason();
-        let with_same_reason = match self.latest_failures {
-            Some((latest, count)) if latest == reason => count.saturating_add(1),
-            Some(_) | None => 1,
-        };
-        self.latest_failures = Some((reason, with_same_reason));
-        with_same_reason
+        self.same_answer.add(failure.kind_of_answer());
+        self.same_reason.add(failure.reason());
     }
 
     /// Sets the message, but only while the proxy is undecided. Returns whether the message has changed.

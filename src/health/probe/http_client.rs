@@ -116,6 +116,7 @@ pub(super) async fn put(
     .await
 }
 
+/// Sends a request, and reads the start of its response.
 async fn send(
     stream: BoxedStream,
     target: &Target,
@@ -124,10 +125,41 @@ async fn send(
     method: Method,
     body: Bytes,
 ) -> Result<TargetResponse, ProbeFailure> {
-    let host = target.url.port().map_or_else(
-        || target.host.to_string(),
-        |port| format!("{}:{port}", target.host),
-    );
+    let request = build_request(target, form, credentials, method, body)?;
+    let (mut sender, connection) = http1::Builder::new()
+        .max_buf_size(proxy_dial::MAX_HEAD_BYTES)
+        .handshake(TokioIo::new(stream))
+        .await
+        .map_err(|error| http_failure(&error))?;
+    let exchange = async {
+        let response = sender
+            .send_request(request)
+            .await
+            .map_err(|error| http_failure(&error))?;
+        let refuses_login = matches!(form, RequestForm::Absolute) && is_refused_login(&response);
+        let response = read_response(response, credentials)
+            .await
+            .map_err(|error| http_failure(&error))?;
+        if refuses_login {
+            return Err(ProbeFailure::ProxyAuth(Some(response.head)));
+        }
+        Ok(response)
+    };
+    run_with_connection(exchange, connection).await
+}
+
+/// Builds the request. Only the absolute form gets the credentials, because the target itself must not see them.
+fn build_request(
+    target: &Target,
+    form: RequestForm,
+    credentials: Option<&Credentials>,
+    method: Method,
+    body: Bytes,
+) -> Result<Request<Full<Bytes>>, ProbeFailure> {
+    let host = match target.url.port() {
+        Some(port) => format!("{}:{port}", target.host),
+        None => target.host.to_string(),
+    };
     let uri = match form {
         RequestForm::Absolute => target.uri.clone(),
         RequestForm::Origin => target
@@ -153,26 +185,7 @@ async fn send(
             .headers_mut()
             .insert(header::PROXY_AUTHORIZATION, value);
     }
-    let (mut sender, connection) = http1::Builder::new()
-        .max_buf_size(proxy_dial::MAX_HEAD_BYTES)
-        .handshake(TokioIo::new(stream))
-        .await
-        .map_err(|error| http_failure(&error))?;
-    let exchange = async {
-        let response = sender
-            .send_request(request)
-            .await
-            .map_err(|error| http_failure(&error))?;
-        let refuses_login = matches!(form, RequestForm::Absolute) && is_refused_login(&response);
-        let response = read_response(response, credentials)
-            .await
-            .map_err(|error| http_failure(&error))?;
-        if refuses_login {
-            return Err(ProbeFailure::ProxyAuth(Some(response.head)));
-        }
-        Ok(response)
-    };
-    run_with_connection(exchange, connection).await
+    Ok(request)
 }
 
 /// Whether this is tinyproxy's answer to a wrong password. It sends 401, as if it were the target.

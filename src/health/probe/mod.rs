@@ -94,16 +94,12 @@ impl Prober {
     /// none. If the check expects something of the exit, the echo targets are added, because only
     /// they report it.
     pub(super) fn urls(&self, check: &HealthCheck) -> Result<Vec<Url>, ProbeFailure> {
-        let echo = self
-            .assertions
-            .echo
-            .as_ref()
-            .map(|echo| echo.urls.as_slice());
-        let expects =
-            |includes: fn(&Expectations) -> bool| check.expect.as_ref().is_some_and(includes);
-        let needs_own_urls = check.has_custom_probe_urls() || expects(Expectations::includes_body);
+        let echo = self.assertions.echo.as_ref();
+        let expect = check.expect.as_ref();
+        let expects_body = expect.is_some_and(Expectations::includes_body);
+        let needs_own_urls = check.has_custom_probe_urls() || expects_body;
         if !needs_own_urls && let Some(echo) = echo {
-            return Ok(echo.to_vec());
+            return Ok(echo.urls.clone());
         }
         let mut urls = Vec::new();
         for text in check.probe_urls() {
@@ -112,10 +108,11 @@ impl Prober {
             })?;
             urls.push(url);
         }
-        if expects(Expectations::includes_exit) {
-            for echo in echo.unwrap_or_default() {
-                if !urls.contains(echo) {
-                    urls.push(echo.clone());
+        let expects_exit = expect.is_some_and(Expectations::includes_exit);
+        if expects_exit && let Some(echo) = echo {
+            for url in &echo.urls {
+                if !urls.contains(url) {
+                    urls.push(url.clone());
                 }
             }
         }
@@ -133,14 +130,12 @@ impl Prober {
         if let Some(result) = self.imitation.probe(proxy) {
             return result;
         }
-        let endpoint = &proxy.endpoint;
         let check = &proxy.health_check;
-        let allowed = (!proxy.managed).then_some(&self.allowed_addresses);
         let nonce = self.create_nonce(url);
         let nonce = nonce.as_deref();
         let mut timeout = self.clock.sleep(check.timeout());
         let stream = tokio::select! {
-            connected = connection::connect(&endpoint.host, endpoint.port, allowed, traffic) => connected?,
+            connected = self.connect_to_proxy(proxy, traffic) => connected?,
             () = &mut timeout => return Err(ProbeFailure::ConnectTimeout),
         };
         let request = Box::pin(self.request_through(stream, proxy, url, nonce));
@@ -149,6 +144,21 @@ impl Prober {
             () = &mut timeout => return Err(ProbeFailure::TimedOut),
         };
         self.assertions.verify(nonce, check, url, &response)
+    }
+
+    /// Opens a TCP connection to the proxy. An address that a provider has reported is not checked, unlike one from a user.
+    async fn connect_to_proxy(
+        &self,
+        proxy: &MonitoredProxy,
+        traffic: Traffic,
+    ) -> Result<LimitedStream, ProbeFailure> {
+        let restriction = if proxy.managed {
+            None
+        } else {
+            Some(&self.allowed_addresses)
+        };
+        let endpoint = &proxy.endpoint;
+        connection::connect(&endpoint.host, endpoint.port, restriction, traffic).await
     }
 
     /// Sends a list of logins to the machine, within the timeout of the health check. Returns the body of the answer, or why
@@ -181,9 +191,7 @@ impl Prober {
         let url =
             Url::parse(LIST_URL).map_err(|error| ProbeFailure::InvalidCheck(error.to_string()))?;
         let endpoint = &proxy.endpoint;
-        let allowed = (!proxy.managed).then_some(&self.allowed_addresses);
-        let stream =
-            connection::connect(&endpoint.host, endpoint.port, allowed, Traffic::default()).await?;
+        let stream = self.connect_to_proxy(proxy, Traffic::default()).await?;
         let stream = Connection::start(stream, endpoint, &self.tls_to_proxies)
             .await
             .map_err(|error| connection::dial_failure(error, &endpoint.host))?;
@@ -246,9 +254,15 @@ impl Prober {
             Host::Ipv6(ip) => ip.to_string(),
         };
         // Only echo targets have a nonce. They come from --echo-url, so they may have any address. Other URLs come from users.
-        let allowed = nonce.is_none().then_some(&self.allowed_addresses);
-        let stream = connection::connect(&host, target.port(), allowed, Traffic::default()).await?;
-        self.get(Box::new(stream), &target, None).await
+        let is_echo_target = nonce.is_some();
+        let restriction = if is_echo_target {
+            None
+        } else {
+            Some(&self.allowed_addresses)
+        };
+        let stream =
+            connection::connect(&host, target.port(), restriction, Traffic::default()).await?;
+        self.get_from_target(Box::new(stream), &target, None).await
     }
 
     /// Requests `url` on a connection to the proxy. An HTTP proxy forwards plain HTTP, and everything else needs a tunnel.
@@ -273,11 +287,11 @@ impl Prober {
             .open_tunnel(&target.tunnel_target()?, credentials)
             .await
             .map_err(failure)?;
-        self.get(stream, &target, credentials).await
+        self.get_from_target(stream, &target, credentials).await
     }
 
     /// Sends a GET on a connection that ends at the target.
-    async fn get(
+    async fn get_from_target(
         &self,
         stream: BoxedStream,
         target: &Target,

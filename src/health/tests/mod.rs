@@ -19,6 +19,7 @@ mod protocol_errors;
 mod vendor_refusals;
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -40,6 +41,10 @@ use crawl_api::proxy_credentials::Credentials;
 
 /// The time limit of a wait. Only a failing test reaches it.
 const DEADLINE: Duration = Duration::from_secs(20);
+/// The default time between two probes of a proxy.
+const PROBE_INTERVAL: Duration = Duration::from_secs(30);
+/// The longest time until the engine probes a new proxy.
+const FIRST_PROBE_DELAY: Duration = Duration::from_secs(1);
 const ZONE: &str = "mock-a";
 /// The number of changed verdicts for which the engine's channel has room, unless a test sets another.
 const CAPACITY: usize = 16;
@@ -78,43 +83,19 @@ impl Harness {
         runtime_kit::tls::install_default_provider();
         let files = tempfile::tempdir().unwrap();
         let stop = CancellationToken::new();
-        let any_port = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
         let names = ["localhost".to_owned(), "127.0.0.1".to_owned()];
-        let echo_args = echo::Args {
-            listen: SocketAddr::from((listen, 0)),
-            tls_cert: None,
-            tls_key: None,
-            key_file: None,
-            self_signed_dir: Some(files.path().to_owned()),
-            self_signed_names: match listen {
-                IpAddr::V4(_) => names.to_vec(),
-                IpAddr::V6(ip) => vec![ip.to_string()],
-            },
-        };
-        let echo = EchoServer::bind(echo_args, SystemClock::shared())
-            .await
-            .unwrap();
-        let address = echo.address().unwrap();
-        tokio::spawn(echo.serve(stop.clone()));
-
-        let instances = mock_cloud::Config {
-            provision_delay: Some(Duration::ZERO),
-            delete_delay: Some(Duration::ZERO),
-            ..mock_cloud::Config::default()
-        };
-        let cloud = mock_cloud::start(instances, any_port, SystemClock::shared())
-            .await
-            .unwrap();
+        let echo = start_echo_server(listen, files.path(), &names, stop.clone()).await;
+        let cloud = start_mock_cloud().await;
 
         let clock = SteppedClock::default();
         let registry = Registry::new();
-        let proxies =
+        let proxy_certificates =
             self_signed::create_files(&files.path().join(PROXY_CERTIFICATES), &names).unwrap();
         let args = Args {
-            echo_url: vec![Url::parse(&format!("https://{address}/")).unwrap()],
+            echo_url: vec![Url::parse(&format!("https://{echo}/")).unwrap()],
             echo_key_file: Some(files.path().join("echo.key")),
             probe_ca_file: Some(files.path().join("ca.crt")),
-            proxy_ca_file: Some(proxies.ca),
+            proxy_ca_file: Some(proxy_certificates.ca),
             ..args
         };
         let reports = Arc::new(FakeReports::default());
@@ -130,7 +111,7 @@ impl Harness {
         tokio::spawn(engine.clone().run(stop.clone()));
         Self {
             cloud,
-            echo: address,
+            echo,
             clock,
             registry,
             engine,
@@ -188,7 +169,7 @@ impl Harness {
     async fn first_verdict(&mut self, proxy: MonitoredProxy) -> HealthVerdict {
         let uid = proxy.uid.clone();
         self.add(proxy).await;
-        self.clock.advance(Duration::from_secs(1));
+        self.clock.advance(FIRST_PROBE_DELAY);
         self.next_change().await;
         self.engine.verdict(&uid).unwrap()
     }
@@ -198,7 +179,7 @@ impl Harness {
     async fn probe_again(&self) {
         let before = self.ended_probes();
         until(async || self.clock.sleepers() == 1).await;
-        self.clock.advance(Duration::from_secs(30));
+        self.clock.advance(PROBE_INTERVAL);
         until(async || self.ended_probes() > before).await;
     }
 
@@ -228,7 +209,8 @@ impl Harness {
     async fn wait_until_idle(&self) {
         // The engine counts as idle when the number of started probes is the same twice in a row.
         // Reading that number gathers the metrics of every proxy, so it is read only after the
-        // number of sleepers has stayed the same for five polls.
+        // number of sleepers has stayed the same for some polls.
+        const QUIET_POLLS: u32 = 5;
         let mut previous_starts = None;
         let mut previous_sleepers = None;
         let mut polls_without_change = 0;
@@ -240,7 +222,7 @@ impl Harness {
                 polls_without_change = 0;
             }
             previous_sleepers = sleepers;
-            if polls_without_change < 5 {
+            if polls_without_change < QUIET_POLLS {
                 return false;
             }
             polls_without_change = 0;
@@ -301,6 +283,43 @@ impl Harness {
             .expect("the engine runs")
             .name
     }
+}
+
+/// Starts an echo server, which writes its key and its certificates into `files`. On IPv4, its certificate has these `names`.
+async fn start_echo_server(
+    listen: IpAddr,
+    files: &Path,
+    names: &[String],
+    stop: CancellationToken,
+) -> SocketAddr {
+    let args = echo::Args {
+        listen: SocketAddr::from((listen, 0)),
+        tls_cert: None,
+        tls_key: None,
+        key_file: None,
+        self_signed_dir: Some(files.to_owned()),
+        self_signed_names: match listen {
+            IpAddr::V4(_) => names.to_vec(),
+            IpAddr::V6(ip) => vec![ip.to_string()],
+        },
+    };
+    let server = EchoServer::bind(args, SystemClock::shared()).await.unwrap();
+    let address = server.address().unwrap();
+    tokio::spawn(server.serve(stop));
+    address
+}
+
+/// Starts a mock cloud that creates and deletes instances at once.
+async fn start_mock_cloud() -> mock_cloud::Running {
+    let config = mock_cloud::Config {
+        provision_delay: Some(Duration::ZERO),
+        delete_delay: Some(Duration::ZERO),
+        ..mock_cloud::Config::default()
+    };
+    let any_port = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
+    mock_cloud::start(config, any_port, SystemClock::shared())
+        .await
+        .unwrap()
 }
 
 /// Allows probes to loopback addresses, where all proxies and targets of these tests are.
