@@ -145,16 +145,7 @@ fn reserve_budget(
             retry_after: failure.retry_after,
         });
     }
-    // If a probe target is down, all proxies are unhealthy at once. A proxy that has worked
-    // before probably still works. Only a successful probe sets the latency.
-    let correlated = proxy.condition(conditions::CORRELATED);
-    let is_probe_target_down = correlated.is_some_and(|condition| {
-        condition.status == "True" && condition.reason == conditions::REASON_DIRECT_PROBE_FAILED
-    });
-    let status = proxy.status.as_ref();
-    let has_worked = status.is_some_and(|status| status.latency_milliseconds.is_some());
-    let works = proxy.is_healthy() || (is_probe_target_down && has_worked);
-    let budget = plan::required_budget(state, planned, replacing, works);
+    let budget = plan::required_budget(state, planned, replacing, probably_works(proxy));
     let removes_instance = matches!(planned, Action::Delete(_))
         || matches!(planned, Action::Drain(cause) if cause != TerminationCause::ObjectDeleted);
     if ctx.settings.dry_run && (removes_instance || budget.is_some()) {
@@ -164,6 +155,22 @@ fn reserve_budget(
     let cloud_init_failed = observed.cloud_init_error.is_some();
     ctx.budgets
         .try_reserve(proxy, budget, cloud_init_failed, &*ctx.clock)
+}
+
+/// Whether the proxy is healthy, or has worked before and is unhealthy only because the target of
+/// the probes is down. All proxies are unhealthy at once then.
+fn probably_works(proxy: &Proxy) -> bool {
+    if proxy.is_healthy() {
+        return true;
+    }
+    let correlated = proxy.condition(conditions::CORRELATED);
+    let is_probe_target_down = correlated.is_some_and(|condition| {
+        condition.status == "True" && condition.reason == conditions::REASON_DIRECT_PROBE_FAILED
+    });
+    // Only a successful probe sets the latency.
+    let status = proxy.status.as_ref();
+    let has_worked = status.is_some_and(|status| status.latency_milliseconds.is_some());
+    is_probe_target_down && has_worked
 }
 
 /// Carries out one action, and collects the parts of its [`ActionResult`].
@@ -270,14 +277,16 @@ impl Executor<'_> {
         let mut changes = json!({"finalizers": finalizers});
         // Writing the hash now saves the create a write, unless its request turns out to differ.
         // The original UID later tells this Proxy from one that was restored from a backup.
-        if !self
+        let has_hash = self
             .proxy
             .annotations()
-            .contains_key(names::ANNOTATION_SPEC_HASH)
-        {
-            let hash = self.observed.request.as_ref().map(spec_hash::of_request);
-            let hashes = hash.map(|hash| self.hash_annotations(&hash));
-            changes["annotations"] = json!(hashes.unwrap_or_default());
+            .contains_key(names::ANNOTATION_SPEC_HASH);
+        if !has_hash {
+            let hashes = match &self.observed.request {
+                Some(request) => self.hash_annotations(&spec_hash::of_request(request)),
+                None => BTreeMap::new(),
+            };
+            changes["annotations"] = json!(hashes);
             changes["annotations"][names::ANNOTATION_ORIGINAL_UID] = json!(self.proxy.uid());
         }
         self.patch_metadata(changes).await?;
@@ -321,55 +330,58 @@ impl Executor<'_> {
         let uid = self.proxy.uid().unwrap_or_default();
         // Creates queue for the provider's rate limit. Whether it is this Proxy's turn is checked
         // first, or each Proxy that waits would store an attempt in its status again and again.
-        let turn = provider.check_turn_to_create(&uid, self.observed.has_searched);
+        if let Err(error) = provider.check_turn_to_create(&uid, self.observed.has_searched) {
+            self.record_failed_create(error);
+            return Ok(Effect::Nothing);
+        }
         // The credentials are copied before the create, because the Secret may change while the operator is down.
-        if turn.is_ok()
-            && let Some(credentials) = InstanceCredentials::of_request(self.observed)
-        {
+        if let Some(credentials) = InstanceCredentials::of_request(self.observed) {
             instance_credentials::keep(self.ctx, self.proxy, self.observed, credentials).await;
         }
-        let created = if let Err(error) = turn {
-            Err(error)
-        } else if provider.has_unique_names() {
+        let answer = if provider.has_unique_names() {
             self.send_create(provider, request).await
         } else {
             self.create_with_attempt(provider, request.clone()).await?
         };
-        match created {
-            Ok(Created {
-                instance,
-                operation,
-            }) => {
-                self.ctx.budgets.record_created(self.proxy);
-                if let Some(warning) = provider.warning(request) {
-                    tracing::warn!(warning, "the new instance will probably not work");
-                    let reason = conditions::REASON_PROVIDER_WARNING;
-                    self.ctx
-                        .events
-                        .publish_warning(self.proxy, "Create", reason, warning)
-                        .await;
-                }
-                // The provider may return the instance of an earlier, different request. Its tag
-                // has that request's hash.
-                let hash = instance::tagged_hash(&instance)
-                    .unwrap_or_else(|| spec_hash::of_request(request));
-                self.write_hash(&hash).await?;
-                Ok(Effect::InstanceFound {
-                    instance: Box::new(instance),
-                    operation,
-                })
-            },
+        let Created {
+            instance,
+            operation,
+        } = match answer {
+            Ok(created) => created,
             Err(error) => {
-                let failure = ProvisioningFailure::from(error);
-                self.ctx.budgets.record_create_failure(
-                    self.proxy,
-                    classify_create_failure(failure.class),
-                    self.ctx.clock.elapsed(),
-                );
-                self.failure = Some(failure);
-                Ok(Effect::Nothing)
+                self.record_failed_create(error);
+                return Ok(Effect::Nothing);
             },
+        };
+        self.ctx.budgets.record_created(self.proxy);
+        if let Some(warning) = provider.warning(request) {
+            tracing::warn!(warning, "the new instance will probably not work");
+            let reason = conditions::REASON_PROVIDER_WARNING;
+            self.ctx
+                .events
+                .publish_warning(self.proxy, "Create", reason, warning)
+                .await;
         }
+        // The provider may return the instance of an earlier, different request. Its tag has that
+        // request's hash.
+        let hash =
+            instance::tagged_hash(&instance).unwrap_or_else(|| spec_hash::of_request(request));
+        self.write_hash(&hash).await?;
+        Ok(Effect::InstanceFound {
+            instance: Box::new(instance),
+            operation,
+        })
+    }
+
+    /// Records a failed create in the budgets and in `self.failure`.
+    fn record_failed_create(&mut self, error: providers::Error) {
+        let failure = ProvisioningFailure::from(error);
+        self.ctx.budgets.record_create_failure(
+            self.proxy,
+            classify_create_failure(failure.class),
+            self.ctx.clock.elapsed(),
+        );
+        self.failure = Some(failure);
     }
 
     /// Sends a create. Unless the provider refuses it for a quota or a rate limit, later passes
@@ -403,7 +415,7 @@ impl Executor<'_> {
                            be created twice: apply the CustomResourceDefinitions of this version";
             return Ok(Err(providers::Error::new(ErrorClass::Invalid, message)));
         }
-        self.ctx.in_memory.record_create(self.proxy);
+        self.ctx.in_memory.forget_not_found(self.proxy);
         attempt::add_to_request(&mut request, &attempt);
         let created = self.send_create(provider, &request).await;
         let class = created.as_ref().err().map(Classify::class);
@@ -475,7 +487,8 @@ impl Executor<'_> {
         let provisioned = self.proxy.condition(conditions::PROVISIONED);
         let has_run = provisioned.is_some_and(|condition| condition.status == "True");
         let reclaimed = self.observed.gone == Some(GoneCause::Reclaimed);
-        if (has_run && !reclaimed) || cause == Some(TerminationCause::InstanceLost) {
+        let has_just_vanished = has_run && !reclaimed;
+        if has_just_vanished || cause == Some(TerminationCause::InstanceLost) {
             self.ctx.budgets.record_lost(self.proxy, &*self.ctx.clock);
         }
         self.failure = self.read_operation_error().await;
@@ -502,13 +515,9 @@ impl Executor<'_> {
     /// of quota or stock only in its operation.
     async fn read_operation_error(&self) -> Option<ProvisioningFailure> {
         let operation = self.proxy.status.as_ref()?.operation.as_deref()?;
-        match self
-            .ctx
-            .provider_of(self.proxy)?
-            .operation_error(operation)
-            .await
-        {
-            Ok(error) => error.map(ProvisioningFailure::from),
+        let provider = self.ctx.provider_of(self.proxy)?;
+        match provider.operation_error(operation).await {
+            Ok(create_error) => create_error.map(ProvisioningFailure::from),
             Err(error) => {
                 let error = runtime_kit::chain(&error).to_string();
                 tracing::debug!(operation, error, "cannot read an operation");
@@ -528,15 +537,7 @@ impl Executor<'_> {
             return Ok(Effect::FinalizerRemoved);
         }
         if abandoned {
-            let left = describe_abandoned(self.ctx, self.proxy);
-            tracing::warn!(left, "the instance stays at the provider");
-            let uid = self.proxy.uid().unwrap_or_default();
-            let recorded = self.ctx.abandoned.add(&uid, &left).await;
-            recorded.map_err(Error::Write)?;
-            self.ctx
-                .events
-                .publish_warning(self.proxy, "Delete", conditions::REASON_ABANDONED, left)
-                .await;
+            self.record_abandoned_instance().await?;
         }
         let others: Vec<_> = self
             .proxy
@@ -549,6 +550,21 @@ impl Executor<'_> {
             result => result?,
         }
         Ok(Effect::FinalizerRemoved)
+    }
+
+    /// Reports the instance that stays at the provider in the log, in the record of abandoned
+    /// instances, and in an event.
+    async fn record_abandoned_instance(&self) -> Result<(), Error> {
+        let left = describe_abandoned(self.ctx, self.proxy);
+        tracing::warn!(left, "the instance stays at the provider");
+        let uid = self.proxy.uid().unwrap_or_default();
+        let recorded = self.ctx.abandoned.add(&uid, &left).await;
+        recorded.map_err(Error::Write)?;
+        self.ctx
+            .events
+            .publish_warning(self.proxy, "Delete", conditions::REASON_ABANDONED, left)
+            .await;
+        Ok(())
     }
 }
 

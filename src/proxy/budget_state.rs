@@ -58,19 +58,39 @@ struct FleetKey {
 struct BudgetState {
     /// Reserved replacements that the objects do not show yet.
     replacing: BTreeMap<String, Duration>,
-    /// Lost instances, each with the monotonic and the wall-clock time of the loss. The latter is
-    /// compared with [`names::ANNOTATION_RESUME`].
-    lost: BTreeMap<String, (Duration, Timestamp)>,
+    /// Instances that something other than the operator has deleted.
+    lost: BTreeMap<String, Loss>,
     /// Reserved creates whose instance is not known yet.
     creating: BTreeMap<String, Duration>,
-    /// Creates that succeeded, each with the time of the request and the UID of the proxy.
-    created: Vec<(Duration, String)>,
+    created: Vec<SuccessfulCreate>,
     /// The recent failed creates, by the place where they failed.
     failed: HashMap<Place, FailedCreates>,
     /// The last denial of each budget in a large fleet.
     denials: Vec<FleetDenial>,
-    /// The generation and the last `kubectl px resume` of the pool when all its waiting members were last woken.
-    woken_for: Option<(Option<i64>, Option<String>)>,
+    /// The settings that the pool had when all its waiting members were last woken.
+    woken_for: Option<PoolSettings>,
+}
+
+/// When an instance was found to be lost.
+#[derive(Debug)]
+struct Loss {
+    monotonic: Duration,
+    /// It is compared with [`names::ANNOTATION_RESUME`].
+    wall: Timestamp,
+}
+
+#[derive(Debug)]
+struct SuccessfulCreate {
+    reserved_at: Duration,
+    proxy_uid: String,
+}
+
+/// What shows that a user has changed a pool, as opposed to its status.
+#[derive(Debug, PartialEq, Eq)]
+struct PoolSettings {
+    generation: Option<i64>,
+    /// The annotation of the last `kubectl px resume`.
+    resume: Option<String>,
 }
 
 /// A budget that was denied because of the other members of a large fleet.
@@ -114,13 +134,12 @@ impl Budgets {
         let state = states.entry(key.clone()).or_default();
         state.remove_expired(elapsed);
         let pool = pool.as_deref();
-        let in_flight =
-            |state: &BudgetState| -> Vec<_> { state.replacing.keys().cloned().collect() };
         match budget {
             Budget::Replace => {
                 self.check_fleet(state, &key, pool, budget, elapsed, |fleet, state| {
-                    budget::check_disruption(fleet, &uid, &in_flight(state))
+                    budget::check_disruption(fleet, &uid, &state.reserved_replacements())
                 })?;
+                state.replacing.insert(uid, elapsed);
             },
             Budget::Remediate => {
                 let status = proxy.status.as_ref();
@@ -130,8 +149,10 @@ impl Budgets {
                     budget::check_cloud_init(failures, generation, resumed_at)?;
                 }
                 self.check_fleet(state, &key, pool, budget, elapsed, |fleet, state| {
-                    budget::check_remediation(fleet, &uid, &in_flight(state), failures, clock.now())
+                    let in_flight = state.reserved_replacements();
+                    budget::check_remediation(fleet, &uid, &in_flight, failures, clock.now())
                 })?;
+                state.replacing.insert(uid, elapsed);
             },
             Budget::Create => {
                 if FleetMember::new(proxy, resumed_at).lost {
@@ -144,14 +165,13 @@ impl Budgets {
                     let ages = state.ages_of_creates(&uid, elapsed);
                     budget::check_create_limit(&key.without_members(pool), limit, &ages)?;
                 }
+                // This comes last, because it records the try.
                 if let Some(failed) = state.failed.get_mut(&Place::of(proxy)) {
                     failed.begin_create(&uid, elapsed)?;
                 }
                 state.creating.insert(uid, elapsed);
-                return Ok(());
             },
         }
-        state.replacing.insert(uid, elapsed);
         Ok(())
     }
 
@@ -196,30 +216,39 @@ impl Budgets {
     /// helps members that wait for other members, and only a few can then proceed. So a large pool
     /// wakes at most [`SMALL_FLEET`] of these, and the rest try again at their next poll.
     pub(super) fn members_to_wake(&self, pool: &ProxyPool) -> Vec<ObjectRef<Proxy>> {
+        let has_new_settings = self.record_settings(pool);
+        let mut members = withheld_members(&self.proxies, pool);
+        if !has_new_settings && members.len() > SMALL_FLEET {
+            members.retain(|member| self.waits_for_others(member));
+            members.truncate(SMALL_FLEET);
+        }
+        members
+    }
+
+    /// Remembers the settings of a pool, and returns whether they differ from those of the last call.
+    fn record_settings(&self, pool: &ProxyPool) -> bool {
         let key = FleetKey {
             namespace: pool.namespace(),
             pool: pool.uid(),
         };
-        let resume = pool.annotations().get(names::ANNOTATION_RESUME).cloned();
-        let settings = Some((pool.metadata.generation, resume));
+        let settings = PoolSettings {
+            generation: pool.metadata.generation,
+            resume: pool.annotations().get(names::ANNOTATION_RESUME).cloned(),
+        };
         let mut states = self.states.lock();
-        let woken_for = &mut states.entry(key).or_default().woken_for;
-        let has_new_settings = *woken_for != settings;
-        *woken_for = settings;
-        drop(states);
-        let mut members = withheld_members(&self.proxies, pool);
-        if !has_new_settings && members.len() > SMALL_FLEET {
-            members.retain(|member| {
-                let member = self.proxies.get(member);
-                let withheld = member
-                    .as_ref()
-                    .and_then(|member| member.condition(c::WITHHELD));
-                withheld
-                    .is_some_and(|withheld| BECAUSE_OF_OTHERS.contains(&withheld.reason.as_str()))
-            });
-            members.truncate(SMALL_FLEET);
-        }
-        members
+        let state = states.entry(key).or_default();
+        let are_new = state.woken_for.as_ref() != Some(&settings);
+        state.woken_for = Some(settings);
+        are_new
+    }
+
+    /// Whether the action of a member is withheld because of the state of the other members.
+    fn waits_for_others(&self, member: &ObjectRef<Proxy>) -> bool {
+        let Some(proxy) = self.proxies.get(member) else {
+            return false;
+        };
+        let withheld = proxy.condition(c::WITHHELD);
+        withheld.is_some_and(|withheld| BECAUSE_OF_OTHERS.contains(&withheld.reason.as_str()))
     }
 
     /// Ends the reservation of a replacement. The status of the Proxy shows the replacement by now,
@@ -238,7 +267,10 @@ impl Budgets {
             }
             let reservation = state.creating.remove(&uid);
             if let Some(reserved_at) = reservation {
-                state.created.push((reserved_at, uid));
+                state.created.push(SuccessfulCreate {
+                    reserved_at,
+                    proxy_uid: uid,
+                });
             }
         });
     }
@@ -271,7 +303,7 @@ impl Budgets {
             // If no create is reserved, the provider has refused one that it had accepted.
             if !was_reserved
                 && failure == CreateFailure::Refused
-                && let Some(last) = state.created.iter().rposition(|(_, by)| *by == uid)
+                && let Some(last) = state.created.iter().rposition(|it| it.proxy_uid == uid)
             {
                 state.created.remove(last);
             }
@@ -287,10 +319,12 @@ impl Budgets {
 
     /// Records that something other than the operator deleted the instance.
     pub(super) fn record_lost(&self, proxy: &Proxy, clock: &dyn Clock) {
-        let elapsed = clock.elapsed();
-        let now = clock.now();
+        let loss = Loss {
+            monotonic: clock.elapsed(),
+            wall: clock.now(),
+        };
         self.edit(proxy, |state, uid| {
-            state.lost.insert(uid, (elapsed, now));
+            state.lost.insert(uid, loss);
         });
     }
 
@@ -329,7 +363,7 @@ impl Budgets {
         state
             .lost
             .iter()
-            .filter(|(uid, (_, at))| !is_acknowledged(uid, *at))
+            .filter(|(uid, loss)| !is_acknowledged(uid, loss.wall))
             .map(|(uid, _)| uid.clone())
             .collect()
     }
@@ -366,22 +400,28 @@ impl BudgetState {
         self.replacing
             .retain(|_, at| within(*at, RESERVATION_TIMEOUT));
         self.lost
-            .retain(|_, (at, _)| within(*at, budget::LOSS_WINDOW));
+            .retain(|_, loss| within(loss.monotonic, budget::LOSS_WINDOW));
         self.creating
             .retain(|_, at| within(*at, budget::CREATES_WINDOW));
         // Checking all entries of `created` each time would take too long. They are roughly in the
         // order of their times, so the list is cleaned only when its first entry has expired.
-        let is_recent = |(at, _): &(Duration, String)| within(*at, budget::CREATES_WINDOW);
-        if !self.created.first().is_none_or(is_recent) {
+        let is_recent =
+            |create: &SuccessfulCreate| within(create.reserved_at, budget::CREATES_WINDOW);
+        if self.created.first().is_some_and(|first| !is_recent(first)) {
             self.created.retain(is_recent);
         }
         self.failed
             .retain(|_, failed| failed.remove_expired(elapsed));
     }
 
+    /// The UIDs of the proxies whose replacement the objects do not show yet.
+    fn reserved_replacements(&self) -> Vec<String> {
+        self.replacing.keys().cloned().collect()
+    }
+
     /// The ages of the creates that count against the limit when this Proxy asks for one.
     fn ages_of_creates(&self, uid: &str, elapsed: Duration) -> Vec<Duration> {
-        let created = self.created.iter().map(|(at, _)| *at);
+        let created = self.created.iter().map(|create| create.reserved_at);
         // A repeated create has the same instance name, so it makes no second instance.
         let reserved = self
             .creating
@@ -398,8 +438,8 @@ fn last_resume(proxy: &Proxy, pool: Option<&ProxyPool>) -> Option<Timestamp> {
     let read = |annotations: &BTreeMap<String, String>| {
         annotations.get(names::ANNOTATION_RESUME)?.parse().ok()
     };
-    let pool = pool.and_then(|pool| read(pool.annotations()));
-    read(proxy.annotations()).max(pool)
+    let of_pool = pool.and_then(|pool| read(pool.annotations()));
+    read(proxy.annotations()).max(of_pool)
 }
 
 /// The members of a pool whose action is withheld.

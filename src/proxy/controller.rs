@@ -75,6 +75,7 @@ const FAILURES_UNTIL_WARNING: u32 = 3;
 /// matters only if that write has changed nothing.
 const AFTER_WRITE: Duration = Duration::from_millis(100);
 
+/// Runs the steps of a pass, and returns when the next one is due.
 async fn run_pass(ctx: &Context, proxy: &Proxy) -> Result<Next, Error> {
     if ctx.states.is_outdated(proxy) {
         return Ok(Next::requeue(CACHE_RETRY));
@@ -92,15 +93,13 @@ async fn run_pass(ctx: &Context, proxy: &Proxy) -> Result<Next, Error> {
         let action = plan::plan(state);
         Box::pin(act::act(ctx, proxy, &observed, state, action)).await?
     };
-    observed.is_monitored = ctx
-        .health
-        .verdict(&proxy.uid().unwrap_or_default())
-        .is_some();
+    let uid = proxy.uid().unwrap_or_default();
+    observed.is_monitored = ctx.health.verdict(&uid).is_some();
     tracing::debug!(action = ?outcome.action, "decided");
 
-    let next = schedule_next(ctx, proxy, &observed, &outcome, now);
+    let next = update_backoff_and_schedule(ctx, proxy, &observed, &outcome, now);
     if matches!(outcome.effect, Effect::FinalizerRemoved) {
-        ctx.health.remove(&proxy.uid().unwrap_or_default());
+        ctx.health.remove(&uid);
         return Ok(Next::await_change());
     }
 
@@ -129,8 +128,9 @@ async fn run_pass(ctx: &Context, proxy: &Proxy) -> Result<Next, Error> {
         now,
     };
     let mut status = status::compute_status(&pass);
-    let wait_for_probes = first_probe::await_verdict(ctx, &pass, &mut status);
-    if wait_for_probes.is_none() && proxy.status.as_ref() != Some(&status) {
+    let wait_for_probes = first_probe::hold_back_or_add_verdict(ctx, &pass, &mut status);
+    let has_new_status = proxy.status.as_ref() != Some(&status);
+    if has_new_status && wait_for_probes.is_none() {
         write_status(ctx, proxy, &status, outcome.resource_version).await?;
         ctx.in_memory.forget_unpublished(proxy);
     }
@@ -143,9 +143,12 @@ async fn run_pass(ctx: &Context, proxy: &Proxy) -> Result<Next, Error> {
     update_probes(ctx, proxy, &observed, &status);
     if !exists(&ctx.proxies, proxy) {
         // It was deleted during the pass.
-        ctx.forget(&proxy.uid().unwrap_or_default());
+        ctx.forget(&uid);
     }
-    Ok(wait_for_probes.map_or(next, Next::requeue))
+    if let Some(wait) = wait_for_probes {
+        return Ok(Next::requeue(wait));
+    }
+    Ok(next)
 }
 
 /// Writes the status, and publishes events for what has changed.
@@ -167,9 +170,16 @@ async fn write_status(
         .map_err(Error::Write)?;
     ctx.states
         .record_write(proxy, written.resource_version().as_deref());
-    if let (None, Some(termination)) = (object::termination_cause(proxy), &status.termination) {
+    let was_terminating = object::termination_cause(proxy).is_some();
+    if !was_terminating && let Some(termination) = &status.termination {
         ctx.replacements.count(proxy, termination.cause);
     }
+    publish_events(ctx, proxy, status).await;
+    Ok(())
+}
+
+/// Publishes events for the differences between the Proxy and its new status.
+async fn publish_events(ctx: &Context, proxy: &Proxy, status: &ProxyStatus) {
     if object::is_just_restored(proxy) {
         let note = "this Proxy was restored or copied, and gets a new instance. If it comes from a cluster \
                     that no longer exists, its old instance may still cost money: see docs/operate/backup.md";
@@ -192,37 +202,51 @@ async fn write_status(
     } else {
         events.publish_transitions(proxy, before, after).await;
     }
-    Ok(())
 }
 
-/// Decides when the next pass is due, and starts or ends the backoff.
-fn schedule_next(
+/// Starts or ends the backoff, and decides when the next pass is due.
+fn update_backoff_and_schedule(
     ctx: &Context,
     proxy: &Proxy,
     observed: &Observed,
     outcome: &ActionResult,
     now: Timestamp,
 ) -> Next {
-    if observed.mode != ReconcileMode::BackingOff {
+    let is_backing_off = observed.mode == ReconcileMode::BackingOff;
+    if !is_backing_off {
         // This pass could read the Secrets, so a backoff because of them ends.
         let _ended = ctx
             .in_memory
             .end_backoff_if(proxy, |failure| failure.source == Source::Secret);
     }
-    let polls = &ctx.settings.polls;
-    let is_draining = proxy.is_marked_for_drain() && !matches!(observed.drain, Drain::Done(..));
     if let Some(failure) = &outcome.failure {
         let delay = back_off(ctx, proxy, failure);
-        return Next::requeue(if is_draining {
-            delay.min(polls.deletion)
-        } else {
-            delay
-        });
+        if is_draining(proxy, observed) {
+            return Next::requeue(delay.min(ctx.settings.polls.deletion));
+        }
+        return Next::requeue(delay);
     }
     // A pass during a backoff makes no calls, so it does not show a recovery.
-    if observed.mode != ReconcileMode::BackingOff {
+    if !is_backing_off {
         ctx.states.reset_backoff(proxy);
     }
+    schedule_after_action(ctx, proxy, observed, outcome, now)
+}
+
+/// Whether the Proxy waits for its leases to end.
+fn is_draining(proxy: &Proxy, observed: &Observed) -> bool {
+    proxy.is_marked_for_drain() && !matches!(observed.drain, Drain::Done(..))
+}
+
+/// Decides when the next pass is due after an action that has not failed.
+fn schedule_after_action(
+    ctx: &Context,
+    proxy: &Proxy,
+    observed: &Observed,
+    outcome: &ActionResult,
+    now: Timestamp,
+) -> Next {
+    let polls = &ctx.settings.polls;
     let next_poll = next_shared_poll(ctx.clock.elapsed(), polls.drift);
     if ctx.settings.dry_run && outcome.withheld.is_some() {
         return Next::requeue(next_poll);
@@ -235,15 +259,22 @@ fn schedule_next(
             polls.provisioning.max(next_list.unwrap_or_default())
         },
         Action::Drain(_) | Action::Delete(_) | Action::AwaitDeletion => polls.deletion,
-        Action::PublishEndpoint | Action::Wait if is_draining => polls.deletion,
+        Action::PublishEndpoint | Action::Wait if is_draining(proxy, observed) => polls.deletion,
         Action::PublishEndpoint if !proxy.is_managed() => return Next::await_change(),
         Action::PublishEndpoint | Action::AwaitBudget => {
-            let withheld = outcome.withheld.as_ref();
-            let retry_after = withheld.and_then(|withheld| withheld.retry_after);
+            let mut soonest = next_poll;
+            if let Some(withheld) = &outcome.withheld
+                && let Some(retry_after) = withheld.retry_after
+            {
+                soonest = soonest.min(retry_after);
+            }
             // No watch event marks the end of `unhealthyTimeoutSeconds`, so a pass must be due then.
-            let timeout = instance::time_to_recover(proxy, observed, now);
-            let waits = [retry_after, timeout.filter(|left| !left.is_zero())];
-            waits.into_iter().flatten().fold(next_poll, Duration::min)
+            if let Some(left) = instance::time_to_recover(proxy, observed, now)
+                && !left.is_zero()
+            {
+                soonest = soonest.min(left);
+            }
+            soonest
         },
         Action::AddFinalizer
         | Action::GenerateCredentials

@@ -87,19 +87,8 @@ impl FailedCreates {
 
     /// Lets this Proxy send a create, unless the place keeps failing and has been tried lately.
     pub(super) fn begin_create(&mut self, uid: &str, elapsed: Duration) -> Result<(), Withheld> {
-        // The Proxy's own last try does not count, because its pass may have ended before the create was sent.
-        let last_try_of_other_proxy = self
-            .last_try
-            .iter()
-            .filter(|(_, by)| by != uid)
-            .map(|(at, _)| *at);
-        let latest = self
-            .failures
-            .iter()
-            .map(|it| it.at)
-            .chain(last_try_of_other_proxy)
-            .max();
-        let wait = (latest.unwrap_or_default() + PAUSE).saturating_sub(elapsed);
+        let next_try = self.latest_failure_or_try(uid) + PAUSE;
+        let wait = next_try.saturating_sub(elapsed);
         if self.failures.len() <= MAX_FAILURES || wait.is_zero() {
             self.last_try = Some((elapsed, uid.to_owned()));
             return Ok(());
@@ -114,6 +103,17 @@ impl FailedCreates {
             ),
             retry_after: Some(wait),
         })
+    }
+
+    /// When a create last failed here, or another Proxy than `uid` was allowed to try. The Proxy's own last try does not
+    /// count, because its pass may have ended before the create was sent.
+    fn latest_failure_or_try(&self, uid: &str) -> Duration {
+        let failure_times = self.failures.iter().map(|failure| failure.at);
+        let latest_failure = failure_times.max().unwrap_or_default();
+        match &self.last_try {
+            Some((tried_at, by)) if by != uid => latest_failure.max(*tried_at),
+            Some(_) | None => latest_failure,
+        }
     }
 
     /// Records a failed create. One that was never sent does not count, and lets another Proxy try.

@@ -17,26 +17,21 @@ const MAX_POLLS: u32 = 5;
 /// Returns how long the caller must still hold `status` back, or `None` if it may write it now.
 ///
 /// The result of the first probes starts another pass. In that pass, this function adds the result to `status`.
-pub(super) fn await_verdict(
+pub(super) fn hold_back_or_add_verdict(
     ctx: &Context,
     pass: &Pass<'_>,
     status: &mut ProxyStatus,
 ) -> Option<Duration> {
-    let proxy = pass.proxy;
-    let is_first_address = pass.action == Action::PublishEndpoint
-        && proxy.pool().is_some()
-        && proxy.endpoint().is_none()
-        && status.instance_failures.is_empty();
-    let has_other_news =
-        pass.failure.is_some() || pass.withheld.is_some() || proxy.is_marked_for_drain();
-    if !is_first_address || has_other_news {
+    if !has_only_first_address(pass, status) {
         return None;
     }
     let elapsed = ctx.clock.elapsed();
     let longest_wait = ctx.settings.polls.provisioning * MAX_POLLS;
     let endpoint = status.endpoint.as_ref()?;
     // This remembers when the wait for this address began. In the first pass it returns `None`.
-    let waiting_since = ctx.in_memory.record_unpublished(proxy, endpoint, elapsed);
+    let waiting_since = ctx
+        .in_memory
+        .record_unpublished(pass.proxy, endpoint, elapsed);
     let Some(since) = waiting_since else {
         // The probes of this address begin only after this pass.
         return Some(longest_wait);
@@ -50,15 +45,31 @@ pub(super) fn await_verdict(
     if !has_result && !time_left.is_zero() {
         return Some(time_left);
     }
-    // A status shows probe results only for an address that the Proxy already has. So it is computed again, as if the
-    // address had been written.
+    *status = with_probe_results(pass, status);
+    None
+}
+
+/// Whether the only news in this status is the first address of a pool's member.
+fn has_only_first_address(pass: &Pass<'_>, status: &ProxyStatus) -> bool {
+    let proxy = pass.proxy;
+    let is_first_address = pass.action == Action::PublishEndpoint
+        && proxy.pool().is_some()
+        && proxy.endpoint().is_none()
+        && status.instance_failures.is_empty();
+    let has_other_news =
+        pass.failure.is_some() || pass.withheld.is_some() || proxy.is_marked_for_drain();
+    is_first_address && !has_other_news
+}
+
+/// Computes the status again, as if `status` had been written. A status shows probe results only for an address that the
+/// Proxy already has.
+fn with_probe_results(pass: &Pass<'_>, status: &ProxyStatus) -> ProxyStatus {
     let published = Proxy {
         status: Some(status.clone()),
-        ..proxy.clone()
+        ..pass.proxy.clone()
     };
-    *status = compute_status(&Pass {
+    compute_status(&Pass {
         proxy: &published,
         ..*pass
-    });
-    None
+    })
 }

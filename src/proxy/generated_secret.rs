@@ -32,25 +32,23 @@ pub(super) fn origin(proxy: &Proxy, secret: &Secret) -> Origin {
     let auth = proxy.spec.auth.as_ref();
     let generates =
         proxy.is_managed() && auth.is_some_and(|auth| auth.generate && auth.secret_ref.is_none());
+    if !generates {
+        return Origin::Foreign;
+    }
     let is_controller = is_controlled_by(proxy, secret);
     let annotations = secret.annotations();
     let has_other_use = !secret.owner_references().is_empty()
         || annotations.contains_key(names::ANNOTATION_ALLOWED_HOSTS);
-    if !generates || (has_other_use && !is_controller) {
+    if has_other_use && !is_controller {
         return Origin::Foreign;
     }
-    let generated_for = annotations.get(names::ANNOTATION_GENERATED_FOR);
-    if generated_for.is_some_and(|uid| Some(uid) != proxy.metadata.uid.as_ref()) {
+    match annotations.get(names::ANNOTATION_GENERATED_FOR) {
         // This Proxy may even own the Secret, if a restore has overwritten the one that it had.
-        return Origin::Predecessor;
-    }
-    let names_proxy = generated_for.is_some();
-    if names_proxy && is_controller {
-        Origin::Own
-    } else if names_proxy || is_controller {
-        Origin::OwnUnmarked
-    } else {
-        Origin::Foreign
+        Some(uid) if Some(uid) != proxy.metadata.uid.as_ref() => Origin::Predecessor,
+        Some(_) if is_controller => Origin::Own,
+        None if !is_controller => Origin::Foreign,
+        // The Secret has only one of its two marks.
+        Some(_) | None => Origin::OwnUnmarked,
     }
 }
 
@@ -60,8 +58,11 @@ pub(super) fn marks(proxy: &Proxy, secret: &Secret) -> ObjectMeta {
         names::ANNOTATION_GENERATED_FOR.to_owned(),
         proxy.uid().unwrap_or_default(),
     );
-    let owner = proxy.controller_owner_ref(&());
-    let missing_owner = owner.filter(|_| !is_controlled_by(proxy, secret));
+    let missing_owner = if is_controlled_by(proxy, secret) {
+        None
+    } else {
+        proxy.controller_owner_ref(&())
+    };
     ObjectMeta {
         resource_version: secret.resource_version(),
         annotations: Some([annotation].into()),

@@ -25,13 +25,9 @@ pub(super) struct InMemoryStates(Mutex<HashMap<String, InMemoryState>>);
 #[derive(Debug, Default)]
 struct InMemoryState {
     backoff: Option<Backoff>,
-    /// The credentials that the instance was created with, and whether their copy was written.
-    credentials: Option<(InstanceCredentials, bool)>,
-    /// The id of the instance that the provider does not find, and since when. The id is `None` if
-    /// the instance was searched for by the tags of this Proxy.
-    not_found: Option<(Option<String>, Duration)>,
-    /// The id of the instance whose console was read, and the result.
-    console: Option<(String, ConsoleResult)>,
+    credentials: Option<KeptCredentials>,
+    not_found: Option<NotFound>,
+    console: Option<ReadConsole>,
     /// When this process first reconciled the Proxy, or the end of its last pause. Monotonic.
     unpaused_since: Option<Duration>,
     creates: Creates,
@@ -39,6 +35,29 @@ struct InMemoryState {
     unpublished: Option<Box<Unpublished>>,
     /// The last delete that the provider has accepted.
     delete: Option<Box<AcceptedDelete>>,
+}
+
+/// The credentials that the instance was created with.
+#[derive(Clone, Debug)]
+pub(super) struct KeptCredentials {
+    pub(super) credentials: InstanceCredentials,
+    /// Whether their copy was written into a Secret.
+    pub(super) is_copied: bool,
+}
+
+/// An instance that the provider does not find.
+#[derive(Debug)]
+struct NotFound {
+    /// `None` if the instance was searched for by the tags of its Proxy.
+    id: Option<String>,
+    since: Duration,
+}
+
+/// The console of an instance, which is read only once.
+#[derive(Debug)]
+struct ReadConsole {
+    instance_id: String,
+    result: ConsoleResult,
 }
 
 #[derive(Debug)]
@@ -137,7 +156,7 @@ impl InMemoryStates {
     }
 
     /// The credentials of the last instance, and whether their copy was written.
-    pub(super) fn credentials(&self, proxy: &Proxy) -> Option<(InstanceCredentials, bool)> {
+    pub(super) fn credentials(&self, proxy: &Proxy) -> Option<KeptCredentials> {
         self.0.lock().get(&proxy.uid()?)?.credentials.clone()
     }
 
@@ -148,40 +167,49 @@ impl InMemoryStates {
         is_copied: bool,
     ) {
         self.edit(proxy, |state| {
-            state.credentials = Some((credentials, is_copied));
+            state.credentials = Some(KeptCredentials {
+                credentials,
+                is_copied,
+            });
         });
     }
 
     /// What the console of this instance says, if it was read.
     pub(super) fn console(&self, proxy: &Proxy, id: &str) -> Option<ConsoleResult> {
         let states = self.0.lock();
-        let (read_id, result) = states.get(&proxy.uid()?)?.console.as_ref()?;
-        (read_id == id).then(|| result.clone())
+        let console = states.get(&proxy.uid()?)?.console.as_ref()?;
+        if console.instance_id != id {
+            return None;
+        }
+        Some(console.result.clone())
     }
 
     pub(super) fn record_console(&self, proxy: &Proxy, id: &str, result: ConsoleResult) {
         self.edit(proxy, |state| {
-            state.console = Some((id.to_owned(), result));
+            state.console = Some(ReadConsole {
+                instance_id: id.to_owned(),
+                result,
+            });
         });
     }
 
     /// Records that the provider does not find the instance. Returns since when it has not found
     /// it.
-    pub(super) fn not_found_since(&self, proxy: &Proxy, elapsed: Duration) -> Duration {
+    pub(super) fn record_not_found(&self, proxy: &Proxy, elapsed: Duration) -> Duration {
         let status = proxy.status.as_ref();
         let id = status.and_then(|status| status.provider_id.clone());
         self.edit(proxy, |state| {
             let since = match &state.not_found {
-                Some((missing_id, since)) if *missing_id == id => *since,
+                Some(earlier) if earlier.id == id => earlier.since,
                 Some(_) | None => elapsed,
             };
-            state.not_found = Some((id, since));
+            state.not_found = Some(NotFound { id, since });
             since
         })
     }
 
-    /// Starts the time of [`Self::not_found_since`] again, because a create is sent.
-    pub(super) fn record_create(&self, proxy: &Proxy) {
+    /// Starts the time of [`Self::record_not_found`] again, because a create is sent.
+    pub(super) fn forget_not_found(&self, proxy: &Proxy) {
         self.edit(proxy, |state| state.not_found = None);
     }
 
@@ -359,14 +387,14 @@ mod tests {
         let second = Duration::from_secs;
         let states = InMemoryStates::default();
         let mut proxy = proxy(1);
-        assert_eq!(states.not_found_since(&proxy, second(7)), second(7));
-        assert_eq!(states.not_found_since(&proxy, second(9)), second(7));
+        assert_eq!(states.record_not_found(&proxy, second(7)), second(7));
+        assert_eq!(states.record_not_found(&proxy, second(9)), second(7));
         proxy.status.get_or_insert_default().provider_id = Some("a".into());
-        assert_eq!(states.not_found_since(&proxy, second(10)), second(10));
-        assert_eq!(states.not_found_since(&proxy, second(13)), second(10));
-        states.record_create(&proxy);
-        assert_eq!(states.not_found_since(&proxy, second(15)), second(15));
+        assert_eq!(states.record_not_found(&proxy, second(10)), second(10));
+        assert_eq!(states.record_not_found(&proxy, second(13)), second(10));
+        states.forget_not_found(&proxy);
+        assert_eq!(states.record_not_found(&proxy, second(15)), second(15));
         states.forget("u");
-        assert_eq!(states.not_found_since(&proxy, second(20)), second(20));
+        assert_eq!(states.record_not_found(&proxy, second(20)), second(20));
     }
 }

@@ -69,22 +69,32 @@ pub(super) fn compute_drift(proxy: &Proxy, observed: &Observed) -> InstanceDrift
     let sent = stored.cloned().or(tagged);
     let is_edited = match spec_hash::compare(sent.as_deref(), &spec_hash::of_request(request)) {
         Drift::Unknown => return InstanceDrift::Unknown,
-        // Storing the hash restores an annotation that somebody removed.
-        Drift::Same if stored.is_none() => return InstanceDrift::Unknown,
-        // Credentials that are due for rotation need a new instance, although nobody has edited the spec.
-        Drift::Same if matches!(observed.auth, ProxyAuth::RotationDue(_)) => false,
-        Drift::Same => return InstanceDrift::Same,
         Drift::Changed => may_be_edited(proxy),
+        Drift::Same => {
+            if stored.is_none() {
+                // The caller then stores the hash, which restores an annotation that somebody removed.
+                return InstanceDrift::Unknown;
+            }
+            if !matches!(observed.auth, ProxyAuth::RotationDue(_)) {
+                return InstanceDrift::Same;
+            }
+            // Credentials that are due for rotation need a new instance, although nobody has edited the spec.
+            false
+        },
     };
+    if !is_edited && can_leave_to_pool(proxy) {
+        InstanceDrift::LeftToPool
+    } else {
+        InstanceDrift::Changed
+    }
+}
+
+/// Whether a Proxy with an outdated instance can wait until its pool replaces it.
+fn can_leave_to_pool(proxy: &Proxy) -> bool {
     let replacement_has_begun = termination_cause(proxy) == Some(TerminationCause::SpecChanged);
     // With the policy Abandon, the outdated instance would keep running if the pool deleted the member.
     let instance_would_stay = proxy.spec.deletion_policy == DeletionPolicy::Abandon;
-    let pool_can_replace = proxy.pool().is_some() && !instance_would_stay;
-    if !pool_can_replace || is_edited || replacement_has_begun {
-        InstanceDrift::Changed
-    } else {
-        InstanceDrift::LeftToPool
-    }
+    proxy.pool().is_some() && !instance_would_stay && !replacement_has_begun
 }
 
 /// Whether the spec of a member may differ from the one for which its instance was created.
@@ -179,20 +189,21 @@ pub(super) fn is_expected(
     let provisioned = proxy
         .condition(conditions::PROVISIONED)
         .is_some_and(|condition| condition.status == "True");
-    let ip = proxy.status.as_ref().and_then(|status| status.ip.as_ref());
+    let published_ip = proxy.status.as_ref().and_then(|status| status.ip.as_ref());
+    let is_shown_as_starting = !provisioned && published_ip.is_none();
     let drift = compute_drift(proxy, &observed);
     if drift == InstanceDrift::Unknown {
         return false;
     }
     match observe_instance(proxy, &observed, now) {
         // Publishing the first address deletes nothing, and probes check it before anybody can lease it.
-        ObservedInstance::Running { failing } if !provisioned && ip.is_none() => {
+        ObservedInstance::Running { failing } if is_shown_as_starting => {
             drift == InstanceDrift::Same && !failing
         },
         // This includes an instance that has to be replaced. Its replacement may be withheld for hours,
         // and should not cost a call to the provider in each reconciliation.
-        ObservedInstance::Running { .. } => provisioned && instance.ip.as_ref() == ip,
-        ObservedInstance::Starting { overdue: false } => !provisioned && ip.is_none(),
+        ObservedInstance::Running { .. } => provisioned && instance.ip.as_ref() == published_ip,
+        ObservedInstance::Starting { overdue: false } => is_shown_as_starting,
         ObservedInstance::Starting { overdue: true }
         | ObservedInstance::Missing
         | ObservedInstance::NotVisibleYet

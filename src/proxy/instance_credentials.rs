@@ -86,32 +86,46 @@ pub(super) async fn read(
     proxy: &Proxy,
     observed: &Observed,
 ) -> Option<InstanceCredentials> {
-    // Without an instance, there is nothing to find.
-    object::provider_id(proxy)?;
+    let has_instance = object::provider_id(proxy).is_some();
+    if !has_instance {
+        return None;
+    }
     if instance::has_hash_of_request(proxy, observed) {
         return InstanceCredentials::of_request(observed);
     }
     // The instance may be outdated, so the original Secret may have other credentials by now.
     let shown = proxy.status.as_ref()?.credentials_secret.as_ref()?;
     let hash = proxy.annotations().get(names::ANNOTATION_SPEC_HASH)?;
-    let is_of_instance = |kept: &InstanceCredentials| kept.request_hash == *hash;
-    let remembered = ctx.in_memory.credentials(proxy).map(|(kept, _)| kept);
-    let mut kept = remembered.filter(is_of_instance);
-    if kept.is_none() {
-        let name = proxy_credentials::copy_name(&proxy.name_any());
-        let copy = match secrets::api(&ctx.client, proxy).get_opt(&name).await {
-            Ok(copy) => copy,
-            Err(error) => {
-                let error = runtime_kit::chain(&error).to_string();
-                tracing::debug!(secret = name, error, "cannot read the copy of credentials");
-                return None;
-            },
-        };
-        let copied = copy.and_then(|copy| InstanceCredentials::from_copy(proxy, &copy));
-        kept = copied.filter(is_of_instance);
-    }
+    let kept = match read_kept(ctx, proxy, hash).await {
+        Ok(kept) => kept,
+        Err(error) => {
+            let secret = proxy_credentials::copy_name(&proxy.name_any());
+            let error = runtime_kit::chain(&error).to_string();
+            tracing::debug!(secret, error, "cannot read the copy of credentials");
+            return None;
+        },
+    };
     let current = InstanceCredentials::in_secret(observed, hash.clone());
     choose(kept, current, shown)
+}
+
+/// Finds the credentials of the instance whose create request has this hash, in memory or else in their copy.
+async fn read_kept(
+    ctx: &Context,
+    proxy: &Proxy,
+    request_hash: &str,
+) -> Result<Option<InstanceCredentials>, kube::Error> {
+    if let Some(remembered) = ctx.in_memory.credentials(proxy)
+        && remembered.credentials.request_hash == request_hash
+    {
+        return Ok(Some(remembered.credentials));
+    }
+    let name = proxy_credentials::copy_name(&proxy.name_any());
+    let Some(copy) = secrets::api(&ctx.client, proxy).get_opt(&name).await? else {
+        return Ok(None);
+    };
+    let copied = InstanceCredentials::from_copy(proxy, &copy);
+    Ok(copied.filter(|copied| copied.request_hash == request_hash))
 }
 
 /// Chooses the credentials of an outdated instance. `kept` comes from memory or from the copy,
@@ -121,11 +135,18 @@ fn choose(
     current: Option<InstanceCredentials>,
     shown: &SecretVersion,
 ) -> Option<InstanceCredentials> {
-    let is_unchanged = |current: &InstanceCredentials| match &kept {
+    let Some(current) = current else {
+        return kept;
+    };
+    let is_secret_unchanged = match &kept {
         Some(kept) => kept.credentials == current.credentials,
         None => current.secret == *shown,
     };
-    current.filter(is_unchanged).or(kept)
+    if is_secret_unchanged {
+        Some(current)
+    } else {
+        kept
+    }
 }
 
 /// Why the copy was not written.
@@ -145,19 +166,21 @@ pub(super) async fn keep(
     observed: &Observed,
     credentials: InstanceCredentials,
 ) {
-    let before = ctx.in_memory.credentials(proxy);
-    // This is `None` for credentials that are new, and `Some(false)` after a failed write.
-    let was_copied =
-        before.and_then(|(kept, is_copied)| (kept == credentials).then_some(is_copied));
+    let earlier_attempt = ctx
+        .in_memory
+        .credentials(proxy)
+        .filter(|kept| kept.credentials == credentials);
+    let was_copied = earlier_attempt.as_ref().is_some_and(|kept| kept.is_copied);
+    let has_failed_before = earlier_attempt.is_some_and(|kept| !kept.is_copied);
     // While the original Secret still has these credentials, nobody reads the copy, so it is not checked again.
-    if was_copied == Some(true) && observed.auth.secret() == Some(&credentials.secret) {
+    if was_copied && observed.auth.secret() == Some(&credentials.secret) {
         return;
     }
     let written = write_copy(ctx, proxy, &credentials).await;
     ctx.in_memory
         .record_credentials(proxy, credentials, written.is_ok());
     if let Err(error) = written
-        && was_copied != Some(false)
+        && !has_failed_before
     {
         tracing::warn!(
             secret = proxy_credentials::copy_name(&proxy.name_any()),

@@ -152,14 +152,18 @@ pub(super) fn required_budget(
     if action == Action::Create {
         return Some(Budget::Create);
     }
-    let cause = termination_cause(action).filter(|_| !replacing)?;
+    if replacing {
+        return None;
+    }
+    let cause = termination_cause(action)?;
     let works = healthy && matches!(state.instance, ObservedInstance::Running { .. });
     match cause {
         TerminationCause::ProvisioningTimedOut | TerminationCause::UnhealthyTimedOut => {
             Some(Budget::Remediate)
         },
-        TerminationCause::SpecChanged => works.then_some(Budget::Replace),
-        TerminationCause::AddressReissued
+        TerminationCause::SpecChanged if works => Some(Budget::Replace),
+        TerminationCause::SpecChanged
+        | TerminationCause::AddressReissued
         | TerminationCause::Preempted
         | TerminationCause::InstanceLost
         | TerminationCause::ObjectDeleted => None,

@@ -31,31 +31,21 @@ pub(super) fn update_probes(
         return;
     };
     let secret = proxy.credentials_secret();
-    let credentials = match &observed.instance_credentials {
-        Some(kept) => Some(kept.credentials.clone()),
-        // The Secret's content is used only if the status names this version of the Secret.
-        None if observed.auth.secret() == status.credentials_secret.as_ref() => {
-            observed.auth.credentials().cloned()
-        },
-        None => None,
-    };
+    let credentials = known_credentials(observed, status);
     // If the credentials are unknown, the probes continue unchanged. That is also the case while the
     // Proxy is being deleted, because its password is not read then.
     let needs_credentials = secret.is_some() || status.credentials_secret.is_some();
     if credentials.is_none() && (needs_credentials || object::is_deleting(proxy)) {
         return;
     }
-    let key = credentials.as_ref().and_then(ProxySecret::key);
+    let key = credentials.and_then(ProxySecret::key);
     let limits_networks = proxy.spec.auth.as_ref().is_some_and(Auth::limits_networks);
     let monitored = MonitoredProxy {
         uid,
         proxy: ObjectRef::from_obj(proxy),
         endpoint,
         managed: proxy.is_managed(),
-        credentials: credentials
-            .as_ref()
-            .and_then(ProxySecret::password)
-            .cloned(),
+        credentials: credentials.and_then(ProxySecret::password).cloned(),
         logins: key.map(|key| login_settings(proxy, key)),
         must_need_password: key.is_some() || !limits_networks,
         exit: proxy.spec.exit.clone(),
@@ -68,6 +58,18 @@ pub(super) fn update_probes(
     };
     let pool = proxy.pool().map(|pool| pool.name.as_str());
     ctx.health.upsert_in_pool(monitored, pool);
+}
+
+/// The credentials that the proxy accepts, if it has any and they are known.
+fn known_credentials<'a>(observed: &'a Observed, status: &ProxyStatus) -> Option<&'a ProxySecret> {
+    if let Some(kept) = &observed.instance_credentials {
+        return Some(&kept.credentials);
+    }
+    // The Secret's content is used only if the status names this version of the Secret.
+    if observed.auth.secret() != status.credentials_secret.as_ref() {
+        return None;
+    }
+    observed.auth.credentials()
 }
 
 fn login_settings(proxy: &Proxy, key: &SigningKey) -> LoginSettings {
@@ -104,10 +106,15 @@ fn start_period(proxy: &Proxy) -> Duration {
 /// The verdict that an earlier process wrote into the status.
 fn verdict_in(status: &ProxyStatus) -> Option<HealthVerdict> {
     let healthy = conditions::find(&status.conditions, conditions::HEALTHY)?;
+    let mut since = healthy.last_transition_time.0;
     // Healthy is already Unknown while there is no instance. That time must not shorten the start period.
-    let provisioned = conditions::find(&status.conditions, conditions::PROVISIONED)
-        .filter(|_| healthy.status == "Unknown");
-    let has_address_since = provisioned.unwrap_or(healthy).last_transition_time.0;
+    if healthy.status == "Unknown"
+        && let Some(provisioned) = conditions::find(&status.conditions, conditions::PROVISIONED)
+    {
+        since = since.max(provisioned.last_transition_time.0);
+    }
+    let outdated = conditions::find(&status.conditions, conditions::LOGINS_OUTDATED);
+    let correlated = conditions::find(&status.conditions, conditions::CORRELATED);
     Some(HealthVerdict {
         healthy: match healthy.status.as_str() {
             "True" => Some(true),
@@ -128,24 +135,20 @@ fn verdict_in(status: &ProxyStatus) -> Option<HealthVerdict> {
         },
         flapping: conditions::is_true(&status.conditions, conditions::FLAPPING),
         is_open: conditions::is_true(&status.conditions, conditions::OPEN),
-        outdated_logins: conditions::find(&status.conditions, conditions::LOGINS_OUTDATED).map(
-            |outdated| OutdatedLogins {
-                reason: outdated.reason.clone(),
-                message: outdated.message.clone(),
-            },
-        ),
-        correlated_failure: conditions::find(&status.conditions, conditions::CORRELATED).map(
-            |correlated| CorrelatedFailure {
-                reason: correlated.reason.clone(),
-                message: correlated.message.clone(),
-            },
-        ),
+        outdated_logins: outdated.map(|outdated| OutdatedLogins {
+            reason: outdated.reason.clone(),
+            message: outdated.message.clone(),
+        }),
+        correlated_failure: correlated.map(|correlated| CorrelatedFailure {
+            reason: correlated.reason.clone(),
+            message: correlated.message.clone(),
+        }),
         latency: status
             .latency_milliseconds
             .and_then(|latency| u64::try_from(latency).ok())
             .map(Duration::from_millis),
         probe_bytes: status.probe_bytes.and_then(|bytes| bytes.try_into().ok()),
-        since: healthy.last_transition_time.0.max(has_address_since),
+        since,
         last_probe: status.last_health_check_time.as_ref().map(|time| time.0),
     })
 }

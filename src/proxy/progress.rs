@@ -43,15 +43,27 @@ pub(super) fn compute_progress(conditions: &[Condition], wants_drain: bool) -> P
     if let Some(cause) = causes.find(|cause| NEEDS_ACTION.contains(&cause.reason.as_str())) {
         return Progress::stalled(cause);
     }
-    let maybe_earlier_spec =
-        find(c::PROVISIONED).filter(|found| !AS_SPECIFIED.contains(&found.reason.as_str()));
+
+    // The first of these conditions that applies says what the operator is still working on.
+    if let Some(withheld) = withheld {
+        return Progress::reconciling(withheld);
+    }
+    if let Some(provisioned) = find(c::PROVISIONED)
+        && !AS_SPECIFIED.contains(&provisioned.reason.as_str())
+    {
+        return Progress::reconciling(provisioned);
+    }
     let is_drained_on_request = wants_drain && c::is_true(conditions, c::DRAINED);
-    let unready = find(c::READY).filter(|ready| ready.status != "True" && !is_drained_on_request);
-    withheld
-        .or(maybe_earlier_spec)
-        .or(unready)
-        .or_else(|| find(c::DRIFTED))
-        .map_or(Progress::Done, Progress::reconciling)
+    if !is_drained_on_request
+        && let Some(ready) = find(c::READY)
+        && ready.status != "True"
+    {
+        return Progress::reconciling(ready);
+    }
+    if let Some(drifted) = find(c::DRIFTED) {
+        return Progress::reconciling(drifted);
+    }
+    Progress::Done
 }
 
 #[cfg(test)]

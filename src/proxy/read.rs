@@ -62,21 +62,11 @@ async fn read_except_drain(
 ) -> Result<Observed, ProvisioningFailure> {
     let provider = ctx.provider_of(proxy);
     let deleting = object::is_deleting(proxy);
-
-    let (auth, cloud_init) = match read_auth(ctx, proxy, now).await {
-        Ok(auth) => {
-            let cloud_init = read_cloud_init(ctx, proxy, &auth).await;
-            (auth, cloud_init)
-        },
-        Err(failure) => (ProxyAuth::NoCredentials, Err(failure)),
-    };
-    // Only a new instance needs the Secrets. An existing instance stays in use if they cannot be read.
-    let has_instance = proxy.is_managed() && proxy.has_instance();
-    let (cloud_init, secrets_failure) = match cloud_init {
-        Ok(cloud_init) => (cloud_init, None),
-        Err(failure) if has_instance => (None, Some(failure)),
-        Err(failure) => return Err(failure),
-    };
+    let Secrets {
+        auth,
+        cloud_init,
+        failure: secrets_failure,
+    } = read_secrets(ctx, proxy, now).await?;
     // A backoff because of a Secret has ended, because the Secrets were just read.
     let backoff = ctx.in_memory.backoff(proxy, ctx.clock.elapsed());
     let backing_off = backoff.is_some_and(|(_, failure)| failure.source == Source::Provider);
@@ -117,6 +107,51 @@ async fn read_except_drain(
     Ok(observed)
 }
 
+/// What the Secrets of a Proxy contain, as far as they could be read.
+struct Secrets {
+    auth: ProxyAuth,
+    /// The cloud-init with its placeholders filled in.
+    cloud_init: Option<String>,
+    /// Why one of the Secrets cannot be used.
+    failure: Option<ProvisioningFailure>,
+}
+
+/// Reads the credentials, and then the cloud-init.
+///
+/// # Errors
+/// A Secret cannot be used, and the Proxy has no instance. An existing instance stays in use without its Secrets.
+async fn read_secrets(
+    ctx: &Context,
+    proxy: &Proxy,
+    now: Timestamp,
+) -> Result<Secrets, ProvisioningFailure> {
+    let (auth, failure) = match read_auth(ctx, proxy, now).await {
+        Ok(auth) => {
+            let rendered = read_cloud_init(ctx, proxy, &auth).await;
+            match rendered {
+                Ok(cloud_init) => {
+                    return Ok(Secrets {
+                        auth,
+                        cloud_init,
+                        failure: None,
+                    });
+                },
+                Err(failure) => (auth, failure),
+            }
+        },
+        Err(failure) => (ProxyAuth::NoCredentials, failure),
+    };
+    let has_instance = proxy.is_managed() && proxy.has_instance();
+    if !has_instance {
+        return Err(failure);
+    }
+    Ok(Secrets {
+        auth,
+        cloud_init: None,
+        failure: Some(failure),
+    })
+}
+
 /// Adds what the provider says of the instance to `observed`.
 async fn read_provider(
     ctx: &Context,
@@ -138,13 +173,7 @@ async fn read_provider(
         Some(InstanceState::Gone(cause)) => observed.gone = Some(cause),
         Some(_) => observed.instance = found,
         None => {
-            let unique = provider.has_unique_names();
-            let delay = provider.consistency_delay();
-            if object::may_become_visible(proxy, unique, delay, now) {
-                // The wait counts from the first "not found" to the start of this call, so a slow call cannot shorten it.
-                let since = ctx.in_memory.not_found_since(proxy, ctx.clock.elapsed());
-                observed.not_visible_yet = asked_at.saturating_sub(since) < delay;
-            }
+            observed.not_visible_yet = record_missing_instance(ctx, proxy, provider, asked_at, now);
         },
     }
     // While a cloud deletes an instance, it may show it as running or as stopped. Treat both as
@@ -158,6 +187,24 @@ async fn read_provider(
         instance.state = InstanceState::Stopping;
     }
     Ok(())
+}
+
+/// Records that a call that began at `asked_at` has not found the instance. Returns whether it may still appear.
+fn record_missing_instance(
+    ctx: &Context,
+    proxy: &Proxy,
+    provider: &Middleware,
+    asked_at: Duration,
+    now: Timestamp,
+) -> bool {
+    let has_unique_names = provider.has_unique_names();
+    let delay = provider.consistency_delay();
+    if !object::may_become_visible(proxy, has_unique_names, delay, now) {
+        return false;
+    }
+    // The wait counts from the first "not found" to the start of this call, so a slow call cannot shorten it.
+    let since = ctx.in_memory.record_not_found(proxy, ctx.clock.elapsed());
+    asked_at.saturating_sub(since) < delay
 }
 
 /// Whether a Proxy belongs to a pool and has an instance. Such a Proxy compares its instance with
@@ -279,15 +326,15 @@ async fn needs_search(ctx: &Context, proxy: &Proxy, provider: &Middleware) -> bo
     }
     let creates = ctx.in_memory.creates(proxy);
     // Where names may repeat, the status shows each create before it is sent.
-    let is_never_attempted = !provider.has_unique_names() && attempt::last(proxy).is_none();
+    let may_have_been_requested = provider.has_unique_names() || attempt::last(proxy).is_some();
     let may_have_instance = creates == Creates::Sent
         || attempt::is_pending(proxy)
         || object::termination_cause(proxy).is_some();
-    if may_have_instance || (deleting && !is_never_attempted) {
+    if may_have_instance || (deleting && may_have_been_requested) {
         return true;
     }
     // An earlier leader may have sent a create of which this process knows nothing.
-    let is_inherited = creates == Creates::Inherited && !is_never_attempted;
+    let is_inherited = creates == Creates::Inherited && may_have_been_requested;
     let uid = proxy.uid().unwrap_or_default();
     let tags = cluster_tag(ctx);
     let max_age = (ctx.settings.polls.drift / 2).min(MAX_CACHE_AGE);
@@ -368,19 +415,24 @@ async fn read_console(
     id: &str,
     credentials: Option<&Credentials>,
 ) -> Option<ConsoleResult> {
-    let error = match provider.console(id).await {
+    match provider.console(id).await {
         Ok(console) => {
             let console = console.unwrap_or_default();
             let line = cloud_init_errors::find_error(&console, credentials);
-            return Some(line.map_or(ConsoleResult::NoError, ConsoleResult::Error));
+            Some(line.map_or(ConsoleResult::NoError, ConsoleResult::Error))
         },
-        Err(error) => error,
-    };
-    let text = runtime_kit::chain(&error).to_string();
-    tracing::warn!(id, error = text, "cannot read the console of an instance");
-    let is_temporary = matches!(
-        error.class(),
-        ErrorClass::Transient | ErrorClass::RateLimited
-    );
-    (!is_temporary).then_some(ConsoleResult::NoError)
+        Err(error) => {
+            let text = runtime_kit::chain(&error).to_string();
+            tracing::warn!(id, error = text, "cannot read the console of an instance");
+            let is_temporary = matches!(
+                error.class(),
+                ErrorClass::Transient | ErrorClass::RateLimited
+            );
+            if is_temporary {
+                None
+            } else {
+                Some(ConsoleResult::NoError)
+            }
+        },
+    }
 }

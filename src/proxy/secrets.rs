@@ -50,17 +50,17 @@ pub(super) struct SecretCredentials {
 
 impl ProxyAuth {
     pub(super) fn credentials(&self) -> Option<&ProxySecret> {
-        self.read().map(|read| &read.credentials)
+        self.in_secret().map(|found| &found.credentials)
     }
 
     /// The Secret that has the credentials.
     pub(super) fn secret(&self) -> Option<&SecretVersion> {
-        self.read().map(|read| &read.secret)
+        self.in_secret().map(|found| &found.secret)
     }
 
-    fn read(&self) -> Option<&SecretCredentials> {
+    fn in_secret(&self) -> Option<&SecretCredentials> {
         match self {
-            Self::Credentials(read) | Self::RotationDue(read) => Some(read),
+            Self::Credentials(found) | Self::RotationDue(found) => Some(found),
             Self::NoCredentials | Self::NotGenerated | Self::Unusable(_) => None,
         }
     }
@@ -90,43 +90,45 @@ pub(super) async fn read_auth(
     } else {
         "spec.auth.secretRef.name"
     };
-    match read_secret(client, proxy, field_of_name, &name).await? {
-        Some(secret) => {
-            let marks = || Box::new(generated_secret::marks(proxy, &secret));
-            let read = ProxySecret::read(&secret, kind, proxy.spec.exit.session.as_ref());
-            // The Secret has a password where a key for the logins of leases is needed, or the reverse.
-            let has_other_kind = read.is_err() && ProxySecret::read_any(&secret).is_some();
-            let missing_marks = match generated_secret::origin(proxy, &secret) {
-                Origin::Own | Origin::OwnUnmarked if has_other_kind => {
-                    return Ok(ProxyAuth::Unusable(marks()));
-                },
-                Origin::Own => None,
-                Origin::OwnUnmarked => Some(marks()),
-                Origin::Predecessor => return Ok(ProxyAuth::Unusable(marks())),
-                Origin::Foreign => {
-                    secret_permission::check_credentials(proxy, &secret)?;
-                    secret_permission::missing_endpoint(proxy, &secret).map(Box::new)
-                },
-            };
-            let read = SecretCredentials {
-                credentials: read?,
-                secret: SecretVersion {
-                    resource_version: secret.resource_version().unwrap_or_default(),
-                    name,
-                },
-                missing_marks,
-            };
-            if generate && is_rotation_due(proxy, &secret, now) {
-                Ok(ProxyAuth::RotationDue(read))
-            } else {
-                Ok(ProxyAuth::Credentials(read))
-            }
-        },
-        None if generate && proxy.is_managed() => Ok(ProxyAuth::NotGenerated),
-        None => Err(not_found(format!(
+    let Some(secret) = read_secret(client, proxy, field_of_name, &name).await? else {
+        if generate && proxy.is_managed() {
+            return Ok(ProxyAuth::NotGenerated);
+        }
+        return Err(not_found(format!(
             "Secret {name} does not exist: create it with {}",
             kind.describe_keys()
-        ))),
+        )));
+    };
+
+    // An error of `parsed` is returned only after it is known that the Proxy may use the Secret, and cannot overwrite it.
+    let parsed = ProxySecret::read(&secret, kind, proxy.spec.exit.session.as_ref());
+    // The Secret has a password where a key for the logins of leases is needed, or the reverse.
+    let has_other_kind = parsed.is_err() && ProxySecret::read_any(&secret).is_some();
+    let marks = || Box::new(generated_secret::marks(proxy, &secret));
+    let missing_marks = match generated_secret::origin(proxy, &secret) {
+        Origin::Own | Origin::OwnUnmarked if has_other_kind => {
+            return Ok(ProxyAuth::Unusable(marks()));
+        },
+        Origin::Own => None,
+        Origin::OwnUnmarked => Some(marks()),
+        Origin::Predecessor => return Ok(ProxyAuth::Unusable(marks())),
+        Origin::Foreign => {
+            secret_permission::check_credentials(proxy, &secret)?;
+            secret_permission::missing_endpoint(proxy, &secret).map(Box::new)
+        },
+    };
+    let credentials = SecretCredentials {
+        credentials: parsed?,
+        secret: SecretVersion {
+            resource_version: secret.resource_version().unwrap_or_default(),
+            name,
+        },
+        missing_marks,
+    };
+    if generate && is_rotation_due(proxy, &secret, now) {
+        Ok(ProxyAuth::RotationDue(credentials))
+    } else {
+        Ok(ProxyAuth::Credentials(credentials))
     }
 }
 
@@ -134,10 +136,12 @@ pub(super) async fn read_auth(
 /// Secret that the Proxy does not control.
 fn is_rotation_due(proxy: &Proxy, secret: &Secret, now: Timestamp) -> bool {
     let auth = proxy.spec.auth.as_ref();
-    let seconds = auth.and_then(|auth| auth.rotate_seconds);
-    let Some(seconds) = seconds.filter(|_| is_controlled_by(proxy, secret)) else {
+    let Some(seconds) = auth.and_then(|auth| auth.rotate_seconds) else {
         return false;
     };
+    if !is_controlled_by(proxy, secret) {
+        return false;
+    }
     let rotated = secret
         .annotations()
         .get(names::ANNOTATION_ROTATED_AT)
@@ -154,38 +158,17 @@ pub(super) async fn read_cloud_init(
     proxy: &Proxy,
     auth: &ProxyAuth,
 ) -> Result<Option<String>, ProvisioningFailure> {
-    let Some(CloudInit { inline, secret_ref }) = &proxy.spec.cloud_init else {
+    let Some(template) = read_template(client, proxy).await? else {
         return Ok(None);
-    };
-    let template = match secret_ref {
-        None => inline.clone(),
-        Some(reference) => {
-            let key_field = "spec.cloudInit.secretRef.key";
-            if let Some(problem) = references::secret_key_problem(key_field, &reference.key) {
-                return Err(failure(conditions::REASON_INVALID_REFERENCE, problem));
-            }
-            let name = &reference.name;
-            let secret = read_secret(client, proxy, "spec.cloudInit.secretRef.name", name)
-                .await?
-                .ok_or_else(|| {
-                    not_found(format!(
-                        "Secret {name} of cloudInit does not exist: create it"
-                    ))
-                })?;
-            secret_permission::check_cloud_init(proxy, &secret)?;
-            Some(proxy_secret::text(&secret, &reference.key)?)
-        },
     };
     let invalid =
         |error: TemplateError| failure(conditions::REASON_CLOUD_INIT_INVALID, error.to_string());
     // This is checked before credentials are generated, because an instance whose credentials are
     // of another kind is replaced.
-    if let Some(template) = &template {
-        cloud_init::check_logins(template, proxy.spec.login_kind()).map_err(invalid)?;
-    }
+    cloud_init::check_logins(&template, proxy.spec.login_kind()).map_err(invalid)?;
     // A later reconciliation fills in the placeholders, after the credentials were generated.
     if matches!(auth, ProxyAuth::NotGenerated | ProxyAuth::Unusable(_)) {
-        return Ok(template);
+        return Ok(Some(template));
     }
     let allowed_cidrs = proxy.spec.auth.as_ref().map(|auth| &auth.allowed_cidrs);
     let values = Values {
@@ -194,10 +177,34 @@ pub(super) async fn read_cloud_init(
         lease_key: auth.credentials().and_then(ProxySecret::key),
         allowed_cidrs: allowed_cidrs.map_or(&[], Vec::as_slice),
     };
-    template
-        .map(|template| cloud_init::render(&template, &values))
-        .transpose()
-        .map_err(invalid)
+    let rendered = cloud_init::render(&template, &values).map_err(invalid)?;
+    Ok(Some(rendered))
+}
+
+/// Returns the cloud-init with its placeholders, from the spec or from the Secret that the spec names.
+async fn read_template(
+    client: &Client,
+    proxy: &Proxy,
+) -> Result<Option<String>, ProvisioningFailure> {
+    let Some(CloudInit { inline, secret_ref }) = &proxy.spec.cloud_init else {
+        return Ok(None);
+    };
+    let Some(reference) = secret_ref else {
+        return Ok(inline.clone());
+    };
+    let key_field = "spec.cloudInit.secretRef.key";
+    if let Some(problem) = references::secret_key_problem(key_field, &reference.key) {
+        return Err(failure(conditions::REASON_INVALID_REFERENCE, problem));
+    }
+    let name_field = "spec.cloudInit.secretRef.name";
+    let name = &reference.name;
+    let Some(secret) = read_secret(client, proxy, name_field, name).await? else {
+        return Err(not_found(format!(
+            "Secret {name} of cloudInit does not exist: create it"
+        )));
+    };
+    secret_permission::check_cloud_init(proxy, &secret)?;
+    Ok(Some(proxy_secret::text(&secret, &reference.key)?))
 }
 
 /// Fails if the operator is to generate a key, but has no way to give it to the instance.
@@ -284,7 +291,7 @@ pub(super) async fn write_missing_marks(client: &Client, proxy: &Proxy, auth: &P
         secret,
         missing_marks: Some(marks),
         ..
-    }) = auth.read()
+    }) = auth.in_secret()
     else {
         return;
     };

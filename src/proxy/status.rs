@@ -144,11 +144,13 @@ impl Builder<'_> {
         if instance_id == object::provider_id(proxy) {
             return;
         }
+        if instance_id.is_none() {
+            self.status.machine_type = None;
+            return;
+        }
         let placement = proxy.spec.placement.as_ref();
         let requested = placement.and_then(|it| it.machine_type.as_deref());
-        let ordered = requested
-            .or(observed.default_machine_type.as_deref())
-            .filter(|_| instance_id.is_some());
+        let ordered = requested.or(observed.default_machine_type.as_deref());
         self.status.machine_type = ordered.map(str::to_owned);
     }
 
@@ -254,13 +256,15 @@ impl Builder<'_> {
             proxy, observed, ..
         } = *self.pass;
         let keeps_instance = proxy.has_instance() && self.status.provider_id.is_some();
-        let is_replaceable = keeps_instance && proxy.pool().is_some();
-        if is_replaceable && observed.request.is_none() {
+        if !keeps_instance || proxy.pool().is_none() {
+            self.remove(c::DRIFTED);
+            return;
+        }
+        if observed.request.is_none() {
             // This pass has nothing to compare.
             return;
         }
-        if !is_replaceable || instance::compute_drift(proxy, observed) != InstanceDrift::LeftToPool
-        {
+        if instance::compute_drift(proxy, observed) != InstanceDrift::LeftToPool {
             self.remove(c::DRIFTED);
             return;
         }
@@ -275,15 +279,9 @@ impl Builder<'_> {
         self.set(ConditionUpdate::new(c::DRIFTED, true, reason, message));
     }
 
-    /// Sets the condition Drained and `drainVersion`.
-    fn set_drained(&mut self) {
-        let Pass {
-            proxy,
-            observed,
-            action,
-            ..
-        } = *self.pass;
-        let replacing = match action {
+    /// Whether the leases of the instance have to end because it is being replaced.
+    fn drains_for_replacement(&self) -> bool {
+        match self.pass.action {
             Action::Drain(_) | Action::Delete(TerminationCause::SpecChanged) => true,
             Action::Delete(_) | Action::AwaitDeletion => self.has(c::DRAINED),
             // A replacement that has begun continues later.
@@ -299,8 +297,17 @@ impl Builder<'_> {
             | Action::AwaitRunning
             | Action::ClearId
             | Action::RemoveFinalizer => false,
-        };
-        if !object::is_deleting(proxy) && !proxy.spec.drain && !replacing {
+        }
+    }
+
+    /// Sets the condition Drained and `drainVersion`.
+    fn set_drained(&mut self) {
+        let Pass {
+            proxy, observed, ..
+        } = *self.pass;
+        let needs_drain =
+            object::is_deleting(proxy) || proxy.spec.drain || self.drains_for_replacement();
+        if !needs_drain {
             self.remove(c::DRAINED);
             self.status.drain_version = None;
             return;

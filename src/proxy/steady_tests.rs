@@ -59,34 +59,39 @@ impl Server {
             self.events.fetch_add(1, Ordering::Relaxed);
             return (201, sent);
         }
-        if let Some((_, name)) = path.split_once("/secrets") {
-            let mut secrets = self.secrets.lock();
-            if *method == Method::POST {
-                self.writes.fetch_add(1, Ordering::Relaxed);
-                let name = sent["metadata"]["name"].as_str().unwrap();
-                secrets.insert(format!("/{name}"), sent.clone());
-                return (201, sent);
-            }
-            if let Some(secret) = secrets.get(name) {
-                return (200, secret.clone());
-            }
+        if let Some((_, subpath)) = path.split_once("/secrets") {
+            return self.answer_for_secret(method, subpath, sent);
         }
+        self.answer_for_proxy(method, path, &sent)
+    }
+
+    /// Stores the Secret of a POST. Any other request gets the Secret at `subpath`, which is a slash and its name.
+    fn answer_for_secret(&self, method: &Method, subpath: &str, sent: Value) -> (u16, Value) {
+        let mut secrets = self.secrets.lock();
+        if *method == Method::POST {
+            self.writes.fetch_add(1, Ordering::Relaxed);
+            let name = sent["metadata"]["name"].as_str().unwrap();
+            secrets.insert(format!("/{name}"), sent.clone());
+            return (201, sent);
+        }
+        match secrets.get(subpath) {
+            Some(secret) => (200, secret.clone()),
+            None => error_response(404, "NotFound"),
+        }
+    }
+
+    /// Replaces the status of a Proxy, or patches its metadata.
+    fn answer_for_proxy(&self, method: &Method, path: &str, sent: &Value) -> (u16, Value) {
         let rest = path.split("/proxies/").nth(1).unwrap_or_default();
         let name = rest.split('/').next().unwrap_or_default();
         let mut proxies = self.proxies.lock();
         let Some(proxy) = proxies.get_mut(name) else {
-            return (
-                404,
-                json!({"kind": "Status", "code": 404, "reason": "NotFound"}),
-            );
+            return error_response(404, "NotFound");
         };
         let is_status = *method == Method::PUT && path.ends_with("/status");
         if is_status && self.conflicts.load(Ordering::Relaxed) > 0 {
             self.conflicts.fetch_sub(1, Ordering::Relaxed);
-            return (
-                409,
-                json!({"kind": "Status", "code": 409, "reason": "Conflict"}),
-            );
+            return error_response(409, "Conflict");
         }
         if is_status {
             proxy["status"] = sent["status"].clone();
@@ -119,6 +124,14 @@ impl Server {
             events: self.events.load(Ordering::Relaxed),
         }
     }
+}
+
+/// The status code and the body with which an API server refuses a request.
+fn error_response(code: u16, reason: &str) -> (u16, Value) {
+    (
+        code,
+        json!({"kind": "Status", "code": code, "reason": reason}),
+    )
 }
 
 /// What a [`Server`] has received so far.
@@ -486,21 +499,13 @@ async fn a_thousand_proxies_cost_one_list_a_minute() {
         calls: providers::Rate::new(3_600, Duration::from_hours(1), u32::MAX),
         creates: None,
     };
-    let limiter = providers::RateLimiter::new("region", limits, Arc::clone(&clock));
+    let limiter = providers::RateLimiter::new("region", limits, clock);
     let region = Arc::new(Region {
         instances,
         requests: AtomicUsize::new(0),
     });
-    let requests = providers::RequestMetrics::register(&Registry::new()).unwrap();
-    let inner: Arc<dyn Provider> = Arc::<Region>::clone(&region);
-    let metered = providers::Middleware::new("local".into(), inner, requests, clock, limiter);
-    let ctx = start_on(
-        &client,
-        &cloud.clock,
-        Arc::new(metered),
-        store(&objects),
-        store(&[]),
-    );
+    let provider = wrap(Arc::<Region>::clone(&region), &cloud.clock, Some(limiter));
+    let ctx = start_on(&client, &cloud.clock, provider, store(&objects), store(&[]));
 
     let before = server.counts();
     let polls = 10;
@@ -534,21 +539,13 @@ async fn the_shared_list_serves_all_instances_while_only_reserved_calls_are_left
             calls: providers::Rate::new(5_000, Duration::from_hours(1), 140),
             creates: None,
         };
-        let limiter = providers::RateLimiter::new("team", limits, Arc::clone(&clock));
+        let limiter = providers::RateLimiter::new("team", limits, clock);
         // This uses up all calls except the reserve, which calls of low priority cannot take.
         while limiter.take(providers::Priority::Low, None).is_ok() {}
-        let requests = providers::RequestMetrics::register(&Registry::new()).unwrap();
-        let inner: Arc<dyn Provider> = Arc::<Cloud>::clone(&cloud);
-        let metered = providers::Middleware::new("local".into(), inner, requests, clock, limiter);
+        let provider = wrap(Arc::<Cloud>::clone(&cloud), &cloud.clock, Some(limiter));
         let proxy = Arc::new(proxy);
         let proxies = store(std::slice::from_ref(&proxy));
-        let ctx = start_on(
-            &client,
-            &cloud.clock,
-            Arc::new(metered),
-            proxies,
-            store(&[]),
-        );
+        let ctx = start_on(&client, &cloud.clock, provider, proxies, store(&[]));
         let before = cloud.reads.load(Ordering::Relaxed);
         let _next = reconcile(proxy, ctx).await;
         let reads = cloud.reads.load(Ordering::Relaxed) - before;

@@ -14,29 +14,50 @@ impl Builder<'_> {
     /// Sets the condition Healthy and the results of the probes.
     pub(super) fn set_healthy(&mut self) {
         let observed = self.pass.observed;
-        if self.status.endpoint.is_none() || !self.is_endpoint_unchanged() {
+        if self.status.endpoint.is_none() {
             self.clear_probe_results();
-            let (reason, message) = if self.status.endpoint.is_none() {
-                (c::REASON_NO_ENDPOINT, "there is no address to probe")
-            } else {
-                (c::REASON_PROBE_PENDING, "waiting for probe results")
-            };
-            self.set(ConditionUpdate::new(c::HEALTHY, None, reason, message));
+            let message = "there is no address to probe";
+            self.set(ConditionUpdate::new(
+                c::HEALTHY,
+                None,
+                c::REASON_NO_ENDPOINT,
+                message,
+            ));
+            return;
+        }
+        if !self.is_endpoint_unchanged() {
+            self.clear_probe_results();
+            self.set_probe_pending();
             return;
         }
         let Some(verdict) = &observed.verdict else {
             // After a restart, the health engine starts from the present condition.
             if !self.has(c::HEALTHY) {
-                let message = "waiting for probe results";
-                let reason = c::REASON_PROBE_PENDING;
-                self.set(ConditionUpdate::new(c::HEALTHY, None, reason, message));
+                self.set_probe_pending();
             }
             return;
         };
-        let HealthVerdict {
-            healthy,
-            reason,
+        self.copy_probe_results(verdict);
+        self.set(self.healthy_condition(verdict));
+    }
+
+    fn set_probe_pending(&mut self) {
+        let message = "waiting for probe results";
+        self.set(ConditionUpdate::new(
+            c::HEALTHY,
+            None,
+            c::REASON_PROBE_PENDING,
             message,
+        ));
+    }
+
+    /// Copies what the probes have measured into the fields of the status.
+    fn copy_probe_results(&mut self, verdict: &HealthVerdict) {
+        // Without `..`, so that a new field cannot be forgotten here.
+        let HealthVerdict {
+            healthy: _,
+            reason: _,
+            message: _,
             exit_ip,
             location: ExitLocation { country, asn },
             latency,
@@ -57,26 +78,35 @@ impl Builder<'_> {
             expect.and_then(|expect| expect.country.clone())
         };
         self.status.asn = *asn;
-        self.status.probe_target.clone_from(&observed.probe_target);
+        self.status
+            .probe_target
+            .clone_from(&self.pass.observed.probe_target);
         self.status.exit_ip.clone_from(exit_ip);
         self.status.latency_milliseconds =
             latency.map(|latency| i64::try_from(latency.as_millis()).unwrap_or(i64::MAX));
         self.status.probe_bytes = probe_bytes.map(i64::from);
         self.status.last_health_check_time = last_probe.map(c::api_time);
-        let has_other_key = *reason == c::REASON_PROXY_AUTH_FAILED
-            && proxy.present_login_kind() == LoginKind::PerLease;
+    }
+
+    /// The condition Healthy for a verdict. An error of cloud-init replaces its reason.
+    fn healthy_condition(&self, verdict: &HealthVerdict) -> ConditionUpdate {
+        let has_other_key = verdict.reason == c::REASON_PROXY_AUTH_FAILED
+            && self.pass.proxy.present_login_kind() == LoginKind::PerLease;
         let message = if has_other_key {
             "the proxy refuses the login, so it has another key than the Secret of spec.auth"
         } else {
-            message.as_str()
+            verdict.message.as_str()
         };
-        self.set(match &observed.cloud_init_error {
-            Some(line) => {
-                let message = cloud_init_errors::append(message, line);
-                ConditionUpdate::new(c::HEALTHY, *healthy, c::REASON_BOOTSTRAP_FAILED, message)
-            },
-            None => ConditionUpdate::new(c::HEALTHY, *healthy, reason, message),
-        });
+        let Some(line) = &self.pass.observed.cloud_init_error else {
+            return ConditionUpdate::new(c::HEALTHY, verdict.healthy, &verdict.reason, message);
+        };
+        let with_error = cloud_init_errors::append(message, line);
+        ConditionUpdate::new(
+            c::HEALTHY,
+            verdict.healthy,
+            c::REASON_BOOTSTRAP_FAILED,
+            with_error,
+        )
     }
 
     /// Whether the new status has the same endpoint as the old one. Only then do the probe results apply to it.
@@ -95,14 +125,19 @@ impl Builder<'_> {
 
     /// Sets the conditions Flapping, Open, LoginsOutdated and FailureCorrelated. They exist only while they are true.
     pub(super) fn set_findings_of_probes(&mut self) {
-        let probed = self.status.endpoint.is_some() && self.is_endpoint_unchanged();
-        let verdict = self.pass.observed.verdict.as_ref();
-        if probed && verdict.is_none() {
-            // The health engine does not know the proxy yet, as after a restart, so the conditions stay.
+        let is_probed = self.status.endpoint.is_some() && self.is_endpoint_unchanged();
+        if !is_probed {
+            for finding in [c::FLAPPING, c::OPEN, c::LOGINS_OUTDATED, c::CORRELATED] {
+                self.remove(finding);
+            }
             return;
         }
-        let verdict = verdict.filter(|_| probed);
-        if verdict.is_some_and(|verdict| verdict.flapping) {
+        let observed = self.pass.observed;
+        let Some(verdict) = &observed.verdict else {
+            // The health engine does not know the proxy yet, as after a restart, so the conditions stay.
+            return;
+        };
+        if verdict.flapping {
             let message = "the proxy changed between healthy and unhealthy more than five times within \
                            ten minutes; changes are shown at most once a minute";
             let reason = c::REASON_FREQUENT_TRANSITIONS;
@@ -110,34 +145,22 @@ impl Builder<'_> {
         } else {
             self.remove(c::FLAPPING);
         }
-        if verdict.is_some_and(|verdict| verdict.is_open) {
+        if verdict.is_open {
             let message = "a request without a password has passed, so everybody who can reach the proxy can use it";
             let reason = c::REASON_NO_PASSWORD_NEEDED;
             self.set(ConditionUpdate::new(c::OPEN, true, reason, message));
         } else {
             self.remove(c::OPEN);
         }
-        match verdict.and_then(|verdict| verdict.outdated_logins.as_ref()) {
-            Some(OutdatedLogins { reason, message }) => {
-                let message = message.as_str();
-                self.set(ConditionUpdate::new(
-                    c::LOGINS_OUTDATED,
-                    true,
-                    reason,
-                    message,
-                ));
-            },
-            None => self.remove(c::LOGINS_OUTDATED),
+        if let Some(OutdatedLogins { reason, message }) = &verdict.outdated_logins {
+            let update = ConditionUpdate::new(c::LOGINS_OUTDATED, true, reason, message.as_str());
+            self.set(update);
+        } else {
+            self.remove(c::LOGINS_OUTDATED);
         }
-        if let Some(CorrelatedFailure { reason, message }) =
-            verdict.and_then(|verdict| verdict.correlated_failure.as_ref())
-        {
-            self.set(ConditionUpdate::new(
-                c::CORRELATED,
-                true,
-                reason,
-                message.as_str(),
-            ));
+        if let Some(CorrelatedFailure { reason, message }) = &verdict.correlated_failure {
+            let update = ConditionUpdate::new(c::CORRELATED, true, reason, message.as_str());
+            self.set(update);
         } else {
             self.remove(c::CORRELATED);
         }

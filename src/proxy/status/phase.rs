@@ -7,7 +7,7 @@ use crawl_api::conditions as c;
 use crawl_api::proxy::{Phase, TerminationCause};
 use runtime_kit::ErrorClass;
 
-use super::{Builder, Pass};
+use super::Builder;
 use crate::proxy::object;
 use crate::proxy::observed::ReconcileMode;
 use crate::proxy::plan::Action;
@@ -15,35 +15,42 @@ use crate::proxy::plan::Action;
 impl Builder<'_> {
     /// The phase after this reconciliation. A failure can decide it, and otherwise the action does.
     pub(super) fn phase(&self) -> Phase {
-        let Pass {
-            proxy,
-            action,
-            failure,
-            ..
-        } = *self.pass;
-        let deleting = object::is_deleting(proxy);
-        if let Some(failure) = failure {
-            match failure.class {
-                ErrorClass::Quota if !deleting => return Phase::Pending,
-                ErrorClass::Invalid | ErrorClass::Conflict if !deleting => return Phase::Failed,
-                ErrorClass::Forbidden if !proxy.is_managed() => return Phase::Pending,
-                ErrorClass::Quota
-                | ErrorClass::Invalid
-                | ErrorClass::Conflict
-                | ErrorClass::NotFound
-                | ErrorClass::AlreadyExists
-                | ErrorClass::RateLimited
-                | ErrorClass::Unauthenticated
-                | ErrorClass::Forbidden
-                | ErrorClass::Transient => {
-                    // The action has failed, so the previous phase stays.
-                    if action != Action::Wait {
-                        return self.status.phase;
-                    }
-                },
+        if let Some(failure) = self.pass.failure {
+            if let Some(phase) = self.phase_after_refusal(failure.class) {
+                return phase;
+            }
+            if self.pass.action != Action::Wait {
+                // The action has failed, so the previous phase stays.
+                return self.status.phase;
             }
         }
-        match action {
+        self.phase_after_action()
+    }
+
+    /// The phase for a failure that means that the proxy cannot be provided as its spec asks. `None` for other failures.
+    fn phase_after_refusal(&self, class: ErrorClass) -> Option<Phase> {
+        let proxy = self.pass.proxy;
+        let deleting = object::is_deleting(proxy);
+        match class {
+            ErrorClass::Quota if !deleting => Some(Phase::Pending),
+            ErrorClass::Invalid | ErrorClass::Conflict if !deleting => Some(Phase::Failed),
+            ErrorClass::Forbidden if !proxy.is_managed() => Some(Phase::Pending),
+            ErrorClass::Quota
+            | ErrorClass::Invalid
+            | ErrorClass::Conflict
+            | ErrorClass::NotFound
+            | ErrorClass::AlreadyExists
+            | ErrorClass::RateLimited
+            | ErrorClass::Unauthenticated
+            | ErrorClass::Forbidden
+            | ErrorClass::Transient => None,
+        }
+    }
+
+    /// The phase that follows from the action alone.
+    fn phase_after_action(&self) -> Phase {
+        let deleting = object::is_deleting(self.pass.proxy);
+        match self.pass.action {
             Action::PublishEndpoint | Action::Drain(_) if deleting => Phase::Draining,
             Action::PublishEndpoint => self.phase_in_use(),
             Action::AddFinalizer
