@@ -128,8 +128,10 @@ impl FromStr for SecondPort {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let address = (text != "none").then(|| parse_address(text));
-        address.transpose().map(Self)
+        if text == "none" {
+            return Ok(Self(None));
+        }
+        Ok(Self(Some(parse_address(text)?)))
     }
 }
 
@@ -168,36 +170,7 @@ impl Connect {
         forwarder::log_decisions_if_asked()?;
         let config = self.config()?;
         let stop = stop_signal()?;
-        let flag_error = |flag: &str, error| Error::Usage(format!("{flag}: {error}"));
-        let with_auth =
-            Port::with_auth(self.listen).map_err(|error| flag_error("--listen", error))?;
-        let without_auth = match self.listen_without_auth {
-            Some(SecondPort(address)) => {
-                let port = address.map(Port::without_auth).transpose();
-                port.map_err(|error| flag_error("--listen-without-auth", error))?
-            },
-            None => self.default_second_port(),
-        };
-        let mut text = format!(
-            "Listening on {} for clients with a user name\n",
-            with_auth.address()
-        );
-        text.extend(
-            without_auth
-                .iter()
-                .map(|port| format!("Listening on {} for clients without one\n", port.address())),
-        );
-        let metrics = self.forwarding.open_metrics_port()?;
-        text.extend(
-            metrics
-                .iter()
-                .map(|port| format!("Listening on {} for Prometheus\n", port.address())),
-        );
-        let ports: Vec<_> = [with_auth]
-            .into_iter()
-            .chain(without_auth)
-            .chain(metrics)
-            .collect();
+        let (ports, announcement) = self.open_ports()?;
         let own_addresses: Vec<_> = ports.iter().map(Port::address).collect();
         let session = self.kube.session_avoiding(&own_addresses).await?;
         if self.names_its_source() {
@@ -205,7 +178,8 @@ impl Connect {
                 .require_lease_source(config.lease.pool_ref.as_ref())
                 .await?;
         }
-        print(&text)?;
+        // The ports are announced only after all checks have passed.
+        print(&announcement)?;
         forwarder::serve(
             config,
             session.client,
@@ -216,6 +190,40 @@ impl Connect {
         )
         .await;
         Ok(())
+    }
+
+    /// Opens all ports. Returns them, and a text with a line about each.
+    fn open_ports(&self) -> Result<(Vec<Port>, String), Error> {
+        let with_auth = Port::with_auth(self.listen)
+            .map_err(|error| Error::Usage(format!("--listen: {error}")))?;
+        let mut lines = vec![format!(
+            "Listening on {} for clients with a user name\n",
+            with_auth.address()
+        )];
+        let mut ports = vec![with_auth];
+        if let Some(port) = self.open_port_without_auth()? {
+            lines.push(format!(
+                "Listening on {} for clients without one\n",
+                port.address()
+            ));
+            ports.push(port);
+        }
+        if let Some(port) = self.forwarding.open_metrics_port()? {
+            lines.push(format!("Listening on {} for Prometheus\n", port.address()));
+            ports.push(port);
+        }
+        Ok((ports, lines.concat()))
+    }
+
+    /// Opens the port for clients without a user name, unless the user wants none.
+    fn open_port_without_auth(&self) -> Result<Option<Port>, Error> {
+        match self.listen_without_auth {
+            None => Ok(self.default_second_port()),
+            Some(SecondPort(None)) => Ok(None),
+            Some(SecondPort(Some(address))) => Port::without_auth(address)
+                .map(Some)
+                .map_err(|error| Error::Usage(format!("--listen-without-auth: {error}"))),
+        }
     }
 
     /// Whether the command line itself names the pool or the namespace to lease from. Only then

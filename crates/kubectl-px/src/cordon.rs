@@ -156,16 +156,15 @@ async fn warn_of_shared_addresses(session: &Session, draining: &[Proxy]) {
     let pool = |proxy: &Proxy| proxy.labels().get(names::LABEL_POOL).cloned();
     let drained_addresses: BTreeSet<_> = draining.iter().filter_map(address).collect();
     let drained_pools: BTreeSet<_> = draining.iter().filter_map(pool).collect();
-    let others: Vec<_> = proxies
-        .readable
-        .iter()
-        .filter(|proxy| {
-            !proxy.spec.drain
-                && address(proxy).is_some_and(|address| drained_addresses.contains(&address))
-        })
-        .filter(|proxy| pool(proxy).is_none_or(|pool| !drained_pools.contains(&pool)))
-        .map(ResourceExt::name_any)
-        .collect();
+    let mut others = Vec::new();
+    for proxy in &proxies.readable {
+        let has_drained_address =
+            address(proxy).is_some_and(|own| drained_addresses.contains(&own));
+        let is_in_drained_pool = pool(proxy).is_some_and(|own| drained_pools.contains(&own));
+        if has_drained_address && !is_in_drained_pool && !proxy.spec.drain {
+            others.push(proxy.name_any());
+        }
+    }
     if !others.is_empty() {
         print_warning(&format!(
             "before you stop the machine, also drain the other proxies with the same address and port: {}",
@@ -182,8 +181,8 @@ async fn apply(operation: Operation, flags: &CordonFlags) -> Result<(Session, Ve
     let patch = Patch::Merge(json!({"spec": operation.spec()}));
     let mut changed = Vec::new();
     for proxy in selected {
-        let already = operation.is_done(&proxy);
-        let proxy = if already {
+        let was_done = operation.is_done(&proxy);
+        let proxy = if was_done {
             proxy
         } else {
             let name = proxy.name_any();
@@ -194,7 +193,7 @@ async fn apply(operation: Operation, flags: &CordonFlags) -> Result<(Session, Ve
         let name = qualified_name(&proxy);
         match flags.output {
             None => {
-                let already = if already { "already " } else { "" };
+                let already = if was_done { "already " } else { "" };
                 print(&format!("{name} {already}{}\n", operation.result()))?;
             },
             Some(ProxyOutput::Name) => print(&format!("{name}\n"))?,
@@ -247,32 +246,40 @@ fn drain_progress(draining: &Proxy, current: Option<&Proxy>) -> DrainProgress {
 
 /// Prints the progress of each proxy to standard error whenever it changes.
 async fn wait_until_drained(session: &Session, draining: &[Proxy]) -> Result<(), Error> {
-    let mut printed: BTreeMap<String, String> = BTreeMap::new();
+    let mut last_printed: BTreeMap<String, String> = BTreeMap::new();
     let mut waiting: Vec<_> = draining.iter().collect();
     while !waiting.is_empty() {
         let params = ListParams::default();
         let list = session.list::<Proxy>(&params).await?;
-        let current: BTreeMap<_, _> = list
+        let by_name: BTreeMap<_, _> = list
             .readable
             .iter()
             .map(|proxy| (proxy.name_any(), proxy))
             .collect();
-        waiting.retain(|proxy| {
+        let mut still_waiting = Vec::new();
+        for proxy in waiting {
             let name = proxy.name_any();
-            let mut unreadable = list.unreadable.iter();
-            let progress = match unreadable.find(|found| found.identity.uid == proxy.metadata.uid) {
-                Some(unreadable) => {
-                    DrainProgress::Waiting(format!("cannot be read: {}", unreadable.problem))
-                },
-                None => drain_progress(proxy, current.get(&name).copied()),
+            let unreadable = list
+                .unreadable
+                .iter()
+                .find(|found| found.identity.uid == proxy.metadata.uid);
+            let progress = match unreadable {
+                Some(found) => DrainProgress::Waiting(format!("cannot be read: {}", found.problem)),
+                None => drain_progress(proxy, by_name.get(&name).copied()),
             };
-            let (DrainProgress::Done(text) | DrainProgress::Waiting(text)) = &progress;
-            let last_printed = printed.insert(name, text.clone());
-            if last_printed.as_ref() != Some(text) {
-                print_to_stderr(&format!("{} {}", qualified_name(proxy), single_line(text)));
+            let text = match progress {
+                DrainProgress::Done(text) => text,
+                DrainProgress::Waiting(text) => {
+                    still_waiting.push(proxy);
+                    text
+                },
+            };
+            if last_printed.get(&name) != Some(&text) {
+                print_to_stderr(&format!("{} {}", qualified_name(proxy), single_line(&text)));
+                last_printed.insert(name, text);
             }
-            matches!(progress, DrainProgress::Waiting(_))
-        });
+        }
+        waiting = still_waiting;
         if !waiting.is_empty() {
             tokio::time::sleep(waiting::POLL).await;
         }

@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::ExitCode;
 
-use crawl_api::pool::ProxyPool;
+use crawl_api::pool::{ProxyPool, ProxyPoolStatus};
 use crawl_api::progress::{RECONCILING, STALLED};
 use crawl_api::proxy::{DeletionPolicy, Proxy};
 use crawl_api::replace_request::{MAX_NAMES, ReplaceRequest};
@@ -73,24 +73,30 @@ impl Replacement {
     /// says that the user has selected by flags and not by names, so the selection may include
     /// those successors by now.
     fn try_resume(&mut self, requests: &[ReplaceRequest], is_group: bool) -> bool {
-        let Self {
-            request, members, ..
-        } = self;
-        let unfinished = requests.iter().find(|earlier| {
-            let is_covered =
-                |member| earlier.applies_to(member) || (is_group && earlier.precedes(member));
-            let is_ours = earlier.token.starts_with(TOKEN_PREFIX);
-            let has_same_selection = earlier.provider == request.provider
-                && earlier.zone == request.zone
-                && earlier.proxies.is_empty() == request.proxies.is_empty();
-            let is_unfinished = members.iter().any(|member| earlier.applies_to(member));
-            is_ours && has_same_selection && is_unfinished && members.iter().all(is_covered)
-        });
-        if let Some(earlier) = unfinished {
-            request.clone_from(earlier);
-            members.retain(|member| earlier.applies_to(member));
+        let Some(earlier) = requests
+            .iter()
+            .find(|earlier| self.can_resume(earlier, is_group))
+        else {
+            return false;
+        };
+        self.request.clone_from(earlier);
+        self.members.retain(|member| earlier.applies_to(member));
+        true
+    }
+
+    /// Whether an `earlier` request is unfinished, and asks for the same as this one.
+    fn can_resume(&self, earlier: &ReplaceRequest, is_group: bool) -> bool {
+        let is_ours = earlier.token.starts_with(TOKEN_PREFIX);
+        let has_same_selection = earlier.provider == self.request.provider
+            && earlier.zone == self.request.zone
+            && earlier.proxies.is_empty() == self.request.proxies.is_empty();
+        if !is_ours || !has_same_selection {
+            return false;
         }
-        unfinished.is_some()
+        let is_unfinished = self.members.iter().any(|member| earlier.applies_to(member));
+        let is_covered =
+            |member: &Proxy| earlier.applies_to(member) || (is_group && earlier.precedes(member));
+        is_unfinished && self.members.iter().all(is_covered)
     }
 }
 
@@ -102,10 +108,6 @@ impl Replace {
     async fn replace(&self) -> Result<(), Error> {
         let (session, selected) = self.selection.read(&self.kube).await?;
         let mut replacements = self.plan(selected)?;
-        let note = match self.dry_run {
-            DryRun::None => "will be replaced",
-            DryRun::Client | DryRun::Server => "would be replaced (dry run)",
-        };
         for replacement in &mut replacements {
             let pool: ProxyPool = Box::pin(session.get(&replacement.pool)).await?;
             let is_resumed =
@@ -117,32 +119,10 @@ impl Replace {
                     single_line(&replacement.request.token)
                 ));
             } else if self.dry_run != DryRun::Client {
-                Box::pin(submit(
-                    &session,
-                    replacement,
-                    self.dry_run == DryRun::Server,
-                ))
-                .await?;
+                Box::pin(submit(&session, replacement, self.dry_run)).await?;
             }
-            if let Some(warning) = surge_warning(&pool) {
-                print_to_stderr(&format!("Warning: {warning}."));
-            }
-            if selects_open_placement(&replacement.request, &pool) {
-                print_to_stderr(&format!(
-                    "Pool {} still has this placement, so new machines may start there again. To leave it, first remove it \
-                     from spec.placements.",
-                    replacement.pool
-                ));
-            }
-            for member in &replacement.members {
-                let name = qualified_name(member);
-                print(&format!("{name} {note}\n"))?;
-                if member.spec.deletion_policy == DeletionPolicy::Abandon {
-                    print_to_stderr(&format!(
-                        "Warning: {name} has the deletionPolicy Abandon, so its machine keeps running until you delete it."
-                    ));
-                }
-            }
+            warn_about_pool(&pool, replacement);
+            self.print_members(&replacement.members)?;
         }
         if self.dry_run != DryRun::None {
             return Ok(());
@@ -155,6 +135,24 @@ impl Replace {
         };
         let replaced = Box::pin(wait_until_replaced(&session, &replacements));
         self.wait.run(replaced, timeout_message).await
+    }
+
+    /// Prints the members that will be replaced, and warns of each whose machine will keep running.
+    fn print_members(&self, members: &[Proxy]) -> Result<(), Error> {
+        let note = match self.dry_run {
+            DryRun::None => "will be replaced",
+            DryRun::Client | DryRun::Server => "would be replaced (dry run)",
+        };
+        for member in members {
+            let name = qualified_name(member);
+            print(&format!("{name} {note}\n"))?;
+            if member.spec.deletion_policy == DeletionPolicy::Abandon {
+                print_to_stderr(&format!(
+                    "Warning: {name} has the deletionPolicy Abandon, so its machine keeps running until you delete it."
+                ));
+            }
+        }
+        Ok(())
     }
 
     /// Builds a request for each pool. A selection by flags, such as a zone, may include proxies
@@ -203,6 +201,20 @@ impl Replace {
     }
 }
 
+/// Warns of the settings with which the pool may not replace its members as the user expects.
+fn warn_about_pool(pool: &ProxyPool, replacement: &Replacement) {
+    if let Some(warning) = surge_warning(pool) {
+        print_to_stderr(&format!("Warning: {warning}."));
+    }
+    if selects_open_placement(&replacement.request, pool) {
+        print_to_stderr(&format!(
+            "Pool {} still has this placement, so new machines may start there again. To leave it, first remove it \
+             from spec.placements.",
+            replacement.pool
+        ));
+    }
+}
+
 /// Whether a request names a zone or a provider in which its pool may still start machines.
 fn selects_open_placement(request: &ReplaceRequest, pool: &ProxyPool) -> bool {
     let ReplaceRequest { zone, provider, .. } = request;
@@ -248,12 +260,16 @@ fn is_skipped(member: &Proxy) -> bool {
 }
 
 /// Adds the request to its pool, and removes the earlier ones of this command that are done.
-async fn submit(session: &Session, replacement: &Replacement, dry_run: bool) -> Result<(), Error> {
+async fn submit(
+    session: &Session,
+    replacement: &Replacement,
+    dry_run: DryRun,
+) -> Result<(), Error> {
     let name = &replacement.pool;
     let request = &replacement.request;
     let api = session.api::<ProxyPool>();
     let params = PatchParams {
-        dry_run,
+        dry_run: dry_run == DryRun::Server,
         ..patch_params()
     };
     let written = loop {
@@ -302,36 +318,24 @@ enum Progress {
 fn compute_progress(replacement: &Replacement, pool: &ProxyPool, members: &[Proxy]) -> Progress {
     let request = &replacement.request;
     let old = members.iter().filter(|member| request.applies_to(member));
-    let (skipped, awaited): (Vec<_>, Vec<_>) = old.partition(|member| is_skipped(member));
+    let (skipped, awaited): (Vec<&Proxy>, Vec<&Proxy>) = old.partition(|member| is_skipped(member));
     let remaining = awaited.len();
     if remaining > 0 && !pool.spec.replace_requests.contains(request) {
         return Progress::Failed(
             "somebody has removed the request from spec.replaceRequests".into(),
         );
     }
-    let status = pool.status.as_ref();
-    let Some(status) =
-        status.filter(|status| status.observed_generation == pool.metadata.generation)
-    else {
-        return Progress::Waiting("waiting for proxy-operator".into());
+    let status = match &pool.status {
+        Some(status) if status.observed_generation == pool.metadata.generation => status,
+        Some(_) | None => return Progress::Waiting("waiting for proxy-operator".into()),
     };
     let progressing = pool.condition(c::PROGRESSING);
     if let Some(halt) = progressing.filter(|condition| condition.reason == c::REASON_ROLLOUT_HALTED)
     {
         return Progress::Failed(format!("the rolling update has halted: {}", halt.message));
     }
-    // Paused members are skipped, so they do not count towards the total either.
-    let is_counted = |member: &&Proxy| {
-        skipped
-            .iter()
-            .all(|paused| paused.metadata.name != member.metadata.name)
-    };
-    let total = replacement
-        .members
-        .iter()
-        .filter(is_counted)
-        .count()
-        .max(remaining);
+
+    let total = count_unskipped(&replacement.members, &skipped).max(remaining);
     let text = format!(
         "{} of {} replaced, {} of {} ready",
         total - remaining,
@@ -339,16 +343,7 @@ fn compute_progress(replacement: &Replacement, pool: &ProxyPool, members: &[Prox
         status.ready_replicas,
         status.desired_replicas
     );
-    let staying = members
-        .iter()
-        .filter(|member| member.metadata.deletion_timestamp.is_none() && !member.is_surplus());
-    let has_all_members =
-        i32::try_from(staying.clone().count()).is_ok_and(|count| count >= status.desired_replicas);
-    // A stalled pool gets no further members, so there is nothing to wait for.
-    let is_complete = has_all_members || c::is_true(&status.conditions, STALLED);
-    // Only the successors have to work. This request does not repair other members.
-    let mut successors = staying.filter(|member| request.precedes(member));
-    if remaining == 0 && is_complete && successors.all(is_ready_or_drained) {
+    if remaining == 0 && are_successors_ready(request, status, members) {
         return Progress::Done(text);
     }
     let mut parts = vec![text];
@@ -360,6 +355,40 @@ fn compute_progress(replacement: &Replacement, pool: &ProxyPool, members: &[Prox
     Progress::Waiting(parts.join("; "))
 }
 
+/// Counts the `selected` members, except those that are `skipped` because they are paused by now.
+fn count_unskipped(selected: &[Proxy], skipped: &[&Proxy]) -> usize {
+    let is_paused = |member: &Proxy| {
+        skipped
+            .iter()
+            .any(|paused| paused.metadata.name == member.metadata.name)
+    };
+    selected.iter().filter(|member| !is_paused(member)).count()
+}
+
+/// Whether the pool has created all the successors that it is going to, and they work.
+fn are_successors_ready(
+    request: &ReplaceRequest,
+    status: &ProxyPoolStatus,
+    members: &[Proxy],
+) -> bool {
+    let staying: Vec<_> = members
+        .iter()
+        .filter(|member| member.metadata.deletion_timestamp.is_none() && !member.is_surplus())
+        .collect();
+    let has_all_members =
+        i32::try_from(staying.len()).is_ok_and(|number| number >= status.desired_replicas);
+    // A stalled pool gets no further members, so there is nothing to wait for.
+    let is_stalled = c::is_true(&status.conditions, STALLED);
+    if !has_all_members && !is_stalled {
+        return false;
+    }
+    // Only the successors have to work. This request does not repair other members.
+    staying
+        .into_iter()
+        .filter(|member| request.precedes(member))
+        .all(is_ready_or_drained)
+}
+
 fn is_ready_or_drained(member: &Proxy) -> bool {
     let ready = member.condition(c::READY);
     member.spec.drain || ready.is_some_and(|ready| ready.status == "True")
@@ -368,37 +397,45 @@ fn is_ready_or_drained(member: &Proxy) -> bool {
 /// Names the members that can hold up a rolling update, each with its reason. Those that are being deleted use up `maxSurge`,
 /// and those that are not ready use up `maxUnavailable`.
 fn describe_awaited(members: &[Proxy]) -> Option<String> {
-    let (deleted, mut unready): (Vec<_>, Vec<_>) = members
+    let (deleted, others): (Vec<&Proxy>, Vec<&Proxy>) = members
         .iter()
         .partition(|member| member.metadata.deletion_timestamp.is_some());
-    unready.retain(|member| !member.is_surplus() && !is_ready_or_drained(member));
-    let first_deleted = deleted.first().map(|member| member.name_any());
-    let describe = |member: &Proxy, state: &str| {
-        let mut causes = [STALLED, RECONCILING, c::WITHHELD]
-            .into_iter()
-            .filter_map(|type_| member.condition(type_));
-        let cause = causes.find(|condition| condition.status == "True");
-        let reason = cause.map_or(c::REASON_PENDING, |condition| condition.reason.as_str());
-        let name = member.name_any();
-        if let Some(remedy) = crawl_api::stock::remedy_for(member) {
-            return format!("{name} is {state} ({remedy})");
-        }
+    let mut parts = Vec::new();
+    for member in deleted {
         // Only the message tells whether the cloud refuses a deletion. It is long, so we show that of the first member.
-        match cause.filter(|_| first_deleted.as_ref() == Some(&name)) {
-            Some(cause) => format!("{name} is {state} ({reason}: {})", cause.message),
-            None => format!("{name} is {state} ({reason})"),
+        let with_message = parts.is_empty();
+        let cause = describe_delay(member, with_message);
+        parts.push(format!("{} is being deleted ({cause})", member.name_any()));
+    }
+    for member in others {
+        if !member.is_surplus() && !is_ready_or_drained(member) {
+            let with_message = false;
+            let cause = describe_delay(member, with_message);
+            parts.push(format!("{} is not ready ({cause})", member.name_any()));
         }
-    };
-    let deleted = deleted
-        .iter()
-        .map(|member| describe(member, "being deleted"));
-    let unready = unready.iter().map(|member| describe(member, "not ready"));
-    let mut parts: Vec<_> = deleted.chain(unready).collect();
+    }
     if parts.len() > MAX_AWAITED {
         let more = parts.split_off(MAX_AWAITED).len();
         parts.push(format!("and {more} more"));
     }
     (!parts.is_empty()).then(|| parts.join(", "))
+}
+
+/// Says what a member waits for: the remedy if its machine type is out of stock, or else the reason
+/// of the condition that holds it up.
+fn describe_delay(member: &Proxy, with_message: bool) -> String {
+    if let Some(remedy) = crawl_api::stock::remedy_for(member) {
+        return remedy.to_owned();
+    }
+    let cause = [STALLED, RECONCILING, c::WITHHELD]
+        .into_iter()
+        .filter_map(|type_| member.condition(type_))
+        .find(|condition| condition.status == "True");
+    match cause {
+        Some(cause) if with_message => format!("{}: {}", cause.reason, cause.message),
+        Some(cause) => cause.reason.clone(),
+        None => c::REASON_PENDING.to_owned(),
+    }
 }
 
 /// Says how many successors have a new address. A cloud may hand out one that a replaced machine has just given up.

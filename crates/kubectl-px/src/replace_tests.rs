@@ -189,17 +189,24 @@ fn only_an_unfinished_request_of_the_plugin_for_the_same_selection_is_resumed() 
     let named = json!({"proxies": ["old", "gone"]});
     let renamed = json!({"proxies": ["old", "new"]});
     let both = [ready("old"), successor(ready("new"))];
+    let only_old = &both[..1];
+    let only_new = &both[1..];
+    let by_flags = true;
+    let by_names = false;
     // Each row has the token and the selection of the pool's earlier request, then the new
-    // selection and its members, whether it was made with flags, and whether it resumes.
+    // selection, its members and how the user has made it, and last whether it resumes.
     for (token, earlier, selection, members, is_group, expected) in [
-        (TOKEN, &all, &all, &both[..], true, true),
-        (TOKEN, &named, &named, &both[..1], false, true),
-        (TOKEN, &named, &renamed, &both[..], true, true), // by label
-        (TOKEN, &named, &renamed, &both[..], false, false),
-        (TOKEN, &all, &all, &both[1..], true, false), // finished
-        (TOKEN, &cloud, &all, &both[..], true, false),
-        (TOKEN, &named, &all, &both[..], true, false),
-        ("from-git", &all, &all, &both[..], true, false),
+        (TOKEN, &all, &all, &both[..], by_flags, true),
+        (TOKEN, &named, &named, only_old, by_names, true),
+        // A label selects the successor too, but a user who names it wants it replaced.
+        (TOKEN, &named, &renamed, &both[..], by_flags, true),
+        (TOKEN, &named, &renamed, &both[..], by_names, false),
+        // The earlier request is finished.
+        (TOKEN, &all, &all, only_new, by_flags, false),
+        // It has another selection, or is not from the plugin.
+        (TOKEN, &cloud, &all, &both[..], by_flags, false),
+        (TOKEN, &named, &all, &both[..], by_flags, false),
+        ("from-git", &all, &all, &both[..], by_flags, false),
     ] {
         let mut replacement = Replacement {
             pool: "eu".into(),

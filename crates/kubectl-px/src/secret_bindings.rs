@@ -39,26 +39,29 @@ pub(crate) fn command(server: &str, home: &str, namespace: &str) -> String {
 
 /// The namespace in which a server runs, if this binding gives the server its role.
 pub(crate) fn home_in(binding: &RoleBinding, server: &str) -> Option<String> {
+    if binding.role_ref.name != name(server) {
+        return None;
+    }
     let account = binding
         .subjects
         .iter()
         .flatten()
         .find(|subject| subject.name == server)?;
-    account
-        .namespace
-        .clone()
-        .filter(|_| binding.role_ref.name == name(server))
+    account.namespace.clone()
 }
 
 /// Returns the command that creates the binding of lease-apiserver in the session's namespace. It
 /// is `None` unless the user can see that this binding is missing, and that the operator's exists,
 /// from which the home is taken.
 pub(crate) async fn command_for_lease_apiserver(session: &Session) -> Option<String> {
-    let of_operator: RoleBinding = session.find(&name(OPERATOR)).await.ok()??;
-    let of_lease_apiserver: Option<RoleBinding> =
-        session.find(&name(LEASE_APISERVER)).await.ok()?;
+    let Ok(Some(of_operator)) = session.find::<RoleBinding>(&name(OPERATOR)).await else {
+        return None;
+    };
+    let of_lease_apiserver = session.find::<RoleBinding>(&name(LEASE_APISERVER)).await;
+    let is_known_to_be_missing = matches!(of_lease_apiserver, Ok(None));
+    if !is_known_to_be_missing {
+        return None;
+    }
     let home = home_in(&of_operator, OPERATOR)?;
-    of_lease_apiserver
-        .is_none()
-        .then(|| command(LEASE_APISERVER, &home, &session.namespace))
+    Some(command(LEASE_APISERVER, &home, &session.namespace))
 }

@@ -6,6 +6,7 @@
 
 use std::collections::BTreeSet;
 
+use crawl_api::activity::SiteActivity;
 use crawl_api::conditions::HEALTHY;
 use crawl_api::lease::ProxyLease;
 use crawl_api::lease::denial::{Reason, Shortage};
@@ -67,9 +68,9 @@ impl SiteLimits {
         let mut limits = Self::new(review, None);
         limits.notes.extend(quote_unhealthy(session, review).await);
         let Some(Ok(host)) = lease.target.as_deref().map(target::host) else {
-            limits
-                .notes
-                .extend(review.proxy_failure.as_ref().map(describe_failing_proxies));
+            if let Some(failure) = &review.proxy_failure {
+                limits.notes.push(describe_failing_proxies(failure));
+            }
             return limits;
         };
         let domain = target::domain_of(&host);
@@ -78,22 +79,14 @@ impl SiteLimits {
             .pool_ref
             .as_ref()
             .and_then(|pool| pool.namespace.as_deref());
-        // Both the ProxySite of the lease's namespace and that of the pool's namespace apply.
-        let name = site::name_of(domain);
-        let namespaces: BTreeSet<_> = pool_namespace
-            .into_iter()
-            .chain([session.namespace.as_str()])
-            .collect();
-        let mut sites = Vec::<ProxySite>::new();
-        for namespace in namespaces {
-            match session.in_namespace(namespace).find(&name).await {
-                Ok(site) => sites.extend(site),
-                Err(error) if error.is_resource_missing() => {},
-                Err(error) => limits
-                    .notes
-                    .push(describe_unreadable_site(namespace, &name, &error)),
-            }
-        }
+        let sites = Box::pin(read_sites(
+            session,
+            pool_namespace,
+            domain,
+            &mut limits.notes,
+        ))
+        .await;
+
         // Today's usage has the site's activity, which is what crawlers have reported in the last
         // minute.
         let today = ListParams::default().fields(&today_selector(now));
@@ -104,7 +97,10 @@ impl SiteLimits {
         let sources = Sources::new(usage.as_deref().unwrap_or_default(), &[], &sites, now);
         let mut evidence = sources.evidence(&session.namespace, domain, pool_namespace);
         if let Err(error) = &usage {
-            evidence.has_speed &= evidence.activity.leases > 0;
+            // Without the usage, a site that shows no leases may still be crawled.
+            if evidence.activity.leases <= 0 {
+                evidence.has_speed = false;
+            }
             let is_expected = error.is_resource_missing() || error.is_forbidden();
             if !is_expected {
                 limits
@@ -118,16 +114,8 @@ impl SiteLimits {
         let summary = summarize_with_review(evidence, &host, review);
         // Single leases matter only under a ceiling, or in a closed pool.
         if summary.limited_by == Some(RateLimit::Ceiling) || !closed.is_empty() {
-            let bound = ListParams::default().fields("status.phase=Bound");
-            match session.list::<ProxyLease>(&bound).await {
-                Ok(leases) => {
-                    let notes = describe_leases(leases.readable, domain, closed, now);
-                    limits.notes.extend(notes);
-                },
-                Err(error) => limits
-                    .notes
-                    .push(format!("The leases of the site are unknown: {error}")),
-            }
+            let notes = Box::pin(read_lease_notes(session, domain, closed, now)).await;
+            limits.notes.extend(notes);
         }
         limits.summary = Some(summary);
         limits
@@ -149,22 +137,16 @@ impl SiteLimits {
     }
 
     pub(crate) fn explain(&self) -> Explanation {
-        let with_facts = self
-            .summary
-            .iter()
-            .filter(|summary| !summary.facts.is_empty());
-        let verdict = self.summary.iter().map(|summary| summary.verdict.clone());
-        Explanation {
-            sites: with_facts
-                .map(|summary| {
-                    (
-                        format!("{}/{}", summary.namespace, summary.site),
-                        summary.facts.clone(),
-                    )
-                })
-                .collect(),
-            conclusions: verdict.chain(self.notes.clone()).collect(),
+        let mut explanation = Explanation::default();
+        if let Some(summary) = &self.summary {
+            if !summary.facts.is_empty() {
+                let name = format!("{}/{}", summary.namespace, summary.site);
+                explanation.sites.push((name, summary.facts.clone()));
+            }
+            explanation.conclusions.push(summary.verdict.clone());
         }
+        explanation.conclusions.extend_from_slice(&self.notes);
+        explanation
     }
 
     pub(crate) fn limited_by(&self) -> Option<RateLimit> {
@@ -173,31 +155,84 @@ impl SiteLimits {
 
     /// The remedy that replaces [`Reason::remedy`] where that would be in vain, or would invite bans.
     pub(crate) fn remedy(&self, reason: Reason) -> Option<&'static str> {
-        let state = self.summary.as_ref().map(|summary| summary.state);
-        let is_in_use = reason.shortage() == Shortage::InUse && reason != Reason::QuotaExceeded;
         let is_cooldown = reason == Reason::InCooldown;
-        let gets_no_page = state.is_some_and(State::gets_no_page);
+        if is_cooldown && !self.has_real_cooldown {
+            return Some(JUST_REPLACED_REMEDY);
+        }
+        let is_in_use = reason.shortage() == Shortage::InUse && reason != Reason::QuotaExceeded;
+        if (is_in_use || is_cooldown) && self.state().is_some_and(State::gets_no_page) {
+            return Some("This is not the cause of the failures");
+        }
+        if is_in_use {
+            return self.remedy_for_proxies_in_use(reason);
+        }
+        None
+    }
+
+    /// The remedy for proxies that other leases use, or `None` if more proxies are the right one.
+    fn remedy_for_proxies_in_use(&self, reason: Reason) -> Option<&'static str> {
+        if self.free > 0 {
+            return Some("This needs no remedy while other proxies are free");
+        }
         let has_limit_for_all_exits = self
             .limited_by()
             .is_some_and(|limit| !limit.yields_to_more_exits());
-        if is_cooldown && !self.has_real_cooldown {
-            Some(JUST_REPLACED_REMEDY)
-        } else if (is_in_use || is_cooldown) && gets_no_page {
-            Some("This is not the cause of the failures")
-        } else if !is_in_use {
-            None
-        } else if self.free > 0 {
-            Some("This needs no remedy while other proxies are free")
-        } else if has_limit_for_all_exits {
-            Some("Wait for a lease to end. More proxies would not make this crawl faster")
-        } else if reason == Reason::AtTargetCapacity || state == Some(State::Healthy) {
-            Some(
-                "This is normal while a crawl runs, and further crawls share these proxies with it",
-            )
-        } else {
-            (state == Some(State::Starting))
-                .then_some("This needs no remedy before the host has served a page")
+        if has_limit_for_all_exits {
+            return Some("Wait for a lease to end. More proxies would not make this crawl faster");
         }
+        if reason == Reason::AtTargetCapacity || self.state() == Some(State::Healthy) {
+            return Some(
+                "This is normal while a crawl runs, and further crawls share these proxies with it",
+            );
+        }
+        if self.state() == Some(State::Starting) {
+            return Some("This needs no remedy before the host has served a page");
+        }
+        None
+    }
+
+    fn state(&self) -> Option<State> {
+        self.summary.as_ref().map(|summary| summary.state)
+    }
+}
+
+/// Reads the `ProxySite`s that apply to a lease: that of its own namespace, and that of its pool's.
+/// It adds a note for each one that cannot be read.
+async fn read_sites(
+    session: &Session,
+    pool_namespace: Option<&str>,
+    domain: &str,
+    notes: &mut Vec<String>,
+) -> Vec<ProxySite> {
+    let name = site::name_of(domain);
+    let mut namespaces = BTreeSet::from([session.namespace.as_str()]);
+    namespaces.extend(pool_namespace);
+    let mut sites = Vec::new();
+    for namespace in namespaces {
+        match session
+            .in_namespace(namespace)
+            .find::<ProxySite>(&name)
+            .await
+        {
+            Ok(site) => sites.extend(site),
+            Err(error) if error.is_resource_missing() => {},
+            Err(error) => notes.push(describe_unreadable_site(namespace, &name, &error)),
+        }
+    }
+    sites
+}
+
+/// Lists the leases that have a proxy, and returns the notes of [`describe_leases`].
+async fn read_lease_notes(
+    session: &Session,
+    domain: &str,
+    closed: &[ClosedPool],
+    now: Timestamp,
+) -> Vec<String> {
+    let bound = ListParams::default().fields("status.phase=Bound");
+    match session.list::<ProxyLease>(&bound).await {
+        Ok(leases) => describe_leases(leases.readable, domain, closed, now),
+        Err(error) => vec![format!("The leases of the site are unknown: {error}")],
     }
 }
 
@@ -229,7 +264,18 @@ pub(crate) fn summarize_with_review<'a>(
 ) -> SiteSummary {
     evidence.host = Some(host);
     evidence.blocked_proxies = review.blocks.values().sum();
-    let activity = &mut evidence.activity;
+    take_failures_from(review, &mut evidence.activity);
+    take_wait_reason_from(review, &mut evidence.activity);
+    // If the site has leases for which we have no figures, its speed is unknown and not zero.
+    let has_no_figures = evidence.activity.leases == 0 && evidence.activity.proxies == 0;
+    if has_leases_for_site(review) && has_no_figures {
+        evidence.has_speed = false;
+    }
+    evidence.summary()
+}
+
+/// Replaces what the activity says about failures and pages with what the review knows of its host.
+fn take_failures_from(review: &LeaseReviewStatus, activity: &mut SiteActivity) {
     activity.proxy_failure.clone_from(&review.proxy_failure);
     activity.host_failure.clone_from(&review.host_failure);
     if activity.refused_with.is_empty() {
@@ -240,25 +286,31 @@ pub(crate) fn summarize_with_review<'a>(
     } else if review.host_has_worked == Some(true) && activity.leases == 0 {
         activity.seconds_since_page.get_or_insert(UNKNOWN_SECONDS);
     }
-    let main_reason = lasting_reasons(review).max_by_key(|(_, proxies)| *proxies);
-    let has_target_leases = review
-        .reasons
-        .iter()
-        .any(|counted| counted.reason == Reason::AtTargetCapacity.name());
-    // No proxy may be free just because the site's crawl uses them all, or has just changed exits.
-    let is_shortage_normal =
-        has_target_leases || review.proxies.iter().any(|proxy| proxy.just_replaced);
+}
+
+/// Corrects the activity's reason why leases wait, so that it is about the reviewed proxies.
+fn take_wait_reason_from(review: &LeaseReviewStatus, activity: &mut SiteActivity) {
     if review.free > 0 {
         // The leases that wait want another pool, or other proxies.
         activity.wait_reason = None;
+        return;
     }
+    // No proxy may be free just because the site's crawl uses them all, or has just changed exits.
+    let has_changed_exits = review.proxies.iter().any(|proxy| proxy.just_replaced);
+    let is_shortage_normal = has_leases_for_site(review) || has_changed_exits;
     if review.free == 0 && activity.leases == 0 && !is_shortage_normal {
+        let main_reason = lasting_reasons(review).max_by_key(|(_, proxies)| *proxies);
+        // The empty reason stands for a pool or a selector without any proxy.
         activity.wait_reason = Some(main_reason.map_or("", |(reason, _)| reason).to_owned());
-    } else if has_target_leases && activity.leases == 0 && activity.proxies == 0 {
-        // There are leases for the site, but we have no figures for them, so its speed is unknown and not zero.
-        evidence.has_speed = false;
     }
-    evidence.summary()
+}
+
+/// Whether the review shows that leases for its site exist, because they fill some proxy.
+fn has_leases_for_site(review: &LeaseReviewStatus) -> bool {
+    review
+        .reasons
+        .iter()
+        .any(|counted| counted.reason == Reason::AtTargetCapacity.name())
 }
 
 /// Quotes the condition Healthy of the first unhealthy proxy, or says why it cannot be read. A

@@ -191,16 +191,7 @@ impl Top {
     async fn last_hour(&self, pool: Option<&PoolRef>) -> Result<(Sheet, Session), Error> {
         let session = self.kube.session_for_pool(pool).await?;
         if self.by.is_empty() && self.output == Format::Table {
-            let crawler_session = self.kube.session().await?;
-            match Box::pin(self.crawls(&crawler_session, pool)).await {
-                Ok(crawls) => print(&crawls::render_running(crawls))?,
-                // Older roles may allow only the table of proxies.
-                Err(error) if error.is_forbidden() => {},
-                Err(error) if error.is_outage() => return Err(error),
-                Err(error) => {
-                    print_warning(&format!("the state of the crawls is unknown: {error}"));
-                },
-            }
+            Box::pin(self.print_running_crawls(pool)).await?;
         }
         let metrics = self.read(&session, pool).await.map_err(|error| {
             let hint = error.is_forbidden().then(|| DAILY_HINT.to_owned());
@@ -226,6 +217,22 @@ impl Top {
             );
         }
         Ok((sheet(&self.by, &metrics), session))
+    }
+
+    /// Prints the table of running crawls. They are those of the user's namespace, even if the pool
+    /// is in another one.
+    async fn print_running_crawls(&self, pool: Option<&PoolRef>) -> Result<(), Error> {
+        let session = self.kube.session().await?;
+        match Box::pin(self.crawls(&session, pool)).await {
+            Ok(crawls) => print(&crawls::render_running(crawls)),
+            // Older roles may allow only the table of proxies.
+            Err(error) if error.is_forbidden() => Ok(()),
+            Err(error) if error.is_outage() => Err(error),
+            Err(error) => {
+                print_warning(&format!("the state of the crawls is unknown: {error}"));
+                Ok(())
+            },
+        }
     }
 
     async fn read(
@@ -274,46 +281,78 @@ impl Reported {
     }
 }
 
-/// Adds up the requests by exit, by site or by both. The busiest rows come first.
+/// What each row of the last hour's table stands for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Grouping {
+    Exit,
+    Site,
+    ExitAndSite,
+}
+
+impl Grouping {
+    /// Reads the keys of `--by`. Without any, each exit has a row.
+    fn of(by: &[Key]) -> Self {
+        let has_exit_and_site = by.contains(&Key::Exit) && by.contains(&Key::Site);
+        if has_exit_and_site || by.contains(&Key::Both) {
+            Self::ExitAndSite
+        } else if by.contains(&Key::Site) {
+            Self::Site
+        } else {
+            Self::Exit
+        }
+    }
+}
+
+/// Builds the table of the last hour. The busiest rows come first.
 fn sheet(by: &[Key], metrics: &[ProxyMetrics]) -> Sheet {
-    let has = |key| by.contains(&key) || by.contains(&Key::Both);
-    let by_exit = has(Key::Exit) || by.is_empty();
-    let by_site = has(Key::Site);
+    let grouping = Grouping::of(by);
+    let mut columns = Vec::new();
+    if grouping != Grouping::Site {
+        let mut statuses = metrics.iter().filter_map(|proxy| proxy.status.as_ref());
+        let has_address = statuses.any(|status| status.exit_ip.is_some());
+        columns.push(Column::new("PROXY", "proxy"));
+        columns.push(Column::new("EXIT-IP", "exitIP").in_table_if(has_address));
+    }
+    if grouping != Grouping::Exit {
+        columns.push(Column::new("SITE", "site"));
+    }
+    columns.extend(RESULTS);
+
+    let mut rows: Vec<_> = add_up(metrics, grouping).into_iter().collect();
+    rows.sort_by_key(|(_, row)| -row.total.requests());
+    Sheet {
+        columns,
+        rows: rows.into_iter().map(|(key, row)| cells(key, row)).collect(),
+    }
+}
+
+/// Adds up the requests of each row. The key of a row has the texts of its first columns.
+fn add_up(metrics: &[ProxyMetrics], grouping: Grouping) -> BTreeMap<Vec<String>, Reported> {
     let mut totals: BTreeMap<Vec<String>, Reported> = BTreeMap::new();
-    for metrics in metrics {
-        let status = metrics.status.clone().unwrap_or_default();
-        let exit = vec![metrics.name_any(), status.exit_ip.unwrap_or_default()];
-        if !by_site {
-            let row = totals.entry(exit).or_default();
+    for proxy in metrics {
+        let status = proxy.status.clone().unwrap_or_default();
+        let exit_key = vec![proxy.name_any(), status.exit_ip.unwrap_or_default()];
+        if grouping == Grouping::Exit {
+            let row = totals.entry(exit_key).or_default();
             row.total.add(status.total);
             for site in &status.sites {
                 row.add_answer(site);
             }
             continue;
         }
-        for site in status.sites {
-            let mut key = if by_exit { exit.clone() } else { Vec::new() };
+        for site in &status.sites {
+            let mut key = if grouping == Grouping::ExitAndSite {
+                exit_key.clone()
+            } else {
+                Vec::new()
+            };
             key.push(site.target.as_deref().unwrap_or(OTHER_SITES).to_owned());
             let row = totals.entry(key).or_default();
             row.total.add(site.requests);
-            row.add_answer(&site);
+            row.add_answer(site);
         }
     }
-    let mut rows: Vec<_> = totals.into_iter().collect();
-    rows.sort_by_key(|(_, row)| -row.total.requests());
-    let mut statuses = metrics.iter().filter_map(|metrics| metrics.status.as_ref());
-    let has_address = statuses.any(|status| status.exit_ip.is_some());
-    let exit = [
-        Column::new("PROXY", "proxy"),
-        Column::new("EXIT-IP", "exitIP").in_table_if(has_address),
-    ]
-    .into_iter()
-    .filter(|_| by_exit);
-    let site = by_site.then_some(Column::new("SITE", "site"));
-    Sheet {
-        columns: exit.chain(site).chain(RESULTS).collect(),
-        rows: rows.into_iter().map(|(key, row)| cells(key, row)).collect(),
-    }
+    totals
 }
 
 /// The percentage of requests that succeeded, or `None` if there were none.
@@ -329,28 +368,27 @@ fn cells(key: Vec<String>, reported: Reported) -> Vec<Cell> {
         answers,
     } = reported;
     let success = success_percent(total);
-    let percent = success.map(|percent| format!("{percent}%"));
-    let mut cells: Vec<_> = key.into_iter().map(Cell::plain).collect();
-    cells.extend(
-        [
-            total.ok,
-            total.refused(),
-            total.rate_limited,
-            total.banned,
-            total.errors,
-        ]
-        .map(Cell::plain),
-    );
-    cells.push(Cell::plain(decimal_bytes(total.bytes.unsigned_abs())));
-    cells.push(Cell {
-        text: percent.unwrap_or_default(),
+    let success_cell = Cell {
+        text: success
+            .map(|percent| format!("{percent}%"))
+            .unwrap_or_default(),
         value: success.into(),
-    });
-    cells.extend([total.bytes, total.refused()].map(Cell::plain));
-    cells.extend(
-        [blocks, answers].map(|names| Cell::plain(names.into_iter().collect::<Vec<_>>().join(","))),
-    );
-    cells
+    };
+    let list = |names: BTreeSet<String>| Vec::from_iter(names).join(",");
+    let results: [Cell; RESULTS.len()] = [
+        Cell::plain(total.ok),
+        Cell::plain(total.refused()),
+        Cell::plain(total.rate_limited),
+        Cell::plain(total.banned),
+        Cell::plain(total.errors),
+        Cell::plain(decimal_bytes(total.bytes.unsigned_abs())),
+        success_cell,
+        Cell::plain(total.bytes),
+        Cell::plain(total.refused()),
+        Cell::plain(list(blocks)),
+        Cell::plain(list(answers)),
+    ];
+    key.into_iter().map(Cell::plain).chain(results).collect()
 }
 
 #[cfg(test)]

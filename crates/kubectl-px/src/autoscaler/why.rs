@@ -28,46 +28,58 @@ pub(crate) fn render(scaler: &AutoScaler, pending: &[ProxyLease], now: Timestamp
     };
     let mut lines = vec![describe_workload(scaler, status)];
     if let Some(decision) = &status.last_decision {
-        lines.push(format!("\nDECISION since {}", decision.time.0));
-        for metric in &decision.metrics {
-            lines.push(single_line(&describe_metric(metric)));
-            if let Some(forecast) = &metric.forecast {
-                lines.push(format!("Its forecast is {}.", forecast.message));
-            }
-        }
-        // A true condition may have a remark. A false one is shown below, under ATTENTION.
-        for type_ in [c::METRICS_AVAILABLE, c::LEASES_SERVED] {
-            let condition = find(&status.conditions, type_);
-            let note =
-                condition.filter(|found| found.status == "True" && !found.message.is_empty());
-            lines.extend(note.map(|note| format!("Note: {}.", single_line(&note.message))));
-        }
-        lines.extend(describe_stages(decision));
+        lines.extend(describe_decision(decision, &status.conditions));
     }
-    // A hold is the reason why the replicas differ from what the metrics ask for.
-    let until = status.hold.as_ref().and_then(|hold| hold.until.as_ref());
-    if let Some(until) = until.filter(|until| until.0 > now) {
-        let wait = SignedDuration::from_secs(until.0.duration_since(now).as_secs());
-        lines.push(format!(
-            "This lasts until {}, for another {wait:#} at least.",
-            until.0
-        ));
-    }
-    let problems: Vec<_> = status
-        .conditions
-        .iter()
-        .filter_map(describe_problem)
-        .map(|(cause, remedy)| match remedy {
+    lines.extend(describe_end_of_hold(status, now));
+
+    let mut problems = Vec::new();
+    for (cause, remedy) in status.conditions.iter().filter_map(describe_problem) {
+        problems.push(match remedy {
             Some(remedy) => format!("{cause}\n-> {remedy}"),
             None => cause,
-        })
-        .chain(waiting_leases::describe(scaler, pending))
-        .collect();
+        });
+    }
+    problems.extend(waiting_leases::describe(scaler, pending));
     if !problems.is_empty() {
         lines.push("\nATTENTION".to_owned());
         lines.extend(problems);
     }
     escape_control_characters(&(lines.join("\n") + "\n"))
+}
+
+/// The lines of the section DECISION: what each metric asks for, and what the stages made of that.
+fn describe_decision(decision: &LastDecision, conditions: &[Condition]) -> Vec<String> {
+    let mut lines = vec![format!("\nDECISION since {}", decision.time.0)];
+    for metric in &decision.metrics {
+        lines.push(single_line(&describe_metric(metric)));
+        if let Some(forecast) = &metric.forecast {
+            lines.push(format!("Its forecast is {}.", forecast.message));
+        }
+    }
+    // A true condition may have a remark. A false one is shown under ATTENTION.
+    for type_ in [c::METRICS_AVAILABLE, c::LEASES_SERVED] {
+        if let Some(condition) = find(conditions, type_)
+            && condition.status == "True"
+            && !condition.message.is_empty()
+        {
+            lines.push(format!("Note: {}.", single_line(&condition.message)));
+        }
+    }
+    lines.extend(describe_stages(decision));
+    lines
+}
+
+/// Says when the *hold* ends, which is the reason why the replicas differ from what the metrics ask
+/// for. Returns `None` unless that time is known and still ahead.
+fn describe_end_of_hold(status: &AutoScalerStatus, now: Timestamp) -> Option<String> {
+    let until = status.hold.as_ref()?.until.as_ref()?.0;
+    if until <= now {
+        return None;
+    }
+    let wait = SignedDuration::from_secs(until.duration_since(now).as_secs());
+    Some(format!(
+        "This lasts until {until}, for another {wait:#} at least."
+    ))
 }
 
 /// The first line of the output: how many replicas the workload has, and how many it should have.
@@ -85,30 +97,36 @@ fn describe_workload(scaler: &AutoScaler, status: &AutoScalerStatus) -> String {
     let replicas = count(current, "replica");
     let served = find(&status.conditions, c::LEASES_SERVED);
     let leases_wait = served.is_some_and(|served| served.status == "False");
-    let outcome = match status.desired_replicas {
-        _ if spec.paused => "The AutoScaler is paused, so nothing changes.".to_owned(),
-        None => "The AutoScaler does not scale it.".to_owned(),
-        Some(desired) if status.target_replicas == Some(desired) && leases_wait => {
-            "Crawlers wait for proxies.".to_owned()
-        },
-        Some(_) if is_true(&status.conditions, c::OUT_OF_BOUNDS) => {
-            "This is outside of its bounds.".to_owned()
-        },
-        Some(desired) if status.target_replicas == Some(desired) => {
-            let is_needed = status
-                .recommended_replicas
-                .is_none_or(|needed| needed == desired);
-            if is_needed && status.hold.is_none() {
-                return format!("{workload} has the {replicas} that it needs{ready}.");
-            }
-            "The AutoScaler keeps this number for now, for the reasons below.".to_owned()
-        },
-        Some(desired) if spec.dry_run => {
-            format!("It should have {desired}. This is a dry run, so nothing changes.")
-        },
-        Some(desired) => format!("It should have {desired}."),
+    let with_outcome = |outcome: &str| format!("{workload} has {replicas}{ready}. {outcome}");
+
+    if spec.paused {
+        return with_outcome("The AutoScaler is paused, so nothing changes.");
+    }
+    let Some(desired) = status.desired_replicas else {
+        return with_outcome("The AutoScaler does not scale it.");
     };
-    format!("{workload} has {replicas}{ready}. {outcome}")
+    let has_desired = status.target_replicas == Some(desired);
+    if has_desired && leases_wait {
+        return with_outcome("Crawlers wait for proxies.");
+    }
+    if is_true(&status.conditions, c::OUT_OF_BOUNDS) {
+        return with_outcome("This is outside of its bounds.");
+    }
+    if has_desired {
+        let is_needed = status
+            .recommended_replicas
+            .is_none_or(|needed| needed == desired);
+        if is_needed && status.hold.is_none() {
+            return format!("{workload} has the {replicas} that it needs{ready}.");
+        }
+        return with_outcome("The AutoScaler keeps this number for now, for the reasons below.");
+    }
+    if spec.dry_run {
+        return with_outcome(&format!(
+            "It should have {desired}. This is a dry run, so nothing changes."
+        ));
+    }
+    with_outcome(&format!("It should have {desired}."))
 }
 
 fn describe_metric(metric: &MetricResult) -> String {

@@ -33,55 +33,92 @@ pub(crate) fn complete(
     let command = before.iter().fold(root, |command, word| {
         command.find_subcommand(word).unwrap_or(command)
     });
-    // The values of an argument that begin with `typed`, each with `prefix` before it.
-    let values = |argument: &Arg, prefix: &str, typed: &str| {
-        let names = names(argument)
-            .into_iter()
-            .map(|name| (name, String::new()));
-        possible_values(argument)
-            .chain(names)
-            .filter(|(value, _)| value.starts_with(typed))
-            .map(|(value, about)| (format!("{prefix}{value}"), about))
-            .collect::<Vec<_>>()
-    };
     // The word is the value of a flag, as in `--pool eu`.
-    let flag_before = before
-        .last()
-        .and_then(|word| find_flag(command, word))
-        .filter(|flag| takes_value(flag));
-    if let Some(flag) = flag_before {
-        return render_flag_values(values(flag, "", typed), flag);
+    if let Some(previous) = before.last()
+        && let Some(flag) = find_flag(command, previous)
+        && takes_value(flag)
+    {
+        return render_flag_values(value_candidates(flag, typed, &names), flag);
     }
     // The word is a flag with its value, as in `--pool=eu`.
-    if let Some((name, typed)) = typed.split_once('=')
-        && let Some(flag) = find_flag(command, name)
+    if let Some((flag_name, typed_value)) = typed.split_once('=')
+        && let Some(flag) = find_flag(command, flag_name)
     {
-        return render_flag_values(values(flag, &format!("{name}="), typed), flag);
+        let mut candidates = value_candidates(flag, typed_value, &names);
+        for candidate in &mut candidates {
+            candidate.word = format!("{flag_name}={}", candidate.word);
+        }
+        return render_flag_values(candidates, flag);
     }
-    // The word is a flag, a subcommand or a positional argument.
-    let candidates = if typed.starts_with('-') {
-        let flags = command.get_arguments().filter(|flag| !flag.is_hide_set());
-        flags
-            .filter_map(|flag| Some((format!("--{}", flag.get_long()?), summary(flag.get_help()))))
-            .filter(|(name, _)| name.starts_with(typed))
-            .collect()
-    } else {
-        let commands = command
-            .get_subcommands()
-            .filter(|sub| !sub.is_hide_set())
-            .map(|sub| (sub.get_name().to_owned(), summary(sub.get_about())));
-        let positional = command.get_positionals().next();
-        let values = positional.map(|argument| values(argument, "", typed));
-        commands
-            .filter(|(name, _)| name.starts_with(typed))
-            .chain(values.unwrap_or_default())
-            .collect()
-    };
+    if typed.starts_with('-') {
+        return render_answer(flag_candidates(command, typed), NO_FILES);
+    }
+    // The word is a subcommand or a positional argument.
+    let mut candidates = subcommand_candidates(command, typed);
+    if let Some(argument) = command.get_positionals().next() {
+        candidates.extend(value_candidates(argument, typed, &names));
+    }
     render_answer(candidates, NO_FILES)
 }
 
-/// A word that the shell may offer, and its description.
-type Candidate = (String, String);
+/// A word that the shell may offer.
+struct Candidate {
+    word: String,
+    /// It is empty if the word has no help.
+    description: String,
+}
+
+impl Candidate {
+    /// Describes the word with the first line of its help.
+    fn new(word: String, help: Option<&StyledStr>) -> Self {
+        let text = help.map(ToString::to_string).unwrap_or_default();
+        let description = text.lines().next().unwrap_or_default().to_owned();
+        Self { word, description }
+    }
+}
+
+/// The long flags of a command that begin with `typed`.
+fn flag_candidates(command: &Command, typed: &str) -> Vec<Candidate> {
+    command
+        .get_arguments()
+        .filter(|flag| !flag.is_hide_set())
+        .filter_map(|flag| {
+            let word = format!("--{}", flag.get_long()?);
+            Some(Candidate::new(word, flag.get_help()))
+        })
+        .filter(|candidate| candidate.word.starts_with(typed))
+        .collect()
+}
+
+/// The subcommands that begin with `typed`.
+fn subcommand_candidates(command: &Command, typed: &str) -> Vec<Candidate> {
+    command
+        .get_subcommands()
+        .filter(|sub| !sub.is_hide_set())
+        .map(|sub| Candidate::new(sub.get_name().to_owned(), sub.get_about()))
+        .filter(|candidate| candidate.word.starts_with(typed))
+        .collect()
+}
+
+/// The values of an argument that begin with `typed`: first its fixed choices, and then the `names`
+/// of objects.
+fn value_candidates(
+    argument: &Arg,
+    typed: &str,
+    names: &impl Fn(&Arg) -> Vec<String>,
+) -> Vec<Candidate> {
+    let choices = argument
+        .get_possible_values()
+        .into_iter()
+        .map(|value| Candidate::new(value.get_name().to_owned(), value.get_help()));
+    let objects = names(argument)
+        .into_iter()
+        .map(|name| Candidate::new(name, None));
+    choices
+        .chain(objects)
+        .filter(|candidate| candidate.word.starts_with(typed))
+        .collect()
+}
 
 /// Finds the flag for a word like `--pool` or `-n`.
 pub(crate) fn find_flag<'a>(command: &'a Command, word: &str) -> Option<&'a Arg> {
@@ -96,11 +133,6 @@ pub(crate) fn find_flag<'a>(command: &'a Command, word: &str) -> Option<&'a Arg>
 
 fn takes_value(flag: &Arg) -> bool {
     flag.get_action().takes_values()
-}
-
-fn possible_values(argument: &Arg) -> impl Iterator<Item = Candidate> {
-    let possible = argument.get_possible_values().into_iter();
-    possible.map(|value| (value.get_name().to_owned(), summary(value.get_help())))
 }
 
 /// Returns the answer for the value of a flag. The shell may add file names if the flag takes a
@@ -118,21 +150,15 @@ fn render_flag_values(candidates: Vec<Candidate>, flag: &Arg) -> String {
 /// Writes one candidate per line, and then the `directive`, which is `FILES` or `NO_FILES`.
 fn render_answer(candidates: Vec<Candidate>, directive: &str) -> String {
     let mut text = String::new();
-    for (name, about) in candidates {
-        text.push_str(&name);
-        if !about.is_empty() {
+    for Candidate { word, description } in candidates {
+        text.push_str(&word);
+        if !description.is_empty() {
             text.push('\t');
-            text.push_str(&about);
+            text.push_str(&description);
         }
         text.push('\n');
     }
     text.push_str(directive);
     text.push('\n');
     text
-}
-
-/// The first line of a help text.
-fn summary(text: Option<&StyledStr>) -> String {
-    let text = text.map(ToString::to_string).unwrap_or_default();
-    text.lines().next().unwrap_or_default().to_owned()
 }

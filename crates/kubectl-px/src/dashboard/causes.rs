@@ -86,22 +86,30 @@ impl Link {
     /// Whether this problem explains the `other` one in `scope`, which is one of the other
     /// problem's proxies or pools.
     fn explains(&self, other: &Self, scope: &Scope) -> bool {
-        let has_proxy = match scope.proxy {
+        if self.family != other.family {
+            return false;
+        }
+        let affects_same_proxies = match scope.proxy {
             Some(_) => self.affected.contains(scope),
             None => self.groups.contains(scope),
         };
-        self.family == other.family
-            && match other.role {
-                Role::Cause => false,
-                Role::Effect => has_proxy,
-                Role::Summary => has_proxy || self.affected.contains(&scope.group()),
-            }
+        match other.role {
+            Role::Cause => false,
+            Role::Effect => affects_same_proxies,
+            Role::Summary => affects_same_proxies || self.affected.contains(&scope.group()),
+        }
+    }
+
+    /// Whether the problem concerns single proxies, and not only whole pools.
+    fn has_single_proxies(&self) -> bool {
+        !self.groups.is_empty()
     }
 }
 
 /// Returns one card for each cause, with the other problems merged into these cards. Of two
 /// effects, the earlier one may explain the later one.
 pub(super) fn merge(mut problems: Vec<Problem>) -> Vec<Problem> {
+    // Causes come first, so that their cards exist when their effects look for one.
     problems.sort_by_key(|problem| problem.link.as_ref().map_or(Role::Cause, |link| link.role));
     let mut cards: Vec<Problem> = Vec::new();
     for problem in problems {
@@ -123,32 +131,46 @@ pub(super) fn merge(mut problems: Vec<Problem>) -> Vec<Problem> {
 fn find_cause(cards: &[Problem], problem: &Problem) -> Option<usize> {
     let link = problem.link.as_ref()?;
     // For each card, the number of proxies and pools that it explains best.
-    let mut explained = vec![0; cards.len()];
+    let mut explained = vec![0_usize; cards.len()];
     for scope in &link.affected {
-        let causes = cards.iter().enumerate().filter_map(|(index, card)| {
-            let cause = card.link.as_ref()?;
-            // A problem of the proxies themselves is a likelier cause than a problem of their whole
-            // pool. `min` prefers it, because false sorts before true.
-            let is_of_pool = cause.groups.is_empty();
-            cause.explains(link, scope).then_some((is_of_pool, index))
-        });
-        let (_, likeliest) = causes.min()?;
-        explained[likeliest] += 1;
+        let index = likeliest_cause(cards, link, scope)?;
+        explained[index] += 1;
     }
-    // The order is reversed so that the first card wins a tie.
-    let best = (0..cards.len()).rev().max_by_key(|index| explained[*index]);
-    best.filter(|index| explained[*index] > 0)
+    let most = explained.iter().copied().max()?;
+    if most == 0 {
+        return None;
+    }
+    // The first card wins a tie.
+    explained.iter().position(|number| *number == most)
+}
+
+/// Returns the index of the first card that explains the `effect` in one `scope`. A problem of the
+/// proxies themselves is a likelier cause than one of their whole pool, so it is preferred.
+fn likeliest_cause(cards: &[Problem], effect: &Link, scope: &Scope) -> Option<usize> {
+    let mut first_of_pool = None;
+    for (index, card) in cards.iter().enumerate() {
+        if let Some(cause) = &card.link
+            && cause.explains(effect, scope)
+        {
+            if cause.has_single_proxies() {
+                return Some(index);
+            }
+            first_of_pool = first_of_pool.or(Some(index));
+        }
+    }
+    first_of_pool
 }
 
 /// Whether one command mends both problems, or they are the same problem in two places. A problem
 /// that comes from a site's summary always keeps its own card.
 fn has_same_remedy(card: &Problem, problem: &Problem) -> bool {
-    let has_command = |remedy: &Remedy| remedy.command.is_some();
     let are_linked = card.link.is_some() && problem.link.is_some();
     let is_of_site = problem.state.is_some();
-    let is_mended_together = card.remedy == problem.remedy
-        && (card.title == problem.title || card.remedy.as_ref().is_some_and(has_command));
-    are_linked && !is_of_site && is_mended_together
+    if !are_linked || is_of_site || card.remedy != problem.remedy {
+        return false;
+    }
+    let has_command = |remedy: &Remedy| remedy.command.is_some();
+    card.title == problem.title || card.remedy.as_ref().is_some_and(has_command)
 }
 
 /// Adds a problem to a card: to its text if both have the same title, and otherwise to its effects.

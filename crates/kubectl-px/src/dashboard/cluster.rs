@@ -196,19 +196,13 @@ impl Cluster {
     pub(super) async fn rates(&self, query: &str) -> Value {
         let sites = self.sites.get(&self.reader).await;
         let trend = self.trend.borrow();
-        let samples = form_urlencoded::parse(query.as_bytes()).map(|(site_key, _)| {
-            let object = sites
-                .objects
-                .iter()
-                .find(|site| site.metadata.uid.as_deref() == Some(&*site_key));
-            let name = object.map(key).map_or_else(
-                || site_key.to_string(),
-                |(namespace, name)| format!("{namespace}/{}", site::domain_of(&name)),
-            );
+        let mut samples_by_site = BTreeMap::new();
+        for (requested, _) in form_urlencoded::parse(query.as_bytes()) {
+            let name = trend_name(&requested, &sites.objects);
             let samples: Vec<_> = trend.sites.get(&name).into_iter().flatten().collect();
-            (site_key, samples)
-        });
-        json!(samples.collect::<BTreeMap<_, _>>())
+            samples_by_site.insert(requested, samples);
+        }
+        json!(samples_by_site)
     }
 
     /// Answers "Why no proxy?" with a `LeaseReview`, the limits of the site, and remedies.
@@ -316,6 +310,18 @@ impl Cluster {
     }
 }
 
+/// Returns `NAMESPACE/SITE` for a site that a query has named in that way, or by its UID.
+fn trend_name(requested: &str, sites: &[ProxySite]) -> String {
+    let with_uid = sites
+        .iter()
+        .find(|site| site.metadata.uid.as_deref() == Some(requested));
+    let Some(object) = with_uid else {
+        return requested.to_owned();
+    };
+    let (namespace, name) = key(object);
+    format!("{namespace}/{}", site::domain_of(&name))
+}
+
 fn summarize_parts(today: &Days, sites: &Part<ProxySite>, now: Timestamp) -> Summaries {
     summarize(&today.leased.objects, today.owned(), &sites.objects, now)
 }
@@ -328,32 +334,33 @@ fn remedies(
     review: &LeaseReviewStatus,
     limits: &SiteLimits,
 ) -> BTreeMap<&'static str, Remedy> {
-    let (namespace, pool) = question.pool().unzip();
-    let pool = review.fallback_pool.as_deref().or(pool);
-    let group = Scope::group_of(namespace.unwrap_or(&question.namespace), pool);
-    let reasons = review
-        .reasons
-        .iter()
-        .filter_map(|found| Reason::named(&found.reason));
-    let remedies = reasons.filter_map(|reason| {
+    let (pool_namespace, requested_pool) = question.pool().unzip();
+    let namespace = pool_namespace.unwrap_or(&question.namespace);
+    let pool = review.fallback_pool.as_deref().or(requested_pool);
+    let mut by_reason = BTreeMap::new();
+    for counted in &review.reasons {
+        let Some(reason) = Reason::named(&counted.reason) else {
+            continue;
+        };
+        let mut scope = Scope::group_of(namespace, pool);
         // The remedy names one proxy as an example if there is no pool to name, or if that proxy is
         // unhealthy.
-        let example = review
-            .proxies
-            .iter()
-            .find(|proxy| proxy.reason.as_deref() == Some(reason.name()))
-            .filter(|_| pool.is_none() || reason == Reason::Unhealthy);
-        let scope = Scope {
-            proxy: example.map(|example| example.proxy.name.clone()),
-            ..group.clone()
-        };
+        if pool.is_none() || reason == Reason::Unhealthy {
+            scope.proxy = review
+                .proxies
+                .iter()
+                .find(|proxy| proxy.reason.as_deref() == Some(reason.name()))
+                .map(|example| example.proxy.name.clone());
+        }
         let remedy = match limits.remedy(reason) {
-            Some(remedy) => Remedy::from(remedy),
+            Some(advice) => Remedy::from(advice),
             None => denial_remedy(reason, &scope, question.spec.target.as_deref()),
         };
-        (remedy.advice != reason.remedy()).then(|| (reason.name(), remedy))
-    });
-    remedies.collect()
+        if remedy.advice != reason.remedy() {
+            by_reason.insert(reason.name(), remedy);
+        }
+    }
+    by_reason
 }
 
 /// Whether the user's question is at fault: the server refuses a field of the review, or does not

@@ -30,15 +30,21 @@ pub(super) struct DryRunResults {
     pub(super) admission: Vec<Finding>,
 }
 
-/// Why the proxies of a group accept no leases. It is `None` if any of them does.
-type RefusalReasons = Option<BTreeSet<String>>;
+/// Whether a group accepts leases, according to its ProxyEndpoints.
+#[derive(Clone, PartialEq, Eq)]
+enum GroupState {
+    /// At least one of its proxies accepts leases.
+    Accepts,
+    /// None does, for these reasons. There are no reasons if the group has no proxies.
+    Refuses(BTreeSet<String>),
+}
 
 /// The last dry run in a group.
 struct Attempt {
     /// When it ended, on the monotonic clock.
     time: Duration,
     /// The state of the proxies then. If it changes, the outcome no longer holds.
-    refusals: RefusalReasons,
+    group_state: GroupState,
     outcome: DryRunOutcome,
 }
 
@@ -61,72 +67,84 @@ impl DryRuns {
         groups: BTreeSet<Scope>,
         endpoints: &[ProxyEndpoint],
     ) -> DryRunResults {
-        let groups = refusals_by_group(groups, endpoints);
-        let mut state = self.0.lock().await;
-        state.by_scope.retain(|group, _| groups.contains_key(group));
-        let due = state.due(&groups, reader.clock.elapsed());
+        let states = group_states(groups, endpoints);
+        // The lock is held during the requests, so that two pages do not make the same dry runs.
+        let mut attempts = self.0.lock().await;
+        attempts
+            .by_scope
+            .retain(|group, _| states.contains_key(group));
+
+        let due = attempts.due(&states, reader.clock.elapsed());
         for (group, outcome) in try_all(&reader.session, due).await {
             let attempt = Attempt {
                 time: reader.clock.elapsed(),
-                refusals: groups.get(&group).cloned().flatten(),
+                group_state: states.get(&group).cloned().unwrap_or(GroupState::Accepts),
                 outcome,
             };
-            state.by_scope.insert(group, attempt);
+            attempts.by_scope.insert(group, attempt);
         }
-        let may_be_refused_by_admission = state.by_scope.values().any(|attempt| {
+        attempts.update_admission(reader).await;
+        attempts.results(&states)
+    }
+}
+
+impl Attempts {
+    /// The groups that need a new dry run. Those that have waited longest come first.
+    fn due(&self, states: &BTreeMap<Scope, GroupState>, now: Duration) -> Vec<Scope> {
+        let mut by_due_time = BTreeSet::new();
+        for (group, state) in states {
+            let due_time = match self.by_scope.get(group) {
+                None => Duration::ZERO,
+                Some(last) if last.group_state == *state => last.time + INTERVAL,
+                Some(last) => last.time + MIN_INTERVAL,
+            };
+            if due_time <= now {
+                by_due_time.insert((due_time, group));
+            }
+        }
+        by_due_time
+            .into_iter()
+            .take(MAX_AT_ONCE)
+            .map(|(_, group)| group.clone())
+            .collect()
+    }
+
+    /// Reads the failures of admission once in each [`INTERVAL`], for as long as they could explain
+    /// the outcome of some dry run.
+    async fn update_admission(&mut self, reader: &Reader) {
+        let may_be_refused_by_admission = self.by_scope.values().any(|attempt| {
             matches!(
                 attempt.outcome,
                 DryRunOutcome::Inconclusive(_) | DryRunOutcome::Failed(_)
             )
         });
         if !may_be_refused_by_admission {
-            state.admission.clear();
-        } else if reader.clock.elapsed() >= state.next_admission_read {
-            let findings = Box::pin(read_admission(&reader.session)).await.into_iter();
-            state.admission = findings
-                .filter(|found| found.level == Level::Fail)
-                .collect();
-            state.next_admission_read = reader.clock.elapsed() + INTERVAL;
+            self.admission.clear();
+        } else if reader.clock.elapsed() >= self.next_admission_read {
+            self.admission = Box::pin(read_admission(&reader.session)).await;
+            self.admission
+                .retain(|finding| finding.level == Level::Fail);
+            self.next_admission_read = reader.clock.elapsed() + INTERVAL;
         }
-        state.results(&groups)
-    }
-}
-
-impl Attempts {
-    /// The groups that need a new dry run. Those that have waited longest come first.
-    fn due(&self, groups: &BTreeMap<Scope, RefusalReasons>, now: Duration) -> Vec<Scope> {
-        let times = groups.iter().map(|(group, refusals)| {
-            let time = match self.by_scope.get(group) {
-                None => Duration::ZERO,
-                Some(last) if last.refusals == *refusals => last.time + INTERVAL,
-                Some(last) => last.time + MIN_INTERVAL,
-            };
-            (time, group)
-        });
-        let due: BTreeSet<_> = times.filter(|(time, _)| *time <= now).collect();
-        due.into_iter()
-            .take(MAX_AT_ONCE)
-            .map(|(_, group)| group.clone())
-            .collect()
     }
 
-    /// The last outcome of each group, if it still holds. Failures are left out while a failure of
-    /// admission explains them.
-    fn results(&self, groups: &BTreeMap<Scope, RefusalReasons>) -> DryRunResults {
-        let mut outcomes: Vec<_> = groups
+    /// The last outcome of a group, if it still holds in the group's present `state`.
+    fn outcome_of(&self, group: &Scope, state: &GroupState) -> DryRunOutcome {
+        if let Some(last) = self.by_scope.get(group) {
+            // The user's permissions do not depend on the proxies.
+            let is_forbidden = matches!(last.outcome, DryRunOutcome::Forbidden { .. });
+            if is_forbidden || last.group_state == *state {
+                return last.outcome.clone();
+            }
+        }
+        DryRunOutcome::Inconclusive("its next dry run follows in a few seconds".to_owned())
+    }
+
+    /// The outcomes of all groups. Failures are left out while a failure of admission explains them.
+    fn results(&self, states: &BTreeMap<Scope, GroupState>) -> DryRunResults {
+        let mut outcomes: Vec<_> = states
             .iter()
-            .map(|(group, refusals)| {
-                let outcome = match self.by_scope.get(group) {
-                    Some(last) if matches!(last.outcome, DryRunOutcome::Forbidden { .. }) => {
-                        last.outcome.clone()
-                    },
-                    Some(last) if last.refusals == *refusals => last.outcome.clone(),
-                    Some(_) | None => DryRunOutcome::Inconclusive(
-                        "its next dry run follows in a few seconds".to_owned(),
-                    ),
-                };
-                (group.clone(), outcome)
-            })
+            .map(|(group, state)| (group.clone(), self.outcome_of(group, state)))
             .collect();
         if !self.admission.is_empty() {
             outcomes.retain(|(_, outcome)| !matches!(outcome, DryRunOutcome::Failed(_)));
@@ -138,32 +156,32 @@ impl Attempts {
     }
 }
 
-/// Collects for each group why its proxies accept no leases.
-fn refusals_by_group(
+/// Finds out for each group whether it accepts leases, and if not, why.
+fn group_states(
     groups: BTreeSet<Scope>,
     endpoints: &[ProxyEndpoint],
-) -> BTreeMap<Scope, RefusalReasons> {
-    let mut groups: BTreeMap<_, _> = groups
+) -> BTreeMap<Scope, GroupState> {
+    let mut states: BTreeMap<_, _> = groups
         .into_iter()
-        .map(|group| (group, Some(BTreeSet::new())))
+        .map(|group| (group, GroupState::Refuses(BTreeSet::new())))
         .collect();
     for endpoint in endpoints {
-        let Some(refusals) = groups.get_mut(&Scope::of_endpoint(endpoint).group()) else {
+        let Some(state) = states.get_mut(&Scope::of_endpoint(endpoint).group()) else {
             continue;
         };
-        let reason = endpoint
+        let Some(reason) = endpoint
             .status
             .as_ref()
-            .and_then(|status| status.reason.clone());
-        match (reason, refusals.as_mut()) {
-            (Some(reason), Some(reasons)) => {
-                reasons.insert(reason);
-            },
-            // This proxy accepts leases, or an earlier one of the group does.
-            (None, _) | (_, None) => *refusals = None,
+            .and_then(|status| status.reason.clone())
+        else {
+            *state = GroupState::Accepts;
+            continue;
+        };
+        if let GroupState::Refuses(reasons) = state {
+            reasons.insert(reason);
         }
     }
-    groups
+    states
 }
 
 #[cfg(test)]
@@ -171,23 +189,23 @@ mod tests {
     use super::*;
 
     /// How many dry runs a page causes in ten minutes, if it asks every second.
-    fn count_dry_runs(refusals_at: impl Fn(u64) -> RefusalReasons) -> usize {
+    fn count_dry_runs(state_at: impl Fn(u64) -> GroupState) -> usize {
         let pool = Scope::group_of("fleet", Some("eu"));
-        let mut state = Attempts::default();
+        let mut attempts = Attempts::default();
         let mut dry_runs = 0;
         for second in 0..600 {
             let time = Duration::from_secs(second);
-            let refusals = refusals_at(second);
-            let groups = BTreeMap::from([(pool.clone(), refusals.clone())]);
-            if state.due(&groups, time).is_empty() {
+            let group_state = state_at(second);
+            let states = BTreeMap::from([(pool.clone(), group_state.clone())]);
+            if attempts.due(&states, time).is_empty() {
                 continue;
             }
             let attempt = Attempt {
                 time,
-                refusals,
+                group_state,
                 outcome: DryRunOutcome::Granted,
             };
-            state.by_scope.insert(pool.clone(), attempt);
+            attempts.by_scope.insert(pool.clone(), attempt);
             dry_runs += 1;
         }
         dry_runs
@@ -197,9 +215,9 @@ mod tests {
     fn a_pool_gets_two_dry_runs_a_minute_and_at_most_six() {
         // 600 seconds have 20 times `INTERVAL`. If the reasons change every second, `MIN_INTERVAL`
         // applies, which fits in 60 times.
-        assert_eq!(count_dry_runs(|_| None), 20);
+        assert_eq!(count_dry_runs(|_| GroupState::Accepts), 20);
         assert_eq!(
-            count_dry_runs(|second| Some([second.to_string()].into())),
+            count_dry_runs(|second| GroupState::Refuses([second.to_string()].into())),
             60
         );
     }
@@ -207,15 +225,17 @@ mod tests {
     #[test]
     fn an_outcome_is_not_shown_after_the_proxies_have_stopped_accepting_leases() {
         let pool = Scope::group_of("fleet", Some("eu"));
-        let mut state = Attempts::default();
+        let mut attempts = Attempts::default();
         let attempt = Attempt {
             time: Duration::ZERO,
-            refusals: None,
+            group_state: GroupState::Accepts,
             outcome: DryRunOutcome::Granted,
         };
-        state.by_scope.insert(pool.clone(), attempt);
-        let groups = BTreeMap::from([(pool, Some(["Cordoned".to_owned()].into()))]);
-        let outcomes = state.results(&groups).outcomes;
+        attempts.by_scope.insert(pool.clone(), attempt);
+        let cordoned = GroupState::Refuses(["Cordoned".to_owned()].into());
+        let outcomes = attempts
+            .results(&BTreeMap::from([(pool, cordoned)]))
+            .outcomes;
         let (_, outcome) = &outcomes[0];
         assert!(matches!(outcome, DryRunOutcome::Inconclusive(_)));
     }

@@ -92,62 +92,83 @@ pub(super) struct Scaler {
     pub(super) unserved: Option<Condition>,
 }
 
+/// The namespace and the name of a pool.
+type PoolKey = (String, String);
+
+/// What the user could read about one pool. Either part is enough for a row.
+#[derive(Default)]
+struct Readable {
+    members: Option<Members>,
+    demand: Option<LeaseDemandStatus>,
+}
+
 pub(super) fn rows(
     snapshot: &Snapshot,
     proxies: &[ProxyRow],
     waiters: &[Waiters],
     sites: &[SiteRow],
 ) -> Vec<PoolRow> {
-    let pools = snapshot.pools.objects.iter();
-    let demands = snapshot.demands.objects.iter();
-    // A pool gets a row if the user may read either its ProxyPool or its LeaseDemand.
-    let mut by_pool: BTreeMap<_, (Option<Members>, Option<LeaseDemandStatus>)> = BTreeMap::new();
-    let mut zones = members_by_zone(snapshot);
-    for pool in pools {
-        let own_zones = zones.remove(&key(pool)).unwrap_or_default();
-        let (of_pool, _) = by_pool.entry(key(pool)).or_default();
-        *of_pool = Some(members(pool, own_zones));
-    }
-    for demand in demands {
-        let (_, status) = by_pool.entry(key(demand)).or_default();
-        status.clone_from(&demand.status);
-    }
-    let account_failures: BTreeMap<_, _> = snapshot
-        .proxies
-        .objects
-        .iter()
-        .filter_map(|proxy| {
-            let reason = account_failure(proxy)?;
-            let (namespace, _) = key(proxy);
-            Some(((namespace, proxy.pool()?.name.clone()), reason))
-        })
-        .collect();
+    let mut failures = account_failures(snapshot);
     let traffic_costs = traffic_costs_today(snapshot);
+    let mut rows = Vec::new();
+    for (pool_key, readable) in readable_pools(snapshot) {
+        let account_failure = failures.remove(&pool_key);
+        let (namespace, name) = pool_key;
+        let Readable {
+            members,
+            mut demand,
+        } = readable;
+        let group = Scope::group_of(&namespace, Some(&name));
+        let mut reserved = 0;
+        if let Some(demand) = &mut demand {
+            use_states_of_proxies(demand, &group, proxies);
+            reserved = reserved_slots(members.as_ref(), demand);
+        }
+        let traffic_cost = traffic_costs.get(&group).copied();
+        rows.push(PoolRow {
+            traffic_cost_today: traffic_cost.unwrap_or_default().to_f64(),
+            scaler: scaler(snapshot, &namespace, &name),
+            why: question(&namespace, &name, waiters, sites),
+            grants: grants(snapshot, &group),
+            account_failure,
+            reserved,
+            namespace,
+            name,
+            members,
+            demand,
+        });
+    }
+    rows
+}
+
+/// Joins each ProxyPool with its LeaseDemand.
+fn readable_pools(snapshot: &Snapshot) -> BTreeMap<PoolKey, Readable> {
+    let mut by_pool: BTreeMap<PoolKey, Readable> = BTreeMap::new();
+    let mut zones_by_pool = members_by_zone(snapshot);
+    for pool in &snapshot.pools.objects {
+        let zones = zones_by_pool.remove(&key(pool)).unwrap_or_default();
+        let readable = by_pool.entry(key(pool)).or_default();
+        readable.members = Some(members(pool, zones));
+    }
+    for demand in &snapshot.demands.objects {
+        let readable = by_pool.entry(key(demand)).or_default();
+        readable.demand.clone_from(&demand.status);
+    }
     by_pool
-        .into_iter()
-        .map(|((namespace, name), (members, mut demand))| {
-            let group = Scope::group_of(&namespace, Some(&name));
-            if let Some(demand) = &mut demand {
-                use_states_of_proxies(demand, &group, proxies);
-            }
-            let failure = account_failures.get(&(namespace.clone(), name.clone()));
-            let traffic_cost = traffic_costs.get(&group).copied();
-            PoolRow {
-                traffic_cost_today: traffic_cost.unwrap_or_default().to_f64(),
-                scaler: scaler(snapshot, &namespace, &name),
-                why: question(&namespace, &name, waiters, sites),
-                account_failure: failure.map(ToString::to_string),
-                reserved: demand
-                    .as_ref()
-                    .map_or(0, |demand| reserved_slots(members.as_ref(), demand)),
-                grants: grants(snapshot, &group),
-                namespace,
-                name,
-                members,
-                demand,
-            }
-        })
-        .collect()
+}
+
+/// For each pool with a member whose provider creates no instances, the reason for that.
+fn account_failures(snapshot: &Snapshot) -> BTreeMap<PoolKey, String> {
+    let mut failures = BTreeMap::new();
+    for proxy in &snapshot.proxies.objects {
+        if let Some(reason) = account_failure(proxy)
+            && let Some(pool) = proxy.pool()
+        {
+            let (namespace, _) = key(proxy);
+            failures.insert((namespace, pool.name.clone()), reason.to_owned());
+        }
+    }
+    failures
 }
 
 fn traffic_costs_today(snapshot: &Snapshot) -> BTreeMap<Scope, Money> {
@@ -192,7 +213,7 @@ fn grants(snapshot: &Snapshot, pool: &Scope) -> Option<bool> {
 /// Counts the members in each zone, by the namespace and the name of their pool. A zone is written
 /// `PROVIDER/ZONE`, because two providers may use the same name. If a placement has named a machine
 /// type, that follows in brackets, and counts separately.
-fn members_by_zone(snapshot: &Snapshot) -> BTreeMap<(String, String), BTreeMap<String, usize>> {
+fn members_by_zone(snapshot: &Snapshot) -> BTreeMap<PoolKey, BTreeMap<String, usize>> {
     let mut pools: BTreeMap<_, BTreeMap<_, _>> = BTreeMap::new();
     let proxies = snapshot.proxies.objects.iter();
     for proxy in
@@ -226,7 +247,11 @@ fn update(pool: &ProxyPool) -> Option<Update> {
 }
 
 fn members(pool: &ProxyPool, zones: BTreeMap<String, usize>) -> Members {
-    let status = pool.status.as_ref().filter(|_| pool.has_status());
+    let status = if pool.has_status() {
+        pool.status.as_ref()
+    } else {
+        None
+    };
     Members {
         ready: status.map_or(0, |status| status.ready_replicas),
         desired: status.map_or(pool.spec.replicas, |status| status.desired_replicas),

@@ -137,62 +137,63 @@ pub(super) fn find(
 /// card for all its resources.
 fn unavailable(snapshot: &Snapshot) -> Vec<Problem> {
     let kubernetes = snapshot.kubernetes_parts();
-    let leases = snapshot.lease_parts();
-    let message = |access: &Access| match access {
-        Access::Unavailable { message } => Some(message.clone()),
-        Access::Read { .. } | Access::Forbidden { .. } | Access::NotServed => None,
-    };
-    // Returns the error of a server that is down, which means that some of its resources are
-    // unavailable and none was read. A forbidden resource shows nothing, because kube-apiserver
-    // refuses it without asking the server.
-    let outage = |parts: &[(&str, &Access)]| {
-        let is_read = parts
-            .iter()
-            .any(|(_, access)| matches!(access, Access::Read { .. }));
-        parts
-            .iter()
-            .find_map(|(_, access)| message(access))
-            .filter(|_| !is_read)
-    };
-    if let Some(cause) = outage(&kubernetes) {
+    if let Some(cause) = outage_message(&kubernetes) {
         let problem = Problem::new(Level::Fail, "The cluster cannot be read", cause);
-        return vec![problem.remedy(Remedy::run(
+        let remedy = Remedy::run(
             "Check your connection and your login",
             "kubectl get proxypools",
-        ))];
+        );
+        return vec![problem.remedy(remedy)];
     }
     let mut problems = Vec::new();
     let mut of_working_servers = kubernetes.to_vec();
-    let title = "The lease API is unavailable, so crawlers get no new leases";
-    match outage(&leases) {
-        Some(_) if snapshot.api_service.level == Level::Fail => {
-            problems.push(Problem::of_finding(
-                title,
-                Finding::clone(&snapshot.api_service),
-            ));
-        },
-        Some(cause) => {
-            let problem = Problem::new(Level::Fail, title, cause);
-            problems.push(problem.remedy("Check that lease-apiserver runs, and look at its logs"));
-        },
-        None => of_working_servers.extend(leases),
+    let lease_api = snapshot.lease_parts();
+    match outage_message(&lease_api) {
+        Some(cause) => problems.push(lease_api_outage(cause, &snapshot.api_service)),
+        None => of_working_servers.extend(lease_api),
     }
-    problems.extend(
-        of_working_servers
-            .into_iter()
-            .filter_map(|(resource, access)| {
-                let title = format!("The {resource} cannot be read");
-                let problem = Problem::new(Level::Warn, title, message(access)?);
-                Some(problem.remedy(Remedy::run(
-                    "If this lasts, try it yourself",
-                    format!("kubectl get {resource} -A"),
-                )))
-            }),
-    );
+    for (resource, access) in of_working_servers {
+        if let Access::Unavailable { message } = access {
+            let title = format!("The {resource} cannot be read");
+            let remedy = Remedy::run(
+                "If this lasts, try it yourself",
+                format!("kubectl get {resource} -A"),
+            );
+            problems.push(Problem::new(Level::Warn, title, message.clone()).remedy(remedy));
+        }
+    }
     problems
 }
 
-/// Returns the problems that the checks of `kubectl px doctor` find.
+/// Returns the error of a server that is down, which means that some of its resources are
+/// unavailable and none was read. A forbidden resource shows nothing, because kube-apiserver refuses
+/// it without asking the server.
+fn outage_message(resources: &[(&str, &Access)]) -> Option<String> {
+    let is_any_read = resources
+        .iter()
+        .any(|(_, access)| matches!(access, Access::Read { .. }));
+    if is_any_read {
+        return None;
+    }
+    resources.iter().find_map(|(_, access)| match access {
+        Access::Unavailable { message } => Some(message.clone()),
+        Access::Read { .. } | Access::Forbidden { .. } | Access::NotServed => None,
+    })
+}
+
+/// The problem that lease-apiserver is down. If the check of its APIService has failed too, that
+/// finding says more than the `cause`, which is the error of a request.
+fn lease_api_outage(cause: String, api_service: &Finding) -> Problem {
+    let title = "The lease API is unavailable, so crawlers get no new leases";
+    if api_service.level == Level::Fail {
+        return Problem::of_finding(title, api_service.clone());
+    }
+    Problem::new(Level::Fail, title, cause)
+        .remedy("Check that lease-apiserver runs, and look at its logs")
+}
+
+/// Returns the problems that the checks of `kubectl px doctor` find. Checks that have passed are
+/// among them, and [`find`] removes those by their level.
 fn doctor_problems(snapshot: &Snapshot) -> Vec<Problem> {
     let Snapshot {
         pools,
@@ -206,33 +207,40 @@ fn doctor_problems(snapshot: &Snapshot) -> Vec<Problem> {
         Finding::clone(leader),
     )];
     let unreadable = [&proxies.unreadable, &pools.unreadable, &scalers.unreadable];
-    problems.extend(unreadable.into_iter().flatten().map(|message| {
-        Problem::of_finding(
-            "An object cannot be read",
-            unreadable_object(message.clone()),
-        )
-    }));
-    let admission = snapshot.dry_runs.admission.iter().cloned();
-    problems
-        .extend(admission.map(|finding| Problem::of_finding("Admission refuses leases", finding)));
+    for message in unreadable.into_iter().flatten() {
+        let finding = unreadable_object(message.clone());
+        problems.push(Problem::of_finding("An object cannot be read", finding));
+    }
+    for finding in &snapshot.dry_runs.admission {
+        problems.push(Problem::of_finding(
+            "Admission refuses leases",
+            finding.clone(),
+        ));
+    }
+
     let mut findings = check_fleet(&proxies.objects, &pools.objects);
     findings.extend(check_leasing(
         &snapshot.dry_runs.outcomes,
         &snapshot.endpoints.objects,
     ));
+    // In the order of topics, causes come before their effects.
     findings.sort_by_key(|finding| finding.topic);
-    problems.extend(findings.into_iter().map(|finding| {
-        let title = headline(&finding);
-        let link = Link::of_finding(&finding);
-        let filter = match finding.affected.as_slice() {
-            [only] if only.pool.is_some() || only.proxy.is_some() => only.to_string(),
-            _ => String::new(),
-        };
-        Problem::of_finding(title, finding)
-            .link(link)
-            .view("proxies", filter)
-    }));
+    problems.extend(findings.into_iter().map(fleet_problem));
     problems
+}
+
+/// Makes the card for a finding about proxies or pools. If it concerns only one of them, the card
+/// links to that one.
+fn fleet_problem(finding: Finding) -> Problem {
+    let title = headline(&finding);
+    let link = Link::of_finding(&finding);
+    let filter = match finding.affected.as_slice() {
+        [only] if only.pool.is_some() || only.proxy.is_some() => only.to_string(),
+        _ => String::new(),
+    };
+    Problem::of_finding(title, finding)
+        .link(link)
+        .view("proxies", filter)
 }
 
 /// The sentences that say where no dry run has shown whether leases are granted.
@@ -322,24 +330,28 @@ fn scaler_problems(scaler: &AutoScaler, pools: &[PoolRow]) -> Vec<Problem> {
             && pool.namespace == namespace
             && pool.name == scaler.spec.target_ref.name
     });
-    // Two conditions get no card. MetricsChecked is only advice, which may stay for good.
-    // LeasesServed would repeat the pool's own card, which says why its crawlers wait.
-    let conditions = scaler
-        .status
-        .iter()
-        .flat_map(|status| &status.conditions)
-        .filter(|condition| {
-            condition.type_ != METRICS_CHECKED && !(has_demand && condition.type_ == LEASES_SERVED)
-        });
-    let problems = conditions
-        .filter_map(describe_problem)
-        .map(|(cause, remedy)| {
-            let title = format!("AutoScaler {namespace}/{name} cannot follow the load");
-            let why = format!("kubectl px autoscaler why {name} -n {namespace}");
-            let remedy =
-                remedy.map_or_else(|| Remedy::run("See how it decides", why), Remedy::from);
-            let problem = Problem::new(Level::Warn, title, cause).remedy(remedy);
-            problem.view("scalers", format!("{namespace}/{name}"))
-        });
-    problems.collect()
+    let mut problems = Vec::new();
+    for condition in scaler.status.iter().flat_map(|status| &status.conditions) {
+        // This condition is only advice, which may stay for good.
+        if condition.type_ == METRICS_CHECKED {
+            continue;
+        }
+        // The pool's own card already says why its crawlers wait.
+        if condition.type_ == LEASES_SERVED && has_demand {
+            continue;
+        }
+        let Some((cause, advice)) = describe_problem(condition) else {
+            continue;
+        };
+        let remedy = if let Some(advice) = advice {
+            Remedy::from(advice)
+        } else {
+            let command = format!("kubectl px autoscaler why {name} -n {namespace}");
+            Remedy::run("See how it decides", command)
+        };
+        let title = format!("AutoScaler {namespace}/{name} cannot follow the load");
+        let problem = Problem::new(Level::Warn, title, cause).remedy(remedy);
+        problems.push(problem.view("scalers", format!("{namespace}/{name}")));
+    }
+    problems
 }

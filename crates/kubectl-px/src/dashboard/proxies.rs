@@ -11,7 +11,8 @@ use crawl_api::cooldown::{CooldownReason, ProxyCooldown, exits_covering};
 use crawl_api::lease::denial::Reason;
 use crawl_api::names::LABEL_POOL;
 use crawl_api::proxy::{Phase, Proxy};
-use crawl_api::proxy_metrics::RequestTotals;
+use crawl_api::proxy_endpoint::ProxyEndpoint;
+use crawl_api::proxy_metrics::{ProxyMetrics, RequestTotals};
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::ResourceExt;
@@ -132,54 +133,34 @@ pub(super) struct Cooldown {
 pub(super) fn rows(snapshot: &Snapshot) -> Vec<ProxyRow> {
     let mut rows: BTreeMap<_, ProxyRow> = BTreeMap::new();
     for endpoint in &snapshot.endpoints.objects {
-        let status = endpoint.status.clone().unwrap_or_default();
-        let row = rows.entry(key(endpoint)).or_default();
-        row.uid.clone_from(&endpoint.spec.proxy_uid);
-        row.pool = endpoint.labels().get(LABEL_POOL).cloned();
-        row.exit_ip = status.exit_ip;
-        row.address = status.url;
-        row.slots = Some(Slots {
-            active: status.active,
-            max: status.max,
-            refusal: status.reason,
-        });
+        rows.entry(key(endpoint))
+            .or_default()
+            .fill_from_endpoint(endpoint);
     }
+    // Where both objects tell the same thing, the Proxy comes second and wins.
     for proxy in &snapshot.proxies.objects {
-        let row = rows.entry(key(proxy)).or_default();
-        row.uid = proxy.uid().unwrap_or_default();
-        row.pool = proxy.pool().map(|pool| pool.name.clone());
-        row.exit_ip = proxy.exit_ip().map(str::to_owned);
-        let address = proxy.endpoint().or(proxy.spec.endpoint.as_ref());
-        row.address = address.map(ToString::to_string);
-        row.health = Some(health(proxy));
-        row.machine = machine(proxy);
-        row.created = proxy.creation_timestamp().map(|time| time.0);
+        rows.entry(key(proxy)).or_default().fill_from_proxy(proxy);
     }
     for metrics in &snapshot.metrics.objects {
-        let (Some(row), Some(status)) = (rows.get_mut(&key(metrics)), &metrics.status) else {
-            continue;
-        };
-        for site in &status.sites {
-            let name = site.target.as_deref().unwrap_or(OTHER_SITES);
-            let cell = row.sites.entry(name.to_owned()).or_default();
-            cell.requests.add(site.requests);
-            cell.block.clone_from(&site.block);
-            cell.refusal_status = site.refusal_status;
+        if let Some(row) = rows.get_mut(&key(metrics)) {
+            row.add_reports(metrics);
         }
     }
+
     let cooldowns = cooldowns_by_exit(snapshot);
-    let rows = rows.into_iter().map(|((namespace, name), mut row)| {
+    let mut finished = Vec::new();
+    for ((namespace, name), mut row) in rows {
         row.namespace = namespace;
         row.name = name;
         row.state = row.compute_state();
-        let addresses = row.exit_ip.as_deref().map(exits_covering);
-        let exits = addresses.into_iter().flatten().chain([row.uid.clone()]);
-        for cooldown in exits.filter_map(|exit| cooldowns.get(&exit)).flatten() {
-            row.add_cooldown(cooldown, snapshot.now);
+        for exit in row.cooldown_keys() {
+            for cooldown in cooldowns.get(&exit).into_iter().flatten() {
+                row.add_cooldown(cooldown, snapshot.now);
+            }
         }
-        row
-    });
-    rows.collect()
+        finished.push(row);
+    }
+    finished
 }
 
 /// Indexes the cooldowns that have not ended by their exit IP or /64, or else by the UID of their
@@ -188,8 +169,10 @@ fn cooldowns_by_exit(snapshot: &Snapshot) -> HashMap<String, Vec<&ProxyCooldown>
     let mut by_exit: HashMap<_, Vec<_>> = HashMap::new();
     for cooldown in &snapshot.cooldowns.objects {
         let spec = &cooldown.spec;
-        let exit = spec.exit().or_else(|| spec.proxy_uid.clone());
-        if let Some(exit) = exit.filter(|_| spec.until.0 > snapshot.now) {
+        if spec.until.0 <= snapshot.now {
+            continue;
+        }
+        if let Some(exit) = spec.exit().or_else(|| spec.proxy_uid.clone()) {
             by_exit.entry(exit).or_default().push(cooldown);
         }
     }
@@ -197,6 +180,54 @@ fn cooldowns_by_exit(snapshot: &Snapshot) -> HashMap<String, Vec<&ProxyCooldown>
 }
 
 impl ProxyRow {
+    fn fill_from_endpoint(&mut self, endpoint: &ProxyEndpoint) {
+        let status = endpoint.status.clone().unwrap_or_default();
+        self.uid.clone_from(&endpoint.spec.proxy_uid);
+        self.pool = endpoint.labels().get(LABEL_POOL).cloned();
+        self.exit_ip = status.exit_ip;
+        self.address = status.url;
+        self.slots = Some(Slots {
+            active: status.active,
+            max: status.max,
+            refusal: status.reason,
+        });
+    }
+
+    fn fill_from_proxy(&mut self, proxy: &Proxy) {
+        self.uid = proxy.uid().unwrap_or_default();
+        self.pool = proxy.pool().map(|pool| pool.name.clone());
+        self.exit_ip = proxy.exit_ip().map(str::to_owned);
+        let address = proxy.endpoint().or(proxy.spec.endpoint.as_ref());
+        self.address = address.map(ToString::to_string);
+        self.health = Some(health(proxy));
+        self.machine = machine(proxy);
+        self.created = proxy.creation_timestamp().map(|time| time.0);
+    }
+
+    /// Adds what crawlers have reported to the cell of each site.
+    fn add_reports(&mut self, metrics: &ProxyMetrics) {
+        let Some(status) = &metrics.status else {
+            return;
+        };
+        for site in &status.sites {
+            let name = site.target.as_deref().unwrap_or(OTHER_SITES);
+            let cell = self.sites.entry(name.to_owned()).or_default();
+            cell.requests.add(site.requests);
+            cell.block.clone_from(&site.block);
+            cell.refusal_status = site.refusal_status;
+        }
+    }
+
+    /// The keys under which [`cooldowns_by_exit`] has the cooldowns of this proxy.
+    fn cooldown_keys(&self) -> Vec<String> {
+        let mut keys = Vec::new();
+        if let Some(exit_ip) = &self.exit_ip {
+            keys.extend(exits_covering(exit_ip));
+        }
+        keys.push(self.uid.clone());
+        keys
+    }
+
     fn compute_state(&self) -> String {
         let phase = self.health.as_ref().map(|health| health.phase);
         let refusal = self
@@ -267,24 +298,35 @@ fn machine(proxy: &Proxy) -> Option<Machine> {
     })
 }
 
-fn health(proxy: &Proxy) -> Health {
-    let status = proxy.status.as_ref();
-    let not_ready = proxy
-        .condition(c::READY)
-        .filter(|ready| ready.status != "True");
+/// The condition that best explains the state of a proxy.
+fn explaining_condition(proxy: &Proxy) -> Option<&Condition> {
+    if let Some(ready) = proxy.condition(c::READY)
+        && ready.status != "True"
+    {
+        return Some(ready);
+    }
     // An unusual reason of Provisioned is shown even for a ready proxy, because an instance keeps
     // running while its cloud refuses calls.
     let usual = [c::REASON_CREATED, c::REASON_EXTERNAL_ENDPOINT];
-    let provisioned = proxy.condition(c::PROVISIONED);
-    let unusual = provisioned.filter(|provisioned| !usual.contains(&provisioned.reason.as_str()));
-    let condition = not_ready
-        .or(unusual)
-        .or_else(|| proxy.condition(c::HEALTHY));
+    if let Some(provisioned) = proxy.condition(c::PROVISIONED)
+        && !usual.contains(&provisioned.reason.as_str())
+    {
+        return Some(provisioned);
+    }
+    proxy.condition(c::HEALTHY)
+}
+
+fn health(proxy: &Proxy) -> Health {
+    let status = proxy.status.as_ref();
     let works = matches!(proxy.phase(), Phase::Ready | Phase::Cordoned);
-    let next = (!works || proxy.is_surplus()).then(|| next_proxy_step(proxy));
+    let next = if works && !proxy.is_surplus() {
+        None
+    } else {
+        Some(next_proxy_step(proxy))
+    };
     Health {
         phase: proxy.phase(),
-        condition: condition.cloned(),
+        condition: explaining_condition(proxy).cloned(),
         next_time: next.as_ref().and_then(|next| next.at),
         next: next.map(|next| next.action),
         country: status.and_then(|status| status.country.clone()),

@@ -19,58 +19,137 @@ use super::source::Access;
 use crate::finding::remedies::denial_remedy;
 use crate::finding::{Level, Remedy};
 
-/// Returns a problem for each reason why leases of this pool have no proxy. `scalers` says whether
-/// the user may read AutoScalers, and so whether a pool that shows none really has none.
-pub(super) fn problems(pool: &PoolRow, sites: &[SiteRow], scalers: &Access) -> Vec<Problem> {
+/// A shared pool keeps one in this number of its slots for other namespaces.
+const RESERVE_DIVISOR: i32 = 10;
+
+/// A limit of the pool that the wanted leases exceed.
+#[derive(Clone, Copy)]
+enum Limit {
+    /// The slots of all its proxies.
+    Slots,
+    /// The leases that `maxLeasesPerTarget` allows for one site.
+    LeasesPerSite,
+}
+
+/// Why the leases that wait or were denied have no proxy.
+#[derive(Clone, Copy)]
+enum Shortage {
+    /// The pool would be large enough if all its proxies accepted leases.
+    TooFewUsable(Limit),
+    /// The pool needs more proxies.
+    TooSmall(Limit),
+    /// The leases count as waiting while the remaining exits are in use, but they would fit without
+    /// the cooldowns.
+    Cooldowns,
+    /// The demand shows no reason, because slots are free.
+    Unexplained,
+}
+
+/// Returns a problem for each reason why leases of this pool have no proxy. `scaler_access` says
+/// whether the user may read AutoScalers, and so whether a pool that shows none really has none.
+pub(super) fn problems(pool: &PoolRow, sites: &[SiteRow], scaler_access: &Access) -> Vec<Problem> {
     let Some(demand) = &pool.demand else {
         return Vec::new();
     };
-    let unserved = unserved(demand);
-    let unusable: i32 = demand.not_leasable.values().sum();
+    let mut found = Vec::new();
     let mut held_by_cooldowns = demand.scaling().denied_in_cooldown;
-    // First see whether the wanted leases exceed what the pool has now, with no additional proxies.
-    let shortage = match reached_limit(demand, 0) {
-        // A crawler that has exits keeps a spare lease waiting for as long as it could be faster.
-        // That is no shortage.
-        _ if unserved <= demand.spare.unwrap_or(0) => None,
-        Some(limit) if unusable_proxies_would_help(demand, unusable) => {
-            Some(too_few_usable(pool, demand, &limit))
+    match find_shortage(pool, demand) {
+        Some(Shortage::TooFewUsable(limit)) => found.push(too_few_usable(pool, demand, limit)),
+        Some(Shortage::TooSmall(limit)) => {
+            found.push(too_small(pool, demand, limit, scaler_access));
         },
-        Some(limit) => Some(too_small(pool, demand, limit, scalers)),
-        // These leases count as waiting while the remaining exits are in use, but they would fit
-        // without the cooldowns.
-        None if demand.proxies_wanted_with_cooldown.is_some() => {
-            held_by_cooldowns += unserved;
-            None
-        },
-        None if pool.reserved > 0 => {
-            let cause = describe_slots(demand);
-            Some(too_small(pool, demand, cause, scalers))
-        },
-        None => Some(despite_free_slots(pool, demand)),
-    };
-    let found = [
-        shortage,
-        waiting_for_cooldowns(pool, held_by_cooldowns, sites),
-        fit_no_proxy(pool, demand),
-        no_suitable_proxy(
-            pool,
-            demand.need_own_exit,
-            "A session with sessionPolicy Required or sessionWaits accepts only its own exit, which is full, unusable or gone.",
-            "Wait for that exit, or use sessionPolicy Preferred without sessionWaits. More proxies would not help",
-        ),
-    ];
+        Some(Shortage::Cooldowns) => held_by_cooldowns += unserved(demand),
+        Some(Shortage::Unexplained) => found.push(despite_free_slots(pool, demand)),
+        None => {},
+    }
+    found.extend(waiting_for_cooldowns(pool, held_by_cooldowns, sites));
+    found.extend(fit_no_proxy(pool, demand));
+    found.extend(no_suitable_proxy(
+        pool,
+        demand.need_own_exit,
+        "A session with sessionPolicy Required or sessionWaits accepts only its own exit, which is full, unusable or gone.",
+        "Wait for that exit, or use sessionPolicy Preferred without sessionWaits. More proxies would not help",
+    ));
     found
         .into_iter()
-        .flatten()
         .map(|problem| problem.why(pool.why.clone()))
         .collect()
 }
 
-/// Whether the shortage is due to the `unusable` proxies: the pool has no others, or it would be
-/// large enough with them.
-fn unusable_proxies_would_help(demand: &LeaseDemandStatus, unusable: i32) -> bool {
-    unusable > 0 && (demand.leasable == 0 || reached_limit(demand, unusable).is_none())
+/// Decides why leases of the pool are unserved. Returns `None` if no crawler lacks a proxy.
+fn find_shortage(pool: &PoolRow, demand: &LeaseDemandStatus) -> Option<Shortage> {
+    // A crawler that has exits keeps a spare lease waiting for as long as it could be faster. That
+    // is no shortage.
+    if unserved(demand) <= demand.spare.unwrap_or(0) {
+        return None;
+    }
+    if let Some(limit) = exceeded_limit(demand, 0) {
+        if unusable_proxies_would_help(demand) {
+            return Some(Shortage::TooFewUsable(limit));
+        }
+        return Some(Shortage::TooSmall(limit));
+    }
+    if demand.proxies_wanted_with_cooldown.is_some() {
+        return Some(Shortage::Cooldowns);
+    }
+    if pool.reserved > 0 {
+        return Some(Shortage::TooSmall(Limit::Slots));
+    }
+    Some(Shortage::Unexplained)
+}
+
+/// The limit that the wanted leases would exceed if the pool had `more_proxies` additional leasable
+/// proxies. Returns `None` if they would all fit.
+fn exceeded_limit(demand: &LeaseDemandStatus, more_proxies: i32) -> Option<Limit> {
+    let slots_per_proxy = demand.capacity / demand.leasable.max(1);
+    let slots = demand
+        .capacity
+        .saturating_add(slots_per_proxy.saturating_mul(more_proxies));
+    if wanted_leases(demand) > slots {
+        return Some(Limit::Slots);
+    }
+    let exits = distinct_exits(demand) + more_proxies;
+    if demand.scaling().largest_target_wanted > exits.saturating_mul(demand.max_leases_per_target) {
+        return Some(Limit::LeasesPerSite);
+    }
+    None
+}
+
+/// The sentences that compare what crawlers want with a limit.
+fn describe_limit(limit: Limit, demand: &LeaseDemandStatus) -> String {
+    match limit {
+        Limit::Slots => {
+            let wanted = count(wanted_leases(demand), "lease");
+            let slots = count(demand.capacity, "slot");
+            let proxies = count(demand.leasable, "proxy");
+            format!("Crawlers want {wanted}, and the pool has {slots} on {proxies}.")
+        },
+        Limit::LeasesPerSite => {
+            let wanted = count(demand.scaling().largest_target_wanted, "lease");
+            let exits = count(distinct_exits(demand), "exit IP");
+            let per_exit = demand.max_leases_per_target;
+            format!(
+                "Crawlers want {wanted} for one site. The pool has {exits}, and maxLeasesPerTarget allows {per_exit} on each."
+            )
+        },
+    }
+}
+
+/// Whether the shortage is due to the proxies that accept no leases: the pool has no others, or it
+/// would be large enough with them.
+fn unusable_proxies_would_help(demand: &LeaseDemandStatus) -> bool {
+    let unusable: i32 = demand.not_leasable.values().sum();
+    unusable > 0 && (demand.leasable == 0 || exceeded_limit(demand, unusable).is_none())
+}
+
+/// The number of different exit IPs among the leasable proxies.
+fn distinct_exits(demand: &LeaseDemandStatus) -> i32 {
+    demand.leasable - demand.duplicate_exits.unwrap_or_default()
+}
+
+/// The number of leases with and without a proxy.
+fn wanted_leases(demand: &LeaseDemandStatus) -> i32 {
+    demand.active + unserved(demand)
 }
 
 /// The number of leases without a proxy that a larger pool would help.
@@ -97,9 +176,13 @@ fn title(pool: &PoolRow, demand: &LeaseDemandStatus, state: &str) -> String {
 }
 
 /// The problem of a pool whose proxies would suffice if they all accepted leases.
-fn too_few_usable(pool: &PoolRow, demand: &LeaseDemandStatus, limit: &str) -> Problem {
+fn too_few_usable(pool: &PoolRow, demand: &LeaseDemandStatus, limit: Limit) -> Problem {
     let title = title(pool, demand, "has too few usable proxies");
-    let cause = format!("Not usable: {}. {limit}", list(&demand.not_leasable));
+    let cause = format!(
+        "Not usable: {}. {}",
+        list(&demand.not_leasable),
+        describe_limit(limit, demand)
+    );
     let remedy = blocked_growth(pool).unwrap_or_else(|| {
         let doctor = pool.scope().doctor_command();
         Remedy::run(
@@ -148,71 +231,79 @@ fn despite_free_slots(pool: &PoolRow, demand: &LeaseDemandStatus) -> Problem {
     }
 }
 
-/// The problem of a pool that needs more proxies. The remedy depends on what sets its size: an
-/// AutoScaler, a list, or `replicas`.
+/// The problem of a pool that needs more proxies.
 fn too_small(
     pool: &PoolRow,
     demand: &LeaseDemandStatus,
-    mut cause: String,
-    scalers: &Access,
+    limit: Limit,
+    scaler_access: &Access,
 ) -> Problem {
+    let mut sentences = vec![describe_limit(limit, demand)];
     if pool.reserved > 0 {
         let slots = count_with(pool.reserved, "free slot is", "free slots are");
-        let sentence = format!(
-            " {slots} kept for other namespaces: in a shared pool, no namespace gets the last tenth once it has its fair share."
-        );
-        cause.push_str(&sentence);
+        sentences.push(format!(
+            "{slots} kept for other namespaces: in a shared pool, no namespace gets the last tenth once it has its fair share."
+        ));
     }
     if !demand.not_leasable.is_empty() {
-        cause.extend([format!(" Not usable: {}.", list(&demand.not_leasable))]);
+        sentences.push(format!("Not usable: {}.", list(&demand.not_leasable)));
     }
-    let remedy: Remedy = match (&pool.scaler, &pool.members) {
-        (Some(scaler), _) => {
-            if let Some(unserved) = &scaler.unserved {
-                let message = &unserved.message;
-                cause.extend([format!(" AutoScaler {}: {message}.", scaler.name)]);
-            }
-            match &pool.members {
-                Some(members) if i64::from(members.desired) >= i64::from(scaler.max) => format!(
-                    "Raise maxReplicas of AutoScaler {}, which is {}",
-                    scaler.name, scaler.max
-                )
-                .into(),
-                Some(_) | None => Remedy::run(
-                    "See what the AutoScaler waits for",
-                    format!(
-                        "kubectl px autoscaler why {} -n {}",
-                        scaler.name, pool.namespace
-                    ),
-                ),
-            }
-        },
-        (None, Some(members)) if members.listed => "Add proxies to the list of the pool".into(),
-        (None, members) => {
-            if scalers.covers(&pool.namespace) {
-                cause.push_str(" No AutoScaler scales this pool.");
-            }
-            let PoolRow {
-                namespace, name, ..
-            } = pool;
-            match members {
-                Some(members) => Remedy::run(
-                    "Add proxies",
-                    format!(
-                        "kubectl scale proxypool {name} -n {namespace} --replicas {}",
-                        needed_replicas(members, demand)
-                    ),
-                ),
-                None => "Ask the owner of the pool for more proxies".into(),
-            }
-        },
-    };
-    let problem = Problem::new(Level::Fail, title(pool, demand, "is too small"), cause)
-        .remedy(blocked_growth(pool).unwrap_or(remedy));
+    sentences.extend(describe_scaler(pool, scaler_access));
+
+    let cause = sentences.join(" ");
+    let remedy = blocked_growth(pool).unwrap_or_else(|| growth_remedy(pool, demand));
+    let problem =
+        Problem::new(Level::Fail, title(pool, demand, "is too small"), cause).remedy(remedy);
     match &pool.scaler {
         Some(scaler) => problem.view("scalers", format!("{}/{}", pool.namespace, scaler.name)),
         None => problem.view("leases", full_name(pool)),
     }
+}
+
+/// Quotes what the pool's AutoScaler says about the shortage, or says that a pool which could have
+/// an AutoScaler has none.
+fn describe_scaler(pool: &PoolRow, scaler_access: &Access) -> Option<String> {
+    if let Some(scaler) = &pool.scaler {
+        let message = &scaler.unserved.as_ref()?.message;
+        return Some(format!("AutoScaler {}: {message}.", scaler.name));
+    }
+    let is_listed = pool.members.as_ref().is_some_and(|members| members.listed);
+    if is_listed || !scaler_access.covers(&pool.namespace) {
+        return None;
+    }
+    Some("No AutoScaler scales this pool.".to_owned())
+}
+
+/// Says how to give the pool more proxies. That depends on what sets its size: an AutoScaler, a
+/// list, or `replicas`.
+fn growth_remedy(pool: &PoolRow, demand: &LeaseDemandStatus) -> Remedy {
+    let PoolRow {
+        namespace, name, ..
+    } = pool;
+    if let Some(scaler) = &pool.scaler {
+        let is_at_maximum = pool
+            .members
+            .as_ref()
+            .is_some_and(|members| i64::from(members.desired) >= i64::from(scaler.max));
+        if is_at_maximum {
+            return format!(
+                "Raise maxReplicas of AutoScaler {}, which is {}",
+                scaler.name, scaler.max
+            )
+            .into();
+        }
+        let command = format!("kubectl px autoscaler why {} -n {namespace}", scaler.name);
+        return Remedy::run("See what the AutoScaler waits for", command);
+    }
+    let Some(members) = &pool.members else {
+        return "Ask the owner of the pool for more proxies".into();
+    };
+    if members.listed {
+        return "Add proxies to the list of the pool".into();
+    }
+    let replicas = needed_replicas(members, demand);
+    let command = format!("kubectl scale proxypool {name} -n {namespace} --replicas {replicas}");
+    Remedy::run("Add proxies", command)
 }
 
 /// The number of free slots that a shared pool keeps from its waiting leases, for other namespaces.
@@ -220,36 +311,46 @@ fn too_small(
 /// only the last tenth of the slots is free, and neither a site nor a cooldown is the limit.
 pub(super) fn reserved_slots(members: Option<&Members>, demand: &LeaseDemandStatus) -> i32 {
     let free = demand.capacity - demand.active;
-    let is_last_tenth = free > 0 && free <= div_ceil(demand.capacity, 10);
-    let exits = demand.leasable - demand.duplicate_exits.unwrap_or_default();
-    let slots_for_one_site = exits.saturating_mul(demand.max_leases_per_target);
-    let is_site_full = demand.scaling().largest_target_wanted > slots_for_one_site
-        && demand.active >= slots_for_one_site;
-    let has_other_limit = demand.proxies_wanted_with_cooldown.is_some() || is_site_full;
-    let is_reserve = demand.denial_reasons.contains_key(ABOVE_FAIR_SHARE)
-        || (members.is_some_and(|members| members.is_shared) && !has_other_limit);
-    if is_last_tenth && is_reserve && unserved(demand) > 0 {
+    let is_last_tenth = free > 0 && free <= div_ceil(demand.capacity, RESERVE_DIVISOR);
+    if !is_last_tenth || unserved(demand) <= 0 {
+        return 0;
+    }
+    if demand.denial_reasons.contains_key(ABOVE_FAIR_SHARE) {
+        return free;
+    }
+    let is_shared = members.is_some_and(|members| members.is_shared);
+    let has_other_limit =
+        demand.proxies_wanted_with_cooldown.is_some() || is_busiest_site_full(demand);
+    if is_shared && !has_other_limit {
         free
     } else {
         0
     }
 }
 
+/// Whether the busiest site wants more leases than `maxLeasesPerTarget` allows, and may already
+/// have all that it can get.
+fn is_busiest_site_full(demand: &LeaseDemandStatus) -> bool {
+    let slots_for_one_site = distinct_exits(demand).saturating_mul(demand.max_leases_per_target);
+    demand.scaling().largest_target_wanted > slots_for_one_site
+        && demand.active >= slots_for_one_site
+}
+
 /// The number of replicas with which all wanted leases get a proxy.
 fn needed_replicas(members: &Members, demand: &LeaseDemandStatus) -> i32 {
-    let mut slots = demand.active + unserved(demand);
+    let mut slots = wanted_leases(demand);
     if members.is_shared {
         // Adding a ninth leaves a tenth of the result free for other namespaces.
-        slots += div_ceil(slots, 9);
+        slots += div_ceil(slots, RESERVE_DIVISOR - 1);
     }
     // The busiest site needs enough different exit IPs. Proxies that share an exit IP come on top.
-    let distinct_exits = div_ceil(
+    let needed_exits = div_ceil(
         demand.scaling().largest_target_wanted,
         demand.max_leases_per_target,
     );
-    let exits = distinct_exits + demand.duplicate_exits.unwrap_or_default();
+    let proxies_for_exits = needed_exits + demand.duplicate_exits.unwrap_or_default();
     let unusable = (members.desired - demand.leasable).max(0);
-    let usable = div_ceil(slots, members.slots_each).max(exits);
+    let usable = div_ceil(slots, members.slots_each).max(proxies_for_exits);
     // The unusable members stay in the pool, and the advice is always at least one member more.
     (usable + unusable).max(members.desired + 1)
 }
@@ -259,48 +360,19 @@ fn div_ceil(number: i32, divisor: i32) -> i32 {
     number.saturating_add(divisor - 1) / divisor
 }
 
-fn describe_slots(demand: &LeaseDemandStatus) -> String {
-    let wanted = count(demand.active + unserved(demand), "lease");
-    let slots = count(demand.capacity, "slot");
-    let proxies = count(demand.leasable, "proxy");
-    format!("Crawlers want {wanted}, and the pool has {slots} on {proxies}.")
-}
-
-/// Describes the limit that the wanted leases would exceed if the pool had `more` additional
-/// leasable proxies. Returns `None` if they would all fit.
-fn reached_limit(demand: &LeaseDemandStatus, more: i32) -> Option<String> {
-    let wanted = demand.active + unserved(demand);
-    let largest_target = demand.scaling().largest_target_wanted;
-    let more_slots = (demand.capacity / demand.leasable.max(1)).saturating_mul(more);
-    let exits = demand.leasable - demand.duplicate_exits.unwrap_or_default();
-    let per_exit = demand.max_leases_per_target;
-    if wanted > demand.capacity.saturating_add(more_slots) {
-        Some(describe_slots(demand))
-    } else if largest_target > (exits + more).saturating_mul(per_exit) {
-        let wanted = count(largest_target, "lease");
-        let exits = count(exits, "exit IP");
-        Some(format!(
-            "Crawlers want {wanted} for one site. The pool has {exits}, and maxLeasesPerTarget allows {per_exit} on each."
-        ))
-    } else {
-        None
-    }
-}
-
 /// The problem that cooldowns hold back this number of `leases`. It names the site with most exits
 /// in cooldown.
 fn waiting_for_cooldowns(pool: &PoolRow, leases: i32, sites: &[SiteRow]) -> Option<Problem> {
     if leases == 0 {
         return None;
     }
-    let sites = sites.iter().filter(|site| {
+    let cooling_sites = sites.iter().filter(|site| {
         site.in_cooldown > 0
             && site.namespace == pool.namespace
             && site.pool.as_ref() == Some(&pool.name)
     });
-    let worst = sites.min_by_key(|site| -site.in_cooldown);
+    let worst = cooling_sites.min_by_key(|site| -site.in_cooldown);
     let name = full_name(pool);
-    let leases = count(leases, "lease");
     let cause = match worst {
         Some(site) => format!(
             "In cooldown for {}: {} of {}.",
@@ -312,7 +384,10 @@ fn waiting_for_cooldowns(pool: &PoolRow, leases: i32, sites: &[SiteRow]) -> Opti
             "Exits are in cooldown for their site, or are leased slowly after many bans.".to_owned()
         },
     };
-    let title = format!("Cooldowns in pool {name} hold back {leases}");
+    let title = format!(
+        "Cooldowns in pool {name} hold back {}",
+        count(leases, "lease")
+    );
     let site = worst.and_then(|site| site.question().spec.target);
     let remedy = denial_remedy(Reason::InCooldown, &pool.scope(), site.as_deref());
     let problem = Problem::new(Level::Warn, title, cause)

@@ -53,41 +53,116 @@ struct SharedProblem<'a> {
 }
 
 impl SharedProblem<'_> {
-    /// Names the objects before the message, as in `3 objects, crawlers/eu-1 among them: MESSAGE`.
-    fn summary(&self) -> String {
-        let Self { first, message, .. } = self;
-        match self.all.len() {
-            1 => format!("{first}: {message}"),
-            number => format!("{number} objects, {first} among them: {message}"),
-        }
+    /// The finding for these objects. Its message begins with the reason.
+    fn finding(&self, level: Level, subject: &str, topic: Topic) -> Finding {
+        self.finding_with_prefix("", level, subject, topic)
     }
 
-    /// The finding for these objects. Its message begins with `prefix` and the reason.
-    fn finding(&self, level: Level, subject: &str, prefix: &str, topic: Topic) -> Finding {
-        let message = format!("{prefix}{}: {}", self.reason, self.summary());
+    /// Like [`Self::finding`], with a `prefix` before the reason.
+    fn finding_with_prefix(
+        &self,
+        prefix: &str,
+        level: Level,
+        subject: &str,
+        topic: Topic,
+    ) -> Finding {
+        let objects = name_objects(&self.first, self.all.len());
+        let message = format!("{prefix}{}: {objects}: {}", self.reason, self.message);
         Finding::new(level, subject, message).about(topic, self.all.clone())
+    }
+
+    /// The Proxy that is the example.
+    fn first_proxy<'p>(&self, proxies: &'p [Proxy]) -> Option<&'p Proxy> {
+        proxies
+            .iter()
+            .find(|proxy| Scope::of_proxy(proxy) == self.first)
     }
 }
 
-/// Groups objects by the reason of their condition, and by a further key. Each item has that key,
-/// the object and its condition.
-fn group_by_reason<'a, K: Ord>(
-    items: impl Iterator<Item = (K, Scope, &'a Condition)>,
-) -> Vec<SharedProblem<'a>> {
+/// Names a `number` of objects by the `first`, as in `3 objects, crawlers/eu-1 among them`.
+fn name_objects(first: &Scope, number: usize) -> String {
+    if number == 1 {
+        return first.to_string();
+    }
+    format!("{number} objects, {first} among them")
+}
+
+/// A condition that shows a problem of one object.
+struct Symptom<'a, K> {
+    object: Scope,
+    condition: &'a Condition,
+    /// Objects with the same reason share a finding only if this is equal too.
+    key: K,
+}
+
+/// Groups objects by the reason of their condition, and by their key.
+fn group_by_reason<K: Ord>(symptoms: Vec<Symptom<'_, K>>) -> Vec<SharedProblem<'_>> {
     let mut groups = BTreeMap::new();
-    for (key, scope, condition) in items {
+    for Symptom {
+        object,
+        condition,
+        key,
+    } in symptoms
+    {
         let problem = groups
             .entry((condition.reason.as_str(), key))
             .or_insert_with(|| SharedProblem {
-                first: scope.clone(),
+                first: object.clone(),
                 reason: &condition.reason,
                 cause: provisioning_cause(condition),
                 message: &condition.message,
                 all: Vec::new(),
             });
-        problem.all.push(scope);
+        problem.all.push(object);
     }
     groups.into_values().collect()
+}
+
+/// Groups the proxies that have a condition, whatever its status. `key_of` gives the key of each
+/// [`Symptom`], or `()` to group by the reason alone.
+fn proxies_with_condition<'a, K: Ord>(
+    proxies: &'a [Proxy],
+    type_: &str,
+    key_of: impl Fn(&Proxy, &Condition) -> K,
+) -> Vec<SharedProblem<'a>> {
+    let mut symptoms = Vec::new();
+    for proxy in proxies {
+        if let Some(condition) = proxy.condition(type_) {
+            symptoms.push(Symptom {
+                object: Scope::of_proxy(proxy),
+                condition,
+                key: key_of(proxy, condition),
+            });
+        }
+    }
+    group_by_reason(symptoms)
+}
+
+/// Like [`proxies_with_condition`], for proxies and pools together.
+fn objects_with_condition<'a, K: Ord>(
+    proxies: &'a [Proxy],
+    pools: &'a [ProxyPool],
+    type_: &str,
+    key_of: impl Fn(&Scope, &Condition) -> K,
+) -> Vec<SharedProblem<'a>> {
+    let of_proxies = proxies
+        .iter()
+        .map(|proxy| (Scope::of_proxy(proxy), proxy.condition(type_)));
+    let of_pools = pools
+        .iter()
+        .map(|pool| (Scope::of_pool(pool), pool.condition(type_)));
+    let mut symptoms = Vec::new();
+    for (object, condition) in of_proxies.chain(of_pools) {
+        if let Some(condition) = condition {
+            let key = key_of(&object, condition);
+            symptoms.push(Symptom {
+                object,
+                condition,
+                key,
+            });
+        }
+    }
+    group_by_reason(symptoms)
 }
 
 /// Reasons that concern the account, not a single proxy.
@@ -115,6 +190,25 @@ pub(crate) fn account_failure(proxy: &Proxy) -> Option<&str> {
     (account_level(reason) == Some(Level::Fail)).then_some(reason)
 }
 
+/// Groups the proxies of one provider by the problem that they have with its account.
+fn account_problems<'a>(members: &[&'a Proxy]) -> Vec<SharedProblem<'a>> {
+    let mut symptoms = Vec::new();
+    for &proxy in members {
+        // The status of the condition does not matter: a running instance also gets such a reason
+        // while its provider refuses calls.
+        if let Some(condition) = proxy.condition(c::PROVISIONED)
+            && is_account_reason(&condition.reason)
+        {
+            symptoms.push(Symptom {
+                object: Scope::of_proxy(proxy),
+                condition,
+                key: provisioning_cause(condition),
+            });
+        }
+    }
+    group_by_reason(symptoms)
+}
+
 /// Returns a finding for each problem of a provider's account, or one that says that it has none.
 fn check_providers(proxies: &[Proxy]) -> Vec<Finding> {
     let mut by_provider: BTreeMap<_, Vec<_>> = BTreeMap::new();
@@ -126,17 +220,7 @@ fn check_providers(proxies: &[Proxy]) -> Vec<Finding> {
     let mut findings = Vec::new();
     for (provider, members) in by_provider {
         let subject = format!("provider {provider}");
-        // The status of the condition does not matter: a running instance also gets such a reason
-        // while its provider refuses calls.
-        let problems = group_by_reason(members.iter().filter_map(|proxy| {
-            let provisioned = proxy.condition(c::PROVISIONED)?;
-            account_level(&provisioned.reason)?;
-            Some((
-                provisioning_cause(provisioned),
-                Scope::of_proxy(proxy),
-                provisioned,
-            ))
-        }));
+        let problems = account_problems(&members);
         if problems.is_empty() {
             let message = format!(
                 "{} and no error of the account",
@@ -150,7 +234,7 @@ fn check_providers(proxies: &[Proxy]) -> Vec<Finding> {
                 c::REASON_CREDENTIALS_REJECTED => Topic::RejectedCredentials,
                 _ => Topic::Provider,
             };
-            let mut finding = problem.finding(level, &subject, "", topic);
+            let mut finding = problem.finding(level, &subject, topic);
             // If the cloud is down, all its proxies are affected, even those for which the operator
             // has not noticed that yet.
             if problem.cause == c::REASON_PROVIDER_ERROR {
@@ -204,35 +288,27 @@ fn check_readiness(proxies: &[Proxy]) -> Finding {
 /// [`check_providers`] reports.
 fn check_proxies(proxies: &[Proxy]) -> Vec<Finding> {
     let mut findings = vec![check_readiness(proxies)];
-    // Groups the proxies whose condition is false for a reason that is not a `usual` one.
-    let failing = |type_, usual: &[&str]| {
-        group_by_reason(proxies.iter().filter_map(|proxy| {
-            let condition = proxy.condition(type_)?;
-            let reason = condition.reason.as_str();
-            let needs_finding = account_level(reason).is_none() && !usual.contains(&reason);
-            let key = (&proxy.spec.provider, refuses_proven_login(proxy));
-            (condition.status == "False" && needs_finding)
-                .then(|| (key, Scope::of_proxy(proxy), condition))
-        }))
-    };
     let temporary = [
         c::REASON_PROVISIONING,
         c::REASON_PENDING,
         c::REASON_DELETING,
     ];
-    for problem in failing(c::PROVISIONED, &temporary) {
+    for problem in failing_proxies(proxies, c::PROVISIONED, &temporary) {
         let level = match problem.reason {
             c::REASON_SECRET_FORBIDDEN => Level::Fail,
             _ => Level::Warn,
         };
-        let finding = problem.finding(level, "proxies", "not provisioned, ", Topic::NotProvisioned);
+        let finding = problem.finding_with_prefix(
+            "not provisioned, ",
+            level,
+            "proxies",
+            Topic::NotProvisioned,
+        );
         findings.push(finding.remedy(instance_remedy(problem.cause, &problem.first)));
     }
-    for problem in failing(c::HEALTHY, &[c::REASON_NO_ENDPOINT]) {
-        let first = proxies
-            .iter()
-            .find(|proxy| Scope::of_proxy(proxy) == problem.first);
-        let next = first
+    for problem in failing_proxies(proxies, c::HEALTHY, &[c::REASON_NO_ENDPOINT]) {
+        let next = problem
+            .first_proxy(proxies)
             .map(|proxy| next_proxy_step(proxy).action)
             .unwrap_or_default();
         let remedy = if next.command.is_some() {
@@ -243,45 +319,61 @@ fn check_proxies(proxies: &[Proxy]) -> Vec<Finding> {
                 problem.first.doctor_command(),
             )
         };
-        let finding = problem.finding(Level::Warn, "proxies", "unhealthy, ", Topic::Unhealthy);
+        let finding =
+            problem.finding_with_prefix("unhealthy, ", Level::Warn, "proxies", Topic::Unhealthy);
         findings.push(finding.remedy(remedy));
     }
     findings
 }
 
+/// Groups the proxies whose condition is false, unless the reason is `ignored` or concerns the
+/// account.
+fn failing_proxies<'a>(
+    proxies: &'a [Proxy],
+    type_: &str,
+    ignored: &[&str],
+) -> Vec<SharedProblem<'a>> {
+    let mut symptoms = Vec::new();
+    for proxy in proxies {
+        let Some(condition) = proxy.condition(type_) else {
+            continue;
+        };
+        let reason = condition.reason.as_str();
+        if condition.status != "False" || is_account_reason(reason) || ignored.contains(&reason) {
+            continue;
+        }
+        symptoms.push(Symptom {
+            object: Scope::of_proxy(proxy),
+            condition,
+            // A login that has worked before has another remedy than one that never has.
+            key: (&proxy.spec.provider, refuses_proven_login(proxy)),
+        });
+    }
+    group_by_reason(symptoms)
+}
+
 /// Finds the gateways whose template for sessions has an invalid placeholder.
 fn check_placeholders(proxies: &[Proxy]) -> Vec<Finding> {
-    let invalid = group_by_reason(proxies.iter().filter_map(|proxy| {
-        let condition = proxy.condition(c::PLACEHOLDERS_VALID)?;
-        Some((&condition.message, Scope::of_proxy(proxy), condition))
-    }));
-    let finding = |problem: SharedProblem<'_>| {
-        let finding = problem.finding(Level::Warn, "gateways", "", Topic::Other);
-        finding.remedy("correct exit.session in the Proxy, or in the template of its pool")
-    };
-    invalid.into_iter().map(finding).collect()
+    let by_message = |_: &Proxy, condition: &Condition| condition.message.clone();
+    let mut findings = Vec::new();
+    for problem in proxies_with_condition(proxies, c::PLACEHOLDERS_VALID, by_message) {
+        let finding = problem.finding(Level::Warn, "gateways", Topic::Other);
+        let remedy = "correct exit.session in the Proxy, or in the template of its pool";
+        findings.push(finding.remedy(remedy));
+    }
+    findings
 }
 
 /// Finds the proxies that let in clients without a lease.
 pub(super) fn check_access(proxies: &[Proxy]) -> Vec<Finding> {
-    let open = group_by_reason(proxies.iter().filter_map(|proxy| {
-        let condition = proxy.condition(c::OPEN)?;
-        Some((open_remedy(proxy), Scope::of_proxy(proxy), condition))
-    }));
-    let finding = |problem: SharedProblem<'_>| {
-        let finding = problem.finding(Level::Warn, "proxies", "open, ", Topic::Open);
-        let first = proxies
-            .iter()
-            .find(|proxy| Scope::of_proxy(proxy) == problem.first);
-        finding.remedy(first.map(open_remedy).unwrap_or_default())
-    };
-    let mut findings: Vec<_> = open.into_iter().map(finding).collect();
-    let outdated = group_by_reason(proxies.iter().filter_map(|proxy| {
-        let condition = proxy.condition(c::LOGINS_OUTDATED)?;
-        Some(((), Scope::of_proxy(proxy), condition))
-    }));
-    for problem in outdated {
-        let finding = problem.finding(Level::Warn, "logins", "", Topic::OutdatedLogins);
+    let mut findings = Vec::new();
+    for problem in proxies_with_condition(proxies, c::OPEN, |proxy, _| open_remedy(proxy)) {
+        let finding = problem.finding_with_prefix("open, ", Level::Warn, "proxies", Topic::Open);
+        let remedy = problem.first_proxy(proxies).map(open_remedy);
+        findings.push(finding.remedy(remedy.unwrap_or_default()));
+    }
+    for problem in proxies_with_condition(proxies, c::LOGINS_OUTDATED, |_, _| ()) {
+        let finding = problem.finding(Level::Warn, "logins", Topic::OutdatedLogins);
         findings.push(finding.remedy(logins_remedy(problem.reason)));
     }
     findings.extend(check_machines_of_two_proxies(proxies));
@@ -338,67 +430,73 @@ pub(super) fn check_fallback_budgets(
     findings.collect()
 }
 
-/// Turns the false conditions of pools into findings. Each pool has findings of its own, so that
-/// their commands can name it.
+/// Returns a problem for each pool whose condition is false. No two pools share one, so that its
+/// commands can name the pool.
+fn failing_pools<'a>(pools: &'a [ProxyPool], type_: &str) -> Vec<SharedProblem<'a>> {
+    // The other conditions do not matter while a pool is scaled to zero.
+    let matters_at_any_size = matches!(
+        type_,
+        c::FALLBACK_POOLS_FOUND | c::PAID_TIME_USED | c::PLACEMENTS_MET
+    );
+    let mut symptoms = Vec::new();
+    for pool in pools {
+        if (matters_at_any_size || pool.spec.replicas > 0)
+            && let Some(condition) = pool.condition(type_)
+            && condition.status == "False"
+        {
+            symptoms.push(Symptom {
+                object: Scope::of_pool(pool),
+                condition,
+                key: Scope::of_pool(pool),
+            });
+        }
+    }
+    group_by_reason(symptoms)
+}
+
+/// Turns the conditions of pools into findings.
 fn check_pools(pools: &[ProxyPool]) -> Vec<Finding> {
-    let failing = |type_: &str| {
-        // The other conditions do not matter while a pool is scaled to zero.
-        let at_any_size = matches!(
-            type_,
-            c::FALLBACK_POOLS_FOUND | c::PAID_TIME_USED | c::PLACEMENTS_MET
-        );
-        let scaled_up = pools
-            .iter()
-            .filter(|pool| at_any_size || pool.spec.replicas > 0);
-        group_by_reason(scaled_up.filter_map(|pool| {
-            let scope = Scope::of_pool(pool);
-            let condition = pool.condition(type_)?;
-            (condition.status == "False").then(|| (scope.clone(), scope, condition))
-        }))
-    };
     let mut findings = Vec::new();
     let mut short_pools = Vec::new();
-    for problem in failing(c::READY) {
+    for problem in failing_pools(pools, c::READY) {
         short_pools.push(problem.first.clone());
-        let finding = problem.finding(Level::Warn, "pools", "", Topic::MissingMembers);
+        let finding = problem.finding(Level::Warn, "pools", Topic::MissingMembers);
         let doctor = problem.first.doctor_command();
-        findings.push(finding.remedy(Remedy::run(
-            "see which members are not ready, and why",
-            doctor,
-        )));
+        let remedy = Remedy::run("see which members are not ready, and why", doctor);
+        findings.push(finding.remedy(remedy));
     }
-    for problem in failing(c::PROGRESSING) {
+    for problem in failing_pools(pools, c::PROGRESSING) {
         // While its update is halted, a pool cannot make up for the members that it has lost.
         let level = if short_pools.contains(&problem.first) {
             Level::Fail
         } else {
             Level::Warn
         };
-        let finding = problem.finding(level, "pools", "", Topic::Rollout);
+        let finding = problem.finding(level, "pools", Topic::Rollout);
         findings.push(finding.remedy(ROLLOUT_REMEDY));
     }
-    for problem in failing(c::BAN_REPLACEMENT) {
-        let finding = problem.finding(Level::Warn, "pools", "", Topic::BanReplacement);
+    for problem in failing_pools(pools, c::BAN_REPLACEMENT) {
+        let finding = problem.finding(Level::Warn, "pools", Topic::BanReplacement);
         findings.push(finding.remedy(ban_remedy(problem.reason, &problem.first)));
     }
-    for problem in failing(c::PLACEMENTS_MET) {
+    for problem in failing_pools(pools, c::PLACEMENTS_MET) {
         let level = match problem.reason {
             c::REASON_LATER_PLACEMENT => Level::Note,
             _ => Level::Warn,
         };
-        let finding = problem.finding(level, "pools", "", Topic::Other);
+        let finding = problem.finding(level, "pools", Topic::Other);
         findings.push(finding.remedy(placements_remedy(&problem.first)));
     }
-    for problem in failing(c::PAID_TIME_USED) {
-        let finding = problem.finding(Level::Warn, "pools", "", Topic::Other);
+    for problem in failing_pools(pools, c::PAID_TIME_USED) {
+        let finding = problem.finding(Level::Warn, "pools", Topic::Other);
         findings.push(finding.remedy(paid_time_remedy(&problem.first)));
     }
-    for problem in failing(c::REQUESTS_VALID) {
-        let finding = problem.finding(Level::Warn, "pools", "", Topic::Other);
+    for problem in failing_pools(pools, c::REQUESTS_VALID) {
+        let finding = problem.finding(Level::Warn, "pools", Topic::Other);
         findings.push(finding.remedy(requests_remedy(&problem.first)));
     }
-    for problem in failing(c::PASSWORDS_ROTATED) {
-        let finding = problem.finding(Level::Warn, "pools", "", Topic::Other);
+    for problem in failing_pools(pools, c::PASSWORDS_ROTATED) {
+        let finding = problem.finding(Level::Warn, "pools", Topic::Other);
         findings.push(finding.remedy(ROTATION_REMEDY));
     }
     for pool in pools {
@@ -411,22 +509,22 @@ fn check_pools(pools: &[ProxyPool]) -> Vec<Finding> {
             findings.push(Finding::new(Level::Note, "pools", message));
         }
     }
-    for problem in failing(c::ALLOWED_NAMESPACES_VALID) {
-        let finding = problem.finding(Level::Warn, "pools", "", Topic::AllowedNamespaces);
+    for problem in failing_pools(pools, c::ALLOWED_NAMESPACES_VALID) {
+        let finding = problem.finding(Level::Warn, "pools", Topic::AllowedNamespaces);
         findings.push(finding.remedy("correct spec.allowedNamespaces of the pool"));
     }
-    for problem in failing(c::FALLBACK_POOLS_FOUND) {
-        let finding = problem.finding(Level::Warn, "pools", "", Topic::MissingFallback);
+    for problem in failing_pools(pools, c::FALLBACK_POOLS_FOUND) {
+        let finding = problem.finding(Level::Warn, "pools", Topic::MissingFallback);
         findings.push(finding.remedy(FALLBACK_REMEDY));
     }
-    for problem in failing(c::SIZE_SUPPORTED) {
-        let finding = problem.finding(Level::Warn, "pools", "", Topic::Other);
+    for problem in failing_pools(pools, c::SIZE_SUPPORTED) {
+        let finding = problem.finding(Level::Warn, "pools", Topic::Other);
         findings.push(finding.remedy(
             "split the pool, and raise operator.resources and leaseApiserver.resources in the chart",
         ));
     }
-    for problem in failing(c::LIST_VALID) {
-        let finding = problem.finding(Level::Warn, "lists", "", Topic::List);
+    for problem in failing_pools(pools, c::LIST_VALID) {
+        let finding = problem.finding(Level::Warn, "lists", Topic::List);
         findings.push(finding.remedy(list_remedy(problem.reason)));
     }
     findings
@@ -436,40 +534,12 @@ fn check_pools(pools: &[ProxyPool]) -> Vec<Finding> {
 /// that somebody has set. It also reports the condition Correlated, which says that many proxies
 /// fail for the same reason.
 fn check_withheld(proxies: &[Proxy], pools: &[ProxyPool]) -> Vec<Finding> {
-    let with_condition = |type_| {
-        let of_proxies = proxies
-            .iter()
-            .filter_map(move |proxy| Some((Scope::of_proxy(proxy), proxy.condition(type_)?)));
-        let of_pools = pools
-            .iter()
-            .filter_map(move |pool| Some((Scope::of_pool(pool), pool.condition(type_)?)));
-        of_proxies.chain(of_pools)
-    };
     let mut findings = Vec::new();
-    // Objects share a finding if they share its remedy, which may name their pool. Paused proxies always share one.
-    let withheld = with_condition(c::WITHHELD).map(|(scope, condition)| {
-        let is_paused = condition.reason == c::REASON_PAUSED;
-        let key = (!is_paused).then(|| withheld_remedy(&condition.reason, &scope));
-        (key, scope, condition)
-    });
-    for problem in group_by_reason(withheld) {
-        let topic = match problem.reason {
-            c::REASON_DISRUPTION_BUDGET
-            | c::REASON_REMEDIATION_PAUSED
-            | c::REASON_REMEDIATION_BACKOFF
-            | c::REASON_CREATES_FAILING => Topic::Postponed,
-            _ => Topic::Withheld,
-        };
-        let finding = problem.finding(Level::Warn, "withheld", "", topic);
-        let paused = awaited_member(&problem.first, problem.message, proxies)
-            .filter(|_| problem.reason == c::REASON_MEMBERS_PAUSED);
-        let scope = paused.as_ref().unwrap_or(&problem.first);
-        findings.push(finding.remedy(withheld_remedy(problem.reason, scope)));
+    for problem in objects_with_condition(proxies, pools, c::WITHHELD, withheld_key) {
+        findings.push(withheld_finding(&problem, proxies));
     }
-    for problem in group_by_reason(
-        with_condition(c::CORRELATED).map(|(scope, condition)| ((), scope, condition)),
-    ) {
-        let finding = problem.finding(Level::Warn, "correlated", "", Topic::Correlated);
+    for problem in objects_with_condition(proxies, pools, c::CORRELATED, |_, _| ()) {
+        let finding = problem.finding(Level::Warn, "correlated", Topic::Correlated);
         findings.push(finding.remedy(
             "check the vendor or the network that the message names. These proxies are not replaced until this ends",
         ));
@@ -493,6 +563,35 @@ fn check_withheld(proxies: &[Proxy], pools: &[ProxyPool]) -> Vec<Finding> {
     findings
 }
 
+/// Objects with the condition Withheld share a finding if they share its remedy, which may name
+/// their pool. Paused proxies always share one.
+fn withheld_key(object: &Scope, withheld: &Condition) -> Option<Remedy> {
+    if withheld.reason == c::REASON_PAUSED {
+        return None;
+    }
+    Some(withheld_remedy(&withheld.reason, object))
+}
+
+/// The finding for objects with the condition Withheld. If a pool waits for a paused member, the
+/// remedy names that member.
+fn withheld_finding(problem: &SharedProblem<'_>, proxies: &[Proxy]) -> Finding {
+    let topic = match problem.reason {
+        c::REASON_DISRUPTION_BUDGET
+        | c::REASON_REMEDIATION_PAUSED
+        | c::REASON_REMEDIATION_BACKOFF
+        | c::REASON_CREATES_FAILING => Topic::Postponed,
+        _ => Topic::Withheld,
+    };
+    let paused_member = match problem.reason {
+        c::REASON_MEMBERS_PAUSED => awaited_member(&problem.first, problem.message, proxies),
+        _ => None,
+    };
+    let scope = paused_member.as_ref().unwrap_or(&problem.first);
+    problem
+        .finding(Level::Warn, "withheld", topic)
+        .remedy(withheld_remedy(problem.reason, scope))
+}
+
 /// Returns the paused member that a pool waits for. `message` is that of the pool's condition
 /// Withheld, which names such members.
 pub(super) fn awaited_member(pool: &Scope, message: &str, proxies: &[Proxy]) -> Option<Scope> {
@@ -510,40 +609,40 @@ pub(super) fn awaited_member(pool: &Scope, message: &str, proxies: &[Proxy]) -> 
 }
 
 /// Notes the proxies that somebody has paused, cordoned or drained.
-fn check_manual_stops(proxies: &[Proxy]) -> impl Iterator<Item = Finding> {
-    let note = |is_set: fn(&Proxy) -> bool, subject, field, remedy: fn(&Scope) -> Remedy| {
-        let all: Vec<_> = proxies
-            .iter()
-            .filter(|proxy| is_set(proxy))
-            .map(Scope::of_proxy)
-            .collect();
-        let problem = SharedProblem {
-            first: all.first()?.clone(),
-            reason: "",
-            cause: "",
-            message: field,
-            all,
-        };
-        Some(Finding::new(Level::Note, subject, problem.summary()).remedy(remedy(&problem.first)))
-    };
-    let resume = |proxy: &Scope| unpause_remedy(UNPAUSE, proxy);
-    let uncordon = |proxy: &Scope| {
-        let command = proxy.command("uncordon").unwrap_or_default();
-        Remedy::run("to lease it again", command)
-    };
-    let is_drained =
-        |proxy: &Proxy| proxy.spec.drain && !proxy.is_unlisted() && !is_deleting(proxy);
-    let notes = [
-        note(|proxy| proxy.spec.paused, "paused", "spec.paused", resume),
-        note(
-            |proxy| proxy.spec.cordoned && !is_deleting(proxy),
-            "cordoned",
-            "spec.cordoned",
-            uncordon,
-        ),
-        note(is_drained, "drained", "spec.drain", uncordon),
-    ];
-    notes.into_iter().flatten()
+fn check_manual_stops(proxies: &[Proxy]) -> Vec<Finding> {
+    let mut paused = Vec::new();
+    let mut cordoned = Vec::new();
+    let mut drained = Vec::new();
+    for proxy in proxies {
+        if proxy.spec.paused {
+            paused.push(Scope::of_proxy(proxy));
+        }
+        if proxy.spec.cordoned && !is_deleting(proxy) {
+            cordoned.push(Scope::of_proxy(proxy));
+        }
+        if proxy.spec.drain && !proxy.is_unlisted() && !is_deleting(proxy) {
+            drained.push(Scope::of_proxy(proxy));
+        }
+    }
+
+    let mut findings = Vec::new();
+    if let Some(first) = paused.first() {
+        let message = format!("{}: spec.paused", name_objects(first, paused.len()));
+        let remedy = unpause_remedy(UNPAUSE, first);
+        findings.push(Finding::new(Level::Note, "paused", message).remedy(remedy));
+    }
+    for (subject, field, stopped) in [
+        ("cordoned", "spec.cordoned", cordoned),
+        ("drained", "spec.drain", drained),
+    ] {
+        if let Some(first) = stopped.first() {
+            let message = format!("{}: {field}", name_objects(first, stopped.len()));
+            let uncordon = first.command("uncordon").unwrap_or_default();
+            let remedy = Remedy::run("to lease it again", uncordon);
+            findings.push(Finding::new(Level::Note, subject, message).remedy(remedy));
+        }
+    }
+    findings
 }
 
 #[cfg(test)]

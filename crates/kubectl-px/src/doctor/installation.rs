@@ -41,13 +41,13 @@ pub(crate) async fn check(
     let can_lease = worst_level(&findings).max(worst_level(&admission)) < Level::Fail;
     findings.push(read_leader(session, operator_namespace).await);
     findings.extend(admission);
-    findings.extend(Box::pin(read_fleet(session, all_namespaces, can_lease)).await?);
+    findings.extend(Box::pin(examine_fleet(session, all_namespaces, can_lease)).await?);
     findings.extend(check_operator(session, operator_namespace, operator_url).await);
     Ok(findings)
 }
 
 /// Checks all proxies and pools. `can_lease` is false if another finding already says why no pool grants a lease.
-async fn read_fleet(
+async fn examine_fleet(
     session: &Session,
     all_namespaces: bool,
     can_lease: bool,
@@ -58,8 +58,8 @@ async fn read_fleet(
         is_narrowed: false,
         findings: Vec::new(),
     };
-    let proxies = lister.list::<Proxy>().await;
-    let pools = lister.list::<ProxyPool>().await;
+    let listed_proxies = lister.list::<Proxy>().await;
+    let listed_pools = lister.list::<ProxyPool>().await;
     // Errors of these two lists are ignored. An older server has no ProxySites, and the finding
     // "store" already reports a server that fails.
     let endpoints = lister.list::<ProxyEndpoint>().await.ok();
@@ -69,40 +69,50 @@ async fn read_fleet(
         let message = format!("you may read namespace {} only", session.namespace);
         findings.insert(0, Finding::new(Level::Note, "scope", message));
     }
+
     // A crawler may read only ProxyEndpoints, which is enough to check whether it gets leases.
-    let (proxies, pools) = match (proxies, pools) {
+    let may_list_proxies = listed_proxies.is_ok();
+    let may_list_pools = listed_pools.is_ok();
+    let (proxies, pools) = match (listed_proxies, listed_pools) {
         (Err(error), _) | (_, Err(error)) if !error.is_forbidden() => return Err(error),
         // The user may read nothing at all.
         (Err(error), Err(_)) if endpoints.is_none() && can_lease => return Err(error),
-        (proxies, pools) => (proxies.ok(), pools.ok()),
+        (proxies, pools) => (proxies.unwrap_or_default(), pools.unwrap_or_default()),
     };
-    if let Some(proxies) = &proxies {
-        findings.extend(check_fleet(proxies, pools.as_deref().unwrap_or_default()));
-        findings.extend(check_probe_costs(
-            pools.as_deref().unwrap_or_default(),
-            proxies,
-        ));
+    if may_list_proxies {
+        findings.extend(check_fleet(&proxies, &pools));
+        findings.extend(check_probe_costs(&pools, &proxies));
+    } else {
+        findings.push(not_allowed("proxies", "list them"));
     }
-    for (subject, is_read) in [("proxies", proxies.is_some()), ("pools", pools.is_some())] {
-        if !is_read {
-            findings.push(not_allowed(subject, "list them"));
-        }
+    if !may_list_pools {
+        findings.push(not_allowed("pools", "list them"));
     }
-    let endpoints = endpoints.unwrap_or_default();
-    let proxies = proxies.unwrap_or_default();
-    let pools = pools.unwrap_or_default();
-    let groups = leasing::groups(&pools, &proxies, &endpoints);
-    if !can_lease {
+
+    if can_lease {
+        let endpoints = endpoints.unwrap_or_default();
+        findings.extend(Box::pin(try_leases(session, &pools, &proxies, &endpoints)).await);
+    } else {
         let message = "not checked, because of the failure above";
         findings.push(Finding::new(Level::Note, leasing::SUBJECT, message));
-    } else if groups.is_empty() {
-        findings.push(leasing::nothing_to_lease());
-    } else {
-        let outcomes = dry_run::try_all(session, groups).await;
-        findings.extend(leasing::check(&outcomes, &endpoints));
     }
     findings.extend(sites.iter().filter_map(escaped_ceiling));
     Ok(findings)
+}
+
+/// Checks with dry runs whether each pool, and the proxies outside pools, grant leases.
+async fn try_leases(
+    session: &Session,
+    pools: &[ProxyPool],
+    proxies: &[Proxy],
+    endpoints: &[ProxyEndpoint],
+) -> Vec<Finding> {
+    let groups = leasing::groups(pools, proxies, endpoints);
+    if groups.is_empty() {
+        return vec![leasing::nothing_to_lease()];
+    }
+    let outcomes = dry_run::try_all(session, groups).await;
+    leasing::check(&outcomes, endpoints)
 }
 
 /// Lists objects in all namespaces, or in that of the session if the user may read no others.
@@ -116,6 +126,7 @@ struct Lister<'a> {
 }
 
 impl Lister<'_> {
+    /// Returns the readable objects of a kind, and records a finding for each other one.
     async fn list<K: NamespacedKind>(&mut self) -> Result<Vec<K>, Error> {
         let listing = Box::pin(self.read::<K>()).await?;
         let unreadable = listing.unreadable.iter().map(ToString::to_string);
@@ -135,7 +146,9 @@ impl Lister<'_> {
             }
         }
         let listing = session.list(&params).await?;
-        self.is_narrowed |= self.all_namespaces;
+        if self.all_namespaces {
+            self.is_narrowed = true;
+        }
         Ok(listing)
     }
 }

@@ -85,15 +85,18 @@ pub(crate) fn check(
     outcomes: &[(Scope, DryRunOutcome)],
     endpoints: &[ProxyEndpoint],
 ) -> Vec<Finding> {
-    let mut refused: BTreeMap<Scope, Vec<RefusedProxy>> = BTreeMap::new();
+    let mut refused_by_group: BTreeMap<Scope, Vec<RefusedProxy>> = BTreeMap::new();
     for proxy in endpoints.iter().filter_map(RefusedProxy::of) {
-        refused.entry(proxy.scope.group()).or_default().push(proxy);
+        refused_by_group
+            .entry(proxy.scope.group())
+            .or_default()
+            .push(proxy);
     }
     let mut findings = Vec::new();
     let mut forbidden = BTreeSet::new();
     for (group, outcome) in outcomes {
         let scope_name = group.describe();
-        findings.push(match outcome {
+        let finding = match outcome {
             DryRunOutcome::Granted => {
                 Finding::new(Level::Ok, SUBJECT, format!("{scope_name} grants leases"))
             },
@@ -102,7 +105,7 @@ pub(crate) fn check(
                 message,
                 bind_command,
             } => {
-                let refused = refused.get(group).map_or(&[][..], Vec::as_slice);
+                let refused = refused_by_group.get(group).map_or(&[][..], Vec::as_slice);
                 let finding = check_denial(group, denial, message, refused);
                 match bind_command {
                     Some(command) if finding.topic == Topic::Unleasable => {
@@ -125,19 +128,18 @@ pub(crate) fn check(
                     .remedy("if the message names no remedy, look at the log of lease-apiserver")
                     .about(Topic::Unleasable, [group.clone()])
             },
-        });
+        };
+        findings.push(finding);
     }
     // A group that already has a finding about broken proxies needs no second one.
     for finding in &findings {
         if finding.topic == Topic::Unleasable {
-            refused.retain(|group, _| !finding.affected.contains(group));
+            refused_by_group.retain(|group, _| !finding.affected.contains(group));
         }
     }
-    findings.extend(
-        refused
-            .values()
-            .filter_map(|proxies| check_repairs(proxies)),
-    );
+    for refused in refused_by_group.values() {
+        findings.extend(check_repairs(refused));
+    }
     if !forbidden.is_empty() {
         let namespaces = enumerate(&Vec::from_iter(forbidden));
         let message = format!("not checked, because you may not create leases in {namespaces}");
@@ -182,12 +184,11 @@ fn needs_repair(reason: Reason) -> bool {
 }
 
 /// Judges a dry run that was denied. A full pool is fine, whereas one with only broken proxies is a
-/// failure. `message` is that of the server, and `refused` are the proxies of the group that accept
-/// no leases.
+/// failure. `refused` are the proxies of the group that accept no leases.
 fn check_denial(
     group: &Scope,
     denial: &LeaseDenial,
-    message: &str,
+    server_message: &str,
     refused: &[RefusedProxy],
 ) -> Finding {
     let scope_name = group.describe();
@@ -216,11 +217,27 @@ fn check_denial(
         return Finding::new(Level::Ok, SUBJECT, message);
     }
     // The remedy is for one reason, and one that needs a repair comes first.
-    let Some(reason) = reasons().max_by_key(|reason| (needs_repair(*reason), *reason)) else {
-        let message = format!("{scope_name} grants no lease now: {message}");
+    let Some(main_reason) = reasons().max_by_key(|reason| (needs_repair(*reason), *reason)) else {
+        let message = format!("{scope_name} grants no lease now: {server_message}");
         return Finding::new(Level::Note, SUBJECT, message).about(Topic::NoLease, [group.clone()]);
     };
-    let (level, topic) = if needs_repair(reason) {
+    let mut message = format!(
+        "{scope_name} grants no lease: {}",
+        explain_all(denial, refused)
+    );
+    // Only the server knows what is wrong with the Secret.
+    if denial.has(Reason::CredentialsUnavailable) {
+        message.extend([". The server says: ", server_message]);
+    }
+    let (level, topic) = classify(main_reason);
+    Finding::new(level, SUBJECT, message)
+        .remedy(group_remedy(main_reason, group, refused))
+        .about(topic, [group.clone()])
+}
+
+/// The level and the topic of the finding that a group grants no lease for this reason.
+fn classify(reason: Reason) -> (Level, Topic) {
+    if needs_repair(reason) {
         (Level::Fail, Topic::Unleasable)
     } else if reason == Reason::Unhealthy {
         (Level::Fail, Topic::NoLease)
@@ -232,36 +249,34 @@ fn check_denial(
     } else {
         // Somebody has cordoned or drained the proxies.
         (Level::Warn, Topic::NoLease)
-    };
-    let lacks_addresses = unhealthy_only_lack_addresses(refused);
-    // The remedy names one proxy as an example if there is no pool to name, or if that proxy is
-    // unhealthy.
-    let example = refused
-        .iter()
-        .find(|proxy| proxy.reason == reason)
-        .filter(|_| group.pool.is_none() || reason == Reason::Unhealthy);
-    let scope = example.map_or(group, |proxy| &proxy.scope);
-    let remedy = if reason == Reason::Unhealthy && lacks_addresses {
-        address_remedy(scope)
-    } else {
-        denial_remedy(reason, scope, None)
-    };
-    let explained: Vec<_> = reasons()
-        .map(|reason| {
-            if reason == Reason::Unhealthy && lacks_addresses {
-                NO_ADDRESS.to_owned()
-            } else {
-                explain(reason)
-            }
-        })
-        .collect();
-    let mut text = format!("{scope_name} grants no lease: {}", explained.join(", "));
-    // Only the server knows what is wrong with the Secret.
-    if denial.has(Reason::CredentialsUnavailable) {
-        text.extend([". The server says: ", message]);
     }
-    let finding = Finding::new(level, SUBJECT, text);
-    finding.remedy(remedy).about(topic, [group.clone()])
+}
+
+/// Lists all reasons of a denial, each with its meaning.
+fn explain_all(denial: &LeaseDenial, refused: &[RefusedProxy]) -> String {
+    let mut explanations = Vec::new();
+    for &reason in &denial.reasons {
+        if reason == Reason::Unhealthy && unhealthy_only_lack_addresses(refused) {
+            explanations.push(NO_ADDRESS.to_owned());
+        } else {
+            explanations.push(explain(reason));
+        }
+    }
+    explanations.join(", ")
+}
+
+/// The remedy for a group that grants no lease for this reason. It names one proxy as an example if
+/// there is no pool to name, or if that proxy is unhealthy.
+fn group_remedy(reason: Reason, group: &Scope, refused: &[RefusedProxy]) -> Remedy {
+    let needs_example = group.pool.is_none() || reason == Reason::Unhealthy;
+    let scope = match refused.iter().find(|proxy| proxy.reason == reason) {
+        Some(example) if needs_example => &example.scope,
+        Some(_) | None => group,
+    };
+    if reason == Reason::Unhealthy && unhealthy_only_lack_addresses(refused) {
+        return address_remedy(scope);
+    }
+    denial_remedy(reason, scope, None)
 }
 
 /// Whether some proxies count as unhealthy, and all of those are only waiting for an address.

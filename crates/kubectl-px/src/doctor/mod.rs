@@ -85,11 +85,11 @@ impl Doctor {
     }
 
     async fn examine(&self) -> Result<Level, Error> {
-        // An argument without a slash may also be a proxy.
         let name = self.name.as_deref();
         // An argument with a slash is a pool. Without one, it may be a proxy or a pool.
         let is_pool = self.pool.text().is_some() || name.is_some_and(|name| name.contains('/'));
-        let pool = self.pool.resolve_with(name.filter(|_| is_pool))?;
+        let pool_argument = if is_pool { name } else { None };
+        let pool = self.pool.resolve_with(pool_argument)?;
         let session = self.kube.session().await?;
         let report = match (pool, name) {
             (Some(pool), _) => Box::pin(self.examine_pool(&session, &pool)).await?,
@@ -180,20 +180,25 @@ impl Doctor {
         };
         match Box::pin(self.examine_pool(session, &pool)).await {
             Err(error) if error.is_object_missing() => {
-                let pools = session.pool_names().await.unwrap_or_default();
-                let hint = match Box::pin(address_hint(session, name)).await {
-                    Some(hint) => format!(". {hint}"),
-                    None if pools.is_empty() => String::new(),
-                    None => format!(", which has these pools: {}", enumerate(&pools)),
-                };
-                Err(Error::Usage(format!(
-                    "no proxy and no pool is named {name:?} in namespace {}{hint}",
-                    session.namespace
-                )))
+                Err(Box::pin(unknown_name(session, name)).await)
             },
             report => report,
         }
     }
+}
+
+/// The error for a name that no proxy and no pool has, with a hint at what the user may have meant.
+async fn unknown_name(session: &Session, name: &str) -> Error {
+    let pools = session.pool_names().await.unwrap_or_default();
+    let hint = match Box::pin(address_hint(session, name)).await {
+        Some(hint) => format!(". {hint}"),
+        None if pools.is_empty() => String::new(),
+        None => format!(", which has these pools: {}", enumerate(&pools)),
+    };
+    Error::Usage(format!(
+        "no proxy and no pool is named {name:?} in namespace {}{hint}",
+        session.namespace
+    ))
 }
 
 /// What doctor prints in each format, and its worst finding.

@@ -56,22 +56,26 @@ pub(crate) async fn read(
     let mut leases = Vec::new();
     if !is_deleting(&pool) {
         leases = Box::pin(check_leases(session, name, lease_namespaces)).await;
-        match session.list::<ProxyPool>(&ListParams::default()).await {
-            Ok(pools) => leases.extend(check_fallback_budgets(&pools.readable, |other| {
-                other == name
-                    || pool
-                        .spec
-                        .fallback_pools
-                        .iter()
-                        .any(|fallback| fallback == other)
-            })),
-            Err(error) if error.is_forbidden() => {},
-            Err(error) => return Err(error),
-        }
+        leases.extend(Box::pin(check_budgets(session, &pool)).await?);
         leases.extend(check_probe_costs(std::slice::from_ref(&pool), &members));
     }
     let events = read_events(session, &pool).await;
     Ok(PoolState::new(pool, members, leases, events))
+}
+
+/// Warns of each fallback pool without a budget, among this pool and its own fallbacks. There is no
+/// warning if the user may not list pools.
+async fn check_budgets(session: &Session, pool: &ProxyPool) -> Result<Vec<Finding>, Error> {
+    let all_pools = match session.list::<ProxyPool>(&ListParams::default()).await {
+        Ok(listing) => listing.readable,
+        Err(error) if error.is_forbidden() => return Ok(Vec::new()),
+        Err(error) => return Err(error),
+    };
+    let own_name = pool.name_any();
+    let fallbacks = &pool.spec.fallback_pools;
+    let is_related =
+        |name: &str| name == own_name || fallbacks.iter().any(|fallback| fallback == name);
+    Ok(check_fallback_budgets(&all_pools, is_related))
 }
 
 /// Checks whether the pool grants leases, with a dry run from the first of the `lease_namespaces`
@@ -135,12 +139,12 @@ impl PoolState {
             (Some(_), Some(status)) => status.desired_replicas,
             _ => pool.spec.replicas,
         };
-        let members = if desired == 1 {
+        let members_are = if desired == 1 {
             "member is"
         } else {
             "members are"
         };
-        format!("{} of {desired} {members} ready", ready.count())
+        format!("{} of {desired} {members_are} ready", ready.count())
     }
 
     pub(crate) fn render(&self) -> String {
@@ -158,29 +162,17 @@ impl PoolState {
             pool.name_any(),
             self.headline()
         );
-        let mut phases: BTreeMap<_, usize> = BTreeMap::new();
-        for member in members {
-            *phases.entry(present_phase(member)).or_default() += 1;
-        }
-        let phases: Vec<_> = phases
-            .iter()
-            .map(|(phase, count)| format!("{count} {}", phase.as_str()))
-            .collect();
-        text.extend([format!("{}\n", phases.join(", "))]);
-        let mut problem_lines = members.iter().filter_map(describe_problem);
-        text.extend(problem_lines.by_ref().take(MAX_MEMBERS));
-        let more = problem_lines.count();
-        if more > 0 {
-            text.extend([format!("and {more} more\n")]);
-        }
+        text.push_str(&render_members(members));
         for (title, findings) in [("FINDINGS", problems), ("LEASES", leases)] {
             if !findings.is_empty() {
                 text.extend([format!("\n{title}\n"), finding::render(findings)]);
             }
         }
         // The conditions of a pool are no longer updated once it is being deleted.
-        let status = pool.status.as_ref().filter(|_| !is_deleting(pool));
-        let conditions = status.map_or(&[][..], |status| &status.conditions);
+        let conditions: &[_] = match &pool.status {
+            Some(status) if !is_deleting(pool) => status.conditions.as_slice(),
+            Some(_) | None => &[],
+        };
         text.push_str(&render_history(conditions, events, next));
         text
     }
@@ -194,6 +186,27 @@ impl PoolState {
             "next": {"action": self.next.action.to_string(), "at": self.next.at},
         })
     }
+}
+
+/// Writes how many members are in each phase, and then why the first few cannot be leased.
+fn render_members(members: &[Proxy]) -> String {
+    let mut members_by_phase: BTreeMap<_, usize> = BTreeMap::new();
+    for member in members {
+        *members_by_phase.entry(present_phase(member)).or_default() += 1;
+    }
+    let phases: Vec<_> = members_by_phase
+        .iter()
+        .map(|(phase, number)| format!("{number} {}", phase.as_str()))
+        .collect();
+    let mut lines = vec![format!("{}\n", phases.join(", "))];
+
+    let problems: Vec<_> = members.iter().filter_map(describe_problem).collect();
+    let more = problems.len().saturating_sub(MAX_MEMBERS);
+    lines.extend(problems.into_iter().take(MAX_MEMBERS));
+    if more > 0 {
+        lines.push(format!("and {more} more\n"));
+    }
+    lines.concat()
 }
 
 fn is_ready(member: &Proxy) -> bool {
@@ -217,8 +230,11 @@ fn describe_problem(member: &Proxy) -> Option<String> {
     let is_pending = member
         .condition(c::PROVISIONED)
         .is_none_or(|provisioned| provisioned.reason == c::REASON_PENDING);
-    let withheld = member.condition(c::WITHHELD).filter(|_| is_pending);
-    Some(match withheld.or_else(|| member.condition(c::READY)) {
+    let cause = match member.condition(c::WITHHELD) {
+        Some(withheld) if is_pending => Some(withheld),
+        Some(_) | None => member.condition(c::READY),
+    };
+    Some(match cause {
         Some(cause) => single_line(&format!("{name} {}: {}", cause.reason, cause.message)) + "\n",
         None => format!("{name} has no condition Ready yet\n"),
     })

@@ -20,8 +20,11 @@ pub(super) fn check_surges(pools: &[ProxyPool]) -> impl Iterator<Item = Finding>
 /// Returns the warning if the pool allows no member to be unavailable during an update, but a limit
 /// leaves no room for the surge that this needs.
 pub(crate) fn surge_warning(pool: &ProxyPool) -> Option<String> {
-    let limit =
-        limit_without_room(pool).filter(|_| pool.spec.replicas > 0 && !allows_unavailable(pool))?;
+    let needs_surge = pool.spec.replicas > 0 && !allows_unavailable(pool);
+    if !needs_surge {
+        return None;
+    }
+    let limit = limit_without_room(pool)?;
     Some(format!(
         "{limit} of pool {} leaves no room for one more machine, so a rolling update may delete a machine before its \
          successor works, although maxUnavailable is 0",
@@ -57,26 +60,31 @@ fn limit_without_room(pool: &ProxyPool) -> Option<&'static str> {
     }) {
         return None;
     }
-    let money = |text: &Option<String>| text.as_ref()?.parse::<Money>().ok();
-    let usable_placements = pool
+    let price_limit = parse_price(limits.price_per_hour.as_deref())?;
+    let present_price = parse_price(pool.status.as_ref()?.price_per_hour.as_deref())?;
+    let price_with_surge = present_price.saturating_add(price_of_surge(pool)?);
+    (price_with_surge > price_limit).then_some("limits.pricePerHour")
+}
+
+/// The hourly price of one more machine, or `None` if the pool has no placement to start it in.
+fn price_of_surge(pool: &ProxyPool) -> Option<Money> {
+    let prices = pool
         .spec
         .placements
         .iter()
-        .filter(|placement| !placement.paused);
-    let prices =
-        usable_placements.map(|placement| money(&placement.price_per_hour).unwrap_or_default());
+        .filter(|placement| !placement.paused)
+        .map(|placement| parse_price(placement.price_per_hour.as_deref()).unwrap_or_default());
     // A pool with the policy Spread needs a new machine in each of its placements, even the dearest.
     // Any other pool may use its cheapest.
-    let is_spread = pool.spec.placement_policy == Some(PlacementPolicy::Spread);
-    let price_of_successor = if is_spread {
+    if pool.spec.placement_policy == Some(PlacementPolicy::Spread) {
         prices.max()
     } else {
         prices.min()
-    };
-    let present_price = money(&pool.status.as_ref()?.price_per_hour)?;
-    let needed = present_price.saturating_add(price_of_successor?);
-    let limit = money(&limits.price_per_hour)?;
-    (needed > limit).then_some("limits.pricePerHour")
+    }
+}
+
+fn parse_price(text: Option<&str>) -> Option<Money> {
+    text?.parse().ok()
 }
 
 #[cfg(test)]

@@ -144,45 +144,48 @@ impl CreatePool {
             self.print_advice(&planned, &listed, &[]);
             return self.print_dry_run(secret, pool, listed.len()).await;
         }
-        // Write the objects, and note whether an existing one has changed.
-        let mut is_reconfigured = false;
-        for object in missing_bindings.iter().flatten().chain([&secret, &pool]) {
-            let written = Box::pin(object.write(&session)).await?;
-            let change = object.change_to(&written);
-            is_reconfigured |= change == Change::Configured;
-            print(&format!("{object} {}\n", change.as_str()))?;
-        }
+
+        let objects: Vec<_> = missing_bindings
+            .iter()
+            .flatten()
+            .chain([&secret, &pool])
+            .collect();
+        let changes = write_all(&session, &objects).await?;
         if missing_bindings.is_some() {
             print(&format!(
                 "Both servers can now read all Secrets of namespace {}, and the operator can also write them.\n",
                 session.namespace
             ))?;
         }
-        let is_gateway = |pool: &ProxyPool| !pool.spec.template.spec.exit.is_static();
-        let has_become_gateway =
-            is_gateway(&planned) && existing.is_some_and(|before| !is_gateway(&before));
-        if has_become_gateway {
-            print_to_stderr(&format!(
-                "If a site has banned this gateway while it counted as one exit, end that cooldown: {}",
-                Scope::of_pool(&planned).forgive_command(None)
-            ));
+        if let Some(before) = &existing {
+            advise_if_now_gateway(before, &planned);
         }
+
         if self.timeout == 0 {
             self.print_advice(&planned, &listed, &[]);
             return Ok(());
         }
+        let is_reconfigured = changes.contains(&Change::Configured);
+        self.report_probes(&session, &planned, &listed, is_reconfigured)
+            .await
+    }
+
+    /// Waits for the probes, and prints their results and the advice. `is_reconfigured` says that
+    /// the command has changed an object that already existed.
+    async fn report_probes(
+        &self,
+        session: &Session,
+        pool: &ProxyPool,
+        listed: &[ListedEndpoint],
+        is_reconfigured: bool,
+    ) -> Result<(), Error> {
         let timeout = Duration::from_secs(self.timeout.into());
-        let wait = probes::wait(&session, &self.name, &listed, is_reconfigured, timeout);
+        let wait = probes::wait(session, &self.name, listed, is_reconfigured, timeout);
         let members = Box::pin(wait).await?;
-        let report = probes::report(
-            &session,
-            &self.name,
-            listed.len(),
-            &members,
-            is_reconfigured,
-        );
+        let report = probes::report(session, &self.name, listed.len(), &members, is_reconfigured);
+        // The advice is printed even if no proxy works.
         let result = Box::pin(report).await;
-        self.print_advice(&planned, &listed, &members);
+        self.print_advice(pool, listed, &members);
         result
     }
 
@@ -267,10 +270,11 @@ impl CreatePool {
                 Ok(None) => {
                     require_account(&session.in_namespace(home), server).await?;
                     Box::pin(object.try_write(session)).await.map_err(|error| {
-                        let hint = error
-                            .is_forbidden()
-                            .then(|| format!("First {admin_advice}"));
-                        error.with_hint(hint)
+                        if error.is_forbidden() {
+                            error.with_hint(Some(format!("First {admin_advice}")))
+                        } else {
+                            error
+                        }
                     })?;
                     missing.push(object);
                 },
@@ -302,11 +306,11 @@ impl CreatePool {
         }
         print_to_stderr(&size);
         let namespace = self.kube.read_namespace().await?;
-        let objects = SERVERS
-            .map(|server| self.binding(server))
-            .into_iter()
-            .chain(self.with_secret.then_some(secret))
-            .chain([pool]);
+        let mut objects = Vec::from(SERVERS.map(|server| self.binding(server)));
+        if self.with_secret {
+            objects.push(secret);
+        }
+        objects.push(pool);
         for object in objects {
             print(&format!("---\n{}", object.into_yaml(namespace.as_deref())?))?;
         }
@@ -314,9 +318,11 @@ impl CreatePool {
             "These bindings let both servers read all Secrets of the namespace, and the operator write them.",
         );
         if !self.with_secret {
-            let further_key = self
-                .default_scheme
-                .map_or("", |_| ", the scheme in its key default-scheme,");
+            let further_key = if self.default_scheme.is_some() {
+                ", the scheme in its key default-scheme,"
+            } else {
+                ""
+            };
             print_to_stderr(&format!(
                 "The pool also needs the Secret {}, with the list in its key proxies{further_key} and the label \
                  {LABEL_PROXY_LIST}=true. Add --with-secret to print it.",
@@ -324,6 +330,29 @@ impl CreatePool {
             ));
         }
         Ok(())
+    }
+}
+
+/// Writes the objects in this order. It prints and returns what has happened to each.
+async fn write_all(session: &Session, objects: &[&Object]) -> Result<Vec<Change>, Error> {
+    let mut changes = Vec::new();
+    for object in objects {
+        let written = Box::pin(object.write(session)).await?;
+        let change = object.change_to(&written);
+        print(&format!("{object} {}\n", change.as_str()))?;
+        changes.push(change);
+    }
+    Ok(changes)
+}
+
+/// Tells the user how to end old cooldowns if the command has turned a pool into a gateway.
+fn advise_if_now_gateway(before: &ProxyPool, after: &ProxyPool) {
+    let is_gateway = |pool: &ProxyPool| !pool.spec.template.spec.exit.is_static();
+    if is_gateway(after) && !is_gateway(before) {
+        print_to_stderr(&format!(
+            "If a site has banned this gateway while it counted as one exit, end that cooldown: {}",
+            Scope::of_pool(after).forgive_command(None)
+        ));
     }
 }
 

@@ -20,59 +20,72 @@ use crate::numbers::short;
 impl Evidence<'_> {
     /// Returns the further sentences. They leave out the failure that the verdict for `state` already quotes.
     pub(super) fn facts(&self, state: State) -> Vec<String> {
-        let activity = &self.activity;
-        let of_proxy = activity
-            .proxy_failure
-            .as_ref()
-            .filter(|_| state != State::ProxiesFail);
-        let mut facts: Vec<_> = of_proxy.map(describe_failing_proxies).into_iter().collect();
-        // The failure that the verdict has quoted.
-        let quoted = activity
-            .host_failure
-            .as_ref()
-            .filter(|_| state.gets_no_page() && state != State::ProxiesFail);
-        // From the ProxySite in the namespace of the pool, only the ceilings are shown.
+        let mut facts = Vec::new();
+        if state != State::ProxiesFail
+            && let Some(failure) = &self.activity.proxy_failure
+        {
+            facts.push(describe_failing_proxies(failure));
+        }
         for object in &self.objects {
             let namespace = object.namespace().unwrap_or_default();
-            if namespace != self.namespace {
-                let owner = format!("The ProxySite in namespace {namespace} applies too.");
-                facts.extend(
-                    describe_ceilings(object)
-                        .into_iter()
-                        .map(|fact| format!("{owner} {fact}")),
-                );
-                continue;
+            if namespace == self.namespace {
+                facts.extend(describe_ceilings(object));
+                facts.extend(self.describe_status(object, state));
+            } else {
+                // From the ProxySite in the namespace of the pool, only the ceilings are shown.
+                for ceiling in describe_ceilings(object) {
+                    facts.push(format!(
+                        "The ProxySite in namespace {namespace} applies too. {ceiling}"
+                    ));
+                }
             }
-            facts.extend(describe_ceilings(object));
-            let Some(status) = &object.status else {
-                continue;
-            };
-            let failing = status
-                .failing_hosts
-                .iter()
-                .filter(|failure| quoted.is_none_or(|quoted| quoted.host != failure.host));
-            facts.extend(failing.map(|failure| {
-                format!(
-                    "No proxy that was tried gets a page from {}. {}",
-                    failure.host,
-                    quote_answer(failure)
-                )
-            }));
-            facts.extend(
-                status
-                    .closed_pools
-                    .iter()
-                    .map(|pool| describe_closing(pool, self.now)),
-            );
-            let has_limit = status.learned_requests_per_second.is_some()
-                || !describe_ceilings(object).is_empty();
-            facts.extend(describe_unpaced(object).filter(|_| has_limit).map(|phrase| {
-                format!("{phrase}. That is so for browsers, for other HTTPS tunnels through the forwarder, and with pacing off.")
-            }));
-            facts.extend(status.hosts.iter().flat_map(host_facts).flatten());
         }
         facts.iter().map(|fact| single_line(fact)).collect()
     }
+
+    /// The sentences about what the server has recorded in the status of a `ProxySite`.
+    fn describe_status(&self, site: &ProxySite, state: State) -> Vec<String> {
+        let Some(status) = &site.status else {
+            return Vec::new();
+        };
+        let mut facts = Vec::new();
+        for failure in &status.failing_hosts {
+            if !self.is_quoted_in_verdict(failure, state) {
+                facts.push(format!(
+                    "No proxy that was tried gets a page from {}. {}",
+                    failure.host,
+                    quote_answer(failure)
+                ));
+            }
+        }
+        for pool in &status.closed_pools {
+            facts.push(describe_closing(pool, self.now));
+        }
+        let has_limit = status.learned_requests_per_second.is_some() || has_ceiling(site);
+        if has_limit && let Some(phrase) = describe_unpaced(site) {
+            facts.push(format!(
+                "{phrase}. That is so for browsers, for other HTTPS tunnels through the forwarder, and with pacing off."
+            ));
+        }
+        for host in &status.hosts {
+            facts.extend(describe_learned_rate(host));
+            facts.extend(describe_refusal_of_all_exits(host));
+        }
+        facts
+    }
+
+    /// Whether the verdict for `state` is already about the failure of this host.
+    fn is_quoted_in_verdict(&self, failure: &ReportedFailure, state: State) -> bool {
+        let Some(quoted) = &self.activity.host_failure else {
+            return false;
+        };
+        let blames_host = state.gets_no_page() && state != State::ProxiesFail;
+        blames_host && quoted.host == failure.host
+    }
+}
+
+fn has_ceiling(site: &ProxySite) -> bool {
+    !describe_ceilings(site).is_empty()
 }
 
 /// A sentence for each ceiling of the site.
@@ -121,26 +134,28 @@ pub(crate) fn is_on_trial(pool: &ClosedPool, now: Timestamp) -> bool {
 fn describe_closing(pool: &ClosedPool, now: Timestamp) -> String {
     let name = format!("Pool {}/{}", pool.namespace, pool.name);
     let cause = pool.cause.meaning();
-    match pool
-        .next_trial_time
-        .as_ref()
-        .filter(|_| !is_on_trial(pool, now))
-    {
-        Some(time) => format!(
+    match &pool.next_trial_time {
+        Some(time) if !is_on_trial(pool, now) => format!(
             "{name} is closed, because {cause}. From {} on, leases try the pool again.",
             time.0
         ),
-        None => format!("{name} is on trial, so new leases try it again. Earlier, {cause}."),
+        Some(_) | None => {
+            format!("{name} is on trial, so new leases try it again. Earlier, {cause}.")
+        },
     }
 }
 
-/// The sentence about a host's learned rate, and the one about its refusal of every exit.
-fn host_facts(host: &HostStatus) -> [Option<String>; 2] {
-    let name = if host.name == OTHER_HOSTS {
+/// What the sentences call a host.
+fn host_name(host: &HostStatus) -> &str {
+    if host.name == OTHER_HOSTS {
         "any other host"
     } else {
         &host.name
-    };
+    }
+}
+
+/// The sentence about a host's learned rate and its last change, if it has either.
+fn describe_learned_rate(host: &HostStatus) -> Option<String> {
     let scope = match host.learned_for {
         Some(LearnedFor::AllExits) => "all exits together",
         Some(LearnedFor::EachExit) | None => "each exit",
@@ -159,25 +174,26 @@ fn host_facts(host: &HostStatus) -> [Option<String>; 2] {
                 cause.meaning()
             )
         });
-    let learned = (rate.is_some() || change.is_some()).then(|| {
-        let rate = rate.as_deref().unwrap_or("unlimited");
-        format!(
-            "The learned rate of {name} is {rate}.{}",
-            change.unwrap_or_default()
-        )
-    });
-    let refusal = host.refuses_all_exits_since.as_ref().map(|since| {
-        let until = host
-            .refuses_all_exits_until
-            .as_ref()
-            .map(|until| format!(", and has asked for no requests until {}", until.0));
-        format!(
-            "Since {}, {name} refuses every exit{}.",
-            since.0,
-            until.unwrap_or_default()
-        )
-    });
-    [learned, refusal]
+    if rate.is_none() && change.is_none() {
+        return None;
+    }
+    Some(format!(
+        "The learned rate of {} is {}.{}",
+        host_name(host),
+        rate.as_deref().unwrap_or("unlimited"),
+        change.unwrap_or_default()
+    ))
+}
+
+/// The sentence that a host refuses every exit, if it does.
+fn describe_refusal_of_all_exits(host: &HostStatus) -> Option<String> {
+    let since = host.refuses_all_exits_since.as_ref()?.0;
+    let name = host_name(host);
+    let pause = match &host.refuses_all_exits_until {
+        Some(until) => format!(", and has asked for no requests until {}", until.0),
+        None => String::new(),
+    };
+    Some(format!("Since {since}, {name} refuses every exit{pause}."))
 }
 
 /// The phrase that counts the site's unpaced leases, if it has any.
@@ -199,7 +215,10 @@ fn describe_unpaced(site: &ProxySite) -> Option<String> {
 
 /// Warns if the owner has set a ceiling, and some leases are not bound by it.
 pub(crate) fn escaped_ceiling(site: &ProxySite) -> Option<Finding> {
-    let phrase = describe_unpaced(site).filter(|_| !describe_ceilings(site).is_empty())?;
+    if !has_ceiling(site) {
+        return None;
+    }
+    let phrase = describe_unpaced(site)?;
     let namespace = site.namespace().unwrap_or_default();
     let name = site.name_any();
     let message = format!("{namespace}/{name} has a ceiling, but {phrase}");

@@ -122,7 +122,7 @@ pub(crate) struct Sources<'a> {
     in_pool_namespaces: BTreeSet<(&'a str, String)>,
     total_cost: Money,
     /// The namespaces whose activity is known.
-    measured: BTreeSet<&'a str>,
+    measured_namespaces: BTreeSet<&'a str>,
     now: Timestamp,
 }
 
@@ -145,25 +145,11 @@ impl<'a> Sources<'a> {
             costs: BTreeMap::new(),
             in_pool_namespaces: BTreeSet::new(),
             total_cost: Money::default(),
-            measured: BTreeSet::new(),
+            measured_namespaces: BTreeSet::new(),
             now,
         };
         for usage in leased {
-            let activity = usage
-                .status
-                .as_ref()
-                .and_then(|status| status.activity.as_ref());
-            if let Some((namespace, crawls)) = usage.metadata.namespace.as_deref().zip(activity) {
-                sources.measured.insert(namespace);
-                for crawl in crawls {
-                    sources
-                        .activity
-                        .insert((namespace, crawl.site.clone()), crawl);
-                    sources
-                        .in_pool_namespaces
-                        .insert((&crawl.pool_namespace, crawl.site.clone()));
-                }
-            }
+            sources.add_activity(usage);
         }
         for (_, row) in rows_since(leased, owned, day_of(now)) {
             sources.total_cost = sources.total_cost.saturating_add(row.total.cost);
@@ -173,6 +159,26 @@ impl<'a> Sources<'a> {
             }
         }
         sources
+    }
+
+    /// Indexes the crawls of one namespace, if its usage has any activity.
+    fn add_activity(&mut self, usage: &'a ProxyUsage) {
+        let Some(namespace) = usage.metadata.namespace.as_deref() else {
+            return;
+        };
+        let Some(crawls) = usage
+            .status
+            .as_ref()
+            .and_then(|status| status.activity.as_ref())
+        else {
+            return;
+        };
+        self.measured_namespaces.insert(namespace);
+        for crawl in crawls {
+            self.activity.insert((namespace, crawl.site.clone()), crawl);
+            self.in_pool_namespaces
+                .insert((&crawl.pool_namespace, crawl.site.clone()));
+        }
     }
 
     /// Collects what is known about the crawl of a site by a namespace. `owner` is the namespace of
@@ -188,35 +194,45 @@ impl<'a> Sources<'a> {
         // If only tenants crawl the site through this namespace's pools, its ProxySite has their
         // requests and not its own.
         let is_counted_for_tenant = measured.is_none() && self.in_pool_namespaces.contains(&key);
-        let own = self
-            .objects
-            .get(&key)
-            .copied()
-            .filter(|_| !is_counted_for_tenant);
-        let of_owner = owner
-            .or_else(|| measured.map(|activity| activity.pool_namespace.as_str()))
-            .filter(|owner| *owner != namespace)
-            .and_then(|owner| self.objects.get(&(owner, site.to_owned())).copied());
-        let status = own.and_then(|object| object.status.as_ref());
-        let cost = self.costs.get(&key).copied();
-        let has_speed = match status {
-            _ if measured.is_some() => true,
-            // A ProxySite does not tell the speed if all its leases are unpaced.
-            Some(status) => status.leases == 0 || status.leases > status.unpaced_leases,
-            // Without any figures the speed is zero, unless a cost shows a crawl that we cannot see.
-            None => self.measured.contains(namespace) || cost.is_none(),
+        let own_object = if is_counted_for_tenant {
+            None
+        } else {
+            self.objects.get(&key).copied()
         };
-        let mut activity = measured
-            .cloned()
-            .or_else(|| status.map(estimate))
-            .unwrap_or_default();
+        let own_status = own_object.and_then(|object| object.status.as_ref());
+
+        let mut objects = Vec::from_iter(own_object);
+        let pool_namespace =
+            owner.or_else(|| measured.map(|activity| activity.pool_namespace.as_str()));
+        if let Some(pool_namespace) = pool_namespace
+            && pool_namespace != namespace
+        {
+            objects.extend(
+                self.objects
+                    .get(&(pool_namespace, site.to_owned()))
+                    .copied(),
+            );
+        }
+
+        let cost = self.costs.get(&key).copied();
+        let (mut activity, has_speed) = if let Some(measured) = measured {
+            (measured.clone(), true)
+        } else if let Some(status) = own_status {
+            // A ProxySite does not tell the speed if all its leases are unpaced.
+            let has_speed = status.leases == 0 || status.leases > status.unpaced_leases;
+            (estimate(status), has_speed)
+        } else {
+            // Without any figures the speed is zero, unless a cost shows a crawl that we cannot see.
+            let has_speed = self.measured_namespaces.contains(namespace) || cost.is_none();
+            (SiteActivity::default(), has_speed)
+        };
         site.clone_into(&mut activity.site);
         Evidence {
             namespace,
             activity,
             has_speed,
-            objects: own.into_iter().chain(of_owner).collect(),
-            own_status: status,
+            objects,
+            own_status,
             blocked_proxies: 0,
             host: None,
             cost,
@@ -253,23 +269,31 @@ pub(crate) fn summarize(
         .filter(|key| !sources.in_pool_namespaces.contains(*key))
         .collect();
     keys.extend(sources.activity.keys().chain(sources.costs.keys()));
-    let mut sites: Vec<_> = keys
+    let mut summaries: Vec<_> = keys
         .into_iter()
         .map(|(namespace, site)| sources.evidence(namespace, site, None).summary())
         .collect();
-    sites.sort_by_cached_key(|summary| (summary.level, summary.state, summary.site.clone()));
-    let sum =
-        |rate: fn(&SiteSummary) -> Option<f64>| sites.iter().filter_map(rate).reduce(|a, b| a + b);
+    summaries.sort_by_cached_key(|summary| (summary.level, summary.state, summary.site.clone()));
+    Summaries {
+        total: add_up(&summaries, sources.total_cost),
+        sites: summaries,
+    }
+}
+
+/// Adds up the speeds of all sites. A sum is `None` if the speed of no site is known.
+fn add_up(summaries: &[SiteSummary], cost_today: Money) -> Total {
+    let sum = |rate: fn(&SiteSummary) -> Option<f64>| {
+        summaries.iter().filter_map(rate).reduce(|a, b| a + b)
+    };
     let pages = sum(|summary| summary.pages_per_second);
     let refusals = sum(|summary| summary.refusals_per_second);
     let errors = sum(|summary| summary.errors_per_second);
     let requests = [pages, refusals, errors].into_iter().flatten().sum();
-    let total = Total {
+    Total {
         pages_per_second: pages.map(rounded),
         refused_percent: percent(refusals.unwrap_or(0.0), requests),
-        cost_today: sources.total_cost.to_f64(),
-    };
-    Summaries { total, sites }
+        cost_today: cost_today.to_f64(),
+    }
 }
 
 impl Evidence<'_> {
@@ -277,25 +301,6 @@ impl Evidence<'_> {
         let activity = &self.activity;
         let state = self.state();
         let speed = |rate: Rate| self.has_speed.then(|| rounded(rate.0));
-        let limits = [
-            RateLimit::Ceiling,
-            RateLimit::CeilingPerExit,
-            RateLimit::SiteTotal,
-            RateLimit::SitePerExit,
-        ];
-        // The limit that is reached, or else the first one that exists.
-        let limit = self
-            .limited_by()
-            .into_iter()
-            .chain(limits)
-            .find_map(|limit| {
-                let scope = if limit.yields_to_more_exits() {
-                    "for each proxy"
-                } else {
-                    "in total"
-                };
-                Some(format!("{}/s {scope}", self.rate_of(limit)?))
-            });
         SiteSummary {
             namespace: self.namespace.to_owned(),
             site: activity.site.clone(),
@@ -314,21 +319,51 @@ impl Evidence<'_> {
             error_pages_percent: self.error_pages_percent(),
             error_statuses: activity.error_statuses.clone(),
             limited_by: self.limited_by(),
-            limit,
-            // A dead host tells nothing about the proxies.
-            exits: (activity.proxies > 0 && state != State::HostDown).then(|| Exits {
-                total: activity.proxies,
-                working: if state.gets_no_page() {
-                    0
-                } else {
-                    activity.working_proxies
-                },
-                banned: activity.banned_proxies,
-            }),
+            limit: self.describe_limit(),
+            exits: self.exits(state),
             leases: activity.leases,
             cost_today: self.cost.map(Money::to_f64),
             facts: self.facts(state),
         }
+    }
+
+    /// Describes the limit that is reached, or else the first one that exists.
+    fn describe_limit(&self) -> Option<String> {
+        let all_limits = [
+            RateLimit::Ceiling,
+            RateLimit::CeilingPerExit,
+            RateLimit::SiteTotal,
+            RateLimit::SitePerExit,
+        ];
+        for limit in self.limited_by().into_iter().chain(all_limits) {
+            if let Some(rate) = self.rate_of(limit) {
+                let scope = if limit.yields_to_more_exits() {
+                    "for each proxy"
+                } else {
+                    "in total"
+                };
+                return Some(format!("{rate}/s {scope}"));
+            }
+        }
+        None
+    }
+
+    /// Counts the proxies of the crawl. Returns `None` if it has none, or if its host is down,
+    /// because that tells nothing about the proxies.
+    fn exits(&self, state: State) -> Option<Exits> {
+        let activity = &self.activity;
+        if activity.proxies <= 0 || state == State::HostDown {
+            return None;
+        }
+        Some(Exits {
+            total: activity.proxies,
+            working: if state.gets_no_page() {
+                0
+            } else {
+                activity.working_proxies
+            },
+            banned: activity.banned_proxies,
+        })
     }
 
     fn statuses(&self) -> impl Iterator<Item = &ProxySiteStatus> {
@@ -395,7 +430,10 @@ impl SiteSummary {
         // If no request gets a response, 0% would sound like good news.
         let has_responses =
             self.pages_per_second > Some(0.0) || self.refusals_per_second > Some(0.0);
-        let percent = self.refused_percent.filter(|_| has_responses)?;
+        if !has_responses {
+            return None;
+        }
+        let percent = self.refused_percent?;
         let answers = if percent > 0.0 {
             &self.refused_with[..]
         } else {

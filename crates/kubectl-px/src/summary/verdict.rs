@@ -124,12 +124,11 @@ impl Evidence<'_> {
         let activity = &self.activity;
         let wait_reason = activity.wait_reason.as_deref().and_then(Reason::named);
         let is_mostly_banned = activity.banned_proxies > activity.proxies / 2;
-        if wait_reason == Some(Reason::SiteBlocked)
-            || self
-                .objects
-                .iter()
-                .any(|object| object.spec.blocked == Some(true))
-        {
+        let is_blocked = self
+            .objects
+            .iter()
+            .any(|object| object.spec.blocked == Some(true));
+        if is_blocked || wait_reason == Some(Reason::SiteBlocked) {
             State::SiteBlocked
         } else if wait_reason == Some(Reason::BudgetSpent) {
             State::BudgetSpent
@@ -159,77 +158,109 @@ impl Evidence<'_> {
 
     /// The state of a crawl whose requests all fail.
     fn failing_state(&self) -> Option<State> {
-        let activity = &self.activity;
-        let is_quiet = activity
-            .seconds_since_page
-            .is_none_or(|seconds| seconds >= QUIET_SECONDS);
-        let proxy_failure = activity.proxy_failure.as_ref().filter(|_| is_quiet);
-        let host_failure = activity.host_failure.as_ref().filter(|_| is_quiet);
-        let is_proxy_failure_latest = proxy_failure
-            .is_some_and(|proxy| host_failure.is_none_or(|host| host.time < proxy.time));
-        if is_proxy_failure_latest {
-            return Some(State::ProxiesFail);
+        if let Some(state) = self.state_of_reported_failure() {
+            return Some(state);
         }
-        if let Some(failure) = host_failure {
-            return Some(match failure.block {
-                Some(_) => State::BlockPages,
-                None if is_refusal(failure) => State::RefusesAll,
-                None => State::HostDown,
-            });
-        }
-        // No reported failure decides, so see whether the site refuses all exits that were tried.
         let refuses_all = self.refuses_every_exit();
-        let has_only_refusals =
-            activity.pages_per_second.0 <= 0.0 && activity.refusals_per_second.0 > 0.0;
-        let has_no_page = has_only_refusals || activity.seconds_since_page.is_none();
-        let refused_proxies = self.blocked_proxies.max(activity.banned_proxies);
-        let has_tried_enough =
-            activity.leases == 0 || refused_proxies >= activity.proxies.clamp(1, BLOCKED_PROXIES);
-        let is_refused_everywhere = refuses_all || (has_no_page && has_tried_enough);
-        if self.block().is_some() && is_refused_everywhere {
+        if self.block().is_some() && (refuses_all || self.has_tried_enough_in_vain()) {
             return Some(State::BlockPages);
         }
         refuses_all.then_some(State::RefusesAll)
     }
 
+    /// The state that follows from the latest reported failure, of a proxy or of the host. It is
+    /// `None` while pages still come.
+    fn state_of_reported_failure(&self) -> Option<State> {
+        let activity = &self.activity;
+        let has_recent_page = activity
+            .seconds_since_page
+            .is_some_and(|seconds| seconds < QUIET_SECONDS);
+        if has_recent_page {
+            return None;
+        }
+        match (&activity.proxy_failure, &activity.host_failure) {
+            (None, None) => None,
+            (Some(_), None) => Some(State::ProxiesFail),
+            (Some(of_proxy), Some(of_host)) if of_host.time < of_proxy.time => {
+                Some(State::ProxiesFail)
+            },
+            (_, Some(of_host)) if of_host.block.is_some() => Some(State::BlockPages),
+            (_, Some(of_host)) if is_refusal(of_host) => Some(State::RefusesAll),
+            (_, Some(_)) => Some(State::HostDown),
+        }
+    }
+
+    /// Whether the crawl gets no page, and has either ended or been refused through enough proxies
+    /// to expect the same of the others.
+    fn has_tried_enough_in_vain(&self) -> bool {
+        let activity = &self.activity;
+        let has_only_refusals =
+            activity.pages_per_second.0 <= 0.0 && activity.refusals_per_second.0 > 0.0;
+        let has_no_page = has_only_refusals || activity.seconds_since_page.is_none();
+        let has_ended = activity.leases == 0;
+        let refused_proxies = self.blocked_proxies.max(activity.banned_proxies);
+        let enough_proxies = activity.proxies.clamp(1, BLOCKED_PROXIES);
+        has_no_page && (has_ended || refused_proxies >= enough_proxies)
+    }
+
     /// The state of a crawl that has proxies, and whose requests do not all fail.
     fn running_state(&self) -> State {
         let activity = &self.activity;
-        let is_starting = activity.leases > 0 && activity.seconds_since_page.is_none();
-        let has_stalled = activity.pages_per_second.0 <= 0.0 && !is_starting;
-        let are_many = |failed: Rate| {
-            self.percent(failed) > Some(MANY_FAILED_PERCENT) && (!are_few(failed) || has_stalled)
-        };
-        // More proxies are advised only for a host that has served a page.
-        let reached = self
-            .limited_by()
-            .filter(|limit| activity.seconds_since_page.is_some() || !limit.yields_to_more_exits());
-        let is_at_ceiling = matches!(
-            reached,
-            Some(RateLimit::Ceiling | RateLimit::CeilingPerExit)
-        );
-        let is_at_site_limit = reached.is_some() && !is_at_ceiling;
-        if are_many(activity.errors_per_second) {
+        let limited_state = self.limited_state();
+        // At a site's rate limit, refusals are to be expected.
+        let expects_refusals = limited_state == Some(State::AtSiteLimit);
+        let has_many_refusals = self.has_speed && self.are_many(activity.refusals_per_second);
+        let has_mostly_4xx =
+            self.error_pages_percent() > Some(50.0) && !are_few(activity.pages_per_second);
+        let has_requests = self.percent(activity.pages_per_second).is_some();
+        let has_mostly_tunnels = activity.tunnels_per_second.0 > activity.pages_per_second.0 / 2.0;
+
+        if self.are_many(activity.errors_per_second) {
             State::ManyErrors
-        } else if self.has_speed && are_many(activity.refusals_per_second) && !is_at_site_limit {
+        } else if has_many_refusals && !expects_refusals {
             State::ManyRefusals
-        } else if self.error_pages_percent() > Some(50.0) && !are_few(activity.pages_per_second) {
+        } else if has_mostly_4xx {
             State::Mostly4xx
-        } else if is_at_site_limit {
-            State::AtSiteLimit
-        } else if is_at_ceiling {
-            State::AtCeiling
+        } else if let Some(state) = limited_state {
+            state
         } else if !self.has_speed {
             State::Unknown
-        } else if is_starting {
+        } else if self.is_starting() {
             State::Starting
-        } else if self.percent(activity.pages_per_second).is_none() {
+        } else if !has_requests {
             State::Idle
-        } else if activity.tunnels_per_second.0 > activity.pages_per_second.0 / 2.0 {
+        } else if has_mostly_tunnels {
             State::OnlyTunnels
         } else {
             State::Healthy
         }
+    }
+
+    /// The state of a crawl that a ceiling or the site's rate limit holds back.
+    fn limited_state(&self) -> Option<State> {
+        let limit = self.limited_by()?;
+        // More proxies are advised only for a host that has served a page.
+        if limit.yields_to_more_exits() && self.activity.seconds_since_page.is_none() {
+            return None;
+        }
+        if matches!(limit, RateLimit::Ceiling | RateLimit::CeilingPerExit) {
+            Some(State::AtCeiling)
+        } else {
+            Some(State::AtSiteLimit)
+        }
+    }
+
+    /// Whether the crawl has leases, but no page yet.
+    fn is_starting(&self) -> bool {
+        self.activity.leases > 0 && self.activity.seconds_since_page.is_none()
+    }
+
+    /// Whether the `failed` requests are a large share of all. A few of them count only if the
+    /// crawl has stopped getting pages.
+    fn are_many(&self, failed: Rate) -> bool {
+        let is_large_share = self.percent(failed) > Some(MANY_FAILED_PERCENT);
+        let has_stalled = self.activity.pages_per_second.0 <= 0.0 && !self.is_starting();
+        is_large_share && (has_stalled || !are_few(failed))
     }
 
     /// Whether the busiest host refuses every exit.
@@ -307,21 +338,7 @@ impl Evidence<'_> {
                 "{host} refuses every exit{}, so check whether it is down, needs a login or has closed itself to this kind of proxy.",
                 activity.host_failure.as_ref().map_or(answers, quote)
             ),
-            State::MostlyBanned => {
-                let proxies = count(activity.proxies, "proxy");
-                let start = format!("{site} has banned {} of {proxies}", activity.banned_proxies);
-                let ban_answers: Vec<_> = activity
-                    .refused_with
-                    .iter()
-                    .filter(|answer| *answer != "429")
-                    .cloned()
-                    .collect();
-                let bans = in_brackets(&ban_answers);
-                match self.block() {
-                    Some(name) => format!("{start} with {}", explain_block(name)),
-                    None => format!("{start}{bans}, so crawl it more gently or use other proxies."),
-                }
-            },
+            State::MostlyBanned => self.explain_bans(),
             State::SiteBlocked => format!(
                 "A ProxySite blocks {site}, so no lease is granted until its spec.blocked is removed."
             ),
@@ -365,27 +382,46 @@ impl Evidence<'_> {
     /// The command that helps next.
     pub(super) fn command(&self, state: State) -> Option<String> {
         let activity = &self.activity;
-        let pool = Scope::group_of(&activity.pool_namespace, activity.pool.as_deref());
         if matches!(state, State::BudgetSpent | State::OnFallback) {
             let namespace = shell::word(self.namespace);
-            Some(format!(
+            return Some(format!(
                 "kubectl px top --since 1d --by site,pool -n {namespace}"
-            ))
-        } else if activity.pool_namespace.is_empty() {
-            None
-        } else if matches!(state, State::ProxiesFail | State::NoProxy) {
-            // `px doctor` sees failing proxies only after their health checks fail, and then leases wait for a proxy.
-            activity.wait_reason.as_ref().map(|_| pool.doctor_command())
-        } else if matches!(
+            ));
+        }
+        // The other commands have to name the pool.
+        if activity.pool_namespace.is_empty() {
+            return None;
+        }
+        let pool = Scope::group_of(&activity.pool_namespace, activity.pool.as_deref());
+        // `px doctor` sees failing proxies only after their health checks fail, and then leases wait for a proxy.
+        let leases_wait = activity.wait_reason.is_some();
+        if matches!(state, State::ProxiesFail | State::NoProxy) && leases_wait {
+            return Some(pool.doctor_command());
+        }
+        if matches!(
             state,
             State::MostlyBanned | State::ManyErrors | State::ManyRefusals
         ) {
             let top = pool.command("top")?;
             let site = shell::word(&activity.site);
-            Some(format!("{top} --site {site} --by exit"))
-        } else {
-            None
+            return Some(format!("{top} --site {site} --by exit"));
         }
+        None
+    }
+
+    fn explain_bans(&self) -> String {
+        let activity = &self.activity;
+        let site = &activity.site;
+        let proxies = count(activity.proxies, "proxy");
+        let start = format!("{site} has banned {} of {proxies}", activity.banned_proxies);
+        if let Some(name) = self.block() {
+            return format!("{start} with {}", explain_block(name));
+        }
+        // A 429 is a rate limit, and no ban.
+        let mut ban_answers = activity.refused_with.clone();
+        ban_answers.retain(|answer| answer != "429");
+        let bans = in_brackets(&ban_answers);
+        format!("{start}{bans}, so crawl it more gently or use other proxies.")
     }
 
     fn explain_health(&self) -> String {
@@ -458,27 +494,27 @@ impl Evidence<'_> {
         let has_room = activity.leases < activity.working_proxies
             && activity.pages_per_second.0 < allowed / 2.0;
         let is_ceiling = state == State::AtCeiling;
-        let remedy = match (is_ceiling, is_per_proxy) {
-            (_, true) if has_room => {
-                "but the crawl leaves proxies unused, so raise its concurrency or its limit of leases"
-            },
-            (false, true) => "so only more proxies make the crawl faster",
-            (false, false) => "so more proxies would not help",
-            (true, true) => "so only more proxies or a higher ceiling make the crawl faster",
-            (true, false) => {
-                "so only a higher ceiling makes the crawl faster; more proxies would not help"
-            },
+        let remedy = if is_per_proxy && has_room {
+            "but the crawl leaves proxies unused, so raise its concurrency or its limit of leases"
+        } else if is_per_proxy && is_ceiling {
+            "so only more proxies or a higher ceiling make the crawl faster"
+        } else if is_per_proxy {
+            "so only more proxies make the crawl faster"
+        } else if is_ceiling {
+            "so only a higher ceiling makes the crawl faster; more proxies would not help"
+        } else {
+            "so more proxies would not help"
         };
         let scope = if is_per_proxy {
             "each proxy"
         } else {
             "all proxies together"
         };
-        let rate = rate.map(|rate| format!(" to {} a second", count(rate, "request")));
+        let to_rate = rate.map(|rate| format!(" to {} a second", count(rate, "request")));
         let prefix = if is_ceiling { "The ceiling for " } else { "" };
         format!(
             "{prefix}{site} limits {scope}{}, {remedy}.",
-            rate.unwrap_or_default()
+            to_rate.unwrap_or_default()
         )
     }
 }

@@ -34,41 +34,55 @@ impl Top {
         pool: Option<&PoolRef>,
     ) -> Result<Vec<SiteSummary>, Error> {
         let now = SystemClock::new().now();
+        let today = ListParams::default().fields(&today_selector(now));
+        let usage: Vec<ProxyUsage> = self.list(session, &today).await?;
+        let sites = Box::pin(self.read_sites(session, &usage)).await?;
+        let mut crawls = summarize(&usage, &[], &sites, now).sites;
+        if !self.all_namespaces {
+            crawls.retain(|crawl| crawl.namespace == session.namespace);
+        }
+        if let Some(pool) = pool {
+            let owner = pool.namespace.as_ref().unwrap_or(&session.namespace);
+            crawls.retain(|crawl| {
+                crawl.pool_namespace.as_ref() == Some(owner)
+                    && crawl.pool.as_ref() == Some(&pool.name)
+            });
+        }
+        if let Some(domain) = &self.domain {
+            crawls.retain(|crawl| crawl.site == *domain);
+        }
+        Ok(crawls)
+    }
+
+    /// Reads the `ProxySite`s of the session's namespace, and of the namespaces whose pools the
+    /// crawls in `usage` lease from, because those apply too.
+    async fn read_sites(
+        &self,
+        session: &Session,
+        usage: &[ProxyUsage],
+    ) -> Result<Vec<ProxySite>, Error> {
+        let mut namespaces = BTreeSet::from([&session.namespace]);
+        // With -A, one list has them all.
+        if !self.all_namespaces {
+            let crawls = usage
+                .iter()
+                .filter_map(|day| day.status.as_ref()?.activity.as_ref())
+                .flatten();
+            namespaces.extend(crawls.map(|crawl| &crawl.pool_namespace));
+        }
         let all = ListParams::default();
-        let usage: Vec<ProxyUsage> = self
-            .list(session, &all.clone().fields(&today_selector(now)))
-            .await?;
-        let activity = usage
-            .iter()
-            .filter_map(|usage| usage.status.as_ref()?.activity.as_ref());
-        // The ProxySites in the namespaces of the pools apply too. With -A, one list has them all.
-        let owners = activity
-            .flatten()
-            .map(|crawl| &crawl.pool_namespace)
-            .filter(|_| !self.all_namespaces);
-        let mut sites = Vec::<ProxySite>::new();
-        for namespace in owners.chain([&session.namespace]).collect::<BTreeSet<_>>() {
-            match self.list(&session.in_namespace(namespace), &all).await {
+        let mut sites = Vec::new();
+        for namespace in namespaces {
+            match self
+                .list::<ProxySite>(&session.in_namespace(namespace), &all)
+                .await
+            {
                 // A crawler need not be allowed to read the ceilings of its pool's owner.
                 Err(error) if error.is_forbidden() && *namespace != session.namespace => {},
                 found => sites.extend(found?),
             }
         }
-        let mut crawls = summarize(&usage, &[], &sites, now).sites;
-        crawls.retain(|crawl| {
-            let uses_pool = |pool: &PoolRef| {
-                let owner = pool.namespace.as_ref().unwrap_or(&session.namespace);
-                (crawl.pool_namespace.as_ref(), crawl.pool.as_ref())
-                    == (Some(owner), Some(&pool.name))
-            };
-            let is_in_namespace = self.all_namespaces || crawl.namespace == session.namespace;
-            let is_for_site = self
-                .domain
-                .as_ref()
-                .is_none_or(|domain| *domain == crawl.site);
-            is_in_namespace && pool.is_none_or(uses_pool) && is_for_site
-        });
-        Ok(crawls)
+        Ok(sites)
     }
 
     /// Lists a resource in the session's namespace, or in all with `-A`. The list is empty if the
@@ -100,7 +114,8 @@ impl Top {
 pub(super) fn render_running(mut crawls: Vec<SiteSummary>) -> String {
     crawls.retain(|crawl| crawl.level != Severity::Idle);
     let more = crawls.split_off(MAX_SHOWN.min(crawls.len())).len();
-    let mut text = render(&crawls, Format::Table, false);
+    let with_namespace = false;
+    let mut text = render(&crawls, Format::Table, with_namespace);
     if more > 0 {
         text.extend([format!("--by crawl shows {}.\n", count(more, "more site"))]);
     }
@@ -131,53 +146,54 @@ pub(super) fn render(crawls: &[SiteSummary], format: Format, with_namespace: boo
         Column::data_only("verdict"),
         Column::new("4XX", "errorPagesPercent").in_table_if(has_4xx),
     ];
-    let rows = crawls.iter().map(|crawl| {
-        let cell = |text: Option<String>, value| Cell {
-            text: text.unwrap_or_default(),
-            value,
-        };
-        vec![
-            Cell::plain(crawl.namespace.clone()),
-            Cell::plain(crawl.site.clone()),
-            Cell::plain(format!("{:?}", crawl.state)),
-            cell(
-                crawl.pages_per_second.map(|pages| short(pages).to_string()),
-                json!(crawl.pages_per_second),
-            ),
-            cell(crawl.describe_refusals(), json!(crawl.refused_percent)),
-            cell(crawl.limit.clone(), json!(crawl.limit)),
-            cell(
-                crawl
-                    .exits
-                    .map(|exits| format!("{}/{}", exits.working, exits.total)),
-                json!(crawl.exits.map(|exits| exits.working)),
-            ),
-            cell(
-                crawl.cost_today.map(decimal_number),
-                json!(crawl.cost_today),
-            ),
-            Cell::plain(crawl.verdict.clone()),
-            cell(
-                crawl.describe_error_pages(),
-                json!(crawl.error_pages_percent),
-            ),
-        ]
-    });
-    let mut text = Sheet {
-        columns,
-        rows: rows.collect(),
-    }
-    .render(format);
-    // States are ordered from the worst to the best.
-    let advised = crawls
-        .iter()
-        .filter(|crawl| crawl.state < State::Healthy && format == Format::Table);
-    for (number, crawl) in advised.take(MAX_SHOWN).enumerate() {
-        if number == 0 {
-            text.push('\n');
-        }
-        text.push_str(&crawl.verdict);
-        text.push('\n');
+    let rows = crawls.iter().map(cells).collect();
+    let mut text = Sheet { columns, rows }.render(format);
+    if format == Format::Table {
+        text.push_str(&render_verdicts(crawls));
     }
     text
+}
+
+/// The cells of one row, in the order of the columns in [`render`].
+fn cells(crawl: &SiteSummary) -> Vec<Cell> {
+    let cell = |text: Option<String>, value| Cell {
+        text: text.unwrap_or_default(),
+        value,
+    };
+    let speed = crawl.pages_per_second.map(|pages| short(pages).to_string());
+    let working = crawl
+        .exits
+        .map(|exits| format!("{}/{}", exits.working, exits.total));
+    let cost = crawl.cost_today.map(decimal_number);
+    vec![
+        Cell::plain(crawl.namespace.clone()),
+        Cell::plain(crawl.site.clone()),
+        Cell::plain(format!("{:?}", crawl.state)),
+        cell(speed, json!(crawl.pages_per_second)),
+        cell(crawl.describe_refusals(), json!(crawl.refused_percent)),
+        cell(crawl.limit.clone(), json!(crawl.limit)),
+        cell(working, json!(crawl.exits.map(|exits| exits.working))),
+        cell(cost, json!(crawl.cost_today)),
+        Cell::plain(crawl.verdict.clone()),
+        cell(
+            crawl.describe_error_pages(),
+            json!(crawl.error_pages_percent),
+        ),
+    ]
+}
+
+/// An empty line and the verdicts of the crawls that are worse than healthy, or nothing if there
+/// are no such crawls.
+fn render_verdicts(crawls: &[SiteSummary]) -> String {
+    // States are ordered from the worst to the best.
+    let verdicts: Vec<_> = crawls
+        .iter()
+        .filter(|crawl| crawl.state < State::Healthy)
+        .take(MAX_SHOWN)
+        .map(|crawl| crawl.verdict.as_str())
+        .collect();
+    if verdicts.is_empty() {
+        return String::new();
+    }
+    format!("\n{}\n", verdicts.join("\n"))
 }

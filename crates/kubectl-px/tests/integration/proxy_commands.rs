@@ -181,23 +181,39 @@ async fn proxies_are_cordoned_drained_resumed_and_examined() {
     ] {
         create(&api, name, pool, zone).await;
     }
-    let spec = async |name: &str| api.get(name).await.expect("found").spec;
+    let pools: Api<ProxyPool> = Api::namespaced(client, NAMESPACE);
 
-    // Proxies are selected by name, pool, zone and label.
-    let text = succeeds(&cluster, &["cordon", "eu-1"]);
+    // The steps share the cluster, and each builds on what the earlier ones have left.
+    Box::pin(proxies_are_selected_by_name_pool_zone_and_label(
+        &cluster, &api,
+    ))
+    .await;
+    Box::pin(proxies_with_one_address_are_named(&cluster, &api)).await;
+    let ready = Box::pin(a_drain_waits_for_the_status_or_its_timeout(&cluster, &api)).await;
+    Box::pin(the_doctor_examines_one_proxy(&cluster, &api, &ready)).await;
+    the_doctor_examines_the_installation(&cluster);
+    let us = Box::pin(resuming_annotates_pools_and_proxies(&cluster, &api, &pools)).await;
+    Box::pin(the_doctor_examines_one_pool(&cluster, &pools, us)).await;
+    names_are_completed(&cluster);
+    autoscalers_are_imported_changed_and_explained(&cluster);
+}
+
+async fn proxies_are_selected_by_name_pool_zone_and_label(cluster: &Cluster, api: &Api<Proxy>) {
+    let spec = async |name: &str| api.get(name).await.expect("found").spec;
+    let text = succeeds(cluster, &["cordon", "eu-1"]);
     assert_eq!(text, "proxy.crawl.example.com/eu-1 cordoned\n");
     assert_eq!(
-        succeeds(&cluster, &["cordon", "--pool", "eu"]),
+        succeeds(cluster, &["cordon", "--pool", "eu"]),
         "proxy.crawl.example.com/eu-1 already cordoned\nproxy.crawl.example.com/eu-2 cordoned\n"
     );
     assert!(!spec("us-1").await.cordoned);
     assert_eq!(
-        succeeds(&cluster, &["drain", "--zone", "a", "-o", "name"]),
+        succeeds(cluster, &["drain", "--zone", "a", "-o", "name"]),
         "proxy.crawl.example.com/eu-1\nproxy.crawl.example.com/us-1\n"
     );
     assert!(spec("us-1").await.drain && !spec("eu-2").await.drain);
     let list = succeeds(
-        &cluster,
+        cluster,
         &[
             "uncordon",
             "-l",
@@ -214,25 +230,28 @@ async fn proxies_are_cordoned_drained_resumed_and_examined() {
             "{name}"
         );
     }
-    let (_, stderr) = fails(&cluster, &["cordon", "nobody"]);
+    let (_, stderr) = fails(cluster, &["cordon", "nobody"]);
     assert!(stderr.contains("\"nobody\" not found"), "{stderr}");
-    let (_, stderr) = fails(&cluster, &["drain", "--zone", "c"]);
+    let (_, stderr) = fails(cluster, &["drain", "--zone", "c"]);
     assert!(stderr.contains("in these zones: a, b."), "{stderr}");
-    succeeds(&cluster, &["drain", "-l", "geo=none", "--zone", "b"]);
-    let (_, stderr) = fails(&cluster, &["cordon"]);
+    succeeds(cluster, &["drain", "-l", "geo=none", "--zone", "b"]);
+    let (_, stderr) = fails(cluster, &["cordon"]);
     assert!(stderr.contains("select proxies by name"), "{stderr}");
-    let (_, stderr) = fails(&cluster, &["cordon", "eu-1", "--as", "jane"]);
+    let (_, stderr) = fails(cluster, &["cordon", "eu-1", "--as", "jane"]);
     assert!(stderr.contains("Error from server (Forbidden)"), "{stderr}");
+}
 
-    proxies_with_one_address_are_named(&cluster, &api).await;
-
-    // A drain with --wait ends when the status says so, or at its timeout.
-    let waiting = command(&cluster, &["drain", "eu-1", "--wait"])
+/// Returns the status that eu-1 had before it was drained, which is that of a ready proxy.
+async fn a_drain_waits_for_the_status_or_its_timeout(
+    cluster: &Cluster,
+    api: &Api<Proxy>,
+) -> ProxyStatus {
+    let waiting = command(cluster, &["drain", "eu-1", "--wait"])
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
         .spawn()
         .expect("kubectl runs");
-    while !spec("eu-1").await.drain {
+    while !api.get("eu-1").await.expect("found").spec.drain {
         tokio::time::sleep(std::time::Duration::from_millis(50)).await;
     }
     let draining = api.get("eu-1").await.expect("found");
@@ -245,7 +264,7 @@ async fn proxies_are_cordoned_drained_resumed_and_examined() {
         conditions::REASON_NO_LEASES,
         generation,
     );
-    write_status(&api, "eu-1", &drained).await;
+    write_status(api, "eu-1", &drained).await;
     let output = tokio::task::spawn_blocking(|| waiting.wait_with_output())
         .await
         .expect("waited")
@@ -256,12 +275,16 @@ async fn proxies_are_cordoned_drained_resumed_and_examined() {
         stderr.contains("proxy.crawl.example.com/eu-1 drained (NoLeases)"),
         "{stderr}"
     );
-    let (_, stderr) = fails(&cluster, &["drain", "eu-2", "--wait", "--timeout", "1s"]);
+    let (_, stderr) = fails(cluster, &["drain", "eu-2", "--wait", "--timeout", "1s"]);
     assert!(stderr.contains("not drained within 1s"), "{stderr}");
 
-    // The doctor examines one proxy.
+    status
+}
+
+/// Leaves us-1 with an exceeded quota and a withheld action.
+async fn the_doctor_examines_one_proxy(cluster: &Cluster, api: &Api<Proxy>, ready: &ProxyStatus) {
     let failing = with_condition(
-        &status,
+        ready,
         conditions::PROVISIONED,
         false,
         conditions::REASON_QUOTA_EXCEEDED,
@@ -274,8 +297,8 @@ async fn proxies_are_cordoned_drained_resumed_and_examined() {
         conditions::REASON_MASS_EXTERNAL_DELETION,
         None,
     );
-    write_status(&api, "us-1", &failing).await;
-    let text = succeeds(&cluster, &["doctor", "us-1"]);
+    write_status(api, "us-1", &failing).await;
+    let text = succeeds(cluster, &["doctor", "us-1"]);
     for part in [
         "OBJECT",
         "CLOUD",
@@ -291,16 +314,18 @@ async fn proxies_are_cordoned_drained_resumed_and_examined() {
         assert!(text.contains(part), "{part:?} not in {text}");
     }
     let views: Value =
-        serde_json::from_str(&succeeds(&cluster, &["doctor", "us-1", "-o", "json"])).expect("JSON");
+        serde_json::from_str(&succeeds(cluster, &["doctor", "us-1", "-o", "json"])).expect("JSON");
     assert_eq!(views["proxy"]["metadata"]["name"], "us-1");
     assert!(
         views["next"]["action"]
             .as_str()
             .is_some_and(|text| text.contains("resume"))
     );
+}
 
-    // The doctor examines the whole installation. Neither lease-apiserver nor the operator runs.
-    let (text, stderr) = fails(&cluster, &["doctor"]);
+/// Neither lease-apiserver nor the operator runs.
+fn the_doctor_examines_the_installation(cluster: &Cluster) {
+    let (text, stderr) = fails(cluster, &["doctor"]);
     for part in [
         "FAIL  APIService",
         "no replica is the leader",
@@ -313,12 +338,17 @@ async fn proxies_are_cordoned_drained_resumed_and_examined() {
     ] {
         assert!(text.contains(part), "{part:?} not in {text}{stderr}");
     }
-    let (text, _) = fails(&cluster, &["doctor", "-o", "json"]);
+    let (text, _) = fails(cluster, &["doctor", "-o", "json"]);
     let findings: Value = serde_json::from_str(&text).expect("JSON");
     assert_eq!(findings["findings"][0]["level"], "fail");
+}
 
-    // Resuming sets an annotation on pools and proxies.
-    let pools: Api<ProxyPool> = Api::namespaced(client, NAMESPACE);
+/// Creates the pool `us`, and returns it as it is after it was resumed.
+async fn resuming_annotates_pools_and_proxies(
+    cluster: &Cluster,
+    api: &Api<Proxy>,
+    pools: &Api<ProxyPool>,
+) -> ProxyPool {
     let pool = json!({"apiVersion": "crawl.example.com/v1alpha1", "kind": "ProxyPool",
         "metadata": {"name": "us"},
         "spec": {"replicas": 0, "template": {"spec": {"provider": "local"}}}});
@@ -328,7 +358,7 @@ async fn proxies_are_cordoned_drained_resumed_and_examined() {
         .await
         .expect("created");
     assert_eq!(
-        succeeds(&cluster, &["resume", "us", "--proxy", "us-1"]),
+        succeeds(cluster, &["resume", "us", "--proxy", "us-1"]),
         "proxypool.crawl.example.com/us resumed\nproxy.crawl.example.com/us-1 resumed\n"
     );
     let has_resume_time = |annotations: &std::collections::BTreeMap<String, String>| {
@@ -341,10 +371,13 @@ async fn proxies_are_cordoned_drained_resumed_and_examined() {
     assert!(has_resume_time(
         api.get("us-1").await.expect("found").annotations()
     ));
-    let (_, stderr) = fails(&cluster, &["resume", "nowhere"]);
+    let (_, stderr) = fails(cluster, &["resume", "nowhere"]);
     assert!(stderr.contains("\"nowhere\" not found"), "{stderr}");
 
-    // The doctor examines one pool.
+    us
+}
+
+async fn the_doctor_examines_one_pool(cluster: &Cluster, pools: &Api<ProxyPool>, us: ProxyPool) {
     let update = ConditionUpdate::new(
         conditions::WITHHELD,
         true,
@@ -359,7 +392,7 @@ async fn proxies_are_cordoned_drained_resumed_and_examined() {
         .patch_status("us", &PatchParams::default(), &patch)
         .await
         .expect("written");
-    let (text, _) = fails(&cluster, &["doctor", "--pool", "default/us"]);
+    let (text, _) = fails(cluster, &["doctor", "--pool", "default/us"]);
     for part in [
         "LEASES\nFAIL  leases  pool default/us grants no lease",
         "proxypool.crawl.example.com/us, 0 of 0 members are ready",
@@ -369,13 +402,15 @@ async fn proxies_are_cordoned_drained_resumed_and_examined() {
     ] {
         assert!(text.contains(part), "{part:?} not in {text}");
     }
-    let (text, _) = fails(&cluster, &["doctor", "us", "-o", "json"]);
+    let (text, _) = fails(cluster, &["doctor", "us", "-o", "json"]);
     let view: Value = serde_json::from_str(&text).expect("JSON");
     assert_eq!(view["members"][0]["metadata"]["name"], "us-1");
-    let (_, stderr) = fails(&cluster, &["doctor", "nowhere"]);
+    let (_, stderr) = fails(cluster, &["doctor", "nowhere"]);
     assert!(stderr.contains("no proxy and no pool is named"), "{stderr}");
+}
 
-    // Names are completed. The last line, ":4", tells the shell to add no file names.
+/// The last line of each answer, ":4", tells the shell to add no file names.
+fn names_are_completed(cluster: &Cluster) {
     let complete = |words: &[&str]| {
         let output = Command::new(env!("CARGO_BIN_EXE_kubectl_complete-px"))
             .args(words)
@@ -389,8 +424,6 @@ async fn proxies_are_cordoned_drained_resumed_and_examined() {
     assert_eq!(complete(&["why", "--pool", "default/"]), "default/us\n:4\n");
     assert_eq!(complete(&["doctor", "us"]), "us-1\nus\n:4\n");
     assert_eq!(complete(&["drain", "-n", "kube-system", ""]), ":4\n");
-
-    autoscalers_are_imported_changed_and_explained(&cluster);
 }
 
 fn hpas_are_compared_with_autoscalers_on_recorded_load(cluster: &Cluster) {

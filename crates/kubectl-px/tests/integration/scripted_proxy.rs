@@ -1,5 +1,5 @@
 //! A proxy for HTTP, HTTPS and SOCKS5 that also plays the site, and a forwarder that leases it. The
-//! path of a request chooses the response, as [`serve_http`] shows.
+//! path of a request chooses the response, as [`choose_response`] shows.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -79,15 +79,75 @@ async fn serve_socks5(mut stream: impl Stream, seen: Seen) {
         .await
         .unwrap();
     if port == 80 {
-        serve_http(stream, seen, false).await;
+        serve_http(stream, seen, Role::Site).await;
     } else {
         echo(stream).await;
     }
 }
 
-/// Serves the HTTP requests of one connection. With `is_proxy` it demands the leased login, and
-/// otherwise it is the site behind a SOCKS5 tunnel. As squid does, it refuses tunnels to port 80.
-async fn serve_http(mut stream: impl Stream, seen: Seen, is_proxy: bool) {
+/// What an HTTP connection of the scripted proxy stands for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Role {
+    /// An HTTP proxy, which demands the leased login.
+    Proxy,
+    /// The site behind a SOCKS5 tunnel.
+    Site,
+}
+
+/// Returns the status and the headers for a request, or `None` to close the connection without a
+/// response. `is_repeated` says that the same request has arrived before.
+fn choose_response(
+    head: &str,
+    target: &str,
+    role: Role,
+    is_repeated: bool,
+) -> Option<&'static str> {
+    // This is how tinyproxy refuses the password `tiny`.
+    if head.contains("Basic dXNlcjp0aW55\r\n") {
+        return Some("401 No\r\nContent-Length: 0");
+    }
+    if role == Role::Proxy && !head.contains(LEASED) {
+        return Some("407 No\r\nContent-Length: 0");
+    }
+    let last_segment = target.rsplit_once('/').map(|(_, segment)| segment);
+    let response = match last_segment {
+        Some("drop") => return None,
+        // This is squid's page for a site that it cannot reach. The second attempt succeeds.
+        Some("flaky") if !is_repeated => {
+            "503 No\r\nX-Squid-Error: ERR_CONNECT_FAIL 111\r\nContent-Length: 0"
+        },
+        Some("busy") => "503 Busy\r\nContent-Length: 0",
+        Some("login") => "401 No\r\nContent-Length: 0",
+        Some("challenge") => "407 No\r\nContent-Length: 0",
+        Some("full") => "413 No\r\nContent-Length: 0",
+        Some("hints") => "103 Early Hints\r\nLink: </a.css>\r\n\r\nHTTP/1.1 204 No Content",
+        Some("sloppy") => {
+            "204 No Content\r\nX-Powered-By : php\r\nX-Long: a\r\n b\r\nCache Control: no\r\nSet-Cookie: a=\x01"
+        },
+        _ => ordinary_response(head, target),
+    };
+    Some(response)
+}
+
+/// The response to a request whose path asks for nothing special.
+fn ordinary_response(head: &str, target: &str) -> &'static str {
+    let is_connect = head.starts_with("CONNECT");
+    let is_upgrade =
+        head.contains("Upgrade: websocket\r\n") && head.contains("Connection: Upgrade\r\n");
+    if is_connect && target.ends_with(":80") {
+        // Like squid, this proxy refuses tunnels to port 80.
+        "403 No\r\nContent-Length: 0"
+    } else if is_connect {
+        "200 OK"
+    } else if is_upgrade {
+        "101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: websocket"
+    } else {
+        "204 No Content\r\nProxy-Status: forged\r\nPx-Exit: forged\r\nx-SITE: 1"
+    }
+}
+
+/// Serves the HTTP requests of one connection, until one of them makes it a tunnel that echoes.
+async fn serve_http(mut stream: impl Stream, seen: Seen, role: Role) {
     loop {
         let head = read_head(&mut stream).await;
         if head.is_empty() {
@@ -98,34 +158,9 @@ async fn serve_http(mut stream: impl Stream, seen: Seen, is_proxy: bool) {
         }
         let is_repeated = seen.lock().contains(&head);
         seen.lock().push(head.clone());
-        let is_connect = head.starts_with("CONNECT");
-        let response = match head.split(' ').nth(1).unwrap() {
-            // This is how tinyproxy refuses the password `tiny`.
-            _ if head.contains("Basic dXNlcjp0aW55\r\n") => "401 No\r\nContent-Length: 0",
-            _ if is_proxy && !head.contains(LEASED) => "407 No\r\nContent-Length: 0",
-            target if target.ends_with("/drop") => return,
-            // This is squid's page for a site that it cannot reach. The second attempt succeeds.
-            target if target.ends_with("/flaky") && !is_repeated => {
-                "503 No\r\nX-Squid-Error: ERR_CONNECT_FAIL 111\r\nContent-Length: 0"
-            },
-            target if target.ends_with("/busy") => "503 Busy\r\nContent-Length: 0",
-            target if target.ends_with("/login") => "401 No\r\nContent-Length: 0",
-            target if target.ends_with("/challenge") => "407 No\r\nContent-Length: 0",
-            target if target.ends_with("/full") => "413 No\r\nContent-Length: 0",
-            target if target.ends_with("/hints") => {
-                "103 Early Hints\r\nLink: </a.css>\r\n\r\nHTTP/1.1 204 No Content"
-            },
-            target if target.ends_with("/sloppy") => {
-                "204 No Content\r\nX-Powered-By : php\r\nX-Long: a\r\n b\r\nCache Control: no\r\nSet-Cookie: a=\x01"
-            },
-            target if is_connect && target.ends_with(":80") => "403 No\r\nContent-Length: 0",
-            _ if is_connect => "200 OK",
-            _ if head.contains("Upgrade: websocket\r\n")
-                && head.contains("Connection: Upgrade\r\n") =>
-            {
-                "101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: websocket"
-            },
-            _ => "204 No Content\r\nProxy-Status: forged\r\nPx-Exit: forged\r\nx-SITE: 1",
+        let target = head.split(' ').nth(1).unwrap();
+        let Some(response) = choose_response(&head, target, role, is_repeated) else {
+            return;
         };
         if head.contains("Transfer-Encoding: chunked\r\n") {
             let body = read_head(&mut stream).await;
@@ -178,8 +213,10 @@ pub(crate) async fn start_proxy(scheme: &'static str) -> (FakeLeaseApi, Seen) {
             tokio::spawn(async move {
                 match scheme {
                     "socks5" => serve_socks5(stream, seen).await,
-                    "https" => serve_http(tls.accept(stream).await.unwrap(), seen, true).await,
-                    _ => serve_http(stream, seen, true).await,
+                    "https" => {
+                        serve_http(tls.accept(stream).await.unwrap(), seen, Role::Proxy).await;
+                    },
+                    _ => serve_http(stream, seen, Role::Proxy).await,
                 }
             });
         }

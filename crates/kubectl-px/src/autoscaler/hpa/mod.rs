@@ -53,6 +53,8 @@ pub(super) struct ImportedMetric {
     /// The profile's query for the load, with this workload's namespace and name filled in.
     pub(super) query: String,
     pub(super) profile: Value,
+    /// Its item in the AutoScaler's `spec.metrics`.
+    entry: Value,
 }
 
 /// Converts an HPA, or fails if the user should keep it. `ready_after` is the time that a new
@@ -63,27 +65,24 @@ pub(super) fn convert(
 ) -> Result<Imported, String> {
     let mut notes = Vec::new();
     let mut metrics = Vec::new();
-    // The items of the AutoScaler's `spec.metrics`.
-    let mut entries = Vec::new();
     // The metrics that the HPA reads from the kubelets, such as cpu.
-    let mut resources = Vec::new();
+    let mut resource_names = Vec::new();
     // A query with `rate()` needs a scale-down window of at least its range, in seconds.
     let mut least_window = 0;
     for metric in hpa.spec.metrics.iter().flatten() {
         let Some(source) = Source::of(metric, hpa) else {
-            resources.push(resource_name(metric));
+            resource_names.push(resource_name(metric));
             continue;
         };
         if is_counter(&source.metric.name) {
             least_window = RATE_SECONDS;
         }
-        let (metric, entry) = source.convert(hpa, &metrics, &mut notes)?;
-        metrics.push(metric);
-        entries.push(entry);
+        let imported = source.convert(hpa, &metrics, &mut notes)?;
+        metrics.push(imported);
     }
     let name = hpa.name_any();
-    let resources = resources.join(" and ");
-    if entries.is_empty() {
+    let resources = resource_names.join(" and ");
+    if metrics.is_empty() {
         return Err(format!(
             "keep the HPA {name}: it scales on {resources} alone, and does that better. It leaves out pods that start or \
              cannot be measured. An AutoScaler sees only the sum in Prometheus"
@@ -121,8 +120,24 @@ pub(super) fn convert(
         Some(preset) => spec["preset"] = json!(preset),
         None => add_behavior(hpa, least_window, &mut spec, &mut notes),
     }
-    // Labels and annotations are not copied, because Helm and Argo CD would then treat the
-    // AutoScaler as an object that they manage.
+    note_uncopied_metadata(hpa, &mut notes);
+    let entries: Vec<_> = metrics.iter().map(|metric| &metric.entry).collect();
+    spec["metrics"] = json!(entries);
+    Ok(Imported {
+        auto_scaler: json!({
+            "apiVersion": "autoscale.example.com/v1alpha1",
+            "kind": "AutoScaler",
+            "metadata": {"name": name, "namespace": hpa.namespace()},
+            "spec": spec,
+        }),
+        metrics,
+        notes,
+    })
+}
+
+/// Adds a note that names the HPA's labels and annotations. They are not copied, because Helm and
+/// Argo CD would then treat the AutoScaler as an object that they manage.
+fn note_uncopied_metadata(hpa: &HorizontalPodAutoscaler, notes: &mut Vec<String>) {
     let keys: Vec<_> = hpa
         .labels()
         .keys()
@@ -136,17 +151,6 @@ pub(super) fn convert(
             keys.join(", ")
         ));
     }
-    spec["metrics"] = json!(entries);
-    Ok(Imported {
-        auto_scaler: json!({
-            "apiVersion": "autoscale.example.com/v1alpha1",
-            "kind": "AutoScaler",
-            "metadata": {"name": name, "namespace": hpa.namespace()},
-            "spec": spec,
-        }),
-        metrics,
-        notes,
-    })
 }
 
 fn resource_name(metric: &MetricSpec) -> &str {
@@ -162,6 +166,13 @@ struct Source<'a> {
     metric: &'a MetricIdentifier,
     target: &'a MetricTarget,
     scope: MetricScope<'a>,
+}
+
+/// The load that one replica should have.
+struct ReplicaTarget<'a> {
+    /// The `kind` of the MetricProfile, which says how the load is compared with the quantity.
+    kind: &'static str,
+    quantity: &'a str,
 }
 
 impl<'a> Source<'a> {
@@ -188,82 +199,35 @@ impl<'a> Source<'a> {
         })
     }
 
-    /// Returns the metric with its MetricProfile, and its entry in the AutoScaler. `others` are the
-    /// metrics that were converted earlier, whose names are taken.
+    /// Converts the metric. `others` are the metrics that were converted earlier, whose names are
+    /// taken.
     fn convert(
         &self,
         hpa: &HorizontalPodAutoscaler,
         others: &[ImportedMetric],
         notes: &mut Vec<String>,
-    ) -> Result<(ImportedMetric, Value), String> {
+    ) -> Result<ImportedMetric, String> {
         let namespace = hpa.namespace().unwrap_or_default();
         let hpa_name = hpa.name_any();
-        let metric = &self.metric.name;
-        let mut name = to_object_name(metric);
-        while others.iter().any(|other| other.name == name) {
-            name = format!("{name}-{}", others.len() + 1);
-        }
+        let name = self.unused_name(others);
         let profile_name = format!("{namespace}-{hpa_name}-{name}");
-        let mut profile_notes = vec![match hpa.labels().get(KEDA_LABEL) {
-            Some(object) => format!(
-                "copy the query of the trigger {metric} from the ScaledObject {object}. To replace KEDA later, delete the \
-                 ScaledObject, not its HPA"
-            ),
-            None => format!(
-                "check the query. The HPA reads {metric} from a metrics adapter, whose configuration has the real one"
-            ),
-        }];
+
+        let mut profile_notes = vec![self.where_to_find_real_query(hpa)];
         let queries = Queries::build(self.metric, self.scope, &mut profile_notes)?;
-        // If the target has both `value` and `averageValue`, this decides which of them counts.
-        let prefers_average =
-            self.target.type_ != "Value" || matches!(self.scope, MetricScope::Pods(_));
-        let (kind, target) = match (&self.target.average_value, &self.target.value) {
-            (Some(average), None) => ("Total", average),
-            (Some(average), Some(_)) if prefers_average => ("Total", average),
-            (_, Some(value)) => {
-                profile_notes.push(format!(
-                    "the HPA compares {metric} with a fixed value, whatever the number of replicas. With a query of the \
-                     whole load and the kind Total, you could replay it"
-                ));
-                ("PerReplicaAverage", value)
-            },
-            (None, None) => {
-                return Err(format!(
-                    "the metric {metric} of the HPA has neither value nor averageValue: set one"
-                ));
-            },
-        };
-        // The coverage query tells the AutoScaler whether a part of the load is missing.
-        let (coverage_field, coverage) = match (&queries.coverage, self.scope) {
-            (CoverageQuery::Pods(query), _) => ("replicaCoverage", json!({"query": query})),
-            (CoverageQuery::Targets(query), scope) => {
-                profile_notes.push(
-                    "a metric that is pushed or comes from a recording rule has no series up, and needs a coverage query of \
-                     your own"
-                        .to_owned(),
-                );
-                let is_service =
-                    matches!(scope, MetricScope::Object(object) if object.kind == "Service");
-                let minimum = if is_service {
-                    json!(SERVICE_COVERAGE)
-                } else {
-                    json!(1)
-                };
-                ("coverage", json!({"query": query, "minimum": minimum}))
-            },
-        };
+        let target = self.replica_target(&mut profile_notes)?;
+        let (coverage_field, coverage) = self.coverage_field(&queries.coverage, &mut profile_notes);
+        let target_per_replica = shorten(target.quantity, &mut profile_notes);
+        for note in profile_notes {
+            notes.push(format!("{profile_name}: {note}"));
+        }
+
         let entry = json!({
             "name": name,
             "type": "Prometheus",
             "metricProfileRef": profile_name,
-            "targetPerReplica": shorten(&target.0, &mut profile_notes),
+            "targetPerReplica": target_per_replica,
             "maxAgeSeconds": MAX_AGE_SECONDS,
         });
-        notes.extend(
-            profile_notes
-                .iter()
-                .map(|note| format!("{profile_name}: {note}")),
-        );
         let profile = json!({
             "apiVersion": "autoscale.example.com/v1alpha1",
             "kind": "MetricProfile",
@@ -271,7 +235,7 @@ impl<'a> Source<'a> {
             "spec": {
                 "source": "main",
                 "query": queries.value,
-                "kind": kind,
+                "kind": target.kind,
                 coverage_field: coverage,
                 "freshness": {"query": queries.freshness, "maxAgeSeconds": MAX_AGE_SECONDS},
                 // One old series must not keep the others from adding replicas.
@@ -283,14 +247,91 @@ impl<'a> Source<'a> {
             .value
             .replace("{{namespace}}", &namespace)
             .replace("{{name}}", &hpa.spec.scale_target_ref.name);
-        Ok((
-            ImportedMetric {
-                name,
-                query,
-                profile,
-            },
+        Ok(ImportedMetric {
+            name,
+            query,
+            profile,
             entry,
-        ))
+        })
+    }
+
+    /// A name for the metric that none of the `others` has.
+    fn unused_name(&self, others: &[ImportedMetric]) -> String {
+        let mut name = to_object_name(&self.metric.name);
+        while others.iter().any(|other| other.name == name) {
+            name = format!("{name}-{}", others.len() + 1);
+        }
+        name
+    }
+
+    /// The note that says where the query behind the metric is. Ours is only a guess.
+    fn where_to_find_real_query(&self, hpa: &HorizontalPodAutoscaler) -> String {
+        let metric = &self.metric.name;
+        match hpa.labels().get(KEDA_LABEL) {
+            Some(object) => format!(
+                "copy the query of the trigger {metric} from the ScaledObject {object}. To replace KEDA later, delete the \
+                 ScaledObject, not its HPA"
+            ),
+            None => format!(
+                "check the query. The HPA reads {metric} from a metrics adapter, whose configuration has the real one"
+            ),
+        }
+    }
+
+    /// Converts the HPA's target, which is an `averageValue` for each replica or a fixed `value`.
+    fn replica_target(&self, notes: &mut Vec<String>) -> Result<ReplicaTarget<'a>, String> {
+        let metric = &self.metric.name;
+        let target = self.target;
+        // If the target has both fields, this decides which of them counts.
+        let prefers_average = target.type_ != "Value" || matches!(self.scope, MetricScope::Pods(_));
+        if let Some(average) = &target.average_value
+            && (prefers_average || target.value.is_none())
+        {
+            return Ok(ReplicaTarget {
+                kind: "Total",
+                quantity: &average.0,
+            });
+        }
+        let Some(value) = &target.value else {
+            return Err(format!(
+                "the metric {metric} of the HPA has neither value nor averageValue: set one"
+            ));
+        };
+        notes.push(format!(
+            "the HPA compares {metric} with a fixed value, whatever the number of replicas. With a query of the \
+             whole load and the kind Total, you could replay it"
+        ));
+        Ok(ReplicaTarget {
+            kind: "PerReplicaAverage",
+            quantity: &value.0,
+        })
+    }
+
+    /// Returns the name and the value of the profile's field that tells the AutoScaler whether a
+    /// part of the load is missing.
+    fn coverage_field(
+        &self,
+        coverage: &CoverageQuery,
+        notes: &mut Vec<String>,
+    ) -> (&'static str, Value) {
+        match coverage {
+            CoverageQuery::Pods(query) => ("replicaCoverage", json!({"query": query})),
+            CoverageQuery::Targets(query) => {
+                notes.push(
+                    "a metric that is pushed or comes from a recording rule has no series up, and needs a coverage query of \
+                     your own"
+                        .to_owned(),
+                );
+                let is_service =
+                    matches!(self.scope, MetricScope::Object(object) if object.kind == "Service");
+                let minimum = if is_service {
+                    json!(SERVICE_COVERAGE)
+                } else {
+                    json!(1)
+                };
+                ("coverage", json!({"query": query, "minimum": minimum}))
+            },
+        }
     }
 }
 

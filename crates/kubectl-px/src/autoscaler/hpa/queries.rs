@@ -67,36 +67,9 @@ impl Queries {
             Some(selector) => selector_to_matchers(selector, notes)?,
             None => Vec::new(),
         };
-        let namespace = r#"namespace="{{namespace}}""#.to_owned();
-        let scope_matchers = match scope {
-            MetricScope::Pods(workload) => vec![
-                namespace,
-                format!("pod=~\"{}\"", pod_pattern(workload, notes)),
-            ],
-            MetricScope::Object(object) if object.kind == "Namespace" => vec![namespace],
-            MetricScope::Object(object) => {
-                let label = to_label(&object.kind.to_lowercase());
-                vec![namespace, format!("{label}={}", quote(&object.name))]
-            },
-            MetricScope::External
-                if selector_matchers
-                    .iter()
-                    .any(|matcher| matcher.starts_with("namespace=")) =>
-            {
-                Vec::new()
-            },
-            MetricScope::External => {
-                notes.push(
-                    "the query leaves out series of other namespaces. If the exporter runs in another one, write its \
-                     name into all three queries"
-                        .to_owned(),
-                );
-                vec![r#"namespace=~"{{namespace}}|""#.to_owned()]
-            },
-        };
+        let scope_matchers = scope_to_matchers(scope, &selector_matchers, notes);
         let series = select(&metric.name, [scope_matchers, selector_matchers].concat());
-        let is_counter = is_counter(&metric.name);
-        let summands = if is_counter {
+        let load = if is_counter(&metric.name) {
             notes.push(format!(
                 "{} is a counter, so the query has its rate per second",
                 metric.name
@@ -105,45 +78,82 @@ impl Queries {
         } else {
             series.clone()
         };
-        let (freshness, coverage) = match scope {
+        let value = format!("sum({load})");
+        Ok(match scope {
             // Pods come and go, so a single old series is no outage. The freshness therefore uses
             // the newest sample, and the coverage does not count a pod with an old one.
-            MetricScope::Pods(_) => {
-                let fresh = if is_counter {
-                    summands.clone()
-                } else {
-                    format!("{series} and timestamp({series}) > time() - {MAX_AGE_SECONDS}")
-                };
-                let count = format!("count(sum by (pod) ({fresh}))");
-                (
-                    format!("max(timestamp({series}))"),
-                    CoverageQuery::Pods(count),
-                )
+            MetricScope::Pods(_) => Self {
+                value,
+                freshness: format!("max(timestamp({series}))"),
+                coverage: pod_coverage(&metric.name, &series),
             },
-            MetricScope::Object(_) | MetricScope::External => {
-                // A rate is too low as long as a failed scrape is in its range.
-                let up = if is_counter {
-                    format!("min_over_time(up[{RATE_SECONDS}s])")
-                } else {
-                    "up".to_owned()
-                };
-                // A failed scrape ends the series at once, so `last_over_time` finds the targets
-                // that had it in the last hour. The average covers all targets of their jobs.
-                let share = format!(
-                    "avg({up} and on(job, namespace) (up and on(job, instance) last_over_time({series}[1h])))"
-                );
-                (
-                    format!("min(timestamp({series}))"),
-                    CoverageQuery::Targets(share),
-                )
+            MetricScope::Object(_) | MetricScope::External => Self {
+                value,
+                freshness: format!("min(timestamp({series}))"),
+                coverage: target_coverage(&metric.name, &series),
             },
-        };
-        Ok(Self {
-            value: format!("sum({summands})"),
-            freshness,
-            coverage,
         })
     }
+}
+
+/// Returns the matchers that limit a metric to what it describes, such as the workload's pods.
+fn scope_to_matchers(
+    scope: MetricScope<'_>,
+    selector_matchers: &[String],
+    notes: &mut Vec<String>,
+) -> Vec<String> {
+    let namespace = r#"namespace="{{namespace}}""#.to_owned();
+    match scope {
+        MetricScope::Pods(workload) => vec![
+            namespace,
+            format!("pod=~\"{}\"", pod_pattern(workload, notes)),
+        ],
+        MetricScope::Object(object) if object.kind == "Namespace" => vec![namespace],
+        MetricScope::Object(object) => {
+            let label = to_label(&object.kind.to_lowercase());
+            vec![namespace, format!("{label}={}", quote(&object.name))]
+        },
+        MetricScope::External => {
+            let selects_namespace = selector_matchers
+                .iter()
+                .any(|matcher| matcher.starts_with("namespace="));
+            if selects_namespace {
+                return Vec::new();
+            }
+            notes.push(
+                "the query leaves out series of other namespaces. If the exporter runs in another one, write its \
+                 name into all three queries"
+                    .to_owned(),
+            );
+            // The empty alternative matches the series that have no namespace.
+            vec![r#"namespace=~"{{namespace}}|""#.to_owned()]
+        },
+    }
+}
+
+/// Builds the query that counts the pods with a recent sample of the `series`.
+fn pod_coverage(metric: &str, series: &str) -> CoverageQuery {
+    let fresh = if is_counter(metric) {
+        // Without recent samples, there is no rate.
+        format!("rate({series}[{RATE_SECONDS}s])")
+    } else {
+        format!("{series} and timestamp({series}) > time() - {MAX_AGE_SECONDS}")
+    };
+    CoverageQuery::Pods(format!("count(sum by (pod) ({fresh}))"))
+}
+
+/// Builds the query for the share of scrape targets that are up, in the jobs that export the
+/// `series`.
+fn target_coverage(metric: &str, series: &str) -> CoverageQuery {
+    // A rate is too low as long as a failed scrape is in its range.
+    let up = if is_counter(metric) {
+        format!("min_over_time(up[{RATE_SECONDS}s])")
+    } else {
+        "up".to_owned()
+    };
+    // A failed scrape ends the series at once, so this looks back for an hour.
+    let exporters = format!("up and on(job, instance) last_over_time({series}[1h])");
+    CoverageQuery::Targets(format!("avg({up} and on(job, namespace) ({exporters}))"))
 }
 
 /// Writes the selector of a series, such as `qps{namespace="prod"}`.
@@ -168,30 +178,29 @@ fn pod_pattern(workload: &CrossVersionObjectReference, notes: &mut Vec<String>) 
         "{{name}}".to_owned()
     };
     let prefix = format!("{}-", workload.name);
-    // The characters that are left for the hash before the API server cuts the name.
+    // As in `shop-x2k9z`.
+    let cut_prefix = literal(prefix.get(..MAX_POD_PREFIX).unwrap_or(&prefix));
+    let without_hash = format!("{cut_prefix}{RANDOM}");
+    // As in `shop-7d9c6b5f48-x2k9z`. `room` is the number of characters that are left for the hash
+    // before the API server cuts the name.
     let room = MAX_POD_PREFIX.saturating_sub(prefix.len());
-    let without_hash = || {
-        format!(
-            "{}{RANDOM}",
-            literal(prefix.get(..MAX_POD_PREFIX).unwrap_or(&prefix))
-        )
-    };
     let with_hash = match room {
-        0 => without_hash(),
+        0 => without_hash.clone(),
         // A hash has 5 to 10 characters, so it may or may not be cut.
         1..=10 => format!("{name}-({HASH}{{5,10}}-|{HASH}{{{room}}}){RANDOM}"),
         _ => format!("{name}-{HASH}{{5,10}}-{RANDOM}"),
     };
+    // As in `shop-0`.
     let numbered = format!("{name}-[0-9]+");
     match workload.kind.as_str() {
         "Deployment" | "Rollout" => with_hash,
         "StatefulSet" => numbered,
-        "ReplicaSet" | "ReplicationController" => without_hash(),
+        "ReplicaSet" | "ReplicationController" => without_hash,
         kind => {
             notes.push(format!(
                 "check that the pattern of the label pod fits the names of the pods of a {kind}"
             ));
-            format!("{with_hash}|{numbered}|{}", without_hash())
+            format!("{with_hash}|{numbered}|{without_hash}")
         },
     }
 }
@@ -202,22 +211,14 @@ fn selector_to_matchers(
     selector: &LabelSelector,
     notes: &mut Vec<String>,
 ) -> Result<Vec<String>, String> {
-    let mut label = |key: &str| {
-        let label = to_label(key);
-        if label != key {
-            notes.push(format!(
-                "the label {key} is written {label}, as Prometheus usually stores it"
-            ));
-        }
-        label
-    };
     let mut matchers = Vec::new();
     for (key, value) in selector.match_labels.iter().flatten() {
-        matchers.push(format!("{}={}", label(key), quote(value)));
+        let label = to_label_with_note(key, notes);
+        matchers.push(format!("{label}={}", quote(value)));
     }
     for expression in selector.match_expressions.iter().flatten() {
         let values = expression.values.as_deref().unwrap_or_default();
-        let pattern: Vec<_> = values.iter().map(|value| escape_pattern(value)).collect();
+        let alternatives: Vec<_> = values.iter().map(|value| escape_pattern(value)).collect();
         let operator = match (expression.operator.as_str(), values) {
             ("In", [_, ..]) => "=~",
             ("NotIn", [_, ..]) => "!~",
@@ -232,13 +233,23 @@ fn selector_to_matchers(
                 ));
             },
         };
-        matchers.push(format!(
-            "{}{operator}{}",
-            label(&expression.key),
-            quote(&pattern.join("|"))
-        ));
+        let label = to_label_with_note(&expression.key, notes);
+        // Without values, this compares with the empty text, which stands for a missing label.
+        let pattern = quote(&alternatives.join("|"));
+        matchers.push(format!("{label}{operator}{pattern}"));
     }
     Ok(matchers)
+}
+
+/// Like [`to_label`], and adds a note if that changes the key.
+fn to_label_with_note(key: &str, notes: &mut Vec<String>) -> String {
+    let label = to_label(key);
+    if label != key {
+        notes.push(format!(
+            "the label {key} is written {label}, as Prometheus usually stores it"
+        ));
+    }
+    label
 }
 
 /// Turns the key of a Kubernetes label into a name that Prometheus accepts.

@@ -18,9 +18,33 @@ const POD_B: &str = r#"namespace="prod", job="pods", instance="b", pod="shop-5b8
 const WORKER: &str =
     r#"namespace="prod", job="pods", instance="c", pod="shop-worker-7d9c6b5f48-x2k9z""#;
 
+/// The queries of an imported MetricProfile, with their placeholders filled in.
+struct ImportedQueries {
+    value: String,
+    coverage: String,
+    /// The age of the samples in seconds.
+    age: String,
+}
+
+/// What a query should return if it runs at a certain minute.
+struct Expectation<'a> {
+    query: &'a str,
+    minute: u32,
+    /// `None` stands for an empty result.
+    result: Option<f64>,
+}
+
+fn at_minute(minute: u32, query: &str, result: Option<f64>) -> Expectation<'_> {
+    Expectation {
+        query,
+        minute,
+        result,
+    }
+}
+
 /// Imports an HPA for the workload with this `kind` and `name`, whose one metric has the type
-/// `source`. Returns the queries for the value, the coverage and the age in seconds.
-fn import(kind: &str, name: &str, source: &str, metric: &Value) -> [String; 3] {
+/// `source`.
+fn import(kind: &str, name: &str, source: &str, metric: &Value) -> ImportedQueries {
     let target = json!({"type": "AverageValue", "averageValue": "100"});
     let fields = json!({
         "scaleTargetRef": {"apiVersion": "apps/v1", "kind": kind, "name": name},
@@ -35,36 +59,45 @@ fn import(kind: &str, name: &str, source: &str, metric: &Value) -> [String; 3] {
             .replace("{{namespace}}", "prod")
             .replace("{{name}}", name)
     };
-    let age = format!("time() - {}", fill(&spec["freshness"]["query"]));
     let coverage = spec
         .get("replicaCoverage")
         .unwrap_or_else(|| &spec["coverage"]);
-    [fill(&spec["query"]), fill(&coverage["query"]), age]
+    ImportedQueries {
+        value: fill(&spec["query"]),
+        coverage: fill(&coverage["query"]),
+        age: format!("time() - {}", fill(&spec["freshness"]["query"])),
+    }
 }
 
 /// Asserts that the value query of each import has the expected sum in the first minute.
-fn check_sums(series: &[(String, &str)], imports: &[([String; 3], f64)]) {
-    let results: Vec<_> = imports
+fn check_sums(series: &[(String, &str)], imports: &[(ImportedQueries, f64)]) {
+    let expectations: Vec<_> = imports
         .iter()
-        .map(|([query, ..], sum)| (query.as_str(), 0, Some(*sum)))
+        .map(|(queries, sum)| at_minute(0, &queries.value, Some(*sum)))
         .collect();
-    check(series, &results);
+    check(series, &expectations);
 }
 
-/// Asserts that promtool gets the expected `results` from the `series`. Each series is a name and
-/// its samples. Each result is a query, the minute at which it runs, and its value if it has one.
-fn check(series: &[(String, &str)], results: &[(&str, u32, Option<f64>)]) {
-    let series = series
+/// Asserts that promtool gets the expected results from the `series`. Each series is a name and its
+/// samples.
+fn check(series: &[(String, &str)], expectations: &[Expectation<'_>]) {
+    let inputs: Vec<_> = series
         .iter()
-        .map(|(series, values)| json!({"series": series, "values": values}));
-    let results = results.iter().map(|(query, minute, value)| {
-        let samples = Vec::from_iter(value.map(|value| json!({"labels": "{}", "value": value})));
-        json!({"expr": query, "eval_time": format!("{minute}m"), "exp_samples": samples})
-    });
+        .map(|(name, samples)| json!({"series": name, "values": samples}))
+        .collect();
+    let mut cases = Vec::new();
+    for expected in expectations {
+        let samples = match expected.result {
+            Some(value) => json!([{"labels": "{}", "value": value}]),
+            None => json!([]),
+        };
+        let time = format!("{}m", expected.minute);
+        cases.push(json!({"expr": expected.query, "eval_time": time, "exp_samples": samples}));
+    }
     let test = json!({"tests": [{
         "interval": "1m",
-        "input_series": series.collect::<Vec<_>>(),
-        "promql_expr_test": results.collect::<Vec<_>>(),
+        "input_series": inputs,
+        "promql_expr_test": cases,
     }]});
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&file, test.to_string()).unwrap();
@@ -162,16 +195,19 @@ fn coverage_falls_as_long_as_a_scrape_fails() {
     // The coverage while both pods, one or none are scraped. For `Pods` it counts pods, and for
     // `External` it is a fraction of the scrape targets.
     for (source, both, one, none) in [("Pods", 2.0, 1.0, None), ("External", 1.0, 0.5, Some(0.0))] {
-        let [value, coverage, age] = import("Deployment", "shop", source, &json!({"name": "qps"}));
+        let queries = import("Deployment", "shop", source, &json!({"name": "qps"}));
         let results = [
-            (value.as_str(), 9, Some(900.0)),
-            (&coverage, 9, Some(both)),
-            (&age, 9, Some(0.0)),
-            (&value, 10, Some(450.0)),
-            (&coverage, 10, Some(one)),
-            (&coverage, 190, Some(one)),
-            (&coverage, 202, none),
-            (&age, 202, None),
+            // Both pods are scraped.
+            at_minute(9, &queries.value, Some(900.0)),
+            at_minute(9, &queries.coverage, Some(both)),
+            at_minute(9, &queries.age, Some(0.0)),
+            // The scrapes of B fail from minute 10 on.
+            at_minute(10, &queries.value, Some(450.0)),
+            at_minute(10, &queries.coverage, Some(one)),
+            at_minute(190, &queries.coverage, Some(one)),
+            // Those of A fail from minute 201 on.
+            at_minute(202, &queries.coverage, none),
+            at_minute(202, &queries.age, None),
         ];
         check(&series, &results);
     }
@@ -183,19 +219,22 @@ fn a_pod_without_new_samples_is_not_counted_and_does_not_make_the_others_stale()
     // After minute 20 nothing arrives from pod B, not even a mark that its series have ended. Each
     // pod has a load of 1. By minute 23, the rate of B's counter is gone, whereas the last sample
     // of its gauge still counts, so `load` is 1 or 2.
-    for (metric, values, load) in [("sent_total", "0+60x", 1.0), ("qps", "1x", 2.0)] {
+    for (metric, until_minute_30, until_minute_20, load) in [
+        ("sent_total", "0+60x30", "0+60x20", 1.0),
+        ("qps", "1x30", "1x20", 2.0),
+    ] {
         let series = [
-            (format!("{metric}{{{POD_A}}}"), &*format!("{values}30")),
-            (format!("{metric}{{{POD_B}}}"), &*format!("{values}20")),
-            (format!("{metric}{{{WORKER}}}"), &*format!("{values}30")),
+            (format!("{metric}{{{POD_A}}}"), until_minute_30),
+            (format!("{metric}{{{POD_B}}}"), until_minute_20),
+            (format!("{metric}{{{WORKER}}}"), until_minute_30),
         ];
-        let [value, pods, age] = import("Deployment", "shop", "Pods", &json!({"name": metric}));
+        let queries = import("Deployment", "shop", "Pods", &json!({"name": metric}));
         let results = [
-            (value.as_str(), 20, Some(2.0)),
-            (&pods, 20, Some(2.0)),
-            (&value, 23, Some(load)),
-            (&pods, 23, Some(1.0)),
-            (&age, 23, Some(0.0)),
+            at_minute(20, &queries.value, Some(2.0)),
+            at_minute(20, &queries.coverage, Some(2.0)),
+            at_minute(23, &queries.value, Some(load)),
+            at_minute(23, &queries.coverage, Some(1.0)),
+            at_minute(23, &queries.age, Some(0.0)),
         ];
         check(&series, &results);
     }
@@ -211,21 +250,23 @@ fn the_rate_of_an_exporter_that_is_too_low_is_stale_or_not_covered() {
         (format!("sent_total{{{POD_B}}}"), "0+60x9 stale 660+60x9"),
         (format!("up{{{POD_B}}}"), "1x9 0 1x9"),
     ];
-    let [value, coverage, age] = import(
+    let queries = import(
         "Deployment",
         "shop",
         "External",
         &json!({"name": "sent_total"}),
     );
     let results = [
-        (value.as_str(), 9, Some(2.0)),
-        (&coverage, 9, Some(1.0)),
-        (&coverage, 10, Some(0.5)),
-        (&coverage, 11, Some(0.5)),
-        (&coverage, 13, Some(1.0)),
-        (&value, 13, Some(2.0)),
-        (&value, 22, Some(1.0)),
-        (&age, 22, Some(120.0)),
+        at_minute(9, &queries.value, Some(2.0)),
+        at_minute(9, &queries.coverage, Some(1.0)),
+        // The coverage is low while the failed scrape is in the two minutes of `rate()`.
+        at_minute(10, &queries.coverage, Some(0.5)),
+        at_minute(11, &queries.coverage, Some(0.5)),
+        at_minute(13, &queries.coverage, Some(1.0)),
+        at_minute(13, &queries.value, Some(2.0)),
+        // When B's rate is gone, its last sample is two minutes old.
+        at_minute(22, &queries.value, Some(1.0)),
+        at_minute(22, &queries.age, Some(120.0)),
     ];
     check(&series, &results);
 }

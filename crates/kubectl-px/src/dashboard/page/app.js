@@ -30,7 +30,8 @@ const VIEWS = new Map([
 const ONLY_SITES = ["sites", "rates"];
 function currentView() {
   const { view } = route();
-  return VIEWS.get(view) ?? { ...VIEWS.get("overview"), render: ONLY_SITES.includes(view) ? sites : overview };
+  if (ONLY_SITES.includes(view)) return { ...VIEWS.get("overview"), render: sites };
+  return VIEWS.get(view) ?? VIEWS.get("overview");
 }
 
 const byId = (id) => document.getElementById(id);
@@ -39,24 +40,50 @@ const isRatesUrl = (url) => url?.startsWith("api/rates");
 
 /** Keeps the last response of one URL. */
 class Feed {
+  /** What the feed fetches. It may have no URL, and then fetches nothing. */
+  url;
+  /** The last response that could be read. It stays when a later request fails. */
+  data;
+  /** When `data` has arrived, or else when the feed got its URL. */
+  time;
+  /** Why the last request has failed, if it has. */
+  failure;
+  /** The request that is under way, if there is one. */
+  pendingRequest;
+
   /** Fetches the URL, unless a request for it is under way, and then draws the page again. */
   async load(url) {
-    if (url !== this.url) {
-      // The charts of the sites that stay on the page must not flicker when another site comes or goes.
-      const keepsData = isRatesUrl(url) && isRatesUrl(this.url);
-      Object.assign(this, { url, data: keepsData ? this.data : null, failure: null, loading: null, time: Date.now() });
-    }
-    if (!url || this.loading) return;
+    if (url !== this.url) this.switchTo(url);
+    if (!url || this.pendingRequest) return;
     const request = fetchJson(url);
-    this.loading = request;
+    this.pendingRequest = request;
     const result = await request;
     // The feed has changed to another URL in the meantime.
-    if (this.loading !== request) return;
-    Object.assign(this, { loading: null, failure: null }, result);
+    if (this.pendingRequest !== request) return;
+    this.pendingRequest = null;
+    if ("failure" in result) {
+      this.failure = result.failure;
+    } else {
+      this.failure = null;
+      this.data = result.data;
+      this.time = result.time;
+    }
     render();
+  }
+
+  /** Forgets the old URL, with its data and its request. */
+  switchTo(url) {
+    // The charts of the sites that stay on the page must not flicker when another site comes or goes.
+    const keepsData = isRatesUrl(url) && isRatesUrl(this.url);
+    if (!keepsData) this.data = null;
+    this.url = url;
+    this.time = Date.now();
+    this.failure = null;
+    this.pendingRequest = null;
   }
 }
 
+/** Returns either the `data` with the `time` of its arrival, or the text of a `failure`. */
 async function fetchJson(url) {
   try {
     const response = await fetch(url);
@@ -107,20 +134,32 @@ function titleMark(data, isStale) {
   return data?.problems.length ? `(${data.problems.length}) ` : "";
 }
 
+/** Draws a link for each view, and marks that of the `current` one. */
+function tabs(current) {
+  return [...VIEWS].map(([name, { title }]) => h("a", { href: href(name), "aria-current": title === current.title && "page" }, title));
+}
+
+/** Draws the whole page from the data that the feeds have now. */
 function render() {
-  const request = currentView().request?.(main.data);
-  if (request !== extra.url) extra.load(request);
   const view = currentView();
+  // New data or another filter may have changed what the view needs.
+  const extraUrl = view.request?.(main.data);
+  if (extraUrl !== extra.url) extra.load(extraUrl);
+
   const data = main.data;
-  const stale = staleness();
-  const tab = ([name, { title }]) => h("a", { href: href(name), "aria-current": title === view.title && "page" }, title);
-  show(byId("tabs"), [...VIEWS].map(tab));
-  show(byId("stale"), stale);
-  document.body.classList.toggle("stale", Boolean(stale));
-  document.title = `${titleMark(data, stale)}${view.title} · proxy-operator`;
-  if (!data) return show(byId("view"), !stale && h("p.empty", "Reading the cluster …"));
-  show(byId("scope"), scope(data, stale));
-  const summary = h("div", view.render !== overview && problemSummary(data));
+  const staleNotice = staleness();
+  const isStale = staleNotice !== null;
+  show(byId("tabs"), tabs(view));
+  show(byId("stale"), staleNotice);
+  document.body.classList.toggle("stale", isStale);
+  document.title = `${titleMark(data, isStale)}${view.title} · proxy-operator`;
+  if (!data) {
+    show(byId("view"), isStale ? null : h("p.empty", "Reading the cluster …"));
+    return;
+  }
+  show(byId("scope"), scope(data, isStale));
+  // The overview shows all problems itself.
+  const summary = h("div", view.render === overview ? null : problemSummary(data));
   show(byId("view"), summary, h("div.view", { "data-key": view.title }, view.render(data, extra.data)));
 }
 

@@ -23,39 +23,66 @@ export function overview(data, histories) {
   ];
 }
 
-/** The note below the number of crawls while none needs attention. */
-function calmNote(unknown, running, hasOnlyLeasesWithoutSite) {
-  if (unknown) return `${number(unknown)} in an unknown state`;
-  if (running) return "none needs attention";
-  return hasOnlyLeasesWithoutSite ? "leases without a site are not counted" : "none is running";
+const runningCrawls = (data) => data.summary.sites.filter((row) => row.level !== "idle");
+
+/** Whether the sums can be trusted. Without any site, a zero is true only if the user could read the usage. */
+function areSumsKnown({ summary, access }) {
+  if (summary.sites.length > 0) return true;
+  return Boolean(access.proxyusages) && isRead(access.proxyusages);
+}
+
+/** Whether proxies are in use although no crawl is running, because leases without a site are in no summary. */
+function hasOnlyLeasesWithoutSite(data) {
+  const hasActiveLeases = data.proxies.some((proxy) => proxy.slots?.active > 0);
+  const hasLeasesForSites = data.summary.sites.some((row) => row.leases > 0);
+  return hasActiveLeases && !hasLeasesForSites && runningCrawls(data).length === 0;
+}
+
+/** The pages a second of all sites, or null if that is unknown. */
+function pagesPerSecond(data) {
+  if (!areSumsKnown(data) || hasOnlyLeasesWithoutSite(data)) return null;
+  return data.summary.sites.length > 0 ? data.summary.total.pagesPerSecond : 0;
+}
+
+/** The note below the number of crawls. `troubled` are those that need attention, the worst first. */
+function crawlsNote(data, troubled) {
+  if (troubled.length > 0) return badge(toneOf(troubled[0]), `${count(troubled.length, "needs", "need")} attention`);
+  if (!areSumsKnown(data)) return null;
+  const unknown = data.summary.sites.filter((row) => row.state === "Unknown");
+  if (unknown.length > 0) return `${number(unknown.length)} in an unknown state`;
+  if (runningCrawls(data).length > 0) return "none needs attention";
+  return hasOnlyLeasesWithoutSite(data) ? "leases without a site are not counted" : "none is running";
+}
+
+function crawlsFigure(data) {
+  const running = runningCrawls(data);
+  const troubled = running.filter((row) => row.level !== "ok");
+  const allRight = running.length > 0 ? `${number(running.length - troubled.length)} of ${number(running.length)}` : "–";
+  return figure("crawls", "Crawls that are all right", allRight, note(crawlsNote(data, troubled)));
+}
+
+/** Draws what the machines cost, or nothing if none has a price. */
+function machinesFigure(data) {
+  const cost = machineCost(data.pools);
+  if (!cost) return null;
+  const remark = cost.isPartial ? "some machines have no price" : "at the present size of the pools";
+  return figure("machines", "Machine cost a day", cost.amount, note(remark));
 }
 
 /** Draws the row of large numbers at the top. */
-function figures({ summary: { total, sites: rows }, trend, access, proxies, pools }) {
-  // Without any site, a zero is true only if the user could read the usage.
-  const isKnown = rows.length > 0 || (access.proxyusages && isRead(access.proxyusages));
-  const ifKnown = (value) => (isKnown ? value : null);
-  const refusedShare = ({ successes, refusals }) => refusals && refusals / (successes + refusals);
-  const running = rows.filter((row) => row.level !== "idle");
-  const troubled = running.filter((row) => row.level !== "ok");
-  const crawls = running.length ? `${number(running.length - troubled.length)} of ${number(running.length)}` : "–";
-  const unknown = rows.filter((row) => row.state === "Unknown").length;
-  // Leases without a site are in no summary.
-  const hasActiveLeases = proxies.some((proxy) => proxy.slots?.active > 0);
-  const hasLeasesForSites = rows.some((row) => row.leases > 0);
-  const hasOnlyLeasesWithoutSite = !running.length && hasActiveLeases && !hasLeasesForSites;
-  const calm = isKnown && calmNote(unknown, running.length, hasOnlyLeasesWithoutSite);
-  const warning = `${count(troubled.length, "needs", "need")} attention`;
-  const attention = troubled.length ? badge(toneOf(troubled[0]), warning) : calm;
-  const pages = rows.length ? total.pagesPerSecond : ifKnown(0);
-  const machines = machineCost(pools);
+function figures(data) {
+  const { total } = data.summary;
+  const refusedShare = ({ successes, refusals }) => (refusals ? refusals / (successes + refusals) : 0);
+  const pagesChart = sparkline(data.trend, (sample) => sample.successes, "Pages a second");
+  const refusalsChart = sparkline(data.trend, refusedShare, "The share refused", FEW_REFUSALS);
+  const cost = areSumsKnown(data) ? total.costToday : null;
   return h(
     "div.figures",
-    figure("pages", "Pages a second", rate(hasOnlyLeasesWithoutSite ? null : pages), sparkline(trend, (sample) => sample.successes, "Pages a second"), note("in the last minute")),
-    figure("refusals", "Requests refused", percent(total.refusedPercent), sparkline(trend, refusedShare, "The share refused", FEW_REFUSALS), note("in the last minute")),
-    figure("cost", "Traffic cost today", money(ifKnown(total.costToday)), note(link("usage", "", "By day, site and pool"))),
-    machines && figure("machines", "Machine cost a day", machines.amount, note(machines.isPartial ? "some machines have no price" : "at the present size of the pools")),
-    figure("crawls", "Crawls that are all right", crawls, note(attention)),
+    figure("pages", "Pages a second", rate(pagesPerSecond(data)), pagesChart, note("in the last minute")),
+    figure("refusals", "Requests refused", percent(total.refusedPercent), refusalsChart, note("in the last minute")),
+    figure("cost", "Traffic cost today", money(cost), note(link("usage", "", "By day, site and pool"))),
+    machinesFigure(data),
+    crawlsFigure(data),
   );
 }
 
@@ -78,19 +105,37 @@ function problems(data) {
   return [h("div.cards", first), rest.length > 0 && h("details", { "data-key": "more" }, h("summary", title), h("div.cards", rest))];
 }
 
-/** Draws the card of a problem. Only the problem of a site has a `state`. */
-function problem(found) {
-  // The view with the details, and the text for its filter.
-  const [view, q] = found.view ?? [];
+/** Only the problem of a site has a `state`. */
+const isOfSite = (found) => Boolean(found.state);
+
+/** Draws the paragraph that says what to do about a problem, if it has a remedy. */
+function whatToDo(found) {
+  if (!found.remedy) return null;
   // A site's verdict already includes the advice, so its card adds only the command.
-  const next = found.remedy && (found.state ? copyable(found.remedy.command) : [h("strong", "What to do: "), remedy(found.remedy)]);
+  if (isOfSite(found)) return h("p.remedy", copyable(found.remedy.command));
+  return h("p.remedy", h("strong", "What to do: "), remedy(found.remedy));
+}
+
+/** Draws the buttons of a problem's card. */
+function actions(found) {
+  const buttons = [];
+  if (found.view) {
+    const [view, filter] = found.view;
+    buttons.push(h("a.button", { href: href(view, { q: filter }) }, DETAILS[view]));
+  }
+  if (found.why && !isOfSite(found)) buttons.push(whyLink(found.why));
+  return h("div.actions", buttons);
+}
+
+/** Draws the card of a problem. */
+function problem(found) {
   return h(
-    `article.problem.${toneOf(found)}.${found.state ? "brief" : ""}`,
+    `article.problem.${toneOf(found)}.${isOfSite(found) ? "brief" : ""}`,
     h("h2", badge(toneOf(found), found.level === "fail" ? "Failure" : "Warning"), found.title),
     h("p", found.cause),
-    next && h("p.remedy", next),
+    whatToDo(found),
     found.effects.length > 0 && h("details", h("summary", `Show its ${count(found.effects.length, "effect")}`), `${found.effects.join(". ")}.`),
-    h("div.actions", view && h("a.button", { href: href(view, { q }) }, DETAILS[view]), found.why && !found.state && whyLink(found.why)),
+    actions(found),
   );
 }
 

@@ -35,34 +35,52 @@ function allRows({ summary, sites }) {
  */
 function matching(data) {
   if (!route().params.q) return allRows(data);
-  // Each of these lists begins with a site, and goes on with words that find it.
-  const ofProxies = data.proxies.flatMap((proxy) =>
-    Object.keys(proxy.sites).map((site) => [site, fullName(proxy), poolName(proxy), exitName(proxy)]),
-  );
-  const ofProxySites = data.rates.map((row) => [row.site, fullName(row), row.escapesCeiling && "unpaced"]);
-  const wordsBySite = Map.groupBy([...ofProxies, ...ofProxySites], ([site]) => site);
-  const relatedWords = (row) => (wordsBySite.get(row.site) ?? []).flat();
+  const wordsBySite = new Map();
+  const addWords = (site, ...words) => {
+    if (!wordsBySite.has(site)) wordsBySite.set(site, [site]);
+    wordsBySite.get(site).push(...words);
+  };
+  for (const proxy of data.proxies) {
+    for (const site of Object.keys(proxy.sites)) addWords(site, fullName(proxy), poolName(proxy), exitName(proxy));
+  }
+  for (const proxySite of data.rates) {
+    addWords(proxySite.site, fullName(proxySite));
+    if (proxySite.escapesCeiling) addWords(proxySite.site, "unpaced");
+  }
+  const relatedWords = (row) => wordsBySite.get(row.site) ?? [];
   return filtered(allRows(data), (row) => [siteKey(row), poolOf(row), row.state, row.title, row.limitedBy, ...relatedWords(row)]);
 }
 
 /**
- * Returns the rows to show, and the link that shows or hides the idle sites. Those are hidden unless the user filters
- * or has opened one. A site in an unknown state may be running, so it stays.
+ * Whether a row is an idle site that the table hides by default. Nothing is hidden while the user filters, and the open
+ * site stays. A site in an unknown state may be running, so it stays too.
  */
-function fold(rows) {
-  const { q, idle, open } = route().params;
-  const isFoldable = (row) => row.level === "idle" && row.state !== "Unknown" && siteKey(row) !== open;
-  const foldable = new Set(q ? [] : rows.filter(isFoldable));
-  const text = `${idle ? "Hide" : "Show"} ${count(foldable.size, "idle site")}`;
-  const toggle = h("p.more", { "data-key": "idle" }, h("a", { href: hrefWith({ idle: idle ? null : "shown" }), "aria-expanded": String(Boolean(idle)) }, text));
-  return [idle ? rows : rows.filter((row) => !foldable.has(row)), foldable.size > 0 && toggle];
+function isFoldable(row, { q, open }) {
+  if (q || siteKey(row) === open) return false;
+  return row.level === "idle" && row.state !== "Unknown";
+}
+
+/** Returns the rows to show, which include the idle sites only if the URL asks for them. */
+function unfolded(rows) {
+  const { params } = route();
+  return params.idle ? rows : rows.filter((row) => !isFoldable(row, params));
+}
+
+/** Draws the link that shows or hides the idle sites, if there are any. */
+function idleToggle(rows) {
+  const { params } = route();
+  const idleSites = rows.filter((row) => isFoldable(row, params)).length;
+  if (idleSites === 0) return null;
+  const areShown = Boolean(params.idle);
+  const text = `${areShown ? "Hide" : "Show"} ${count(idleSites, "idle site")}`;
+  const target = hrefWith({ idle: areShown ? null : "shown" });
+  return h("p.more", { "data-key": "idle" }, h("a", { href: target, "aria-expanded": String(areShown) }, text));
 }
 
 /** Returns the URL for the charts of the sites. There can be thousands of sites, so it names only those on the page. */
 export function sitesRequest(data) {
   if (!data) return null;
-  const [unfolded] = fold(matching(data));
-  const [shown] = paged(sorted(columns(data), unfolded), PAGE_SIZE);
+  const [shown] = paged(sorted(columns(data), unfolded(matching(data))), PAGE_SIZE);
   const keys = shown.map((row) => encodeURIComponent(siteKey(row))).sort();
   return keys.length ? `api/rates?${keys.join("&")}` : null;
 }
@@ -79,8 +97,7 @@ export function sites(data, histories) {
   // If only one site matches, it is open unless the URL says otherwise.
   const open = route().params.open ?? (rows.length === 1 && siteKey(rows[0]));
   const shownColumns = columns(data, histories, open);
-  const [unfolded, toggle] = fold(rows);
-  const [shown, pager] = paged(sorted(shownColumns, unfolded), PAGE_SIZE);
+  const [shown, pager] = paged(sorted(shownColumns, unfolded(rows)), PAGE_SIZE);
   const chip = ([state, inState]) => {
     const [first] = inState;
     return h("a", { href: href(route().view, { q: state }) }, badge(tone(first), `${first.title}: ${number(inState.length)}`));
@@ -94,8 +111,15 @@ export function sites(data, histories) {
     h("div.tools", states, pager),
     failed,
     shown.length ? table(shownColumns, shown, siteKey) : h("p.muted", nothing),
-    toggle,
+    idleToggle(rows),
   );
+}
+
+/** The note below the name of a site. The crawler's namespace is left out if the pool's name already has it. */
+function namespaceAndPool(row) {
+  if (!row.pool) return row.namespace;
+  if (row.poolNamespace === row.namespace) return poolOf(row);
+  return `${row.namespace} · ${poolOf(row)}`;
 }
 
 /** Returns the columns of the table. `open` is the key of the site whose details are shown. */
@@ -104,7 +128,7 @@ function columns(data, histories, open) {
   const samples = (row) => histories?.[siteKey(row)] ?? [];
   const name = (row) => [
     h("a", { href: hrefWith({ open: isOpen(row) ? "none" : siteKey(row), exits: null }), "aria-expanded": String(isOpen(row)), title: row.site }, row.site),
-    note(row.pool && row.poolNamespace === row.namespace ? poolOf(row) : [row.namespace, poolOf(row)].filter(Boolean).join(" · ")),
+    note(namespaceAndPool(row)),
   ];
   const errorPages = (row) => row.errorPagesPercent > 0 && note(`${percent(row.errorPagesPercent)} with ${row.errorStatuses.join(", ") || "4xx"}`);
   const speed = (row) => [h("strong", rate(row.pagesPerSecond)), sparkline(samples(row), (sample) => sample.successes, `Pages a second of ${row.site}`)];
@@ -127,14 +151,21 @@ function columns(data, histories, open) {
   ];
 }
 
-/** Draws what an opened row adds: the chart of its traffic, its facts, and the grid of exits. */
-function details(row, samples, data) {
-  // First build the question for the button "Why no proxy?".
-  const spec = { poolRef: row.pool && { name: row.pool, namespace: row.poolNamespace }, target: row.site, schemes: ["http", "https"] };
+/** Builds the question for a site's button "Why no proxy?". */
+function questionFor(row, data) {
   // Without activity, only the reports of the exits tell which pool the crawl uses.
   const isPoolUnknown = !row.exits && row.state !== "HostDown";
-  const questionOfExits = isPoolUnknown && data.sites.find((other) => other.site === row.site)?.why;
-  const question = questionOfExits || { namespace: row.namespace, spec };
+  if (isPoolUnknown) {
+    const reported = data.sites.find((other) => other.site === row.site);
+    if (reported?.why) return reported.why;
+  }
+  const poolRef = row.pool && { name: row.pool, namespace: row.poolNamespace };
+  return { namespace: row.namespace, spec: { poolRef, target: row.site, schemes: ["http", "https"] } };
+}
+
+/** Draws what an opened row adds: the chart of its traffic, its facts, and the grid of exits. */
+function details(row, samples, data) {
+  const question = questionFor(row, data);
   const leases = row.leases > 0 && h("p", `Crawlers have ${count(row.leases, "lease")} for this site.`);
   return [
     h("div.charted", samples.length > 0 && trafficChart(samples, Date.parse(data.now)), h("div.facts", row.facts.map((fact) => h("p", fact)), leases, whyLink(question))),

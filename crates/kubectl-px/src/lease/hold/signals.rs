@@ -1,54 +1,54 @@
 //! Catches the signals that `kubectl px lease hold` passes on to the user's command.
 
-use nix::sys::signal::Signal as Number;
-use tokio::signal::unix::{Signal, SignalKind, signal};
+use nix::sys::signal::Signal;
+use tokio::signal::unix::{Signal as SignalStream, SignalKind, signal as listen_for};
 
 use crate::error::Error;
 
-const FORWARDED: [Number; 6] = [
-    Number::SIGTERM,
-    Number::SIGINT,
-    Number::SIGHUP,
-    Number::SIGQUIT,
-    Number::SIGUSR1,
-    Number::SIGUSR2,
+const FORWARDED: [Signal; 6] = [
+    Signal::SIGTERM,
+    Signal::SIGINT,
+    Signal::SIGHUP,
+    Signal::SIGQUIT,
+    Signal::SIGUSR1,
+    Signal::SIGUSR2,
 ];
 
 /// Each forwarded signal, with the stream in which it arrives.
-pub(super) struct Signals(Vec<(Number, Signal)>);
+pub(super) struct Signals(Vec<(Signal, SignalStream)>);
 
 impl Signals {
     pub(super) fn new() -> Result<Self, Error> {
-        let listen = |number: Number| {
-            let kind = SignalKind::from_raw(self::number(number));
-            signal(kind).map(|stream| (number, stream))
-        };
-        FORWARDED
-            .into_iter()
-            .map(listen)
-            .collect::<Result<_, _>>()
-            .map(Self)
-            .map_err(|source| Error::System {
+        let mut streams = Vec::new();
+        for signal in FORWARDED {
+            let kind = SignalKind::from_raw(number(signal));
+            let stream = listen_for(kind).map_err(|source| Error::System {
                 action: "cannot listen for signals",
                 source,
-            })
+            })?;
+            streams.push((signal, stream));
+        }
+        Ok(Self(streams))
     }
 
     /// Waits for the next signal. Cancel safe.
-    pub(super) async fn next(&mut self) -> Number {
-        let waits = self.0.iter_mut().map(|(number, stream)| {
-            let number = *number;
-            Box::pin(async move {
-                // A stream that has ended must not look like a signal.
-                if stream.recv().await.is_none() {
-                    futures::future::pending::<()>().await;
-                }
-                number
-            })
-        });
-        let (first, ..) = futures::future::select_all(waits).await;
+    pub(super) async fn next(&mut self) -> Signal {
+        let arrivals = self
+            .0
+            .iter_mut()
+            .map(|(signal, stream)| Box::pin(wait_for(*signal, stream)));
+        let (first, ..) = futures::future::select_all(arrivals).await;
         first
     }
+}
+
+/// Returns the `signal` once it has arrived in its `stream`.
+async fn wait_for(signal: Signal, stream: &mut SignalStream) -> Signal {
+    // A stream that has ended must not look like a signal.
+    if stream.recv().await.is_none() {
+        futures::future::pending::<()>().await;
+    }
+    signal
 }
 
 /// The number of a signal, such as 15 for SIGTERM.
@@ -56,14 +56,14 @@ impl Signals {
     clippy::as_conversions,
     reason = "the enum is the number, and has no other conversion"
 )]
-pub(super) fn number(signal: Number) -> i32 {
+pub(super) fn number(signal: Signal) -> i32 {
     signal as i32
 }
 
 /// Whether a signal is probably Ctrl-C or Ctrl-\ from the terminal. The terminal sends these to the
 /// whole foreground process group, so the command would get them twice if we passed them on.
-pub(super) fn comes_from_terminal(signal: Number) -> bool {
-    if !matches!(signal, Number::SIGINT | Number::SIGQUIT) {
+pub(super) fn comes_from_terminal(signal: Signal) -> bool {
+    if !matches!(signal, Signal::SIGINT | Signal::SIGQUIT) {
         return false;
     }
     let Ok(terminal) = std::fs::File::open("/dev/tty") else {
