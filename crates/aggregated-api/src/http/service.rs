@@ -30,6 +30,7 @@ use super::filters::leader::{LeaderFilter, forward_to_leader};
 use super::filters::request_count::{RequestCounter, count_request};
 use super::filters::request_info::parse_request;
 use super::filters::response_format::format_response;
+use super::filters::shared::filter;
 use super::filters::warnings::add_warnings;
 use super::filters::websocket::accept_websocket;
 use super::health::{Health, ReadyCheck};
@@ -171,23 +172,24 @@ impl ApiServiceBuilder {
             clock: Arc::clone(&self.clock),
         };
         let in_flight = Arc::new(InFlightLimits::default());
+        let unread = Arc::clone(&in_flight);
         // A request passes the filters from top to bottom, and its response from bottom to top.
         let service = ServiceBuilder::new()
-            .layer(from_fn(parse_request))
-            .layer(from_fn_with_state(counter, count_request))
-            .layer(from_fn(add_audit_id))
-            .layer(from_fn(add_warnings))
-            .layer(from_fn_with_state(
-                Arc::clone(&in_flight),
-                limit_unread_responses,
-            ))
-            .layer(from_fn(format_response))
-            .layer(from_fn_with_state(self.clock, enforce_deadline))
-            .layer(from_fn_with_state(self.authenticator, authenticate))
-            .layer(from_fn_with_state(in_flight, limit_requests_in_flight))
-            .layer(from_fn(accept_websocket))
-            .layer(from_fn_with_state(leader_filter, forward_to_leader))
-            .layer(from_fn_with_state(self.authorizer, authorize))
+            .layer(filter(from_fn(parse_request)))
+            .layer(filter(from_fn_with_state(counter, count_request)))
+            .layer(filter(from_fn(add_audit_id)))
+            .layer(filter(from_fn(add_warnings)))
+            .layer(filter(from_fn_with_state(unread, limit_unread_responses)))
+            .layer(filter(from_fn(format_response)))
+            .layer(filter(from_fn_with_state(self.clock, enforce_deadline)))
+            .layer(filter(from_fn_with_state(self.authenticator, authenticate)))
+            .layer(filter(from_fn_with_state(
+                in_flight,
+                limit_requests_in_flight,
+            )))
+            .layer(filter(from_fn(accept_websocket)))
+            .layer(filter(from_fn_with_state(leader_filter, forward_to_leader)))
+            .layer(filter(from_fn_with_state(self.authorizer, authorize)))
             .service(route.with_state(router));
         Ok(ApiService(BoxCloneSyncService::new(service)))
     }

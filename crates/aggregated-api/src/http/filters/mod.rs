@@ -12,6 +12,7 @@ pub(crate) mod panic;
 pub(super) mod request_count;
 pub(super) mod request_info;
 pub(super) mod response_format;
+pub(super) mod shared;
 pub(super) mod warnings;
 pub(super) mod websocket;
 
