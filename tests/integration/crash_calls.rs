@@ -4,8 +4,8 @@
 //!
 //! Operators reach the API server and the cloud through relays, which recognise each call. An
 //! operator is killed at every call at which none was killed before. So the test needs no list of
-//! calls and cannot miss a new one. A *stage* is one step in a Proxy's life, such as its creation,
-//! and `fault` is the number of the set of faults that the cloud has meanwhile.
+//! calls and cannot miss a new one. A *stage* is one step in a Proxy's life, such as its creation.
+//! All stages are repeated with each *fault set* of the cloud, such as lost replies.
 
 mod clouds;
 mod relay;
@@ -18,7 +18,7 @@ use clouds::{Cloud, Gce, Mock};
 use crawl_api::proxy::Proxy;
 use futures::future::join_all;
 use kube::api::DeleteParams;
-use relay::{Coverage, Relays, Stage};
+use relay::{Coverage, Relays, Scenario, Stage};
 use repeating_names::{DigitalOcean, Ec2, RepeatingNames};
 use serde_json::json;
 
@@ -35,12 +35,21 @@ struct CrashTest<C> {
     cloud: C,
     operator: Operator,
     /// The number of Proxies so far, from which the next one gets its name.
-    count: usize,
+    proxies_created: usize,
 }
 
+/// The Proxy that goes through the stages.
 struct TestProxy {
     name: String,
+    /// The object as it was when it was created, or at the end of its last stage.
     proxy: Proxy,
+}
+
+/// Why a wait for the end of a stage is over.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum WaitResult {
+    StageEnded,
+    KillRequested,
 }
 
 impl<C: Cloud> CrashTest<C> {
@@ -71,7 +80,7 @@ impl<C: Cloud> CrashTest<C> {
             relays,
             cloud,
             operator,
-            count: 0,
+            proxies_created: 0,
         }
     }
 
@@ -90,7 +99,7 @@ impl<C: Cloud> CrashTest<C> {
         deleted.unwrap();
     }
 
-    /// Waits for the end of a stage, and checks the instances in the cloud.
+    /// Waits for the end of a stage, checks the instances in the cloud, and updates `target`.
     async fn wait_for_end(&self, target: &mut TestProxy, stage: Stage) {
         let proxies = self.env.proxies();
         let what = format!(
@@ -98,131 +107,193 @@ impl<C: Cloud> CrashTest<C> {
             target.name,
             self.relays.describe_kills()
         );
-        let id = |proxy: &Proxy| proxy.status.clone().and_then(|status| status.provider_id);
-        let before = id(&target.proxy);
+        let old_instance = instance_id(&target.proxy);
         let found = match stage {
             Stage::Create | Stage::Replace => {
-                let another = |proxy: Option<&Proxy>| C::settled(proxy).filter(|p| id(p) != before);
-                wait_until(&proxies, &target.name, &what, another).await
+                let with_new_instance = |proxy: Option<&Proxy>| {
+                    C::settled(proxy).filter(|settled| instance_id(settled) != old_instance)
+                };
+                wait_until(&proxies, &target.name, &what, with_new_instance).await
             },
             Stage::Delete | Stage::CreateAndDelete => {
                 wait_until(&proxies, &target.name, &what, deleted).await;
                 target.proxy.clone()
             },
         };
-        // The total includes deleted instances.
-        let (expected_total, expected_running) = match stage {
-            Stage::Create => (1..=1, 1),
-            Stage::Replace => (2..=2, 1),
-            Stage::Delete => (2..=2, 0),
-            Stage::CreateAndDelete => (0..=1, 0),
-        };
         let instances = self.cloud.instances_of(&target.proxy).await;
-        let (foreign, ours): (Vec<_>, Vec<_>) =
-            instances.into_iter().partition(CloudInstance::is_foreign);
-        assert!(expected_total.contains(&ours.len()), "{what}: {ours:?}");
-        let running = ours
-            .iter()
-            .filter(|instance| instance.deleted.is_none())
-            .count();
-        assert_eq!(running, expected_running, "{what}: {ours:?}");
-        for pair in ours.windows(2) {
-            assert!(
-                pair[0].deleted.unwrap() <= pair[1].created,
-                "{what}: two at once: {ours:?}"
-            );
-        }
-        assert_eq!(foreign.len(), 2, "{what}");
-        assert!(
-            foreign.iter().all(|instance| instance.deleted.is_none()),
-            "{what}: {foreign:?}"
-        );
+        assert_instances_after(stage, instances, &what);
         // This comes last: if the operator is killed earlier, this function runs again with the old Proxy.
         target.proxy = found;
     }
 
-    /// Runs a stage. Returns true if the operator was killed.
-    async fn run(&mut self, target: &mut TestProxy, stage: Stage, fault: usize) -> bool {
-        self.relays.begin(Some((fault, stage)));
-        match stage {
-            Stage::Create | Stage::CreateAndDelete => *target = self.create(&target.name).await,
-            Stage::Replace => self.env.patch(&target.name, C::change()).await,
-            Stage::Delete => self.delete(target).await,
-        }
-        // The Proxy is deleted when the operator is killed, or at the latest when its instance runs.
-        let mut deletes_during_create = stage == Stage::CreateAndDelete;
-        loop {
-            let awaited = if deletes_during_create {
-                Stage::Create
-            } else {
-                stage
-            };
-            let relays = Arc::clone(&self.relays);
-            let is_over = tokio::select! {
-                () = self.wait_for_end(target, awaited) => true,
-                () = relays.kill.notified() => false,
-            };
-            // The operator may be killed at the last call of a stage.
-            let is_killed = !is_over || self.relays.must_kill();
-            if is_killed {
-                self.operator.process.kill9().unwrap();
-            }
-            if deletes_during_create {
-                self.relays.begin(None);
-                self.delete(target).await;
-            }
-            if is_killed {
-                self.relays.restart();
-                self.operator = self.env.operator();
-            }
-            if is_over && !deletes_during_create {
-                return self.relays.was_killed();
-            }
-            deletes_during_create = false;
+    /// Waits until the stage has ended, or until a relay asks for the operator to be killed.
+    async fn wait_for_end_or_kill(&self, target: &mut TestProxy, stage: Stage) -> WaitResult {
+        tokio::select! {
+            () = self.wait_for_end(target, stage) => WaitResult::StageEnded,
+            () = self.relays.kill.notified() => WaitResult::KillRequested,
         }
     }
 
-    /// Runs all stages of a proxy. Returns true if the operator was killed.
-    async fn run_stages(&mut self, stages: &[Stage], fault: usize) -> bool {
-        self.cloud.inject_faults(fault).await;
-        self.count += 1;
-        let name = format!("target-{}", self.count);
+    /// Whether the operator must be killed after a wait. That can be so although the stage has
+    /// ended, if a relay has asked for it at the stage's last call.
+    fn must_kill(&self, result: WaitResult) -> bool {
+        result == WaitResult::KillRequested || self.relays.is_kill_requested()
+    }
+
+    /// Starts the successor of a killed operator.
+    fn start_next_operator(&mut self) {
+        self.relays.clear_kill_request();
+        self.operator = self.env.operator();
+    }
+
+    /// Deletes a new Proxy when the operator is killed, or at the latest when its instance runs. No
+    /// further operator is killed in this stage.
+    async fn delete_during_create(&mut self, target: &mut TestProxy) {
+        let result = self.wait_for_end_or_kill(target, Stage::Create).await;
+        let must_kill = self.must_kill(result);
+        if must_kill {
+            self.operator.process.kill9().unwrap();
+        }
+        self.relays.stop_killing();
+        self.delete(target).await;
+        // The successor starts only now, so that it finds the Proxy deleted.
+        if must_kill {
+            self.start_next_operator();
+        }
+    }
+
+    /// Replaces the operator whenever a relay asks for it, until the stage has ended.
+    async fn kill_until_end(&mut self, target: &mut TestProxy, stage: Stage) {
+        loop {
+            let result = self.wait_for_end_or_kill(target, stage).await;
+            if self.must_kill(result) {
+                self.operator.process.kill9().unwrap();
+                self.start_next_operator();
+            }
+            if result == WaitResult::StageEnded {
+                return;
+            }
+        }
+    }
+
+    /// Makes the change that begins a stage, and follows the stage to its end.
+    async fn run_stage(&mut self, target: &mut TestProxy, scenario: Scenario) {
+        self.relays.begin(scenario);
+        match scenario.stage {
+            Stage::Create => *target = self.create(&target.name).await,
+            Stage::Replace => self.env.patch(&target.name, C::change()).await,
+            Stage::Delete => self.delete(target).await,
+            Stage::CreateAndDelete => {
+                *target = self.create(&target.name).await;
+                self.delete_during_create(target).await;
+            },
+        }
+        self.kill_until_end(target, scenario.stage).await;
+    }
+
+    /// Takes a new Proxy through the stages of a round. Returns true if an operator was killed.
+    async fn run_round(&mut self, round: &Round) -> bool {
+        let fault_set = round.fault_set;
+        self.cloud.inject_faults(fault_set).await;
+        self.proxies_created += 1;
+        let name = format!("target-{}", self.proxies_created);
         let mut target = TestProxy {
             proxy: C::proxy(&name),
             name,
         };
-        let mut killed = false;
-        for stage in stages {
-            let was_killed = self.run(&mut target, *stage, fault).await;
-            killed |= was_killed;
+        let mut was_killed = false;
+        for &stage in round.stages {
+            self.run_stage(&mut target, Scenario { fault_set, stage })
+                .await;
+            if self.relays.was_killed() {
+                was_killed = true;
+            }
         }
-        killed
+        was_killed
     }
+
+    /// Repeats each round until it is complete, and then checks the cloud.
+    async fn complete_rounds(&mut self, rounds: &[Round]) {
+        for round in rounds {
+            while !round.is_complete.get() {
+                let was_killed = self.run_round(round).await;
+                if !was_killed {
+                    round.is_complete.set(true);
+                }
+            }
+        }
+        self.cloud.check().await;
+    }
+}
+
+fn instance_id(proxy: &Proxy) -> Option<String> {
+    proxy.status.as_ref()?.provider_id.clone()
+}
+
+/// Checks all instances with a Proxy's UID at the end of a stage. `what` begins each message.
+fn assert_instances_after(stage: Stage, instances: Vec<CloudInstance>, what: &str) {
+    // The total includes deleted instances.
+    let (expected_total, expected_running) = match stage {
+        Stage::Create => (1..=1, 1),
+        Stage::Replace => (2..=2, 1),
+        Stage::Delete => (2..=2, 0),
+        Stage::CreateAndDelete => (0..=1, 0),
+    };
+    let (foreign, ours): (Vec<_>, Vec<_>) =
+        instances.into_iter().partition(CloudInstance::is_foreign);
+    assert!(expected_total.contains(&ours.len()), "{what}: {ours:?}");
+    let running = ours
+        .iter()
+        .filter(|instance| instance.deleted.is_none())
+        .count();
+    assert_eq!(running, expected_running, "{what}: {ours:?}");
+    for pair in ours.windows(2) {
+        assert!(
+            pair[0].deleted.unwrap() <= pair[1].created,
+            "{what}: two at once: {ours:?}"
+        );
+    }
+    // Both instances that `create` has made for another cluster must still run.
+    assert_eq!(foreign.len(), 2, "{what}");
+    assert!(
+        foreign.iter().all(|instance| instance.deleted.is_none()),
+        "{what}: {foreign:?}"
+    );
+}
+
+/// The stages of one Proxy, with one fault set. All operators repeat a round with new Proxies.
+struct Round {
+    fault_set: usize,
+    stages: &'static [Stage],
+    /// Set when any operator has got through the round without a kill, and so has met no new call.
+    is_complete: Cell<bool>,
+}
+
+/// Returns two rounds for each fault set: a Proxy's whole life, and a deletion during its creation.
+fn plan_rounds(fault_sets: usize) -> Vec<Round> {
+    const WHOLE_LIFE: &[Stage] = &[Stage::Create, Stage::Replace, Stage::Delete];
+    const EARLY_DELETION: &[Stage] = &[Stage::CreateAndDelete];
+    let mut rounds = Vec::new();
+    for fault_set in 0..fault_sets {
+        for stages in [WHOLE_LIFE, EARLY_DELETION] {
+            rounds.push(Round {
+                fault_set,
+                stages,
+                is_complete: Cell::new(false),
+            });
+        }
+    }
+    rounds
 }
 
 /// Runs all stages with new proxies until an operator was killed at every call.
 async fn kill_at_every_call<C: Cloud>() -> Arc<Coverage> {
     let coverage = Arc::<Coverage>::default();
     let namespaces = (1..=OPERATORS).map(|number| format!("{}-{number}", C::NAME));
-    let tests = namespaces.map(|namespace| CrashTest::<C>::new(namespace, &coverage));
-    let mut tests = join_all(tests).await;
-    let lifecycle: &[Stage] = &[Stage::Create, Stage::Replace, Stage::Delete];
-    let sequences = [lifecycle, &[Stage::CreateAndDelete]];
-    let runs = (0..C::FAULTS).flat_map(|fault| sequences.map(|stages| (fault, stages)));
-    let plan: Vec<_> = runs.map(|run| (run, Cell::new(false))).collect();
-    let run_stages = async |test: &mut CrashTest<C>| {
-        for ((fault, stages), is_complete) in &plan {
-            while !is_complete.get() {
-                let killed = test.run_stages(stages, *fault).await;
-                // A run without a kill has met no new call, so all operators are done with these stages.
-                if !killed {
-                    is_complete.set(true);
-                }
-            }
-        }
-        test.cloud.check().await;
-    };
-    join_all(tests.iter_mut().map(run_stages)).await;
+    let starting = namespaces.map(|namespace| CrashTest::<C>::new(namespace, &coverage));
+    let mut tests = join_all(starting).await;
+    let rounds = plan_rounds(C::FAULTS);
+    join_all(tests.iter_mut().map(|test| test.complete_rounds(&rounds))).await;
     coverage
 }
 

@@ -2,6 +2,7 @@
 //! No Proxy may ever have two instances, and both clouds must be empty at the end.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 use std::pin::pin;
 use std::time::Duration;
 
@@ -56,12 +57,12 @@ impl Killer<'_> {
 
     /// Kills the operator a few times while it works towards `goal`. The moments depend on its
     /// progress and not on the time, so that a slow machine sees the same kinds of interruption.
-    async fn disturb<T>(&mut self, goal: impl Future<Output = T>) -> T {
+    async fn kill_during<T>(&mut self, goal: impl Future<Output = T>) -> T {
         let mut goal = pin!(goal);
         for _ in 0..KILLS_PER_STEP {
-            let passes = self.count_busy_passes() + self.random.random_range(1..=4);
+            let kill_after = self.count_busy_passes() + self.random.random_range(1..=4);
             let reached = wait_for("the operator to work", async || {
-                (self.count_busy_passes() >= passes).then_some(())
+                (self.count_busy_passes() >= kill_after).then_some(())
             });
             tokio::select! {
                 found = &mut goal => return found,
@@ -95,7 +96,11 @@ fn stockout(zone: &str) -> Value {
 }
 
 /// Waits until the pool has exactly `count` members, which are all ready and pass `check`.
-async fn members(env: &Environment, count: usize, check: impl Fn(&Proxy) -> bool) -> Vec<Proxy> {
+async fn wait_for_members(
+    env: &Environment,
+    count: usize,
+    check: impl Fn(&Proxy) -> bool,
+) -> Vec<Proxy> {
     let what = format!("{count} ready members");
     let mut all = Vec::new();
     let waited = devcluster::wait_for(&what, PATIENCE, async || {
@@ -130,6 +135,19 @@ async fn the_same_holds_for_other_moments_of_the_kills() {
     }
 }
 
+/// Gives later operators the providers `aws` and `ocean`. Their files are written into `folder`.
+fn use_clouds(env: &mut Environment, ec2: &FakeCloud, ocean: &FakeCloud, folder: &Path) {
+    let accounts = [
+        fake_ec2::account("aws", &ec2.url, folder),
+        fake_digitalocean::account("ocean", &ocean.url, folder),
+    ];
+    let providers = folder.join("providers.yaml");
+    let text = json!({"providers": accounts.map(|account| without_limits(account, 2))});
+    std::fs::write(&providers, text.to_string()).unwrap();
+    env.set_flag("--providers-config", providers.to_str().unwrap());
+}
+
+/// Takes a pool through five steps, and kills its operator during each. `seed` decides the moments of the kills.
 async fn run_pool(seed: u64) {
     let namespace = format!("two-clouds-{seed}").leak();
     let mut env = Environment::on(cluster_with_lease_apiserver().await, namespace).await;
@@ -138,14 +156,7 @@ async fn run_pool(seed: u64) {
     let ec2 = FakeCloud::start("ec2", &["--proxy-port", &port]).await;
     let ocean = FakeCloud::start("digitalocean", &["--proxy-port", &port]).await;
     let folder = tempfile::tempdir().unwrap();
-    let accounts = [
-        fake_ec2::account("aws", &ec2.url, folder.path()),
-        fake_digitalocean::account("ocean", &ocean.url, folder.path()),
-    ];
-    let providers = folder.path().join("providers.yaml");
-    let text = json!({"providers": accounts.map(|account| without_limits(account, 2))});
-    std::fs::write(&providers, text.to_string()).unwrap();
-    env.set_flag("--providers-config", providers.to_str().unwrap());
+    use_clouds(&mut env, &ec2, &ocean, folder.path());
     let lost_reply = [json!({"op": "create", "times": 1, "fault": {"type": "lostReply"}})];
     set_faults(&ec2, &lost_reply).await;
     set_faults(&ocean, &lost_reply).await;
@@ -166,20 +177,24 @@ async fn run_pool(seed: u64) {
     ]);
     spec.placements = serde_json::from_value(placements).unwrap();
     create(&env.pools(), &ProxyPool::new("eu", spec)).await;
-    let first = killer.disturb(members(&env, 2, |_| true)).await;
-    assert_eq!(count_at("aws", &first), 2);
+    let at_start = killer
+        .kill_during(wait_for_members(&env, 2, |_| true))
+        .await;
+    assert_eq!(count_at("aws", &at_start), 2);
 
     // EC2 takes a spot instance back.
-    let preempted = first[0].uid().unwrap();
-    let victim = provider_id(&first[0]);
-    let (_, victim_id) = victim.rsplit_once('/').unwrap();
-    let path = format!("interrupt?instance={victim_id}");
+    let preempted_uid = at_start[0].uid().unwrap();
+    let preempted_instance = provider_id(&at_start[0]);
+    let (_, ec2_id) = preempted_instance.rsplit_once('/').unwrap();
+    let path = format!("interrupt?instance={ec2_id}");
     ec2.call(Method::POST, &path, String::new()).await;
-    let has_another = |member: &Proxy| provider_id(member) != victim;
-    let second = killer.disturb(members(&env, 2, has_another)).await;
-    let member = second
+    let has_another = |member: &Proxy| provider_id(member) != preempted_instance;
+    let after_preemption = killer
+        .kill_during(wait_for_members(&env, 2, has_another))
+        .await;
+    let member = after_preemption
         .into_iter()
-        .find(|member| member.uid().unwrap() == preempted);
+        .find(|member| member.uid().unwrap() == preempted_uid);
     let failures = member.unwrap().status.unwrap().instance_failures;
     let reasons: Vec<_> = failures.iter().map(|failure| &failure.reason).collect();
     assert_eq!(reasons, [c::REASON_PREEMPTED]);
@@ -187,23 +202,40 @@ async fn run_pool(seed: u64) {
     // The zone has no capacity left, so the pool grows in the other cloud.
     set_faults(&ec2, &[stockout(fake_ec2::ZONES[0])]).await;
     patch(&env.pools(), "eu", json!({"spec": {"replicas": 3}})).await;
-    let third = killer.disturb(members(&env, 3, |_| true)).await;
-    assert!(count_at("ocean", &third) > 0);
-    assert!(count_at("aws", &third) > 0);
+    let after_stockout = killer
+        .kill_during(wait_for_members(&env, 3, |_| true))
+        .await;
+    assert!(count_at("ocean", &after_stockout) > 0);
+    assert!(count_at("aws", &after_stockout) > 0);
 
     // A site bans a member, and the pool replaces it.
     let banned = ban_member(&env.client, env.namespace, "eu", "shop.example.com").await;
     let is_another = |member: &Proxy| member.name_any() != banned;
-    let fourth = killer.disturb(members(&env, 3, is_another)).await;
-    assert!(count_at("ocean", &fourth) > 0);
+    let after_ban = killer
+        .kill_during(wait_for_members(&env, 3, is_another))
+        .await;
+    assert!(count_at("ocean", &after_ban) > 0);
 
+    // The pool is deleted.
     let params = DeleteParams::default();
     env.pools().delete("eu", &params).await.unwrap();
-    killer.disturb(members(&env, 0, |_| true)).await;
+    killer
+        .kill_during(wait_for_members(&env, 0, |_| true))
+        .await;
 
     assert!(killer.kills > 0);
-    let mut by_proxy = BTreeMap::<_, Vec<CloudInstance>>::new();
-    for fake in [&ec2, &ocean] {
+    assert_nothing_leaked_or_doubled([&ec2, &ocean], &preempted_uid).await;
+    wait_for("the tags of the droplets to be deleted", async || {
+        let tags = ocean.call(Method::GET, "tags", String::new()).await;
+        (!tags.to_string().contains("crawl-instance:")).then_some(())
+    })
+    .await;
+}
+
+/// Checks that all instances are deleted, and that each Proxy has had one. Only the preempted one has had two.
+async fn assert_nothing_leaked_or_doubled(clouds: [&FakeCloud; 2], preempted_uid: &str) {
+    let mut by_proxy = BTreeMap::<String, Vec<CloudInstance>>::new();
+    for fake in clouds {
         assert_eq!(fake.violations().await, json!([]));
         for instance in fake.instances().await {
             assert!(instance.deleted.is_some(), "leaked: {instance:?}");
@@ -212,12 +244,7 @@ async fn run_pool(seed: u64) {
         }
     }
     for (uid, instances) in &by_proxy {
-        let expected = if *uid == preempted { 2 } else { 1 };
+        let expected = if uid == preempted_uid { 2 } else { 1 };
         assert_eq!(instances.len(), expected, "doubled: {instances:?}");
     }
-    wait_for("the tags of the droplets to be deleted", async || {
-        let tags = ocean.call(Method::GET, "tags", String::new()).await;
-        (!tags.to_string().contains("crawl-instance:")).then_some(())
-    })
-    .await;
 }

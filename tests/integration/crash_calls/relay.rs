@@ -1,5 +1,8 @@
-//! Relays between the operator and the API server or cloud. They recognise each call, and stop at
-//! the one at which the operator must be killed.
+//! The HTTP relays through which the crash test's operators reach the API server and the cloud.
+//!
+//! The test kills an operator once before and once after each kind of call. A relay gives each call a description, such as
+//! `cloud POST instance`, and asks the `Coverage` whether one of these two kills is still missing. If so, the relay signals
+//! that to the test and never answers the call.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -7,6 +10,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
+use http::request::{Builder, Parts};
 use http::{Method, Request, Response};
 use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
@@ -29,8 +33,12 @@ pub(crate) enum Stage {
     CreateAndDelete,
 }
 
-/// The number of the cloud's set of faults, and the stage that runs with them.
-type Scenario = (usize, Stage);
+/// A stage, and the number of the set of faults that the cloud has meanwhile.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Scenario {
+    pub(crate) fault_set: usize,
+    pub(crate) stage: Stage,
+}
 
 /// Whether the operator is killed before or after the call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -39,7 +47,8 @@ enum When {
     After,
 }
 
-/// The calls at which operators were killed. All operators of a test share it.
+/// The calls at which operators were killed, by scenario and by the call's description. All
+/// operators of a test share it.
 #[derive(Debug, Default)]
 pub(crate) struct Coverage(Mutex<BTreeMap<Scenario, BTreeMap<String, Kills>>>);
 
@@ -52,15 +61,17 @@ struct Kills {
 }
 
 impl Coverage {
-    /// Records a call, and decides whether to kill the operator. `is_recovery` means that an
-    /// operator was already killed in this stage. Its successor is killed only at calls that are
-    /// not part of a regular run, so that the recovery can end.
-    fn record(&self, scenario: Scenario, call: &str, is_recovery: bool) -> Option<When> {
+    /// Reserves the next missing kill at this call, if there is one.
+    ///
+    /// `is_recovery` means that an operator was already killed in this stage. Its successor is
+    /// killed only at calls that are not part of a regular run, so that the recovery can end.
+    fn claim_kill(&self, scenario: Scenario, call: &str, is_recovery: bool) -> Option<When> {
         let mut scenarios = self.0.lock().unwrap();
         let calls = scenarios.entry(scenario).or_default();
         let kills = calls.entry(call.to_owned()).or_default();
-        kills.is_regular |= !is_recovery;
-        if is_recovery && kills.is_regular {
+        if !is_recovery {
+            kills.is_regular = true;
+        } else if kills.is_regular {
             return None;
         }
         let untried = [When::Before, When::After]
@@ -72,14 +83,21 @@ impl Coverage {
 
     /// Whether operators were killed on both sides of this call, with the cloud's first set of faults.
     pub(crate) fn was_killed_before_and_after(&self, stage: Stage, call: &str) -> bool {
-        let scenario: Scenario = (0, stage);
+        let scenario = Scenario {
+            fault_set: 0,
+            stage,
+        };
         let scenarios = self.0.lock().unwrap();
         let kills = scenarios.get(&scenario).and_then(|calls| calls.get(call));
         kills.is_some_and(|kills| kills.sides.len() == 2)
     }
 }
 
-/// State that the relays of an operator share.
+/// What the two relays of an operator share. They are in one of three states:
+///
+/// - Without a scenario, they only forward. So it is at first, and after `stop_killing`.
+/// - After `begin`, they look for a call at which a kill is missing.
+/// - When they have found one, a kill is requested, and they only forward until `clear_kill_request`.
 pub(crate) struct Relays {
     coverage: Arc<Coverage>,
     state: Mutex<State>,
@@ -89,12 +107,12 @@ pub(crate) struct Relays {
 
 #[derive(Default)]
 struct State {
-    /// `None`: do not kill the operator.
     scenario: Option<Scenario>,
+    /// The calls at which operators were killed since `begin`.
     kills: Vec<(String, When)>,
-    must_kill: bool,
-    /// The last written status of each object, without the fields that depend on probes.
-    written: BTreeMap<String, Value>,
+    is_kill_requested: bool,
+    /// The last written status of each object by its path, without the fields that depend on probes.
+    last_statuses: BTreeMap<String, Value>,
 }
 
 impl Relays {
@@ -106,25 +124,28 @@ impl Relays {
         }
     }
 
-    /// Sets the scenario in which the following calls are recorded. With `None`, the operator is
-    /// not killed.
-    pub(crate) fn begin(&self, scenario: Option<Scenario>) {
+    /// Begins a stage, in which operators are killed at the calls that the scenario still lacks.
+    pub(crate) fn begin(&self, scenario: Scenario) {
         let mut state = self.state.lock().unwrap();
-        state.scenario = scenario;
-        if scenario.is_some() {
-            state.kills.clear();
-        }
+        state.scenario = Some(scenario);
+        state.kills.clear();
+    }
+
+    /// Lets all further calls of this stage pass.
+    pub(crate) fn stop_killing(&self) {
+        self.state.lock().unwrap().scenario = None;
     }
 
     /// Call this before another operator starts.
-    pub(crate) fn restart(&self) {
-        self.state.lock().unwrap().must_kill = false;
+    pub(crate) fn clear_kill_request(&self) {
+        self.state.lock().unwrap().is_kill_requested = false;
     }
 
-    pub(crate) fn must_kill(&self) -> bool {
-        self.state.lock().unwrap().must_kill
+    pub(crate) fn is_kill_requested(&self) -> bool {
+        self.state.lock().unwrap().is_kill_requested
     }
 
+    /// Whether an operator was killed in this stage.
     pub(crate) fn was_killed(&self) -> bool {
         !self.state.lock().unwrap().kills.is_empty()
     }
@@ -134,8 +155,7 @@ impl Relays {
         format!("killed at {:?}", self.state.lock().unwrap().kills)
     }
 
-    /// Remembers a written status, and returns whether the operator may be killed at that write. It
-    /// may not if only the results of probes have changed, because probes come at random times.
+    /// Remembers a written status, and returns whether more than the results of probes has changed.
     fn record_status(&self, path: &str, body: &[u8]) -> bool {
         let body: Value = serde_json::from_slice(body).unwrap_or_default();
         let status = &body["status"];
@@ -149,33 +169,51 @@ impl Relays {
             status["observedGeneration"],
         ]);
         let mut state = self.state.lock().unwrap();
-        let before = state.written.insert(path.to_owned(), written.clone());
+        let before = state.last_statuses.insert(path.to_owned(), written.clone());
         before != Some(written)
     }
 
-    /// Records a call. Returns when the operator must be killed.
-    fn record(&self, call: &str) -> Option<When> {
+    /// Requests a kill at this call if one is missing, and returns on which side of the call.
+    fn request_kill_if_missing(&self, call: &str) -> Option<When> {
         let mut state = self.state.lock().unwrap();
-        let scenario = state.scenario.filter(|_| !state.must_kill)?;
+        if state.is_kill_requested {
+            return None;
+        }
+        let scenario = state.scenario?;
         let is_recovery = !state.kills.is_empty();
-        let when = self.coverage.record(scenario, call, is_recovery)?;
+        let when = self.coverage.claim_kill(scenario, call, is_recovery)?;
         state.kills.push((call.to_owned(), when));
-        state.must_kill = true;
+        state.is_kill_requested = true;
         Some(when)
     }
 
-    /// Forwards a call with `send`, or has the operator killed.
+    /// Forwards a call with `send`, or has the operator killed and never returns. A call without a
+    /// description is always forwarded.
     async fn relay<T>(&self, call: Option<String>, send: impl Future<Output = T>) -> T {
-        match call.and_then(|call| self.record(&call)) {
-            None => send.await,
-            Some(when) => {
-                if when == When::After {
-                    send.await;
-                }
-                self.kill.notify_one();
-                std::future::pending().await
-            },
+        let kill = call.and_then(|call| self.request_kill_if_missing(&call));
+        let Some(when) = kill else {
+            return send.await;
+        };
+        if when == When::After {
+            send.await;
         }
+        self.kill.notify_one();
+        std::future::pending().await
+    }
+
+    /// Describes a call to the API server, and remembers the status that it writes. A write of only
+    /// the results of probes gets no description, because probes come at random times.
+    fn record_and_describe(&self, head: &Parts, body: &[u8]) -> Option<String> {
+        let path = head.uri.path();
+        let writes_status = head.method == Method::PUT && path.ends_with("/status");
+        if writes_status {
+            let has_changed = self.record_status(path, body);
+            if !has_changed {
+                return None;
+            }
+        }
+        let query = head.uri.query().unwrap_or_default();
+        describe_kubernetes_call(&head.method, path, query, body)
     }
 }
 
@@ -204,45 +242,63 @@ fn describe_kubernetes_call(
     // The path of one object has seven parts: apis/GROUP/VERSION/namespaces/NAMESPACE/RESOURCE/NAME.
     let is_list = *method == Method::GET && parts.len() < 7;
     let is_list_or_watch = is_list || query.contains("watch=");
-    let kind = if let Some(start) = parts.iter().position(|part| *part == "namespaces") {
-        let rest: Vec<_> = parts.iter().skip(start + 2).enumerate().collect();
-        // Every second part of the path is a name, which differs between objects.
-        let kinds = rest.iter().filter(|(index, _)| index % 2 == 0);
-        kinds.map(|(_, part)| **part).collect::<Vec<_>>().join("/")
-    } else {
-        (*parts.get(3)?).to_owned()
-    };
-    if kind.is_empty() || (is_list_or_watch && kind != "apiservices") {
+    let resource = resource_of(&parts)?;
+    if resource.is_empty() {
         return None;
     }
-    let detail = match (method.as_str(), kind.as_str()) {
-        ("PUT", "proxies/status") => {
-            let list = conditions(&body["status"]);
-            let text = list
-                .iter()
-                .map(|(type_, reason)| format!("{type_}/{reason}"));
-            let is_pending = body["status"]["createAttempt"]["pending"] == true;
-            let text = text.chain(is_pending.then(|| "pending".to_owned()));
-            text.collect::<Vec<_>>().join(" ")
-        },
-        ("PATCH", "proxies") => {
-            let metadata = &body["metadata"];
-            match metadata["finalizers"].as_array() {
-                Some(list) => format!("{} finalizers", list.len()),
-                None => "annotations".into(),
-            }
+    if is_list_or_watch && resource != "apiservices" {
+        return None;
+    }
+    let detail = match (method.as_str(), resource.as_str()) {
+        ("PUT", "proxies/status") => describe_status(&body["status"]),
+        ("PATCH", "proxies") => match body["metadata"]["finalizers"].as_array() {
+            Some(finalizers) => format!("{} finalizers", finalizers.len()),
+            None => "annotations".into(),
         },
         ("POST" | "PATCH", "events") => return None, // nothing depends on them
         _ => String::new(),
     };
-    Some(
-        format!("kubernetes {method} {kind} {detail}")
-            .trim_end()
-            .to_owned(),
-    )
+    let description = format!("kubernetes {method} {resource} {detail}");
+    Some(description.trim_end().to_owned())
 }
 
-async fn read(request: Request<Incoming>) -> (http::request::Parts, Bytes) {
+/// Returns the resource and the subresource in the parts of a path, such as `proxies/status`.
+fn resource_of(parts: &[&str]) -> Option<String> {
+    let Some(namespaces) = parts.iter().position(|part| *part == "namespaces") else {
+        // The path is apis/GROUP/VERSION/RESOURCE.
+        return parts.get(3).map(|resource| (*resource).to_owned());
+    };
+    // RESOURCE/NAME/SUBRESOURCE follows the namespace. The name differs between objects, so it is left out.
+    let after_namespace = parts.iter().copied().skip(namespaces + 2);
+    let without_name: Vec<&str> = after_namespace.step_by(2).collect();
+    Some(without_name.join("/"))
+}
+
+/// Describes a Proxy's status by its conditions, each as `TYPE/REASON`, and by whether a create is pending.
+fn describe_status(status: &Value) -> String {
+    let mut words: Vec<String> = conditions(status)
+        .iter()
+        .map(|(type_, reason)| format!("{type_}/{reason}"))
+        .collect();
+    if status["createAttempt"]["pending"] == true {
+        words.push("pending".to_owned());
+    }
+    words.join(" ")
+}
+
+/// Starts a request to `uri` with the method and the headers of one that a relay has received.
+fn copy_head(head: &Parts, uri: &str) -> Builder {
+    let mut request = Request::builder().method(head.method.clone()).uri(uri);
+    for (name, value) in &head.headers {
+        if name != http::header::HOST && name != http::header::CONTENT_LENGTH {
+            request = request.header(name, value);
+        }
+    }
+    request
+}
+
+/// Returns the head and the whole body of a request.
+async fn read(request: Request<Incoming>) -> (Parts, Bytes) {
     let (parts, body) = request.into_parts();
     let body = body
         .collect()
@@ -251,9 +307,10 @@ async fn read(request: Request<Incoming>) -> (http::request::Parts, Bytes) {
     (parts, body.unwrap_or_default())
 }
 
+/// Starts an HTTP server that responds with `answer`, and returns its address.
 async fn serve<A, F>(answer: A) -> SocketAddr
 where
-    A: Fn(http::request::Parts, Bytes) -> F + Clone + Send + Sync + 'static,
+    A: Fn(Parts, Bytes) -> F + Clone + Send + Sync + 'static,
     F: Future<Output = Response<Body>> + Send + 'static,
 {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -299,24 +356,10 @@ pub(crate) async fn relay_kubernetes(env: &Environment, relays: &Arc<Relays>) ->
         let client = client.clone();
         let relays = Arc::clone(&relays);
         async move {
-            let uri = parts.uri.clone();
-            let query = uri.query().unwrap_or_default();
-            let mut is_step = true;
-            if parts.method == Method::PUT && uri.path().ends_with("/status") {
-                is_step = relays.record_status(uri.path(), &body);
-            }
-            let call = if is_step {
-                describe_kubernetes_call(&parts.method, uri.path(), query, &body)
-            } else {
-                None
-            };
-            let mut request = Request::builder().method(parts.method).uri(uri);
-            for (name, value) in &parts.headers {
-                if name != http::header::HOST && name != http::header::CONTENT_LENGTH {
-                    request = request.header(name, value);
-                }
-            }
-            let request = request.body(Body::from(body.to_vec())).unwrap();
+            let call = relays.record_and_describe(&parts, &body);
+            let request = copy_head(&parts, &parts.uri.to_string())
+                .body(Body::from(body.to_vec()))
+                .unwrap();
             let sent = relays.relay(call, client.send(request)).await;
             sent.unwrap_or_else(bad_gateway)
         }
@@ -339,15 +382,9 @@ pub(crate) async fn relay_cloud(
         async move {
             let path = parts.uri.path_and_query().unwrap().as_str();
             let call = describe(&parts.method, parts.uri.path(), &body);
-            let mut request = Request::builder()
-                .method(parts.method.clone())
-                .uri(format!("http://{address}{path}"));
-            for (name, value) in &parts.headers {
-                if name != http::header::HOST && name != http::header::CONTENT_LENGTH {
-                    request = request.header(name, value);
-                }
-            }
-            let request = request.body(Full::from(body)).unwrap();
+            let request = copy_head(&parts, &format!("http://{address}{path}"))
+                .body(Full::from(body))
+                .unwrap();
             let send = async {
                 let answer = client.request(request).await.map_err(|e| e.to_string())?;
                 let (head, body) = answer.into_parts();
