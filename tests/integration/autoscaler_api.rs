@@ -55,8 +55,11 @@ fn changed(spec: &Value, changes: &Value) -> Value {
     spec
 }
 
+/// In a case, this takes the place of the message if the API server must accept the spec.
+const ACCEPTED: &str = "";
+
 /// Applies the changes of each case to the valid spec, and asserts that the API server refuses the result with the case's
-/// message. An empty message means that it must be accepted.
+/// message, or accepts it.
 async fn assert_validation(kind: &str, valid: &Value, cases: &[(Value, &str)]) {
     let api = api(client().await, kind);
     let params = PostParams {
@@ -66,14 +69,13 @@ async fn assert_validation(kind: &str, valid: &Value, cases: &[(Value, &str)]) {
     for (changes, message) in cases {
         let spec = changed(valid, changes);
         let created = api.create(&params, &object(kind, "refused", &spec)).await;
-        let error = created.map(drop).map_err(|error| error.to_string());
-        let must_be_accepted = message.is_empty();
-        match error {
-            Ok(()) => assert!(must_be_accepted, "accepted: {changes}"),
-            Err(error) => {
-                assert!(!must_be_accepted, "{changes}: {error}");
-                assert!(error.contains(message), "{changes}: {error}");
-            },
+        if *message == ACCEPTED {
+            assert!(created.is_ok(), "{changes}: {created:?}");
+        } else {
+            let Err(error) = created else {
+                panic!("accepted: {changes}");
+            };
+            assert!(error.to_string().contains(message), "{changes}: {error}");
         }
     }
 }
@@ -168,10 +170,10 @@ async fn auto_scalers_are_refused_with_what_to_change() {
     let mut leases_in_flight = lease_demand.clone();
     leases_in_flight["/metrics/0/inFlightPerReplica"] = json!(2);
     let cases = [
-        (json!({}), ""),
-        (lease_demand, ""),
-        (json!({"/forecast": {"lookAheadSeconds": 150}}), ""),
-        (json!({"/preset": {"readyAfterSeconds": 120}}), ""),
+        (json!({}), ACCEPTED),
+        (lease_demand, ACCEPTED),
+        (json!({"/forecast": {"lookAheadSeconds": 150}}), ACCEPTED),
+        (json!({"/preset": {"readyAfterSeconds": 120}}), ACCEPTED),
         (json!({"/preset": {}}), "readyAfterSeconds: Required"),
         (
             json!({"/preset": {"readyAfterSeconds": 1801}}),
@@ -194,24 +196,24 @@ async fn auto_scalers_are_refused_with_what_to_change() {
             json!({"/forecast": {"lookAheadSeconds": 60}, "/pollIntervalSeconds": 121}),
             "set pollIntervalSeconds to 120 or less",
         ),
-        (json!({"/metrics/0/targetPerReplica": 100}), ""),
-        (json!({"/metrics/0/targetPerReplica": "500m"}), ""),
-        (json!({"/metrics/0/targetPerReplica": "2.5Gi"}), ""),
+        (json!({"/metrics/0/targetPerReplica": 100}), ACCEPTED),
+        (json!({"/metrics/0/targetPerReplica": "500m"}), ACCEPTED),
+        (json!({"/metrics/0/targetPerReplica": "2.5Gi"}), ACCEPTED),
         (
             json!({"/boost": {"minReplicas": 2, "until": "2026-12-24T10:00:00.123456789Z"}}),
-            "",
+            ACCEPTED,
         ),
         (
             json!({"/behavior": {"scaleUpMaxStep": "150%", "headroom": "5%", "tolerance": {"up": 0, "down": 0.1}}}),
-            "",
+            ACCEPTED,
         ),
         (
             json!({"/minReplicas": 21}),
             "minReplicas may not be above maxReplicas",
         ),
-        (json!({"/minReplicas": 0}), ""),
+        (json!({"/minReplicas": 0}), ACCEPTED),
         (workers_on_lease_demand, "only a ProxyPool"),
-        (json!({"/metrics/0/inFlightPerReplica": 16}), ""),
+        (json!({"/metrics/0/inFlightPerReplica": 16}), ACCEPTED),
         (
             json!({"/metrics/0/inFlightPerReplica": 0}),
             "greater than or equal to 1",
@@ -327,13 +329,16 @@ async fn metric_profiles_are_refused_with_what_to_change() {
         json!({"source": "main", "query": "sum(rate(x{a=\"{{name}}\"}[1m]))", "kind": "Total"});
     let backlog = json!({"/kind": "Backlog", "/arrivalQuery": "rate(x[1m])", "/clearSeconds": 60, "/inFlightQuery": "y"});
     let cases = [
-        (json!({}), ""),
-        (backlog, ""),
+        (json!({}), ACCEPTED),
+        (backlog, ACCEPTED),
         (
             json!({"/freshness": {"query": "max(timestamp(up))", "maxAgeSeconds": 60}}),
-            "",
+            ACCEPTED,
         ),
-        (json!({"/coverage": {"query": "avg(up)", "minimum": 1}}), ""),
+        (
+            json!({"/coverage": {"query": "avg(up)", "minimum": 1}}),
+            ACCEPTED,
+        ),
         (
             json!({"/query": "x{a=\"{{pod}}\"}"}),
             "the only placeholders are {{namespace}} and {{name}}",

@@ -40,30 +40,40 @@ async fn the_commands_of_the_page_work_if_only_the_banned_exit_is_free() {
     run_commands_of_page(&fleet).await;
 }
 
-/// Runs the commands of docs/crawlers/forwarder.md as one script, with a local site and a free port in place of the page's.
-async fn run_commands_of_page(fleet: &Fleet) {
-    let cluster = fleet.env.cluster;
-    let echo = echo(cluster).await;
-    let address = format!("127.0.0.1:{}", cluster.free_port().unwrap());
-    let start = format!(
-        "--listen {address} >&2 &\ntrap 'kill $!' EXIT\n\
-         for _ in $(seq 600); do kubectl px connect --check --listen {address} && break; sleep 0.1; done\n"
+/// Returns the commands of docs/crawlers/forwarder.md as one script, with the echo target in place of the page's site,
+/// and with a forwarder at `address`.
+fn script_of_page(address: &str, echo_url: &str) -> String {
+    // The page starts the forwarder with `&`. In its place, the script also keeps the forwarder's output apart, stops it
+    // at the end, and waits until it listens.
+    let in_background = format!(
+        "--listen {address} >&2 &
+trap 'kill $!' EXIT
+for _ in $(seq 600); do kubectl px connect --check --listen {address} && break; sleep 0.1; done
+"
     );
     let mut commands = Commands::of(&["docs/crawlers/forwarder.md"]);
     // tests/e2e/test_forwarder_retries.py runs this block.
     commands.take("kubectl px connect --pool eu --rotate");
     // All commands must name the same site, because a lease for another one may get the banned exit.
-    let script = commands
+    commands
         .take_all()
         .concat()
-        .replace("&\n", &start)
-        .replace("127.0.0.1:3128", &address)
+        .replace("&\n", &in_background)
+        .replace("127.0.0.1:3128", address)
         .replace(
             "https://shop.example.com/",
-            &format!("{}/ip -w '\\n'", echo.url()),
+            &format!("{echo_url}/ip -w '\\n'"),
         )
         .replace("--forward", "--forward --no-proxy ''")
-        .replace("shop.example.com", "127.0.0.1");
+        .replace("shop.example.com", "127.0.0.1")
+}
+
+/// Runs the page's commands as a crawler, and checks the exits that they print.
+async fn run_commands_of_page(fleet: &Fleet) {
+    let cluster = fleet.env.cluster;
+    let echo = echo(cluster).await;
+    let address = format!("127.0.0.1:{}", cluster.free_port().unwrap());
+    let script = script_of_page(&address, &echo.url());
     let programs = [
         program("kubectl-px").await,
         cluster.kubectl_path().unwrap().to_owned(),

@@ -34,18 +34,52 @@ struct ServedMetric {
     reads: u32,
 }
 
-/// Runs the simulated HPA for 30 seconds in which the metric has this value, and appends each new
-/// number of replicas to `counts`. `second` is the simulation's clock.
-fn simulate(hpa: &mut Hpa, second: &mut i64, value: Option<u32>, counts: &mut Vec<u32>) {
-    let sample: Sample = value.map_or(Err(MetricFailure::Empty), |value| {
-        Measurement::Total(f64::from(value)).reading()
-    });
-    for _ in 0..30 {
-        *second += 1;
-        let last = counts[counts.len() - 1];
-        let desired = hpa.decide(SignedDuration::from_secs(*second), &[sample], last);
-        if desired != last {
-            counts.push(desired);
+/// The simulated HPA, with its own clock.
+struct Simulation {
+    hpa: Hpa,
+    second: i64,
+    /// Each number of replicas that it has had.
+    counts: Vec<u32>,
+}
+
+impl Simulation {
+    fn new(behavior: Option<HpaBehavior>) -> Self {
+        let settings = HpaSettings {
+            min_replicas: MIN,
+            max_replicas: MAX,
+            targets: vec![TARGET],
+            tolerance: 0.1,
+            downscale_stabilization: WINDOW,
+        };
+        let hpa = match behavior {
+            Some(behavior) => Hpa::with_behavior(settings, behavior),
+            None => Hpa::new(settings),
+        };
+        Self {
+            hpa,
+            second: 0,
+            counts: vec![MIN],
+        }
+    }
+
+    fn replicas(&self) -> u32 {
+        *self.counts.last().unwrap()
+    }
+
+    /// Runs for 30 seconds in which the metric has this value. That is long enough for the replicas to settle.
+    fn settle_at(&mut self, value: Option<u32>) {
+        let sample: Sample = value.map_or(Err(MetricFailure::Empty), |value| {
+            Measurement::Total(f64::from(value)).reading()
+        });
+        for _ in 0..30 {
+            self.second += 1;
+            let present = self.replicas();
+            let desired =
+                self.hpa
+                    .decide(SignedDuration::from_secs(self.second), &[sample], present);
+            if desired != present {
+                self.counts.push(desired);
+            }
         }
     }
 }
@@ -88,8 +122,8 @@ async fn with_behavior_the_simulated_hpa_goes_through_the_same_counts_as_the_rea
     assert_eq!(counts, [2, 6, 12, 15, 16, 9, 5, 2]);
 }
 
-/// Gives these values to both HPAs, and returns the counts that both went through.
-async fn compare(behavior: Option<HpaBehavior>, values: &[Option<u32>]) -> Vec<u32> {
+/// Starts a control plane whose HPA controller decides every second.
+async fn start_cluster_with_hpa() -> Cluster {
     let options = Options::default()
         .controller_manager_arg("--controllers=horizontal-pod-autoscaler-controller")
         .controller_manager_arg("--horizontal-pod-autoscaler-sync-period=1s")
@@ -97,7 +131,11 @@ async fn compare(behavior: Option<HpaBehavior>, values: &[Option<u32>]) -> Vec<u
             "--horizontal-pod-autoscaler-downscale-stabilization={}s",
             WINDOW.as_secs()
         ));
-    let cluster = Cluster::start(options).await.unwrap();
+    Cluster::start(options).await.unwrap()
+}
+
+/// Serves the external metrics API, and returns the metric that it shows.
+async fn serve_metric(cluster: &Cluster) -> Arc<Mutex<ServedMetric>> {
     let metric = Arc::new(Mutex::new(ServedMetric::default()));
     runtime_kit::tls::install_default_provider();
     let read = {
@@ -108,7 +146,12 @@ async fn compare(behavior: Option<HpaBehavior>, values: &[Option<u32>]) -> Vec<u
             std::future::ready(metric.value)
         }
     };
-    external_metrics::serve(&cluster, read).await.unwrap();
+    external_metrics::serve(cluster, read).await.unwrap();
+    metric
+}
+
+/// Creates the Deployment `shop` and its real HPA. Returns the API of Deployments.
+async fn create_shop(cluster: &Cluster, behavior: Option<&HpaBehavior>) -> Api<Deployment> {
     let client = cluster.client().await.unwrap();
     let deployments: Api<Deployment> = Api::namespaced(client.clone(), "default");
     let deployment = json!({
@@ -144,34 +187,31 @@ async fn compare(behavior: Option<HpaBehavior>, values: &[Option<u32>]) -> Vec<u
     let resource = ApiResource::erase::<HorizontalPodAutoscaler>(&());
     let scalers: Api<DynamicObject> = Api::namespaced_with(client, "default", &resource);
     create(&scalers, &serde_json::from_value(scaler).unwrap()).await;
+    deployments
+}
 
-    let settings = HpaSettings {
-        min_replicas: MIN,
-        max_replicas: MAX,
-        targets: vec![TARGET],
-        tolerance: 0.1,
-        downscale_stabilization: WINDOW,
-    };
-    let mut hpa = match behavior {
-        Some(behavior) => Hpa::with_behavior(settings, behavior),
-        None => Hpa::new(settings),
-    };
-    let counts = record_replicas(deployments.clone(), "shop");
-    let mut second = 0;
-    let mut expected = vec![MIN];
+/// Gives these values to both HPAs, and returns the counts that both went through.
+async fn compare(behavior: Option<HpaBehavior>, values: &[Option<u32>]) -> Vec<u32> {
+    let cluster = start_cluster_with_hpa().await;
+    let metric = serve_metric(&cluster).await;
+    let deployments = create_shop(&cluster, behavior.as_ref()).await;
+    let mut simulation = Simulation::new(behavior);
+    let real_counts = record_replicas(deployments.clone(), "shop");
     for value in values.iter().copied() {
         *metric.lock() = ServedMetric { value, reads: 0 };
-        simulate(&mut hpa, &mut second, value, &mut expected);
-        let last = expected.last().and_then(|count| i32::try_from(*count).ok());
-        // The controller also reads the number of pods, which follows later.
+        simulation.settle_at(value);
+        let simulated = i32::try_from(simulation.replicas()).ok();
         wait_for("the last count of the simulation", async || {
             let found = deployments.get("shop").await.ok()?;
-            let is_last = found.spec?.replicas == last && found.status?.replicas == last;
+            // The controller also reads the number of pods in the status, which follows later.
+            let has_caught_up =
+                found.spec?.replicas == simulated && found.status?.replicas == simulated;
             // A value that changes nothing must have been read too.
-            (is_last && metric.lock().reads >= 3).then_some(())
+            let was_read = metric.lock().reads >= 3;
+            (has_caught_up && was_read).then_some(())
         })
         .await;
     }
-    assert_eq!(*counts.lock(), expected);
-    expected
+    assert_eq!(*real_counts.lock(), simulation.counts);
+    simulation.counts
 }

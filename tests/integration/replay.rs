@@ -32,10 +32,24 @@ const EXAMPLE: [&str; 6] = [
     "load.csv",
 ];
 
+/// The position of the AutoScaler's column in the table without `--tune`, and that of the default HPA.
+const AUTOSCALER: usize = 0;
+const DEFAULT_HPA: usize = 1;
 /// The positions of two columns in the table of `--tune`, whose columns are the default HPA, the tuned HPA, the present
 /// AutoScaler and the tuned one.
 const TUNED_HPA: usize = 1;
 const TUNED_AUTOSCALER: usize = 3;
+
+const MINUTES_PER_DAY: u32 = 24 * 60;
+
+/// Tunes the example's AutoScaler, with these flags for the load.
+fn tune(flags: &[&str]) -> (bool, String) {
+    replay(&[flags, &["--autoscaler", "autoscaler.yaml", "--tune"]].concat())
+}
+
+fn read_example(name: &str) -> String {
+    std::fs::read_to_string(repository().join("examples/replay").join(name)).unwrap()
+}
 
 /// The numbers in the row of a table.
 fn row(text: &str, title: &str) -> Vec<f64> {
@@ -56,8 +70,9 @@ fn assert_is_excerpt(excerpt: &str, output: &str) {
     }
 }
 
-/// Runs a command of docs/scale/replay.md, with more flags, in a copy of the example. It must print what the page shows next.
-fn run_documented(flag: &str, more: &str) -> (TempDir, String) {
+/// Runs the command of docs/scale/replay.md that has `flag`, with `more_flags` added. It must print what the page shows next.
+/// Returns the copy of the example in which it ran, and its output.
+fn run_documented(flag: &str, more_flags: &str) -> (TempDir, String) {
     let blocks = code_blocks("docs/scale/replay.md");
     let number = blocks
         .iter()
@@ -74,7 +89,7 @@ fn run_documented(flag: &str, more: &str) -> (TempDir, String) {
     }
     let programs = Path::new(env!("CARGO_BIN_EXE_proxy-operator")).parent();
     let output = Command::new("/bin/bash")
-        .args(["-c", &format!("{} {more}", command.trim_end())])
+        .args(["-c", &format!("{} {more_flags}", command.trim_end())])
         .current_dir(dir.path())
         .env("PATH", programs.unwrap())
         .output()
@@ -105,25 +120,49 @@ fn a_replay_shows_a_table_a_plot_and_all_decisions() {
     assert_eq!(read("decisions.csv").lines().count(), 7 * 24 * 240 + 1);
 }
 
-/// Writes what `--tune` printed into the example, and replays it. The figures must be those that it printed.
-fn assert_round_trip(tuned: &str, flags: &[&str]) {
-    let advice = tuned.split_once("To use the tuned settings");
-    let (_, advice) = advice.unwrap_or_else(|| panic!("{tuned}"));
-    let behavior = advice.split("\n\n").nth(1).unwrap();
-    let mut manifest =
-        std::fs::read_to_string(repository().join("examples/replay/autoscaler.yaml")).unwrap();
-    manifest.extend(behavior.lines().flat_map(|line| ["  ", line, "\n"]));
-    let mut flags = flags.to_vec();
+/// What a user has after following the advice of `--tune`.
+struct TunedSetup<'a> {
+    /// The example's AutoScaler with the tuned settings.
+    manifest: String,
+    /// The flags that the advice names for a replay of them.
+    flags: Vec<&'a str>,
+}
+
+/// Follows the advice at the end of the output of `--tune`. Its second paragraph has fields for the
+/// spec. It may go on with a higher target, and the flags for a replay with that target.
+fn follow_advice(output: &str) -> TunedSetup<'_> {
+    let Some((_, advice)) = output.split_once("To use the tuned settings") else {
+        panic!("{output}");
+    };
+    let mut manifest = read_example("autoscaler.yaml");
+    let fields = advice.split("\n\n").nth(1).unwrap();
+    // The spec is the last part of the manifest, so indented lines are added to it.
+    manifest.extend(fields.lines().flat_map(|line| ["  ", line, "\n"]));
+
     let mut lines = advice.lines();
-    if let Some(target) = lines.find(|line| line.starts_with("targetPerReplica:")) {
-        manifest = manifest.replace("targetPerReplica: \"100\"", target);
-        let more = lines.find_map(|line| line.split_once("replay these settings with "));
-        let (_, more_flags) = more.unwrap();
-        flags.extend(more_flags.split(' '));
+    let Some(target) = lines.find(|line| line.starts_with("targetPerReplica:")) else {
+        return TunedSetup {
+            manifest,
+            flags: Vec::new(),
+        };
+    };
+    let (_, flags) = lines
+        .find_map(|line| line.split_once("replay these settings with "))
+        .unwrap();
+    TunedSetup {
+        manifest: manifest.replace("targetPerReplica: \"100\"", target),
+        flags: flags.split(' ').collect(),
     }
+}
+
+/// Replays the settings that `--tune` printed on the same load. The figures must be those that it printed.
+fn assert_round_trip(tuned: &str, load_flags: &[&str]) {
+    let setup = follow_advice(tuned);
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("tuned.yaml");
-    std::fs::write(&path, manifest).unwrap();
+    std::fs::write(&path, setup.manifest).unwrap();
+    let mut flags = load_flags.to_vec();
+    flags.extend(setup.flags);
     flags.extend(["--autoscaler", path.to_str().unwrap()]);
     let (ok, replayed) = replay(&flags);
     assert!(ok, "{replayed}");
@@ -134,10 +173,9 @@ fn assert_round_trip(tuned: &str, flags: &[&str]) {
     ] {
         let printed = row(tuned, title);
         let again = row(&replayed, title);
-        // In a table without `--tune`, the AutoScaler is the first column.
         assert_eq!(
             printed[TUNED_AUTOSCALER..],
-            again[..1],
+            again[..=AUTOSCALER],
             "{tuned}\n{replayed}"
         );
     }
@@ -172,7 +210,7 @@ fn a_raised_target_replays_to_the_printed_figures() {
     let dir = tempfile::tempdir().unwrap();
     let load = write_load(&dir, 480, |minute| if minute % 8 == 0 { 3000 } else { 900 });
     let flags = ["--trace", &load, "--ready-after", "2m"];
-    let (ok, text) = replay(&[&flags[..], &["--autoscaler", "autoscaler.yaml", "--tune"]].concat());
+    let (ok, text) = tune(&flags);
     assert!(ok, "{text}");
     assert!(text.contains("Also raise the targets"), "{text}");
     assert!(!text.contains("coarse"), "{text}");
@@ -188,9 +226,9 @@ fn a_forecast_beats_the_tuned_hpa_on_daily_jobs_and_replays_to_the_printed_figur
         let hour_of_day = minute / 60 % 24;
         if hour_of_day % 5 == 2 { 1500 } else { 0 }
     };
-    let load = write_load(&dir, 6 * 1440, |minute| 450 + job(minute));
+    let load = write_load(&dir, 6 * MINUTES_PER_DAY, |minute| 450 + job(minute));
     let flags = ["--trace", &load, "--ready-after", "5m"];
-    let (ok, text) = replay(&[&flags[..], &["--autoscaler", "autoscaler.yaml", "--tune"]].concat());
+    let (ok, text) = tune(&flags);
     assert!(ok, "{text}");
     assert!(text.contains("lookAheadSeconds: 330"), "{text}");
     // The row "Together" has the total missing capacity on the load that the search did not see.
@@ -208,29 +246,21 @@ fn no_tuned_window_is_shorter_than_the_range_of_the_query() {
     // For this load, a window of 60 s would be the best.
     let peak = |minute: u32| if minute < 30 { minute.min(20) * 100 } else { 0 };
     let load = write_load(&dir, 240, |minute| 300 + peak(minute % 60));
-    let example = repository().join("examples/replay/metric-profile.yaml");
-    let example = std::fs::read_to_string(example).unwrap();
+    let example = read_example("metric-profile.yaml");
     let profile = dir.path().join("profile.yaml");
     std::fs::write(&profile, example.replace("[1m]", "[150s]")).unwrap();
-    for flags in [
+    // Both flags say that the query's range is 150 s.
+    for [flag, value] in [
         ["--rate-window", "150s"],
         ["--profile", profile.to_str().unwrap()],
     ] {
-        let tune = [
-            "--autoscaler",
-            "autoscaler.yaml",
-            "--trace",
-            &load,
-            "--tune",
-        ];
-        let (ok, text) = replay(&[&tune[..], &flags].concat());
-        let (_, hpa) = text.split_once("  scaleDown:").unwrap();
-        let windows = [
-            row(&text, "  scaleDownStabilizationSeconds:"),
-            row(hpa, "    stabilizationWindowSeconds:"),
-        ];
+        let (ok, text) = tune(&["--trace", &load, flag, value]);
         assert!(ok, "{text}");
-        assert!(windows.iter().all(|row| row[0] >= 150.0), "{text}");
+        let autoscaler_window = row(&text, "  scaleDownStabilizationSeconds:")[0];
+        assert!(autoscaler_window >= 150.0, "{text}");
+        let (_, hpa_scale_down) = text.split_once("  scaleDown:").unwrap();
+        let hpa_window = row(hpa_scale_down, "    stabilizationWindowSeconds:")[0];
+        assert!(hpa_window >= 150.0, "{text}");
     }
 }
 
@@ -242,13 +272,7 @@ fn nothing_is_recommended_for_load_that_is_short_or_constant() {
         (240, true, "Keep the present settings"),
     ] {
         let load = write_load(&dir, minutes, |_| 450);
-        let (ok, text) = replay(&[
-            "--autoscaler",
-            "autoscaler.yaml",
-            "--trace",
-            &load,
-            "--tune",
-        ]);
+        let (ok, text) = tune(&["--trace", &load]);
         assert_eq!(ok, succeeds, "{text}");
         assert!(text.contains(message), "{text}");
         assert!(!text.contains("To use the tuned settings"), "{text}");
@@ -267,8 +291,7 @@ fn late_metrics_cost_both_sides_capacity() {
     let at_once = missing(&["--scrape-interval", "0s", "--rate-window", "0s"]);
     let usual = missing(&[]);
     let late = missing(&["--scrape-interval", "1m", "--rate-window", "5m"]);
-    // The first two columns are the AutoScaler and the HPA.
-    for side in 0..2 {
+    for side in [AUTOSCALER, DEFAULT_HPA] {
         assert!(at_once[side] < usual[side]);
         assert!(usual[side] < late[side]);
     }
@@ -293,16 +316,12 @@ fn flags_that_make_no_sense_are_refused() {
 
 #[test]
 fn a_file_may_have_the_autoscaler_and_its_profiles() {
-    let read = |name: &str| {
-        let path = repository().join("examples/replay").join(name);
-        std::fs::read_to_string(path).unwrap()
-    };
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("all.yaml");
     let all = [
         "# Comment",
-        &read("metric-profile.yaml"),
-        &read("autoscaler.yaml"),
+        &read_example("metric-profile.yaml"),
+        &read_example("autoscaler.yaml"),
     ];
     std::fs::write(&path, all.join("\n---\n")).unwrap();
     let file = path.to_str().unwrap();
@@ -320,9 +339,7 @@ fn a_file_may_have_the_autoscaler_and_its_profiles() {
 #[test]
 fn errors_name_the_file_and_the_remedy() {
     let dir = tempfile::tempdir().unwrap();
-    let manifest = std::fs::read_to_string(repository().join("examples/replay/autoscaler.yaml"))
-        .unwrap()
-        .replace("minReplicas: 2", "minReplicas: 50");
+    let manifest = read_example("autoscaler.yaml").replace("minReplicas: 2", "minReplicas: 50");
     let path = dir.path().join("wrong.yaml");
     std::fs::write(&path, manifest).unwrap();
     let wrong = path.to_str().unwrap();

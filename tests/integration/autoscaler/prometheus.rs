@@ -10,7 +10,7 @@ use axum::http::{HeaderMap, StatusCode};
 use axum::routing::post;
 use parking_lot::Mutex;
 use runtime_kit::{Clock, SystemClock};
-use serde_json::json;
+use serde_json::{Value, json};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 
@@ -73,6 +73,7 @@ impl Prometheus {
     }
 }
 
+/// Records a query, and responds as the test has decided.
 async fn respond(
     State(prometheus): State<Prometheus>,
     headers: HeaderMap,
@@ -85,40 +86,66 @@ async fn respond(
         .await
         .unwrap()
         .clone();
-    let now = SystemClock::new().now().as_second();
-    let series = |value: &dyn ToString| json!([{"metric": {}, "value": [now, value.to_string()]}]);
+    match answer {
+        QueryAnswer::Value(value) => respond_with_value(&form, &value),
+        QueryAnswer::Empty => success(&json!([])),
+        QueryAnswer::Error(status) => (
+            StatusCode::from_u16(status).unwrap(),
+            "<html>no</html>".into(),
+        ),
+        QueryAnswer::Raw(status, body) => (StatusCode::from_u16(status).unwrap(), body),
+        QueryAnswer::Strict { tenant, load } => respond_strictly(&headers, &form, tenant, load),
+        // `Wait` cannot get here, because it was waited out above.
+        QueryAnswer::Hang | QueryAnswer::Wait => {
+            tokio::time::sleep(Duration::from_hours(1)).await;
+            success(&json!([]))
+        },
+    }
+}
+
+/// Responds with `value`, unless the query checks the data. Then the data is fresh and complete.
+fn respond_with_value(form: &str, value: &str) -> (StatusCode, String) {
     // In the form, `%28` is an opening parenthesis.
     let asks_for_freshness = form.contains("timestamp%28");
     let asks_for_coverage = form.contains("avg%28up");
-    let result = match answer {
-        QueryAnswer::Value(_) if asks_for_freshness => series(&now),
-        QueryAnswer::Value(_) if asks_for_coverage => series(&1),
-        QueryAnswer::Value(value) => series(&value),
-        QueryAnswer::Raw(status, body) => return (StatusCode::from_u16(status).unwrap(), body),
-        QueryAnswer::Strict { tenant, .. }
-            if headers
-                .get("X-Scope-OrgID")
-                .is_none_or(|found| found != tenant) =>
-        {
-            return (StatusCode::UNAUTHORIZED, "no org id\n".into());
-        },
-        QueryAnswer::Strict { .. } if form.contains("partial_response") => {
-            let message = "Invalid JSON payload received. Unknown name \"partial_response\"";
-            let body =
-                json!({"error": {"code": 400, "message": message, "status": "INVALID_ARGUMENT"}});
-            return (StatusCode::BAD_REQUEST, body.to_string());
-        },
-        QueryAnswer::Strict { load, .. } => series(&load),
-        QueryAnswer::Empty => json!([]),
-        QueryAnswer::Error(status) => {
-            let status = StatusCode::from_u16(status).unwrap();
-            return (status, "<html>no</html>".into());
-        },
-        QueryAnswer::Hang | QueryAnswer::Wait => {
-            tokio::time::sleep(Duration::from_hours(1)).await;
-            json!([])
-        },
-    };
-    let body = json!({"status": "success", "data": {"resultType": "vector", "result": result}});
+    let now = SystemClock::new().now().as_second();
+    if asks_for_freshness {
+        one_sample(now, &now.to_string())
+    } else if asks_for_coverage {
+        one_sample(now, "1")
+    } else {
+        one_sample(now, value)
+    }
+}
+
+/// Responds with `load` if the query names this tenant, and has no `partial_response`.
+fn respond_strictly(
+    headers: &HeaderMap,
+    form: &str,
+    tenant: &str,
+    load: f64,
+) -> (StatusCode, String) {
+    let names_tenant = headers
+        .get("X-Scope-OrgID")
+        .is_some_and(|found| found == tenant);
+    if !names_tenant {
+        return (StatusCode::UNAUTHORIZED, "no org id\n".into());
+    }
+    if form.contains("partial_response") {
+        let message = "Invalid JSON payload received. Unknown name \"partial_response\"";
+        let body =
+            json!({"error": {"code": 400, "message": message, "status": "INVALID_ARGUMENT"}});
+        return (StatusCode::BAD_REQUEST, body.to_string());
+    }
+    one_sample(SystemClock::new().now().as_second(), &load.to_string())
+}
+
+/// A response with one series. `time` is in seconds since 1970.
+fn one_sample(time: i64, value: &str) -> (StatusCode, String) {
+    success(&json!([{"metric": {}, "value": [time, value]}]))
+}
+
+fn success(series: &Value) -> (StatusCode, String) {
+    let body = json!({"status": "success", "data": {"resultType": "vector", "result": series}});
     (StatusCode::OK, body.to_string())
 }

@@ -19,7 +19,7 @@ use crawl_api::conditions;
 use crawl_api::site::ProxySite;
 use devcluster::{Cluster, Process, Signal};
 use k8s_openapi::api::apps::v1::Deployment;
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::{Pod, PodSpec, PodTemplateSpec};
 use kube::api::{ListParams, PostParams};
 use kube::{Api, ResourceExt};
 use parking_lot::Mutex;
@@ -37,6 +37,7 @@ const RECIPE: &str = "examples/redis-workers.yaml";
 const NAMESPACE: &str = "redis-workers";
 /// The operator's metric that counts its queries to Prometheus.
 const QUERIES: &str = r#"proxy_operator_metric_query_seconds_count{source="main"}"#;
+/// How many queries the operator sends in each poll of the recipe's metrics.
 const QUERIES_PER_POLL: f64 = 5.0;
 
 /// The times that the AutoScalers and Prometheus work with, and the size of the crawl.
@@ -46,14 +47,14 @@ struct Scenario {
     /// The stabilization window and the range of `rate()`. None keeps those of the recipe.
     window_seconds: Option<u32>,
     /// The number of polls for which busy workers are watched. It is a little more than fit into the window.
-    polls: u32,
+    busy_polls: u32,
     /// The most workers that the AutoScaler may start.
     workers: u8,
     pages: usize,
     /// The fewest pages that each worker must fetch. It gets its first one before the site has a limit.
-    pages_per_worker: usize,
+    min_pages_per_worker: usize,
     /// The fewest exits that the site must see.
-    exits: usize,
+    min_exits: usize,
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -62,11 +63,11 @@ async fn workers_and_their_pool_follow_a_queue_in_redis_from_zero_to_zero() {
     let scenario = Scenario {
         scrape_seconds: 2,
         window_seconds: Some(10),
-        polls: 4,
+        busy_polls: 4,
         workers: 3,
         pages: 30,
-        pages_per_worker: 1,
-        exits: 1,
+        min_pages_per_worker: 1,
+        min_exits: 1,
     };
     Box::pin(run_recipe(scenario)).await;
 }
@@ -77,37 +78,21 @@ async fn workers_follow_a_queue_in_redis_with_the_documented_times() {
     let scenario = Scenario {
         scrape_seconds: 60,
         window_seconds: None,
-        polls: 22,
+        busy_polls: 22,
         workers: 8,
         pages: 400,
-        pages_per_worker: 2,
+        min_pages_per_worker: 2,
         // Eight exits have room for all workers, so only the rate limit adds a ninth.
-        exits: 9,
+        min_exits: 9,
     };
     Box::pin(run_recipe(scenario)).await;
 }
 
-#[expect(clippy::print_stdout, reason = "the long run shows its figures")]
 async fn run_recipe(scenario: Scenario) {
     let recipe = Recipe::apply(scenario).await;
-    let counts = record_replicas(recipe.api(), "crawler");
+    the_last_worker_stays_while_redis_is_down(&recipe).await;
 
-    // Only the exporter runs. It reports no lists, which must not look like an empty queue.
-    let is_down = async || recipe.prometheus.query("redis_up").await == Some(0.0);
-    wait("the first scrape", is_down).await;
-    recipe
-        .wait_for_reason("AbleToScaleToZero", "WakesOnDemand")
-        .await;
-    recipe
-        .wait_for_reason("MetricsAvailable", "AllMetricsFailed")
-        .await;
-    // The last worker stays even if the profile says that an empty answer means no work.
-    recipe.set_empty_means("Zero").await;
-    recipe.wait_for_polls(4).await;
-    assert!(!counts.lock().contains(&0));
-    recipe.set_empty_means("Failure").await;
-
-    // Redis has none of the keys yet.
+    // Redis has none of the keys yet, so the queue is really empty.
     let _redis = recipe.start_redis().await;
     recipe.wait_until_all_are_gone().await;
 
@@ -121,10 +106,35 @@ async fn run_recipe(scenario: Scenario) {
         wait("the end of the first worker", is_idle).await;
         crawl(&recipe, &site, scenario).await;
     };
+    // The kubelet never returns, so this ends with the crawls.
     tokio::select! {
         () = kubelet.run() => {},
         () = crawls => {},
     }
+    assert_work_was_shared(&kubelet, &site, scenario);
+}
+
+async fn the_last_worker_stays_while_redis_is_down(recipe: &Recipe) {
+    let replica_history = record_replicas(recipe.api(), "crawler");
+    // Only the exporter runs. It reports no lists, which must not look like an empty queue.
+    let is_down = async || recipe.prometheus.query("redis_up").await == Some(0.0);
+    wait("the first scrape", is_down).await;
+    recipe
+        .wait_for_reason("AbleToScaleToZero", "WakesOnDemand")
+        .await;
+    recipe
+        .wait_for_reason("MetricsAvailable", "AllMetricsFailed")
+        .await;
+    // The last worker stays even if the profile says that an empty answer means no work.
+    recipe.set_empty_means("Zero").await;
+    recipe.wait_for_polls(4).await;
+    assert!(!replica_history.lock().contains(&0));
+    recipe.set_empty_means("Failure").await;
+}
+
+/// Checks that the workers have fetched all pages, and that enough workers and exits took part.
+#[expect(clippy::print_stdout, reason = "the long run shows its figures")]
+fn assert_work_was_shared(kubelet: &Kubelet, site: &Site, scenario: Scenario) {
     let pages = kubelet.pages_by_worker();
     let addresses: BTreeSet<_> = site.requests.lock().iter().map(|(_, exit)| *exit).collect();
     let exits = addresses.len();
@@ -133,18 +143,18 @@ async fn run_recipe(scenario: Scenario) {
     assert_eq!(pages.iter().sum::<usize>(), scenario.pages);
     let working = pages
         .iter()
-        .filter(|count| **count >= scenario.pages_per_worker);
+        .filter(|count| **count >= scenario.min_pages_per_worker);
     assert!(working.count() >= usize::from(scenario.workers));
-    assert!(exits >= scenario.exits);
+    assert!(exits >= scenario.min_exits);
 }
 
 /// Queues a URL of a blocked site. Checks that it ends in the list of failures, and that the pool
 /// starts no proxy for it.
 async fn crawl_blocked_site(recipe: &Recipe, port: u16) {
     let host = "127.0.0.2";
-    let block = serde_json::from_value(json!({"blocked": true})).unwrap();
+    let spec = serde_json::from_value(json!({"blocked": true})).unwrap();
     let sites = recipe.api::<ProxySite>();
-    let block = ProxySite::new(host, block);
+    let block = ProxySite::new(host, spec);
     sites.create(&PostParams::default(), &block).await.unwrap();
     let url = format!("https://{host}:{port}/");
     recipe.redis(&["rpush", "crawler:waiting", &url]);
@@ -157,20 +167,19 @@ async fn crawl_blocked_site(recipe: &Recipe, port: u16) {
 
 /// Fills the queue, keeps the workers busy for a while, and lets them finish.
 async fn crawl(recipe: &Recipe, site: &Site, scenario: Scenario) {
-    let counts = record_replicas(recipe.api(), "crawler");
-    let workers = scenario.workers.into();
-    let pages: Vec<_> = (0..scenario.pages)
-        .map(|page| format!("https://{}/{page}", site.address))
-        .collect();
-    let urls: Vec<_> = pages.iter().map(String::as_str).collect();
-    recipe.redis(&[&["rpush", "crawler:waiting"], &urls[..]].concat());
-    recipe.redis(&["incrby", "crawler:added", &scenario.pages.to_string()]);
+    let replica_history = record_replicas(recipe.api(), "crawler");
+    let workers = u32::from(scenario.workers);
+    fill_queue(recipe, site, scenario.pages);
+    // The site is not open yet, so each worker stays busy with its first page.
     wait("a request of each worker", async || {
         site.requests.lock().len() == usize::from(scenario.workers)
     })
     .await;
-    wait("the watch", async || counts.lock().last() == Some(&workers)).await;
-    let busy_since = counts.lock().len();
+    wait("the watch", async || {
+        replica_history.lock().last() == Some(&workers)
+    })
+    .await;
+    let all_busy_index = replica_history.lock().len() - 1;
 
     // Hide the waiting items. The items in progress must keep their workers, although as a load they would need only one.
     recipe.redis(&["rename", "crawler:waiting", "later"]);
@@ -182,25 +191,42 @@ async fn crawl(recipe: &Recipe, site: &Site, scenario: Scenario) {
         recipe.prometheus.query(query).await == Some(0.0)
     };
     wait("an empty queue", is_quiet).await;
-    recipe.wait_for_polls(scenario.polls).await;
+    recipe.wait_for_polls(scenario.busy_polls).await;
     recipe.wait_for_reason("Degraded", "SamplesValid").await;
-    assert_eq!(counts.lock()[busy_since - 1..], [workers]);
+    let replicas_since_all_were_busy = replica_history.lock()[all_busy_index..].to_vec();
+    assert_eq!(replicas_since_all_were_busy, [workers]);
 
     recipe.redis(&["rename", "later", "crawler:waiting"]);
     site.is_open.store(true, Ordering::Relaxed);
     let is_empty = async || recipe.redis(&["llen", "crawler:waiting"]) == "0";
     wait("the last page", is_empty).await;
     recipe.wait_until_all_are_gone().await;
-    let lists = [
+    assert_all_pages_came_through_proxies(recipe, site, scenario.pages);
+}
+
+/// Adds this number of the site's pages to the queue, and counts them as arrivals.
+fn fill_queue(recipe: &Recipe, site: &Site, pages: usize) {
+    let urls: Vec<_> = (0..pages)
+        .map(|page| format!("https://{}/{page}", site.address))
+        .collect();
+    let mut push = vec!["rpush", "crawler:waiting"];
+    push.extend(urls.iter().map(String::as_str));
+    recipe.redis(&push);
+    recipe.redis(&["incrby", "crawler:added", &pages.to_string()]);
+}
+
+/// Checks that no item is left in Redis, and that the site has seen each page, but no request without a proxy.
+fn assert_all_pages_came_through_proxies(recipe: &Recipe, site: &Site, pages: usize) {
+    let count_lists = [
         "exists",
         "crawler:waiting",
         "crawler:running",
         "crawler:failed",
     ];
-    assert_eq!(recipe.redis(&lists), "0");
+    assert_eq!(recipe.redis(&count_lists), "0");
     let requests = site.requests.lock().clone();
     let paths: BTreeSet<_> = requests.iter().map(|(path, _)| path).collect();
-    assert_eq!(paths.len(), scenario.pages, "{requests:?}");
+    assert_eq!(paths.len(), pages, "{requests:?}");
     let is_direct = |(_, client): &(String, IpAddr)| *client == Ipv4Addr::LOCALHOST;
     assert!(!requests.iter().any(is_direct), "{requests:?}");
 }
@@ -222,6 +248,29 @@ fn free_address(cluster: &Cluster) -> SocketAddr {
     SocketAddr::from((Ipv4Addr::LOCALHOST, cluster.free_port().unwrap()))
 }
 
+/// The template of the recipe's pod with Redis and its exporter.
+async fn pod_of_queue(env: &Environment) -> PodTemplateSpec {
+    let deployments: Api<Deployment> = Api::namespaced(env.client.clone(), NAMESPACE);
+    let queue = deployments.get("crawler-queue").await.unwrap();
+    queue.spec.unwrap().template
+}
+
+/// Starts the exporter with the arguments that it has in the recipe, where it is the pod's second container.
+fn start_exporter(
+    cluster: &Cluster,
+    mut pod: PodSpec,
+    redis: SocketAddr,
+    address: SocketAddr,
+) -> Process {
+    let container = pod.containers.remove(1);
+    let mut command = Command::new("prometheus-redis-exporter");
+    command
+        .args(container.args.unwrap())
+        .arg(format!("--redis.addr=redis://{redis}"))
+        .arg(format!("--web.listen-address={address}"));
+    cluster.spawn("redis-exporter", command).unwrap()
+}
+
 /// The objects of the recipe, and the servers around them.
 struct Recipe {
     env: Environment,
@@ -232,6 +281,7 @@ struct Recipe {
 }
 
 impl Recipe {
+    /// Applies the recipe, and starts the exporter, Prometheus and the operator. Redis does not run yet.
     async fn apply(scenario: Scenario) -> Self {
         let cluster = cluster_with_lease_apiserver().await;
         let mut env = Environment::on(cluster, NAMESPACE).await;
@@ -242,27 +292,19 @@ impl Recipe {
         let applied = kubectl(cluster, &apply);
         assert!(!applied.contains("Warning"), "{applied}");
 
-        let deployments: Api<Deployment> = Api::namespaced(env.client.clone(), NAMESPACE);
-        let queue = deployments.get("crawler-queue").await.unwrap();
-        let template = queue.spec.unwrap().template;
-        let container = template.spec.unwrap().containers.remove(1);
+        let pod = pod_of_queue(&env).await;
         let redis = free_address(cluster);
-        let metrics = free_address(cluster);
-        let mut command = Command::new("prometheus-redis-exporter");
-        command
-            .args(container.args.unwrap())
-            .arg(format!("--redis.addr=redis://{redis}"))
-            .arg(format!("--web.listen-address={metrics}"));
-        let exporter = cluster.spawn("redis-exporter", command).unwrap();
+        let exporter_address = free_address(cluster);
+        let exporter = start_exporter(cluster, pod.spec.unwrap(), redis, exporter_address);
         let prometheus = MetricsServer::start(
             cluster,
             "redis",
             Backend::Prometheus,
             scenario.scrape_seconds,
         );
-        let mut labels = template.metadata.unwrap().labels.unwrap();
+        let mut labels = pod.metadata.unwrap().labels.unwrap();
         labels.insert("namespace".into(), NAMESPACE.into());
-        prometheus.set_targets("redis", &[(metrics, json!(labels))]);
+        prometheus.set_targets("redis", &[(exporter_address, json!(labels))]);
 
         let sources = cluster.dir().join("redis-sources.yaml");
         let text = format!(
@@ -340,6 +382,7 @@ impl Recipe {
         redis
     }
 
+    /// Runs a command of Redis, and returns its answer.
     fn redis(&self, words: &[&str]) -> String {
         let output = Command::new("redis-cli")
             .args(["-e", "-p", &self.redis.port().to_string()])
@@ -408,6 +451,7 @@ impl Kubelet {
         }
     }
 
+    /// Once a second, ends the workers whose pods are gone, and starts one for each new pod.
     async fn run(&self) {
         let mut running: BTreeMap<String, Process> = BTreeMap::new();
         let workers = ListParams::default().labels("app=crawler");
@@ -416,9 +460,10 @@ impl Kubelet {
             let Ok(pods) = self.pods.list(&workers).await else {
                 continue;
             };
-            let is_gone =
-                |name: &String, _: &mut _| !pods.iter().any(|pod| pod.name_any() == *name);
-            let gone: Vec<_> = running.extract_if(.., is_gone).collect();
+            let pod_names: BTreeSet<_> = pods.iter().map(ResourceExt::name_any).collect();
+            let gone: Vec<_> = running
+                .extract_if(.., |name, _| !pod_names.contains(name))
+                .collect();
             for (_, process) in gone {
                 process.signal(Signal::SIGTERM).unwrap();
                 let exit = process.wait(TIMEOUT * 5).await.unwrap();

@@ -19,26 +19,13 @@ use crate::support::{Operator, TIMEOUT, cluster, kubectl, record_replicas, wait_
 /// Starts a leader and a standby. Their Lease is in the namespace of the test.
 async fn start_replicas(environment: &Environment) -> (Operator, Operator) {
     let namespace = environment.namespace;
-    for args in [
-        [
-            "create",
-            "role",
-            "leader-election",
-            "--verb=get,create,update",
-            "--resource=leases.coordination.k8s.io",
-        ],
-        [
-            "create",
-            "rolebinding",
-            "leader-election",
-            "--role=leader-election",
-            "--serviceaccount=proxy-operator:proxy-operator",
-        ],
+    for command in [
+        "create role leader-election --verb=get,create,update --resource=leases.coordination.k8s.io",
+        "create rolebinding leader-election --role=leader-election --serviceaccount=proxy-operator:proxy-operator",
     ] {
-        kubectl(
-            environment.cluster,
-            &[&["-n", namespace], args.as_slice()].concat(),
-        );
+        let mut args = vec!["-n", namespace];
+        args.extend(command.split(' '));
+        kubectl(environment.cluster, &args);
     }
     let flags = ["--leader-elect-namespace", namespace];
     let leader = environment.operator_with(&flags).await;
@@ -85,9 +72,10 @@ async fn a_standby_continues_the_window_of_a_leader_that_stopped_cleanly() {
     let end_of_window = async || {
         let end = environment.wait_for_status("shop", "the window", |status| {
             let hold = status.hold.as_ref()?;
-            hold.until
-                .clone()
-                .filter(|_| hold.reason == "WindowIncomplete")
+            if hold.reason != "WindowIncomplete" {
+                return None;
+            }
+            hold.until.clone()
         });
         end.await
     };
@@ -177,18 +165,24 @@ async fn a_leader_that_was_suspended_writes_nothing_after_another_one_took_over(
     environment.wait_for_replicas(6).await;
     environment.prometheus.set(QueryAnswer::number(200.0));
     environment.wait_for_replicas(2).await;
-    // `status.memory` is the state that a leader saves for its successor. The old leader must not
-    // overwrite it.
-    let memory = async |what: &str| {
-        let memory = environment.wait_for_status("shop", what, |status| {
-            let is_applied = status.applied_replicas == Some(2);
-            status.memory.clone().filter(|_| is_applied)
-        });
-        memory.await
-    };
-    let before = memory("the decrease").await;
+    let memory_of_new_leader = saved_memory(&environment, "the decrease").await;
     leader.process.signal(Signal::SIGCONT).unwrap();
+    // The old leader exits with an error, and has overwritten neither the memory nor the replicas.
     assert!(!leader.process.wait(TIMEOUT).await.unwrap().success());
-    assert_eq!(memory("the status").await, before);
+    assert_eq!(
+        saved_memory(&environment, "the status").await,
+        memory_of_new_leader
+    );
     assert_eq!(*counts.lock(), [2, 6, 2]);
+}
+
+/// Waits until the status shows two replicas, and returns `status.memory`, which a leader saves for its successor.
+async fn saved_memory(environment: &Environment, what: &str) -> String {
+    let memory = environment.wait_for_status("shop", what, |status| {
+        if status.applied_replicas != Some(2) {
+            return None;
+        }
+        status.memory.clone()
+    });
+    memory.await
 }

@@ -9,12 +9,21 @@ use serde_json::{Value, json};
 use super::environment::Environment;
 use super::prometheus::QueryAnswer;
 use super::wait_for_queries;
-use crate::support::{cluster, kubectl, try_kubectl, wait_for};
+use crate::support::{Operator, cluster, kubectl, try_kubectl, wait_for};
 
 const GROUP: &str = "birds.example.org";
+
+// The types of an AutoScaler's conditions.
+const ABLE_TO_SCALE: &str = "AbleToScale";
+const ABLE_TO_SCALE_TO_ZERO: &str = "AbleToScaleToZero";
+const TARGET_AVAILABLE: &str = "TargetAvailable";
+
 /// Whether a kind has a scale subresource.
-const WITH_SCALE: bool = true;
-const WITHOUT_SCALE: bool = false;
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Scale {
+    Served,
+    Missing,
+}
 
 /// Runs kubectl with these arguments in the test's namespace, and returns its output.
 fn run(environment: &Environment, command: &str) -> String {
@@ -54,14 +63,14 @@ fn apply(environment: &Environment, objects: &[Value]) {
 
 /// The CRD of a kind that keeps its replicas in `spec.size.wanted`, and allows at most 12. Its
 /// scale subresource has no selector.
-fn definition(kind: &str, scope: &str, has_scale: bool) -> Value {
+fn definition(kind: &str, scope: &str, scale: Scale) -> Value {
     let open = |properties| json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true, "properties": properties});
     let size = open(json!({"wanted": {"type": "integer", "maximum": 12}}));
     let schema = open(json!({"spec": open(json!({"size": size}))}));
     let mut version = json!({"name": "v1", "served": true, "storage": true, "schema": {"openAPIV3Schema": schema}});
-    if has_scale {
-        let scale = json!({"specReplicasPath": ".spec.size.wanted", "statusReplicasPath": ".status.size.flying"});
-        version["subresources"] = json!({"scale": scale});
+    if scale == Scale::Served {
+        let paths = json!({"specReplicasPath": ".spec.size.wanted", "statusReplicasPath": ".status.size.flying"});
+        version["subresources"] = json!({"scale": paths});
     }
     let plural = format!("{}s", kind.to_lowercase());
     json!({
@@ -87,18 +96,51 @@ fn allow(environment: &Environment, resources: &[&str], verbs: &[&str]) {
     apply(environment, &[role, binding]);
 }
 
-/// Waits until the condition is false for this reason, and checks its message.
-async fn assert_stopped(environment: &Environment, name: &str, [type_, reason, words]: [&str; 3]) {
+/// Waits until a condition of the AutoScaler `name` is false for this reason, and checks that its message has these words.
+async fn assert_stopped(
+    environment: &Environment,
+    name: &str,
+    type_: &str,
+    reason: &str,
+    words: &str,
+) {
     let message = environment
         .wait_for_condition(name, type_, "False", reason)
         .await;
     assert!(message.contains(words), "{name}: {message}");
 }
 
+/// Waits until kubectl knows a new kind.
+async fn wait_for_discovery(environment: &Environment, plural: &str) {
+    wait_for(&format!("the discovery of {plural}"), async || {
+        let (is_known, _) = try_run(environment, &format!("get {plural}"));
+        is_known.then_some(())
+    })
+    .await;
+}
+
+/// Checks that one of the next six polls needs the `expected` number of reads. Writes of the statuses
+/// cause further reads at first. `before_poll` gets the number of each poll.
+async fn assert_reads_of_a_poll(
+    environment: &Environment,
+    operator: &Operator,
+    expected: f64,
+    before_poll: impl Fn(usize),
+) {
+    const READS: &str = r#"rest_client_requests_total{code="200",method="GET"}"#;
+    let mut counts = Vec::new();
+    while !counts.contains(&expected) {
+        assert!(counts.len() < 6, "{counts:?} reads, and never {expected}");
+        let before = operator.metric(READS).await;
+        before_poll(counts.len());
+        wait_for_queries(environment, 1).await;
+        counts.push(operator.metric(READS).await - before);
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "group: slow"]
 async fn a_poll_needs_one_read_unless_the_workload_has_changed() {
-    const READS: &str = r#"rest_client_requests_total{code="200",method="GET"}"#;
     let environment = Environment::new(
         cluster().await,
         "scale-reads",
@@ -109,20 +151,14 @@ async fn a_poll_needs_one_read_unless_the_workload_has_changed() {
     let operator = environment.operator().await;
     environment.create_scaler("shop", json!({})).await;
     wait_for_queries(&environment, 1).await;
-    // Writes of the statuses cause further reads at first, so a few polls are tried.
-    for (is_changed, expected) in [(false, 1.0), (true, 2.0)] {
-        let mut counts = Vec::new();
-        while !counts.contains(&expected) {
-            assert!(counts.len() < 6, "{counts:?} reads, and never {expected}");
-            let before = operator.metric(READS).await;
-            if is_changed {
-                let label = format!("label deployment shop change-{}=yes", counts.len());
-                run(&environment, &label);
-            }
-            wait_for_queries(&environment, 1).await;
-            counts.push(operator.metric(READS).await - before);
-        }
-    }
+    assert_reads_of_a_poll(&environment, &operator, 1.0, |_| {}).await;
+    let change_workload = |poll: usize| {
+        run(
+            &environment,
+            &format!("label deployment shop change-{poll}=yes"),
+        );
+    };
+    assert_reads_of_a_poll(&environment, &operator, 2.0, change_workload).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -136,9 +172,9 @@ async fn a_custom_kind_is_scaled_only_through_its_subresource_or_the_status_says
     )
     .await;
     let definitions = [
-        definition("Flock", "Namespaced", WITH_SCALE),
-        definition("Nest", "Namespaced", WITHOUT_SCALE),
-        definition("Sky", "Cluster", WITH_SCALE),
+        definition("Flock", "Namespaced", Scale::Served),
+        definition("Nest", "Namespaced", Scale::Missing),
+        definition("Sky", "Cluster", Scale::Served),
     ];
     apply(&environment, &definitions);
     let names = ["flocks", "nests", "skys"].map(|plural| format!("crd/{plural}.{GROUP}"));
@@ -149,11 +185,7 @@ async fn a_custom_kind_is_scaled_only_through_its_subresource_or_the_status_says
             names.join(" ")
         ),
     );
-    wait_for("the discovery of flocks", async || {
-        let (is_known, _) = try_run(&environment, "get flocks");
-        is_known.then_some(())
-    })
-    .await;
+    wait_for_discovery(&environment, "flocks").await;
     let api_version = format!("{GROUP}/v1");
     // In a Flock, `spec.replicas` and `status.readyReplicas` count something else than its size.
     let flock = |name, spec| {
@@ -166,23 +198,30 @@ async fn a_custom_kind_is_scaled_only_through_its_subresource_or_the_status_says
     let kinds = ["Flock", "Nest", "Sky", "Dodo"].map(|kind| format!("{kind}.{GROUP}"));
     let flags = ["--no-leader-elect", "--scalable-kinds", &kinds.join(",")];
     let _operator = environment.operator_with(&flags).await;
-    let create = async |kind: &str, name: &str| {
+    let create_scaler_for = async |kind: &str, name: &str| {
         let target = json!({"apiVersion": api_version, "kind": kind, "name": name});
         environment
             .create_scaler(name, json!({"targetRef": target}))
             .await;
     };
-    let available = "TargetAvailable";
-    let able = "AbleToScale";
-    create("Flock", "geese").await;
+    create_scaler_for("Flock", "geese").await;
     assert_stopped(
         &environment,
         "geese",
-        [available, "Forbidden", "flocks/scale"],
+        TARGET_AVAILABLE,
+        "Forbidden",
+        "flocks/scale",
     )
     .await;
     allow(&environment, &["flocks/scale"], &["get"]);
-    assert_stopped(&environment, "geese", [able, "Forbidden", "cannot update"]).await;
+    assert_stopped(
+        &environment,
+        "geese",
+        ABLE_TO_SCALE,
+        "Forbidden",
+        "cannot update",
+    )
+    .await;
     allow(&environment, &["flocks/scale"], &["get", "update"]);
 
     for (kind, name, reason, words) in [
@@ -198,14 +237,15 @@ async fn a_custom_kind_is_scaled_only_through_its_subresource_or_the_status_says
         ("Flock", "missing", "TargetNotFound", "no Flock missing"),
         ("Flock", "sizeless", "TargetUnreadable", ".spec.size.wanted"),
     ] {
-        create(kind, name).await;
-        assert_stopped(&environment, name, [available, reason, words]).await;
+        create_scaler_for(kind, name).await;
+        assert_stopped(&environment, name, TARGET_AVAILABLE, reason, words).await;
     }
 
-    let ready = environment.wait_for_status("geese", "nine geese", |status| {
+    // The Flock's `readyReplicas` must not be taken for its ready replicas, nor its `spec.replicas` be changed.
+    let ready_replicas = environment.wait_for_status("geese", "nine geese", |status| {
         (status.applied_replicas == Some(9)).then_some(status.ready_replicas)
     });
-    assert_eq!(ready.await, None);
+    assert_eq!(ready_replicas.await, None);
     let sizes = "get flock geese -o=jsonpath={.spec.size.wanted},{.spec.replicas}";
     assert_eq!(run(&environment, sizes), "9,50");
 
@@ -213,13 +253,55 @@ async fn a_custom_kind_is_scaled_only_through_its_subresource_or_the_status_says
     assert_stopped(
         &environment,
         "geese",
-        [able, "ScaleRefused", "less than or equal to 12"],
+        ABLE_TO_SCALE,
+        "ScaleRefused",
+        "less than or equal to 12",
     )
     .await;
     environment.prometheus.set(QueryAnswer::number(900.0));
     environment
-        .wait_for_condition("geese", able, "True", "ReadyToScale")
+        .wait_for_condition("geese", ABLE_TO_SCALE, "True", "ReadyToScale")
         .await;
+}
+
+/// The names of the swarms and of their AutoScalers. Only `reporting` says how many of its replicas are ready, and the
+/// AutoScaler of `dry` is a dry run.
+const SWARMS: [&str; 3] = ["reporting", "silent", "dry"];
+
+/// Creates the `SWARMS` with four replicas each, and their AutoScalers.
+async fn create_swarms(environment: &Environment) {
+    let api_version = format!("{GROUP}/v1");
+    for name in SWARMS {
+        let status = if name == "reporting" {
+            json!({"readyReplicas": 4})
+        } else {
+            json!({})
+        };
+        let swarm = json!({
+            "apiVersion": api_version, "kind": "Swarm", "metadata": {"name": name},
+            "spec": {"size": {"wanted": 4}}, "status": status,
+        });
+        apply(environment, &[swarm]);
+        let target = json!({"apiVersion": api_version, "kind": "Swarm", "name": name});
+        let is_dry_run = name == "dry";
+        let spec = json!({"targetRef": target, "dryRun": is_dry_run});
+        environment.create_scaler(name, spec).await;
+    }
+}
+
+/// Waits until all swarms' AutoScalers want this many replicas, and checks that they want no more about three polls later.
+async fn assert_swarms_settle_at(environment: &Environment, replicas: u32) {
+    for name in SWARMS {
+        let increase = environment.wait_for_status(name, "the increase", |status| {
+            (status.desired_replicas? >= replicas).then_some(())
+        });
+        increase.await;
+    }
+    wait_for_queries(environment, 3 * SWARMS.len()).await;
+    for name in SWARMS {
+        let status = environment.scalers().get(name).await.unwrap().status;
+        assert_eq!(status.unwrap().desired_replicas, Some(replicas), "{name}");
+    }
 }
 
 /// The pods of these workloads never become ready, so their average stays above the target.
@@ -238,55 +320,21 @@ async fn replicas_of_a_custom_kind_that_are_not_ready_do_not_multiply_an_average
         .await;
     apply(
         &environment,
-        &[definition("Swarm", "Namespaced", WITH_SCALE)],
+        &[definition("Swarm", "Namespaced", Scale::Served)],
     );
-    wait_for("the discovery of swarms", async || {
-        let (is_known, _) = try_run(&environment, "get swarms");
-        is_known.then_some(())
-    })
-    .await;
+    wait_for_discovery(&environment, "swarms").await;
     allow(
         &environment,
         &["swarms", "swarms/scale"],
         &["get", "update"],
     );
-    let api_version = format!("{GROUP}/v1");
-    // Each swarm has a name, whether its AutoScaler is a dry run, and a status.
-    let swarms = [
-        ("reporting", false, json!({"readyReplicas": 4})),
-        ("silent", false, json!({})),
-        ("dry", true, json!({})),
-    ];
-    for (name, dry_run, status) in &swarms {
-        let swarm = json!({
-            "apiVersion": api_version, "kind": "Swarm", "metadata": {"name": name},
-            "spec": {"size": {"wanted": 4}}, "status": status,
-        });
-        apply(&environment, &[swarm]);
-        let target = json!({"apiVersion": api_version, "kind": "Swarm", "name": name});
-        let spec = json!({"targetRef": target, "dryRun": dry_run});
-        environment.create_scaler(name, spec).await;
-    }
+    create_swarms(&environment).await;
     let kind = format!("Swarm.{GROUP}");
     let flags = ["--no-leader-elect", "--scalable-kinds", &kind];
-    let assert_all_want = async |replicas: u32| {
-        for (name, ..) in &swarms {
-            let wanted = environment.wait_for_status(name, "the increase", |status| {
-                let desired = status.desired_replicas?;
-                (desired >= replicas).then_some(desired)
-            });
-            wanted.await;
-        }
-        wait_for_queries(&environment, 3 * swarms.len()).await;
-        for (name, ..) in &swarms {
-            let status = environment.scalers().get(name).await.unwrap().status;
-            assert_eq!(status.unwrap().desired_replicas, Some(replicas), "{name}");
-        }
-    };
 
     let operator = environment.operator_with(&flags).await;
     // Four replicas with an average of 150 need six replicas of 100.
-    assert_all_want(6).await;
+    assert_swarms_settle_at(&environment, 6).await;
     // Another autoscaler does what the dry run proposes.
     let six = json!({"spec": {"size": {"wanted": 6}}});
     run(
@@ -301,12 +349,12 @@ async fn replicas_of_a_custom_kind_that_are_not_ready_do_not_multiply_an_average
     }
     // More load on the four that are ready still adds replicas.
     environment.prometheus.set(QueryAnswer::number(200.0));
-    assert_all_want(8).await;
+    assert_swarms_settle_at(&environment, 8).await;
 
     // A new operator also waits for the replicas that are not ready, and adds no more.
     assert!(operator.process.terminate().await.unwrap().success());
     let _operator = environment.operator_with(&flags).await;
-    wait_for_queries(&environment, 3 * swarms.len()).await;
+    wait_for_queries(&environment, 3 * SWARMS.len()).await;
     let sizes = "get swarm reporting silent -o=jsonpath={.items[*].spec.size.wanted}";
     assert_eq!(run(&environment, sizes), "8 8");
 
@@ -316,12 +364,14 @@ async fn replicas_of_a_custom_kind_that_are_not_ready_do_not_multiply_an_average
         &environment,
         &format!("patch swarm reporting --type=merge -p={none}"),
     );
-    let problem = [
+    assert_stopped(
+        &environment,
+        "reporting",
         "MetricsAvailable",
         "MetricsPartiallyUnavailable",
         "no replica is ready",
-    ];
-    assert_stopped(&environment, "reporting", problem).await;
+    )
+    .await;
 }
 
 /// Waits until the API server refuses a command, because it learns of policies and quotas a little later.
@@ -335,7 +385,7 @@ async fn wait_until_refused(environment: &Environment, command: &str, words: &st
 }
 
 /// Applies a policy that refuses updates of this resource in the namespace of the test.
-fn refuse(environment: &Environment, group: &str, resource: &str) {
+fn freeze(environment: &Environment, group: &str, resource: &str) {
     let api_version = "admissionregistration.k8s.io/v1";
     let name = environment.namespace;
     let policy = json!({
@@ -355,6 +405,22 @@ fn refuse(environment: &Environment, group: &str, resource: &str) {
     apply(environment, &[policy, binding]);
 }
 
+/// Applies the webhook `down.example.org` for the scaling of Deployments. Nothing listens at its address.
+fn apply_unreachable_webhook(environment: &Environment) {
+    let namespace = environment.namespace;
+    let port = environment.cluster.free_port().unwrap();
+    let webhook = json!({
+        "apiVersion": "admissionregistration.k8s.io/v1", "kind": "MutatingWebhookConfiguration", "metadata": {"name": namespace},
+        "webhooks": [{
+            "name": "down.example.org", "sideEffects": "None", "admissionReviewVersions": ["v1"],
+            "clientConfig": {"url": format!("https://127.0.0.1:{port}")},
+            "namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": namespace}},
+            "rules": [{"apiGroups": ["apps"], "apiVersions": ["*"], "operations": ["UPDATE"], "resources": ["deployments/scale"]}],
+        }],
+    });
+    apply(environment, &[webhook]);
+}
+
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "group: slow"]
 async fn quotas_policies_and_webhooks_that_stop_an_autoscaler_are_named() {
@@ -366,11 +432,11 @@ async fn quotas_policies_and_webhooks_that_stop_an_autoscaler_are_named() {
     )
     .await;
     let namespace = environment.namespace;
-    let able = "AbleToScale";
+    // The quota forbids the binding at first, and later a fourth pod. The policy forbids scaling.
     let hard = "pods=3,secrets=0,count/scalebindings.autoscale.example.com=0";
     run(&environment, &format!("create quota limits --hard={hard}"));
     wait_until_refused(&environment, "create secret generic probe", "quota").await;
-    refuse(&environment, "apps", "deployments/scale");
+    freeze(&environment, "apps", "deployments/scale");
     let scale = format!(
         "patch deployment shop --subresource=scale --type=merge -p={}",
         json!({"spec": {"replicas": 3}})
@@ -379,41 +445,39 @@ async fn quotas_policies_and_webhooks_that_stop_an_autoscaler_are_named() {
 
     let _operator = environment.operator().await;
     environment.create_scaler("shop", json!({})).await;
-    assert_stopped(&environment, "shop", [able, "BindingFailed", "quota"]).await;
-    let hard = json!({"spec": {"hard": {"count/scalebindings.autoscale.example.com": null}}});
+    assert_stopped(
+        &environment,
+        "shop",
+        ABLE_TO_SCALE,
+        "BindingFailed",
+        "quota",
+    )
+    .await;
+    let allow_bindings =
+        json!({"spec": {"hard": {"count/scalebindings.autoscale.example.com": null}}});
     run(
         &environment,
-        &format!("patch quota limits --type=merge -p={hard}"),
+        &format!("patch quota limits --type=merge -p={allow_bindings}"),
     );
     assert_stopped(
         &environment,
         "shop",
-        [able, "ScaleRefused", "frozen for the holidays"],
+        ABLE_TO_SCALE,
+        "ScaleRefused",
+        "frozen for the holidays",
     )
     .await;
 
-    // Nothing listens at the address of this webhook.
-    let port = environment.cluster.free_port().unwrap();
-    let webhook = json!({
-        "apiVersion": "admissionregistration.k8s.io/v1", "kind": "MutatingWebhookConfiguration", "metadata": {"name": namespace},
-        "webhooks": [{
-            "name": "down.example.org", "sideEffects": "None", "admissionReviewVersions": ["v1"],
-            "clientConfig": {"url": format!("https://127.0.0.1:{port}")},
-            "namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": namespace}},
-            "rules": [{"apiGroups": ["apps"], "apiVersions": ["*"], "operations": ["UPDATE"], "resources": ["deployments/scale"]}],
-        }],
-    });
-    apply(&environment, &[webhook]);
+    apply_unreachable_webhook(&environment);
     wait_until_refused(&environment, &scale, "down.example.org").await;
     // A new message alone would wait for the next write of the status.
     environment.evaluate_now("shop").await;
-    let names_webhook = environment.wait_for_status("shop", "the webhook", |status| {
-        let able = crawl_api::conditions::find(&status.conditions, able)?;
-        able.message
-            .contains("down.example.org")
-            .then(|| able.reason.clone())
+    let reason = environment.wait_for_status("shop", "the webhook", |status| {
+        let condition = crawl_api::conditions::find(&status.conditions, ABLE_TO_SCALE)?;
+        let names_webhook = condition.message.contains("down.example.org");
+        names_webhook.then(|| condition.reason.clone())
     });
-    assert_eq!(names_webhook.await, "ScaleRefused");
+    assert_eq!(reason.await, "ScaleRefused");
     assert_eq!(environment.replicas().await, 2);
 
     run(
@@ -422,7 +486,7 @@ async fn quotas_policies_and_webhooks_that_stop_an_autoscaler_are_named() {
     );
     environment.wait_for_replicas(9).await;
     environment
-        .wait_for_condition("shop", able, "True", "ReadyToScale")
+        .wait_for_condition("shop", ABLE_TO_SCALE, "True", "ReadyToScale")
         .await;
     let limited =
         environment.wait_for_condition("shop", "ScalingLimited", "True", "TargetCapacity");
@@ -430,7 +494,7 @@ async fn quotas_policies_and_webhooks_that_stop_an_autoscaler_are_named() {
     assert!(message.contains("quota"), "{message}");
 
     // If the operator may not write the status, it can report that only in an event.
-    refuse(&environment, "autoscale.example.com", "autoscalers/status");
+    freeze(&environment, "autoscale.example.com", "autoscalers/status");
     let write =
         r#"patch autoscaler shop --subresource=status --type=merge -p={"status":{"memory":""}}"#;
     wait_until_refused(&environment, write, "frozen").await;
@@ -454,11 +518,12 @@ async fn the_last_replica_stays_without_a_queue_and_a_workload_that_was_switched
     environment
         .create_scaler("shop", json!({"minReplicas": 0}))
         .await;
-    let to_zero = "AbleToScaleToZero";
     assert_stopped(
         &environment,
         "shop",
-        [to_zero, "NoBacklogMetric", "of the kind Backlog"],
+        ABLE_TO_SCALE_TO_ZERO,
+        "NoBacklogMetric",
+        "of the kind Backlog",
     )
     .await;
     environment.wait_for_replicas(1).await;
@@ -467,7 +532,9 @@ async fn the_last_replica_stays_without_a_queue_and_a_workload_that_was_switched
     assert_stopped(
         &environment,
         "shop",
-        [to_zero, "NoCoverageQuery", "failed exporter"],
+        ABLE_TO_SCALE_TO_ZERO,
+        "NoCoverageQuery",
+        "failed exporter",
     )
     .await;
     wait_for_queries(&environment, 4).await;

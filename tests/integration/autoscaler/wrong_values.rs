@@ -18,25 +18,25 @@ fn response(status: u16, load: Option<u32>, age: i64, fields: &Value) -> QueryAn
     QueryAnswer::Raw(status, body.to_string())
 }
 
-/// Evaluates at once, and waits until the first metric has a problem with this text.
+/// Makes the operator read the metrics at once, and returns the problem that it finds with the first one.
+async fn evaluate(environment: &Environment) -> Option<String> {
+    environment.evaluate_now("shop").await;
+    let scaler = environment.scalers().get("shop").await.unwrap();
+    let generation = scaler.metadata.generation;
+    let decision = environment.wait_for_status("shop", "an evaluation", |status| {
+        if status.observed_generation != generation {
+            return None;
+        }
+        status.last_decision.clone()
+    });
+    decision.await.metrics[0].failure.clone()
+}
+
+/// Repeats the evaluation until the first metric has a problem with this text.
 async fn wait_for_problem(environment: &Environment, text: &str) {
     wait_for(text, async || {
-        environment.evaluate_now("shop").await;
-        let generation = environment
-            .scalers()
-            .get("shop")
-            .await
-            .unwrap()
-            .metadata
-            .generation;
-        let problem = environment.wait_for_status("shop", "an evaluation", |status| {
-            let decision = status
-                .last_decision
-                .as_ref()
-                .filter(|_| status.observed_generation == generation)?;
-            Some(decision.metrics[0].failure.clone())
-        });
-        problem.await.filter(|problem| problem.contains(text))
+        let problem = evaluate(environment).await;
+        problem.filter(|problem| problem.contains(text))
     })
     .await;
 }
@@ -108,12 +108,12 @@ async fn a_profile_says_what_it_cannot_notice_and_limits_the_range_of_its_querie
     .await;
     let operator = environment.operator().await;
     environment.create_scaler("shop", json!({})).await;
-    let checked = async |status, reason| {
+    let wait_for_checked = async |status, reason| {
         environment
             .wait_for_condition("shop", "MetricsChecked", status, reason)
             .await
     };
-    let message = checked("False", "NoFreshnessQuery").await;
+    let message = wait_for_checked("False", "NoFreshnessQuery").await;
     assert!(
         message.contains("MetricProfile scale-checks cannot notice stale data"),
         "{message}"
@@ -124,11 +124,11 @@ async fn a_profile_says_what_it_cannot_notice_and_limits_the_range_of_its_querie
     environment
         .change_profile(json!({"freshness": freshness, "coverage": coverage}))
         .await;
-    let message = checked("False", "WindowTooShort").await;
+    let message = wait_for_checked("False", "WindowTooShort").await;
     assert!(message.contains("from 0 to 60 or more"), "{message}");
     let window = json!({"behavior": {"scaleDownStabilizationSeconds": 60}});
     environment.change_spec("shop", window).await;
-    checked("True", "FreshnessAndCoverage").await;
+    wait_for_checked("True", "FreshnessAndCoverage").await;
     let (_, metrics) = operator.get("/metrics").await;
     for series in [
         r#"sample_age_seconds{metric="requests",name="shop",namespace="scale-checks"} 0"#,

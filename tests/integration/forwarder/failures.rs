@@ -2,15 +2,17 @@
 //! pool. User names such as `account-7` are sticky sessions.
 
 use std::collections::BTreeSet;
+use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures::future::join_all;
+use http::HeaderValue;
 use kube::ResourceExt;
 use mock_cloud::faults::Behaviour;
 use serde_json::json;
 
-use super::setup::{ANONYMOUS, Fleet, site, web_site};
+use super::setup::{ANONYMOUS, Fleet, Forwarder, site, web_site};
 use crate::support::{
     TIMEOUT, patch, start_cluster, start_lease_apiserver_with, wait_for, zone_and_id,
 };
@@ -25,6 +27,14 @@ impl Fleet {
             .set_behaviour(&zone, &id, &behaviour)
             .await
             .unwrap();
+    }
+
+    async fn proxy_names(&self) -> BTreeSet<String> {
+        self.proxies()
+            .await
+            .iter()
+            .map(ResourceExt::name_any)
+            .collect()
     }
 }
 
@@ -152,6 +162,66 @@ async fn without_the_api_it_serves_until_the_lease_expires_and_then_recovers() {
     .await;
 }
 
+/// Opens one tunnel after the other until `is_done`, and returns their exits. Each must work.
+async fn crawl_through_tunnels(
+    forwarder: &Forwarder,
+    user: &str,
+    shop: SocketAddr,
+    is_done: &AtomicBool,
+) -> BTreeSet<String> {
+    let mut exits = BTreeSet::new();
+    while !is_done.load(Ordering::Relaxed) {
+        let mut tunnel = forwarder.open(user, shop).await;
+        // The request takes some time, so that drains meet open tunnels.
+        tokio::time::sleep(Duration::from_millis(20)).await;
+        assert!(tunnel.works().await, "{user} through {}", tunnel.exit);
+        exits.insert(tunnel.exit);
+    }
+    exits
+}
+
+/// Sends requests of plain HTTP on one connection until `is_done`, and returns their exits. Each must get the whole page.
+async fn crawl_with_keep_alive(
+    forwarder: &Forwarder,
+    is_done: &AtomicBool,
+) -> BTreeSet<HeaderValue> {
+    let page = "page ".repeat(20_000);
+    let url = web_site(page.clone()).await;
+    let proxy = reqwest::Proxy::all(format!("http://account-3:x@{}", forwarder.address));
+    let client = reqwest::Client::builder()
+        .proxy(proxy.unwrap())
+        .build()
+        .unwrap();
+    let mut exits = BTreeSet::new();
+    while !is_done.load(Ordering::Relaxed) {
+        let response = client
+            .get(&url)
+            .send()
+            .await
+            .unwrap()
+            .error_for_status()
+            .unwrap();
+        exits.insert(response.headers()["px-exit-ip"].clone());
+        assert!(response.text().await.unwrap() == page);
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+    exits
+}
+
+/// Changes the pool's template, and waits until none of the `old` proxies is left.
+async fn replace_all_proxies(fleet: &Fleet, old: &BTreeSet<String>) {
+    let other_port = json!({"spec": {"template": {"spec": {"port": 3131}}}});
+    patch(&fleet.env.pools(), "eu", other_port).await;
+    // Each replacement has its own time limit.
+    for remaining in (0..old.len()).rev() {
+        wait_for("the replacement of a proxy", async || {
+            let names = fleet.proxy_names().await;
+            (names.intersection(old).count() <= remaining).then_some(())
+        })
+        .await;
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "group: slow"]
 async fn a_rolling_replacement_of_the_whole_pool_under_load_fails_no_request() {
@@ -161,48 +231,8 @@ async fn a_rolling_replacement_of_the_whole_pool_under_load_fails_no_request() {
     .await;
     let forwarder = fleet.forwarder(&[]).await;
     let shop = site(1).await;
-    let before: BTreeSet<_> = fleet
-        .proxies()
-        .await
-        .iter()
-        .map(ResourceExt::name_any)
-        .collect();
+    let old_proxies = fleet.proxy_names().await;
     let is_done = AtomicBool::new(false);
-    let crawl = async |user: &str| {
-        let mut exits = BTreeSet::new();
-        while !is_done.load(Ordering::Relaxed) {
-            let mut tunnel = forwarder.open(user, shop).await;
-            // The request takes some time, so that drains meet open tunnels.
-            tokio::time::sleep(Duration::from_millis(20)).await;
-            assert!(tunnel.works().await, "{user} through {}", tunnel.exit);
-            exits.insert(tunnel.exit);
-        }
-        exits
-    };
-    // This client sends plain HTTP, on one connection with keep-alive.
-    let fetch = async {
-        let page = "page ".repeat(20_000);
-        let url = web_site(page.clone()).await;
-        let proxy = reqwest::Proxy::all(format!("http://account-3:x@{}", forwarder.address));
-        let client = reqwest::Client::builder()
-            .proxy(proxy.unwrap())
-            .build()
-            .unwrap();
-        let mut exits = BTreeSet::new();
-        while !is_done.load(Ordering::Relaxed) {
-            let response = client
-                .get(&url)
-                .send()
-                .await
-                .unwrap()
-                .error_for_status()
-                .unwrap();
-            exits.insert(response.headers()["px-exit-ip"].clone());
-            assert!(response.text().await.unwrap() == page);
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-        exits
-    };
     let users = [
         ANONYMOUS,
         ANONYMOUS,
@@ -213,32 +243,23 @@ async fn a_rolling_replacement_of_the_whole_pool_under_load_fails_no_request() {
         "site=a.example",
         "session=b,site=a.example",
     ];
+    let tunnel_crawls = users.map(|user| crawl_through_tunnels(&forwarder, user, shop, &is_done));
+    let plain_crawl = crawl_with_keep_alive(&forwarder, &is_done);
     let replace = async {
+        // The clients have six different user names, and each needs a lease.
         wait_for("the load", async || {
             (fleet.leases().await.len() >= 6).then_some(())
         })
         .await;
-        patch(
-            &fleet.env.pools(),
-            "eu",
-            json!({"spec": {"template": {"spec": {"port": 3131}}}}),
-        )
-        .await;
-        for remaining in (0..before.len()).rev() {
-            wait_for("the replacement of a proxy", async || {
-                let names: BTreeSet<_> = fleet
-                    .proxies()
-                    .await
-                    .iter()
-                    .map(ResourceExt::name_any)
-                    .collect();
-                (names.intersection(&before).count() <= remaining).then_some(())
-            })
-            .await;
-        }
+        replace_all_proxies(&fleet, &old_proxies).await;
         is_done.store(true, Ordering::Relaxed);
     };
-    let (exits, plain_exits, ()) = tokio::join!(join_all(users.map(crawl)), fetch, replace);
+    let (exits_by_user, plain_exits, ()) =
+        tokio::join!(join_all(tunnel_crawls), plain_crawl, replace);
+    // Each client has moved to another exit.
     assert!(plain_exits.len() > 1);
-    assert!(exits.iter().all(|exits| exits.len() > 1), "{exits:?}");
+    assert!(
+        exits_by_user.iter().all(|exits| exits.len() > 1),
+        "{exits_by_user:?}"
+    );
 }

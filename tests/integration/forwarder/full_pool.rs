@@ -15,16 +15,23 @@ use super::setup::{ANONYMOUS, Fleet, Forwarder, site};
 
 /// The time limit of a wait. Eleven clients take turns on one exit in the end, and on busy cores each turn takes seconds.
 const PATIENCE: Duration = Duration::from_mins(5);
+const ACCOUNTS: usize = 8;
+
+/// A request that a client has completed.
+struct Visit {
+    site: SocketAddr,
+    exit: String,
+    /// The session's earlier exit, if the forwarder has announced a move.
+    moved_from: Option<String>,
+}
 
 /// A program that sends one request after the other.
 struct Client<'a> {
     forwarder: &'a Forwarder,
     user: String,
+    /// The first one is the shop, which all clients visit.
     sites: Vec<SocketAddr>,
-    /// The exit of each request, and the earlier exit if the forwarder has announced a move.
-    exits: Mutex<Vec<(String, Option<String>)>>,
-    /// The exit of each request to its first site.
-    shop_exits: Mutex<Vec<String>>,
+    visits: Mutex<Vec<Visit>>,
 }
 
 impl<'a> Client<'a> {
@@ -33,8 +40,7 @@ impl<'a> Client<'a> {
             forwarder,
             user: user.to_owned(),
             sites: sites.to_vec(),
-            exits: Mutex::default(),
-            shop_exits: Mutex::default(),
+            visits: Mutex::default(),
         }
     }
 
@@ -44,41 +50,74 @@ impl<'a> Client<'a> {
             if is_done.load(Ordering::Relaxed) {
                 return;
             }
-            let opened = self.forwarder.try_open(&self.user, *site).await;
-            // The report of a ban closes the tunnels on that exit, also one that has only just been opened.
-            let was_closed = opened
-                .as_ref()
-                .is_err_and(|problem| !problem.starts_with("HTTP/"));
-            if was_closed {
-                continue;
-            }
-            let tunnel = opened.unwrap_or_else(|head| panic!("{}: {head}", self.user));
+            let tunnel = match self.forwarder.try_open(&self.user, *site).await {
+                Ok(tunnel) => tunnel,
+                Err(refusal) if refusal.starts_with("HTTP/") => panic!("{}: {refusal}", self.user),
+                // The report of a ban closes the tunnels on that exit, also one that has only just been opened.
+                Err(_) => continue,
+            };
             // The request takes some time, so that leases are busy when others want them.
             tokio::time::sleep(Duration::from_millis(50)).await;
-            if *site == self.sites[0] {
-                self.shop_exits.lock().push(tunnel.exit.clone());
-            }
-            self.exits.lock().push((tunnel.exit, tunnel.moved_from));
+            self.visits.lock().push(Visit {
+                site: *site,
+                exit: tunnel.exit,
+                moved_from: tunnel.moved_from,
+            });
         }
     }
 
-    fn last_exit(&self) -> String {
-        self.shop_exits.lock().last().unwrap().clone()
+    fn count_shop_visits(&self) -> usize {
+        let visits = self.visits.lock();
+        visits
+            .iter()
+            .filter(|visit| visit.site == self.sites[0])
+            .count()
+    }
+
+    fn last_shop_exit(&self) -> String {
+        let visits = self.visits.lock();
+        let last = visits.iter().rfind(|visit| visit.site == self.sites[0]);
+        last.unwrap().exit.clone()
+    }
+
+    /// Whether the client has visited the shop twice more than `earlier_visits`, the last time on none of the `lost` exits.
+    fn has_gone_on(&self, earlier_visits: usize, lost: &[&str]) -> bool {
+        if self.count_shop_visits() < earlier_visits + 2 {
+            return false;
+        }
+        !lost.contains(&self.last_shop_exit().as_str())
+    }
+
+    /// Checks that an account has left only `lost` exits, was told of each move, and has never returned to an exit.
+    fn assert_moved_only_from(&self, lost: &[String]) {
+        let user = &self.user;
+        let visits = self.visits.lock();
+        let mut former_exits = Vec::new();
+        for (previous, visit) in visits.iter().zip(&visits[1..]) {
+            let earlier = &previous.exit;
+            let exit = &visit.exit;
+            if earlier != exit {
+                assert!(lost.contains(earlier), "{user} has left {earlier}");
+                assert_eq!(visit.moved_from.as_ref(), Some(earlier), "{user}");
+                former_exits.push(earlier);
+            }
+            assert!(
+                !former_exits.contains(&exit),
+                "{user} has returned to {exit}"
+            );
+        }
     }
 }
 
 /// Waits until each client has completed two further requests to the shop, the last one on none of the `lost` exits.
 async fn wait_for_all(clients: &[Client<'_>], lost: &[&str]) {
-    let before: Vec<_> = clients
-        .iter()
-        .map(|client| client.shop_exits.lock().len())
-        .collect();
+    let earlier_visits: Vec<usize> = clients.iter().map(Client::count_shop_visits).collect();
     let waited = devcluster::wait_for("further requests of each client", PATIENCE, async || {
-        let has_gone_on = |(client, before): (&Client<'_>, &usize)| {
-            let requests = client.shop_exits.lock().len();
-            requests >= before + 2 && !lost.contains(&client.last_exit().as_str())
-        };
-        Ok(clients.iter().zip(&before).all(has_gone_on).then_some(()))
+        let all_have_gone_on = clients
+            .iter()
+            .zip(&earlier_visits)
+            .all(|(client, earlier)| client.has_gone_on(*earlier, lost));
+        Ok(all_have_gone_on.then_some(()))
     });
     waited.await.unwrap();
 }
@@ -99,22 +138,25 @@ async fn accounts_a_crawl_and_a_second_forwarder_share_the_sample_pool_through_a
     let first = fleet.forwarder(&flags).await;
     let second = fleet.forwarder(&flags).await;
     let sites = join_all((1..=6).map(site)).await;
-    let shop = &sites[..1];
-    let accounts = (0..8).map(|number| Client::new(&first, &format!("account-{number}"), shop));
-    let crawls =
-        [&first, &first, &second].map(|forwarder| Client::new(forwarder, ANONYMOUS, &sites));
-    let clients: Vec<_> = accounts.chain(crawls).collect();
-    let accounts = &clients[..8];
+    let only_shop = &sites[..1];
+    let mut clients: Vec<Client<'_>> = Vec::new();
+    for number in 0..ACCOUNTS {
+        clients.push(Client::new(&first, &format!("account-{number}"), only_shop));
+    }
+    for forwarder in [&first, &first, &second] {
+        clients.push(Client::new(forwarder, ANONYMOUS, &sites));
+    }
+    let accounts = &clients[..ACCOUNTS];
 
     let is_done = AtomicBool::new(false);
     let disturb = async {
         wait_for_all(&clients, &[]).await;
-        let drained = accounts[0].last_exit();
+        let drained = accounts[0].last_shop_exit();
         let proxy = fleet.proxy_with(&drained).await.name_any();
         fleet.px(&["drain", &proxy]).await;
         wait_for_all(&clients, &[&drained]).await;
 
-        let banned = accounts[0].last_exit();
+        let banned = accounts[0].last_shop_exit();
         first.post(&accounts[0].user, "/report").await.unwrap();
         wait_for_all(&clients, &[&drained, &banned]).await;
         is_done.store(true, Ordering::Relaxed);
@@ -123,27 +165,8 @@ async fn accounts_a_crawl_and_a_second_forwarder_share_the_sample_pool_through_a
     let crawling = join_all(clients.iter().map(|client| client.crawl(&is_done)));
     let (_, lost) = tokio::join!(crawling, disturb);
 
-    // An account may leave only a lost exit, must be told of each move, and must never return to an
-    // exit.
     for account in accounts {
-        let exits = account.exits.lock();
-        let mut former_exits = Vec::new();
-        for ((earlier, _), (exit, announced)) in exits.iter().zip(&exits[1..]) {
-            if earlier != exit {
-                assert!(
-                    lost.contains(earlier),
-                    "{} has left {earlier}",
-                    account.user
-                );
-                assert_eq!(announced.as_ref(), Some(earlier), "{}", account.user);
-                former_exits.push(earlier);
-            }
-            assert!(
-                !former_exits.contains(&exit),
-                "{} has returned to {exit}",
-                account.user
-            );
-        }
+        account.assert_moved_only_from(&lost);
     }
     for forwarder in [&first, &second] {
         assert!(forwarder.process.terminate().await.unwrap().success());

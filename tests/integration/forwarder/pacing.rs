@@ -11,7 +11,7 @@ use axum::response::IntoResponse;
 use futures::future::join_all;
 use http::StatusCode;
 use parking_lot::Mutex;
-use runtime_kit::SystemClock;
+use runtime_kit::{Clock, SystemClock};
 use serde_json::json;
 use tokio::net::TcpListener;
 use tokio::time::timeout;
@@ -19,51 +19,91 @@ use tokio::time::timeout;
 use super::setup::{ANONYMOUS, Fleet, Forwarder, site};
 use crate::support::{TIMEOUT, wait_for};
 
+/// The requests per second that a limited site allows each address. A burst may have the same size.
 const ALLOWED_RATE: f64 = 4.0;
+/// A crawl fits a site's limit when the site has accepted this many requests since its last refusal.
+const ACCEPTED_IN_A_ROW: usize = 40;
+
+/// The token bucket of one address.
+struct Bucket {
+    tokens: f64,
+    /// In seconds of the limiter's clock.
+    refilled_at: f64,
+}
+
+/// Decides which requests a limited site accepts.
+#[derive(Default)]
+struct Limiter {
+    clock: SystemClock,
+    buckets: HashMap<IpAddr, Bucket>,
+    /// It is `None` before the first refusal. The site has to count this, because the forwarder hides
+    /// most refusals from its client.
+    accepted_since_refusal: Option<usize>,
+}
+
+impl Limiter {
+    /// Takes a token from the client's bucket, and returns whether there was one.
+    fn try_admit(&mut self, client: IpAddr) -> bool {
+        let now = self.clock.elapsed().as_secs_f64();
+        let full = Bucket {
+            tokens: ALLOWED_RATE,
+            refilled_at: now,
+        };
+        let bucket = self.buckets.entry(client).or_insert(full);
+        let new_tokens = (now - bucket.refilled_at) * ALLOWED_RATE;
+        bucket.tokens = ALLOWED_RATE.min(bucket.tokens + new_tokens);
+        bucket.refilled_at = now;
+        if bucket.tokens < 1.0 {
+            self.accepted_since_refusal = Some(0);
+            return false;
+        }
+        bucket.tokens -= 1.0;
+        if let Some(accepted) = &mut self.accepted_since_refusal {
+            *accepted += 1;
+        }
+        true
+    }
+}
 
 struct LimitedSite {
     address: SocketAddr,
-    /// The requests that it has accepted since its last refusal. It is `None` before the first refusal.
-    /// The site has to count this, because the forwarder hides most refusals from its client.
-    accepted_in_a_row: Arc<Mutex<Option<usize>>>,
+    limiter: Arc<Mutex<Limiter>>,
 }
 
-/// Starts a web server that allows each address [`ALLOWED_RATE`] requests a second, with a burst of the same size.
+impl LimitedSite {
+    /// Whether a crawl has run into the limit, and has since stayed below it.
+    fn has_settled(&self) -> bool {
+        let accepted = self.limiter.lock().accepted_since_refusal;
+        accepted.is_some_and(|count| count >= ACCEPTED_IN_A_ROW)
+    }
+}
+
+/// Starts a web server that answers with 429 above [`ALLOWED_RATE`].
 async fn limited_site(number: u8) -> LimitedSite {
     let listener = TcpListener::bind((Ipv4Addr::new(127, 0, 9, number), 0))
         .await
         .unwrap();
     let address = listener.local_addr().unwrap();
-    let clock = SystemClock::shared();
-    let buckets = Arc::new(Mutex::new(HashMap::<IpAddr, (f64, f64)>::new()));
-    let accepted_in_a_row = Arc::new(Mutex::new(None::<usize>));
-    let counted = Arc::clone(&accepted_in_a_row);
+    let limiter = Arc::new(Mutex::new(Limiter::default()));
+    let site = LimitedSite {
+        address,
+        limiter: Arc::clone(&limiter),
+    };
     let respond = async move |ConnectInfo(client): ConnectInfo<SocketAddr>| {
-        let now = clock.elapsed().as_secs_f64();
-        let mut buckets = buckets.lock();
-        let (tokens, refilled_at) = buckets.entry(client.ip()).or_insert((ALLOWED_RATE, now));
-        *tokens = ALLOWED_RATE.min(*tokens + (now - *refilled_at) * ALLOWED_RATE);
-        *refilled_at = now;
-        let mut counted = counted.lock();
-        if *tokens < 1.0 {
-            *counted = Some(0);
-            return (StatusCode::TOO_MANY_REQUESTS, [("Retry-After", "1")]).into_response();
+        let is_admitted = limiter.lock().try_admit(client.ip());
+        if is_admitted {
+            StatusCode::OK.into_response()
+        } else {
+            (StatusCode::TOO_MANY_REQUESTS, [("Retry-After", "1")]).into_response()
         }
-        *tokens -= 1.0;
-        *counted = counted.map(|accepted| accepted + 1);
-        StatusCode::OK.into_response()
     };
     let router = axum::Router::new().fallback(respond);
     let service = router.into_make_service_with_connect_info::<SocketAddr>();
     tokio::spawn(async move { axum::serve(listener, service).await });
-    LimitedSite {
-        address,
-        accepted_in_a_row,
-    }
+    site
 }
 
-/// Crawls with six requests at a time, until two things hold: the site has accepted 40 requests in
-/// a row after a refusal, and the crawl has used `wanted_exits` exits.
+/// Crawls with six requests at a time, until the site has settled and the crawl has used `wanted_exits` exits.
 async fn crawl_until_it_fits(
     forwarder: &Forwarder,
     user: &str,
@@ -72,12 +112,7 @@ async fn crawl_until_it_fits(
 ) {
     let exits = Mutex::new(HashSet::new());
     let work = async || {
-        let fits = || {
-            site.accepted_in_a_row
-                .lock()
-                .is_some_and(|accepted| accepted >= 40)
-        };
-        while !fits() || exits.lock().len() < wanted_exits {
+        while !site.has_settled() || exits.lock().len() < wanted_exits {
             let head = forwarder.get(user, site.address).await;
             assert!(
                 head.starts_with("HTTP/1.1 200") || head.starts_with("HTTP/1.1 429"),
@@ -102,6 +137,7 @@ async fn plain_http_settles_at_the_rate_of_the_site_on_all_exits_and_a_session_s
     let shop = limited_site(1).await;
     let other = limited_site(2).await;
     let account = format!("session=a,site={}", other.address.ip());
+    // The crawl without a session uses all five exits, and the session only one.
     tokio::join!(
         crawl_until_it_fits(&forwarder, ANONYMOUS, &shop, 5),
         crawl_until_it_fits(&forwarder, &account, &other, 1)

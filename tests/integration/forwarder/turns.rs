@@ -8,17 +8,36 @@ use std::collections::{HashMap, HashSet};
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use crawl_api::lease::LeasePhase;
 use futures::future::join_all;
 use parking_lot::Mutex;
-use runtime_kit::SystemClock;
+use runtime_kit::{Clock, SystemClock};
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
 use super::setup::{ANONYMOUS, Fleet, Forwarder, site};
 use crate::support::{TIMEOUT, wait_for};
 
-/// This status stands for a 429 with `Retry-After: 3600`.
-const LIMITED_FOR_AN_HOUR: u16 = 3600;
+/// The response of a site that a test plays.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Response {
+    Status(u16),
+    /// A 429 with `Retry-After: 3600`.
+    LimitedForAnHour,
+}
+
+const OK: Response = Response::Status(200);
+const FORBIDDEN: Response = Response::Status(403);
+
+impl Response {
+    /// The fields with which a client reports this response.
+    fn report_fields(self) -> String {
+        match self {
+            Self::Status(status) => format!("httpStatus={status}"),
+            Self::LimitedForAnHour => "httpStatus=429&retryAfterSeconds=3600".to_owned(),
+        }
+    }
+}
 
 fn text<'a>(turn: &'a Value, field: &str) -> &'a str {
     turn[field].as_str().unwrap()
@@ -29,41 +48,40 @@ fn text<'a>(turn: &'a Value, field: &str) -> &'a str {
 struct SentRequest {
     action: String,
     exit: String,
-    status: u16,
+    response: Response,
 }
 
 /// Takes turns for one page until the forwarder says `Stop`, and returns the requests. `respond` plays the site: it gets the
-/// action and the exit, and returns a status.
+/// action and the exit, and returns a response.
 async fn fetch(
     forwarder: &Forwarder,
     user: &str,
     site: SocketAddr,
-    respond: impl Fn(&str, &str) -> u16,
+    respond: impl Fn(&str, &str) -> Response,
 ) -> Vec<SentRequest> {
     let mut requests = Vec::new();
     let mut turn = forwarder.turn(user, &format!("target={site}")).await;
     while turn["action"] != "Stop" {
         let exit = forwarder.open(text(&turn, "user"), site).await.exit;
         assert_eq!(turn["exitIP"], exit);
-        let status = respond(text(&turn, "action"), &exit);
         let action = text(&turn, "action").to_owned();
+        let response = respond(&action, &exit);
         requests.push(SentRequest {
             action,
             exit,
-            status,
+            response,
         });
-        let reported = if status == LIMITED_FOR_AN_HOUR {
-            "429&retryAfterSeconds=3600".to_owned()
-        } else {
-            status.to_string()
-        };
-        let report = format!(
-            "id={}&httpStatus={reported}&control=true",
-            text(&turn, "id")
-        );
+        let id = text(&turn, "id");
+        let report = format!("id={id}&{}&control=true", response.report_fields());
         turn = forwarder.turn(user, &report).await;
     }
     requests
+}
+
+/// Fetches one page that the site serves, without a session, and returns its exit.
+async fn exit_of_one_page(forwarder: &Forwarder, site: SocketAddr) -> String {
+    let mut requests = fetch(forwarder, ANONYMOUS, site, |_, _| OK).await;
+    requests.remove(0).exit
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -75,32 +93,26 @@ async fn a_forbidden_page_blames_no_exit_and_a_page_that_comes_elsewhere_does() 
     // The site forbids each page on all exits. The first page takes three attempts and later ones
     // only two, also for the session, which shares what the crawl has learned about the host.
     for (user, attempts) in [(ANONYMOUS, 3), (ANONYMOUS, 2), ("account-7", 2)] {
-        let forbids = |action: &str, _: &str| if action == "Control" { 200 } else { 403 };
+        let forbids = |action: &str, _: &str| if action == "Control" { OK } else { FORBIDDEN };
         let requests = fetch(&forwarder, user, shop, forbids).await;
-        assert_eq!(
-            requests
-                .iter()
-                .filter(|request| request.status == 403)
-                .count(),
-            attempts,
-            "{requests:?}"
-        );
+        let forbidden = requests
+            .iter()
+            .filter(|request| request.response == FORBIDDEN);
+        assert_eq!(forbidden.count(), attempts, "{requests:?}");
         if user != ANONYMOUS {
-            assert!(
-                requests
-                    .iter()
-                    .all(|request| request.exit == requests[0].exit)
-            );
+            let keeps_its_exit = requests
+                .iter()
+                .all(|request| request.exit == requests[0].exit);
+            assert!(keeps_its_exit, "{requests:?}");
         }
     }
-    let banned = fetch(&forwarder, ANONYMOUS, other, |_, _| 200)
-        .await
-        .remove(0)
-        .exit;
+
+    // The other site forbids only one exit.
+    let banned = exit_of_one_page(&forwarder, other).await;
     wait_for("a refusal that counts", async || {
-        let bans = |_: &str, exit: &str| if exit == banned { 403 } else { 200 };
+        let bans = |_: &str, exit: &str| if exit == banned { FORBIDDEN } else { OK };
         let requests = fetch(&forwarder, ANONYMOUS, other, bans).await;
-        assert_eq!(requests.last().unwrap().status, 200);
+        assert_eq!(requests.last().unwrap().response, OK);
         fleet
             .site_status(other, "refusals")
             .filter(|count| *count > 0.0)
@@ -117,21 +129,68 @@ async fn a_long_retry_after_of_one_exit_holds_up_no_page() {
     let fleet = Fleet::start("forwarder-turns-hour", |_| {}).await;
     let forwarder = fleet.forwarder(&[]).await;
     let shop = site(1).await;
-    let limited = fetch(&forwarder, ANONYMOUS, shop, |_, _| 200)
-        .await
-        .remove(0)
-        .exit;
+    let limited = exit_of_one_page(&forwarder, shop).await;
     let limits = |_: &str, exit: &str| {
         if exit == limited {
-            LIMITED_FOR_AN_HOUR
+            Response::LimitedForAnHour
         } else {
-            200
+            OK
         }
     };
     for _ in 0..5 {
         for requests in join_all((0..4).map(|_| fetch(&forwarder, ANONYMOUS, shop, limits))).await {
-            assert_eq!(requests.last().unwrap().status, 200, "{requests:?}");
+            assert_eq!(requests.last().unwrap().response, OK, "{requests:?}");
         }
+    }
+}
+
+/// A site's limit for each exit: one request a second, and a burst of three.
+#[derive(Default)]
+struct RateLimit {
+    clock: SystemClock,
+    /// For each exit, the time until which its requests so far have used up the rate.
+    used_until: Mutex<HashMap<String, Duration>>,
+}
+
+impl RateLimit {
+    /// Counts a request and returns true, unless the exit is more than two requests ahead of the rate.
+    fn try_admit(&self, exit: &str) -> bool {
+        let now = self.clock.elapsed();
+        let mut exits = self.used_until.lock();
+        let used_until = exits.entry(exit.to_owned()).or_insert(now);
+        if *used_until > now + Duration::from_secs(2) {
+            return false;
+        }
+        *used_until = now.max(*used_until) + Duration::from_secs(1);
+        true
+    }
+
+    fn count_exits(&self) -> usize {
+        self.used_until.lock().len()
+    }
+}
+
+/// Crawls a new site, twelve pages at a time, until the server has learned its rate. Above its
+/// [`RateLimit`], the site responds with `refusal`.
+async fn crawl_until_rate_is_learned(
+    fleet: &Fleet,
+    forwarder: &Forwarder,
+    site_number: u8,
+    user: &str,
+    refusal: Response,
+) {
+    let shop = site(site_number).await;
+    let limit = RateLimit::default();
+    let respond = |_: &str, exit: &str| if limit.try_admit(exit) { OK } else { refusal };
+    while fleet.learned_rate(shop).is_none() {
+        for requests in join_all((0..12).map(|_| fetch(forwarder, user, shop, respond))).await {
+            let page = requests.iter().rfind(|request| request.action != "Control");
+            assert_eq!(page.unwrap().response, OK, "{requests:?}");
+        }
+    }
+    assert_eq!(fleet.site_status(shop, "unpacedLeases"), Some(0.0));
+    if user != ANONYMOUS {
+        assert_eq!(limit.count_exits(), 1, "a session keeps its exit");
     }
 }
 
@@ -143,42 +202,12 @@ async fn reports_about_tunnels_teach_a_rate_and_no_page_is_lost() {
     })
     .await;
     let forwarder = fleet.forwarder(&[]).await;
-    let clock = SystemClock::shared();
-    let crawl = async |(number, user, status): (u8, &str, u16)| {
-        let shop = site(number).await;
-        let next_allowed = Mutex::new(HashMap::new());
-        // One request a second, and a burst of three.
-        let limits = |_: &str, exit: &str| {
-            let now = clock.elapsed();
-            let mut next_allowed = next_allowed.lock();
-            let next = next_allowed.entry(exit.to_owned()).or_insert(now);
-            if *next > now + Duration::from_secs(2) {
-                return status;
-            }
-            *next = now.max(*next) + Duration::from_secs(1);
-            200
-        };
-        while fleet.learned_rate(shop).is_none() {
-            for requests in join_all((0..12).map(|_| fetch(&forwarder, user, shop, limits))).await {
-                let page = requests.iter().rfind(|request| request.action != "Control");
-                assert_eq!(page.unwrap().status, 200, "{requests:?}");
-            }
-        }
-        assert_eq!(fleet.site_status(shop, "unpacedLeases"), Some(0.0));
-        if user != ANONYMOUS {
-            assert_eq!(next_allowed.lock().len(), 1, "a session keeps its exit");
-        }
-    };
-    // Each case has the number of its site, the user name, and the status with which the site
-    // refuses.
-    let cases = [
-        (1, ANONYMOUS, 429),
-        (2, ANONYMOUS, 503),
-        (3, "account-7", 429),
+    let crawls = [
+        crawl_until_rate_is_learned(&fleet, &forwarder, 1, ANONYMOUS, Response::Status(429)),
+        crawl_until_rate_is_learned(&fleet, &forwarder, 2, ANONYMOUS, Response::Status(503)),
+        crawl_until_rate_is_learned(&fleet, &forwarder, 3, "account-7", Response::Status(429)),
     ];
-    timeout(3 * TIMEOUT, join_all(cases.map(crawl)))
-        .await
-        .unwrap();
+    timeout(3 * TIMEOUT, join_all(crawls)).await.unwrap();
     assert_eq!(fleet.cooldowns(), "");
 }
 
@@ -227,6 +256,39 @@ async fn a_crawl_rotates_although_its_tunnels_stay_open() {
     assert_eq!(fleet.leases().await.len(), 1);
 }
 
+/// Fetches pages with ten workers. A worker ends only if a page is stopped before its first request.
+async fn crawl_until_stopped(forwarder: &Forwarder, site: SocketAddr) {
+    let work = async || loop {
+        let requests = fetch(forwarder, ANONYMOUS, site, |_, _| OK).await;
+        if requests.is_empty() {
+            break;
+        }
+    };
+    join_all((0..10).map(|_| work())).await;
+}
+
+/// Returns how many exits each crawl holds. A crawl whose leases all wait counts with none.
+async fn shares(fleet: &Fleet) -> Vec<usize> {
+    let mut exits_by_crawl = HashMap::<_, HashSet<_>>::new();
+    for lease in fleet.leases().await {
+        let exits = exits_by_crawl.entry(lease.spec.crawl).or_default();
+        let bound = lease
+            .status
+            .filter(|status| status.phase == LeasePhase::Bound);
+        if let Some(status) = bound {
+            exits.insert(status.exit_ip);
+        }
+    }
+    exits_by_crawl.values().map(HashSet::len).collect()
+}
+
+async fn wait_for_shares(fleet: &Fleet, wanted: &[usize]) {
+    wait_for("the shares", async || {
+        (shares(fleet).await == wanted).then_some(())
+    })
+    .await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "group: slow"]
 async fn a_second_crawl_gets_half_of_the_exits() {
@@ -237,43 +299,15 @@ async fn a_second_crawl_gets_half_of_the_exits() {
     let second = fleet.forwarder(&flags).await;
     let ceiling = json!({"maxRequestsPerSecondPerExit": 2});
     fleet.limit_site(&shop.ip().to_string(), ceiling).await;
-    let crawl = |forwarder| {
-        join_all((0..10).map(move |_| async move {
-            while !fetch(forwarder, ANONYMOUS, shop, |_, _| 200)
-                .await
-                .is_empty()
-            {}
-        }))
-    };
-    // Waits until the crawls hold these numbers of exits.
-    let wait_for_shares = async |wanted: &[usize]| {
-        wait_for("the shares", async || {
-            let mut shares = HashMap::<_, HashSet<_>>::new();
-            for lease in fleet.leases().await {
-                let status = lease
-                    .status
-                    .filter(|status| status.phase == crawl_api::lease::LeasePhase::Bound);
-                shares
-                    .entry(lease.spec.crawl)
-                    .or_default()
-                    .extend(status.map(|status| status.exit_ip));
-            }
-            shares
-                .values()
-                .map(HashSet::len)
-                .eq(wanted.iter().copied())
-                .then_some(())
-        })
-        .await;
-    };
-    let joins = async {
-        wait_for_shares(&[4]).await;
-        crawl(&second).await
+    let second_crawl = async {
+        // It begins when the first crawl holds all four exits.
+        wait_for_shares(&fleet, &[4]).await;
+        crawl_until_stopped(&second, shop).await;
     };
     tokio::select! {
-        _ = crawl(&first) => panic!("the first crawl has stopped"),
-        _ = joins => panic!("the second crawl has stopped"),
-        () = wait_for_shares(&[2, 2]) => {},
+        () = crawl_until_stopped(&first, shop) => panic!("the first crawl has stopped"),
+        () = second_crawl => panic!("the second crawl has stopped"),
+        () = wait_for_shares(&fleet, &[2, 2]) => {},
     }
 }
 
@@ -283,7 +317,7 @@ async fn only_a_session_that_has_had_no_page_leaves_its_exit_after_one_403() {
     let forwarder = fleet.forwarder(&[]).await;
     let shop = site(1).await;
     let other = site(2).await;
-    fetch(&forwarder, "known", other, |_, _| 200).await;
+    fetch(&forwarder, "known", other, |_, _| OK).await;
     for (user, moves) in [("known", false), ("new", true)] {
         let turn = forwarder.turn(user, &format!("target={shop}")).await;
         let report = format!("id={}&httpStatus=403", text(&turn, "id"));

@@ -1,4 +1,6 @@
 //! A Deployment whose pods share a load, and count their requests for the metric server. The test plays their kubelet.
+//!
+//! No request is really sent. Each pod has an *exporter*, a small HTTP server whose counter grows by the pod's share of the load.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -25,6 +27,9 @@ use crate::support::metrics_server::MetricsServer;
 
 /// How long a removed pod stays in the list of targets. Its port closes at once.
 const STILL_LISTED: Duration = Duration::from_secs(3);
+/// With [`Fault::OneFlaps`], scrapes fail in the last `FLAP_SECONDS` of each period of this length.
+const FLAP_PERIOD_SECONDS: u64 = 240;
+const FLAP_SECONDS: u64 = 70;
 
 /// What is wrong with the metric of some pods. These pods are ready and serve their share of the load all the same.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -67,10 +72,26 @@ struct Replica {
     requests: f64,
 }
 
+impl Replica {
+    /// Whether the faults of one pod hit this one.
+    fn is_first(&self) -> bool {
+        self.number == 0
+    }
+
+    /// Whether the faults of every second pod hit this one.
+    fn is_odd(&self) -> bool {
+        self.number % 2 == 1
+    }
+}
+
+/// The steps in the life of a pod. Each time is when the step began.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Phase {
+    /// The pod exists, and becomes ready after the startup time.
     Starting(Instant),
+    /// Only now does it get a share of the load, and can be scraped.
     Ready,
+    /// The pod was deleted. It is forgotten after [`STILL_LISTED`].
     Removed(Instant),
 }
 
@@ -142,23 +163,52 @@ impl State {
     fn scrape(&mut self, pod: &str) -> Option<String> {
         self.count_requests();
         let replica = self.replicas.get(pod)?;
-        let is_first = replica.number == 0;
-        let is_odd = replica.number % 2 == 1;
-        let is_in_flap = self.began.elapsed().as_secs() % 240 >= 170;
-        let counter = match self.fault {
-            _ if replica.phase != Phase::Ready => return None,
-            Fault::OneFails if is_first => return None,
-            Fault::OneFlaps if is_first && is_in_flap => return None,
-            Fault::HalfFail if is_odd => return None,
-            Fault::HalfRenamed if is_odd => "http_server_requests_total",
-            Fault::None
-            | Fault::OneFails
-            | Fault::OneFlaps
-            | Fault::HalfFail
-            | Fault::HalfNotListed
-            | Fault::HalfRenamed => "http_requests_total",
+        if replica.phase != Phase::Ready || self.fails_scrape_of(replica) {
+            return None;
+        }
+        let counter = if self.fault == Fault::HalfRenamed && replica.is_odd() {
+            "http_server_requests_total"
+        } else {
+            "http_requests_total"
         };
         Some(format!("{counter} {}\n", replica.requests.floor()))
+    }
+
+    /// Whether the fault makes a scrape of this pod fail now.
+    fn fails_scrape_of(&self, replica: &Replica) -> bool {
+        match self.fault {
+            Fault::OneFails => replica.is_first(),
+            Fault::OneFlaps => {
+                let second = self.began.elapsed().as_secs() % FLAP_PERIOD_SECONDS;
+                replica.is_first() && second >= FLAP_PERIOD_SECONDS - FLAP_SECONDS
+            },
+            Fault::HalfFail => replica.is_odd(),
+            Fault::None | Fault::HalfNotListed | Fault::HalfRenamed => false,
+        }
+    }
+
+    /// Whether the fault leaves this pod out of the list of targets.
+    fn hides(&self, replica: &Replica) -> bool {
+        self.fault == Fault::HalfNotListed && replica.is_odd()
+    }
+
+    /// Forgets the pods that were removed some time ago.
+    fn forget_removed(&mut self) {
+        self.replicas.retain(|_, replica| match replica.phase {
+            Phase::Removed(since) => since.elapsed() < STILL_LISTED,
+            Phase::Starting(_) | Phase::Ready => true,
+        });
+    }
+
+    /// Stops the exporters of the pods that are no longer in `running`.
+    fn stop_all_but(&mut self, running: &[String]) {
+        for (name, replica) in &mut self.replicas {
+            let is_stopped = matches!(replica.phase, Phase::Removed(_));
+            if !is_stopped && !running.contains(name) {
+                replica.exporter.abort();
+                replica.phase = Phase::Removed(Instant::now());
+            }
+        }
     }
 }
 
@@ -207,16 +257,8 @@ impl Kubelet {
     fn start_and_stop(&self, running: &[String]) {
         let mut state = self.state.lock();
         state.count_requests();
-        state.replicas.retain(|name, replica| {
-            if let Phase::Removed(since) = replica.phase {
-                return since.elapsed() < STILL_LISTED;
-            }
-            if !running.contains(name) {
-                replica.exporter.abort();
-                replica.phase = Phase::Removed(Instant::now());
-            }
-            true
-        });
+        state.forget_removed();
+        state.stop_all_but(running);
         for name in running {
             if !state.replicas.contains_key(name) {
                 let port = ReservedPort::reserve().unwrap();
@@ -258,7 +300,7 @@ impl Kubelet {
         let state = self.state.lock();
         let replicas = state.replicas.iter();
         replicas
-            .filter(|(_, replica)| state.fault != Fault::HalfNotListed || replica.number % 2 == 0)
+            .filter(|(_, replica)| !state.hides(replica))
             .map(|(name, replica)| {
                 let labels =
                     json!({"namespace": self.pods.namespace(), "app": self.app, "pod": name});
