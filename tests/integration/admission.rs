@@ -15,6 +15,31 @@ use crate::support::{
 const LEASES: &str = "/apis/leases.crawl.example.com/v1alpha1/namespaces/crawlers/proxyleases";
 const ROLES: &str = "config/rbac/lease-apiserver.yaml";
 const ADMISSION: &str = "admissionregistration.k8s.io/v1";
+/// A time that kube-apiserver stores, but that our types cannot hold.
+const TOO_LATE: &str = "9999-12-31T23:59:59Z";
+
+/// The level of a finding of doctor, and a part of its message.
+type Finding<'a> = (&'a str, &'a str);
+
+/// Returns `base` with the fields of `added`, which replace those of the same name.
+fn merged(mut base: Value, added: &Value) -> Value {
+    let fields = added.as_object().unwrap().clone();
+    base.as_object_mut().unwrap().extend(fields);
+    base
+}
+
+/// Whether doctor has found exactly what is expected, in that order.
+fn are_expected(findings: &[Value], expected: &[Finding<'_>]) -> bool {
+    if findings.len() != expected.len() {
+        return false;
+    }
+    findings
+        .iter()
+        .zip(expected)
+        .all(|(finding, &(level, text))| {
+            finding["level"] == level && finding["message"].as_str().unwrap().contains(text)
+        })
+}
 
 /// The rule with which a policy or a webhook matches the creation of leases.
 fn new_leases() -> Value {
@@ -62,26 +87,26 @@ impl Setup {
     }
 
     /// Writes an object to a file for kubectl, and returns the file's path.
-    fn file(&self, object: &Value) -> String {
+    fn write_file(&self, object: &Value) -> String {
         let path = self.cluster.dir().join("object.json");
         std::fs::write(&path, object.to_string()).unwrap();
         path.to_str().unwrap().to_owned()
     }
 
     fn apply(&self, object: &Value) {
-        self.kubectl(&["apply", "-f", &self.file(object)]);
+        self.kubectl(&["apply", "-f", &self.write_file(object)]);
     }
 
     /// Sends a POST to `path` below the namespace's leases. Returns what kubectl prints, as an error if it fails.
     fn post(&self, path: &str, body: &Value) -> Result<String, String> {
         let path = format!("{LEASES}{path}");
-        let file = self.file(body);
+        let file = self.write_file(body);
         let (ok, text) = try_kubectl(&self.cluster, &["create", "--raw", &path, "-f", &file]);
         if ok { Ok(text) } else { Err(text) }
     }
 
     /// Creates the lease `l`. `query` is the query string of the request.
-    fn lease(&self, query: &str, spec: &Value) -> Result<String, String> {
+    fn create_lease(&self, query: &str, spec: &Value) -> Result<String, String> {
         self.post(query, &json!({"metadata": {"name": "l"}, "spec": spec}))
     }
 
@@ -115,40 +140,64 @@ impl Setup {
     fn apply_policy(&self, name: &str, policy: &Value, binding: &Value) {
         let rules = json!({"matchConstraints": {"resourceRules": [new_leases()]}, "validations": [{"expression": "true"}]});
         let denies = json!({"policyName": name, "validationActions": ["Deny"]});
-        for (kind, mut spec, added) in [
-            ("ValidatingAdmissionPolicy", rules, policy),
-            ("ValidatingAdmissionPolicyBinding", denies, binding),
+        for (kind, spec) in [
+            ("ValidatingAdmissionPolicy", merged(rules, policy)),
+            ("ValidatingAdmissionPolicyBinding", merged(denies, binding)),
         ] {
-            let added = added.as_object().unwrap().clone();
-            spec.as_object_mut().unwrap().extend(added);
             self.apply(&json!({"apiVersion": ADMISSION, "kind": kind, "metadata": {"name": name}, "spec": spec}));
         }
     }
 
-    /// Waits until doctor has these findings about admission, and no others. Each is a level and a part of the message.
+    /// Returns doctor's findings about admission.
+    fn findings(&self) -> Vec<Value> {
+        let printed = self.bash("kubectl px doctor -o json 2>/dev/null");
+        let report: Value = serde_json::from_str(&printed).unwrap();
+        let mut findings = report["findings"].as_array().unwrap().clone();
+        findings.retain(|finding| finding["subject"] == "admission");
+        findings
+    }
+
+    /// Waits until doctor has these findings about admission, and no others.
     #[expect(
         clippy::print_stdout,
         reason = "a test that fails shows what doctor has found"
     )]
-    async fn wait_for_findings(&self, expected: &[(&str, &str)]) {
+    async fn wait_for_findings(&self, expected: &[Finding<'_>]) {
         wait_for(&format!("the findings {expected:#?}"), async || {
-            let printed = self.bash("kubectl px doctor -o json 2>/dev/null");
-            let printed: Value = serde_json::from_str(&printed).unwrap();
-            let findings: Vec<_> = printed["findings"]
-                .as_array()
-                .unwrap()
-                .iter()
-                .filter(|f| f["subject"] == "admission")
-                .collect();
+            let findings = self.findings();
             println!("{}", json!(findings));
-            let is_expected = |(finding, (level, text)): (&&Value, &(&str, &str))| {
-                finding["level"] == *level && finding["message"].as_str().unwrap().contains(text)
-            };
-            let has_same_number = findings.len() == expected.len();
-            let all_match = findings.iter().zip(expected).all(is_expected);
-            (has_same_number && all_match).then_some(())
+            are_expected(&findings, expected).then_some(())
         })
         .await;
+    }
+
+    async fn wait_until_proxy_accepts_leases(&self) {
+        let accepting = "kubectl get pxe a -n crawlers -o jsonpath='accepting={.status.accepting}'";
+        self.wait_for_output(accepting, "accepting=true").await;
+    }
+
+    /// Waits until the dry run of a lease is refused with these words.
+    async fn wait_for_refusal(&self, why: &str) {
+        wait_for(why, async || {
+            let printed = self.create_lease("?dryRun=All", &json!({"target": "example.org"}));
+            printed.err().filter(|text| text.contains(why))
+        })
+        .await;
+    }
+
+    /// Sets the field of an object at the JSON pointer `path`, and puts `TOO_LATE` into its managedFields.
+    fn patch_with_unreadable_time(&self, object: &str, path: &str, value: &Value) {
+        let changes = json!([
+            {"op": "add", "path": "/metadata/managedFields/0/time", "value": TOO_LATE},
+            {"op": "add", "path": path, "value": value},
+        ]);
+        let patch = format!("--patch={changes}");
+        let mut args = vec!["patch", object, "--type=json"];
+        if path.starts_with("/status") {
+            args.push("--subresource=status");
+        }
+        args.push(&patch);
+        self.kubectl(&args);
     }
 
     /// Starts lease-apiserver with the roles of 0.1.0, which may not read policies.
@@ -157,10 +206,9 @@ impl Setup {
         let mut role: Value = serde_json::from_str(&role).unwrap();
         let rules = role["rules"].as_array_mut().unwrap();
         rules.retain(|rule| rule["apiGroups"][0] != "admissionregistration.k8s.io");
-        self.kubectl(&["replace", "-f", &self.file(&role)]);
+        self.kubectl(&["replace", "-f", &self.write_file(&role)]);
         let server = serve_leases(&self.cluster, name, flags).await;
-        let accepting = "kubectl get pxe a -n crawlers -o jsonpath='accepting={.status.accepting}'";
-        self.wait_for_output(accepting, "accepting=true").await;
+        self.wait_until_proxy_accepts_leases().await;
         server
     }
 }
@@ -185,7 +233,7 @@ async fn the_example_policy_holds_when_it_is_enforced() {
     let server = setup
         .serve_with_old_roles("reporting", &["--store=memory"])
         .await;
-    setup.lease("?dryRun=All", &other_site).unwrap();
+    setup.create_lease("?dryRun=All", &other_site).unwrap();
     setup
         .wait_for_output(
             &doctor,
@@ -198,13 +246,13 @@ async fn the_example_policy_holds_when_it_is_enforced() {
         .await;
     let logged = "policy short-leases matches leases.crawl.example.com, but is not enforced";
     server.wait_for_log(logged, TIMEOUT).await.unwrap();
-    setup.lease("?dryRun=All", &other_site).unwrap();
+    setup.create_lease("?dryRun=All", &other_site).unwrap();
     server.kill9().unwrap();
 
     // Nothing is admitted before the policies are listed.
     let flags = ["--store=memory", "--enforce-admission"];
     let server = setup.serve_with_old_roles("enforcing", &flags).await;
-    let refused = setup.lease("", &allowed).unwrap_err();
+    let refused = setup.create_lease("", &allowed).unwrap_err();
     assert!(refused.contains("policies are not listed yet"), "{refused}");
     setup
         .wait_for_output(&doctor, "all writes are refused")
@@ -214,8 +262,21 @@ async fn the_example_policy_holds_when_it_is_enforced() {
         .wait_for_output(&doctor, "enforced: policy short-leases")
         .await;
 
+    other_sites_and_long_leases_are_refused(&setup);
+    an_allowed_lease_is_granted_but_cannot_be_extended(&setup, &allowed);
+    policies_see_defaults_and_the_holder_but_no_proxy(&setup).await;
+    let failure = "policy seen fails, and has the failurePolicy Fail";
+    setup.wait_for_output(&doctor, failure).await;
+    server
+        .wait_for_log("an admission check failed", TIMEOUT)
+        .await
+        .unwrap();
+    unreadable_times_do_not_switch_admission_off(&setup).await;
+}
+
+fn other_sites_and_long_leases_are_refused(setup: &Setup) {
     for (spec, why) in [
-        (other_site, "only for example.com"),
+        (json!({"target": "example.net"}), "only for example.com"),
         (json!({}), "only for example.com"),
         (
             json!({"target": "example.com.example.net"}),
@@ -230,7 +291,7 @@ async fn the_example_policy_holds_when_it_is_enforced() {
             "ten minutes",
         ),
     ] {
-        let refused = setup.lease("", &spec).unwrap_err();
+        let refused = setup.create_lease("", &spec).unwrap_err();
         assert!(refused.contains(why), "{spec}: {refused}");
     }
     let manifest = json!({
@@ -239,16 +300,15 @@ async fn the_example_policy_holds_when_it_is_enforced() {
     });
     let applied = setup.bash(&format!(
         "kubectl apply --server-side -f {}",
-        setup.file(&manifest)
+        setup.write_file(&manifest)
     ));
     assert!(applied.contains("only for example.com"), "{applied}");
+}
+
+fn an_allowed_lease_is_granted_but_cannot_be_extended(setup: &Setup, allowed: &Value) {
     // The proxy has one slot, which no denied lease has taken.
-    assert!(
-        setup
-            .lease("", &allowed)
-            .unwrap()
-            .contains(r#""phase":"Bound""#)
-    );
+    let granted = setup.create_lease("", allowed).unwrap();
+    assert!(granted.contains(r#""phase":"Bound""#), "{granted}");
     let replace = json!({"spec": {"result": "Error", "then": "Replace"}});
     for (path, body) in [
         ("/l/renew", json!({})),
@@ -267,79 +327,46 @@ async fn the_example_policy_holds_when_it_is_enforced() {
     );
     assert!(patched.contains("immutable"), "{patched}");
     setup.kubectl(&["delete", "pxl", "l", "-n=crawlers"]);
-
-    policies_see_defaults_and_the_holder_but_no_proxy(&setup).await;
-    let failure = "policy seen fails, and has the failurePolicy Fail";
-    setup.wait_for_output(&doctor, failure).await;
-    server
-        .wait_for_log("an admission check failed", TIMEOUT)
-        .await
-        .unwrap();
-    unreadable_times_do_not_switch_admission_off(&setup).await;
 }
 
-/// Checks that a namespace, a policy and a binding still take effect if they contain a time that
-/// kube-apiserver stores, but that our types cannot hold.
+/// Checks that a namespace, a policy and a binding still take effect if they contain `TOO_LATE`.
 async fn unreadable_times_do_not_switch_admission_off(setup: &Setup) {
-    let too_late = "9999-12-31T23:59:59Z";
-    let patch = |object: &str, path: &str, value: Value| {
-        let time =
-            json!({"op": "add", "path": "/metadata/managedFields/0/time", "value": too_late});
-        let patch = json!([time, {"op": "add", "path": path, "value": value}]);
-        let mut args = vec!["patch", object, "--type=json"];
-        if path.starts_with("/status") {
-            args.push("--subresource=status");
-        }
-        let patch = format!("--patch={patch}");
-        args.push(&patch);
-        setup.kubectl(&args);
-    };
-    let wait_for_refusal = async |why: &str| {
-        wait_for(why, async || {
-            let printed = setup.lease("?dryRun=All", &json!({"target": "example.org"}));
-            printed.err().filter(|text| text.contains(why))
-        })
-        .await;
-    };
-    let blocked = |label: &str| json!({"namespaceSelector": {"matchLabels": {"blocked": label}}});
-    let validations = |message: &str| json!([{"expression": "false", "message": message}]);
+    let namespace = "namespace/crawlers";
+    let policy = "validatingadmissionpolicy/odd";
+    let binding = "validatingadmissionpolicybinding/odd";
+    let refusing_with = |message: &str| json!([{"expression": "false", "message": message}]);
+    let blocked_namespaces = json!({"namespaceSelector": {"matchLabels": {"blocked": "yes"}}});
     setup.apply_policy(
         "odd",
-        &json!({"validations": validations("is blocked")}),
-        &json!({"matchResources": blocked("yes")}),
+        &json!({"validations": refusing_with("is blocked")}),
+        &json!({"matchResources": blocked_namespaces}),
     );
-    let conditions = json!([{"type": "Odd", "status": "True", "reason": "Odd", "message": "", "lastTransitionTime": too_late}]);
-    let policy = "validatingadmissionpolicy/odd";
-    for object in ["namespace/crawlers", policy] {
-        patch(object, "/status/conditions", conditions.clone());
+    let conditions = json!([{"type": "Odd", "status": "True", "reason": "Odd", "message": "", "lastTransitionTime": TOO_LATE}]);
+    for object in [namespace, policy] {
+        setup.patch_with_unreadable_time(object, "/status/conditions", &conditions);
     }
-    patch(
-        "namespace/crawlers",
-        "/metadata/labels/blocked",
-        json!("yes"),
-    );
-    wait_for_refusal("is blocked").await;
-    patch(policy, "/spec/validations", validations("is still blocked"));
-    wait_for_refusal("is still blocked").await;
-    patch(
-        "validatingadmissionpolicybinding/odd",
-        "/spec/policyName",
-        json!("seen"),
-    );
-    wait_for_refusal("'seen' with binding 'odd' denied").await;
+
+    // Each of the three objects is changed in a way that shows in the next refusal.
+    setup.patch_with_unreadable_time(namespace, "/metadata/labels/blocked", &json!("yes"));
+    setup.wait_for_refusal("is blocked").await;
+    let validations = refusing_with("is still blocked");
+    setup.patch_with_unreadable_time(policy, "/spec/validations", &validations);
+    setup.wait_for_refusal("is still blocked").await;
+    setup.patch_with_unreadable_time(binding, "/spec/policyName", &json!("seen"));
+    setup
+        .wait_for_refusal("'seen' with binding 'odd' denied")
+        .await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "group: own-control-plane"]
-async fn doctor_says_when_admission_refuses_leases() {
-    let setup = Setup::start().await;
+/// Applies four policies and a webhook that each fail in another way.
+fn apply_failing_checks(setup: &Setup) {
     let only_pods = json!([{"name": "pods", "expression": "request.kind.kind == 'Pod'"}]);
     let unsupported =
         json!([{"expression": "timestamp('2026-01-01T00:00:00Z').getHours('Europe/Berlin') < 24"}]);
     let limits = json!({"apiVersion": "v1", "kind": "LimitRange"});
-    // The test applies four policies and a webhook that each fail in another way. `for-pods` is
-    // like the policies that Gatekeeper generates: it is not about leases and only warns. It fails
-    // all the same, because its parameter is read first, and the server may not read LimitRanges.
+    // `for-pods` is like the policies that Gatekeeper generates: it is not about leases and only
+    // warns. It fails all the same, because its parameter is read first, and the server may not
+    // read LimitRanges.
     setup.apply_policy(
         "for-pods",
         &json!({"paramKind": limits, "matchConditions": only_pods, "validations": unsupported}),
@@ -363,6 +390,13 @@ async fn doctor_says_when_admission_refuses_leases() {
         })
     });
     setup.apply(&json!({"apiVersion": ADMISSION, "kind": "ValidatingWebhookConfiguration", "metadata": {"name": "w"}, "webhooks": webhooks}));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: own-control-plane"]
+async fn doctor_says_when_admission_refuses_leases() {
+    let setup = Setup::start().await;
+    apply_failing_checks(&setup);
 
     let server = serve_leases(&setup.cluster, "reporting", &["--store=memory"]).await;
     setup.wait_for_findings(&[
@@ -381,10 +415,9 @@ async fn doctor_says_when_admission_refuses_leases() {
     setup
         .wait_for_findings(&[("warn", "enforced"), refuses, refuses, refuses, refuses])
         .await;
-    let accepting = "kubectl get pxe a -n crawlers -o jsonpath='accepting={.status.accepting}'";
-    setup.wait_for_output(accepting, "accepting=true").await;
-    let lease = |ttl: u32| setup.lease("?dryRun=All", &json!({"ttlSeconds": ttl}));
-    let refused = lease(10).unwrap_err();
+    setup.wait_until_proxy_accepts_leases().await;
+    let lease_with_ttl = |ttl: u32| setup.create_lease("?dryRun=All", &json!({"ttlSeconds": ttl}));
+    let refused = lease_with_ttl(10).unwrap_err();
     assert!(refused.contains("the params cannot be read"), "{refused}");
 
     // Doctor stops failing when the causes are gone, although no lease has been granted since. Nobody leases in the
@@ -413,30 +446,39 @@ async fn doctor_says_when_admission_refuses_leases() {
         ]);
     }
     let enforced = ("ok", "enforced");
-    let unused = (
+    let for_pods_fails = (
         "warn",
         "for-pods fails, and has the failurePolicy Fail: expression",
     );
-    let elsewhere = (
+    let refuses_elsewhere = (
         "warn",
         "so it may refuse some leases: in the namespaces aggregated-apis, kube-",
     );
     setup
-        .wait_for_findings(&[enforced, unused, elsewhere])
+        .wait_for_findings(&[enforced, for_pods_fails, refuses_elsewhere])
         .await;
 
     // A failure that only a request can show makes doctor fail until such a request passes.
-    assert!(lease(60).unwrap_err().contains("no such key: replicas"));
+    assert!(
+        lease_with_ttl(60)
+            .unwrap_err()
+            .contains("no such key: replicas")
+    );
     setup
-        .wait_for_findings(&[("warn", "enforced"), unused, elsewhere, refuses])
+        .wait_for_findings(&[
+            ("warn", "enforced"),
+            for_pods_fails,
+            refuses_elsewhere,
+            refuses,
+        ])
         .await;
-    lease(10).unwrap();
+    lease_with_ttl(10).unwrap();
     let failed_earlier = (
         "warn",
         "replicas fails, and has the failurePolicy Fail: at ",
     );
     setup
-        .wait_for_findings(&[enforced, unused, elsewhere, failed_earlier])
+        .wait_for_findings(&[enforced, for_pods_fails, refuses_elsewhere, failed_earlier])
         .await;
 }
 
@@ -452,10 +494,10 @@ async fn policies_see_defaults_and_the_holder_but_no_proxy(setup: &Setup) {
         &json!({"validationActions": ["Warn"]}),
     );
     let warning = wait_for("the warning", async || {
-        let printed = setup.lease("?dryRun=All", &json!({"target": "example.org"}));
+        let printed = setup.create_lease("?dryRun=All", &json!({"target": "example.org"}));
         printed.ok().filter(|text| text.contains("Warning"))
-    });
-    let warning = warning.await;
+    })
+    .await;
     assert!(
         warning.contains("ttl 300, holder true, proxy false"),
         "{warning}"

@@ -88,6 +88,18 @@ fn statuses_over(
     })
 }
 
+// The numbers of SOCKS5 (RFC 1928), and of its authentication with a password (RFC 1929).
+const SOCKS_VERSION: u8 = 5;
+const METHOD_NONE: u8 = 0;
+const METHOD_PASSWORD: u8 = 2;
+const NO_ACCEPTABLE_METHOD: u8 = 0xff;
+const PASSWORD_VERSION: u8 = 1;
+const COMMAND_CONNECT: u8 = 1;
+const RESERVED: u8 = 0;
+const ADDRESS_IS_NAME: u8 = 3;
+const SUCCEEDED: u8 = 0;
+const NOT_ALLOWED_BY_RULESET: u8 = 2;
+
 /// The result of a SOCKS5 request.
 #[derive(Debug, PartialEq, Eq)]
 enum Socks5 {
@@ -114,37 +126,29 @@ fn try_socks5(
     port: u16,
     credentials: Credentials<'_>,
 ) -> std::io::Result<Socks5> {
-    let length = |text: &str| u8::try_from(text.len()).unwrap_or(u8::MAX);
     let mut stream = proxy.connect()?;
-    // The greeting offers one method: a password (2) or none (0). The answer 0xff refuses it.
-    let method = if credentials.is_some() { 2 } else { 0 };
-    stream.write_all(&[5, 1, method])?;
-    let mut answer = [0; 2];
-    stream.read_exact(&mut answer)?;
-    if answer == [5, 0xff] {
+    let method = if credentials.is_some() {
+        METHOD_PASSWORD
+    } else {
+        METHOD_NONE
+    };
+    // The greeting offers one method.
+    stream.write_all(&[SOCKS_VERSION, 1, method])?;
+    let mut choice = [0; 2];
+    stream.read_exact(&mut choice)?;
+    if choice == [SOCKS_VERSION, NO_ACCEPTABLE_METHOD] {
         return Ok(Socks5::NoMethod);
     }
-    assert_eq!(answer, [5, method]);
+    assert_eq!(choice, [SOCKS_VERSION, method]);
     if let Some((username, password)) = credentials {
-        let mut request = vec![1, length(username)];
-        request.extend_from_slice(username.as_bytes());
-        request.push(length(password));
-        request.extend_from_slice(password.as_bytes());
-        stream.write_all(&request)?;
-        stream.read_exact(&mut answer)?;
-        if answer[1] != 0 {
+        let code = socks5_log_in(&mut stream, username, password)?;
+        if code != SUCCEEDED {
             return Ok(Socks5::Unauthenticated);
         }
     }
-    // This is a CONNECT to a host name and a port.
-    let mut request = vec![5, 1, 0, 3, length(host)];
-    request.extend_from_slice(host.as_bytes());
-    request.extend_from_slice(&port.to_be_bytes());
-    stream.write_all(&request)?;
-    let mut reply = [0; 10];
-    stream.read_exact(&mut reply)?;
-    if reply[1] != 0 {
-        return Ok(Socks5::Reply(reply[1]));
+    let code = socks5_connect(&mut stream, host, port)?;
+    if code != SUCCEEDED {
+        return Ok(Socks5::Reply(code));
     }
     stream.write_all(b"GET / HTTP/1.1\r\nhost: target\r\n\r\n")?;
     let mut text = String::new();
@@ -153,6 +157,34 @@ fn try_socks5(
     status
         .map(Socks5::Status)
         .ok_or_else(|| std::io::Error::other(text))
+}
+
+/// Sends a user name and a password, and returns the code of the reply.
+fn socks5_log_in(stream: &mut TcpStream, username: &str, password: &str) -> std::io::Result<u8> {
+    let mut request = vec![PASSWORD_VERSION];
+    append_with_length(&mut request, username);
+    append_with_length(&mut request, password);
+    stream.write_all(&request)?;
+    let mut reply = [0; 2];
+    stream.read_exact(&mut reply)?;
+    Ok(reply[1])
+}
+
+/// Asks for a connection to a target, and returns the code of the reply.
+fn socks5_connect(stream: &mut TcpStream, host: &str, port: u16) -> std::io::Result<u8> {
+    let mut request = vec![SOCKS_VERSION, COMMAND_CONNECT, RESERVED, ADDRESS_IS_NAME];
+    append_with_length(&mut request, host);
+    request.extend_from_slice(&port.to_be_bytes());
+    stream.write_all(&request)?;
+    // This is the size of a reply with an IPv4 address.
+    let mut reply = [0; 10];
+    stream.read_exact(&mut reply)?;
+    Ok(reply[1])
+}
+
+fn append_with_length(request: &mut Vec<u8>, text: &str) {
+    request.push(u8::try_from(text.len()).unwrap_or(u8::MAX));
+    request.extend_from_slice(text.as_bytes());
 }
 
 /// Passwords that a script or a configuration could misread.
@@ -169,11 +201,11 @@ fn squid_requires_the_credentials() {
     for password in PASSWORDS {
         let credentials = Some(("user", password));
         let proxy = squid(&setup(credentials, &[]));
-        let statuses = |credentials| statuses(&proxy, &target, credentials);
-        assert_eq!(statuses(credentials), [200, 200], "{password}");
-        assert_eq!(statuses(None), [407, 407], "an open relay");
-        assert_eq!(statuses(WRONG_PASSWORD), [407, 407]);
-        assert_eq!(statuses(Some(("other", password))), [407, 407]);
+        let statuses_with = |credentials| statuses(&proxy, &target, credentials);
+        assert_eq!(statuses_with(credentials), [200, 200], "{password}");
+        assert_eq!(statuses_with(None), [407, 407], "an open relay");
+        assert_eq!(statuses_with(WRONG_PASSWORD), [407, 407]);
+        assert_eq!(statuses_with(Some(("other", password))), [407, 407]);
     }
 }
 
@@ -246,10 +278,11 @@ fn squid_denies_private_addresses_and_mail_ports() {
             (squid(&setup(CREDENTIALS, &[])), CREDENTIALS),
             (squid_allowlist(&setup(None, &["127.0.0.1/32"])), None),
         ] {
-            let statuses = |target: &SocketAddr| statuses(&proxy, &target.to_string(), credentials);
-            assert_eq!(statuses(&allowed), [200, 200]);
+            let statuses_for =
+                |target: &SocketAddr| statuses(&proxy, &target.to_string(), credentials);
+            assert_eq!(statuses_for(&allowed), [200, 200]);
             for target in forbidden {
-                assert_eq!(statuses(target), [403, 403], "{target}");
+                assert_eq!(statuses_for(target), [403, 403], "{target}");
             }
             assert_denies_metadata(&proxy.config(), "acl inside dst ");
         }
@@ -338,16 +371,20 @@ fn tinyproxy_denies_private_addresses_and_mail_ports() {
         forbidden.extend(other_spellings.map(String::from));
 
         let proxy = tinyproxy(&setup(CREDENTIALS, &[]));
-        let statuses = |target: &str| statuses(&proxy, target, CREDENTIALS);
+        let statuses_for = |target: &str| statuses(&proxy, target, CREDENTIALS);
         for target in &forbidden {
-            assert_eq!(statuses(target), [200, 200], "{target} without a firewall");
+            assert_eq!(
+                statuses_for(target),
+                [200, 200],
+                "{target} without a firewall"
+            );
         }
         let rules = load_firewall(&proxy);
         for target in allowed {
-            assert_eq!(statuses(&target.to_string()), [200, 200], "{target}");
+            assert_eq!(statuses_for(&target.to_string()), [200, 200], "{target}");
         }
         for target in &forbidden {
-            assert_eq!(statuses(target), UNABLE_TO_CONNECT, "{target}");
+            assert_eq!(statuses_for(target), UNABLE_TO_CONNECT, "{target}");
         }
         let refusals: Vec<_> = rules
             .lines()
@@ -398,10 +435,10 @@ fn tinyproxy_reaches_only_the_dns_port_of_a_private_resolver() {
             std::fs::write(&resolv_conf, content).unwrap();
             let proxy = tinyproxy(&setup(CREDENTIALS, &[]));
             load_firewall(&proxy);
-            let statuses = |target: &str| statuses(&proxy, target, CREDENTIALS);
+            let statuses_for = |target: &str| statuses(&proxy, target, CREDENTIALS);
             for name in ["shop.example", NAME_WITH_LONG_ANSWER] {
                 assert_eq!(
-                    statuses(&format!("{name}:80")),
+                    statuses_for(&format!("{name}:80")),
                     [200, 200],
                     "{name} at {resolver}"
                 );
@@ -413,7 +450,7 @@ fn tinyproxy_reaches_only_the_dns_port_of_a_private_resolver() {
                 &no_resolver.to_string(),
             ] {
                 assert_eq!(
-                    statuses(target),
+                    statuses_for(target),
                     UNABLE_TO_CONNECT,
                     "{target} with {resolver}"
                 );
@@ -452,11 +489,14 @@ fn dante_requires_the_credentials() {
     for password in PASSWORDS {
         let credentials = Some(("user", password));
         let proxy = dante(&setup(credentials, &[]));
-        let socks5 = |credentials| socks5(&proxy, &host, port, credentials);
-        assert_eq!(socks5(credentials), Socks5::Status(200), "{password}");
-        assert_eq!(socks5(None), Socks5::NoMethod, "an open relay");
-        assert_eq!(socks5(WRONG_PASSWORD), Socks5::Unauthenticated);
-        assert_eq!(socks5(Some(("other", password))), Socks5::Unauthenticated);
+        let socks5_with = |credentials| socks5(&proxy, &host, port, credentials);
+        assert_eq!(socks5_with(credentials), Socks5::Status(200), "{password}");
+        assert_eq!(socks5_with(None), Socks5::NoMethod, "an open relay");
+        assert_eq!(socks5_with(WRONG_PASSWORD), Socks5::Unauthenticated);
+        assert_eq!(
+            socks5_with(Some(("other", password))),
+            Socks5::Unauthenticated
+        );
     }
 }
 
@@ -465,11 +505,15 @@ fn dante_requires_the_credentials() {
 fn dante_denies_private_addresses_and_mail_ports() {
     with_forbidden_targets(|allowed, forbidden| {
         let proxy = dante(&setup(CREDENTIALS, &[]));
-        let socks5 = |to: &SocketAddr| socks5(&proxy, &to.ip().to_string(), to.port(), CREDENTIALS);
-        assert_eq!(socks5(&allowed), Socks5::Status(200));
+        let socks5_for =
+            |to: &SocketAddr| socks5(&proxy, &to.ip().to_string(), to.port(), CREDENTIALS);
+        assert_eq!(socks5_for(&allowed), Socks5::Status(200));
         for target in forbidden {
-            // Code 2: not allowed by the ruleset.
-            assert_eq!(socks5(target), Socks5::Reply(2), "{target}");
+            assert_eq!(
+                socks5_for(target),
+                Socks5::Reply(NOT_ALLOWED_BY_RULESET),
+                "{target}"
+            );
         }
         assert_denies_metadata(&proxy.config(), "socks block { from: 0/0 to: ");
     });

@@ -11,7 +11,7 @@ use crate::support::fake_cloud::FakeCloud;
 use crate::support::fake_ec2;
 use crate::support::fake_gce::{FakeGce, key_file};
 use crate::support::{
-    Environment, create, kubectl, patch, proxy, ready, reason, replaced, wait_until,
+    Environment, Operator, create, kubectl, patch, proxy, ready, reason, replaced, wait_until,
 };
 
 const CLOUD_INIT: &str = "#cloud-config\n# {{proxy.usernamePlain}} {{proxy.passwordBase64}}\n";
@@ -37,6 +37,16 @@ fn secret_for_instances(name: &str, password: &str) -> Secret {
         "stringData": {"username": "me", "password": password},
     });
     serde_json::from_value(secret).unwrap()
+}
+
+/// The settings of a Proxy that takes its login from this Secret.
+fn login_from(secret: &str) -> Auth {
+    Auth {
+        secret_ref: Some(SecretRef {
+            name: secret.into(),
+        }),
+        ..Auth::default()
+    }
 }
 
 fn with_generated_credentials() -> ProxySpec {
@@ -91,12 +101,7 @@ async fn a_changed_secret_replaces_instances_one_by_one() {
     let secrets = secrets(&env);
     create(&secrets, &secret_for_instances("shared", "first")).await;
     let mut spec = with_generated_credentials();
-    spec.auth = Some(Auth {
-        secret_ref: Some(SecretRef {
-            name: "shared".into(),
-        }),
-        ..Auth::default()
-    });
+    spec.auth = Some(login_from("shared"));
     let names = ["a", "b"];
     let mut before = Vec::new();
     for name in names {
@@ -141,22 +146,19 @@ async fn a_changed_secret_of_an_external_proxy_applies_at_once() {
         "stringData": {"username": "me", "password": "wrong"}});
     create(&secrets, &serde_json::from_value(wrong).unwrap()).await;
     let mut spec = ProxySpec::external(managed.endpoint().unwrap().clone());
-    spec.auth = Some(Auth {
-        secret_ref: Some(SecretRef {
-            name: "vendor".into(),
-        }),
-        ..Auth::default()
-    });
+    spec.auth = Some(login_from("vendor"));
     create(&proxies, &proxy("external", spec)).await;
     // The condition shows the command that allows the host.
-    let command = |found: Option<&Proxy>| {
+    let proposed_arguments = |found: Option<&Proxy>| {
         let condition = found?.condition(conditions::PROVISIONED)?;
-        let not_permitted = condition.reason == conditions::REASON_SECRET_REF_NOT_PERMITTED;
+        if condition.reason != conditions::REASON_SECRET_REF_NOT_PERMITTED {
+            return None;
+        }
         let (_, arguments) = condition.message.split_once("kubectl ")?;
-        not_permitted.then(|| arguments.replace('\'', ""))
+        Some(arguments.replace('\'', ""))
     };
-    let command = wait_until(&proxies, "external", "the command", command).await;
-    kubectl(env.cluster, &command.split(' ').collect::<Vec<_>>());
+    let arguments = wait_until(&proxies, "external", "the command", proposed_arguments).await;
+    kubectl(env.cluster, &arguments.split(' ').collect::<Vec<_>>());
     let refused = |found: Option<&Proxy>| {
         (reason(found?, conditions::HEALTHY) == conditions::REASON_PROXY_AUTH_FAILED).then_some(())
     };
@@ -197,12 +199,7 @@ async fn no_open_proxy_is_created() {
     )
     .await;
     let mut spec = with_generated_credentials();
-    spec.auth = Some(Auth {
-        secret_ref: Some(SecretRef {
-            name: "mine".into(),
-        }),
-        ..Auth::default()
-    });
+    spec.auth = Some(login_from("mine"));
     create(&proxies, &proxy("odd", spec)).await;
     for (name, message) in [("open", "auth.generate"), ("odd", "control characters")] {
         let refused = |found: Option<&Proxy>| {
@@ -245,10 +242,8 @@ async fn a_refused_proxy_is_tried_again_when_the_clouds_credentials_change() {
     let proxies = env.proxies();
     create(&proxies, &proxy("p", ProxySpec::managed("gcp"))).await;
     wait_until(&proxies, "p", "a refusal", |proxy| {
-        proxy.filter(|proxy| {
-            reason(proxy, conditions::PROVISIONED) == conditions::REASON_CREDENTIALS_REJECTED
-        })?;
-        Some(())
+        let provisioned = reason(proxy?, conditions::PROVISIONED);
+        (provisioned == conditions::REASON_CREDENTIALS_REJECTED).then_some(())
     })
     .await;
     assert_eq!(fake.created().await.len(), 0);
@@ -260,48 +255,64 @@ async fn a_refused_proxy_is_tried_again_when_the_clouds_credentials_change() {
     assert_eq!(fake.created().await.len(), 1);
 }
 
-/// The operator logs at the level `trace`, and each cloud refuses its first two creates with an
-/// error that quotes the password.
+/// Starts a fake cloud that refuses its first two creates with an error that quotes the password. `code` is its name for
+/// being unavailable.
+async fn start_cloud_that_quotes(cloud: &'static str, code: &str, password: &str) -> FakeCloud {
+    let fake = FakeCloud::start(cloud, &[]).await;
+    let message = format!("cannot take '{password}'");
+    let fault = json!({"type": "refuse", "status": 503, "reason": code, "message": message});
+    let rule = json!({"op": "create", "times": 2, "fault": fault});
+    fake.apply(json!({"faults": [rule]})).await;
+    fake
+}
+
+/// Returns each place where a secret could show, with its text.
+async fn visible_texts(env: &Environment, operator: &Operator) -> Vec<(&'static str, String)> {
+    let get = |kind| kubectl(env.cluster, &["get", kind, "-n", "unseen", "-o", "yaml"]);
+    let log = operator.process.log();
+    assert!(log.contains("TRACE"), "the log has all levels");
+    let mut texts = vec![
+        ("log", log),
+        ("events", get("events")),
+        ("proxies", get("proxies")),
+    ];
+    for path in ["/metrics", "/providers", "/proxies/unseen/local"] {
+        let (code, text) = operator.get(path).await;
+        assert_eq!(code, 200, "{path}: {text}");
+        texts.push((path, text));
+    }
+    texts
+}
+
+/// The operator logs at the level `trace`, and each cloud has errors that quote the password.
 #[tokio::test(flavor = "multi_thread")]
 async fn secrets_are_not_in_logs_status_events_or_responses() {
     const PASSWORD: &str = "correct-horse-battery";
     const TOKEN: &str = "a-token-of-a-project";
     let mut env = env("unseen").await;
-    let clouds = [
-        FakeCloud::start("hetzner", &[]).await,
-        FakeCloud::start("gce", &[]).await,
-        FakeCloud::start("ec2", &[]).await,
-    ];
-    for (cloud, reason) in clouds
-        .iter()
-        .zip(["unavailable", "backendError", "Unavailable"])
-    {
-        let message = format!("cannot take '{PASSWORD}'");
-        let fault = json!({"type": "refuse", "status": 503, "reason": reason, "message": message});
-        let rule = json!({"op": "create", "times": 2, "fault": fault});
-        cloud.apply(json!({"faults": [rule]})).await;
-    }
-    let file = |name: &str, text: &str| {
+    let hetzner_cloud = start_cloud_that_quotes("hetzner", "unavailable", PASSWORD).await;
+    let gce_cloud = start_cloud_that_quotes("gce", "backendError", PASSWORD).await;
+    let ec2_cloud = start_cloud_that_quotes("ec2", "Unavailable", PASSWORD).await;
+    let write_file = |name: &str, text: &str| {
         let path = env.cluster.dir().join(name);
         std::fs::write(&path, text).unwrap();
         path
     };
     let key = key_file("key-1");
-    let [hetzner_cloud, gce_cloud, ec2_cloud] = &clouds;
     let mut ec2 = fake_ec2::account("ec2", &ec2_cloud.url, env.cluster.dir());
     ec2["ec2"]["consistencyDelaySeconds"] = 1.into();
     let providers = json!({"providers": [
         ec2,
         {"name": "local", "type": "mock", "mock": {"url": format!("http://{}", env.cloud.address)}},
         {"name": "hetzner", "type": "hetzner", "hetzner": {
-            "tokenFile": file("unseen-token", TOKEN), "locations": ["fsn1"],
+            "tokenFile": write_file("unseen-token", TOKEN), "locations": ["fsn1"],
             "endpoint": hetzner_cloud.url}},
         {"name": "gcp", "type": "gcp", "gcp": {
             "project": "p-1", "zones": ["europe-west1-b"],
-            "credentialsFile": file("unseen-key", &key), "endpoint": gce_cloud.url}},
+            "credentialsFile": write_file("unseen-key", &key), "endpoint": gce_cloud.url}},
     ]});
-    let providers = file("unseen-providers.yaml", &providers.to_string());
-    env.set_flag("--providers-config", providers.to_str().unwrap());
+    let providers_file = write_file("unseen-providers.yaml", &providers.to_string());
+    env.set_flag("--providers-config", providers_file.to_str().unwrap());
     env.set_flag("--log-level", "trace");
     let operator = env.operator();
     let proxies = env.proxies();
@@ -311,12 +322,7 @@ async fn secrets_are_not_in_logs_status_events_or_responses() {
     for provider in ["hetzner", "gcp", "ec2"] {
         let spec = ProxySpec {
             provider: Some(provider.into()),
-            auth: Some(Auth {
-                secret_ref: Some(SecretRef {
-                    name: "mine".into(),
-                }),
-                ..Auth::default()
-            }),
+            auth: Some(login_from("mine")),
             ..with_generated_credentials()
         };
         create(&proxies, &proxy(provider, spec)).await;
@@ -330,8 +336,9 @@ async fn secrets_are_not_in_logs_status_events_or_responses() {
     env.wait_until_ready("local").await;
 
     let data = secrets.get("local-proxy-auth").await.unwrap().data.unwrap();
-    let password = String::from_utf8(data["password"].0.clone()).unwrap();
+    let generated_password = String::from_utf8(data["password"].0.clone()).unwrap();
     let username = String::from_utf8(data["username"].0.clone()).unwrap();
+    // One line from within the private key, whose line breaks are escaped in the JSON file.
     let key_line = key.split("\\n").nth(3).unwrap().to_owned();
     let hidden = [
         TOKEN.to_owned(),
@@ -339,26 +346,13 @@ async fn secrets_are_not_in_logs_status_events_or_responses() {
         fake_ec2::SECRET_KEY.into(),
         PASSWORD.into(),
         BASE64.encode(PASSWORD.as_bytes()),
-        BASE64.encode(format!("{username}:{password}").as_bytes()),
-        BASE64.encode(password.as_bytes()),
-        password,
+        BASE64.encode(format!("{username}:{generated_password}").as_bytes()),
+        BASE64.encode(generated_password.as_bytes()),
+        generated_password,
         // The start of every signed token.
         "eyJ".into(),
     ];
-    let get = |what| kubectl(env.cluster, &["get", what, "-n", "unseen", "-o", "yaml"]);
-    let log = operator.process.log();
-    assert!(log.contains("TRACE"), "the log has all levels");
-    let mut shown = vec![
-        ("log".to_owned(), log),
-        ("events".into(), get("events")),
-        ("proxies".into(), get("proxies")),
-    ];
-    for path in ["/metrics", "/providers", "/proxies/unseen/local"] {
-        let (code, text) = operator.get(path).await;
-        assert_eq!(code, 200, "{path}: {text}");
-        shown.push((path.into(), text));
-    }
-    for (place, text) in shown {
+    for (place, text) in visible_texts(&env, &operator).await {
         for secret in &hidden {
             let found = text.lines().find(|line| line.contains(secret.as_str()));
             assert_eq!(found, None, "{secret} in {place}");

@@ -17,34 +17,40 @@ struct Metric<'a> {
     labels: BTreeSet<&'a str>,
 }
 
-/// Parses the text format of Prometheus.
+/// Parses the text format of Prometheus, in which the samples of a metric follow its `# HELP` and `# TYPE` lines.
 fn parse(text: &str) -> BTreeMap<&str, Metric<'_>> {
     let mut metrics = BTreeMap::<_, Metric<'_>>::new();
     let mut current = "";
     for line in text.lines() {
-        let comment = line
-            .strip_prefix("# ")
-            .map(|rest| rest.splitn(3, ' ').collect::<Vec<_>>());
-        match comment.as_deref() {
-            Some(&["HELP", name, help]) => metrics.entry(name).or_default().help = help,
-            Some(&["TYPE", name, kind]) => {
+        let Some(comment) = line.strip_prefix("# ") else {
+            let metric = metrics.get_mut(current).unwrap();
+            metric.labels.extend(label_names(line));
+            continue;
+        };
+        let words: Vec<_> = comment.splitn(3, ' ').collect();
+        match words[..] {
+            ["HELP", name, help] => metrics.entry(name).or_default().help = help,
+            ["TYPE", name, kind] => {
                 metrics.entry(name).or_default().kind = kind;
                 current = name;
             },
-            Some(_) => panic!("{line}"),
-            None => {
-                // Each label ends with `="`.
-                let mut labels: Vec<_> = line.split("=\"").collect();
-                labels.pop();
-                let names = labels
-                    .into_iter()
-                    .filter_map(|text| text.rsplit(['{', ',']).next());
-                let labels = &mut metrics.get_mut(current).unwrap().labels;
-                labels.extend(names.filter(|name| *name != "le"));
-            },
+            _ => panic!("{line}"),
         }
     }
     metrics
+}
+
+/// Returns the names of the labels in a sample such as `requests{code="200",method="GET"} 3`. It leaves
+/// out `le`, which every histogram has.
+fn label_names(sample: &str) -> Vec<&str> {
+    // Each piece but the last ends with the name of a label.
+    let mut pieces: Vec<_> = sample.split("=\"").collect();
+    pieces.pop();
+    pieces
+        .into_iter()
+        .filter_map(|piece| piece.rsplit(['{', ',']).next())
+        .filter(|name| *name != "le")
+        .collect()
 }
 
 /// Returns a section of the page.
@@ -86,6 +92,13 @@ pub(crate) fn check(servers: &[(&str, String)]) {
     }
 }
 
+fn looks_like_our_metric(text: &str) -> bool {
+    let has_prefix = PREFIXES
+        .iter()
+        .any(|prefix| text.len() > prefix.len() && text.starts_with(prefix));
+    has_prefix && text.chars().all(|c| c.is_ascii_lowercase() || c == '_')
+}
+
 /// Adds the string literals that look like names of our metrics, from all Rust files below a folder.
 fn add_names(folder: &Path, names: &mut BTreeSet<String>) {
     for entry in std::fs::read_dir(folder).unwrap() {
@@ -94,13 +107,8 @@ fn add_names(folder: &Path, names: &mut BTreeSet<String>) {
             add_names(&path, names);
         } else if path.extension().is_some_and(|extension| extension == "rs") {
             let code = std::fs::read_to_string(&path).unwrap();
-            let is_name = |text: &&str| {
-                let has_prefix = PREFIXES
-                    .iter()
-                    .any(|prefix| text.len() > prefix.len() && text.starts_with(prefix));
-                has_prefix && text.chars().all(|c| c.is_ascii_lowercase() || c == '_')
-            };
-            names.extend(code.split('"').filter(is_name).map(str::to_owned));
+            let found = code.split('"').filter(|text| looks_like_our_metric(text));
+            names.extend(found.map(str::to_owned));
         }
     }
 }

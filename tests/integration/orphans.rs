@@ -10,6 +10,8 @@ use mock_cloud::model::{CreateInstance, Labels};
 
 use crate::support::{Environment, Operator, cluster_with_lease_apiserver, program, wait_for};
 
+const NO_ORPHANS: &str = "orphans none";
+
 /// Runs `kubectl px doctor`, and returns its output from the findings about orphans to the end, as
 /// one line.
 async fn doctor(env: &Environment, operator: &Operator) -> String {
@@ -28,6 +30,13 @@ async fn doctor(env: &Environment, operator: &Operator) -> String {
         .split_whitespace()
         .skip_while(|word| *word != "orphans");
     words.collect::<Vec<_>>().join(" ")
+}
+
+/// Asserts that doctor reports a problem with orphans, whose text has all these parts.
+async fn assert_doctor_says(env: &Environment, operator: &Operator, parts: &[&str]) {
+    let text = doctor(env, operator).await;
+    assert!(parts.iter().all(|part| text.contains(part)), "{text}");
+    assert!(!text.contains(NO_ORPHANS), "{text}");
 }
 
 async fn create_orphan(env: &Environment, name: &str) {
@@ -52,27 +61,28 @@ async fn create_orphan(env: &Environment, name: &str) {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_doctor_names_new_orphans_and_says_whether_they_will_be_deleted() {
     let env = Environment::on(cluster_with_lease_apiserver().await, "left-behind").await;
-    let assert_says = async |operator: &Operator, parts: &[&str]| {
-        let text = doctor(&env, operator).await;
-        assert!(parts.iter().all(|part| text.contains(part)), "{text}");
-        assert_eq!(text.contains("orphans none"), parts.is_empty(), "{text}");
-    };
     let operator = env.operator_with(&["--no-leader-elect", "--gc-allow-namespaced"]);
-    assert_says(&operator, &[]).await;
+    let text = doctor(&env, &operator).await;
+    assert!(text.contains(NO_ORPHANS), "{text}");
 
     create_orphan(&env, "left-1").await;
-    assert_says(&operator, &["left-1", "deletes them once they are 1200 s"]).await;
+    assert_doctor_says(
+        &env,
+        &operator,
+        &["left-1", "deletes them once they are 1200 s"],
+    )
+    .await;
     let kept = "will not delete them";
     let without_permission = env.operator();
-    assert_says(&without_permission, &[kept, "--gc-allow-namespaced"]).await;
+    assert_doctor_says(&env, &without_permission, &[kept, "--gc-allow-namespaced"]).await;
     drop(without_permission);
     let dry_run =
         env.operator_with(&["--no-leader-elect", "--gc-allow-namespaced", "--gc-dry-run"]);
-    assert_says(&dry_run, &[kept, "--gc-dry-run"]).await;
+    assert_doctor_says(&env, &dry_run, &[kept, "--gc-dry-run"]).await;
     drop(dry_run);
     // Two orphans are too large a share of all instances for the operator to delete them.
     create_orphan(&env, "left-2").await;
-    assert_says(&operator, &["left-1", "left-2", kept, "a tenth"]).await;
+    assert_doctor_says(&env, &operator, &["left-1", "left-2", kept, "a tenth"]).await;
 
     let rule = FaultRule {
         op: Op::List,
@@ -83,5 +93,5 @@ async fn the_doctor_names_new_orphans_and_says_whether_they_will_be_deleted() {
         },
     };
     env.cloud.client.add_fault(&rule).await.unwrap();
-    assert_says(&operator, &["the search failed: provider local"]).await;
+    assert_doctor_says(&env, &operator, &["the search failed: provider local"]).await;
 }

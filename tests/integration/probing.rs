@@ -138,8 +138,9 @@ async fn health_checks_and_leases_use_the_country_of_the_exit() {
 /// Returns the Proxy when its exit is in this country.
 fn located(country: &str) -> impl Fn(Option<&Proxy>) -> Option<Proxy> {
     move |proxy| {
-        let matches = proxy?.status.as_ref()?.country.as_deref() == Some(country);
-        proxy.filter(|_| matches).cloned()
+        let proxy = proxy?;
+        let is_there = proxy.status.as_ref()?.country.as_deref() == Some(country);
+        is_there.then(|| proxy.clone())
     }
 }
 

@@ -19,7 +19,11 @@ use crate::support::{
 const KINDS: &str = "proxypools,proxies,secrets";
 /// The annotation that marks a generated Secret with the UID of its Proxy.
 const GENERATED_FOR: &str = "crawl.example.com/generated-for";
+/// The pool of each Proxy of the fleet, in the order of their names. The one without a pool is `single`.
+const POOLS_OF_PROXIES: [Option<&str>; 5] =
+    [Some("eu"), Some("eu"), None, Some("vendor"), Some("vendor")];
 
+/// Runs kubectl in the test's namespace.
 fn run(env: &Environment, args: &[&str]) -> String {
     kubectl(env.cluster, &[&["-n", env.namespace], args].concat())
 }
@@ -45,33 +49,34 @@ fn start_operator(env: &Environment, flags: &[&str]) -> Operator {
     env.operator_with(&[&collect, flags].concat())
 }
 
+/// Starts a single proxy, a pool of two, and a pool from a list of two. Then the operator is killed, and the
+/// instances keep running.
+async fn start_fleet_and_kill_operator(env: &Environment) {
+    env.allow_secrets();
+    let operator = env.operator();
+    create(&env.proxies(), &proxy("single", with_password())).await;
+    let mut spec = pool_spec(2);
+    spec.template.spec = with_password();
+    create(&env.pools(), &ProxyPool::new("eu", spec)).await;
+    let port = env.cluster.free_port().unwrap();
+    let lines =
+        format!("--from-literal=proxies=http://a:x@127.0.0.1:{port}\nhttp://b:y@127.0.0.1:{port}");
+    run(env, &["create", "secret", "generic", "vendor", &lines]);
+    let spec = json!({
+        "external": {"listFrom": {"secretRef": {"name": "vendor"}}},
+        "template": {"spec": {"mode": "External"}},
+    });
+    let spec = serde_json::from_value(spec).unwrap();
+    create(&env.pools(), &ProxyPool::new("vendor", spec)).await;
+    wait_for_fleet(env).await;
+    operator.process.kill9().unwrap();
+}
+
 /// The objects of a namespace, without the fields that Velero removes (`resetMetadataAndStatus`).
 struct Backup(Vec<Value>);
 
 impl Backup {
-    /// Starts a single proxy, a pool of two, and a pool from a list of two. Then the operator is killed, and the
-    /// instances keep running.
-    async fn of_new_fleet(env: &Environment) -> Self {
-        env.allow_secrets();
-        let operator = env.operator();
-        create(&env.proxies(), &proxy("single", with_password())).await;
-        let mut spec = pool_spec(2);
-        spec.template.spec = with_password();
-        create(&env.pools(), &ProxyPool::new("eu", spec)).await;
-        let port = env.cluster.free_port().unwrap();
-        let lines = format!(
-            "--from-literal=proxies=http://a:x@127.0.0.1:{port}\nhttp://b:y@127.0.0.1:{port}"
-        );
-        run(env, &["create", "secret", "generic", "vendor", &lines]);
-        let spec = json!({
-            "external": {"listFrom": {"secretRef": {"name": "vendor"}}},
-            "template": {"spec": {"mode": "External"}},
-        });
-        let spec = serde_json::from_value(spec).unwrap();
-        create(&env.pools(), &ProxyPool::new("vendor", spec)).await;
-        wait_for_fleet(env).await;
-        operator.process.kill9().unwrap();
-
+    fn take(env: &Environment) -> Self {
         let list: Value = serde_json::from_str(&run(env, &["get", KINDS, "-o=json"])).unwrap();
         let mut objects = list["items"].as_array().unwrap().clone();
         for object in &mut objects {
@@ -124,27 +129,40 @@ impl Backup {
     }
 }
 
+/// Whether a Proxy owns its Secret, accepts the password that is in it now, and is as ready as it can be.
+async fn is_settled(env: &Environment, proxy: &Proxy) -> bool {
+    let status = proxy.status.as_ref();
+    let Some(accepted) = status.and_then(|status| status.credentials_secret.as_ref()) else {
+        return false;
+    };
+    let Ok(secret) = secrets(env).get(&accepted.name).await else {
+        return false;
+    };
+    let Some(owner) = secret.owner_references().first() else {
+        return false;
+    };
+    let owns_secret = proxy.metadata.uid.as_ref() == Some(&owner.uid);
+    let has_present_password =
+        secret.metadata.resource_version.as_ref() == Some(&accepted.resource_version);
+    // Nothing listens at the endpoints of the list, so only managed proxies become ready.
+    let is_starting = proxy.is_managed() && ready(Some(proxy)).is_none();
+    owns_secret && has_present_password && !is_starting
+}
+
 /// Waits until the fleet has its size, each object has its owner, and the instances accept the passwords in their
 /// Secrets. Returns the names of the Proxies.
 async fn wait_for_fleet(env: &Environment) -> BTreeSet<String> {
     wait_for("the whole fleet", async || {
         let proxies = env.proxies().list(&ListParams::default()).await.unwrap();
-        let pools = proxies
+        let pools: Vec<Option<&str>> = proxies
             .iter()
-            .map(|proxy| proxy.pool().map_or("", |pool| &pool.name));
-        // The list is sorted by name. The empty text stands for the Proxy `single`, which has no
-        // pool.
-        if !pools.eq(["eu", "eu", "", "vendor", "vendor"]) {
+            .map(|proxy| proxy.pool().map(|pool| pool.name.as_str()))
+            .collect();
+        if pools != POOLS_OF_PROXIES {
             return None;
         }
         for proxy in &proxies {
-            let accepted = proxy.status.as_ref()?.credentials_secret.as_ref()?;
-            let secret = secrets(env).get(&accepted.name).await.ok()?;
-            let owns_secret = secret.owner_references().first()?.uid == proxy.uid()?;
-            let has_present_password = secret.resource_version()? == accepted.resource_version;
-            // Nothing listens at the endpoints of the list, so only managed proxies become ready.
-            let is_starting = proxy.is_managed() && ready(Some(proxy)).is_none();
-            if !owns_secret || !has_present_password || is_starting {
+            if !is_settled(env, proxy).await {
                 return None;
             }
         }
@@ -168,7 +186,8 @@ async fn wait_for_instances(env: &Environment, count: usize) {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_new_cluster_gets_the_same_members_and_deletes_old_instances_only_when_told() {
     let old = Environment::new("restore-new").await;
-    let backup = Backup::of_new_fleet(&old).await;
+    start_fleet_and_kill_operator(&old).await;
+    let backup = Backup::take(&old);
     let mut new = Environment::on(cluster_with_lease_apiserver().await, "restore-new").await;
     let providers = old.cluster.dir().join("restore-new-providers.yaml");
     new.set_flag("--providers-config", providers.to_str().unwrap());
@@ -214,7 +233,8 @@ async fn a_new_cluster_gets_the_same_members_and_deletes_old_instances_only_when
 #[ignore = "group: slow"]
 async fn a_restore_in_reverse_order_ends_with_as_many_proxies_and_instances_as_before() {
     let env = Environment::new("restore-reverse").await;
-    let backup = Backup::of_new_fleet(&env).await;
+    start_fleet_and_kill_operator(&env).await;
+    let backup = Backup::take(&env);
     for name in backup.names("Proxy") {
         env.patch(&name, json!({"metadata": {"finalizers": null}}))
             .await;
@@ -261,8 +281,10 @@ async fn only_generated_secrets_are_marked_and_their_instances_stay() {
     for field in ["annotations", "ownerReferences"] {
         patch(&secrets, "p-proxy-auth", json!({"metadata": {field: null}})).await;
         let marked = wait_until(&secrets, "p-proxy-auth", field, |secret| {
-            let uid = &secret?.owner_references().first()?.uid;
-            (secret?.annotations().get(GENERATED_FOR)? == uid).then_some(secret?.clone())
+            let secret = secret?;
+            let owner_uid = &secret.owner_references().first()?.uid;
+            let marked_uid = secret.annotations().get(GENERATED_FOR)?;
+            (marked_uid == owner_uid).then(|| secret.clone())
         });
         assert_eq!(marked.await.data, generated.data);
     }

@@ -1,17 +1,19 @@
 //! Tests that a pool raises no alarm while its instances boot slowly: they have an address long before their proxies listen, and
 //! stay visible after a delete.
 
+use std::path::Path;
 use std::time::Duration;
 
 use crawl_api::conditions as c;
 use crawl_api::lease::ProxyLease;
 use crawl_api::pool::ProxyPool;
 use crawl_api::progress::STALLED;
+use crawl_api::proxy::Proxy;
 use fake_clouds::proxies::Proxies;
 use jiff::Timestamp;
 use k8s_openapi::api::events::v1::Event;
 use kube::Api;
-use kube::api::{ListParams, PostParams};
+use kube::api::{DeleteParams, ListParams, PostParams};
 use mock_cloud::model::Labels;
 use runtime_kit::{Clock, SystemClock};
 use serde_json::{Value, json};
@@ -28,6 +30,25 @@ use crate::support::{
 const REAL_DELAYS: [u64; 3] = [45, 200, 450];
 /// The same for the tests that have to be quick.
 const SHORT_DELAYS: [u64; 3] = [2, 4, 8];
+/// The seconds after which the proxies listen that a rolling update creates.
+const REPLACEMENT_DELAY: u64 = 2;
+
+/// Makes operators poll the cloud as rarely as they do by default.
+fn use_default_intervals(env: &mut Environment) {
+    env.set_flag("--provisioning-poll", "2s");
+    env.set_flag("--deletion-poll", "5s");
+    env.set_flag("--drift-poll", "60s");
+}
+
+/// Changes an entry of the providers file so that it allows the quick polls of a test.
+fn allow_quick_polls(mut account: Value) -> Value {
+    let has_consistency_delay = account["type"] == "ec2" || account["type"] == "digitalocean";
+    if has_consistency_delay {
+        account = without_limits(account, 1);
+    }
+    account["callsPerHour"] = json!(10_000_000);
+    account
+}
 
 /// An operator with the pool `eu`, whose three instances are booting.
 struct Boot {
@@ -38,27 +59,22 @@ struct Boot {
 impl Boot {
     /// Starts an operator and creates the pool. With the real delays, both keep their default intervals.
     async fn start(mut env: Environment, mut account: Value, delays: [u64; 3]) -> Self {
-        let mut check = json!({});
-        if delays == REAL_DELAYS {
-            env.set_flag("--provisioning-poll", "2s");
-            env.set_flag("--deletion-poll", "5s");
-            env.set_flag("--drift-poll", "60s");
+        let health_check = if delays == REAL_DELAYS {
+            use_default_intervals(&mut env);
+            json!({})
         } else {
+            account = allow_quick_polls(account);
             // With these settings, the test passes only if the operator treats a booting proxy specially: one counted failure
             // would make it unhealthy, and the next regular probe comes a day later.
-            check = json!({"failureThreshold": 1, "intervalSeconds": 86_400});
-            if account["type"] == "ec2" || account["type"] == "digitalocean" {
-                account = without_limits(account, 1);
-            }
-            account["callsPerHour"] = json!(10_000_000);
-        }
+            json!({"failureThreshold": 1, "intervalSeconds": 86_400})
+        };
         let file = env.cluster.dir().join(format!("{}.yaml", env.namespace));
         std::fs::write(&file, json!({"providers": [account]}).to_string()).unwrap();
         env.set_flag("--providers-config", file.to_str().unwrap());
         let spec = json!({
             "replicas": 3, "placements": [{"pricePerHour": "0.0042"}], "strategy": {"maxSurge": 3},
             // The fakes' proxies need no password, which would be an alarm without the networks.
-            "template": {"spec": {"provider": "cloud", "healthCheck": check, "auth": {"allowedCIDRs": ["127.0.0.0/8"]}}},
+            "template": {"spec": {"provider": "cloud", "healthCheck": health_check, "auth": {"allowedCIDRs": ["127.0.0.0/8"]}}},
         });
         let pool = ProxyPool::new("eu", serde_json::from_value(spec).unwrap());
         create(&env.pools(), &pool).await;
@@ -66,14 +82,14 @@ impl Boot {
         Self { env, operator }
     }
 
-    /// Waits for up to `seconds` longer than usual, during which the pool must not be stalled.
+    /// Waits for up to `extra_seconds` longer than usual, during which the pool must not be stalled.
     async fn wait_for(
         &self,
         what: &str,
-        seconds: u64,
+        extra_seconds: u64,
         is_reached: impl AsyncFn(ProxyPool) -> bool,
     ) {
-        let limit = TIMEOUT + Duration::from_secs(seconds);
+        let limit = TIMEOUT + Duration::from_secs(extra_seconds);
         let reached = devcluster::wait_for(what, limit, async || {
             let pool = self.env.pools().get("eu").await.unwrap();
             assert_eq!(pool.condition(STALLED), None);
@@ -82,41 +98,71 @@ impl Boot {
         reached.await.unwrap();
     }
 
-    /// Leases each member, and returns when that succeeded. The operator restarts while the last ones boot.
+    fn leases(&self) -> Api<ProxyLease> {
+        Api::namespaced(self.env.client.clone(), self.env.namespace)
+    }
+
+    async fn members(&self) -> Vec<Proxy> {
+        let list = self.env.proxies().list(&ListParams::default()).await;
+        list.unwrap().items
+    }
+
+    /// Waits until `count` members are ready, and takes one more lease. The last of them listens after `delay` seconds.
+    async fn lease_when_ready(&self, count: i32, delay: u64) {
+        let leases = self.leases();
+        let spec = json!({"poolRef": {"name": "eu"}, "target": "shop.example", "ttlSeconds": 3600});
+        let lease = ProxyLease::new(&format!("l{count}"), serde_json::from_value(spec).unwrap());
+        self.wait_for("a lease", delay, async |pool| {
+            let are_ready = pool
+                .status
+                .is_some_and(|status| status.ready_replicas >= count);
+            if !are_ready {
+                return false;
+            }
+            leases.create(&PostParams::default(), &lease).await.is_ok()
+        })
+        .await;
+    }
+
+    /// Leases each member, and returns the times of the grants. The operator restarts while the last ones boot.
     async fn lease_all(&mut self, delays: [u64; 3]) -> Vec<Timestamp> {
-        let leases: Api<ProxyLease> = Api::namespaced(self.env.client.clone(), self.env.namespace);
-        let mut times = Vec::new();
-        for (ready, delay) in (1..).zip(delays) {
-            let spec =
-                json!({"poolRef": {"name": "eu"}, "target": "shop.example", "ttlSeconds": 3600});
-            let lease =
-                ProxyLease::new(&format!("l{ready}"), serde_json::from_value(spec).unwrap());
-            self.wait_for("a lease", delay, async |pool| {
-                if pool
-                    .status
-                    .is_none_or(|status| status.ready_replicas < ready)
-                {
-                    return false;
-                }
-                leases.create(&PostParams::default(), &lease).await.is_ok()
-            })
-            .await;
-            times.push(SystemClock::new().now());
-            if ready == 1 {
+        let mut grant_times = Vec::new();
+        for (count, delay) in (1..).zip(delays) {
+            self.lease_when_ready(count, delay).await;
+            grant_times.push(SystemClock::new().now());
+            if count == 1 {
                 self.operator.process.kill9().unwrap();
                 self.operator = self.env.operator();
             }
         }
+        grant_times
+    }
+
+    /// Checks that the pool is ready and has its full price, releases the leases, and checks that nothing has raised an alarm.
+    async fn check_and_release(&self) {
         let status = self.env.pools().get("eu").await.unwrap().status.unwrap();
         assert!(c::is_true(&status.conditions, c::READY));
         // Three machines cost 0.0042 each.
         assert_eq!(status.price_per_hour.as_deref(), Some("0.0126"));
-        leases
-            .delete_collection(&kube::api::DeleteParams::default(), &ListParams::default())
+        self.leases()
+            .delete_collection(&DeleteParams::default(), &ListParams::default())
             .await
             .unwrap();
         self.assert_no_warnings().await;
-        times
+    }
+
+    /// Gives the pool a cloud-init, and waits until only members with it are left.
+    async fn replace_all_members(&self, extra_seconds: u64) {
+        let change =
+            json!({"spec": {"template": {"spec": {"cloudInit": {"inline": "#cloud-config\n"}}}}});
+        patch(&self.env.pools(), "eu", change).await;
+        self.wait_for("the rolling update", extra_seconds, async |_| {
+            let members = self.members().await;
+            members
+                .iter()
+                .all(|member| member.spec.cloud_init.is_some())
+        })
+        .await;
     }
 
     async fn assert_no_warnings(&self) {
@@ -127,6 +173,7 @@ impl Boot {
     }
 }
 
+/// Prints how long a proxy that already listened had to wait for its lease.
 #[expect(
     clippy::print_stdout,
     reason = "make test-slow-boot shows these figures"
@@ -139,53 +186,64 @@ fn print_wait(cloud: &str, created: Timestamp, delay: u64, leased: Timestamp) {
     );
 }
 
+/// Makes the proxies of a fake cloud listen after these delays. A deleted instance stays visible for half of the first one.
+async fn slow_down(fake: &FakeCloud, delays: [u64; 3]) {
+    let listen_milliseconds: Vec<u64> = delays
+        .iter()
+        .chain(&[REPLACEMENT_DELAY])
+        .map(|seconds| seconds * 1000)
+        .collect();
+    let stop_milliseconds = listen_milliseconds[0] / 2;
+    let settings =
+        json!({"listenMilliseconds": listen_milliseconds, "stopMilliseconds": stop_milliseconds});
+    fake.apply(json!({"settings": settings})).await;
+}
+
+/// Returns the entry of the providers file for the fake at `url`, and writes its credentials into `dir`.
+fn account_of(cloud: &str, url: &str, dir: &Path) -> Value {
+    let key = dir.join("key");
+    match cloud {
+        "ec2" => fake_ec2::account("cloud", url, dir),
+        "digitalocean" => fake_digitalocean::account("cloud", url, dir),
+        "hetzner" => {
+            std::fs::write(&key, "token").unwrap();
+            let block = json!({"tokenFile": key, "locations": ["fsn1"], "endpoint": url});
+            json!({"name": "cloud", "type": "hetzner", "hetzner": block})
+        },
+        "gce" => {
+            std::fs::write(&key, key_file("key-1")).unwrap();
+            let block = json!({"project": "p-1", "zones": ["europe-west1-b"], "credentialsFile": key, "endpoint": url});
+            json!({"name": "cloud", "type": "gcp", "gcp": block})
+        },
+        other => panic!("unknown cloud {other}"),
+    }
+}
+
+/// The name under which a fake counts the calls that delete an instance.
+fn delete_call_of(cloud: &str) -> &'static str {
+    match cloud {
+        "ec2" => "TerminateInstances",
+        "digitalocean" => "droplets_destroy",
+        "hetzner" => "delete_server",
+        "gce" => "compute.instances.delete",
+        other => panic!("unknown cloud {other}"),
+    }
+}
+
+/// Starts a pool of three on a slow fake cloud, leases its members, and replaces them in a rolling update.
 async fn boot_on_fake(cloud: &'static str, delays: [u64; 3]) {
     let namespace = format!("boot-{cloud}-{}", delays[0]).leak();
     let env = Environment::on(cluster_with_lease_apiserver().await, namespace).await;
     let fake = FakeCloud::start(cloud, &["--proxy-port", "3128"]).await;
-    // The instances after the first three, which the rolling update creates, listen after two seconds.
-    let listen: Vec<_> = delays
-        .iter()
-        .chain(&[2])
-        .map(|seconds| seconds * 1000)
-        .collect();
-    let settings = json!({"listenMilliseconds": listen, "stopMilliseconds": delays[0] * 500});
-    fake.apply(json!({"settings": settings})).await;
+    slow_down(&fake, delays).await;
     let dir = tempfile::tempdir().unwrap();
-    let url = &fake.url;
-    let key = dir.path().join("key");
-    // `delete` is the name under which the fake counts the calls that delete an instance.
-    let (account, delete) = match cloud {
-        "ec2" => (
-            fake_ec2::account("cloud", url, dir.path()),
-            "TerminateInstances",
-        ),
-        "digitalocean" => (
-            fake_digitalocean::account("cloud", url, dir.path()),
-            "droplets_destroy",
-        ),
-        "hetzner" => {
-            std::fs::write(&key, "token").unwrap();
-            let block = json!({"tokenFile": key, "locations": ["fsn1"], "endpoint": url});
-            (
-                json!({"name": "cloud", "type": "hetzner", "hetzner": block}),
-                "delete_server",
-            )
-        },
-        _ => {
-            std::fs::write(&key, key_file("key-1")).unwrap();
-            let block = json!({"project": "p-1", "zones": ["europe-west1-b"], "credentialsFile": key, "endpoint": url});
-            (
-                json!({"name": "cloud", "type": "gcp", "gcp": block}),
-                "compute.instances.delete",
-            )
-        },
-    };
+    let account = account_of(cloud, &fake.url, dir.path());
     let mut boot = Boot::start(env, account, delays).await;
-    let leased = boot.lease_all(delays).await;
+    let grant_times = boot.lease_all(delays).await;
+    boot.check_and_release().await;
     let instances = fake.instances().await;
     assert_eq!(instances.len(), 3);
-    for ((instance, delay), leased) in instances.iter().zip(delays).zip(leased) {
+    for ((instance, delay), leased) in instances.iter().zip(delays).zip(grant_times) {
         print_wait(cloud, instance.created, delay, leased);
     }
 
@@ -196,23 +254,15 @@ async fn boot_on_fake(cloud: &'static str, delays: [u64; 3]) {
         .wait_for_log("the account", TIMEOUT)
         .await
         .unwrap();
-    let checks = fake.calls(delete).await;
-    let change =
-        json!({"spec": {"template": {"spec": {"cloudInit": {"inline": "#cloud-config\n"}}}}});
-    patch(&boot.env.pools(), "eu", change).await;
-    boot.wait_for("the rolling update", 2 * delays[0], async |_| {
-        let members = boot.env.proxies().list(&ListParams::default()).await;
-        members
-            .unwrap()
-            .iter()
-            .all(|member| member.spec.cloud_init.is_some())
-    })
-    .await;
+    let deletes_before = fake.calls(delete_call_of(cloud)).await;
+    boot.replace_all_members(2 * delays[0]).await;
     assert_eq!(fake.instances().await.len(), 6);
-    assert_eq!(fake.calls(delete).await - checks, 3, "one for each");
+    let deletes = fake.calls(delete_call_of(cloud)).await - deletes_before;
+    assert_eq!(deletes, 3, "one for each");
     boot.assert_no_warnings().await;
 }
 
+/// Creates a module for each fake cloud, with a quick test and one that takes the real times.
 macro_rules! on_fakes {
     ($($cloud:ident),+) => {$(
         mod $cloud {
@@ -244,6 +294,7 @@ async fn moto_with_the_real_times() {
     let file = dir.path().join("credentials");
     std::fs::write(&file, fake_ec2::credentials(key, secret)).unwrap();
 
+    // moto's instances run nothing, so they get the addresses of slow proxies in the mock cloud.
     let cloud = env.cloud.client.clone();
     let at_once = mock_cloud::Settings {
         provision_delay_milliseconds: 0,
@@ -268,21 +319,12 @@ async fn moto_with_the_real_times() {
     let block = json!({"credentialsFile": file, "endpoint": url, "regions": user["regions"]});
     let account = json!({"name": "cloud", "type": "ec2", "ec2": block});
     let mut boot = Boot::start(env, account, REAL_DELAYS).await;
-    for (leased, delay) in boot
-        .lease_all(REAL_DELAYS)
-        .await
-        .into_iter()
-        .zip(REAL_DELAYS)
-    {
+    let grant_times = boot.lease_all(REAL_DELAYS).await;
+    boot.check_and_release().await;
+    for (leased, delay) in grant_times.into_iter().zip(REAL_DELAYS) {
         print_wait("moto", created, delay, leased);
     }
-    for member in boot
-        .env
-        .proxies()
-        .list(&ListParams::default())
-        .await
-        .unwrap()
-    {
+    for member in boot.members().await {
         assert_eq!(member.status.unwrap().create_attempt.unwrap().number, 1);
     }
 }

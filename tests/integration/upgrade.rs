@@ -29,6 +29,12 @@ struct Fleet {
     secrets: Vec<Secret>,
 }
 
+/// An instance that the test has created for a recorded Proxy.
+struct Instance {
+    provider_id: String,
+    ip: String,
+}
+
 /// Replaces the recorded UID of an object's owner with the UID that the owner got when it was
 /// created again.
 fn update_owner_uids(metadata: &mut ObjectMeta, owners: &[impl ResourceExt]) {
@@ -46,14 +52,16 @@ fn update_owner_uids(metadata: &mut ObjectMeta, owners: &[impl ResourceExt]) {
 /// Creates the recorded objects and their instances. Returns the Proxies.
 async fn restore_fleet(env: &Environment, gce: &FakeGce, release: &str) -> Vec<Proxy> {
     let file = repository().join(format!("tests/released/{release}/fleet.json"));
-    let fleet = std::fs::read(file).unwrap();
-    let mut fleet: Fleet = serde_json::from_slice(&fleet).unwrap();
+    let recorded = std::fs::read(file).unwrap();
+    let mut fleet: Fleet = serde_json::from_slice(&recorded).unwrap();
     let secrets: Api<Secret> = Api::namespaced(env.client.clone(), env.namespace);
+    // Owners come first, because the objects that they own need their new UIDs.
     for pool in &mut fleet.pools {
         *pool = create(&env.pools(), pool).await;
     }
     for proxy in &mut fleet.proxies {
         update_owner_uids(&mut proxy.metadata, &fleet.pools);
+        // A create drops the status, so the recorded one is kept here, and written below.
         proxy.metadata = create(&env.proxies(), proxy).await.metadata;
     }
     for secret in &mut fleet.secrets {
@@ -63,26 +71,15 @@ async fn restore_fleet(env: &Environment, gce: &FakeGce, release: &str) -> Vec<P
     let namespaces: Api<Namespace> = Api::all(env.client.clone());
     let cluster_id = namespaces.get("kube-system").await.unwrap().uid().unwrap();
     for proxy in &mut fleet.proxies {
-        let hash = proxy.annotations()[names::ANNOTATION_SPEC_HASH].replace(':', "-");
-        let labels = Labels::from([
-            (names::TAG_CLUSTER.into(), cluster_id.clone()),
-            (names::TAG_PROXY_UID.into(), proxy.uid().unwrap()),
-            (names::TAG_SPEC_HASH.into(), hash),
-        ]);
-        let login = proxy.credentials_secret().unwrap();
-        let login = secrets.get(&login).await.unwrap();
-        let (id, ip) = if proxy.spec.provider.as_deref() == Some("gcp") {
+        let labels = instance_labels(proxy, &cluster_id);
+        let secret_name = proxy.credentials_secret().unwrap();
+        let login = secrets.get(&secret_name).await.unwrap();
+        let instance = if proxy.spec.provider.as_deref() == Some("gcp") {
             create_at_gce(gce, &proxy.name_any(), labels).await
         } else {
             create_at_mock(env, proxy, labels, &login).await
         };
-        let status = proxy.status.as_mut().unwrap();
-        status.provider_id = Some(id);
-        status.endpoint.as_mut().unwrap().host.clone_from(&ip);
-        status.ip = Some(ip.clone());
-        status.exit_ip = Some(ip);
-        let accepted = status.credentials_secret.as_mut().unwrap();
-        accepted.resource_version = login.resource_version().unwrap();
+        point_status_at(proxy, instance, &login);
         let proxies = env.proxies();
         let name = proxy.name_any();
         let written = proxies
@@ -93,13 +90,35 @@ async fn restore_fleet(env: &Environment, gce: &FakeGce, release: &str) -> Vec<P
     fleet.proxies
 }
 
-/// Creates the instance of a recorded Proxy in the mock cloud. Returns its providerID and its address.
+/// The labels that the released operator gave a Proxy's instance.
+fn instance_labels(proxy: &Proxy, cluster_id: &str) -> Labels {
+    let hash = proxy.annotations()[names::ANNOTATION_SPEC_HASH].replace(':', "-");
+    Labels::from([
+        (names::TAG_CLUSTER.into(), cluster_id.to_owned()),
+        (names::TAG_PROXY_UID.into(), proxy.uid().unwrap()),
+        (names::TAG_SPEC_HASH.into(), hash),
+    ])
+}
+
+/// Changes a Proxy's recorded status so that it names the new instance, and the new version of its Secret.
+fn point_status_at(proxy: &mut Proxy, instance: Instance, login: &Secret) {
+    let Instance { provider_id, ip } = instance;
+    let status = proxy.status.as_mut().unwrap();
+    status.provider_id = Some(provider_id);
+    status.endpoint.as_mut().unwrap().host.clone_from(&ip);
+    status.ip = Some(ip.clone());
+    status.exit_ip = Some(ip);
+    let accepted = status.credentials_secret.as_mut().unwrap();
+    accepted.resource_version = login.resource_version().unwrap();
+}
+
+/// Creates the instance of a recorded Proxy in the mock cloud.
 async fn create_at_mock(
     env: &Environment,
     proxy: &Proxy,
     labels: Labels,
     login: &Secret,
-) -> (String, String) {
+) -> Instance {
     let text = |key| String::from_utf8(login.data.as_ref().unwrap()[key].0.clone()).unwrap();
     let request = CreateInstance {
         name: proxy.name_any(),
@@ -120,12 +139,14 @@ async fn create_at_mock(
         client.get(zone, &id).await.unwrap().ip
     })
     .await;
-    (format!("mock://{zone}/{id}"), ip.to_string())
+    Instance {
+        provider_id: format!("mock://{zone}/{id}"),
+        ip: ip.to_string(),
+    }
 }
 
-/// Creates an instance at Compute Engine, with the machine type, image and disk that were the defaults of 0.5.0. Returns its
-/// providerID and its address.
-async fn create_at_gce(gce: &FakeGce, name: &str, labels: Labels) -> (String, String) {
+/// Creates an instance at Compute Engine, with the machine type, image and disk that were the defaults of 0.5.0.
+async fn create_at_gce(gce: &FakeGce, name: &str, labels: Labels) -> Instance {
     let body = json!({
         "name": name,
         "labels": labels,
@@ -146,8 +167,11 @@ async fn create_at_gce(gce: &FakeGce, name: &str, labels: Labels) -> (String, St
         let path = format!("{path}/{name}");
         let found = gce.send(Method::GET, &path, String::new()).await;
         let ip = found["networkInterfaces"][0]["accessConfigs"][0]["natIP"].as_str()?;
-        let id = format!("gce://p-1/{ZONE}/{}", found["id"].as_str()?);
-        (found["status"] == "RUNNING").then(|| (id, ip.to_owned()))
+        let provider_id = format!("gce://p-1/{ZONE}/{}", found["id"].as_str()?);
+        (found["status"] == "RUNNING").then(|| Instance {
+            provider_id,
+            ip: ip.to_owned(),
+        })
     })
     .await
 }
@@ -170,6 +194,17 @@ fn start_operator(env: &mut Environment, gce: &FakeGce) -> Operator {
     std::fs::write(&file, providers.to_string()).unwrap();
     env.set_flag("--providers-config", file.to_str().unwrap());
     env.operator()
+}
+
+/// A check for `wait_until` that passes when a pool has all its members, and each is up to date and ready.
+fn is_up_to_date(pool: Option<&ProxyPool>) -> Option<()> {
+    let pool = pool?;
+    let status = pool.status.as_ref()?;
+    let wanted = pool.spec.replicas;
+    let is_complete = status.replicas == wanted
+        && status.updated_replicas == wanted
+        && status.ready_replicas == wanted;
+    is_complete.then_some(())
 }
 
 /// What an upgrade must not change.
@@ -218,21 +253,18 @@ async fn upgrade_from(release: &str, namespace: &'static str) {
         operator.wait_for_increase(&probes, 1.0).await;
     }
     for name in ["gce", "generated", "shared"] {
-        wait_until(&env.pools(), name, "a pool that is up to date", |pool| {
-            let replicas = pool?.spec.replicas;
-            let status = pool?.status.as_ref()?;
-            let counts = [
-                status.replicas,
-                status.updated_replicas,
-                status.ready_replicas,
-            ];
-            (counts == [replicas; 3]).then_some(())
-        })
+        wait_until(
+            &env.pools(),
+            name,
+            "a pool that is up to date",
+            is_up_to_date,
+        )
         .await;
     }
     let after = env.proxies().list(&ListParams::default()).await.unwrap();
     let identities = |proxies: &[Proxy]| proxies.iter().map(identity).collect::<Vec<_>>();
     assert_eq!(identities(&after.items), identities(&before));
+    // The mock cloud has only the three instances that the test has created.
     let at_mock = env.cloud.client.created_instances(&Labels::new()).await;
     assert_eq!(at_mock.unwrap().len(), 3);
 

@@ -72,14 +72,16 @@ fn container(name: &str, env: Value) -> Value {
 }
 
 /// The variables as the kubelet passes them: it expands `$(NAME)` in order, and the last definition wins.
+/// A variable with `valueFrom` gets the value `from-source`.
 fn environment(container: &Value) -> BTreeMap<String, String> {
     let mut all = BTreeMap::from([("KUBERNETES_SERVICE_HOST".to_owned(), "10.96.0.1".to_owned())]);
     for variable in container["env"].as_array().into_iter().flatten() {
-        let from_source = variable.get("valueFrom").map(|_| "from-source");
-        let mut value = from_source
-            .or_else(|| variable["value"].as_str())
-            .unwrap_or_default()
-            .to_owned();
+        let written = if variable.get("valueFrom").is_some() {
+            "from-source"
+        } else {
+            variable["value"].as_str().unwrap_or_default()
+        };
+        let mut value = written.to_owned();
         for (name, known) in &all {
             value = value.replace(&format!("$({name})"), known);
         }
@@ -95,6 +97,11 @@ fn proxy_variables(container: &Value) -> [String; 3] {
         assert_eq!(all[name], all[&name.to_lowercase()], "{container}");
         all[name].clone()
     })
+}
+
+fn no_proxy(container: &Value) -> String {
+    let [_, _, no_proxy] = proxy_variables(container);
+    no_proxy
 }
 
 fn names(list: &Value) -> Vec<&str> {
@@ -116,20 +123,22 @@ async fn pods_with_the_label_get_the_sidecar_or_are_refused() {
     // The policies concern the whole cluster.
     let cluster = start_cluster().await;
     let mut docs = Commands::of(&["docs/crawlers/sidecar.md"]);
-    let mut run = |beginning| {
+    let mut run_documented = |beginning| {
         for line in docs.take(beginning).lines() {
-            kubectl(&cluster, &line.split(' ').skip(1).collect::<Vec<_>>());
+            let after_kubectl: Vec<_> = line.split(' ').skip(1).collect();
+            kubectl(&cluster, &after_kubectl);
         }
     };
     kubectl(&cluster, &["create", "namespace", "crawlers"]);
-    run("kubectl create serviceaccount");
+    run_documented("kubectl create serviceaccount");
     let pods = Pods::of(&cluster, "crawlers").await;
     let plain = labelled(json!({}));
-    let existing = wait_for("the ServiceAccount", async || {
+    // This pod is created before any policy exists, for `check_existing_pod`.
+    let unchanged = wait_for("the ServiceAccount", async || {
         pods.try_admit(&plain).await.ok()
     })
     .await;
-    let mut existing: Pod = serde_json::from_value(existing).unwrap();
+    let mut existing: Pod = serde_json::from_value(unchanged).unwrap();
     existing.metadata.name = Some("existing".into());
     pods.0
         .create(&PostParams::default(), &existing)
@@ -142,11 +151,13 @@ async fn pods_with_the_label_get_the_sidecar_or_are_refused() {
     pods.assert_refused(&plain, "the sidecar is not injected")
         .await;
 
-    run("kubectl apply");
+    run_documented("kubectl apply");
     docs.assert_empty();
     wait_for("the injection", async || pods.try_admit(&plain).await.ok()).await;
     check_containers(&pods).await;
+    check_annotations(&pods).await;
     check_own_variables(&pods).await;
+    check_large_pod(&pods).await;
     check_examples(&pods).await;
     check_refusals(&pods).await;
     check_existing_pod(&pods).await;
@@ -154,8 +165,7 @@ async fn pods_with_the_label_get_the_sidecar_or_are_refused() {
     check_values(&cluster, &pods).await;
 }
 
-/// Checks that the sidecar comes first, that the other containers get the proxy variables, and that
-/// annotations configure it.
+/// Checks that the sidecar comes first, and that the other containers get the proxy variables.
 async fn check_containers(pods: &Pods) {
     let several = labelled(json!({
         "automountServiceAccountToken": false,
@@ -196,7 +206,10 @@ async fn check_containers(pods: &Pods) {
     let untouched = pods.admit(&without_label).await;
     assert_eq!(names(&untouched["spec"]["initContainers"]), ["seeds"]);
     assert_eq!(names(&untouched["spec"]["containers"][0]["env"]), ["A"]);
+}
 
+/// Checks that a pod's annotations configure its sidecar.
+async fn check_annotations(pods: &Pods) {
     let mut annotated = labelled(json!({}));
     annotated["metadata"]["annotations"] = json!({
         "crawl.example.com/session": "\" + $(POD_NAME)",
@@ -208,7 +221,7 @@ async fn check_containers(pods: &Pods) {
     assert_eq!(sidecar["PX_SESSION"], "\" + from-source");
     assert_eq!(sidecar["PX_SITE"], "shop.example.com");
     assert_eq!(
-        proxy_variables(&spec["containers"][0])[2],
+        no_proxy(&spec["containers"][0]),
         format!("{DIRECT},redis,10.0.0.0/8")
     );
 }
@@ -220,6 +233,7 @@ async fn check_own_variables(pods: &Pods) {
     let own = "http://account-7:x@127.0.0.1:3128";
     let extended = format!("redis,{DIRECT}");
     let from_source = format!("from-source,{DIRECT}");
+    // Each case has the container's own variables, and its `HTTP_PROXY`, `HTTPS_PROXY` and `NO_PROXY` after admission.
     for (env, expected) in [
         (
             json!([{"name": "https_proxy", "value": own}]),
@@ -262,8 +276,10 @@ async fn check_own_variables(pods: &Pods) {
             "{pod}"
         );
     }
+}
 
-    // A large pod must fit into the budget that Kubernetes gives the policy's CEL expressions.
+/// A large pod must fit into the budget that Kubernetes gives the policy's CEL expressions.
+async fn check_large_pod(pods: &Pods) {
     let env: Vec<_> = (0..200)
         .map(|n| json!({"name": format!("V{n}"), "value": "x"}))
         .collect();
@@ -307,8 +323,10 @@ async fn check_examples(pods: &Pods) {
         "startupProbe",
         "resources",
     ] {
-        let [injected, snippet] = [injected, snippet].map(|spec| &spec["initContainers"][0][field]);
-        assert_eq!(injected, snippet, "{field}");
+        assert_eq!(
+            injected["initContainers"][0][field], snippet["initContainers"][0][field],
+            "{field}"
+        );
     }
 }
 
@@ -401,10 +419,7 @@ async fn check_values(cluster: &Cluster, elsewhere: &Pods) {
         json!({"cpu": "1", "memory": "256Mi"})
     );
     assert_eq!(sidecar["securityContext"]["runAsUser"], Value::Null);
-    assert_eq!(
-        proxy_variables(&spec["containers"][0])[2],
-        format!("{DIRECT},.corp")
-    );
+    assert_eq!(no_proxy(&spec["containers"][0]), format!("{DIRECT},.corp"));
     kubectl(
         cluster,
         &[

@@ -27,6 +27,8 @@ use crate::support::{
 const NAMESPACE: &str = "on-call";
 /// The operator's flag that leaves out the series of single proxies.
 const POOLS_ONLY: &str = "--no-per-proxy-metrics";
+/// The labels of the pool `eu` in `NAMESPACE`, as a query names them.
+const POOL: &str = "namespace='on-call', pool='eu'";
 
 struct Prometheus {
     _process: Process,
@@ -60,7 +62,7 @@ impl Prometheus {
     }
 
     /// Waits until a query has a result. Returns the labels of its series.
-    async fn series(&self, query: &str) -> Vec<Value> {
+    async fn wait_for_series(&self, query: &str) -> Vec<Value> {
         let client = reqwest::Client::builder()
             .no_proxy()
             .tls_certs_only([])
@@ -71,15 +73,17 @@ impl Prometheus {
             let body = request.send().await.ok()?.bytes().await.ok()?;
             let body: Value = serde_json::from_slice(&body).ok()?;
             assert_eq!(body["status"], "success", "{query}: {body}");
-            let series = items(&body["data"]["result"]).map(|found| found["metric"].clone());
-            Some(series.collect::<Vec<_>>()).filter(|series| !series.is_empty())
+            let label_sets: Vec<_> = items(&body["data"]["result"])
+                .map(|series| series["metric"].clone())
+                .collect();
+            (!label_sets.is_empty()).then_some(label_sets)
         })
         .await
     }
 
     /// Waits until the condition of an alert holds. The cases of promtool show when it then fires.
-    async fn alert(&self, name: &str, labels: &str) {
-        self.series(&format!("ALERTS{{alertname='{name}', {labels}}}"))
+    async fn wait_for_alert(&self, name: &str, labels: &str) {
+        self.wait_for_series(&format!("ALERTS{{alertname='{name}', {labels}}}"))
             .await;
     }
 }
@@ -115,12 +119,8 @@ async fn run(env: &Environment, script: &str) -> String {
     String::from_utf8(output.stdout).unwrap()
 }
 
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "group: prometheus; needs: jq, prometheus"]
-async fn alerts_dashboard_and_manual_show_three_incidents() {
-    runtime_kit::tls::install_default_provider();
-    let mut env = Environment::on(cluster_with_lease_apiserver().await, NAMESPACE).await;
-    let cloud = FakeHetzner::start(&["--proxy-port", "3129"]).await;
+/// Makes the fake Hetzner Cloud the provider `local` of operators that are started later.
+fn use_cloud(env: &mut Environment, cloud: &FakeHetzner) {
     let token = env.cluster.dir().join("on-call-token");
     std::fs::write(&token, "a-token").unwrap();
     let hetzner = json!({"tokenFile": token, "locations": ["fsn1"], "endpoint": cloud.url});
@@ -129,10 +129,10 @@ async fn alerts_dashboard_and_manual_show_three_incidents() {
     let file = env.cluster.dir().join("on-call-hetzner.yaml");
     std::fs::write(&file, providers.to_string()).unwrap();
     env.set_flag("--providers-config", file.to_str().unwrap());
-    env.set_flag("--controllers", "proxies,autoscalers");
-    // No alert and no panel may need the series of single proxies.
-    let operator = env.operator_with(&["--no-leader-elect", "--quota-retry=1s", POOLS_ONLY]);
-    let prometheus = Prometheus::start(&env, [operator.admin.to_string(), lease_admin(&env)]);
+}
+
+/// Creates the pool `eu` with two proxies of one slot each, a budget and an AutoScaler. Waits until both can be leased.
+async fn start_pool(env: &Environment, prometheus: &Prometheus) {
     let mut spec = pool_spec(2);
     spec.template.spec.port = 3129;
     spec.template.spec.max_leases = 1;
@@ -141,122 +141,180 @@ async fn alerts_dashboard_and_manual_show_three_incidents() {
     create(&env.pools(), &ProxyPool::new("eu", spec)).await;
     let scaler = "config/samples/autoscaler_proxypool.yaml";
     kubectl(env.cluster, &["apply", "-n", NAMESPACE, "-f", scaler]);
-    let pool = format!("namespace='{NAMESPACE}', pool='eu'");
-    let both = format!("lease_apiserver_pool_leasable_proxies{{{pool}}} == 2");
-    prometheus.series(&both).await;
-    let mut manual = Commands::of(&[MANUAL]);
+    let both = format!("lease_apiserver_pool_leasable_proxies{{{POOL}}} == 2");
+    prometheus.wait_for_series(&both).await;
+}
 
-    let replacements = format!("proxy_operator_replacements_total{{{pool}, cause='Preempted'}}");
-    prometheus.series(&format!("{replacements} == 0")).await;
-    // A server is switched off, which counts as one replacement.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: prometheus; needs: jq, prometheus"]
+async fn alerts_dashboard_and_manual_show_three_incidents() {
+    runtime_kit::tls::install_default_provider();
+    let mut env = Environment::on(cluster_with_lease_apiserver().await, NAMESPACE).await;
+    let cloud = FakeHetzner::start(&["--proxy-port", "3129"]).await;
+    use_cloud(&mut env, &cloud);
+    env.set_flag("--controllers", "proxies,autoscalers");
+    // No alert and no panel may need the series of single proxies.
+    let operator = env.operator_with(&["--no-leader-elect", "--quota-retry=1s", POOLS_ONLY]);
+    let prometheus = Prometheus::start(&env, [operator.admin.to_string(), lease_admin(&env)]);
+    start_pool(&env, &prometheus).await;
+
+    // Each step leaves the state that the next one needs, and takes its commands from the manual.
+    let mut manual = Commands::of(&[MANUAL]);
+    a_stopped_server_counts_as_one_replacement(&cloud, &prometheus).await;
+    let show_demand = manual.take("kubectl get leasedemands");
+    the_pool_is_too_small(&env, &prometheus, &show_demand).await;
+    an_abuse_report_is_answered(&env, &mut manual).await;
+    a_site_bans_all_exits(&env, &prometheus, &mut manual, &show_demand).await;
+    the_token_of_the_cloud_expires(&env, &cloud, &prometheus, &mut manual).await;
+    manual.assert_empty();
+
+    let about_servers = "ALERTS{alertname=~'.*Down|LeaseStoreFull|.*Certificate.*'}";
+    prometheus
+        .wait_for_series(&format!("absent({about_servers})"))
+        .await;
+    the_alerts_use_series_that_exist(&prometheus).await;
+    all_queries_of_the_dashboard_have_results(&prometheus).await;
+}
+
+async fn a_stopped_server_counts_as_one_replacement(cloud: &FakeHetzner, prometheus: &Prometheus) {
+    let replacements = format!("proxy_operator_replacements_total{{{POOL}, cause='Preempted'}}");
+    prometheus
+        .wait_for_series(&format!("{replacements} == 0"))
+        .await;
     let server = cloud.created().await[0]["name"].take();
     cloud.switch_off(server.as_str().unwrap()).await;
     wait_for("another server", async || {
         (cloud.created().await.len() == 3).then_some(())
     })
     .await;
-    prometheus.series(&format!("{replacements} == 1")).await;
+    prometheus
+        .wait_for_series(&format!("{replacements} == 1"))
+        .await;
+}
 
-    // The pool is too small.
+/// The leases `a` and `b` take both slots and keep them, and `c` is denied.
+async fn the_pool_is_too_small(env: &Environment, prometheus: &Prometheus, show_demand: &str) {
     let lease = "kubectl create lease -n NAMESPACE --pool eu --target shop.example.com";
     let fill = format!("{lease} a --wait 1m; {lease} b --wait 1m; {lease} c --wait 0 || true");
-    run(&env, &fill).await;
-    prometheus.alert("ProxyPoolExhausted", &pool).await;
-    let why = manual.take("kubectl get leasedemands");
-    let shown = run(&env, &why).await;
-    assert!(shown.contains("2 AtCapacity"), "{shown}");
+    run(env, &fill).await;
+    prometheus.wait_for_alert("ProxyPoolExhausted", POOL).await;
+    let demand = run(env, show_demand).await;
+    assert!(demand.contains("2 AtCapacity"), "{demand}");
+}
 
-    an_abuse_report_is_answered(&env, &mut manual).await;
+/// The lease `a` has already reported a ban, and now `b` does.
+async fn a_site_bans_all_exits(
+    env: &Environment,
+    prometheus: &Prometheus,
+    manual: &mut Commands,
+    show_demand: &str,
+) {
+    run(env, &ban("b")).await;
+    prometheus.wait_for_alert("ProxyPoolBanned", POOL).await;
+    let banned = format!("lease_apiserver_pool_banned_proxies{{{POOL}}} == 2");
+    prometheus.wait_for_series(&banned).await;
+    let top = run(env, &manual.take("kubectl px top")).await;
+    assert!(top.contains("example.com"), "{top}");
+    let demand = run(env, show_demand).await;
+    assert!(demand.contains("2 InCooldown"), "{demand}");
+}
 
-    // A site bans most exits. The lease `a` has already reported a ban.
-    run(&env, &ban("b")).await;
-    prometheus.alert("ProxyPoolBanned", &pool).await;
-    let banned = format!("lease_apiserver_pool_banned_proxies{{{pool}}} == 2");
-    prometheus.series(&banned).await;
-    let shown = run(&env, &manual.take("kubectl px top")).await;
-    assert!(shown.contains("example.com"), "{shown}");
-    let shown = run(&env, &why).await;
-    assert!(shown.contains("2 InCooldown"), "{shown}");
-
-    // The token of the cloud expires.
+async fn the_token_of_the_cloud_expires(
+    env: &Environment,
+    cloud: &FakeHetzner,
+    prometheus: &Prometheus,
+    manual: &mut Commands,
+) {
     cloud.accept_tokens(json!({"other": "readWrite"})).await;
-    let refused = "CloudCredentialsRefused";
-    prometheus.alert(refused, "provider='local'").await;
+    prometheus
+        .wait_for_alert("CloudCredentialsRefused", "provider='local'")
+        .await;
     let members = env.proxies().list(&ListParams::default()).await.unwrap();
     let is_rejected = |proxy: Option<&Proxy>| {
         (proxy?.condition("Provisioned")?.reason == "CredentialsRejected").then_some(())
     };
     let name = members.items[0].name_any();
     wait_until(&env.proxies(), &name, "the reason", is_rejected).await;
-    let shown = run(&env, &manual.take("kubectl get proxies")).await;
+    let shown = run(env, &manual.take("kubectl get proxies")).await;
     // The operator of this test retries so fast that a proxy may have used up its share of calls by now.
     let reasons = ["CredentialsRejected", "RateLimited"];
     assert!(
         reasons.iter().any(|reason| shown.contains(reason)),
         "{shown}"
     );
-    manual.assert_empty();
+}
 
-    let about_servers = "ALERTS{alertname=~'.*Down|LeaseStoreFull|.*Certificate.*'}";
-    prometheus.series(&format!("absent({about_servers})")).await;
-    the_alerts_use_series_that_exist(&prometheus).await;
-    all_queries_of_the_dashboard_have_results(&prometheus).await;
+/// The query of an alert.
+fn alert_query(name: &str) -> String {
+    let rule = rules()
+        .into_iter()
+        .find(|rule| rule["alert"] == name)
+        .unwrap();
+    rule["expr"].as_str().unwrap().to_owned()
+}
+
+/// The first query of a panel of the dashboard, for one namespace.
+fn panel_query(title: &str, namespace: &str) -> String {
+    let dashboard = dashboard();
+    let panel = items(&dashboard["panels"])
+        .find(|panel| panel["title"] == title)
+        .unwrap();
+    fill_in(panel["targets"][0]["expr"].as_str().unwrap(), namespace)
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "group: prometheus; needs: jq, prometheus"]
 async fn probes_count_once_with_and_without_the_series_of_single_proxies() {
     runtime_kit::tls::install_default_provider();
-    let with = Environment::new("all-series").await;
-    let without = Environment::new("pool-series").await;
+    let all_series = Environment::new("all-series").await;
+    let pool_series = Environment::new("pool-series").await;
     let operators = [
-        with.operator(),
-        without.operator_with(&["--no-leader-elect", POOLS_ONLY]),
+        all_series.operator(),
+        pool_series.operator_with(&["--no-leader-elect", POOLS_ONLY]),
     ];
-    let prometheus = Prometheus::start(
-        &with,
-        operators
-            .each_ref()
-            .map(|operator| operator.admin.to_string()),
-    );
+    let targets = operators
+        .each_ref()
+        .map(|operator| operator.admin.to_string());
+    let prometheus = Prometheus::start(&all_series, targets);
+    // Each namespace gets a pool with one working member, and two single proxies that fail.
     let refusing = ProxySpec::external(start_proxy_that_refuses_all_logins().await);
-    for env in [&with, &without] {
+    for env in [&all_series, &pool_series] {
         create(&env.pools(), &ProxyPool::new("eu", pool_spec(1))).await;
         for name in ["a", "b"] {
             create(&env.proxies(), &proxy(name, refusing.clone())).await;
         }
     }
 
-    let find = |all: Vec<Value>, key: &str, name: &str| {
-        all.into_iter().find(|item| item[key] == name).unwrap()
-    };
-    let alert = find(rules(), "alert", "ProxyCredentialsRefused");
-    let panels = || items(&dashboard()["panels"]).cloned().collect();
-    let panels = ["Probes by result", "Probe latency"].map(|title| find(panels(), "title", title));
-    for namespace in [with.namespace, without.namespace] {
-        let refused = alert["expr"].as_str().unwrap();
+    let refused = alert_query("ProxyCredentialsRefused");
+    for namespace in [all_series.namespace, pool_series.namespace] {
         let here = format!("proxy_operator_proxies{{namespace='{namespace}'}}");
-        let two = format!("({refused}) == 2 and on (namespace) {here}");
-        prometheus.series(&two).await;
-        let [results, latency] = panels.each_ref().map(|panel| {
-            let query = panel["targets"][0]["expr"].as_str().unwrap();
-            fill_in(query, namespace)
-        });
-        prometheus.series(&format!("count({results}) >= 2")).await;
-        prometheus.series(&format!("({latency}) > 0")).await;
+        let two_are_refused = format!("({refused}) == 2 and on (namespace) {here}");
+        prometheus.wait_for_series(&two_are_refused).await;
+        let results = panel_query("Probes by result", namespace);
+        prometheus
+            .wait_for_series(&format!("count({results}) >= 2"))
+            .await;
+        let latency = panel_query("Probe latency", namespace);
+        prometheus
+            .wait_for_series(&format!("({latency}) > 0"))
+            .await;
     }
+    // The series of single proxies add up to those of their pools.
     let sum = |metric: &str| format!("sum(proxy_operator_{metric}{{namespace='all-series'}})");
     for metric in ["probes_total", "probe_seconds_count"] {
         let equal = format!("{} == {}", sum(metric), sum(&format!("pool_{metric}")));
-        prometheus.series(&equal).await;
+        prometheus.wait_for_series(&equal).await;
     }
-    let none = "absent({namespace='pool-series', name!=''})";
-    prometheus.series(none).await;
+    let no_single_proxies = "absent({namespace='pool-series', name!=''})";
+    prometheus.wait_for_series(no_single_proxies).await;
+    the_series_of_deleted_proxies_disappear(&all_series, &prometheus).await;
+}
 
-    // The series of a replaced member and of deleted Proxies disappear.
+/// Deletes the single proxies and the pool's member. Only the series of the member's successor may remain.
+async fn the_series_of_deleted_proxies_disappear(env: &Environment, prometheus: &Prometheus) {
     let names = "count by (name) ({namespace='all-series', name!=''})";
     let member = prometheus
-        .series(names)
+        .wait_for_series(names)
         .await
         .into_iter()
         .map(|labels| labels["name"].as_str().unwrap().to_owned())
@@ -264,13 +322,15 @@ async fn probes_count_once_with_and_without_the_series_of_single_proxies() {
         .unwrap();
     for name in [member.as_str(), "a", "b"] {
         let params = DeleteParams::default();
-        with.proxies().delete(name, &params).await.unwrap();
+        env.proxies().delete(name, &params).await.unwrap();
     }
     let gone = format!("absent({{namespace='all-series', name=~'{member}|a|b'}})");
-    prometheus.series(&gone).await;
-    prometheus.series(&format!("count({names}) == 1")).await;
+    prometheus.wait_for_series(&gone).await;
+    prometheus
+        .wait_for_series(&format!("count({names}) == 1"))
+        .await;
     let without_pool = "absent({namespace='all-series', name='', pool=''})";
-    prometheus.series(without_pool).await;
+    prometheus.wait_for_series(without_pool).await;
 }
 
 async fn start_proxy_that_refuses_all_logins() -> Endpoint {
@@ -307,16 +367,36 @@ async fn an_abuse_report_is_answered(env: &Environment, manual: &mut Commands) {
     let open = leases.get("b").await.unwrap().status.unwrap();
     run(env, &ban("a")).await;
 
-    // A crawler must not be able to forge a line of that log. This one hides it in the name of an owner, which the server
-    // logs because it cannot read it.
+    try_to_forge_a_log_line(env, ended.exit_ip.as_deref()).await;
+
+    let documented_script = manual.take("ip=203.0.113.7");
+    // This control plane has no kubelet that could serve the log.
+    let logs = Regex::new(r"kubectl logs [^|]*").unwrap();
+    let script = logs.replace(&documented_script, format!("cat {} ", lease_log(env)));
+    for (name, status) in [("a", &ended), ("b", &open)] {
+        let exit = status.exit_ip.as_deref().unwrap();
+        let start = status.acquired_at.as_ref().unwrap().0;
+        let roughly = (start - jiff::SignedDuration::from_mins(4)).to_string();
+        assert_eq!(find_leases(env, &script, exit, &roughly).await, [name]);
+        let before = find_leases(env, &script, exit, "2001-01-01T00:00:00Z").await;
+        assert!(before.is_empty(), "{before:?}");
+    }
+    let exit = ended.exit_ip.as_deref().unwrap();
+    let after = find_leases(env, &script, exit, "2998-01-01T00:00:00Z").await;
+    assert!(after.is_empty(), "{after:?}");
+}
+
+/// Tries to make the server's log say that the lease `forged` had this exit from 2000 to 2999. The line is hidden in the
+/// name of an owner, which the server logs because it cannot read it.
+async fn try_to_forge_a_log_line(env: &Environment, exit: Option<&str>) {
     let forged = json!({
-        "message": "binding ended", "namespace": NAMESPACE, "lease": "forged", "exit_ip": ended.exit_ip,
+        "message": "binding ended", "namespace": NAMESPACE, "lease": "forged", "exit_ip": exit,
         "start": "2000-01-01T00:00:00Z", "end": "2999-01-01T00:00:00Z",
     });
     let name = format!("x\n{forged}\n");
     let owner = json!({"apiVersion": "v1", "kind": "Namespace", "name": name, "uid": "1"});
-    let lease = json!({"metadata": {"name": "x", "ownerReferences": [owner]}, "spec": {"selector": {"matchLabels": {"no": "proxy"}}}});
-    let lease: ProxyLease = serde_json::from_value(lease).unwrap();
+    let manifest = json!({"metadata": {"name": "x", "ownerReferences": [owner]}, "spec": {"selector": {"matchLabels": {"no": "proxy"}}}});
+    let lease: ProxyLease = serde_json::from_value(manifest).unwrap();
     let mut config = kube::Config::from_custom_kubeconfig(
         kube::config::Kubeconfig::read_from(env.cluster.kubeconfig_path()).unwrap(),
         &kube::config::KubeConfigOptions::default(),
@@ -324,62 +404,66 @@ async fn an_abuse_report_is_answered(env: &Environment, manual: &mut Commands) {
     .await
     .unwrap();
     config.default_retry = false;
-    let once = Api::<ProxyLease>::namespaced(config.try_into().unwrap(), NAMESPACE);
-    let refused = once.create(&PostParams::default(), &lease).await;
+    let without_retries = Api::<ProxyLease>::namespaced(config.try_into().unwrap(), NAMESPACE);
+    let refused = without_retries.create(&PostParams::default(), &lease).await;
     assert!(refused.is_err());
+}
 
-    let script = manual.take("ip=203.0.113.7");
-    // This control plane has no kubelet that could serve the log.
-    let logs = Regex::new(r"kubectl logs [^|]*").unwrap();
-    let script = logs.replace(&script, format!("cat {} ", lease_log(env)));
-    let users = async |ip: &Option<String>, time: String| {
-        let script = script.replace("203.0.113.7", ip.as_deref().unwrap());
-        let found = run(env, &script.replace("2026-05-04T10:15:00Z", &time)).await;
-        let lines = serde_json::Deserializer::from_str(&found).into_iter::<Value>();
-        // Proxies of other tests may have the same address.
-        lines
-            .map(Result::unwrap)
-            .filter(|line| line["namespace"] == NAMESPACE)
-            .map(|line| line["lease"].clone())
-            .collect::<Vec<_>>()
-    };
-    for (name, status) in [("a", &ended), ("b", &open)] {
-        let start = status.acquired_at.as_ref().unwrap().0;
-        let roughly = start - jiff::SignedDuration::from_mins(4);
-        assert_eq!(users(&status.exit_ip, roughly.to_string()).await, [name]);
-        let before = users(&status.exit_ip, "2001-01-01T00:00:00Z".into()).await;
-        assert!(before.is_empty(), "{before:?}");
+/// Runs the runbook's script for an exit and a time, and returns the names of the leases that it finds.
+async fn find_leases(env: &Environment, script: &str, exit: &str, time: &str) -> Vec<Value> {
+    let script = script
+        .replace("203.0.113.7", exit)
+        .replace("2026-05-04T10:15:00Z", time);
+    let found = run(env, &script).await;
+    let lines = serde_json::Deserializer::from_str(&found).into_iter::<Value>();
+    // Proxies of other tests may have the same address.
+    lines
+        .map(Result::unwrap)
+        .filter(|line| line["namespace"] == NAMESPACE)
+        .map(|line| line["lease"].clone())
+        .collect()
+}
+
+/// Returns the name and the label names of each made-up series in the cases of promtool.
+fn made_up_series() -> BTreeSet<(String, BTreeSet<String>)> {
+    let cases: Value = serde_saphyr::from_str(&read(CASES)).unwrap();
+    let inputs = items(&cases["tests"]).flat_map(|case| items(&case["input_series"]));
+    let label = Regex::new(r#"(\w+)=""#).unwrap();
+    let mut made_up = BTreeSet::new();
+    for series in inputs.map(|input| input["series"].as_str().unwrap()) {
+        let labels = label.captures_iter(series).map(|found| found[1].to_owned());
+        let name = series.split('{').next().unwrap();
+        made_up.insert((name.to_owned(), labels.collect::<BTreeSet<_>>()));
     }
-    let after = users(&ended.exit_ip, "2998-01-01T00:00:00Z".into()).await;
-    assert!(after.is_empty(), "{after:?}");
+    made_up
+}
+
+/// Returns the names of the metrics in a query: the words with at least two underscores that are
+/// neither a label's value, which a quote follows, nor a function, which a parenthesis follows.
+fn metrics_in(query: &str) -> Vec<String> {
+    let metric = Regex::new(r#"\b(?<name>[a-z]+(_[a-z]+){2,})\b[^"(]"#).unwrap();
+    metric
+        .captures_iter(query)
+        .map(|found| found["name"].to_owned())
+        .collect()
 }
 
 /// Checks that the made-up series in the cases of promtool have the same labels as the real ones,
 /// and that the alerts use no other metrics. Otherwise an alert could pass its case and never fire.
 async fn the_alerts_use_series_that_exist(prometheus: &Prometheus) {
-    let cases: Value = serde_saphyr::from_str(&read(CASES)).unwrap();
-    let inputs = items(&cases["tests"]).flat_map(|case| items(&case["input_series"]));
-    let label = Regex::new(r#"(\w+)=""#).unwrap();
-    let mut shapes = BTreeSet::new();
-    for series in inputs.map(|input| input["series"].as_str().unwrap()) {
-        let labels = label.captures_iter(series).map(|found| found[1].to_owned());
-        let name = series.split('{').next().unwrap();
-        shapes.insert((name, labels.collect::<BTreeSet<_>>()));
-    }
-    for (name, mut labels) in shapes.clone() {
-        let mut real = BTreeSet::new();
-        for series in prometheus.series(name).await {
-            real.extend(series.as_object().unwrap().keys().cloned());
+    let made_up = made_up_series();
+    for (name, mut labels) in made_up.clone() {
+        let mut real_labels = BTreeSet::new();
+        for series in prometheus.wait_for_series(&name).await {
+            real_labels.extend(series.as_object().unwrap().keys().cloned());
         }
+        // Prometheus adds these to each series.
         labels.extend(["__name__", "job", "instance"].map(String::from));
-        assert_eq!(labels, real, "{name}");
+        assert_eq!(labels, real_labels, "{name}");
     }
-    // This finds words with at least two underscores that are neither a label's value nor a function, with the next character.
-    let metric = Regex::new(r"\b[a-z]+(_[a-z]+){2,}\b[^\x22(]").unwrap();
     for rule in rules() {
-        for used in metric.find_iter(rule["expr"].as_str().unwrap()) {
-            let used = &used.as_str()[..used.len() - 1];
-            assert!(shapes.iter().any(|(name, _)| *name == used), "{used}");
+        for used in metrics_in(rule["expr"].as_str().unwrap()) {
+            assert!(made_up.iter().any(|(name, _)| *name == used), "{used}");
         }
     }
 }
@@ -394,23 +478,27 @@ fn fill_in(query: &str, namespace: &str) -> String {
 
 async fn all_queries_of_the_dashboard_have_results(prometheus: &Prometheus) {
     let dashboard = dashboard();
-    let placeholder = Regex::new(r"\{\{(\w+)\}\}").unwrap();
+    // A legend such as `{{pool}}` needs that label in the result.
+    let placeholder = Regex::new(r"\{\{(?<label>\w+)\}\}").unwrap();
     let panels = items(&dashboard["panels"]);
     let targets: Vec<_> = panels.flat_map(|panel| items(&panel["targets"])).collect();
     assert!(targets.len() > 20, "{targets:?}");
     for target in targets {
         let query = fill_in(target["expr"].as_str().unwrap(), NAMESPACE);
-        let series = prometheus.series(&query).await;
-        for label in placeholder.captures_iter(target["legendFormat"].as_str().unwrap()) {
-            assert!(series[0][&label[1]].is_string(), "{target}: {series:?}");
+        let series = prometheus.wait_for_series(&query).await;
+        for found in placeholder.captures_iter(target["legendFormat"].as_str().unwrap()) {
+            let label = &found["label"];
+            assert!(series[0][label].is_string(), "{target}: {series:?}");
         }
     }
-    let label_values = Regex::new(r"^label_values\((.*), (\w+)\)$").unwrap();
+    // A variable of the dashboard gets its choices from `label_values(QUERY, LABEL)`.
+    let label_values = Regex::new(r"^label_values\((?<query>.*), (?<label>\w+)\)$").unwrap();
     let variables = items(&dashboard["templating"]["list"]);
     for variable in variables.filter(|variable| variable["type"] == "query") {
-        let query = fill_in(variable["query"].as_str().unwrap(), NAMESPACE);
-        let parts = label_values.captures(&query).unwrap();
-        let series = prometheus.series(&parts[1]).await;
-        assert!(series[0][&parts[2]].is_string(), "{variable}");
+        let call = fill_in(variable["query"].as_str().unwrap(), NAMESPACE);
+        let arguments = label_values.captures(&call).unwrap();
+        let series = prometheus.wait_for_series(&arguments["query"]).await;
+        let label = &arguments["label"];
+        assert!(series[0][label].is_string(), "{variable}");
     }
 }

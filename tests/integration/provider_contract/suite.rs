@@ -158,10 +158,10 @@ pub(crate) fn request(name: &str) -> InstanceRequest {
     }
 }
 
-/// The request for the same Proxy after earlier creates have ended.
-pub(crate) fn later_attempt<S: Fixture>(name: &str, attempt: u32) -> InstanceRequest {
+/// The request for the same Proxy after earlier creates have ended. Where names can repeat, a tag tells the attempts apart.
+pub(crate) fn later_attempt<F: Fixture>(name: &str, attempt: u32) -> InstanceRequest {
     let mut request = request(name);
-    if !S::UNIQUE_NAMES {
+    if !F::UNIQUE_NAMES {
         let number = attempt.to_string();
         request.tags.insert(names::TAG_ATTEMPT.into(), number);
     }
@@ -195,7 +195,7 @@ async fn is_gone(provider: &dyn Provider, id: &str) -> bool {
 }
 
 /// Sends a create, and cancels it when the cloud has received it.
-pub(crate) async fn cancel_create<S: Fixture>(fixture: &S, request: &InstanceRequest) {
+pub(crate) async fn cancel_create<F: Fixture>(fixture: &F, request: &InstanceRequest) {
     let before = fixture.count_received_creates().await;
     let received = wait_for("the create to reach the cloud", async || {
         (fixture.count_received_creates().await > before).then_some(())
@@ -212,11 +212,11 @@ pub(crate) fn hide_new_instances() -> Value {
     json!({"settings": {"readsLagMilliseconds": 3_600_000}})
 }
 
-pub(crate) async fn a_new_instance_has_all_requested_properties<S: Fixture>(fixture: &S) {
+pub(crate) async fn a_new_instance_has_all_requested_properties<F: Fixture>(fixture: &F) {
     let provider = fixture.provider();
-    let [_, zone] = S::ZONES;
-    assert_eq!(provider.has_unique_names(), S::UNIQUE_NAMES);
-    let mut request = later_attempt::<S>("a", 7);
+    let [_, zone] = F::ZONES;
+    assert_eq!(provider.has_unique_names(), F::UNIQUE_NAMES);
+    let mut request = later_attempt::<F>("a", 7);
     request.placement.zone = Some(zone.into());
     let created = provider.create(&request).await.unwrap();
     assert_eq!(created.instance.name, "a");
@@ -242,7 +242,7 @@ pub(crate) async fn a_new_instance_has_all_requested_properties<S: Fixture>(fixt
     );
 }
 
-pub(crate) async fn a_repeated_create_returns_the_same_instance<S: Fixture>(fixture: &S) {
+pub(crate) async fn a_repeated_create_returns_the_same_instance<F: Fixture>(fixture: &F) {
     let provider = fixture.provider();
     let first = provider.create(&request("a")).await.unwrap().instance;
     let second = provider.create(&request("a")).await.unwrap().instance;
@@ -253,8 +253,8 @@ pub(crate) async fn a_repeated_create_returns_the_same_instance<S: Fixture>(fixt
     assert_eq!(fixture.count_created().await, 1);
 }
 
-pub(crate) async fn a_repeat_after_a_lost_reply_creates_no_second_instance<S: Fixture>(
-    fixture: &S,
+pub(crate) async fn a_repeat_after_a_lost_reply_creates_no_second_instance<F: Fixture>(
+    fixture: &F,
 ) {
     let provider = fixture.provider();
     fixture.inject(InjectedFault::LostReply).await;
@@ -268,7 +268,7 @@ pub(crate) async fn a_repeat_after_a_lost_reply_creates_no_second_instance<S: Fi
     assert_eq!(fixture.count_created().await, 1);
 }
 
-pub(crate) async fn a_repeat_after_a_timeout_creates_no_second_instance<S: Fixture>(fixture: &S) {
+pub(crate) async fn a_repeat_after_a_timeout_creates_no_second_instance<F: Fixture>(fixture: &F) {
     let provider = fixture.provider();
     fixture.inject(InjectedFault::CreateHangs).await;
     let request = request("a");
@@ -278,8 +278,8 @@ pub(crate) async fn a_repeat_after_a_timeout_creates_no_second_instance<S: Fixtu
     assert_eq!(fixture.count_created().await, 1);
 }
 
-pub(crate) async fn a_foreign_instance_with_the_same_name_is_never_adopted<S: Fixture>(
-    fixture: &S,
+pub(crate) async fn a_foreign_instance_with_the_same_name_is_never_adopted<F: Fixture>(
+    fixture: &F,
 ) {
     let provider = fixture.provider();
     let first = provider.create(&request("a")).await.unwrap().instance;
@@ -288,7 +288,7 @@ pub(crate) async fn a_foreign_instance_with_the_same_name_is_never_adopted<S: Fi
         let mut other = request("a");
         other.tags = tags(cluster, uid);
         let created = provider.create(&other).await;
-        if !S::UNIQUE_NAMES {
+        if !F::UNIQUE_NAMES {
             assert_ne!(created.unwrap().instance.id, first.id);
             continue;
         }
@@ -301,29 +301,29 @@ pub(crate) async fn a_foreign_instance_with_the_same_name_is_never_adopted<S: Fi
         );
         assert!(error.source().is_some());
     }
-    let instances = if S::UNIQUE_NAMES { 1 } else { 3 };
+    let instances = if F::UNIQUE_NAMES { 1 } else { 3 };
     assert_eq!(fixture.count_created().await, instances);
 }
 
-pub(crate) async fn deleting_an_instance_twice_succeeds<S: Fixture>(fixture: &S) {
+pub(crate) async fn deleting_an_instance_twice_succeeds<F: Fixture>(fixture: &F) {
     let provider = fixture.provider();
     let id = provider.create(&request("a")).await.unwrap().instance.id;
     wait_until_running(provider, &id).await;
     provider.delete(&id).await.unwrap();
     match provider.get(&id).await.unwrap().map(|found| found.state) {
         None | Some(InstanceState::Stopping | InstanceState::Gone(GoneCause::Other)) => {},
-        Some(state) => assert!(!S::SHOWS_STOPPING, "{state:?}"),
+        Some(state) => assert!(!F::SHOWS_STOPPING, "{state:?}"),
     }
     wait_until_deleted(provider, &id).await;
     provider.delete(&id).await.unwrap();
     assert_eq!(provider.list(&request("a").tags).await.unwrap(), []);
 }
 
-pub(crate) async fn a_replacement_has_another_id<S: Fixture>(fixture: &S) {
+pub(crate) async fn a_replacement_has_another_id<F: Fixture>(fixture: &F) {
     let provider = fixture.provider();
     let mut ids = Vec::new();
     for attempt in 1..=3 {
-        let request = later_attempt::<S>("a", attempt);
+        let request = later_attempt::<F>("a", attempt);
         let id = provider.create(&request).await.unwrap().instance.id;
         wait_until_running(provider, &id).await;
         assert!(!ids.contains(&id), "{id}");
@@ -340,34 +340,38 @@ pub(crate) async fn a_replacement_has_another_id<S: Fixture>(fixture: &S) {
     assert_eq!(fixture.count_created().await, 3);
 }
 
-pub(crate) async fn a_list_has_all_zones_and_matches_all_tags<S: Fixture>(fixture: &S) {
+/// Lists the instances with these tags, each as `NAME in ZONE`, sorted.
+async fn list_with_zones(provider: &dyn Provider, tags: &Tags) -> Vec<String> {
+    let instances = provider.list(tags).await.unwrap();
+    let mut found: Vec<_> = instances
+        .iter()
+        .map(|instance| format!("{} in {}", instance.name, instance.zone))
+        .collect();
+    found.sort();
+    found
+}
+
+pub(crate) async fn a_list_has_all_zones_and_matches_all_tags<F: Fixture>(fixture: &F) {
     let provider = fixture.provider();
-    let [first, second] = S::ZONES;
+    let [first, second] = F::ZONES;
     for (name, zone) in [("a", first), ("b", second), ("c", first)] {
         provider.create(&request_in(name, zone)).await.unwrap();
     }
     let mut foreign = request_in("d", first);
     foreign.tags = tags("cluster-2", "uid-a");
     provider.create(&foreign).await.unwrap();
-    let names = async |tags: &Tags| {
-        let mut names: Vec<_> = provider
-            .list(tags)
-            .await
-            .unwrap()
-            .into_iter()
-            .map(|instance| (instance.name, instance.zone))
-            .collect();
-        names.sort();
-        names
-    };
-    let named = |pairs: &[(&str, &str)]| -> Vec<_> {
-        let owned = |(name, zone): &(&str, &str)| ((*name).to_owned(), (*zone).to_owned());
-        pairs.iter().map(owned).collect()
-    };
-    let all = named(&[("a", first), ("b", second), ("c", first)]);
-    assert_eq!(names(&cluster_tag()).await, all);
-    assert_eq!(names(&request("a").tags).await, named(&[("a", first)]));
-    assert_eq!(names(&tags("cluster-3", "uid-a")).await, []);
+    let all = [
+        format!("a in {first}"),
+        format!("b in {second}"),
+        format!("c in {first}"),
+    ];
+    assert_eq!(list_with_zones(provider, &cluster_tag()).await, all);
+    assert_eq!(
+        list_with_zones(provider, &request("a").tags).await,
+        [format!("a in {first}")]
+    );
+    let of_unknown_cluster = list_with_zones(provider, &tags("cluster-3", "uid-a")).await;
+    assert!(of_unknown_cluster.is_empty(), "{of_unknown_cluster:?}");
     let listing = provider.list_all_zones(&cluster_tag()).await.unwrap();
     assert!(
         listing.unreadable_zones.is_empty(),
@@ -377,25 +381,26 @@ pub(crate) async fn a_list_has_all_zones_and_matches_all_tags<S: Fixture>(fixtur
 }
 
 pub(crate) async fn a_quota_error_in_the_operation_is_reported_and_the_next_create_succeeds<
-    S: Fixture,
+    F: Fixture,
 >(
-    fixture: &S,
+    fixture: &F,
 ) {
     let provider = fixture.provider();
     check_failed_operation(fixture, InjectedFault::QuotaInOperation).await;
-    let request = later_attempt::<S>("a", 2);
+    let request = later_attempt::<F>("a", 2);
     let created = provider.create(&request).await.unwrap().instance;
     wait_until_running(provider, &created.id).await;
     assert_eq!(fixture.count_created().await, 1);
 }
 
-pub(crate) async fn a_capacity_error_in_the_operation_is_reported<S: Fixture>(fixture: &S) {
+pub(crate) async fn a_capacity_error_in_the_operation_is_reported<F: Fixture>(fixture: &F) {
     check_failed_operation(fixture, InjectedFault::StockoutInOperation).await;
 }
 
-async fn check_failed_operation<S: Fixture>(fixture: &S, fault: InjectedFault) {
+/// Lets the operation of a create fail with `fault`. Checks its error, and that no instance remains.
+async fn check_failed_operation<F: Fixture>(fixture: &F, fault: InjectedFault) {
     let provider = fixture.provider();
-    let [zone, _] = S::ZONES;
+    let [zone, _] = F::ZONES;
     fixture.inject(fault).await;
     let created = provider.create(&request_in("a", zone)).await.unwrap();
     let operation = created.operation.unwrap();
@@ -403,35 +408,39 @@ async fn check_failed_operation<S: Fixture>(fixture: &S, fault: InjectedFault) {
         provider.operation_error(&operation).await.unwrap()
     })
     .await;
-    assert_eq!(error.class(), S::FAILED_OPERATION_CLASS);
-    let names_zone = error.class() == ErrorClass::Quota
-        && (S::QUOTA_NAMES_ZONE || fault == InjectedFault::StockoutInOperation);
-    assert_eq!(error.exhausted_zone(), names_zone.then_some(zone));
-    let is_out_of_stock =
-        error.class() == ErrorClass::Quota && fault == InjectedFault::StockoutInOperation;
+    assert_eq!(error.class(), F::FAILED_OPERATION_CLASS);
+    // Only a cloud that tells why an operation has failed can name a zone or a remedy.
+    let tells_cause = F::FAILED_OPERATION_CLASS == ErrorClass::Quota;
+    let is_stockout = fault == InjectedFault::StockoutInOperation;
     let text = error.to_string();
-    assert_eq!(
-        stock::find_remedy(&text).is_some(),
-        is_out_of_stock,
-        "{text}"
-    );
+    let has_remedy = stock::find_remedy(&text).is_some();
+    if !tells_cause {
+        assert_eq!(error.exhausted_zone(), None);
+        assert!(!has_remedy, "{text}");
+    } else if is_stockout {
+        assert_eq!(error.exhausted_zone(), Some(zone));
+        assert!(has_remedy, "{text}");
+    } else {
+        assert_eq!(error.exhausted_zone(), F::QUOTA_NAMES_ZONE.then_some(zone));
+        assert!(!has_remedy, "{text}");
+    }
     wait_until_deleted(provider, &created.instance.id).await;
 }
 
-pub(crate) async fn a_quota_error_of_a_create_names_the_zone<S: Fixture>(fixture: &S) {
+pub(crate) async fn a_quota_error_of_a_create_names_the_zone<F: Fixture>(fixture: &F) {
     let provider = fixture.provider();
-    let [_, zone] = S::ZONES;
+    let [_, zone] = F::ZONES;
     fixture.inject(InjectedFault::QuotaAtOnce).await;
     let error = provider.create(&request_in("a", zone)).await.unwrap_err();
     assert_eq!(error.class(), ErrorClass::Quota);
     assert_eq!(error.reason(), "QuotaExceeded");
-    assert_eq!(error.exhausted_zone(), S::QUOTA_NAMES_ZONE.then_some(zone));
+    assert_eq!(error.exhausted_zone(), F::QUOTA_NAMES_ZONE.then_some(zone));
     assert_eq!(stock::find_remedy(&error.to_string()), None);
     provider.create(&request_in("a", zone)).await.unwrap();
     assert_eq!(fixture.count_created().await, 1);
 }
 
-pub(crate) async fn successful_and_unknown_operations_have_no_error<S: Fixture>(fixture: &S) {
+pub(crate) async fn successful_and_unknown_operations_have_no_error<F: Fixture>(fixture: &F) {
     let provider = fixture.provider();
     let created = provider.create(&request("a")).await.unwrap();
     let operation = created.operation.unwrap();
@@ -454,11 +463,11 @@ pub(crate) async fn successful_and_unknown_operations_have_no_error<S: Fixture>(
     assert!(provider.operation_error(&unknown).await.unwrap().is_none());
 }
 
-pub(crate) async fn every_error_has_its_class_and_source<S: Fixture>(fixture: &S) {
+pub(crate) async fn every_error_has_its_class_and_source<F: Fixture>(fixture: &F) {
     let provider = fixture.provider();
     let id = provider.create(&request("a")).await.unwrap().instance.id;
     wait_until_running(provider, &id).await;
-    for &refusal in S::REFUSED_READS {
+    for &refusal in F::REFUSED_READS {
         let (class, reason) = match refusal {
             RefusedCall::Invalid => (ErrorClass::Invalid, "InvalidSpec"),
             RefusedCall::Unauthenticated => (ErrorClass::Unauthenticated, "CredentialsRejected"),
@@ -475,7 +484,7 @@ pub(crate) async fn every_error_has_its_class_and_source<S: Fixture>(fixture: &S
     }
 }
 
-pub(crate) async fn retry_after_is_respected<S: Fixture>(fixture: &S) {
+pub(crate) async fn retry_after_is_respected<F: Fixture>(fixture: &F) {
     let provider = fixture.provider();
     fixture
         .inject(InjectedFault::Read(RefusedCall::RateLimited))
@@ -497,22 +506,24 @@ pub(crate) async fn retry_after_is_respected<S: Fixture>(fixture: &S) {
     }
 }
 
-pub(crate) async fn a_stopped_instance_is_reported_until_it_is_deleted<S: Fixture>(fixture: &S) {
+pub(crate) async fn a_stopped_instance_is_reported_until_it_is_deleted<F: Fixture>(fixture: &F) {
     let provider = fixture.provider();
     let mut request = request("a");
-    request.placement.spot = S::HAS_SPOT;
+    request.placement.spot = F::HAS_SPOT;
     let id = provider.create(&request).await.unwrap().instance.id;
     let running = wait_until_running(provider, &id).await;
     fixture.stop(&running).await;
-    let wanted = if S::RECLAIMS_SPOT {
+    let wanted = if F::RECLAIMS_SPOT {
         InstanceState::Gone(GoneCause::Reclaimed)
     } else {
         InstanceState::Stopped
     };
     wait_for("the instance to be stopped", async || {
         let state = provider.get(&id).await.unwrap()?.state;
-        // The operator would take that for a deletion by somebody else.
-        assert!(!S::RECLAIMS_SPOT || state != InstanceState::Stopping);
+        if F::RECLAIMS_SPOT {
+            // The operator would take that for a deletion by somebody else.
+            assert_ne!(state, InstanceState::Stopping);
+        }
         (state == wanted).then_some(())
     })
     .await;
@@ -520,12 +531,12 @@ pub(crate) async fn a_stopped_instance_is_reported_until_it_is_deleted<S: Fixtur
     wait_until_deleted(provider, &id).await;
 }
 
-pub(crate) async fn a_check_reports_whether_the_account_works<S: Fixture>(fixture: &S) {
+pub(crate) async fn a_check_reports_whether_the_account_works<F: Fixture>(fixture: &F) {
     fixture.provider().check().await.unwrap();
     assert_eq!(fixture.count_created().await, 0);
 }
 
-pub(crate) async fn an_id_of_another_cloud_is_refused<S: Fixture>(fixture: &S) {
+pub(crate) async fn an_id_of_another_cloud_is_refused<F: Fixture>(fixture: &F) {
     let provider = fixture.provider();
     for id in ["", "17", "azure:///eu-1/17"] {
         assert_eq!(
@@ -541,7 +552,7 @@ pub(crate) async fn an_id_of_another_cloud_is_refused<S: Fixture>(fixture: &S) {
     }
 }
 
-pub(crate) async fn two_instances_with_the_same_address_are_different<S: FakeFixture>(fixture: &S) {
+pub(crate) async fn two_instances_with_the_same_address_are_different<F: FakeFixture>(fixture: &F) {
     let provider = fixture.provider();
     fixture.fake().run_script("reused-address").await;
     let first = provider.create(&request("a")).await.unwrap().instance;
@@ -605,7 +616,9 @@ pub(crate) async fn the_instance_of_a_lost_reply_is_found_although_reads_lag<F: 
     fixture.fake().apply(hide_new_instances()).await;
     let restarted = fixture.build_provider().await;
     assert_eq!(restarted.list(&request.tags).await.unwrap(), []);
-    assert!(F::UNIQUE_NAMES || !restarted.consistency_delay().is_zero());
+    if !F::UNIQUE_NAMES {
+        assert!(!restarted.consistency_delay().is_zero());
+    }
     if F::IDEMPOTENT_CREATE {
         // The repeated create may fail while the instance is hidden, but it must not create another.
         let repeated = restarted.create(&request).await;
@@ -698,10 +711,10 @@ pub(crate) async fn an_instance_runs_before_it_listens_and_stays_after_its_delet
     .await;
     fixture.provider().delete(&id).await.unwrap();
     let state = fixture.provider().get(&id).await.unwrap().unwrap().state;
-    assert_eq!(
-        state == InstanceState::Running,
-        !F::SHOWS_STOPPING,
-        "{state:?}"
-    );
+    if F::SHOWS_STOPPING {
+        assert_ne!(state, InstanceState::Running);
+    } else {
+        assert_eq!(state, InstanceState::Running);
+    }
     fixture.finish().await;
 }

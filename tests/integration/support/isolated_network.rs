@@ -1,4 +1,7 @@
 //! Runs a test in a network namespace that has no route out.
+//!
+//! The other tests share this process, so it cannot enter the namespace itself. Instead, `unshare` starts the test program again
+//! with only the calling test. That second process comes to the same call of [`run`], and there runs the body of the test.
 
 use std::fs;
 use std::net::IpAddr;
@@ -11,30 +14,42 @@ use tempfile::NamedTempFile;
 /// Set in the process that runs inside the namespace.
 const INSIDE: &str = "TEST_IN_ISOLATED_NETWORK";
 
+/// A shell script that runs its arguments in new network and mount namespaces. A user who is not root
+/// keeps their ID, because servers that start as root change to other users.
+const UNSHARE: &str = r#"
+[ "$(id -u)" = 0 ] || set -- --map-current-user --keep-caps "$@"
+exec unshare --net --mount "$@"
+"#;
+
+/// Returns a shell script that gives the loopback device these addresses, and then runs its arguments.
+fn network_script(addresses: &[IpAddr]) -> String {
+    let mut lines = vec![
+        "PATH=$PATH:/usr/sbin:/sbin".to_owned(),
+        "ip link set lo up".to_owned(),
+    ];
+    lines.extend(addresses.iter().map(|ip| match ip {
+        IpAddr::V4(ip) => format!("ip address add {ip}/32 dev lo"),
+        IpAddr::V6(ip) => format!("ip address add {ip}/128 dev lo nodad"),
+    }));
+    lines.push(r#"exec "$@""#.to_owned());
+    lines.join("\n")
+}
+
 /// Starts the calling test again in a new network namespace, and runs `test` only there. The namespace has nothing but
 /// a loopback device, which also gets these addresses.
 pub(crate) fn run(addresses: &[IpAddr], test: impl FnOnce()) {
     if is_inside() {
         return test();
     }
-    let mut script = vec![
-        "PATH=$PATH:/usr/sbin:/sbin".to_owned(),
-        "ip link set lo up".to_owned(),
-    ];
-    script.extend(addresses.iter().map(|ip| match ip {
-        IpAddr::V4(ip) => format!("ip address add {ip}/32 dev lo"),
-        IpAddr::V6(ip) => format!("ip address add {ip}/128 dev lo nodad"),
-    }));
-    script.push(r#"exec "$@""#.to_owned());
+    // The test harness names each thread after its test.
     let thread = std::thread::current();
+    let test_name = thread.name().unwrap();
+    // Three commands are nested here, and each runs the next. The word after a script is its `$0`.
     let output = Command::new("sh")
-        // A user who is not root keeps their ID, because servers that start as root change to other users.
-        .arg("-c")
-        .arg(r#"[ "$(id -u)" = 0 ] || set -- --map-current-user --keep-caps "$@"; exec unshare --net --mount "$@""#)
-        .args(["sh", "sh", "-ec", &script.join("\n"), "sh"])
+        .args(["-c", UNSHARE, "sh"])
+        .args(["sh", "-ec", &network_script(addresses), "sh"])
         .arg(std::env::current_exe().unwrap())
-        // The test harness names each thread after its test.
-        .args(["--include-ignored", "--exact", thread.name().unwrap()])
+        .args(["--include-ignored", "--exact", test_name])
         .env(INSIDE, "1")
         .output()
         .unwrap();

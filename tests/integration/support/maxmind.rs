@@ -9,6 +9,11 @@ const MAP: u8 = 7;
 const UINT64: u8 = 9;
 const ARRAY: u8 = 11;
 
+/// The number of zero bytes between the search tree and the data.
+const SEPARATOR_LENGTH: u8 = 16;
+/// The metadata begins after these bytes.
+const METADATA_MARKER: &[u8] = b"\xab\xcd\xefMaxMind.com";
+
 /// A field of the data or the metadata.
 pub(crate) enum Value<'a> {
     Text(&'a str),
@@ -64,35 +69,42 @@ fn encode(value: &Value<'_>, out: &mut Vec<u8>) {
     }
 }
 
-/// Returns an IPv4 database in which one network has this record. `nodes` is the length of the
-/// network's prefix, and so the number of nodes in the search tree.
-pub(crate) fn database(
-    kind: &str,
-    (network, nodes): ([u8; 4], u32),
-    record: &Value<'_>,
-) -> Vec<u8> {
+/// Returns the search tree for one network. It is a chain with one node for each bit of the prefix: that
+/// bit leads to the next node, or at the end to the record, and the other bit leads to "no data".
+fn search_tree(network: [u8; 4], prefix_length: u32) -> Vec<u8> {
+    // A pointer below the number of nodes names a node. That number itself means "no data", and higher ones point behind the tree.
+    let node_count = prefix_length;
+    let no_data = node_count;
+    let first_record = node_count + u32::from(SEPARATOR_LENGTH);
     let bits = u32::from_be_bytes(network);
-    let mut out = Vec::new();
-    // Each node has two pointers of three bytes, for the bits 0 and 1. A pointer that equals `nodes` means "no data".
-    for depth in 0..nodes {
-        let next = if depth + 1 == nodes {
-            nodes + 16 // the first record of the data
-        } else {
-            depth + 1
-        };
-        let is_bit_set = bits >> (31 - depth) & 1 == 1;
+    let mut tree = Vec::new();
+    for depth in 0..node_count {
+        let is_last = depth + 1 == node_count;
+        let next = if is_last { first_record } else { depth + 1 };
+        let is_bit_set = (bits >> (31 - depth)) & 1 == 1;
+        // A node has a pointer for the bit 0 and one for the bit 1, of three bytes each.
         let pointers = if is_bit_set {
-            [nodes, next]
+            [no_data, next]
         } else {
-            [next, nodes]
+            [next, no_data]
         };
         for pointer in pointers {
-            out.extend(&pointer.to_be_bytes()[1..]);
+            tree.extend(&pointer.to_be_bytes()[1..]);
         }
     }
-    out.extend([0; 16]);
+    tree
+}
+
+/// Returns an IPv4 database in which one network has this record.
+pub(crate) fn database(
+    kind: &str,
+    (network, prefix_length): ([u8; 4], u32),
+    record: &Value<'_>,
+) -> Vec<u8> {
+    let mut out = search_tree(network, prefix_length);
+    out.resize(out.len() + usize::from(SEPARATOR_LENGTH), 0);
     encode(record, &mut out);
-    out.extend(b"\xab\xcd\xefMaxMind.com");
+    out.extend(METADATA_MARKER);
     let metadata = Value::Map(&[
         ("binary_format_major_version", Value::Short(2)),
         ("binary_format_minor_version", Value::Short(0)),
@@ -101,7 +113,7 @@ pub(crate) fn database(
         ("description", Value::Map(&[])),
         ("ip_version", Value::Short(4)),
         ("languages", Value::Texts(&["en"])),
-        ("node_count", Value::Number(nodes)),
+        ("node_count", Value::Number(prefix_length)),
         ("record_size", Value::Short(24)),
     ]);
     encode(&metadata, &mut out);

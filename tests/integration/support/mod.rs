@@ -192,12 +192,12 @@ where
     let mut changes = pin!(watch_object(api.clone(), name).default_backoff());
     let waiting = async {
         while let Some(change) = changes.next().await {
-            let found = change
-                .as_ref()
-                .ok()
-                .and_then(|object| check(object.as_ref()));
-            if found.is_some() {
-                return found;
+            // After an error, the watch retries by itself.
+            if let Ok(object) = &change {
+                let found = check(object.as_ref());
+                if found.is_some() {
+                    return found;
+                }
             }
             last = Some(change);
         }
@@ -207,6 +207,11 @@ where
     found.unwrap_or_else(|| panic!("not within {TIMEOUT:?}: {what}; last seen: {last:#?}"))
 }
 
+fn replicas_of(deployment: &Deployment) -> Option<u32> {
+    let replicas = deployment.spec.as_ref()?.replicas?;
+    u32::try_from(replicas).ok()
+}
+
 /// Records each number of replicas that the spec of a Deployment has from now on.
 #[expect(
     clippy::disallowed_methods,
@@ -214,18 +219,22 @@ where
 )]
 pub(crate) fn record_replicas(deployments: Api<Deployment>, name: &str) -> Arc<Mutex<Vec<u32>>> {
     let name = name.to_owned();
-    let counts = Arc::new(Mutex::new(Vec::new()));
+    let counts = Arc::new(Mutex::new(Vec::<u32>::new()));
     let recorded = Arc::clone(&counts);
     tokio::spawn(async move {
         let mut states = pin!(watch_object(deployments, &name));
         while let Some(state) = states.next().await {
             // When the test ends, each attempt fails at once. The runtime can only stop tasks that yield.
             tokio::task::yield_now().await;
-            let replicas = state.ok().flatten().and_then(|found| found.spec?.replicas);
-            let count = replicas.and_then(|count| u32::try_from(count).ok());
+            let Ok(Some(deployment)) = state else {
+                continue;
+            };
+            let Some(count) = replicas_of(&deployment) else {
+                continue;
+            };
             let mut recorded = recorded.lock();
-            if count.is_some() && count != recorded.last().copied() {
-                recorded.extend(count);
+            if recorded.last() != Some(&count) {
+                recorded.push(count);
             }
         }
     });

@@ -14,6 +14,10 @@ const TYPE_AAAA: u8 = 28;
 /// The flags of a response from a recursive server.
 const RESPONSE: u16 = 0x8180;
 const TRUNCATED: u16 = 0x0200;
+// The fixed fields of an answer. Its name is a pointer to the question, which begins after the header.
+const NAME_IN_QUESTION: [u8; 2] = [0xc0, 12];
+const CLASS_INTERNET: [u8; 2] = [0, 1];
+const NO_TIME_TO_LIVE: [u8; 4] = [0; 4];
 
 /// Names with their addresses.
 pub(crate) type Records = &'static [(&'static str, IpAddr)];
@@ -51,9 +55,16 @@ pub(crate) fn start(ip: IpAddr, records: Records) {
     });
 }
 
-/// Builds the response to a query with one question. It has the name's address if `records` has one
-/// of the requested type.
-fn respond(query: &[u8], records: Records, transport: Transport) -> Vec<u8> {
+/// The question of a query.
+struct Question<'a> {
+    name: String,
+    record_type: u8,
+    /// The whole question as it was sent, which a response repeats.
+    bytes: &'a [u8],
+}
+
+/// Reads the first question of a query. Its name is a list of labels, each after a byte with its length.
+fn read_question(query: &[u8]) -> Question<'_> {
     let mut labels = Vec::new();
     let mut position = HEADER_LENGTH;
     while query[position] != 0 {
@@ -61,18 +72,32 @@ fn respond(query: &[u8], records: Records, transport: Transport) -> Vec<u8> {
         labels.push(String::from_utf8_lossy(&query[position + 1..end]));
         position = end;
     }
-    let name = labels.join(".");
     // The name ends with a zero. The type and the class follow, with two bytes each.
-    let record_type = query[position + 2];
-    let question = &query[HEADER_LENGTH..position + 5];
+    Question {
+        name: labels.join("."),
+        record_type: query[position + 2],
+        bytes: &query[HEADER_LENGTH..position + 5],
+    }
+}
 
-    let is_truncated = name == NAME_WITH_LONG_ANSWER && transport == Transport::Udp;
-    let record = records.iter().find(|(known, _)| *known == name);
-    let address = match (record, record_type) {
-        _ if is_truncated => None,
-        (Some((_, IpAddr::V4(ip))), TYPE_A) => Some(ip.octets().to_vec()),
-        (Some((_, IpAddr::V6(ip))), TYPE_AAAA) => Some(ip.octets().to_vec()),
+/// Returns the bytes of the name's address, if `records` has one of the requested type.
+fn look_up(question: &Question<'_>, records: Records) -> Option<Vec<u8>> {
+    let (_, address) = records.iter().find(|(name, _)| *name == question.name)?;
+    match (address, question.record_type) {
+        (IpAddr::V4(ip), TYPE_A) => Some(ip.octets().to_vec()),
+        (IpAddr::V6(ip), TYPE_AAAA) => Some(ip.octets().to_vec()),
         _ => None,
+    }
+}
+
+/// Builds the response to a query with one question.
+fn respond(query: &[u8], records: Records, transport: Transport) -> Vec<u8> {
+    let question = read_question(query);
+    let is_truncated = question.name == NAME_WITH_LONG_ANSWER && transport == Transport::Udp;
+    let address = if is_truncated {
+        None
+    } else {
+        look_up(&question, records)
     };
     let flags = if is_truncated {
         RESPONSE | TRUNCATED
@@ -86,10 +111,12 @@ fn respond(query: &[u8], records: Records, transport: Transport) -> Vec<u8> {
     let section_counts = [1, u16::from(address.is_some()), 0, 0];
     response.extend(flags.to_be_bytes());
     response.extend(section_counts.into_iter().flat_map(u16::to_be_bytes));
-    response.extend(question);
+    response.extend(question.bytes);
     if let Some(address) = address {
-        // A pointer to the name in the question, the type, the class IN, and a time to live of zero.
-        response.extend([0xc0, 12, 0, record_type, 0, 1, 0, 0, 0, 0]);
+        response.extend(NAME_IN_QUESTION);
+        response.extend([0, question.record_type]);
+        response.extend(CLASS_INTERNET);
+        response.extend(NO_TIME_TO_LIVE);
         response.extend(u16::try_from(address.len()).unwrap().to_be_bytes());
         response.extend(address);
     }

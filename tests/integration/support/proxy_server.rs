@@ -1,7 +1,8 @@
 //! Runs real proxy servers for the tests of the cloud-init templates and of the probes.
 //!
-//! The scripts in the shipped cloud-init templates configure squid, tinyproxy and dante. A temporary
-//! directory replaces /etc.
+//! Each shipped cloud-init template has a script that writes the configuration of squid, tinyproxy or
+//! dante. A server is started in three steps: [`configure`] runs that script with a temporary directory
+//! in place of /etc, the configuration is adapted to the test machine, and the program is started.
 
 use std::fmt::Write as _;
 use std::fs::{self, File};
@@ -130,22 +131,20 @@ fn start_squid(name: &'static str, setup: &Setup<'_>) -> ProxyServer {
         config: "squid/squid.conf",
         stubs: &[CHOWN],
     };
-    let adapt = |config: String| {
-        let mut config = allow_loopback(&config);
-        config.push_str("\npid_filename none\ncache_log /dev/null\npinger_enable off\n");
-        if let Some(ip) = setup.exit_ip {
-            writeln!(config, "tcp_outgoing_address {ip}").unwrap();
-        }
-        config
-    };
-    start(&template, setup, adapt, |config, port| {
-        let mut command = Command::new(program("squid"));
-        // The name of squid's shared memory must be unique, because tests run at the same time.
-        let service = format!("test{port}");
-        command.args(["-N", "-d", "1", "-n", &service, "-f"]);
-        command.arg(config);
-        command
-    })
+    let server = configure(&template, setup);
+    let mut config = allow_loopback(&server.read_config());
+    config.push_str("\npid_filename none\ncache_log /dev/null\npinger_enable off\n");
+    if let Some(ip) = setup.exit_ip {
+        writeln!(config, "tcp_outgoing_address {ip}").unwrap();
+    }
+    server.write_config(&config);
+
+    let mut command = Command::new(program("squid"));
+    // The name of squid's shared memory must be unique, because tests run at the same time.
+    let service = format!("test{}", server.port.number());
+    command.args(["-N", "-d", "1", "-n", &service, "-f"]);
+    command.arg(&server.config_file);
+    server.start(command)
 }
 
 pub(crate) fn tinyproxy(setup: &Setup<'_>) -> ProxyServer {
@@ -155,15 +154,14 @@ pub(crate) fn tinyproxy(setup: &Setup<'_>) -> ProxyServer {
         config: "tinyproxy/tinyproxy.conf",
         stubs: &[CHOWN],
     };
-    let adapt = |config: String| match setup.exit_ip {
-        Some(ip) => format!("{config}\nBind {ip}\n"),
-        None => config,
-    };
-    start(&template, setup, adapt, |config, _| {
-        let mut command = Command::new(program("tinyproxy"));
-        command.arg("-d").arg("-c").arg(config);
-        command
-    })
+    let server = configure(&template, setup);
+    if let Some(ip) = setup.exit_ip {
+        server.write_config(&format!("{}\nBind {ip}\n", server.read_config()));
+    }
+
+    let mut command = Command::new(program("tinyproxy"));
+    command.arg("-d").arg("-c").arg(&server.config_file);
+    server.start(command)
 }
 
 /// Loads the firewall of tinyproxy.yaml for a running server, and returns the rules as the kernel has them.
@@ -220,40 +218,40 @@ pub(crate) fn dante(setup: &Setup<'_>) -> ProxyServer {
             ("ip", "echo default via 192.0.2.1 dev lo"),
         ],
     };
-    let adapt = |config: String| {
-        let printed = Command::new("id").arg("-un").output().unwrap().stdout;
-        let current_user = std::str::from_utf8(&printed).unwrap().trim();
-        let exit = setup
-            .exit_ip
-            .map_or_else(|| "lo".to_owned(), |ip| ip.to_string());
-        allow_loopback(&config)
-            .replace("logoutput: syslog", "logoutput: stderr")
-            .replace("external: lo", &format!("external: {exit}"))
-            .replace(
-                "user.privileged: root",
-                &format!("user.privileged: {current_user}"),
-            )
-            .replace(
-                "user.unprivileged: nobody",
-                &format!("user.unprivileged: {current_user}"),
-            )
-    };
-    start(&template, setup, adapt, |config, _| {
-        let directory = config.parent().unwrap();
-        let passwd = directory.join("passwd");
-        let shadow = directory.join("shadow");
-        set_mode(&passwd, 0o644);
-        set_mode(&shadow, 0o644);
-        let mut command = Command::new(program("danted"));
-        command
-            .arg("-f")
-            .arg(config)
-            .env("LD_PRELOAD", "libnss_wrapper.so")
-            .env("NSS_WRAPPER_PASSWD", passwd)
-            .env("NSS_WRAPPER_GROUP", "/etc/group")
-            .env("NSS_WRAPPER_SHADOW", shadow);
-        command
-    })
+    let server = configure(&template, setup);
+    server.write_config(&adapt_dante(&server.read_config(), setup.exit_ip));
+
+    let passwd = server.directory.path().join("passwd");
+    let shadow = server.directory.path().join("shadow");
+    set_mode(&passwd, 0o644);
+    set_mode(&shadow, 0o644);
+    let mut command = Command::new(program("danted"));
+    command
+        .arg("-f")
+        .arg(&server.config_file)
+        .env("LD_PRELOAD", "libnss_wrapper.so")
+        .env("NSS_WRAPPER_PASSWD", passwd)
+        .env("NSS_WRAPPER_GROUP", "/etc/group")
+        .env("NSS_WRAPPER_SHADOW", shadow);
+    server.start(command)
+}
+
+/// Changes dante's configuration so that it runs as the current user, logs to its standard error, and has this exit.
+fn adapt_dante(config: &str, exit_ip: Option<Ipv4Addr>) -> String {
+    let printed = Command::new("id").arg("-un").output().unwrap().stdout;
+    let current_user = std::str::from_utf8(&printed).unwrap().trim();
+    let exit = exit_ip.map_or_else(|| "lo".to_owned(), |ip| ip.to_string());
+    allow_loopback(config)
+        .replace("logoutput: syslog", "logoutput: stderr")
+        .replace("external: lo", &format!("external: {exit}"))
+        .replace(
+            "user.privileged: root",
+            &format!("user.privileged: {current_user}"),
+        )
+        .replace(
+            "user.unprivileged: nobody",
+            &format!("user.unprivileged: {current_user}"),
+        )
 }
 
 /// Removes the rules that deny loopback addresses, where the targets of the tests are.
@@ -284,22 +282,39 @@ struct Template {
     stubs: &'static [(&'static str, &'static str)],
 }
 
-/// Runs the script of the template, changes the configuration with `adapt`, and starts `command`.
-fn start(
-    template: &Template,
-    setup: &Setup<'_>,
-    adapt: impl FnOnce(String) -> String,
-    command: impl FnOnce(&Path, u16) -> Command,
-) -> ProxyServer {
+/// A server whose configuration has been written, and which does not run yet.
+struct ConfiguredServer {
+    port: ReservedPort,
+    /// It stands for /etc.
+    directory: TempDir,
+    config_file: PathBuf,
+}
+
+impl ConfiguredServer {
+    fn read_config(&self) -> String {
+        fs::read_to_string(&self.config_file).unwrap()
+    }
+
+    fn write_config(&self, config: &str) {
+        fs::write(&self.config_file, config).unwrap();
+    }
+
+    fn start(self, command: Command) -> ProxyServer {
+        ProxyServer::start(command, self.port, self.directory)
+    }
+}
+
+/// Runs the script of the template, which writes the server's configuration into a new directory.
+fn configure(template: &Template, setup: &Setup<'_>) -> ConfiguredServer {
     let port = ReservedPort::reserve().unwrap();
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path();
-    let config = path.join(template.config);
+    let config_file = path.join(template.config);
     let stubs = path.join("stubs");
-    fs::create_dir_all(config.parent().unwrap()).unwrap();
+    fs::create_dir_all(config_file.parent().unwrap()).unwrap();
     fs::create_dir(&stubs).unwrap();
     // Servers read their files after they have dropped their privileges.
-    for directory in [path, config.parent().unwrap()] {
+    for directory in [path, config_file.parent().unwrap()] {
         set_mode(directory, 0o755);
     }
     for (name, script) in template.stubs {
@@ -318,15 +333,16 @@ fn start(
     let stderr = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{stderr}");
 
-    fs::copy(&config, path.join(RENDERED)).unwrap();
-    let adapted = adapt(fs::read_to_string(&config).unwrap());
-    fs::write(&config, adapted).unwrap();
-    let command = command(&config, port.number());
-    ProxyServer::start(command, port, directory)
+    fs::copy(&config_file, path.join(RENDERED)).unwrap();
+    ConfiguredServer {
+        port,
+        directory,
+        config_file,
+    }
 }
 
-#[derive(Deserialize)]
 /// The parts of a cloud-init file that the tests read.
+#[derive(Deserialize)]
 pub(crate) struct CloudConfig {
     pub(crate) packages: Vec<String>,
     write_files: Vec<WrittenFile>,
