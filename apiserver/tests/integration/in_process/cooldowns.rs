@@ -91,7 +91,7 @@ async fn sixteen_reports_of_a_ban_count_once_and_rest_the_exit_for_the_site() {
         (retry - 62..=retry - 59).contains(&seconds_left),
         "{seconds_left} of {retry}"
     );
-    server.clock.advance(Duration::from_secs(left));
+    server.clock.advance(Duration::from_secs(seconds_left));
     assert_eq!(denial_for(&server, "example.com").await, None);
     let deleted = async || server.cooldowns().await.is_empty().then_some(());
     server.until("the cooldown to be deleted", deleted).await;
