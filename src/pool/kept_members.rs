@@ -29,7 +29,8 @@ pub(super) struct Download {
     pub history: History,
 }
 
-/// What a pool remembers from earlier downloads. It is lost at a restart, which only makes members stay longer.
+/// What a pool remembers from earlier downloads. A restart or a failed download
+/// loses it, which only makes members stay longer.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct History {
     /// How many working members the pool keeps. It is their number from before the list lost lines.

@@ -151,8 +151,9 @@ fn is_apiservice_down(status: &Status) -> bool {
 
 fn describe_status(status: &Status) -> String {
     if status.code == 404 && !is_object_missing(status) {
+        // Such an answer does not say which resource type was asked for.
         return "error: the server doesn't have a resource type \"proxyleases\" \
-                (is lease-apiserver installed?)"
+                (is lease-apiserver installed?), or it lacks one of the operator's CRDs"
             .to_owned();
     }
     let reason = match (status.reason.as_str(), status.code) {
