@@ -44,6 +44,14 @@ pub(crate) enum Response {
     Refused,
 }
 
+/// The result of sending a request once.
+enum Attempt {
+    Answered(Response),
+    /// The request was sent, so the server may have carried it out. The text says what went wrong.
+    Unclear(String),
+    NotSent,
+}
+
 #[derive(Deserialize)]
 pub(crate) struct Lease {
     metadata: Metadata,
@@ -67,7 +75,10 @@ struct Status {
 impl Lease {
     /// Returns the proxy and the token that this lease has got, or `None` if it is not bound.
     pub(crate) fn grant(&self) -> Option<Grant> {
-        let status = Some(&self.status).filter(|status| status.phase == "Bound")?;
+        let status = &self.status;
+        if status.phase != "Bound" {
+            return None;
+        }
         Some(Grant {
             uid: self.metadata.uid.clone(),
             proxy: status.proxy.as_ref()?.uid.clone(),
@@ -106,29 +117,36 @@ impl Api {
                 .header("x-remote-user", "soak")
                 .header("x-remote-group", "system:masters")
                 .body(Full::new(body.clone()))?;
-            // A clear answer returns from here. Otherwise, `cause` says why the request is repeated.
-            let cause = if let Ok(Ok(sender)) = timeout(REQUEST_TIMEOUT, self.connect()).await {
-                let cause = match timeout(REQUEST_TIMEOUT, send(sender, request)).await {
-                    Ok(Ok((200..300, body))) => return Ok(Response::Success(body)),
-                    Ok(Ok((code, body))) => {
-                        let status: serde_json::Value =
-                            serde_json::from_slice(&body).unwrap_or_default();
-                        let reason = status["reason"].as_str().unwrap_or("without a reason");
-                        if reason == expected_reason {
-                            return Ok(Response::Refused);
-                        }
-                        format!("{code} {reason}")
-                    },
-                    Ok(Err(_)) | Err(_) => "no response".to_owned(),
-                };
-                unanswered();
-                cause
-            } else {
-                "no connection".to_owned()
+            let cause = match self.attempt(request, expected_reason).await {
+                Attempt::Answered(response) => return Ok(response),
+                Attempt::Unclear(cause) => {
+                    unanswered();
+                    cause
+                },
+                Attempt::NotSent => "no connection".to_owned(),
             };
             let paused = self.pause_before_repeat(cause, give_up).await;
             paused.with_context(|| format!("{method} {path}"))?;
         }
+    }
+
+    /// Sends a request to the next replica. Only a success and a refusal with `expected_reason` count as answers.
+    async fn attempt(&self, request: Request<Full<Bytes>>, expected_reason: &str) -> Attempt {
+        let Ok(Ok(sender)) = timeout(REQUEST_TIMEOUT, self.connect()).await else {
+            return Attempt::NotSent;
+        };
+        let Ok(Ok((code, body))) = timeout(REQUEST_TIMEOUT, send(sender, request)).await else {
+            return Attempt::Unclear("no response".to_owned());
+        };
+        if (200..300).contains(&code) {
+            return Attempt::Answered(Response::Success(body));
+        }
+        let status: serde_json::Value = serde_json::from_slice(&body).unwrap_or_default();
+        let reason = status["reason"].as_str().unwrap_or("without a reason");
+        if reason == expected_reason {
+            return Attempt::Answered(Response::Refused);
+        }
+        Attempt::Unclear(format!("{code} {reason}"))
     }
 
     /// Counts the cause of a repeat, and pauses. Fails if it is too late for another attempt.

@@ -32,6 +32,20 @@ struct Lease {
     may_come_late: bool,
 }
 
+impl Lease {
+    /// Its grant, if its client had learned of that before `step`.
+    fn grant_before(&self, step: Step) -> Option<&Grant> {
+        match &self.grant {
+            Some((learned, grant)) if *learned < step => Some(grant),
+            Some(_) | None => None,
+        }
+    }
+
+    fn has_ended_before(&self, step: Step) -> bool {
+        self.ended.is_some_and(|ended| ended < step)
+    }
+}
+
 /// What the clients know about one proxy.
 #[derive(Debug, Default)]
 struct Proxy {
@@ -43,6 +57,17 @@ struct Proxy {
     highest: Vec<(Step, i64)>,
 }
 
+impl Proxy {
+    /// The highest token that clients had seen before `step`, or 0 if they had seen none.
+    fn highest_token_before(&self, step: Step) -> i64 {
+        let earlier_grants = self.highest.partition_point(|(granted, _)| *granted < step);
+        self.highest[..earlier_grants]
+            .last()
+            .map_or(0, |(_, token)| *token)
+    }
+}
+
+/// Each lease passes through `ask`, `granted`, `release` and `ended`. A refused one goes from `ask` to `ended`.
 #[derive(Debug, Default)]
 pub(crate) struct Ledger {
     max_leases: usize,
@@ -65,7 +90,7 @@ impl Ledger {
         }
     }
 
-    /// Returns a step that is later than all earlier_grants ones.
+    /// Returns a step that is later than all earlier ones.
     pub(crate) fn next_step(&mut self) -> Step {
         self.step += 1;
         self.step
@@ -103,16 +128,13 @@ impl Ledger {
                 .push(format!("{name} is lease {held} of its proxy: {grant:?}"));
         }
         // The token must be above all that clients had seen before this lease was asked for.
-        let earlier_grants = proxy.highest.partition_point(|(step, _)| *step < asked);
-        let highest_before_ask = proxy.highest[..earlier_grants]
-            .last()
-            .map_or(0, |(_, token)| *token);
+        let highest_before_ask = proxy.highest_token_before(asked);
         let is_new_token = proxy.tokens.insert(grant.token);
         if !is_new_token || grant.token <= highest_before_ask {
             self.doubled
                 .push(format!("{name} has a used or outdated token: {grant:?}"));
         }
-        let highest = proxy.highest.last().map_or(0, |(_, token)| *token);
+        let highest = proxy.highest_token_before(step);
         proxy.highest.push((step, highest.max(grant.token)));
         self.lease(name).grant = Some((step, grant));
         self.grants += 1;
@@ -147,24 +169,18 @@ impl Ledger {
         let mut late = Vec::new();
         for (name, lease) in &self.leases {
             let found = listed.get(name);
-            let granted = lease
-                .grant
-                .as_ref()
-                .filter(|(step, _)| *step < begun)
-                .map(|(_, grant)| grant);
-            let bound = found.and_then(Option::as_ref);
+            let granted = lease.grant_before(begun);
+            let listed_grant = found.and_then(Option::as_ref);
             // A lease that was granted before the list, and is still held, must be listed with that grant.
             let must_be_listed = granted.is_some() && !lease.is_released;
-            if must_be_listed && bound != granted {
+            if must_be_listed && listed_grant != granted {
                 self.lost
                     .push(format!("{name} was {granted:?}, and is {found:?}"));
             }
             // A name that had ended before the list may be listed only as a new lease from a late create.
-            let had_ended = lease.ended.is_some_and(|ended| ended < begun);
-            if found.is_some() && had_ended {
-                let is_same_lease = granted
-                    .zip(bound)
-                    .is_some_and(|(old, new)| old.uid == new.uid);
+            if found.is_some() && lease.has_ended_before(begun) {
+                let is_same_lease =
+                    matches!((granted, listed_grant), (Some(old), Some(new)) if old.uid == new.uid);
                 if lease.may_come_late && !is_same_lease {
                     late.push(name.clone());
                 } else {

@@ -100,6 +100,26 @@ struct Client {
     after: String,
 }
 
+/// What all clients of one measurement share. Its times are those of `clock`.
+struct Schedule {
+    load: Load,
+    clock: Arc<dyn Clock>,
+    /// The end of the warm-up.
+    counted_from: Duration,
+    end: Duration,
+    remaining_creates: AtomicUsize,
+}
+
+impl Schedule {
+    /// Uses up one of the remaining creates. Returns false if none is left.
+    fn take_create(&self) -> bool {
+        let one_less = |left: usize| left.checked_sub(1);
+        self.remaining_creates
+            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, one_less)
+            .is_ok()
+    }
+}
+
 /// A create that has succeeded after the warm-up.
 struct CountedCreate {
     answered_at: Duration,
@@ -191,8 +211,13 @@ pub async fn run(target: &Target, load: &Load, clock: &Arc<dyn Clock>) -> Result
     let senders = try_join_all((0..connections).map(|_| target.server.connect())).await?;
     let begin = clock.elapsed();
     let counted_from = begin + load.warm_up;
-    let end = counted_from + load.measured;
-    let remaining_creates = Arc::new(AtomicUsize::new(load.limit));
+    let schedule = Arc::new(Schedule {
+        load: load.clone(),
+        clock: Arc::clone(clock),
+        counted_from,
+        end: counted_from + load.measured,
+        remaining_creates: AtomicUsize::new(load.limit),
+    });
     let clients = senders
         .iter()
         .cycle()
@@ -200,23 +225,9 @@ pub async fn run(target: &Target, load: &Load, clock: &Arc<dyn Clock>) -> Result
         .enumerate()
         .map(|(index, sender)| {
             let client = Client::new(sender.clone(), &target);
-            let clock = Arc::clone(clock);
-            let remaining_creates = Arc::clone(&remaining_creates);
-            let load = load.clone();
+            let schedule = Arc::clone(&schedule);
             async move {
-                let client = client?;
-                let running = tokio::spawn(async move {
-                    run_client(
-                        client,
-                        index,
-                        &load,
-                        counted_from,
-                        end,
-                        &clock,
-                        &remaining_creates,
-                    )
-                    .await
-                });
+                let running = tokio::spawn(run_client(client?, index, schedule));
                 running.await.context("a client panicked")
             }
         });
@@ -238,25 +249,17 @@ fn name_of(prefix: &str, client: usize, number: usize) -> String {
     format!("{prefix}-{client}-{number}")
 }
 
-/// Creates objects one after the other, until `end` or until the clients have used up `remaining_creates`.
-async fn run_client(
-    mut client: Client,
-    index: usize,
-    load: &Load,
-    counted_from: Duration,
-    end: Duration,
-    clock: &Arc<dyn Clock>,
-    remaining_creates: &AtomicUsize,
-) -> Tally {
+/// Creates objects one after the other, until the schedule has no time or no creates left.
+async fn run_client(mut client: Client, index: usize, schedule: Arc<Schedule>) -> Tally {
+    let load = &schedule.load;
+    let clock = &schedule.clock;
     let mut tally = Tally::default();
     loop {
         let sent_at = clock.elapsed();
-        if sent_at >= end {
+        if sent_at >= schedule.end {
             return tally;
         }
-        let one_less = |left: usize| left.checked_sub(1);
-        let taken = remaining_creates.fetch_update(Ordering::Relaxed, Ordering::Relaxed, one_less);
-        if taken.is_err() {
+        if !schedule.take_create() {
             return tally;
         }
         let name = name_of(&load.prefix, index, tally.sent);
@@ -265,7 +268,7 @@ async fn run_client(
         match client.create(&name, number).await {
             Ok(_) => {
                 let answered_at = clock.elapsed();
-                if sent_at >= counted_from {
+                if sent_at >= schedule.counted_from {
                     tally.answered.push(CountedCreate {
                         answered_at,
                         took: answered_at.saturating_sub(sent_at),

@@ -26,6 +26,20 @@ pub(super) struct Overlap {
     pub(super) with_rate: u16,
 }
 
+/// A refusal that may be the fault of its page and not of the exit.
+#[derive(Clone, Copy)]
+struct DoubtfulRefusal {
+    refusal: Refusal,
+    /// When the retry of that page ends. The holder reports the refusal only then.
+    retry_ends: f64,
+}
+
+/// The holder of one lease. Its exit is in one of three states:
+///
+/// - *Unproven*: it sends one request at a time. It begins here, and a success makes it working.
+/// - *Working*: its requests overlap. A refusal makes it paused, but one without an explanation only
+///   makes it unproven while that page is retried.
+/// - *Paused*: it sends nothing until `paused_until`, and is then unproven.
 #[derive(Clone, Default)]
 pub(super) struct Holder {
     overlap: Overlap,
@@ -40,11 +54,9 @@ pub(super) struct Holder {
     /// Whether that request got its page.
     last_request_worked: bool,
     /// When the last pause has begun. Requests that were already on their way then say nothing new.
-    refused_at: f64,
+    pause_began: f64,
     refusals_in_a_row: u32,
-    /// A refusal that may be the fault of its page and not of the exit, with the time at which the
-    /// retry of that page ends. The holder reports the refusal only then.
-    doubtful_refusal: Option<(Refusal, f64)>,
+    doubtful_refusal: Option<DoubtfulRefusal>,
     /// The refusal for the next report.
     refusal: Option<Refusal>,
     /// The successes for the next report.
@@ -66,7 +78,7 @@ impl Holder {
             overlap,
             paused_until: granted,
             last_start: f64::MIN,
-            refused_at: f64::MIN,
+            pause_began: f64::MIN,
             last_report: granted,
             ..Self::default()
         }
@@ -77,26 +89,36 @@ impl Holder {
         Some(self.pace.as_ref()?.requests_per_second?.0)
     }
 
-    /// When its next request may start. That is never while too many are on their way.
-    pub(super) fn next_start(&self) -> f64 {
-        let most_at_a_time = match self.rate() {
-            _ if !self.last_request_worked => 1,
+    /// The seconds that the rate requires between the starts of two requests.
+    fn interval(&self) -> f64 {
+        self.rate().map_or(0.0, f64::recip)
+    }
+
+    /// How many requests may be on their way at present.
+    fn most_at_a_time(&self) -> u16 {
+        if !self.last_request_worked {
+            return 1;
+        }
+        match self.rate() {
             Some(_) => self.overlap.with_rate,
             None => self.overlap.without_rate,
-        };
-        let allowed_by_rate = self.last_start + self.rate().map_or(0.0, f64::recip);
-        if self.requests.len() < usize::from(most_at_a_time) {
-            allowed_by_rate.max(self.paused_until)
-        } else {
-            f64::INFINITY
         }
+    }
+
+    /// When its next request may start. That is never while too many are on their way.
+    pub(super) fn next_start(&self) -> f64 {
+        if self.requests.len() >= usize::from(self.most_at_a_time()) {
+            return f64::INFINITY;
+        }
+        let allowed_by_rate = self.last_start + self.interval();
+        allowed_by_rate.max(self.paused_until)
     }
 
     /// The time of the next response, or the end of the wait for a doubtful refusal if that is
     /// earlier.
     pub(super) fn next_result(&self) -> f64 {
         let ends = self.requests.iter().map(|request| request.ends);
-        ends.chain(self.doubtful_refusal.map(|(_, at)| at))
+        ends.chain(self.doubtful_refusal.map(|doubt| doubt.retry_ends))
             .fold(f64::INFINITY, f64::min)
     }
 
@@ -107,58 +129,77 @@ impl Holder {
 
     /// Records that a request has started.
     pub(super) fn start(&mut self, request: Request) {
-        self.held_back |= request.started > self.free_since;
+        if request.started > self.free_since {
+            self.held_back = true;
+        }
         self.last_start = request.started;
         self.requests.push(request);
     }
 
     /// Handles what is due at [`Self::next_result`].
     pub(super) fn finish(&mut self, now: f64) {
-        if let Some((refusal, _)) = self.doubtful_refusal.take_if(|(_, at)| *at <= now) {
-            return self.refuse(refusal, self.last_request_worked, now);
+        if let Some(doubt) = self
+            .doubtful_refusal
+            .take_if(|doubt| doubt.retry_ends <= now)
+        {
+            let has_passed = self.last_request_worked;
+            self.report_and_pause(doubt.refusal, has_passed, now);
+            return;
         }
-        let Some(request) = self
-            .requests
-            .extract_if(.., |request| request.ends <= now)
-            .next()
-        else {
+        let Some(index) = self.requests.iter().position(|request| request.ends <= now) else {
             return;
         };
+        let request = self.requests.remove(index);
         self.free_since = now;
+        if request.started < self.pause_began {
+            // This request was already on its way when the pause began, so a refusal is no news.
+            if request.refusal.is_none() {
+                self.late_successes += 1;
+            }
+            return;
+        }
         match request.refusal {
-            None if request.started < self.refused_at => self.late_successes += 1,
-            None => {
-                self.successes += 1 + std::mem::take(&mut self.late_successes);
-                self.last_request_worked = true;
-                if self.refusals_in_a_row > 0 {
-                    self.refusals_in_a_row = 0;
-                    self.report_at = Some(now);
-                }
-            },
-            // This request was already on its way when the pause began.
-            Some(_) if request.started < self.refused_at => {},
-            Some(refusal) => {
-                let is_unexplained = refusal
-                    .evidence
-                    .is_some_and(|evidence| evidence.unexplained);
-                let had_worked = std::mem::take(&mut self.last_request_worked);
-                if had_worked && is_unexplained {
-                    // The page itself may be forbidden, so the holder waits for the result of a
-                    // retry.
-                    let retry_takes = PAGE_SECONDS + self.rate().map_or(0.0, f64::recip) / 2.0;
-                    self.doubtful_refusal
-                        .get_or_insert((refusal, now + retry_takes));
-                } else {
-                    self.doubtful_refusal = None;
-                    self.refuse(refusal, false, now);
-                }
-            },
+            None => self.handle_success(now),
+            Some(refusal) => self.handle_refusal(refusal, now),
+        }
+    }
+
+    /// Counts a page. The first one after a pause is reported at once.
+    fn handle_success(&mut self, now: f64) {
+        self.successes += 1 + self.late_successes;
+        self.late_successes = 0;
+        self.last_request_worked = true;
+        if self.refusals_in_a_row > 0 {
+            self.refusals_in_a_row = 0;
+            self.report_at = Some(now);
+        }
+    }
+
+    /// Pauses and reports, unless the page itself may be forbidden. The holder then waits for a retry.
+    fn handle_refusal(&mut self, refusal: Refusal, now: f64) {
+        let is_unexplained = refusal
+            .evidence
+            .is_some_and(|evidence| evidence.unexplained);
+        let may_be_the_page = self.last_request_worked && is_unexplained;
+        self.last_request_worked = false;
+        if may_be_the_page {
+            let retry_takes = PAGE_SECONDS + self.interval() / 2.0;
+            let retry_ends = now + retry_takes;
+            // An earlier doubt keeps its own time.
+            self.doubtful_refusal.get_or_insert(DoubtfulRefusal {
+                refusal,
+                retry_ends,
+            });
+        } else {
+            self.doubtful_refusal = None;
+            let has_passed = false;
+            self.report_and_pause(refusal, has_passed, now);
         }
     }
 
     /// Makes a report of the refusal due, and begins a pause. There is no pause if `has_passed`,
     /// which means that the exit has got a page again since the refusal.
-    fn refuse(&mut self, mut refusal: Refusal, has_passed: bool, now: f64) {
+    fn report_and_pause(&mut self, mut refusal: Refusal, has_passed: bool, now: f64) {
         let evidence: &mut Evidence = refusal.evidence.get_or_insert_default();
         // The simulation assumes that another exit has worked since this one's previous refusal, as
         // is usual at a site with a rate limit.
@@ -167,7 +208,7 @@ impl Holder {
         if !has_passed {
             self.refusals_in_a_row += 1;
             let pause = pause_after(self.refusals_in_a_row, refusal.retry_after);
-            self.refused_at = now;
+            self.pause_began = now;
             self.paused_until = now + pause.as_secs_f64();
         }
         self.refusal = Some(refusal);

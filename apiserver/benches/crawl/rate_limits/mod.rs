@@ -17,7 +17,7 @@ use rand::{RngExt, SeedableRng};
 
 use self::holder::{Holder, Overlap, Request};
 use self::server::Server;
-use self::sites::{PAGE_SECONDS, Rules, Says, Visitor};
+use self::sites::{PAGE_SECONDS, Rules, Says, Visit, Visitor};
 
 /// The number of requests that the crawler sends at a time.
 const WORKERS: u32 = 16;
@@ -83,13 +83,84 @@ fn earliest(leases: &mut [Lease]) -> Option<(usize, &mut Lease)> {
 }
 
 /// What a holder learns from a refusal of a site that would accept a request after `wait` seconds.
-fn refusal(rules: &Rules, wait: f64) -> Refusal {
+fn refusal_of(rules: &Rules, wait: f64) -> Refusal {
     let mut evidence = Evidence::default();
     evidence.unexplained = rules.says == Says::Nothing;
     Refusal {
         retry_after: (rules.says == Says::When).then(|| Duration::from_secs_f64(wait.ceil())),
         evidence: Some(evidence),
         ..Refusal::default()
+    }
+}
+
+/// The site during one crawl. It answers the requests, and counts its answers.
+struct Site<'a> {
+    rules: &'a Rules,
+    /// What it knows about each exit. A site that counts all addresses together uses only the first.
+    visitors: Vec<Visitor>,
+    /// How far its clock is ahead, because its minutes do not begin with the crawl.
+    clock_offset: f64,
+    /// The time after which some sites have another rate.
+    rate_changes_at: f64,
+    served: f64,
+    refused: f64,
+}
+
+impl Site<'_> {
+    /// Decides on a request that an exit starts at `now`, and returns it with its end and its result.
+    fn answer(&mut self, exit: usize, now: f64, random: &mut StdRng) -> Request {
+        let arrives = self.clock_offset + now + random.random_range(0.0..JITTER_SECONDS);
+        let page_takes = PAGE_SECONDS * random.random_range(0.8..1.2);
+        let visit = Visit {
+            arrives,
+            page_ends: arrives + page_takes - JITTER_SECONDS,
+            has_rate_changed: now > self.rate_changes_at,
+        };
+        let visitor = if self.rules.counts_all_addresses {
+            0
+        } else {
+            exit
+        };
+        match self.visitors[visitor].answer(self.rules, visit, random) {
+            Ok(()) => {
+                self.served += 1.0;
+                Request {
+                    started: now,
+                    ends: now + page_takes,
+                    refusal: None,
+                }
+            },
+            Err(wait) => {
+                self.refused += 1.0;
+                Request {
+                    started: now,
+                    ends: now + REFUSAL_SECONDS,
+                    refusal: Some(refusal_of(self.rules, wait)),
+                }
+            },
+        }
+    }
+}
+
+/// Divides the workers among the exits. Each gets at least one, and at most [`MAX_OVERLAP`].
+fn overlap_for(exits: u32) -> Overlap {
+    let workers_per_exit = |most: u16| {
+        u16::try_from(WORKERS / exits)
+            .unwrap_or(most)
+            .clamp(1, most)
+    };
+    Overlap {
+        without_rate: workers_per_exit(MAX_OVERLAP.without_rate),
+        with_rate: workers_per_exit(MAX_OVERLAP.with_rate),
+    }
+}
+
+/// The pages that the site allows in `seconds`, or, if it has no limit, those that the workers could fetch.
+fn possible_pages(rules: &Rules, exits: u32, overlap: Overlap, seconds: f64) -> f64 {
+    match rules.allowed(seconds) {
+        Some(pages) if rules.counts_all_addresses => pages,
+        Some(pages) => pages * f64::from(exits),
+        None => f64::from(exits) * f64::from(overlap.without_rate) * seconds / PAGE_SECONDS,
     }
 }
 
@@ -103,15 +174,7 @@ pub(crate) fn crawl(
 ) -> CrawlResult {
     let mut random = StdRng::seed_from_u64(seed);
     let mut server = Server::new(exits, learned_before);
-    let workers_per_exit = |most: u16| {
-        u16::try_from(WORKERS / exits)
-            .unwrap_or(most)
-            .clamp(1, most)
-    };
-    let overlap = Overlap {
-        without_rate: workers_per_exit(MAX_OVERLAP.without_rate),
-        with_rate: workers_per_exit(MAX_OVERLAP.with_rate),
-    };
+    let overlap = overlap_for(exits);
     let mut leases: Vec<_> = (0..exits)
         .map(|exit| f64::from(exit) * GRANT_SECONDS)
         .map(|granted| Lease {
@@ -119,17 +182,21 @@ pub(crate) fn crawl(
             message: Some((granted, Message::Create)),
         })
         .collect();
-    let mut visitors = vec![Visitor::default(); leases.len()];
-    // The site's minutes do not begin with the crawl.
-    let clock_offset = random.random_range(0.0..60.0);
-    let mut served = 0.0;
-    let mut refused = 0.0;
+    let mut site = Site {
+        rules,
+        visitors: vec![Visitor::default(); leases.len()],
+        clock_offset: random.random_range(0.0..60.0),
+        rate_changes_at: seconds / 3.0,
+        served: 0.0,
+        refused: 0.0,
+    };
     let mut cooldowns = 0;
     let mut now = 0.0_f64;
     while let Some((exit, lease)) = earliest(&mut leases)
         && lease.next_event() < seconds
     {
         now = now.max(lease.next_event());
+        // This applies to a report or an answer that the event sends.
         let arrives = now + random.random_range(0.0..REPORT_SECONDS);
         match lease.message.take_if(|(at, _)| *at <= now) {
             Some((_, Message::Create)) => lease.holder.adopt(server.lease(exit, now), now),
@@ -146,29 +213,7 @@ pub(crate) fn crawl(
             },
             None if lease.holder.next_result() <= now => lease.holder.finish(now),
             None if lease.holder.next_start() <= now => {
-                // A request starts. A site that counts all addresses together sees only one
-                // visitor.
-                let visitor = &mut visitors[if rules.counts_all_addresses { 0 } else { exit }];
-                let arrival = clock_offset + now + random.random_range(0.0..JITTER_SECONDS);
-                let takes = PAGE_SECONDS * random.random_range(0.8..1.2);
-                // Some sites change their rate after a third of the crawl.
-                let has_rate_changed = now > seconds / 3.0;
-                let page_ends = arrival + takes - JITTER_SECONDS;
-                let times = (arrival, page_ends);
-                // If the site refuses, `wait` has the seconds until it would accept a request.
-                let wait = visitor
-                    .answer(rules, has_rate_changed, times, &mut random)
-                    .err();
-                if wait.is_some() {
-                    refused += 1.0;
-                } else {
-                    served += 1.0;
-                }
-                lease.holder.start(Request {
-                    started: now,
-                    ends: now + wait.map_or(takes, |_| REFUSAL_SECONDS),
-                    refusal: wait.map(|wait| refusal(rules, wait)),
-                });
+                lease.holder.start(site.answer(exit, now, &mut random));
             },
             // No other event is due, so it is time for a report.
             None => {
@@ -177,16 +222,9 @@ pub(crate) fn crawl(
             },
         }
     }
-    // Compare the served pages with those that the site allows, or, if it has no limit, with those
-    // that the workers could fetch.
-    let counted_addresses = if rules.counts_all_addresses { 1 } else { exits };
-    let allowed = rules
-        .allowed(seconds)
-        .map(|pages| pages * f64::from(counted_addresses));
-    let without_limit = f64::from(exits) * f64::from(overlap.without_rate) * seconds / PAGE_SECONDS;
     CrawlResult {
-        pages: served / allowed.unwrap_or(without_limit),
-        refused: refused / (served + refused),
+        pages: site.served / possible_pages(rules, exits, overlap, seconds),
+        refused: site.refused / (site.served + site.refused),
         cooldowns,
         learned: server.learned(),
     }

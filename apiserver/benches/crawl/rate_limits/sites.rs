@@ -178,6 +178,16 @@ impl Rules {
     }
 }
 
+/// A request as the site sees it.
+#[derive(Clone, Copy)]
+pub(crate) struct Visit {
+    pub(crate) arrives: f64,
+    /// When its page would be complete.
+    pub(crate) page_ends: f64,
+    /// Whether a bucket's `later` rate applies by now.
+    pub(crate) has_rate_changed: bool,
+}
+
 /// What a site knows about one address, or about all together.
 #[derive(Clone, Default)]
 pub(crate) struct Visitor {
@@ -193,74 +203,85 @@ pub(crate) struct Visitor {
 }
 
 impl Visitor {
-    /// Answers a request that arrives at `now`, and whose page would be complete at `ends`.
-    /// `has_rate_changed` says whether a bucket's `later` rate applies. The error is a refusal,
-    /// with the seconds after which a request would be accepted.
+    /// Accepts or refuses a request. Here and below, the error is a refusal, with the seconds after
+    /// which a request would be accepted.
     pub(crate) fn answer(
         &mut self,
         rules: &Rules,
-        has_rate_changed: bool,
-        (now, ends): (f64, f64),
+        visit: Visit,
         random: &mut StdRng,
     ) -> Result<(), f64> {
+        let now = visit.arrives;
         if now < self.refused_until {
             return Err(self.refused_until - now);
         }
-        let wait = match rules.limit {
+        let verdict = match rules.limit {
             Limit::Bucket { rate, later, burst } => {
-                let seconds_per_token = 1.0 / if has_rate_changed { later } else { rate };
-                let full_at = self.full_at.max(now) + seconds_per_token;
-                let wait = full_at - now - seconds_per_token * burst;
-                // The bucket has a token for this request. The small margin allows for rounding.
-                if wait <= 1e-9 {
-                    self.full_at = full_at;
-                    return Ok(());
-                }
-                Err(wait)
+                let present_rate = if visit.has_rate_changed { later } else { rate };
+                self.take_token(present_rate, burst, now)
             },
-            Limit::SlidingWindow(most, seconds) => self.count(most, now + seconds, now),
+            Limit::SlidingWindow(most, seconds) => self.enter_window(most, now + seconds, now),
             Limit::FixedWindow(most, seconds) => {
                 let period_ends = ((now / seconds).floor() + 1.0) * seconds;
-                self.count(most, period_ends, now)
+                self.enter_window(most, period_ends, now)
             },
-            Limit::CountingWindow(most, seconds) => {
-                let period = (now / seconds).floor();
-                // Periods are whole numbers in floats, so their difference is compared with halves.
-                self.requests_in_period_before = match period - self.period {
-                    // It is still the same period.
-                    ..0.5 => self.requests_in_period_before,
-                    // The next period has begun.
-                    0.5..1.5 => self.requests_in_period,
-                    _ => 0.0,
-                };
-                if period - self.period >= 0.5 {
-                    self.requests_in_period = 0.0;
-                }
-                self.period = period;
-                self.requests_in_period += 1.0;
-                let share_left = period + 1.0 - now / seconds;
-                let counted = self.requests_in_period + self.requests_in_period_before * share_left;
-                if counted.floor() <= most {
-                    Ok(())
-                } else {
-                    Err(seconds)
-                }
-            },
-            Limit::Concurrent(most) => self.count(most, ends, now),
+            Limit::CountingWindow(most, seconds) => self.count_in_period(most, seconds, now),
+            Limit::Concurrent(most) => self.enter_window(most, visit.page_ends, now),
             Limit::Random(share) if random.random_bool(share) => Err(1.0),
             Limit::Random(_) => Ok(()),
         };
-        wait.map_err(|wait| {
+        if let Err(wait) = verdict {
             self.refused_until = now + rules.penalty;
-            wait.max(rules.penalty)
-        })
+            return Err(wait.max(rules.penalty));
+        }
+        Ok(())
+    }
+
+    /// Accepts a request if the bucket has a token. Taking it delays the time at which the bucket is full again.
+    fn take_token(&mut self, rate: f64, burst: f64, now: f64) -> Result<(), f64> {
+        const ROUNDING_MARGIN: f64 = 1e-9;
+        let seconds_per_token = 1.0 / rate;
+        let full_at = self.full_at.max(now) + seconds_per_token;
+        let wait = full_at - now - seconds_per_token * burst;
+        if wait <= ROUNDING_MARGIN {
+            self.full_at = full_at;
+            return Ok(());
+        }
+        Err(wait)
+    }
+
+    /// Counts a request for a [`Limit::CountingWindow`], and accepts it unless that makes more than `most`.
+    fn count_in_period(&mut self, most: f64, period_seconds: f64, now: f64) -> Result<(), f64> {
+        let period = (now / period_seconds).floor();
+        // Periods are whole numbers in floats, so their difference is compared with halves.
+        let periods_passed = period - self.period;
+        if periods_passed >= 0.5 {
+            let is_next_period = periods_passed < 1.5;
+            self.requests_in_period_before = if is_next_period {
+                self.requests_in_period
+            } else {
+                0.0
+            };
+            self.requests_in_period = 0.0;
+        }
+        self.period = period;
+        self.requests_in_period += 1.0;
+        let share_left = period + 1.0 - now / period_seconds;
+        let counted = self.requests_in_period + self.requests_in_period_before * share_left;
+        if counted.floor() <= most {
+            Ok(())
+        } else {
+            Err(period_seconds)
+        }
     }
 
     /// Accepts a request if fewer than `most` count at present. It then counts until `counts_until`.
-    fn count(&mut self, most: usize, counts_until: f64, now: f64) -> Result<(), f64> {
+    fn enter_window(&mut self, most: usize, counts_until: f64, now: f64) -> Result<(), f64> {
         while self.window.pop_front_if(|end| *end <= now).is_some() {}
-        if let Some(end) = self.window.front().filter(|_| self.window.len() >= most) {
-            return Err(end - now);
+        if self.window.len() >= most
+            && let Some(first_end) = self.window.front()
+        {
+            return Err(first_end - now);
         }
         self.window.push_back(counts_until);
         Ok(())

@@ -83,7 +83,7 @@ impl<'a> Generator<'a> {
     /// A value of the schema's type, with many invalid parts or with a long text.
     fn large(&mut self, schema: &'a Value) -> Value {
         let letter = *["!", "\"", "\u{1}", "é"].choose(&mut self.random).unwrap();
-        // The value has too_large short parts, some long ones, or a single huge one.
+        // The value has many short parts, some long ones, or a single huge one.
         let (count, length) = *[(400, 1), (40, 1000), (1, 70_000)]
             .choose(&mut self.random)
             .unwrap();
@@ -163,8 +163,17 @@ async fn every_field_of_every_kind_gets_a_small_refusal() {
     check_fields(usize::MAX).await;
 }
 
-/// The method, the media type and the body of each request that writes the fields of `body` into the object `stored`.
-fn ways_to_change(stored: &Value, body: &Value) -> [(&'static str, &'static str, Value); 4] {
+/// A request that carries a body with a large field.
+#[derive(Clone)]
+struct LargeRequest {
+    method: &'static str,
+    path: String,
+    media_type: &'static str,
+    body: Value,
+}
+
+/// The requests that write the fields of `body` into the object `stored`, which is at `path`.
+fn ways_to_change(path: &str, stored: &Value, body: &Value) -> [LargeRequest; 4] {
     let mut whole = body.clone();
     fill_in(&mut whole, stored);
     let replacement = json!([{"op": "replace", "path": "", "value": whole}]);
@@ -174,6 +183,67 @@ fn ways_to_change(stored: &Value, body: &Value) -> [(&'static str, &'static str,
         ("PATCH", APPLY, body.clone()),
         ("PATCH", JSON_PATCH, replacement),
     ]
+    .map(|(method, media_type, change)| LargeRequest {
+        method,
+        path: path.to_owned(),
+        media_type,
+        body: change,
+    })
+}
+
+/// Returns the requests that carry `body`. If an object of its kind is `stored`, one of them changes that in a random
+/// way. The last one posts the body to `collection`.
+fn requests_with(
+    mut body: Value,
+    collection: &str,
+    stored: Option<&Value>,
+    random: &mut StdRng,
+) -> Vec<LargeRequest> {
+    let mut requests = Vec::new();
+    if let Some(stored) = stored {
+        let name = stored["metadata"]["name"].as_str().unwrap();
+        let base = json!({
+            "apiVersion": stored["apiVersion"], "kind": stored["kind"], "metadata": {"name": name}, "spec": stored["spec"],
+        });
+        fill_in(&mut body, &base);
+        let changes = ways_to_change(&format!("{collection}/{name}"), stored, &body);
+        requests.push(changes.choose(random).unwrap().clone());
+    }
+    requests.push(LargeRequest {
+        method: "POST",
+        path: collection.to_owned(),
+        media_type: JSON,
+        body,
+    });
+    requests
+}
+
+/// Sends a request as a dry run, and returns whether it was refused. If so, it asserts that the refusal is small.
+/// `origin` says in a failure message how to build the request again.
+async fn send_and_check(
+    server: &Server,
+    request: &LargeRequest,
+    validation: &str,
+    origin: &str,
+) -> bool {
+    let method = request.method;
+    let media_type = request.media_type;
+    let path = format!(
+        "{}?dryRun=All&fieldManager=test&fieldValidation={validation}",
+        request.path
+    );
+    let (code, answer) = server
+        .call(&MANAGER, method, &path, media_type, Some(&request.body))
+        .await;
+    let is_refused = code >= 400;
+    if is_refused {
+        assert_small(
+            &format!("{origin}, {method} {path} as {media_type}"),
+            code,
+            &answer,
+        );
+    }
+    is_refused
 }
 
 /// Makes up to `per_route` fields of each kind and subresource large, one after the other.
@@ -182,8 +252,8 @@ async fn check_fields(per_route: usize) {
         std::env::var_os("REFUSALS_SEED").map_or(1, |seed| seed.to_str().unwrap().parse().unwrap());
     let server = Server::start().await;
     let objects = server.writable_objects().await;
-    let document = "/openapi/v3/apis/leases.crawl.example.com/v1alpha1";
-    let document = server.read(document).await.unwrap();
+    let document_path = "/openapi/v3/apis/leases.crawl.example.com/v1alpha1";
+    let document = server.read(document_path).await.unwrap();
     let mut generator = Generator {
         document: &document,
         random: StdRng::seed_from_u64(seed),
@@ -199,33 +269,14 @@ async fn check_fields(per_route: usize) {
         let mut refusals = 0;
         let mut variants = generator.variants(schema);
         variants.shuffle(&mut generator.random);
-        for (index, mut body) in variants.into_iter().take(per_route).enumerate() {
-            // Each body is posted. If an object of its kind exists, the body is also sent as a
-            // change to it.
-            let mut requests = Vec::new();
-            if let Some(stored) = objects.get(route) {
-                let name = stored["metadata"]["name"].as_str().unwrap();
-                let base = json!({
-                    "apiVersion": stored["apiVersion"], "kind": stored["kind"], "metadata": {"name": name}, "spec": stored["spec"],
-                });
-                fill_in(&mut body, &base);
-                let changes = ways_to_change(stored, &body);
-                let (method, media_type, change) =
-                    changes.choose(&mut generator.random).unwrap().clone();
-                requests.push((method, format!("{collection}/{name}"), media_type, change));
-            }
-            requests.push(("POST", collection.clone(), JSON, body));
-            for (method, path, media_type, body) in requests {
-                let validation = ["Strict", "Warn"].choose(&mut generator.random).unwrap();
-                let path =
-                    format!("{path}?dryRun=All&fieldManager=test&fieldValidation={validation}");
-                let (code, answer) = server
-                    .call(&MANAGER, method, &path, media_type, Some(&body))
-                    .await;
-                if code >= 400 {
-                    let request =
-                        format!("seed {seed}, variant {index}, {method} {path} as {media_type}");
-                    assert_small(&request, code, &answer);
+        for (index, body) in variants.into_iter().take(per_route).enumerate() {
+            let origin = format!("seed {seed}, variant {index}");
+            let requests =
+                requests_with(body, &collection, objects.get(route), &mut generator.random);
+            for request in requests {
+                let validation = *["Strict", "Warn"].choose(&mut generator.random).unwrap();
+                let is_refused = send_and_check(&server, &request, validation, &origin).await;
+                if is_refused {
                     refusals += 1;
                 }
             }

@@ -440,6 +440,31 @@ struct Holder {
     is_alive: bool,
 }
 
+/// What happens to a holder in one step of the simulation.
+enum Event {
+    Kill,
+    RestartServer,
+    DeleteLease,
+    Report { successes: u32 },
+    Nothing,
+}
+
+impl Holder {
+    /// The event for a random `draw` below 20. Only even steps restart the server, which makes that rarer.
+    fn event(&self, draw: i32, step: i32) -> Event {
+        match draw {
+            0 => Event::Kill,
+            1 if step % 2 == 0 => Event::RestartServer,
+            2 => Event::DeleteLease,
+            // The lease of a killed holder is deleted sooner than that of a living one.
+            3..10 if !self.is_alive => Event::DeleteLease,
+            _ if !self.is_alive => Event::Nothing,
+            ..6 => Event::Report { successes: 0 },
+            _ => Event::Report { successes: 20 },
+        }
+    }
+}
+
 /// Holders join, are killed, lose responses and change their need, and the server restarts. A killed holder counts as if it
 /// went on at its rate until its lease is deleted.
 #[tokio::test]
@@ -455,40 +480,35 @@ async fn the_rates_that_holders_keep_never_add_up_to_more_than_the_ceiling() {
         let mut holders: BTreeMap<String, Holder> = BTreeMap::new();
         for step in 0..250 {
             let name = format!("lease-{}", random.random_range(0..8));
-            // The draw decides what happens to a holder: 0 kills it, 1 may restart the server, and
-            // 2 deletes its lease. Otherwise, a living holder sends a report.
             let draw = random.random_range(0..20);
-            match holders.get_mut(&name) {
-                None => {
-                    let pace = server.paced_lease(&name).await;
-                    holders.insert(
-                        name.clone(),
-                        Holder {
-                            pace,
-                            is_alive: true,
-                        },
-                    );
-                },
-                Some(holder) if draw == 0 => holder.is_alive = false,
-                Some(_) if draw == 1 && step % 2 == 0 => {
-                    server = server.restarted(Duration::from_secs(1)).await;
-                    server.exits(8);
-                },
-                // The lease of a killed holder is deleted sooner than that of a living one.
-                Some(holder) if draw == 2 || (!holder.is_alive && (2..10).contains(&draw)) => {
-                    assert_eq!(server.delete(&CRAWLER, &name).await.0, 200);
-                    holders.remove(&name);
-                },
-                Some(holder) if holder.is_alive => {
-                    let successes = if draw < 6 { 0 } else { 20 };
-                    let report = paced("OK", &holder.pace, successes);
-                    let status = server.report_status(&name, &report).await;
-                    let response_arrives = random.random_bool(0.8);
-                    if response_arrives {
-                        holder.pace = status["pace"].clone();
-                    }
-                },
-                Some(_) => {},
+            if let Some(holder) = holders.get_mut(&name) {
+                match holder.event(draw, step) {
+                    Event::Kill => holder.is_alive = false,
+                    Event::RestartServer => {
+                        server = server.restarted(Duration::from_secs(1)).await;
+                        server.exits(8);
+                    },
+                    Event::DeleteLease => {
+                        assert_eq!(server.delete(&CRAWLER, &name).await.0, 200);
+                        holders.remove(&name);
+                    },
+                    Event::Report { successes } => {
+                        let report = paced("OK", &holder.pace, successes);
+                        let status = server.report_status(&name, &report).await;
+                        let response_arrives = random.random_bool(0.8);
+                        if response_arrives {
+                            holder.pace = status["pace"].clone();
+                        }
+                    },
+                    Event::Nothing => {},
+                }
+            } else {
+                let pace = server.paced_lease(&name).await;
+                let newcomer = Holder {
+                    pace,
+                    is_alive: true,
+                };
+                holders.insert(name, newcomer);
             }
             let total: f64 = holders.values().map(|holder| rate(&holder.pace)).sum();
             assert!(

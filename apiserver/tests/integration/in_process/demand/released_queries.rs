@@ -42,26 +42,33 @@ async fn start_in(state: &str) -> Server {
         assert_eq!(create(name, "shop.example", 600).await, 201);
     }
     assert_eq!(create("denied", "shop.example", 0).await, 409);
-    if state == "spent" {
-        let counts = json!({"spec": {"ok": 7, "errors": 2, "bytes": 2_000_000_000}, "refusals": 3});
-        assert_eq!(server.renew_with(&CRAWLER, "first", &counts).await.0, 201);
-    } else if state == "totals" {
-        let status = &server.get("first").await.unwrap()["status"];
-        let totals = json!({"ok": 7, "errors": 2, "bytes": 2_000_000_000, "refusals": 3});
-        let report = json!({
-            "result": "OK",
-            "inTraffic": true,
-            "binding": {"proxyUID": status["proxy"]["uid"], "token": status["lastToken"]},
-            "sender": {"id": "worker", "sequence": 1, "totals": totals},
-        });
-        // The repeated report must not count again.
-        for _ in 0..2 {
-            assert_eq!(server.report(&CRAWLER, "first", &report).await.0, 201);
-        }
-    } else if state == "batch" {
-        send_batch(&server).await;
+    match state {
+        "spent" => renew_with_traffic(&server).await,
+        "totals" => report_totals_twice(&server).await,
+        "batch" => send_batch(&server).await,
+        _ => {},
     }
     server
+}
+
+async fn renew_with_traffic(server: &Server) {
+    let counts = json!({"spec": {"ok": 7, "errors": 2, "bytes": 2_000_000_000}, "refusals": 3});
+    assert_eq!(server.renew_with(&CRAWLER, "first", &counts).await.0, 201);
+}
+
+/// Reports the same traffic as running totals. The repeated report must not count again.
+async fn report_totals_twice(server: &Server) {
+    let status = &server.get("first").await.unwrap()["status"];
+    let totals = json!({"ok": 7, "errors": 2, "bytes": 2_000_000_000, "refusals": 3});
+    let report = json!({
+        "result": "OK",
+        "inTraffic": true,
+        "binding": {"proxyUID": status["proxy"]["uid"], "token": status["lastToken"]},
+        "sender": {"id": "worker", "sequence": 1, "totals": totals},
+    });
+    for _ in 0..2 {
+        assert_eq!(server.report(&CRAWLER, "first", &report).await.0, 201);
+    }
 }
 
 async fn send_batch(server: &Server) {
@@ -117,17 +124,25 @@ fn released_queries() -> Vec<Value> {
         .collect()
 }
 
+/// The queries that have a result for this state, as cases of a test of promtool.
+fn cases_for(state: &str, queries: &[Value]) -> Vec<Value> {
+    let mut cases = Vec::new();
+    for query in queries {
+        if let Some(result) = query["results"].get(state) {
+            let samples = json!([{"labels": "{}", "value": result}]);
+            cases.push(json!({"expr": query["query"], "eval_time": "0s", "exp_samples": samples}));
+        }
+    }
+    cases
+}
+
 #[tokio::test]
 #[ignore = "group: prometheus; needs: prometheus"]
 async fn promtool_gets_the_results_that_the_queries_had_in_their_release() {
     let queries = released_queries();
     let mut tests = Vec::new();
     for state in ["banned", "full", "spent", "totals", "batch"] {
-        let cases = queries.iter().filter_map(|case| {
-            let samples = json!([{"labels": "{}", "value": case["results"].get(state)?}]);
-            Some(json!({"expr": case["query"], "eval_time": "0s", "exp_samples": samples}))
-        });
-        let cases: Vec<_> = cases.collect();
+        let cases = cases_for(state, &queries);
         assert!(!cases.is_empty());
         let input = input_series(&start_in(state).await);
         tests.push(json!({"name": state, "interval": "1m", "input_series": input, "promql_expr_test": cases}));
