@@ -10,6 +10,7 @@ import tempfile
 from collections import Counter
 from datetime import UTC, datetime
 from pathlib import Path
+from typing import NamedTuple
 
 # A trace, which is a recording of real load. Each sample has the seconds since the start, and the load.
 Load = list[tuple[int, float]]
@@ -61,12 +62,22 @@ def build_autoscaler(target: int, **fields: object) -> str:
     return json.dumps({**head, "spec": spec})
 
 
-def tune(program: str, autoscaler: str, load: Load, ready_after: int) -> tuple[list[float], bool]:
-    """Replays the load, and returns the missing capacity and whether a forecast is recommended.
+class Replay(NamedTuple):
+    """The missing capacity of four autoscalers, on the parts of a trace that the tuning has not seen.
 
-    The missing capacity is measured on the parts of the trace that the tuning has not seen. It has four figures: for
-    the default HorizontalPodAutoscaler (HPA), the tuned HPA, our settings as given, and our tuned settings.
+    An HPA is Kubernetes' HorizontalPodAutoscaler.
     """
+
+    default_hpa: float
+    tuned_hpa: float
+    ours_as_given: float
+    ours_tuned: float
+    #: Whether the tuning recommends a forecast.
+    has_forecast: bool
+
+
+def tune(program: str, autoscaler: str, load: Load, ready_after: int) -> Replay:
+    """Replays the first two weeks of the load, with the given settings and with tuned ones."""
     load = [(time, value) for time, value in load if time <= 14 * DAY]
     scale = PEAK_REPLICAS * CAPACITY / max(value for _, value in load)
     with tempfile.TemporaryDirectory() as folder:
@@ -78,7 +89,8 @@ def tune(program: str, autoscaler: str, load: Load, ready_after: int) -> tuple[l
         flags += ["--capacity", str(CAPACITY)]
         output = subprocess.run([program, "replay", *flags], check=True, stdout=subprocess.PIPE, text=True).stdout
     together = next(line for line in output.splitlines() if line.startswith("Together"))
-    return [float(cell) for cell in together.split()[1:]], "lookAheadSeconds" in output
+    default_hpa, tuned_hpa, ours_as_given, ours_tuned = map(float, together.split()[1:])
+    return Replay(default_hpa, tuned_hpa, ours_as_given, ours_tuned, has_forecast="lookAheadSeconds" in output)
 
 
 def compare(ours: float, theirs: float, digits: int = 1) -> str:
@@ -96,11 +108,12 @@ def compare_defaults(program: str, traces: dict[str, Load]) -> None:
     print("|---" * 9 + "|")
     for name, load in traces.items():
         for ready_after in READY_AFTER_SECONDS:
-            missing, has_forecast = tune(program, build_autoscaler(CAPACITY), load, ready_after)
-            default_hpa, tuned_hpa, defaults, tuned = missing
-            untuned = f"{default_hpa:.1f} | {compare(defaults, default_hpa)}"
-            figures = f"{untuned} | {tuned_hpa:.1f} | {compare(tuned, min(default_hpa, tuned_hpa))}"
-            print(f"| {name} | {ready_after} s | {figures} | {'yes' if has_forecast else 'no'} |", flush=True)
+            replay = tune(program, build_autoscaler(CAPACITY), load, ready_after)
+            better_hpa = min(replay.default_hpa, replay.tuned_hpa)
+            untuned = f"{replay.default_hpa:.1f} | {compare(replay.ours_as_given, replay.default_hpa)}"
+            tuned = f"{replay.tuned_hpa:.1f} | {compare(replay.ours_tuned, better_hpa)}"
+            forecast = "yes" if replay.has_forecast else "no"
+            print(f"| {name} | {ready_after} s | {untuned} | {tuned} | {forecast} |", flush=True)
     print()
 
 
@@ -111,9 +124,9 @@ def compare_preset(program: str, traces: dict[str, Load]) -> None:
     for name, load in traces.items():
         for ready_after in READY_AFTER_SECONDS:
             autoscaler = build_autoscaler(USUAL_TARGET, preset={"readyAfterSeconds": ready_after})
-            missing, _ = tune(program, autoscaler, load, ready_after)
-            default_hpa, tuned_hpa, preset, _ = missing
-            figures = f"{default_hpa:.2f} | {compare(preset, default_hpa, digits=2)} | {tuned_hpa:.2f}"
+            replay = tune(program, autoscaler, load, ready_after)
+            ours = compare(replay.ours_as_given, replay.default_hpa, digits=2)
+            figures = f"{replay.default_hpa:.2f} | {ours} | {replay.tuned_hpa:.2f}"
             print(f"| {name} | {ready_after} s | {figures} |", flush=True)
 
 

@@ -106,16 +106,7 @@ async fn benchmark(flags: &Flags) -> Result<()> {
         env.create_pool(name, MIN_PROXIES.into(), MAX_LEASES, json!({}))
             .await?;
     }
-    let pools = env.pools();
-    for name in POOLS {
-        wait_for("the first proxies", TIMEOUT, async || {
-            let pool = pools.get(name).await.ok();
-            let ready = pool.and_then(|pool| Some(pool.status?.ready_replicas));
-            let is_ready = ready.is_some_and(|ready| ready == i32::from(MIN_PROXIES));
-            Ok(is_ready.then_some(()))
-        })
-        .await?;
-    }
+    wait_for_first_proxies(&env).await?;
     // The first proxies are ready. Every further machine needs the boot time.
     let settings = Settings {
         provision_delay_milliseconds: u64::try_from(boot.as_millis())?,
@@ -152,17 +143,44 @@ async fn benchmark(flags: &Flags) -> Result<()> {
         }
         let is_small = |seen: &Observation| seen.proxies == MIN_PROXIES;
         observe_until(&env, &mut pools, "small pools", is_small).await?;
-        for (pool, figures) in pools.iter().zip(&mut figures) {
+        for (pool, figures_of_pool) in pools.iter().zip(&mut figures) {
             let computed = pool.compute_figures(crawlers, crawlers_left_at);
-            figures.push(computed.context("a pool did not follow its crawlers")?);
+            figures_of_pool.push(computed.context("a pool did not follow its crawlers")?);
         }
     }
 
-    // Compare the medians over all rounds.
+    let rows = compare_medians(&figures, boot);
+    let folder = environment::bench_folder();
+    std::fs::create_dir_all(&folder)?;
+    table::write(&rows, &folder.join("closed-loop.json"))?;
+    table::print(&rows);
+    Ok(())
+}
+
+/// Waits until each pool has its [`MIN_PROXIES`] ready.
+async fn wait_for_first_proxies(env: &Environment) -> Result<()> {
+    let pools = env.pools();
+    for name in POOLS {
+        wait_for("the first proxies", TIMEOUT, async || {
+            let pool = pools.get(name).await.ok();
+            let ready = pool.and_then(|pool| Some(pool.status?.ready_replicas));
+            let is_ready = ready.is_some_and(|ready| ready == i32::from(MIN_PROXIES));
+            Ok(is_ready.then_some(()))
+        })
+        .await?;
+    }
+    Ok(())
+}
+
+/// The figures of one pool in one round, in the order of [`ROWS`].
+type RoundFigures = [f64; ROWS.len()];
+
+/// Compares the medians of our pool with those of the other two. `figures` has the rounds of each of the [`POOLS`].
+fn compare_medians(figures: &[Vec<RoundFigures>; 3], boot: Duration) -> Vec<Row> {
     let mut rows = Vec::new();
     for (index, (name, unit)) in ROWS.iter().enumerate() {
-        let median = |rounds: &Vec<[f64; 5]>| {
-            machine::median(rounds.iter().map(|figures| figures[index]).collect())
+        let median = |rounds: &Vec<RoundFigures>| {
+            machine::median(rounds.iter().map(|round| round[index]).collect())
         };
         let [ours, default, unlimited] = figures.each_ref().map(median);
         let row = || Row::new((*name).to_owned(), unit, Some(ours));
@@ -173,9 +191,5 @@ async fn benchmark(flags: &Flags) -> Result<()> {
             rows.push(row().beside(Some(goal), "boot time + 5 s", Some(Goal::AtMost(1.0))));
         }
     }
-    let folder = environment::bench_folder();
-    std::fs::create_dir_all(&folder)?;
-    table::write(&rows, &folder.join("closed-loop.json"))?;
-    table::print(&rows);
-    Ok(())
+    rows
 }

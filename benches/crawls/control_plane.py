@@ -258,8 +258,8 @@ class Bound(NamedTuple):
     is_gate: bool
 
 
-def comparisons(results: dict[str, Figures], counts: list[int]) -> Iterator[dict[str, Any]]:
-    """Yields a row for each gate and goal of the cases that have run. `counts` has the sizes of the simulations."""
+def _bounds(results: dict[str, Figures], counts: list[int]) -> list[Bound]:
+    """Returns all gates and goals. One that depends on a case that has not run has the value NaN."""
 
     def figure(case: str, name: str) -> float:
         return results.get(case, {}).get(name, math.nan)
@@ -289,33 +289,55 @@ def comparisons(results: dict[str, Figures], counts: list[int]) -> Iterator[dict
         goal(many, CORES, 1 - idle(CORES), "one core, with the idle load"),
         *(goal(many, name, 2 * idle(name), "twice that of an idle cluster") for name in (GET, CREATE)),
     ]
-    for case, name, bound, meaning, is_gate in bounds:
-        ours = figure(case, name)
-        if not math.isnan(ours) and not math.isnan(bound):
-            row = {"name": f"{case}: {name}", "unit": name, "ours": ours, "peer": bound, "peerName": meaning}
-            target = ">= 1" if name == PAGES else "<= 1"
-            is_met = ours >= bound if name == PAGES else ours <= bound
-            yield row | {"ratio": ours / bound if bound else None, "goal": target, "met": is_met, "isGate": is_gate}
+    return bounds
+
+
+def comparisons(results: dict[str, Figures], counts: list[int]) -> Iterator[dict[str, Any]]:
+    """Yields a row for each gate and goal of the cases that have run. `counts` has the sizes of the simulations."""
+    for bound in _bounds(results, counts):
+        ours = results.get(bound.case, {}).get(bound.figure, math.nan)
+        if math.isnan(ours) or math.isnan(bound.value):
+            continue
+        more_is_better = bound.figure == PAGES
+        yield {
+            "name": f"{bound.case}: {bound.figure}",
+            "unit": bound.figure,
+            "ours": ours,
+            "peer": bound.value,
+            "peerName": bound.meaning,
+            "ratio": ours / bound.value if bound.value else None,
+            "goal": ">= 1" if more_is_better else "<= 1",
+            "met": ours >= bound.value if more_is_better else ours <= bound.value,
+            "isGate": bound.is_gate,
+        }
 
 
 def table(results: dict[str, Figures]) -> str:
+    """Returns a Markdown table with a row for each case, and a column for each figure that any of them has."""
     names = list(dict.fromkeys(name for figures in results.values() for name in figures))
     rows = [["case", *names], ["---"] * (1 + len(names))]
-    rows += [[case, *(f"{it[name]:.4g}" if name in it else "" for name in names)] for case, it in results.items()]
+    for case, figures in results.items():
+        cells = [f"{figures[name]:.4g}" if name in figures else "" for name in names]
+        rows.append([case, *cells])
     return "".join(f"| {' | '.join(row)} |\n" for row in rows)
+
+
+def _release_cases(cases: list[str], release: dict[str, str]) -> list[str]:
+    """Returns the cases that repeat `cases` with the last release. If it cannot run some of them, this prints why."""
+    if not release:
+        print(f"To compare with the last release, set {' and '.join(RELEASE.values())}.")
+        return []
+    if Path(release["BENCH_PROGRAMS"], SIMULATOR).exists():
+        return [f"{case}/release" for case in cases]
+    print(f"The last release has no simulated crawlers, because {release['BENCH_PROGRAMS']} has no {SIMULATOR}.")
+    return [f"{case}/release" for case in cases if "simulated" not in case]
 
 
 def select_cases(counts: list[int], release: dict[str, str]) -> list[str]:
     """Returns the names of the cases to run. `release` has the variables for the last release, or is empty."""
     cases = [f"{site}/{client}" for site in SITES for client in ("scrapy", "fetch")]
     cases += [f"simulated/{count}" for count in counts]
-    has_simulator = bool(release) and Path(release["BENCH_PROGRAMS"], SIMULATOR).exists()
-    if not release:
-        print(f"To compare with the last release, set {' and '.join(RELEASE.values())}.")
-    elif not has_simulator:
-        print(f"The last release has no simulated crawlers, because {release['BENCH_PROGRAMS']} has no {SIMULATOR}.")
-    older = [f"{case}/release" for case in cases if release and (has_simulator or "simulated" not in case)]
-    cases = [*cases, "unlimited/peer", *older]
+    cases = [*cases, "unlimited/peer", *_release_cases(cases, release)]
     pattern = os.environ.get("CONTROL_PLANE_BENCH_CASES", "")
     selected = [case for case in cases if re.search(pattern, case)]
     if not selected:
@@ -325,27 +347,35 @@ def select_cases(counts: list[int], release: dict[str, str]) -> list[str]:
     return selected
 
 
+def _measure_case(plane: ControlPlane, case: str) -> Figures:
+    """Measures the case with this name, such as `paced/scrapy` or `simulated/200/release`."""
+    name = case.removesuffix("/release")
+    if name.startswith("simulated/"):
+        return plane.simulation(count=int(name.removeprefix("simulated/")))
+    site, client = name.split("/")
+    return plane.real_crawl(SITES[site], client)
+
+
 def run_part(plane: ControlPlane, part: str, cases: list[str], release: dict[str, str]) -> dict[str, Figures]:
     """Runs the cases of the part "real" or "simulated", and returns the figures of each.
 
     It first measures the idle cluster with the same pool, and subtracts that load from the load of each case.
     """
     is_real = part == "real"
-    name = SITES["paced"].pool if is_real else SHARED_POOL
+    pool = SITES["paced"].pool if is_real else SHARED_POOL
     proxies = plane.bench.proxies if is_real else plane.bench.proxies[EXITS:]
     specs = {SHARED_POOL: {"allowedNamespaces": {"names": ["*"]}}}
-    with pools(plane.bench, {name: (proxies[:EXITS], {"maxLeases": 100})}, specs):
+    with pools(plane.bench, {pool: (proxies[:EXITS], {"maxLeases": 100})}, specs):
         # The operator is still writing the status of the new proxies.
         time.sleep(min(plane.seconds, 10))
         idle, _ = plane.watch(None if is_real else plane.bystanders())
         results = {f"{part}/idle": idle}
         for case in cases:
-            site, client, *is_release = case.split("/")
             variables = {}
-            if is_release:
+            if case.endswith("/release"):
                 variables = release | {"PATH": f"{release['BENCH_PROGRAMS']}:{os.environ['PATH']}"}
             with patch.dict(os.environ, variables):
-                figures = plane.real_crawl(SITES[site], client) if is_real else plane.simulation(int(client))
+                figures = _measure_case(plane, case)
             administer("DELETE", "proxyleases")
             results[case] = figures | {name: figures[name] - idle[name] for name in (REQUESTS, REVIEWS, OTHERS, CORES)}
             print(f"{case}:", ", ".join(f"{name} {value:.4g}" for name, value in results[case].items()), flush=True)

@@ -15,6 +15,7 @@ import time
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from functools import partial
+from typing import NamedTuple
 
 from crawling.limits import Blocklist, Bucket, Limit, Outage
 from crawling.system import pools
@@ -152,37 +153,75 @@ def all_cases() -> Iterator[Case]:
             yield case("crawlee-tiers", kind)
 
 
+class Goal(NamedTuple):
+    """A limit for the ratio of our figure to another one, which is called the peer."""
+
+    unit: str
+    ours: float
+    peer: float
+    peer_name: str
+    #: ">=" if the ratio should be at least `limit`, and "<=" if it should be at most that.
+    sign: str
+    limit: float
+
+    @property
+    def ratio(self) -> float:
+        return self.ours / self.peer
+
+    @property
+    def is_met(self) -> bool:
+        return self.ratio >= self.limit if self.sign == ">=" else self.ratio <= self.limit
+
+    def note(self) -> str:
+        """Returns the text for the table."""
+        verdict = "" if self.is_met else " (not met)"
+        return f"{self.unit}: {self.ratio:.2f} times {self.peer_name}{verdict}"
+
+    def json_row(self, case: Case) -> dict[str, object]:
+        """Returns the comparison in the form that every benchmark saves."""
+        return {
+            "name": f"{case.name}: {self.unit}",
+            "unit": self.unit,
+            "peerName": self.peer_name,
+            "goal": f"{self.sign} {self.limit}",
+            "ours": self.ours,
+            "peer": self.peer,
+            "ratio": self.ratio,
+            "met": self.is_met,
+        }
+
+
+def _goals_of(case: Case, results: dict[str, Result]) -> list[Goal]:
+    """Returns the goals of a case. It has none if its reference has not run."""
+    ours = results[case.name]
+    reference_site = "closed-10" if case.kind.reference == "expensive" else case.site
+    alone = results.get(f"{reference_site}/{case.client}-alone")
+    if alone:
+        least_pages, most_cost = case.kind.goals
+        peer_name = f"the {case.kind.reference} pool"
+        return [
+            Goal("pages", ours.rate, alone.rate, peer_name, ">=", least_pages),
+            Goal("cost", ours.cost, alone.cost, peer_name, "<=", most_cost),
+        ]
+    if not case.kind.reference:
+        # The crawl should stop using the expensive pool within 20 minutes after the site has reopened.
+        return [Goal("return", ours.last_paid - OPENS_AT, peer=60, peer_name="a minute", sign="<=", limit=20)]
+    return []
+
+
 def report(cases: list[Case], results: dict[str, Result]) -> str:
     """Returns the table of the results. It also saves that, and the comparisons with the goals."""
     lines = ["| case | pages a second | cost of 1,000 | pages lost | bytes counted | goals |", "|---" * 6 + "|"]
     comparisons = []
-    for case in (case for case in cases if case.name in results):
+    for case in cases:
+        if case.name not in results:
+            continue
         ours = results[case.name]
-        least, most = case.kind.goals
-        # Each goal has a name, our value, the value to compare with and its name, and a limit for their ratio.
-        goals = []
-        reference_site = "closed-10" if case.kind.reference == "expensive" else case.site
-        alone = results.get(f"{reference_site}/{case.client}-alone")
-        if alone:
-            peer = f"the {case.kind.reference} pool"
-            goals = [
-                ("pages", ours.rate, alone.rate, peer, ">=", least),
-                ("cost", ours.cost, alone.cost, peer, "<=", most),
-            ]
-        elif not case.kind.reference:
-            # The crawl should stop using the expensive pool within 20 minutes after the site has reopened.
-            goals = [("return", ours.last_paid - OPENS_AT, 60, "a minute", "<=", 20)]
-        notes = []
-        for unit, value, reference, peer, sign, goal in goals:
-            ratio = value / reference
-            is_met = ratio >= goal if sign == ">=" else ratio <= goal
-            names = {"name": f"{case.name}: {unit}", "unit": unit, "peerName": peer, "goal": f"{sign} {goal}"}
-            comparisons.append(names | {"ours": value, "peer": reference, "ratio": ratio, "met": is_met})
-            notes.append(f"{unit}: {ratio:.2f} times {peer}{'' if is_met else ' (not met)'}")
+        goals = _goals_of(case, results)
+        comparisons += [goal.json_row(case) for goal in goals]
+        notes = "; ".join(goal.note() for goal in goals)
         counted = f"{100 * ours.counted:.0f} %" if ours.counted else ""
-        lines.append(
-            f"| {case.name} | {ours.rate:.2f} | {ours.cost:.4f} | {ours.lost} | {counted} | {'; '.join(notes)} |"
-        )
+        lines.append(f"| {case.name} | {ours.rate:.2f} | {ours.cost:.4f} | {ours.lost} | {counted} | {notes} |")
     RESULTS.mkdir(parents=True, exist_ok=True)
     (RESULTS / "fallback.json").write_text(json.dumps(comparisons, indent=2))
     table = "\n".join([*lines, ""])

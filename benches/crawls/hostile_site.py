@@ -66,26 +66,44 @@ def hostile_site(web, folder, contender):
 
 
 PEERS = ["scrapy-rotating-proxies", "scrapy-rotating-proxies, no cache"]
-#: For each figure that has a goal: the goal in words, and a function that checks it with our and the peer's value.
-GOALS = {"pages lost": ("none", lambda ours, peer: ours == 0)}
+
+
+def compare(our_rounds, peer_rounds, peer_name):
+    """Prints the medians of each figure, and returns them as the rows that every benchmark saves."""
+    rows = []
+    for name, unit in our_rounds[0]:
+        ours = median(figures[name, unit] for figures in our_rounds)
+        peer = median(figures[name, unit] for figures in peer_rounds)
+        # The only goal is that we lose no page.
+        has_goal = name == "pages lost"
+        row = {
+            "name": name,
+            "unit": unit,
+            "ours": ours,
+            "peer": peer,
+            "peerName": peer_name,
+            "ratio": ours / peer if peer else None,
+            "goal": "none" if has_goal else None,
+            "met": ours == 0 if has_goal else None,
+        }
+        rows.append(row)
+        print(f"{name:40} {ours:8.1f} {peer:8.1f} {unit:9} {row['goal'] or '':8} {peer_name}")
+    return rows
 
 
 def main(rounds=3):
-    results = {contender: [] for contender in ["ours", *PEERS]}
+    contenders = ["ours", *PEERS]
+    results = {contender: [] for contender in contenders}
     with Web() as web, pools(web):
-        for contender in list(results) * int(rounds):
-            with tempfile.TemporaryDirectory() as folder:
-                results[contender].append(hostile_site(web, Path(folder), contender))
-            print(contender, *(f"{value:.0f}" for value in results[contender][-1].values()), file=sys.stderr)
+        for _ in range(int(rounds)):
+            for contender in contenders:
+                with tempfile.TemporaryDirectory() as folder:
+                    figures = hostile_site(web, Path(folder), contender)
+                results[contender].append(figures)
+                print(contender, *(f"{value:.0f}" for value in figures.values()), file=sys.stderr)
     rows = []
     for peer_name in PEERS:
-        for name, unit in results["ours"][0]:
-            ours = median(result[name, unit] for result in results["ours"])
-            peer = median(result[name, unit] for result in results[peer_name])
-            goal, is_met = GOALS.get(name, (None, lambda *_: None))
-            row = {"name": name, "unit": unit, "ours": ours, "peer": peer, "peerName": peer_name}
-            rows.append(row | {"ratio": ours / peer if peer else None, "goal": goal, "met": is_met(ours, peer)})
-            print(f"{name:40} {ours:8.1f} {peer:8.1f} {unit:9} {goal or '':8} {peer_name}")
+        rows += compare(results["ours"], results[peer_name], peer_name)
     RESULTS.mkdir(parents=True, exist_ok=True)
     (RESULTS / "hostile-site.json").write_text(json.dumps(rows, indent=2))
 

@@ -19,6 +19,7 @@ import threading
 import time
 import warnings
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 
 TIMEOUT = 10
 RETRIES = 2
@@ -46,15 +47,15 @@ def new_session():
         kept_proxy = next(proxies) if job["logs_in"] else None
 
         def get(self, url, **options):
-            for retries_left in range(RETRIES, -1, -1):
-                try:
-                    response = super().get(url, proxies={"https": self.kept_proxy or next(proxies)}, **options)
-                    if not (retries_left and is_retried(response.status_code)):
-                        break
-                except requests.RequestException:
-                    if not retries_left:
-                        raise
-            return response
+            for _ in range(RETRIES):
+                with suppress(requests.RequestException):
+                    response = self._get_once(url, options)
+                    if not is_retried(response.status_code):
+                        return response
+            return self._get_once(url, options)
+
+        def _get_once(self, url, options):
+            return super().get(url, proxies={"https": self.kept_proxy or next(proxies)}, **options)
 
     return RoundRobin()
 
@@ -74,7 +75,8 @@ def call(session, url):
 
 
 def call_in_own_session(url):
-    local.session = getattr(local, "session", None) or new_session()
+    if not hasattr(local, "session"):
+        local.session = new_session()
     return call(local.session, url)
 
 
@@ -103,6 +105,8 @@ def tasks():
 
     calls = []
     urls = iter(job["urls"])
+    # Our client retries by itself.
+    attempts = 1 + RETRIES if proxies else 1
 
     async def attempt(session, url):
         try:
@@ -115,7 +119,7 @@ def tasks():
     async def work(session):
         for url in urls:
             started = time.monotonic()
-            for _ in range(1 + RETRIES if proxies else 1):
+            for _ in range(attempts):
                 status = await attempt(session, url)
                 if not is_retried(status):
                     break

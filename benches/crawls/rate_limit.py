@@ -116,7 +116,10 @@ class Kind:
     @property
     def allowed(self) -> float | None:
         """The pages a second that the site allows all exits together, on average over the crawl."""
-        return self.rate and self.exits * (self.rate + (self.later_rate or self.rate)) / 2
+        if not self.rate:
+            return self.rate
+        later_rate = self.later_rate or self.rate
+        return self.exits * (self.rate + later_rate) / 2
 
 
 #: The lower goals for sites whose limit is hard to learn.
@@ -301,8 +304,10 @@ class Case:
 
     def disturbs(self, other: "Case") -> bool:
         """Whether the two must not run at once, because this one restarts the server or needs the whole machine."""
-        restarts_server = (self.site == "second" or self.site.endswith("-restart")) and other.client not in PEERS
-        return restarts_server or self.site.endswith("unlimited")
+        if self.site.endswith("unlimited"):
+            return True
+        restarts_server = self.site == "second" or self.site.endswith("-restart")
+        return restarts_server and other.client not in PEERS
 
 
 class Bench(Web):
@@ -425,6 +430,10 @@ class Bench(Web):
             retries = {"RETRY_TIMES": 5, "RETRY_HTTP_CODES": [403]}
             proxies, _ = self.pools[kind.pool]
             return {"PROXY": proxies[0], "CONCURRENT_REQUESTS_PER_DOMAIN": kind.threads, **retries}
+        return self._peer_options(client, kind)
+
+    def _peer_options(self, client: str, kind: Kind) -> dict[str, object]:
+        """Returns the settings of scrapy-rotating-proxies, for the variant that `client` names."""
         middlewares = {
             "rotating_proxies.middlewares.RotatingProxyMiddleware": 610,
             "rotating_proxies.middlewares.BanDetectionMiddleware": 620,
@@ -458,25 +467,32 @@ class Bench(Web):
         seconds = self._seconds * kind.length
         earlier = len(limit.hits)
         start = wait_for("the first request", lambda: limit.hits[earlier:])[0].at
-        used = processor_seconds()
-        idle = _idle_seconds()
+        used_before = processor_seconds()
+        idle_before = _idle_seconds()
         time.sleep(max(0, start + seconds / 2 - time.time()))
         if kind.later_rate:
             limit.rate = kind.later_rate
         time.sleep(max(0, start + seconds - time.time()))
-        used = processor_seconds() - used
-        idle = _idle_seconds() - idle
+        used = processor_seconds() - used_before
+        idle = _idle_seconds() - idle_before
         lost = sum(not limit.forbids(line) for crawler in crawlers for line in crawler.lost)
         # nginx logs a request when it has answered it.
         time.sleep(2 * kind.page_seconds)
         hits = [hit for hit in limit.hits if kind.warm_up <= (hit.at - start) / seconds < 1]
-        part = 1 - kind.warm_up
-        return Result(hits, seconds * part, lost, used * part, 1 - idle / seconds)
+        measured_share = 1 - kind.warm_up
+        return Result(hits, seconds * measured_share, lost, used * measured_share, busy=1 - idle / seconds)
 
 
 def _idle_seconds() -> float:
     """Returns for how long the machine's cores have been idle, as their mean."""
     return float(Path("/proc/uptime").read_text().split()[1]) / (os.cpu_count() or 1)
+
+
+def _sample_idle_cores() -> float:
+    """Waits for SAMPLE_SECONDS, and returns how many cores were idle meanwhile, on average."""
+    before = _idle_seconds()
+    time.sleep(SAMPLE_SECONDS)
+    return (_idle_seconds() - before) * (os.cpu_count() or 1) / SAMPLE_SECONDS
 
 
 def _with_status(result: Result, site: Site) -> Result:
@@ -520,10 +536,13 @@ def side_by_side(bench: Bench, cases: list[Case], cores: float) -> Iterator[tupl
 
     def fits(case: Case) -> bool:
         others = running.values()
-        is_disturbed = any(case.disturbs(other) or other.disturbs(case) for other in others)
+        if not others:
+            return True
+        if any(case.disturbs(other) or other.disturbs(case) for other in others):
+            return False
         # On a slow machine, the estimates are too low.
         room = min(cores - sum(other.load for other in others), idle_cores - SPARE_CORES)
-        return not others or (not is_disturbed and case.load <= room)
+        return case.load <= room
 
     # The cases that disturb others come first, and then the longest ones.
     waiting = sorted(
@@ -538,9 +557,7 @@ def side_by_side(bench: Bench, cases: list[Case], cores: float) -> Iterator[tupl
                 waiting.remove(case)
                 running[threads.submit(case.measure, bench, case)] = case
             # The start of Python is expensive, so cases start one after the other.
-            idle = _idle_seconds()
-            time.sleep(SAMPLE_SECONDS)
-            idle_cores = (_idle_seconds() - idle) * (os.cpu_count() or 1) / SAMPLE_SECONDS
+            idle_cores = _sample_idle_cores()
             for future in [future for future in running if future.done()]:
                 yield running.pop(future), future
 
@@ -584,10 +601,17 @@ class Report:
 
         A site that allows any rate is compared with the site without a limit, and that one with the peer.
         """
-        reference = self._results.get(f"unlimited/{'peer' if case.site == 'unlimited' else case.client}")
-        if case.site.startswith("tls-"):
-            reference = self._results.get("tls-unlimited/crawlee-list") if case.site == "tls-unlimited" else None
-        return case.kind.allowed or (reference and reference.rate)
+        if case.kind.allowed:
+            return case.kind.allowed
+        if case.site == "unlimited":
+            reference = self._results.get("unlimited/peer")
+        elif case.site == "tls-unlimited":
+            reference = self._results.get("tls-unlimited/crawlee-list")
+        elif case.site.startswith("tls-"):
+            reference = None
+        else:
+            reference = self._results.get(f"unlimited/{case.client}")
+        return reference.rate if reference else None
 
     def _row(self, case: Case) -> str:
         result = self._results[case.name]

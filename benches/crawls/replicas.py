@@ -207,8 +207,10 @@ class Bench(Web):
         """Replaces lease-apiserver by several replicas, and yields a function that kills their leader."""
 
         def leader() -> subprocess.Popen | None:
-            leaders = (port for port in replicas if "\nlease_apiserver_leader 1" in _read(port, "/metrics"))
-            return replicas.get(next(leaders, None))
+            for port, replica in replicas.items():
+                if "\nlease_apiserver_leader 1" in _read(port, "/metrics"):
+                    return replica
+            return None
 
         # The replicas copy the command line of the running server.
         process = Path("/proc", (FOLDER / "pids/lease-apiserver").read_text().strip())
@@ -220,6 +222,7 @@ class Bench(Web):
         etcd = [subprocess.check_output(["devcluster", "build", "etcd"], text=True).strip()]
         etcd += [f"--listen-client-urls={url}", f"--advertise-client-urls={url}", f"--listen-peer-urls={peer_url}"]
         ports = [reserve_port() for _ in range(SERVERS)]
+        # The process of each replica, by its admin port.
         replicas = {}
         with killed("lease-apiserver"), self._service(int(flags["--secure-port"]), ports), ExitStack() as stack:
             stack.enter_context(_running("etcd", etcd, FOLDER))
@@ -268,6 +271,71 @@ class Figure(NamedTuple):
         return self.value <= limit if self.sign == "<=" else self.value >= limit
 
 
+def _smallest_share(case: Case, result: Result) -> float:
+    """Returns the pages of the crawler that does worst, compared with its fair share."""
+    pages = result.pages()
+    total = max(1, sum(pages))
+    return min(count / total / case.equal_share(number) for number, count in enumerate(pages))
+
+
+def _reference_rate(case: Case, results: dict[Case, Result]) -> float | None:
+    """Returns the pages a second that all crawlers together should reach: the ceiling, or those of a single crawler."""
+    if case.ceiling:
+        return case.ceiling
+    alone = results.get(CASES[0])
+    return alone.rate() if alone else None
+
+
+def _peaks(case: Case, result: Result) -> dict[int, int]:
+    """Returns the most requests in any period, by the period's length. A case without a ceiling has none."""
+    if not case.ceiling:
+        return {}
+    return {seconds: most_within(seconds, result.hits) for seconds in CEILING_SECONDS}
+
+
+def _table_row(case: Case, result: Result, reference_rate: float | None) -> str:
+    of_reference = ""
+    if reference_rate:
+        of_reference = f"{100 * result.rate() / reference_rate:.0f} %"
+        if case.ceiling:
+            of_reference += " of the ceiling"
+    refused = sum(hit.was_refused for hit in result.hits)
+    cells = [
+        case.title,
+        f"{max(result.first_pages()):.1f} s",
+        f"{100 * _smallest_share(case, result):.0f} %",
+        f"{result.rate():.2f}",
+        of_reference,
+        f"{result.rate(CRAWLER_KILLED, END):.2f}" if case.crawlers > 1 else "",
+        f"{100 * refused / max(1, len(result.hits)):.1f} %",
+        str(len(result.lost)),
+    ]
+    return f"| {' | '.join(cells)} |"
+
+
+def _details(case: Case, result: Result) -> Iterator[str]:
+    """Yields the notes on a case that do not fit into the table."""
+    waits = [round(wait, 1) for wait in result.first_pages()]
+    yield f"- {case.name}: first pages after {waits} s, and {result.pages()} pages"
+    if result.lost:
+        yield f"- {case.name}: a page was lost with {result.lost[0]}"
+    for seconds, most in _peaks(case, result).items():
+        yield f"- {case.name}: at most {most} requests in any {seconds} s"
+
+
+def _figures(case: Case, result: Result, reference_rate: float | None) -> Iterator[Figure]:
+    """Yields the figures of a case that have a gate and a goal."""
+    yield Figure("seconds to a first page", max(result.first_pages()), "<=", gate=90, goal=10)
+    yield Figure("smallest share", _smallest_share(case, result), ">=", gate=0.25, goal=0.8)
+    yield Figure("pages lost", len(result.lost), "<=", gate=0, goal=0)
+    if reference_rate:
+        yield Figure("all together", result.rate() / reference_rate, ">=", gate=0, goal=0.95)
+    for seconds, most in _peaks(case, result).items():
+        # Each lease may send a request at the very start of a period.
+        limit = case.ceiling * seconds + EXITS
+        yield Figure(f"most requests in {seconds} s", most, "<=", gate=limit, goal=limit)
+
+
 def report(results: dict[Case, Result]) -> bool:
     """Prints and saves the figures. Returns whether all gates hold."""
     table = [
@@ -279,49 +347,19 @@ def report(results: dict[Case, Result]) -> bool:
     rows = []
     has_passed = True
     for case, result in results.items():
-        pages = result.pages()
-        waits = result.first_pages()
-        alone = results.get(CASES[0])
-        # The pages of the crawler that does worst, compared with its fair share.
-        share = min(count / max(1, sum(pages)) / case.equal_share(number) for number, count in enumerate(pages))
-        reference = case.ceiling or (alone and alone.rate())
-        cells = [
-            case.title,
-            f"{max(waits):.1f} s",
-            f"{100 * share:.0f} %",
-            f"{result.rate():.2f}",
-            f"{100 * result.rate() / reference:.0f} %{' of the ceiling' * bool(case.ceiling)}" if reference else "",
-            f"{result.rate(CRAWLER_KILLED, END):.2f}" if case.crawlers > 1 else "",
-            f"{100 * sum(hit.was_refused for hit in result.hits) / max(1, len(result.hits)):.1f} %",
-            str(len(result.lost)),
-        ]
-        table.append(f"| {' | '.join(cells)} |")
-        notes.append(f"- {case.name}: first pages after {[round(wait, 1) for wait in waits]} s, and {pages} pages")
-        notes += [f"- {case.name}: a page was lost with {error}" for error in result.lost[:1]]
-        figures = [
-            Figure("seconds to a first page", max(waits), "<=", gate=90, goal=10),
-            Figure("smallest share", share, ">=", gate=0.25, goal=0.8),
-            Figure("pages lost", len(result.lost), "<=", gate=0, goal=0),
-        ]
-        if reference:
-            figures.append(Figure("all together", result.rate() / reference, ">=", gate=0, goal=0.95))
-        for seconds in CEILING_SECONDS if case.ceiling else ():
-            # Each lease may send a request at the very start of a period.
-            most = most_within(seconds, result.hits)
-            limit = case.ceiling * seconds + EXITS
-            figures.append(Figure(f"most requests in {seconds} s", most, "<=", gate=limit, goal=limit))
-            notes.append(f"- {case.name}: at most {most} requests in any {seconds} s")
-        for figure in figures:
+        reference_rate = _reference_rate(case, results)
+        table.append(_table_row(case, result, reference_rate))
+        notes += _details(case, result)
+        for figure in _figures(case, result, reference_rate):
             name = f"{case.name}: {figure.name}"
             goal = f"{figure.sign} {figure.goal}"
             ours = figure.value if math.isfinite(figure.value) else None
-            rows.append(
-                {"name": name, "unit": figure.name, "ours": ours, "goal": goal, "met": figure.meets(figure.goal)}
-            )
+            meets_goal = figure.meets(figure.goal)
+            rows.append({"name": name, "unit": figure.name, "ours": ours, "goal": goal, "met": meets_goal})
             if not figure.meets(figure.gate):
                 notes.append(f"- {name}: the gate ({figure.sign} {figure.gate}) has FAILED")
                 has_passed = False
-            elif not figure.meets(figure.goal):
+            elif not meets_goal:
                 notes.append(f"- {name}: the goal ({goal}) is not met")
     markdown = "\n".join([*table, "", *notes, ""])
     print(markdown, flush=True)

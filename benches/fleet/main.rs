@@ -59,13 +59,13 @@ async fn main() -> ExitCode {
 async fn benchmark(flags: &Flags) -> Result<()> {
     let clock = SystemClock::shared();
     let progress = Progress::new(&clock);
-    let bench = environment::bench_folder();
-    std::fs::create_dir_all(&bench).context("cannot create the folder for results")?;
-    machine::require_disk(&bench)?;
+    let results_folder = environment::bench_folder();
+    std::fs::create_dir_all(&results_folder).context("cannot create the folder for results")?;
+    machine::require_disk(&results_folder)?;
     let work_folder = || {
         let mut work = tempfile::Builder::new()
             .prefix("work-")
-            .tempdir_in(&bench)?;
+            .tempdir_in(&results_folder)?;
         work.disable_cleanup(flags.keep);
         if flags.keep {
             progress.say(&format!("logs and data: {}", work.path().display()));
@@ -91,17 +91,22 @@ async fn benchmark(flags: &Flags) -> Result<()> {
             progress.say(&format!("{name}: starting the processes"));
             let work = work_folder()?;
             let peer = peers.get(&count).copied();
-            let (mut rows, outcome) = measure(&plan, peer, work.path(), &clock, &progress).await?;
-            if let (Some((first_count, small)), Ok(large)) = (&first, &outcome) {
+            let Measured { mut rows, cost } =
+                measure(&plan, peer, work.path(), &clock, &progress).await?;
+            if let (Some((first_count, small)), Ok(large)) = (&first, &cost) {
                 progress.say(&format!("{name}: compared with {first_count} proxies"));
                 let growth = growth(small, large, number(count) / number(*first_count));
                 table::print(&growth);
                 rows.extend(growth);
             }
-            let file = bench.join(format!("fleet-{name}.json"));
+            let file = results_folder.join(format!("fleet-{name}.json"));
             table::write(&rows, &file)?;
             progress.say(&format!("written to {}", file.display()));
-            first.get_or_insert((count, outcome?));
+            // An error ends the benchmark only here, so that the rows before it are saved.
+            let cost = cost?;
+            if first.is_none() {
+                first = Some((count, cost));
+            }
         }
     }
     Ok(())
@@ -133,15 +138,22 @@ async fn start_cluster(folder: &Path) -> Result<(Cluster, kube::Client)> {
     Ok((cluster, client))
 }
 
-/// Measures one pool. Returns the rows that it has got, and either the pool's cost or the error that has ended
-/// the measurement early.
+/// What the measurement of one pool has given.
+struct Measured {
+    /// The rows of the phases that have run.
+    rows: Vec<Row>,
+    /// The pool's cost, or the error that has ended the measurement early.
+    cost: Result<Cost>,
+}
+
+/// Measures one pool on a new control plane. Only a failure to start the processes is returned as an error.
 async fn measure(
     plan: &Plan<'_>,
     peer: Option<PeerResult>,
     folder: &Path,
     clock: &Arc<dyn Clock>,
     progress: &Progress,
-) -> Result<(Vec<Row>, Result<Cost>)> {
+) -> Result<Measured> {
     let (cluster, client) = start_cluster(folder).await?;
     let env = Environment::start(cluster, client, folder, clock).await?;
     let operator_pid = Cell::new(None);
@@ -159,5 +171,8 @@ async fn measure(
         never = usage::report_progress(&env, &operator_pid, progress) => match never {},
     };
     bench.print_new_rows();
-    Ok((bench.rows, outcome.map(|()| bench.cost)))
+    Ok(Measured {
+        rows: bench.rows,
+        cost: outcome.map(|()| bench.cost),
+    })
 }

@@ -35,6 +35,10 @@ use crate::traffic::Upstream;
 
 /// Open files that a process needs besides those of its tunnels.
 const OTHER_FILES: u32 = 300;
+/// The most memory that our forwarder should need without tunnels.
+const IDLE_GOAL_MIB: f64 = 20.0;
+/// The most memory that it should need with all idle tunnels open.
+const LOADED_GOAL_MIB: f64 = 100.0;
 
 /// Compare the forwarder with squid and tinyproxy, all chained to the same upstream proxy.
 #[derive(Debug, clap::Parser)]
@@ -172,15 +176,18 @@ async fn benchmark(flags: &Flags) -> Result<()> {
         drop(open);
     }
     let with_tunnels = format!("resident memory with {tunnels} idle tunnels");
-    // Each entry has the name of a row, the MiB of each candidate, and the most MiB that ours should need.
-    for (name, figures, limit) in [
-        ("resident memory, idle", idle, 20.0),
-        (&with_tunnels, loaded, 100.0),
-    ] {
-        rows.extend(compare((name, "MiB"), &figures, &candidates, None));
-        let ours = Row::new(name.to_owned(), "MiB", figures.first().copied());
-        rows.push(ours.beside(Some(limit), "the goal", Some(Goal::AtMost(1.0))));
-    }
+    rows.extend(memory_rows(
+        "resident memory, idle",
+        &idle,
+        &candidates,
+        IDLE_GOAL_MIB,
+    ));
+    rows.extend(memory_rows(
+        &with_tunnels,
+        &loaded,
+        &candidates,
+        LOADED_GOAL_MIB,
+    ));
     env.check_running()?;
 
     let folder = environment::bench_folder();
@@ -190,6 +197,14 @@ async fn benchmark(flags: &Flags) -> Result<()> {
     table::print(&rows);
     progress.say(&format!("written to {}", file.display()));
     Ok(())
+}
+
+/// Compares our memory with that of each peer, and with the goal. `mib` has the order of `candidates`.
+fn memory_rows(name: &str, mib: &[f64], candidates: &[Candidate], goal_mib: f64) -> Vec<Row> {
+    let mut rows = compare((name, "MiB"), mib, candidates, None);
+    let ours = Row::new(name.to_owned(), "MiB", mib.first().copied());
+    rows.push(ours.beside(Some(goal_mib), "the goal", Some(Goal::AtMost(1.0))));
+    rows
 }
 
 /// Measures one kind of traffic, and returns its rows. Each round measures all candidates, beginning with
@@ -213,13 +228,9 @@ async fn measure(
     let mut costs = rates.clone();
     let mut direct = Vec::new();
     for round in 0..usize::from(flags.rounds) {
-        for (index, candidate) in candidates
-            .iter()
-            .enumerate()
-            .cycle()
-            .skip(round)
-            .take(candidates.len())
-        {
+        for turn in 0..candidates.len() {
+            let index = (round + turn) % candidates.len();
+            let candidate = &candidates[index];
             machine::wait_until_quiet(Duration::from_millis(200), clock).await?;
             let before = candidate.processor_time()?;
             let (units, rate) = send(candidate.address).context(candidate.name)?;

@@ -35,16 +35,18 @@ class Comparison:
         for figure in GATES + GOALS:
             old = total(figure, before)
             new = total(figure, after)
-            if abs(new - old) <= (0 if figure in GATES else TOLERANCE * old):
+            is_gate = figure in GATES
+            tolerated_change = 0 if is_gate else TOLERANCE * old
+            if abs(new - old) <= tolerated_change:
                 continue
-            growth = {seed: getattr(late, figure) - getattr(early, figure) for seed, (early, late) in pairs.items()}
-            if new > old:
-                seed = max(growth, key=growth.__getitem__)
-                findings = self.failed_gates if figure in GATES else self.missed_goals
+            seed = _most_changed_seed(figure, pairs, has_grown=new > old)
+            finding = f"{kind}: {_change(figure, old, new)}, most in seed {seed}"
+            if new < old:
+                self.gains.append(finding)
+            elif is_gate:
+                self.failed_gates.append(finding)
             else:
-                seed = min(growth, key=growth.__getitem__)
-                findings = self.gains
-            findings.append(f"{kind}: {_change(figure, old, new)}, most in seed {seed}")
+                self.missed_goals.append(finding)
 
     def __str__(self) -> str:
         sections = {"Gains": self.gains, "Missed goals": self.missed_goals, "Failed gates": self.failed_gates}
@@ -58,6 +60,14 @@ class Comparison:
         for figure in (*GATES, *GOALS, "control_connects", "client_processor_seconds"):
             lines.append(f"- {_change(figure, total(figure, before), total(figure, after))}")
         return "\n".join(lines)
+
+
+def _most_changed_seed(figure: str, pairs: Pairs, *, has_grown: bool) -> int:
+    """Returns the seed in which the figure has grown most, or else the one in which it has fallen most."""
+    growth = {seed: getattr(after, figure) - getattr(before, figure) for seed, (before, after) in pairs.items()}
+    if has_grown:
+        return max(growth, key=lambda seed: growth[seed])
+    return min(growth, key=lambda seed: growth[seed])
 
 
 def _change(figure: str, old: float, new: float) -> str:

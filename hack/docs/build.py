@@ -46,6 +46,16 @@ def point_to_repository(link: re.Match[str], page: Path) -> str:
     return f"{SOURCE_PLACEHOLDER}/{file.relative_to(REPOSITORY)}{anchor}"
 
 
+def adapt_prose(line: str, page: Path) -> str:
+    """Adapts the links, the HTML and the table cells in a line outside of code blocks."""
+    line = LINK.sub(lambda link: point_to_repository(link, page), line)
+    line = line.replace("<details>", "<details markdown>")
+    # In a table, only GitHub needs a backslash before a | in code.
+    if line.startswith("|"):
+        line = re.sub(r"`[^`]*`", lambda code: code[0].replace("\\|", "|"), line)
+    return line
+
+
 def adapt(page: Path) -> str:
     """Returns a page's text as Zensical needs it.
 
@@ -56,15 +66,18 @@ def adapt(page: Path) -> str:
     fence_indent = None
     for line in page.read_text().splitlines():
         spaces = len(line) - len(line.lstrip(" "))
-        indent = spaces if fence_indent is None else fence_indent
-        if line.lstrip().startswith("```"):
-            fence_indent = spaces if fence_indent is None else None
-        elif fence_indent is None:
-            line = LINK.sub(lambda link: point_to_repository(link, page), line)
-            line = line.replace("<details>", "<details markdown>")
-            # In a table, only GitHub needs a backslash before a | in code.
-            if line.startswith("|"):
-                line = re.sub(r"`[^`]*`", lambda code: code[0].replace("\\|", "|"), line)
+        is_fence = line.lstrip().startswith("```")
+        if fence_indent is not None:
+            # The lines of a code block move together with its opening fence.
+            indent = fence_indent
+            if is_fence:
+                fence_indent = None
+        elif is_fence:
+            indent = spaces
+            fence_indent = spaces
+        else:
+            indent = spaces
+            line = adapt_prose(line, page)
         missing_spaces = 4 - indent if indent in (2, 3) else 0
         lines.append(" " * missing_spaces + line)
     return "\n".join(lines) + "\n"

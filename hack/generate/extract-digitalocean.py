@@ -120,15 +120,20 @@ def flatten(schema: Node, models: Node, *, inline: bool = False) -> Node:
     if "properties" in schema:
         kept["type"] = "object"
         kept["properties"] = {name: flatten(each, models) for name, each in schema["properties"].items()}
-    for part in (flatten(each, models, inline=True) for each in schema.get("allOf", [])):
-        for key, value in part.items():
-            if key == "properties":
-                kept[key] = kept.get(key, {}) | value
-            elif key == "required":
-                kept[key] = kept.get(key, []) + value
-            else:
-                kept[key] = value
+    for part in schema.get("allOf", []):
+        merge_into(kept, flatten(part, models, inline=True))
     return kept
+
+
+def merge_into(schema: Node, part: Node) -> None:
+    """Adds one part of an `allOf` to a schema. Properties and required names add up, and other keys are replaced."""
+    for key, value in part.items():
+        if key == "properties":
+            schema[key] = schema.get(key, {}) | value
+        elif key == "required":
+            schema[key] = schema.get(key, []) + value
+        else:
+            schema[key] = value
 
 
 def to_parameter(parameter: Node) -> Node:
@@ -147,25 +152,43 @@ def to_discovery(paths: Node, models: Node) -> tuple[list[Node], Node]:
     """
     methods = []
     schemas = {name: flatten(model, models) for name, model in models.items()}
-    roots = []
+    body_names = []
     for path, operations in paths.items():
         for verb, operation in operations.items():
             name = operation["operationId"]
             method = {"id": name, "httpMethod": verb.upper(), "path": path.removeprefix("/v2/")}
             method["parameters"] = {each["name"]: to_parameter(each) for each in operation.get("parameters", [])}
-            success = next(each for code, each in operation["responses"].items() if code.startswith("2"))
-            for key, message in (("request", operation.get("requestBody", {})), ("response", success)):
-                schema = message.get("content", {}).get(JSON, {}).get("schema")
-                if schema:
-                    method[key] = f"{name}_{key}"
-                    schemas[method[key]] = flatten(schema, models, inline=True)
-                    roots.append(method[key])
+            for direction, schema in body_schemas(operation).items():
+                body_name = f"{name}_{direction}"
+                method[direction] = body_name
+                schemas[body_name] = flatten(schema, models, inline=True)
+                body_names.append(body_name)
             methods.append(method)
-    # The list grows while the loop runs, until it has every schema that the methods refer to.
-    for name in roots:
-        found = re.findall(r'"\$ref": "(\w+)"', json.dumps(schemas[name]))
-        roots.extend(each for each in dict.fromkeys(found) if each not in roots)
-    return methods, {name: schemas[name] for name in sorted(roots)}
+    return methods, {name: schemas[name] for name in sorted(reachable_names(schemas, body_names))}
+
+
+def body_schemas(operation: Node) -> dict[str, Node]:
+    """Returns the schemas of an operation's `request` and of its successful `response`, if they have a JSON body."""
+    success = next(each for code, each in operation["responses"].items() if code.startswith("2"))
+    messages = {"request": operation.get("requestBody", {}), "response": success}
+    bodies = {}
+    for direction, message in messages.items():
+        schema = message.get("content", {}).get(JSON, {}).get("schema")
+        if schema:
+            bodies[direction] = schema
+    return bodies
+
+
+def reachable_names(schemas: Node, roots: list[str]) -> set[str]:
+    """Returns the names in `roots`, and those of all schemas that they refer to, directly or not."""
+    found: set[str] = set()
+    waiting = list(roots)
+    while waiting:
+        name = waiting.pop()
+        if name not in found:
+            found.add(name)
+            waiting += re.findall(r'"\$ref": "(\w+)"', json.dumps(schemas[name]))
+    return found
 
 
 def to_lines(node: Any, depth: int, indent: str = "") -> str:

@@ -5,6 +5,7 @@ import argparse
 import json
 import re
 import sys
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
@@ -168,22 +169,43 @@ def find_mistake(block: Json) -> str | None:
     if re.search(r"(?<!\\)\\[ubf]", json.dumps([block["title"], block["signs"]])):
         return "title and signs must be printable ASCII"
     for given in block["signs"]:
-        sign: Json = EMPTY_SIGN | given
-        has_wrong_type = any(type(value) is not type(EMPTY_SIGN.get(key)) for key, value in given.items())
-        if has_wrong_type or not sign["statuses"]:
-            return f"a sign needs statuses, and can have only these fields and types: {json.dumps(EMPTY_SIGN)}"
-        value_lacks_header = sign["value"] and not sign["header"]
-        has_only_tag_or_attribute = bool(sign["tag"]) != bool(sign["attribute"])
-        if value_lacks_header or has_only_tag_or_attribute:
-            return "value needs header, and tag and attribute need each other"
-        if sign["unless"] and not sign["tag"]:
-            return "unless needs tag"
-        if any(sign[key] != sign[key].lower() for key in ("header", "value")):
-            return "write header and value in lower case"
-        has_marker = sign["header"] or sign["tag"] or "<" in "".join(sign["texts"])
-        if min(sign["statuses"]) < 400 and not has_marker:
-            return "a sign for a status below 400 needs a header, a tag or a text with <, or articles would match it"
+        mistake = find_mistake_in_sign(given)
+        if mistake:
+            return mistake
     return None
+
+
+def find_mistake_in_sign(given: Json) -> str | None:
+    """Returns what is wrong with a sign, or None. `given` has only the fields that the table sets."""
+    sign: Json = EMPTY_SIGN | given
+    has_wrong_type = any(type(value) is not type(EMPTY_SIGN.get(key)) for key, value in given.items())
+    if has_wrong_type or not sign["statuses"]:
+        return f"a sign needs statuses, and can have only these fields and types: {json.dumps(EMPTY_SIGN)}"
+    value_lacks_header = sign["value"] and not sign["header"]
+    has_only_tag_or_attribute = bool(sign["tag"]) != bool(sign["attribute"])
+    if value_lacks_header or has_only_tag_or_attribute:
+        return "value needs header, and tag and attribute need each other"
+    if sign["unless"] and not sign["tag"]:
+        return "unless needs tag"
+    if any(sign[key] != sign[key].lower() for key in ("header", "value")):
+        return "write header and value in lower case"
+    has_marker = sign["header"] or sign["tag"] or "<" in "".join(sign["texts"])
+    if min(sign["statuses"]) < 400 and not has_marker:
+        return "a sign for a status below 400 needs a header, a tag or a text with <, or articles would match it"
+    return None
+
+
+def render(table: Json, template: str, write_row: Callable[[Json, Json], str]) -> str:
+    """Returns the text of one copy of the table."""
+    rows = [write_row(block, EMPTY_SIGN | sign) for block in table["blocks"] for sign in block["signs"]]
+    rust_arms = [f'            Self::{helps.title()} => "{text}",\n' for helps, text in HELPS.items()]
+    return template.format(
+        origin=ORIGIN,
+        rows="".join(rows),
+        advice=json.dumps(HELPS),
+        advice_arms="".join(rust_arms),
+        maxBodyBytes=table["maxBodyBytes"],
+    )
 
 
 def main() -> None:
@@ -196,11 +218,8 @@ def main() -> None:
         mistake = "another entry has this name" if names.count(name) > 1 else find_mistake(block)
         if mistake:
             sys.exit(f"{SOURCE}: {name}: {mistake}")
-    arms = "".join(f'            Self::{helps.title()} => "{text}",\n' for helps, text in HELPS.items())
-    table |= {"advice": json.dumps(HELPS), "advice_arms": arms}
-    for path, template, row in COPIES:
-        rows = "".join(row(block, EMPTY_SIGN | sign) for block in table["blocks"] for sign in block["signs"])
-        text = template.format(origin=ORIGIN, rows=rows, **table)
+    for path, template, write_row in COPIES:
+        text = render(table, template, write_row)
         copy = REPOSITORY / path
         if copy.exists() and copy.read_text() == text:
             continue

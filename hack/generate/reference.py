@@ -66,6 +66,21 @@ def type_of(schema: Schema) -> str:
     return "time" if schema.get("format") == "date-time" else str(schema.get("type", "any"))
 
 
+def describe_range(low: int | None, high: int | None, unit: str) -> str | None:
+    """Returns a sentence for a lower and an upper limit, or None if they say nothing, as in "at least 0"."""
+    if high is not None:
+        if low is None:
+            return f"At most {high}{unit}."
+        if low == high:
+            return f"Exactly {low}{unit}."
+        return f"From {low} to {high}{unit}."
+    if not low:
+        return None
+    if unit and low == 1:
+        return "Not empty."
+    return f"At least {low}{unit}."
+
+
 def limits_of(schema: Schema) -> Iterator[str]:
     """Yields a sentence for each limit that a schema sets for its value."""
     values = [f"`{value}`" for value in schema.get("enum", []) if value is not None]
@@ -74,14 +89,9 @@ def limits_of(schema: Schema) -> Iterator[str]:
     for low_key, high_key, unit in LIMITS:
         low = int(schema[low_key]) if low_key in schema else None
         high = int(schema[high_key]) if high_key in schema else None
-        if low is not None and low == high:
-            yield f"Exactly {low}{unit}."
-        elif low is not None and high is not None:
-            yield f"From {low} to {high}{unit}."
-        elif high is not None:
-            yield f"At most {high}{unit}."
-        elif low:
-            yield "Not empty." if unit and low == 1 else f"At least {low}{unit}."
+        text = describe_range(low, high, unit)
+        if text:
+            yield text
     if "pattern" in schema:
         yield f"Matches `{schema['pattern']}`."
     if "items" in schema:
@@ -182,21 +192,31 @@ def flag_row(name: str, text: str) -> list[str]:
     return [f"`{name}`", f"`{notes['default']}`" if notes.get("default") else "", " ".join(sentences)]
 
 
+def flag_rows(help_text: str) -> list[list[str]]:
+    """Returns a row for each flag and argument in the part of a `--help` that follows the usage."""
+    # A flag is indented by up to six spaces. Its text follows on the same line, or below with more indentation.
+    entries = re.findall(r"^ {2,6}([-<\[]\S*(?: \S+)*)((?: {2}.*)?\n(?: {8}.*\n|\n)*)", help_text, re.MULTILINE)
+    return [flag_row(name, text) for name, text in entries if not name.endswith(("--help", "--version"))]
+
+
+def subcommand_names(help_text: str) -> list[str]:
+    """Returns the names that a `--help` lists under "Commands:", except `help`."""
+    listed = help_text.partition("Commands:\n")[2].partition("\n\n")[0]
+    return re.findall(r"^  (?!help\b)([\w-]+)", listed, re.MULTILINE)
+
+
 def commands(program: Path, *words: str) -> Iterator[tuple[str, str]]:
     """Yields the title and the Markdown for a command and for each of its subcommands, made from their `--help`."""
     about, _, rest = run(program, *words, "--help").partition("Usage: ")
     usage, _, rest = rest.partition("\n\n")
-    # A flag is indented by up to six spaces. Its text follows on the same line, or below with more indentation.
-    entries = re.findall(r"^ {2,6}([-<\[]\S*(?: \S+)*)((?: {2}.*)?\n(?: {8}.*\n|\n)*)", rest, re.MULTILINE)
-    rows = [flag_row(name, text) for name, text in entries if not name.endswith(("--help", "--version"))]
+    rows = flag_rows(rest)
     name = program.name.replace("-", " ") if program.name.startswith("kubectl-") else program.name
     usage = "\n".join(line.strip() for line in usage.splitlines())
     parts = [sentence(prose(about.partition("\n\n")[0])), f"```text\n{usage}\n```"]
     if rows:
         parts.append(table(["flag", "default", "meaning"], rows))
     yield " ".join([name, *words]), "\n\n".join(parts)
-    listed = rest.partition("Commands:\n")[2].partition("\n\n")[0]
-    for command in re.findall(r"^  (?!help\b)([\w-]+)", listed, re.MULTILINE):
+    for command in subcommand_names(rest):
         yield from commands(program, *words, command)
 
 
@@ -213,12 +233,15 @@ def program_names() -> list[str]:
 
 def flags_page(programs: Path) -> str:
     found = [list(commands(programs / name)) for name in program_names()]
-    titles = [title for (title, _), *_ in found]
-    parts = ["# Flags", NOTICE, "`--help` has the same, and examples.", links(titles)]
-    for (title, section), *subcommands in found:
-        parts += [f"## {title}", section]
-        for subtitle, subsection in subcommands:
-            parts += [f"### {subtitle}", subsection]
+    titles = []
+    sections = []
+    for main_command, *subcommands in found:
+        title, text = main_command
+        titles.append(title)
+        sections += [f"## {title}", text]
+        for subtitle, subtext in subcommands:
+            sections += [f"### {subtitle}", subtext]
+    parts = ["# Flags", NOTICE, "`--help` has the same, and examples.", links(titles), *sections]
     # The help of the plugins leaves out the global flags. They are those that shell completion offers in addition.
     plugin = programs / "kubectl-px"
     shown = run(plugin, "why", "--help")

@@ -13,6 +13,7 @@ from random import Random
 from urllib.parse import urlsplit
 
 from crawling.failures import answers
+from crawling.failures.answers import Answer
 from crawling.failures.proxies import CONNECT_SECONDS
 from crawling.failures.site import KEEP_ALIVE_SECONDS
 
@@ -132,20 +133,28 @@ class Network:
         accepted = self._accepted[connection.pool]
         if not proxies.listens(connection.proxy):
             raise NoTunnel(answers.NO_LISTENER)
-        refusal = proxies.refusal(connection.proxy, 0 if connection in accepted else len(accepted))
+        other_connections = 0 if connection in accepted else len(accepted)
+        refusal = proxies.refusal(connection.proxy, other_connections)
         if not refusal:
             accepted.add(connection)
-            connection.exit = connection.exit or proxies.exit(connection.proxy, connection.user)
-            software = proxies.case.software
-            if self._website.is_offline(connection.exit):
-                refusal = software.no_connection
-            elif host != PROBE_TARGET:
-                error = self._website.connect_error(host, connection.exit)
-                if error:
-                    refusal = software.no_name if error == answers.NO_NAME else software.no_connection
+            if not connection.exit:
+                connection.exit = proxies.exit(connection.proxy, connection.user)
+            refusal = self._failure_to_reach(connection, host)
         await asyncio.sleep(CONNECT_SECONDS)
         if refusal:
             raise NoTunnel(refusal)
+
+    def _failure_to_reach(self, connection: Connection, host: str) -> Answer | None:
+        """Returns what the proxy answers if its exit cannot reach the host, or None if it can."""
+        software = connection.pool.proxies.case.software
+        if self._website.is_offline(connection.exit):
+            return software.no_connection
+        if host == PROBE_TARGET:
+            return None
+        error = self._website.connect_error(host, connection.exit)
+        if not error:
+            return None
+        return software.no_name if error == answers.NO_NAME else software.no_connection
 
     def _pass_back(self, connection: Connection, request: Request) -> None:
         """Passes one message of the site back to the crawler, or raises NoResponse if the proxy cuts it."""

@@ -36,19 +36,36 @@ def set_up(*command: str) -> str | None:
 
 def program(name: str) -> Need:
     """A program that the user has to install."""
-    return lambda: None if shutil.which(name) or shutil.which(name, path="/usr/sbin") else f"{name} is not installed"
+
+    def check() -> str | None:
+        if shutil.which(name) or shutil.which(name, path="/usr/sbin"):
+            return None
+        return f"{name} is not installed"
+
+    return check
 
 
 def debian(package: str, check: Need | None = None) -> Need:
     """A Debian package, which only root and CI install. By default, it has a program of the same name."""
-    missing = check or program(package)
+    reason_why_missing = check or program(package)
 
     def install() -> str | None:
-        if missing():
+        if reason_why_missing():
             set_up("hack/proxy-servers.sh", "--optional", package)
-        return missing() and f"{package} is not installed (run hack/proxy-servers.sh {package})"
+        if reason_why_missing():
+            return f"{package} is not installed (run hack/proxy-servers.sh {package})"
+        return None
 
     return install
+
+
+def first_unmet(*needs: Need) -> str | None:
+    """Tries the needs in order, and returns the reason of the first that is not met. The later ones are not tried."""
+    for need in needs:
+        reason = need()
+        if reason:
+            return reason
+    return None
 
 
 def pinned(*programs: str) -> Need:
@@ -64,7 +81,7 @@ def nss_wrapper() -> str | None:
 
 def npm_packages() -> str | None:
     script = "hack/setup/node-modules.sh"
-    missing = program("node")() or program("npm")()
+    missing = first_unmet(program("node"), program("npm"))
     if missing:
         return missing
     failure = set_up(script)
@@ -74,15 +91,14 @@ def npm_packages() -> str | None:
 
 
 def newest_node() -> str | None:
-    missing = program("micromamba")()
+    missing = first_unmet(program("micromamba"))
     if missing:
         return missing
     return set_up("hack/setup/node-newest.sh")
 
 
 def fabric8() -> str | None:
-    install_maven = debian("maven", program("mvn"))
-    missing = install_maven()
+    missing = first_unmet(debian("maven", program("mvn")))
     if missing:
         return missing
     return set_up("hack/setup/fabric8.sh")
@@ -102,8 +118,7 @@ def ipv6() -> str | None:
 
 def namespaces() -> str | None:
     """Tries what testing/devcluster/src/node asks of the kernel."""
-    install_ip = debian("iproute2", program("ip"))
-    missing = install_ip() or program("unshare")()
+    missing = first_unmet(debian("iproute2", program("ip")), program("unshare"))
     if missing:
         return missing
     user = ["--map-user=0", "--map-group=0"] if os.geteuid() else []
