@@ -40,9 +40,9 @@ fn merged(mut base: Value, change: Option<&Value>) -> Value {
 
 /// Fills in the fields that a list of admission rules leaves out. By default, a rule matches all
 /// operations on gadgets.
-fn complete_rules(rules: Option<&mut Value>) {
+fn complete_rules(resources: &mut Value, field: &str) {
     let all = json!({"apiGroups": [GROUP], "apiVersions": ["*"], "operations": ["*"], "resources": ["gadgets"]});
-    let Some(Value::Array(rules)) = rules else {
+    let Some(Value::Array(rules)) = resources.get_mut(field) else {
         return;
     };
     for rule in rules {
@@ -52,8 +52,8 @@ fn complete_rules(rules: Option<&mut Value>) {
 
 /// Completes both lists of rules in the `matchConstraints` of a policy, or the `matchResources` of a binding.
 fn complete_resource_rules(resources: &mut Value) {
-    complete_rules(resources.get_mut("resourceRules"));
-    complete_rules(resources.get_mut("excludeResourceRules"));
+    complete_rules(resources, "resourceRules");
+    complete_rules(resources, "excludeResourceRules");
 }
 
 /// Sends the first request of a case, which is a dry run of a create, and returns the answer.
@@ -132,7 +132,7 @@ impl Case {
             });
             let mut webhook = merged(base, Some(change));
             webhook.as_object_mut().unwrap().remove("path");
-            complete_rules(webhook.get_mut("rules"));
+            complete_rules(webhook, "rules");
             webhooks.push(webhook);
         }
         webhooks

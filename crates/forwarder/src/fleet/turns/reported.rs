@@ -378,7 +378,7 @@ impl Attempts {
                 ..Traffic::default()
             }),
             Kind::ServerError | Kind::Forbidden | Kind::RateLimited | Kind::Busy => {
-                exit.count_refusal()
+                exit.count_refusal();
             },
         }
         if let Some(block) = reported.report.response.block {
