@@ -132,7 +132,7 @@ impl Case {
             });
             let mut webhook = merged(base, Some(change));
             webhook.as_object_mut().unwrap().remove("path");
-            complete_rules(webhook, "rules");
+            complete_rules(&mut webhook, "rules");
             webhooks.push(webhook);
         }
         webhooks
