@@ -18,10 +18,11 @@ use proxy_dial::{Connection, Fault};
 use tokio::time::timeout;
 use tracing::debug;
 
+use super::admission::pin;
 use super::pace::take_turn;
 use super::shared::Fleet;
 use super::tunnel_comparison::KEPT_BAD_EXIT;
-use super::usage::{Caller, Usage, lease_has_ended, pin};
+use super::usage::{Caller, Usage, lease_has_ended};
 use crate::destination::Destination;
 use crate::plan::{self, RetryCause, RouteKey};
 use crate::refusal::{ForwarderRefusal, RefusalKind};
@@ -163,6 +164,7 @@ pub(crate) async fn connect<A: ConnectAttempt>(
     attempt: &mut A,
 ) -> Result<(Usage, A::Output), ForwarderRefusal> {
     let connection = plan::Connection::new(to, caller.port);
+    // `pin` replaces the user name of a turn with the client's own, so it comes before the key is built.
     let pinned = pin(fleet, &mut caller, to)?;
     let key = caller.route_key(fleet, to);
     let began_at = fleet.clock.elapsed();
@@ -174,6 +176,7 @@ pub(crate) async fn connect<A: ConnectAttempt>(
         Err(refusal) => (refusal, None),
         Ok(mut usage) => {
             let mut result = fail_over(&mut usage, &key, connection, attempt).await;
+            // After a failure, the client can get only the proxy's own page. Without such a page, `usage` is dropped.
             usage.has_error_page = result.is_err();
             if result.is_err()
                 && let Some(error_page) = attempt.take_error_page()
@@ -271,6 +274,7 @@ async fn try_exit<A: ConnectAttempt>(
             },
             Err(failure) => failure,
         };
+        // `judge` consumes the failure, so these facts are read first.
         let is_timeout = matches!(failure, ConnectError::ProxyTimeout);
         let may_be_paid_page = is_error_page_402(&failure);
         let is_surely_proxy_fault = names_proxy_fault(&failure);

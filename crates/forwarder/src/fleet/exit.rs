@@ -1,11 +1,14 @@
-//! An [`Exit`] is the proxy that a lease has now, together with what the connections through it share.
+//! An [`Exit`] is the proxy that a lease has now, together with what the connections through it share: the records of
+//! their results, the counts for the lease's usage, and a [`View`] that they watch to learn when they must close.
 //!
-//! Connections watch it to learn when they must close. It also keeps the records of *turns*: a turn is the permission to
-//! send one request through this exit, which a client gets from `/turn` and ends by reporting the response. A *streak* is a
-//! run of failures without a success in between. A `Grant` is the server's description of the proxy, and a `Pacer` keeps
-//! the lease's rate. A `Visit` is the use of this exit for one site under one user name.
+//! An exit ends in two steps. It is *gone* once its lease has left it, and then gets no new connections. Its open
+//! tunnels go on until [`Exit::close_tunnels`] or a ban closes them.
+//!
+//! A *turn* is the permission to send one request through this exit, which a client gets from `/turn`. A *streak* is a
+//! run of failures without a success in between. A `Grant` is the server's description of the proxy, and a `Pacer`
+//! keeps the lease's rate.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -13,12 +16,12 @@ use std::time::Duration;
 use crawl_api::target;
 use lease_client::{Grant, HeldLease, Pacer, ProxyLeaseSpec, RequestCounts, Traffic};
 use parking_lot::Mutex;
-use tokio::sync::{Notify, watch};
+use tokio::sync::watch;
 
 use super::cooldowns::Cooldown;
-use crate::plan::{ExitIdentity, LimitedSites, Visit};
-use crate::retry::{Attempt, ExitStreak, Kind};
-use crate::turn_request::Response;
+use super::turn_record::TurnRecord;
+use crate::plan::{ExitIdentity, LimitedSites};
+use crate::retry::ExitStreak;
 
 /// The header that names the exit in a response. A report can name the exit by its value.
 pub(crate) const EXIT_HEADER: &str = "Px-Exit";
@@ -30,10 +33,6 @@ pub(crate) const MOVED_HEADER: &str = "Px-Session-Moved";
 pub(super) const GENERATION_MARK: char = '_';
 /// The user name of a turn ends with this if the site's own 402 is to reach the client. It begins with [`GENERATION_MARK`].
 pub(super) const PAID_PAGE_MARK: &str = "_paid";
-/// The number of failed connections that an exit remembers for the reports of its turns.
-const MAX_FAILURES: usize = 256;
-/// The most sites whose streaks of failures an exit remembers.
-const MAX_STREAKS: usize = 256;
 /// The time limit for fetching the credentials of a proxy again.
 const CREDENTIALS_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -56,108 +55,6 @@ impl View {
     fn closes(&self, domain: Option<&str>) -> bool {
         let mut sites = self.closed.iter().chain(&self.banned);
         sites.any(|site| site.is_none() || site.as_deref() == domain)
-    }
-}
-
-/// What clients that take turns have done through an exit.
-#[derive(Default)]
-pub(super) struct TurnRecord {
-    /// The user name and the site of the latest turn.
-    pub(super) visit: Option<Arc<Visit>>,
-    /// The number of turns whose report has not come yet.
-    pub(super) open: usize,
-    /// The number of connections that the open turns may still open. Each turn adds one.
-    pub(super) free_connections: usize,
-    /// The latest start of a request that has worked.
-    pub(super) worked_from: Option<Duration>,
-    /// Whether the connections of turns have received something since this was last reset.
-    pub(super) is_receiving: bool,
-    /// A counter that is part of the user name of a turn, so that clients open new connections when it changes.
-    pub(super) generation: u32,
-    /// Wakes the connections of turns that are not open yet, when the last open turn has ended without a response.
-    pub(super) given_up: Arc<Notify>,
-    /// Whether the client can send the anonymous requests that compare exits, according to its last report of a failure.
-    pub(super) can_omit_login: bool,
-    failures: VecDeque<SeenFailure>,
-    /// The streak of failures at each registrable domain.
-    streaks: HashMap<String, ExitStreak>,
-}
-
-/// A failure of a turn's connection that the forwarder has seen itself. It says more than the client can report.
-pub(super) struct SeenFailure {
-    pub(super) domain: String,
-    pub(super) at: Duration,
-    /// The status that the client has got in place of a response of plain HTTP.
-    pub(super) status: Option<u16>,
-    pub(super) kind: Kind,
-    pub(super) answer: String,
-    /// Whether it is a 402 for plain HTTP, which the site may have sent.
-    pub(super) may_be_paid_page: bool,
-}
-
-impl TurnRecord {
-    /// Records the start of a turn, and returns the generation for its user name.
-    pub(super) fn begin(&mut self, visit: &Arc<Visit>) -> u32 {
-        self.visit = Some(Arc::clone(visit));
-        self.open += 1;
-        self.free_connections = self.open.min(self.free_connections + 1);
-        self.generation
-    }
-
-    pub(super) fn streak(&self, domain: &str) -> ExitStreak {
-        self.streaks.get(domain).copied().unwrap_or_default()
-    }
-
-    pub(super) fn streak_mut(&mut self, domain: &str) -> &mut ExitStreak {
-        if self.streaks.len() > MAX_STREAKS {
-            self.streaks.clear();
-        }
-        self.streaks.entry(domain.to_owned()).or_default()
-    }
-
-    /// Counts a failure or a success, and returns the streak after it.
-    pub(super) fn update_streak(&mut self, domain: &str, attempt: &Attempt) -> ExitStreak {
-        if attempt.kind == Kind::Ok && !attempt.is_error_page() {
-            self.streaks.remove(domain);
-            return ExitStreak::default();
-        }
-        let streak = self.streak_mut(domain);
-        streak.add(attempt.started);
-        *streak
-    }
-
-    /// Keeps a failure for the report of an open turn.
-    pub(super) fn add_failure(&mut self, failure: SeenFailure) {
-        if self.open > 0 {
-            self.failures.truncate(MAX_FAILURES - 1);
-            self.failures.push_front(failure);
-        }
-    }
-
-    /// Records the end of a turn, and returns the failed connection that explains the reported response, if there is one.
-    /// The turns of an exit share a user name, so we cannot tell whose connection it was, and take the oldest that fits.
-    pub(super) fn end(
-        &mut self,
-        domain: &str,
-        began_at: Duration,
-        response: Response,
-    ) -> Option<SeenFailure> {
-        self.open -= 1;
-        if self.open == 0 && response.status.is_none() {
-            self.given_up.notify_waiters();
-        }
-        let needs_explanation = response.kind() != Kind::Ok && response.block.is_none();
-        if !needs_explanation {
-            return None;
-        }
-        let fits = |failure: &SeenFailure| {
-            let has_same_status = response
-                .status
-                .is_none_or(|status| failure.status == Some(status));
-            failure.domain == domain && failure.at >= began_at && has_same_status
-        };
-        let index = self.failures.iter().rposition(fits)?;
-        self.failures.remove(index)
     }
 }
 
@@ -286,10 +183,7 @@ impl Exit {
     /// covers any number of connections, because a browser opens several for one page. Under a ceiling it covers only one.
     pub(super) fn covers_connection(&self, domain: &str) -> bool {
         let has_ceiling = self.view.borrow().limited.contains(domain);
-        let mut turns = self.turns.lock();
-        let is_covered = turns.open > 0 && (turns.free_connections > 0 || !has_ceiling);
-        turns.free_connections = turns.free_connections.saturating_sub(1);
-        is_covered
+        self.turns.lock().add_connection(has_ceiling)
     }
 
     /// Records which sites have a ceiling or a block. If the lease's own site is among them, the pacer asks for its rate.

@@ -84,6 +84,7 @@ async fn create(
     fleet: &Fleet,
     order: &LeaseOrder,
 ) -> Result<(HeldLease, Arc<Grant>), ForwarderRefusal> {
+    // The denial of a real create would count as demand and make the pool grow. That of a dry run does not.
     if order.is_spare {
         fleet.leases.dry_run(&order.spec).await?;
     }
@@ -237,6 +238,7 @@ async fn follow(fleet: Arc<Fleet>, id: LeaseId, exit: Arc<Exit>, outdated: Vec<C
             () = fleet.clock.sleep(until_next_end.unwrap_or_default()), if next_end.is_some() => {},
         }
     }
+    // The exit is gone, and gets no new connections.
     wait_for_downloads(&fleet, &exit).await;
     exit.close_tunnels(None);
     fleet.table.lock().exits.remove(&id);

@@ -8,6 +8,7 @@
 //! | module | job |
 //! |---|---|
 //! | [`cooldowns`] | watches the cooldowns |
+//! | [`turn_record`] | what the clients of `/turn` have done through one exit |
 //! | [`exit`] | the proxy of a held lease, as open connections see it |
 //! | [`hosts`] | what the reported responses have shown about each host |
 //! | [`shared`] | what all tasks share |
@@ -18,12 +19,14 @@
 //! | [`task`] | runs the plan, and carries out its effects |
 //! | [`control_connect`] | tests whether a proxy opens any tunnel |
 //! | [`tunnel_comparison`] | moves a session whose exit opens no tunnel |
-//! | [`usage`] | gives a connection its exit |
+//! | [`usage`] | a connection's hold on its exit, and its counts |
+//! | [`admission`] | gives a connection its exit |
 //! | [`pace`] | lets a connection wait for its turn, and pauses exits |
 //! | [`dial`] | connects, assigns the blame for a failure, and tries another exit |
 //! | [`report`](mod@report) | reports bans |
 //! | [`turns`] | guides a client that reports every response through the attempts at a page |
 
+mod admission;
 mod blocks;
 mod control_connect;
 mod cooldowns;
@@ -37,6 +40,7 @@ mod report;
 mod shared;
 mod task;
 mod tunnel_comparison;
+mod turn_record;
 mod turns;
 mod usage;
 mod waiters;

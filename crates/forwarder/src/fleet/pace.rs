@@ -15,8 +15,9 @@ use jiff::fmt::rfc2822::DateTimeParser;
 use lease_client::{Pacer, RateRefusal, ReportResult, Turn};
 use tracing::debug;
 
+use super::admission::choose_exit;
 use super::shared::Fleet;
-use super::usage::{Usage, choose_exit};
+use super::usage::Usage;
 use crate::plan::{Connection, RetryCause, RouteKey};
 use crate::refusal::{ForwarderRefusal, RefusalKind};
 use crate::turn_request::result_of;

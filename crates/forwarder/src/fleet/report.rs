@@ -14,10 +14,11 @@ use lease_client::{
 };
 use serde_json::{Value, json};
 
+use super::admission::choose_exit;
 use super::exit::Exit;
 use super::leases::{await_replacement, to_monotonic};
 use super::shared::{Fleet, Table};
-use super::usage::{Caller, choose_exit};
+use super::usage::Caller;
 use crate::plan::{Connection, LeaseId, ReportedConnection, SiteCooldown, Visit};
 use crate::refusal::ForwarderRefusal;
 

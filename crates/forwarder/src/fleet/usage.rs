@@ -1,30 +1,29 @@
-//! Gives a connection its exit, and counts what goes through it.
+//! A [`Usage`] is a connection's hold on its exit, and counts what goes through it.
 //!
-//! A *turn* is the permission to send one request through one exit. A client that gets one from `/turn` names that exit in
-//! its user name, which *pins* the connection to it. Such a client reports the response itself, so the connection does not
-//! count it.
+//! A *turn* is the permission to send one request through one exit. A client that gets one from `/turn` names that exit
+//! in its user name, which *pins* the connection to it. Such a client reports the response itself, so the connection
+//! counts only its bytes.
 //!
-//! A *route* is the set of leases that the connections of one user name use, and a `Visit` is its use of one exit for one
-//! site. When a lease changes its pool, the bytes of the connections that are still open count for the new pool.
+//! Each admission to a lease has exactly one `Usage` that is not pinned. When that is dropped, it tells the *plan*
+//! ([`crate::plan`]), which decides about leases, that the connection has ended.
+//!
+//! A `Visit` is the use of one exit for one site under one user name. When a lease changes its pool, the bytes of the
+//! connections that are still open count for the new pool.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use lease_client::{BlockName, ReportResult, RequestCounts, Traffic, Turn};
-use tokio::sync::oneshot;
 
-use super::exit::{
-    Exit, GENERATION_MARK, MOVED_HEADER, PAID_PAGE_MARK, SeenFailure, is_header_value,
-};
+use super::exit::{Exit, MOVED_HEADER, is_header_value};
 use super::hosts::Extent;
-use super::shared::{Fleet, Reply, Table};
+use super::shared::Fleet;
 use super::tunnel_comparison::watch_tunnels;
+use super::turn_record::SeenFailure;
 use crate::destination::Destination;
 use crate::monitor::ConnectionRecord;
-use crate::plan::{
-    Admission, Arrival, Connection, ConnectionId, ExitIdentity, RouteId, RouteKey, Visit,
-};
+use crate::plan::{Admission, ExitIdentity, RouteKey, Visit};
 use crate::refusal::{ForwarderRefusal, RefusalKind};
 use crate::retry;
 use crate::turn_request::result_of;
@@ -50,7 +49,8 @@ pub(crate) struct Usage {
     pub(crate) exit: Arc<Exit>,
     pub(super) fleet: Arc<Fleet>,
     pub(super) visit: Arc<Visit>,
-    /// Whether the exit has failed before, for this destination or for all.
+    /// Whether the exit may have failed before, for this destination or for all. The plan then has to hear of a
+    /// success.
     pub(super) has_failed_before: bool,
     /// The pacer's record of this connection, or `None` if the connection is not paced.
     pub(super) turn: Option<Turn>,
@@ -63,6 +63,8 @@ pub(crate) struct Usage {
     pub(super) has_error_page: bool,
     /// The exit that its session had before, if this connection is the first through another one.
     moved_from: Option<Arc<ExitIdentity>>,
+    /// Whether its response has been counted. For plain HTTP, `set_status` does that and must come before `count`,
+    /// which would take the connection for a tunnel.
     has_response: AtomicBool,
     /// When it got its exit. The duration in the log begins here, because plain HTTP is open only once its response comes.
     admitted_at: Duration,
@@ -70,129 +72,12 @@ pub(crate) struct Usage {
     record: Option<Box<ConnectionRecord>>,
 }
 
-/// The place of a connection among those that wait. If it is dropped, the connection leaves.
-struct Place<'a> {
-    fleet: &'a Fleet,
-    route: RouteId,
-    id: ConnectionId,
-    reply: oneshot::Receiver<Reply>,
-}
-
-impl Drop for Place<'_> {
-    fn drop(&mut self) {
-        self.fleet.update(|table, now| {
-            table.state.remove_waiting(self.route, self.id);
-            table.replies.remove(&self.id);
-            if let Ok(Ok(admission)) = self.reply.try_recv() {
-                table.state.end_connection(&admission.visit, now);
-            }
-        });
-    }
-}
-
-/// Chooses the exit for a connection, and waits for a lease if its route has no good one.
-pub(super) async fn choose_exit(
-    fleet: &Arc<Fleet>,
-    key: &RouteKey,
-    connection: Connection<'_>,
-) -> Result<Usage, ForwarderRefusal> {
-    let mut place = {
-        let now = fleet.clock.elapsed();
-        let mut table = fleet.table.lock();
-        match table.state.add_connection(key, connection, now)? {
-            Arrival::Admitted {
-                admission,
-                needs_plan,
-            } => {
-                let exit = table.exits.get(&admission.visit.lease).cloned();
-                drop(table);
-                if needs_plan {
-                    fleet.wake.notify_one();
-                }
-                return Usage::new(fleet, admission, exit);
-            },
-            Arrival::Waits(route, id) => {
-                let (sender, reply) = oneshot::channel();
-                table.replies.insert(id, sender);
-                Place {
-                    fleet,
-                    route,
-                    id,
-                    reply,
-                }
-            },
-        }
-    };
-    fleet.wake.notify_one();
-    let admission = (&mut place.reply).await.map_err(|_| lease_has_ended())??;
-    let exit = fleet
-        .table
-        .lock()
-        .exits
-        .get(&admission.visit.lease)
-        .cloned();
-    Usage::new(fleet, admission, exit)
-}
-
-/// Gives a connection the exit of a turn if its user name asks for that. If that exit may not carry the connection, it
-/// returns `None`, and `caller` then has the user name that has asked for the turn.
-pub(super) fn pin(
-    fleet: &Arc<Fleet>,
-    caller: &mut Caller,
-    to: &Destination,
-) -> Result<Option<Usage>, ForwarderRefusal> {
-    let Some(name) = caller.selection.exit.take() else {
-        return Ok(None);
-    };
-    let is_for_paid_page = name.ends_with(PAID_PAGE_MARK);
-    let exit_name = name.split(GENERATION_MARK).next().unwrap_or_default();
-    let table = fleet.table.lock();
-    let Some((visit, exit)) = find_latest_turn(&table, exit_name) else {
-        return Err(RefusalKind::UnknownExit
-            .because("no recent turn has had this user name: ask /turn for a new one"));
-    };
-    caller.selection.clone_from(&visit.key.selection);
-    let may_carry = if to.domain == visit.to.domain {
-        exit.covers_connection(&to.domain)
-    } else {
-        table.state.may_carry(&visit, to, fleet.clock.elapsed())
-    };
-    drop(table);
-    if !may_carry {
-        return Ok(None);
-    }
-    let admission = Admission {
-        visit: Arc::new(Visit {
-            to: to.clone(),
-            ..Visit::clone(&visit)
-        }),
-        moved_from: None,
-        has_failed_before: true,
-    };
-    let mut usage = Usage::new(fleet, admission, Some(exit))?;
-    usage.is_pinned = true;
-    usage.is_for_paid_page = is_for_paid_page;
-    Ok(Some(usage))
-}
-
-/// Finds the exit with this name, and the visit of its latest turn. An exit's name is the value of its first header.
-fn find_latest_turn(table: &Table, exit_name: &str) -> Option<(Arc<Visit>, Arc<Exit>)> {
-    let is_named = |exit: &&Arc<Exit>| {
-        exit.headers
-            .first()
-            .is_some_and(|(_, own)| own == exit_name)
-    };
-    let exit = table.exits.values().find(is_named)?;
-    let visit = exit.turns.lock().visit.clone()?;
-    Some((visit, Arc::clone(exit)))
-}
-
 pub(super) fn lease_has_ended() -> ForwarderRefusal {
     RefusalKind::NoProxyAvailable.because("the lease has ended before the connection was open")
 }
 
 impl Usage {
-    fn new(
+    pub(super) fn new(
         fleet: &Arc<Fleet>,
         admission: Admission,
         exit: Option<Arc<Exit>>,
@@ -340,7 +225,9 @@ impl Usage {
         }
     }
 
-    /// Whether the connection belongs to a turn, whose report counts the request.
+    /// Whether the connection belongs to a turn of `/turn`, whose report counts the request. A session's client may
+    /// connect with its own user name, so a connection without a turn of the pacer belongs to any turn that is open on
+    /// its exit.
     pub(crate) fn is_reported(&self) -> bool {
         self.is_pinned || (self.turn.is_none() && self.exit.turns.lock().open > 0)
     }

@@ -22,6 +22,9 @@ use crate::relay::Stream;
 const MAX_INTERIM_BYTES: usize = 64 * 1024;
 
 /// The state that a [`ClientStream`] shares with the code that answers its requests.
+///
+/// For each request, that code calls [`Self::begin_request`] first, and [`Self::end_request`] before it hands the
+/// response to hyper. In between it may queue interim responses, which the stream writes when hyper next flushes it.
 #[derive(Default)]
 pub(super) struct Exchange {
     interim: Mutex<Interim>,
@@ -77,6 +80,7 @@ impl Exchange {
         while !self.interim.lock().unsent.is_empty() {
             self.flushed.notified().await;
         }
+        // The bytes of a tunnel or of an unfinished upload must never be taken for a URL and encoded.
         let expects_head = !becomes_tunnel && !self.is_uploading.load(Ordering::Relaxed);
         self.expects_head.store(expects_head, Ordering::Relaxed);
     }
@@ -201,6 +205,7 @@ impl AsyncWrite for ClientStream {
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         self.exchange.flusher.register(context.waker());
         if self.exchange.ends_at_hang_up.load(Ordering::Relaxed) && self.encoded.is_empty() {
+            // Only a read shows a hang-up. If it brings a byte of the next request instead, that is kept for hyper.
             let mut byte = [0];
             let mut read = ReadBuf::new(&mut byte);
             let polled = Pin::new(&mut self.stream).poll_read(context, &mut read)?;

@@ -9,8 +9,10 @@ mod head;
 mod headers;
 pub(crate) mod metrics;
 mod plain;
+mod proxy_answer;
 mod read_ahead;
 mod socks5;
+mod upload;
 mod upstream;
 
 use std::io::Cursor;

@@ -95,6 +95,7 @@ impl ExitResponse {
 /// Keeps the lease of a response busy until the end of its body, and counts the bytes.
 struct Download {
     usage: Usage,
+    /// Dropping it reports the last response, which so happens only at the end of the download.
     _turns: Option<OwnTurns>,
 }
 
@@ -123,6 +124,7 @@ pub(super) async fn serve(
     mut control: Option<Selection>,
 ) {
     loop {
+        // A further round serves the requests inside a tunnel to the forwarder itself.
         let requests = Requests {
             client,
             control: control.take(),
@@ -316,6 +318,7 @@ impl Requests<'_> {
         mut turns: Option<&mut OwnTurns>,
     ) -> Result<ExitResponse, NoSiteResponse> {
         let mut first = self.send(selection, to, forwarding).await;
+        // `report` describes the latest attempt. Each call of `retry` below passes it on to `turns`.
         let mut report = self.describe(&first);
         let may_be_of_site = match &first {
             Ok(_) => true,
@@ -341,6 +344,7 @@ impl Requests<'_> {
             answer.response.body_mut().read_if_small().await;
         }
         if let AfterFirstAttempt::TestWithoutLogin(same_exit) = next {
+            // Only the result of this test is reported. The client never gets its response.
             let mut anonymous = forwarding.without_login();
             let tested = Box::pin(self.send(same_exit, to, &mut anonymous)).await;
             report = self.describe(&tested);

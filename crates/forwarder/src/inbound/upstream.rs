@@ -1,23 +1,22 @@
 //! Sends a request of plain HTTP through an exit, and tells the responses of the site from the error pages of the proxy.
 //!
 //! A `Usage` is the request's hold on its exit, and a `Grant` has the address and the credentials of that exit's proxy.
+//!
+//! [`crate::fleet::connect`] calls `run` of a [`Forwarding`] for each exit that it tries. After a failure, it asks
+//! `may_repeat` whether another attempt is safe, and in the end `take_error_page` for a page that the client can get.
 
-use std::pin::{Pin, pin};
+use std::pin::pin;
 use std::sync::{Arc, Weak};
-use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
 use crawl_api::endpoint::Scheme;
-use futures::FutureExt;
-use futures::future::BoxFuture;
 use http::request::Parts;
 use http::uri::PathAndQuery;
 use http::{HeaderMap, HeaderName, Request, Response, StatusCode, Uri, Version, header};
 use http_body_util::{Either, Empty};
-use hyper::body::{Body, Frame, Incoming, SizeHint};
+use hyper::body::{Body as _, Incoming};
 use hyper::client::conn::http1::SendRequest;
-use hyper::ext::ReasonPhrase;
 use hyper_util::rt::TokioIo;
 use lease_client::{Grant, ReportResult};
 use proxy_dial::{Connection, Fault, Target};
@@ -27,7 +26,9 @@ use tokio::time::timeout;
 
 use super::client_stream::Exchange;
 use super::headers;
+use super::proxy_answer::{names_proxy_as_author, quote, refuses_credentials};
 use super::read_ahead::{ReadAhead, look_for_block};
+use super::upload::Upload;
 use crate::destination::Destination;
 use crate::fleet::{ConnectAttempt, ConnectError, Exit, Usage, dial_proxy};
 use crate::refusal::RefusalKind;
@@ -37,20 +38,8 @@ use crate::turn_request::result_of;
 /// still want the response.
 const RESPONSE_TIMEOUT: Duration = Duration::from_mins(5);
 const RESPONSE_TIMEOUT_WITH_UPLOAD: Duration = Duration::from_hours(1);
-/// How long an upload with `Expect: 100-continue` waits for the site to ask for it. Many sites never do.
-const CONTINUE_TIMEOUT: Duration = Duration::from_secs(1);
 const MAX_RESPONSE_HEADERS: usize = 500;
 const LOGIN_HEADERS: [HeaderName; 2] = [header::COOKIE, header::AUTHORIZATION];
-/// An error page with one of these headers and such a value names a proxy as its author.
-const AUTHORS: [(&str, &str); 7] = [
-    ("proxy-status", "error="),
-    ("x-squid-error", "ERR_"),
-    ("server", "tinyproxy"),
-    ("x-brd-err-code", ""),
-    ("x-soax-error", ""),
-    ("x-webshare-reason", ""),
-    ("zyte-error-type", ""),
-];
 
 type RequestBody = Either<Upload, Empty<Bytes>>;
 
@@ -80,7 +69,8 @@ pub(super) struct Forwarding {
     /// The connection that the client's last request has used.
     idle: Option<Upstream>,
     exchange: Arc<Exchange>,
-    /// Whether the last attempt has had no effect on the site, so that another exit may repeat it.
+    /// Whether the last attempt has had no effect on the site, so that another exit may repeat it. Sending the request
+    /// clears it. It is set again only if the response shows that the proxy has answered in place of the site.
     may_repeat: bool,
     /// The proxy's own response to the last attempt, which the client gets if no other exit does better.
     error_page: Option<Box<(Response<ReadAhead>, Upstream)>>,
@@ -291,6 +281,7 @@ impl ConnectAttempt for Forwarding {
         if self.finds_known_blocks && !is_of_proxy {
             response = Box::pin(look_for_block(response)).await;
         }
+        // A block page is the site's, even with the status 402. The pacer must not take it for a success.
         if response.body().block.is_some() {
             return Ok(ForwardingOutcome::Response(Box::new((response, upstream))));
         }
@@ -324,59 +315,11 @@ impl ConnectAttempt for Forwarding {
     }
 }
 
-/// Turns a proxy's response into an error that quotes it.
-fn quote(response: &Response<ReadAhead>, grant: &Grant) -> proxy_dial::Error {
-    let status = response.status();
-    let reason = response
-        .extensions()
-        .get::<ReasonPhrase>()
-        .map(ReasonPhrase::as_bytes)
-        .unwrap_or_default();
-    let answer = proxy_dial::quote_answer(
-        status,
-        reason,
-        response.headers(),
-        grant.credentials.as_ref(),
-    );
-    proxy_dial::Error::Refused { status, answer }
-}
-
 fn no_response(problem: &dyn std::fmt::Display) -> ConnectError {
     ConnectError::NoResponse {
         problem: problem.to_string(),
         suspects_proxy: false,
     }
-}
-
-/// Whether a response says that the HTTP proxy refuses our credentials. Sites send 401 and even 407, too, and tinyproxy
-/// answers a wrong password with 401. So we ask the proxy for a tunnel, where only the proxy can answer.
-async fn refuses_credentials(
-    usage: &Usage,
-    grant: &Grant,
-    to: &Destination,
-    status: StatusCode,
-    fields: &HeaderMap,
-) -> bool {
-    let is_challenge = status == StatusCode::PROXY_AUTHENTICATION_REQUIRED;
-    let may_be_wrong_password = status == StatusCode::UNAUTHORIZED && grant.credentials.is_some();
-    if !is_challenge && !may_be_wrong_password {
-        return false;
-    }
-    match dial_proxy(usage, grant, Some(to)).await {
-        Ok(_) => false,
-        Err(ConnectError::Dial(error)) if error.fault() == Fault::Credentials => true,
-        // squid refuses a tunnel to port 80 before it looks at the password. But it removes this header from what sites send.
-        Err(_) => is_challenge && fields.contains_key(header::PROXY_AUTHENTICATE),
-    }
-}
-
-/// Whether an HTTP proxy has made this response itself.
-fn names_proxy_as_author(status: StatusCode, fields: &HeaderMap) -> bool {
-    let has = |&(name, text): &(&str, &str)| {
-        let mut values = fields.get_all(name).iter();
-        values.any(|value| value.to_str().is_ok_and(|value| value.contains(text)))
-    };
-    status.as_u16() >= 400 && AUTHORS.iter().any(has)
 }
 
 /// Returns the bytes of an interim response, such as 103.
@@ -430,56 +373,5 @@ impl Upstream {
             tunnel_to: tunnel_to.map(|to| to.target.clone()),
             is_new: true,
         })
-    }
-}
-
-/// The body of a request. hyper sends `100 Continue` to the client when the body is first read, so reading waits for the
-/// site's `go_ahead`.
-struct Upload {
-    body: Incoming,
-    go_ahead: Option<BoxFuture<'static, ()>>,
-    exchange: Arc<Exchange>,
-}
-
-impl Upload {
-    fn new(body: Incoming, go_ahead: Option<Arc<Notify>>, exchange: &Arc<Exchange>) -> Self {
-        let wait = |go_ahead: Arc<Notify>| async move {
-            timeout(CONTINUE_TIMEOUT, go_ahead.notified())
-                .await
-                .unwrap_or_default();
-        };
-        Self {
-            body,
-            go_ahead: go_ahead.map(|go_ahead| wait(go_ahead).boxed()),
-            exchange: Arc::clone(exchange),
-        }
-    }
-}
-
-impl Body for Upload {
-    type Data = Bytes;
-    type Error = hyper::Error;
-
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-    ) -> Poll<Option<hyper::Result<Frame<Bytes>>>> {
-        if let Some(go_ahead) = &mut self.go_ahead {
-            ready!(go_ahead.poll_unpin(context));
-            self.go_ahead = None;
-        }
-        let frame = ready!(Pin::new(&mut self.body).poll_frame(context));
-        if frame.is_none() || self.body.is_end_stream() {
-            self.exchange.end_upload();
-        }
-        Poll::Ready(frame)
-    }
-
-    fn is_end_stream(&self) -> bool {
-        self.body.is_end_stream()
-    }
-
-    fn size_hint(&self) -> SizeHint {
-        self.body.size_hint()
     }
 }

@@ -1,28 +1,22 @@
-//! Records in the state what happens outside the plan: connections begin and end, and the server answers.
+//! Records in the state that connections begin, fail, succeed and end.
 //!
-//! A *route* is the set of leases that the connections of one user name use, and a *request* is its attempt to get one
-//! more. A *visit* is a route's use of one exit for one site. A *path* is the way from one proxy to one destination. A
-//! *spare* lease only spreads the connections over more exits, and a *detour* is a session's extra lease for a site that
-//! its own exit may not be used for.
+//! A *route* is the set of leases that the connections of one user name use. A *visit* is a route's use of one exit for
+//! one site. A *path* is the way from one proxy to one destination. A *spare* lease only spreads the connections over
+//! more exits, and a *detour* is a session's extra lease for a site that its own exit may not be used for.
+//!
+//! Each connection begins with [`State::add_connection`]. It is *admitted* to a lease there, or waits until the plan
+//! admits or refuses it. An admission counts the connection as open, both on its lease and on its visit, so exactly one
+//! call of [`State::end_connection`] must follow it.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use crawl_api::lease::denial::{LeaseDenial, Reason};
-use crawl_api::lease::{PoolRef, ProxyLeaseSpec};
-use crawl_api::target;
-
 use super::choice::{
-    choose_for_retry, count_present_need, expects_spare_lease, is_growth_due, is_held_back,
-    lacks_untried_exit,
+    choose_for_retry, count_present_need, expects_spare_lease, is_growth_due, lacks_untried_exit,
 };
-use super::lease::{ExitIdentity, ExitStatus, Lease, LeaseId, SiteCooldown};
-use super::request::{
-    Connection, ConnectionId, OtherWaiter, Purpose, Request, Step, Wait, WaiterId,
-    WaitingConnection,
-};
-use super::route::{FailedPath, RequestId, Route, RouteId, RouteKey, Visit, VisitRecord};
-use super::speed::VisitTimes;
+use super::lease::{ExitIdentity, LeaseId};
+use super::request::{Connection, ConnectionId, WaitingConnection};
+use super::route::{FailedPath, Route, RouteId, RouteKey, Visit, VisitRecord};
 use super::state::State;
 use crate::destination::Destination;
 use crate::refusal::{ForwarderRefusal, RefusalKind};
@@ -33,10 +27,6 @@ const MAX_VISITS: usize = 1024;
 const MAX_FAILED_PATHS: usize = 128;
 /// How long a failed proxy or path is avoided. By then the probes of a dead proxy have usually failed, too.
 const AVOID_FOR: Duration = Duration::from_mins(1);
-/// How long a route does not ask for spare leases after it has been denied one, or has had to give one up.
-pub(super) const GROWTH_PAUSE: Duration = Duration::from_secs(5);
-/// How long a request goes on without a connection, if the next connection will probably need it.
-pub(super) const LINGER: Duration = Duration::from_secs(5);
 
 /// The lease that a connection has got. The caller must call [`State::end_connection`] when the connection ends.
 #[derive(Debug)]
@@ -66,16 +56,6 @@ struct ReadyLease {
     route_grows: bool,
 }
 
-/// What we know of the leases that wait for a pool in other namespaces.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Demand {
-    NobodyWaits,
-    TenantsWait,
-    /// We are not allowed to see it.
-    Hidden,
-}
-
-/// Connections.
 impl State {
     /// Gives a connection a good lease of its route at once, or lets it wait for the plan.
     pub(crate) fn add_connection(
@@ -85,6 +65,7 @@ impl State {
         now: Duration,
     ) -> Result<Arrival, ForwarderRefusal> {
         let route_id = self.find_or_add_route(key, now)?;
+        // This comes before the choice, which depends on the sites and the need that it records.
         self.count_arrival(route_id, connection, now);
         if let Some(ready) = self.find_ready_lease(route_id, connection, now)
             && let Some(admission) = self.admit(route_id, ready.id, connection, now)
@@ -149,6 +130,7 @@ impl State {
         let Some(route) = self.routes.get_mut(&route_id) else {
             return;
         };
+        // This only bounds the memory. A site that is still in use comes back with its next turn.
         if route.reported_sites.len() > MAX_VISITS {
             route.reported_sites.clear();
         }
@@ -165,6 +147,7 @@ impl State {
         }
         route.used_at = now;
         let tried = connection.tried.unwrap_or_default();
+        // A retry needs one lease more than its page has tried.
         route.record_need(need.max(tried.len() + 1), now);
     }
 
@@ -355,346 +338,4 @@ fn record_visit(
     route.visits.truncate(MAX_VISITS - 1);
     route.visits.push_front(record);
     visit
-}
-
-/// Answers of the server about our own leases.
-impl State {
-    /// Records that a request has got a proxy. Returns `None` if the request has been cancelled. The caller must then
-    /// release the lease.
-    pub(crate) fn record_grant(
-        &mut self,
-        id: RequestId,
-        exit: Arc<ExitIdentity>,
-        status: ExitStatus,
-        now: Duration,
-    ) -> Option<LeaseId> {
-        let waited_for = self.update_line(id, None, now);
-        let request = self.remove_request(id)?;
-        let lease_id = LeaseId(self.next_number());
-        let route = self.routes.get_mut(&request.route)?;
-        route.may_be_blocked = false;
-        let site = request.spec.target.as_deref().map(target::domain_of);
-        let failed_until = self.failed_proxies.get(&exit.proxy.uid);
-        // On the session's own exit, a lease for one site can serve the others too.
-        let own_exit = route.session_exit.as_ref();
-        let serves_all = route.site.is_none()
-            && route.needs_lease_for(&request.to.domain)
-            && own_exit.is_none_or(|own| own.is_same_exit(&exit));
-        let lease = Lease {
-            has_failed: failed_until.is_some_and(|until| now < *until),
-            exit,
-            status,
-            site: site.map(str::to_owned),
-            pace: None,
-            is_detour: request.purpose == Purpose::Detour && !serves_all,
-            backoff: request.backoff,
-            replaces: request.replaces,
-            has_worked: false,
-            times: VisitTimes::default(),
-            had_single_attempt: false,
-            refused_at: None,
-            began_as_spare: request.purpose == Purpose::Spare,
-            waited_for,
-            is_in_contact: true,
-            is_retired: false,
-            paused_at: None,
-            next_pause: now,
-            offer: None,
-            next_offer: now,
-            open_connections: 0,
-            total_connections: 0,
-            last_connection: 0,
-            granted_at: now,
-            used_at: now,
-        };
-        if request.purpose == Purpose::Spare {
-            route.next_growth = (!lease.is_healthy()).then_some(now + GROWTH_PAUSE);
-        } else if request.refusal.is_some() {
-            // The pool is full. Connections that waited for a spare lease could lose this one too, and wait again.
-            route.next_growth = Some(now + GROWTH_PAUSE);
-        }
-        route.leases.push(lease_id);
-        if request.purpose == Purpose::Needed {
-            route.record_need(route.leases.len(), now);
-        }
-        self.leases.insert(lease_id, (route.id, lease));
-        self.log_lease(lease_id, "has got a lease");
-        Some(lease_id)
-    }
-
-    /// Records that a request has got no lease, because its create was refused or its lease has stopped waiting.
-    pub(crate) fn record_refusal(
-        &mut self,
-        id: RequestId,
-        refusal: ForwarderRefusal,
-        now: Duration,
-    ) {
-        self.log_denial(id, &refusal);
-        self.update_line(id, Some(&refusal), now);
-        let waits_for_share = self.waits_for_share(id, &refusal, now);
-        let Some(request) = self.requests.get_mut(&id) else {
-            return;
-        };
-        let route_id = request.route;
-        if refusal.is_blocked()
-            && let Some(route) = self.routes.get_mut(&route_id)
-        {
-            // The block of a site revokes its own leases, but not those that it has borrowed.
-            route.borrowed.clear();
-            route.may_be_blocked = true;
-        }
-        request.step = Step::Denied;
-        if request.purpose == Purpose::Spare {
-            if !waits_for_share {
-                self.remove_request(id);
-            }
-            self.pause_growth(route_id, now);
-            return;
-        }
-        request.wait.denial.clone_from(&refusal.denial);
-        request.wait.answered_at = now;
-        request.refusal = Some(refusal);
-    }
-
-    /// Whether a spare lease enters the queue of the server, which gives a crawl its share of the exits only there.
-    fn waits_for_share(&self, id: RequestId, refusal: &ForwarderRefusal, now: Duration) -> bool {
-        let route = self
-            .requests
-            .get(&id)
-            .and_then(|it| self.routes.get(&it.route));
-        let Some((route, denial)) = route.zip(refusal.denial.as_ref()) else {
-            return false;
-        };
-        let lacks_share =
-            route.is_reported_crawl() && route.leases.len() < self.settings.leases_without_extras();
-        let is_full = denial.has(Reason::AtCapacity) || denial.has(Reason::AtTargetCapacity);
-        lacks_share && is_full && is_held_back(self, route, now)
-    }
-
-    /// Records the result of a dry run that has asked why somebody waits. Without a refusal, the waiter would get a proxy now.
-    pub(crate) fn record_check(
-        &mut self,
-        waiter: &WaiterId,
-        refusal: Option<ForwarderRefusal>,
-        now: Duration,
-    ) {
-        let Some(wait) = self.wait_mut(waiter) else {
-            return;
-        };
-        wait.is_checking = false;
-        wait.answered_at = now;
-        let denial = refusal.as_ref().and_then(|refusal| refusal.denial.clone());
-        if denial
-            .as_ref()
-            .is_some_and(|denial| denial.has(Reason::QuotaExceeded))
-        {
-            // The waiting lease has its place in the quota, but the dry run has none, so it has not looked at the proxies.
-            let reasons = &mut wait.denial.get_or_insert_default().reasons;
-            if !reasons.contains(&Reason::AtCapacity) {
-                reasons.push(Reason::AtCapacity);
-            }
-            return;
-        }
-        wait.denial = Some(denial.unwrap_or_default());
-        if let (WaiterId::Own(id), Some(refusal)) = (waiter, refusal)
-            && let Some(request) = self.requests.get_mut(id)
-        {
-            request.refusal = Some(refusal);
-        }
-    }
-
-    pub(crate) fn update_status(&mut self, id: LeaseId, status: ExitStatus) {
-        if let Some(lease) = self.lease_mut(id) {
-            lease.status = status;
-        }
-    }
-
-    pub(crate) fn update_contact(&mut self, id: LeaseId, is_in_contact: bool) {
-        if let Some(lease) = self.lease_mut(id) {
-            lease.is_in_contact = is_in_contact;
-        }
-    }
-
-    /// Records a cooldown that a report has started. The watch will show it too, but the next connection may come first.
-    pub(crate) fn record_cooldown(&mut self, reported: &Visit, cooldown: &SiteCooldown) {
-        let exit = &reported.exit;
-        for (_, lease) in self.leases.values_mut() {
-            if lease.exit.is_same_exit(exit) {
-                lease.status.cooldowns.push(cooldown.clone());
-            }
-        }
-        let Some(site) = &cooldown.site else {
-            return;
-        };
-        // The sessions on this exit need a detour now, and should not first wait for a slot on the exit itself. The
-        // reporter needs none if a lease of it is replaced.
-        let reporter_leaves = !self.would_return_to(reported);
-        for route in self.routes.values_mut() {
-            if route.id == reported.route && reporter_leaves {
-                continue;
-            }
-            let session_exit = route.session_exit.as_ref();
-            if session_exit.is_some_and(|own| own.is_same_exit(exit)) {
-                route.detour_sites.push((site.clone(), cooldown.until));
-            }
-        }
-    }
-
-    /// Records that a lease has given up its exit, and waits for another one with this spec. Returns the request that stands
-    /// for the waiting lease, or `None` if the lease was not ours any more.
-    pub(crate) fn record_replacement(
-        &mut self,
-        id: LeaseId,
-        mut spec: ProxyLeaseSpec,
-        now: Duration,
-    ) -> Option<RequestId> {
-        self.log_lease(id, "the lease has left its exit, and waits for another one");
-        let (route_id, lease) = self.remove_lease(id)?;
-        let route = self.routes.get_mut(&route_id)?;
-        route.last_replaced = route.last_replaced.max(Some(id));
-        // A session leaves an exit with all its leases.
-        if route.has_session() && !lease.is_detour {
-            self.retire_leases_on_exit(route_id, &lease.exit);
-        }
-        let route = self.routes.get(&route_id)?;
-        let mut visits = route.visits.iter().map(|record| &record.visit.to);
-        let to = visits.find(|to| lease.only_site().is_none_or(|site| site == to.domain))?;
-        // The server ignores this field after `Replace`, and so must our dry runs.
-        spec.session_waits = None;
-        let request = Request {
-            route: route_id,
-            purpose: if lease.is_detour {
-                Purpose::Detour
-            } else {
-                Purpose::Replacement
-            },
-            to: to.clone(),
-            spec,
-            step: Step::Queued,
-            asked_at: now,
-            refusal: None,
-            wanted_until: now + LINGER,
-            backoff: lease.backoff,
-            replaces: Some(id),
-            wait: Wait::new(now, None),
-        };
-        Some(self.add_request(request))
-    }
-
-    /// Gives the leases that a route has on this exit no new connections.
-    fn retire_leases_on_exit(&mut self, route: RouteId, exit: &ExitIdentity) {
-        let on_exit: Vec<_> = self
-            .all_leases()
-            .filter(|(_, owner, lease)| owner.id == route && lease.exit.is_same_exit(exit))
-            .map(|(id, ..)| id)
-            .collect();
-        for id in on_exit {
-            self.log_retirement(id, "its session has left this exit");
-            if let Some(lease) = self.lease_mut(id) {
-                lease.is_retired = true;
-            }
-        }
-    }
-
-    /// Records that a lease has expired, or was deleted or revoked.
-    pub(crate) fn record_loss(&mut self, id: LeaseId) {
-        self.log_lease(
-            id,
-            "the lease is lost, because it has expired, has given way, or was deleted or revoked",
-        );
-        if let Some((route, _)) = self.remove_lease(id)
-            && let Some(route) = self.routes.get_mut(&route)
-        {
-            route.may_be_blocked = true;
-        }
-    }
-
-    pub(super) fn add_request(&mut self, request: Request) -> RequestId {
-        let id = RequestId(self.next_number());
-        if let Some(route) = self.routes.get_mut(&request.route) {
-            route.requests.push(id);
-        }
-        self.requests.insert(id, request);
-        id
-    }
-
-    pub(super) fn remove_request(&mut self, id: RequestId) -> Option<Request> {
-        let request = self.requests.remove(&id)?;
-        if let Some(route) = self.routes.get_mut(&request.route) {
-            route.requests.retain(|other| *other != id);
-        }
-        Some(request)
-    }
-
-    pub(super) fn remove_lease(&mut self, id: LeaseId) -> Option<(RouteId, Lease)> {
-        for route in self.routes.values_mut() {
-            route.leases.retain(|other| *other != id);
-            route.borrowed.retain(|other| *other != id);
-        }
-        self.leases.remove(&id)
-    }
-
-    /// Keeps a route from asking for spare leases for [`GROWTH_PAUSE`].
-    pub(super) fn pause_growth(&mut self, route: RouteId, now: Duration) {
-        if let Some(route) = self.routes.get_mut(&route) {
-            route.next_growth = Some(now + GROWTH_PAUSE);
-        }
-    }
-}
-
-/// The leases of other clients.
-impl State {
-    /// Records that another client's lease in our namespace waits for a proxy. We begin to act on it at the time `since`.
-    pub(crate) fn add_other_waiter(
-        &mut self,
-        name: String,
-        mut spec: ProxyLeaseSpec,
-        returns_slots: bool,
-        session_proxy: Option<String>,
-        since: Duration,
-    ) {
-        self.settings.normalize(&mut spec.pool_ref);
-        spec.target = spec.target.and_then(|text| target::host(&text).ok());
-        // These fields have no effect on the choice of the proxy, and their values could make our dry run invalid.
-        spec.wait_seconds = 0;
-        spec.request_id = None;
-        spec.ttl_seconds = self.settings.lease.ttl_seconds;
-        self.other_waiters
-            .entry(name)
-            .or_insert_with(|| OtherWaiter {
-                spec,
-                returns_slots,
-                wait: Wait::new(since, session_proxy),
-            });
-    }
-
-    pub(crate) fn retain_other_waiters(&mut self, still_waits: impl Fn(&str) -> bool) {
-        self.other_waiters.retain(|name, _| still_waits(name));
-    }
-
-    /// The number of leases in our namespace that wait for this pool, including ours.
-    pub(crate) fn count_known_waiters(&self, pool: &PoolRef) -> usize {
-        let own = self.requests.values().map(|request| &request.spec);
-        let others = self.other_waiters.values().map(|other| &other.spec);
-        own.chain(others)
-            .filter(|spec| spec.pool_ref.as_ref() == Some(pool))
-            .count()
-    }
-
-    /// Records whether other namespaces wait for a pool.
-    pub(crate) fn record_demand(&mut self, pool: &PoolRef, demand: Demand, now: Duration) {
-        self.hidden_pools.retain(|hidden| hidden != pool);
-        if demand == Demand::Hidden {
-            self.hidden_pools.push(pool.clone());
-        }
-        if demand != Demand::TenantsWait {
-            self.waiting_tenants.retain(|(awaited, _)| awaited != pool);
-        } else if self.wait_mut(&WaiterId::Tenants(pool.clone())).is_none() {
-            let wait = Wait {
-                denial: Some(LeaseDenial::new([Reason::AtCapacity], None)),
-                ..Wait::new(now, None)
-            };
-            self.waiting_tenants.push((pool.clone(), wait));
-        }
-    }
 }

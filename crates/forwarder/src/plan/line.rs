@@ -9,6 +9,9 @@
 //! the pool's slots, and other clients and the autoscaler see it wait.
 //!
 //! A *create* is the API call that creates a lease. A route may *borrow* the leases of other sites if it gets none itself.
+//!
+//! The answers also show which limit holds a crawl back, such as a full pool or a slow API. This module names that
+//! `Bottleneck` for the log of the client.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -132,6 +135,7 @@ impl State {
         let request = self.requests.get(&id)?;
         let key = &self.routes.get(&request.route)?.key;
         if !key.is_shared() {
+            // A route with a session or a site has no line, so there is nothing to record.
             return bottleneck_of(request);
         }
         if request.purpose != Purpose::Needed {

@@ -18,7 +18,9 @@
 //! | [`room`] | which lease gives way to somebody who waits |
 //! | [`requests`] | the next step of a request for a lease |
 //! | [`upkeep`] | releases leases that are no longer needed |
-//! | [`events`], [`reports`], [`pace`] | what happens outside, and how it changes the state |
+//! | [`events`], [`reports`], [`responses`], [`pace`] | what connections and their clients do, and how it changes the state |
+//! | [`answers`], [`limits`], [`other_clients`] | what the server says, and how it changes the state |
+//! | [`order`] | the lease that a request asks for |
 //! | [`rotation`] | when a lease offers its exit to the server |
 //! | [`settle`] | `plan` itself, and how its actions change the state |
 //!
@@ -26,16 +28,21 @@
 //! would mean deciding on stale facts.
 
 mod action;
+mod answers;
 mod choice;
 mod connections;
 mod events;
 mod explain;
 mod lease;
+mod limits;
 mod line;
+mod order;
+mod other_clients;
 mod pace;
 mod reports;
 mod request;
 mod requests;
+mod responses;
 mod room;
 mod rotation;
 mod route;
@@ -47,11 +54,13 @@ mod state;
 mod upkeep;
 
 pub(crate) use self::action::Offer;
-pub(crate) use self::events::{Admission, Arrival, Demand};
+pub(crate) use self::events::{Admission, Arrival};
 pub(crate) use self::lease::{Bottleneck, ExitIdentity, ExitStatus, LeaseId, SiteCooldown};
+pub(crate) use self::order::LeaseOrder;
+pub(crate) use self::other_clients::Demand;
 pub(crate) use self::pace::Obstacle;
 pub(crate) use self::reports::ReportedConnection;
 pub(crate) use self::request::{Connection, ConnectionId, RetryCause};
 pub(crate) use self::route::{LimitedSites, RequestId, RouteId, RouteKey, Visit};
-pub(crate) use self::settle::{Effect, LeaseOrder};
+pub(crate) use self::settle::Effect;
 pub(crate) use self::state::{Settings, State};

@@ -1,16 +1,15 @@
-//! What the pace and the limits of a site mean for the choice of a lease.
+//! Keeps the pace of each lease, and tells a waiting connection what holds it back and whether it should choose again.
 //!
-//! A *turn* is the moment at which the pace of a lease allows a request, and an `Outlook` says when the next one comes. A
-//! *page* is one URL that a client loads through `/turn`. A *route* is the set of leases that the connections of one user
-//! name use. A *limited* site has a ceiling or a block.
+//! A *turn* is the moment at which the pace of a lease allows a request, and an `Outlook` says when the next one comes.
+//! A *page* is one URL that a client loads through `/turn`. A *route* is the set of leases that the connections of one
+//! user name use, and a `Visit` is its use of one exit for one site.
 //!
-//! A connection first gets a lease, and then waits there for its turn. So the plan keeps no time itself. It only estimates
-//! when the next turn of each lease comes.
+//! A connection first gets a lease, and then waits there for its turn. So the plan keeps no time itself. It only
+//! estimates when the next turn of each lease comes.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use crawl_api::lease::PoolRef;
 use crawl_api::pace::MAX_PAUSE;
 use lease_client::Outlook;
 
@@ -18,11 +17,10 @@ use super::choice::{choose_for_retry, compute_fitness};
 use super::lease::{Bottleneck, ExitIdentity, LeaseId};
 use super::request::Connection;
 use super::room::is_for_release;
-use super::route::{LimitedSites, RouteKey, Visit};
+use super::route::{RouteKey, Visit};
 use super::state::State;
 use crate::destination::Destination;
 use crate::refusal::ForwarderRefusal;
-use crate::retry::LeaseBackoff;
 
 /// The last part of an exit's pause, which is no obstacle. A page spends this time waiting for its turn on the exit, so that
 /// the pacer counts it as held back.
@@ -70,7 +68,8 @@ impl State {
         (pause < MAX_PAUSE).then(|| Obstacle::Pause(pause, Arc::clone(&best.lease.exit)))
     }
 
-    /// Returns which of our own limits has held back the turn that begins on this lease.
+    /// Returns which of our own limits has held back the turn that begins on this lease. A limit that has delayed the
+    /// grant is returned only once. After that, the only possible one is the number of leases that a site may have.
     pub(crate) fn take_bottleneck(
         &mut self,
         id: LeaseId,
@@ -93,86 +92,6 @@ impl State {
         let lacks_leases =
             is_held_by_exit && route.key.is_shared() && route.leases.len() >= most_leases;
         lacks_leases.then_some(Bottleneck::LeasesPerSite)
-    }
-
-    /// Ends the backoff of the lease or request that has replaced this lease, because a page has been loaded through the
-    /// old lease after all.
-    pub(crate) fn end_inherited_backoff(&mut self, id: LeaseId) {
-        let mut leases = self.leases.values_mut().map(|(_, lease)| lease);
-        let mut requests = self.requests.values_mut();
-        if let Some(lease) = leases.find(|it| it.replaces == Some(id)) {
-            lease.backoff.reset();
-        } else if let Some(request) = requests.find(|it| it.replaces == Some(id)) {
-            request.backoff.reset();
-        }
-    }
-
-    pub(crate) fn backoff_mut(&mut self, id: LeaseId) -> Option<&mut LeaseBackoff> {
-        Some(&mut self.lease_mut(id)?.backoff)
-    }
-
-    /// Forgets the limited sites of pools without a route, and returns the other pools whose sites are known.
-    pub(crate) fn retain_pools_in_use(&mut self) -> Vec<Option<PoolRef>> {
-        let has_route = |pool: &_| self.route_ids.keys().any(|key| key.selection.pool == *pool);
-        self.limited_sites.retain(|pool, _| has_route(pool));
-        self.limited_sites.keys().cloned().collect()
-    }
-
-    pub(crate) fn limited_sites(&self, pool: Option<&PoolRef>) -> Option<&LimitedSites> {
-        self.limited_sites.get(&pool.cloned())
-    }
-
-    pub(crate) fn set_limited_sites(&mut self, pool: Option<PoolRef>, sites: LimitedSites) {
-        for route in self
-            .routes
-            .values_mut()
-            .filter(|it| it.key.selection.pool == pool)
-        {
-            route.limited_sites = Arc::clone(&sites);
-        }
-        self.limited_sites.insert(pool, sites);
-    }
-
-    /// Records a response that a client has reported. `refused_at` is its time if it was a refusal.
-    pub(crate) fn record_response(&mut self, id: LeaseId, refused_at: Option<Duration>) {
-        let Some((route_id, lease)) = self.leases.get_mut(&id) else {
-            return;
-        };
-        if refused_at.is_none()
-            && let Some(route) = self.routes.get_mut(route_id)
-        {
-            route.may_have_logged_in = true;
-        }
-        lease.refused_at = refused_at;
-    }
-
-    /// Records that a page has come through this lease.
-    pub(crate) fn record_page(&mut self, id: LeaseId) {
-        if let Some(lease) = self.lease_mut(id) {
-            lease.has_worked = true;
-        }
-    }
-
-    /// Returns whether this success is the first to be announced for the lease's route, and marks it as announced. Only a
-    /// route that has had several connections announces one, because only such a route may ask for further leases.
-    pub(crate) fn take_first_success(&mut self, id: LeaseId) -> bool {
-        let route = self
-            .leases
-            .get(&id)
-            .and_then(|(route, _)| self.routes.get_mut(route));
-        let Some(route) = route.filter(|it| it.total_connections > 1) else {
-            return false;
-        };
-        let is_first = !route.has_reported_success;
-        route.has_reported_success = true;
-        is_first
-    }
-
-    /// Whether the route of this visit may have a login that is tied to its exit.
-    pub(crate) fn may_have_logged_in(&self, visit: &Visit) -> bool {
-        self.routes
-            .get(&visit.route)
-            .is_none_or(|route| route.may_have_logged_in)
     }
 
     /// Whether the lease of a visit may carry a connection to this destination.

@@ -1,4 +1,5 @@
-//! Finds the connection that a client's request to `/report` or `/rotate` is about.
+//! Finds the connection that a client's request to `/report` or `/rotate` is about. It also finds the lease that has the
+//! exit of that connection now, and keeps this lease from being released while the report is on its way.
 //!
 //! Connections are remembered as *visits*. A visit is the use of one exit for one site by one *route*, which is the set of
 //! leases of a user name.
@@ -158,6 +159,7 @@ impl State {
             .get(&visit.route)
             .into_iter()
             .flat_map(|it| &it.visits);
+        // If we still hold the lease, it was not found only because its offer is on its way.
         self.leases.contains_key(&visit.lease)
             || records.any(|it| it.has_rotated && it.visit.lease == visit.lease)
     }
@@ -170,6 +172,7 @@ impl State {
         }
     }
 
+    /// Undoes [`Self::begin_report`]. Call it exactly once for each call of that.
     pub(crate) fn end_report(&mut self, id: LeaseId) {
         if let Some(lease) = self.lease_mut(id) {
             lease.open_connections -= 1;

@@ -8,6 +8,10 @@
 //! Only a lease without connections can leave its exit. So the lease first asks in a dry run. If the server would take the
 //! exit, the lease is *emptied*: new connections avoid it until it is idle, and it then makes the real offer. A lease whose
 //! exit the site has refused keeps that exit until the server has judged the refusal.
+//!
+//! So an offer has these steps: `begin_offer` makes the dry run, `record_answer` starts the emptying, `continue_offer`
+//! makes the real offer, and `record_answer` ends it. Each step is noted in `Lease::offer`. An offer with
+//! `only_if_needed` lets the server take the exit only for others. Without it, the lease has a *wish* for another exit.
 
 use std::time::Duration;
 
@@ -18,7 +22,6 @@ use super::lease::{Lease, LeaseId, OfferStep};
 use super::room::is_spare;
 use super::route::Route;
 use super::state::State;
-use crate::retry::{Attempt, Kind};
 
 /// A lease wants another exit once it has had `VISIT_CONNECTIONS` connections and `SHORTEST_VISIT` has passed.
 const VISIT_CONNECTIONS: u64 = 10;
@@ -289,31 +292,6 @@ fn describe_answer(offer: Offer, answer: Option<&Rotation>) -> &'static str {
 }
 
 impl State {
-    /// Records the time of a turn's request, and whether a failure would have been repeated through another exit.
-    pub(crate) fn record_attempt(
-        &mut self,
-        id: LeaseId,
-        attempt: &Attempt,
-        is_retry: bool,
-        can_retry: bool,
-    ) {
-        let Some((route, lease)) = self.leases.get_mut(&id) else {
-            return;
-        };
-        if !can_retry {
-            lease.had_single_attempt = true;
-        }
-        let Some(Route { page_times, .. }) = self.routes.get_mut(route) else {
-            return;
-        };
-        let seconds = attempt.ended - attempt.started;
-        if attempt.kind == Kind::Ok {
-            page_times.add_page(&mut lease.times, seconds);
-        } else if attempt.status.is_none() && !is_retry {
-            page_times.add_loss(&mut lease.times, seconds);
-        }
-    }
-
     /// Records the server's answer to an offer, if there was one. If the lease has left its exit, the caller must also
     /// call [`Self::record_replacement`] or [`Self::record_loss`], before or afterwards.
     pub(crate) fn record_answer(&mut self, offer: Offer, answer: Option<&Rotation>, now: Duration) {
@@ -326,6 +304,7 @@ impl State {
         route.available_exits = route.leases.len() + free_exits.unwrap_or(0);
         let outcome = answer.map(|it| it.outcome);
         let has_other_exit = outcome == Some(RotationOutcome::Exchanged);
+        // Only an offer that has asked for another exit shows whether the pool has one.
         if !offer.request.only_if_needed {
             route.finds_exits = has_other_exit;
         }

@@ -10,15 +10,17 @@ use std::time::Duration;
 use crawl_api::lease::ProxyLeaseSpec;
 
 use super::action::{Action, Offer};
-use super::choice::{choose, choose_for_retry, is_held_back};
+use super::answers::LINGER;
+use super::choice::{choose, choose_for_retry};
 use super::connections::plan_connections;
-use super::events::{Admission, LINGER};
+use super::events::Admission;
 use super::lease::{LeaseId, OfferStep};
+use super::order::LeaseOrder;
 use super::request::{ConnectionId, Purpose, Request, Step, Wait, WaiterId};
 use super::requests::plan_requests;
 use super::room::{NEEDED_PAUSE, plan_room};
 use super::rotation::plan_rotation;
-use super::route::{RequestId, Route, RouteId};
+use super::route::{RequestId, RouteId};
 use super::state::State;
 use super::upkeep::plan_upkeep;
 use crate::destination::Destination;
@@ -56,18 +58,6 @@ pub(crate) enum Effect {
         lease: LeaseId,
         gives_way: bool,
     },
-}
-
-/// A lease to create.
-#[derive(Clone, Debug)]
-pub(crate) struct LeaseOrder {
-    pub(crate) spec: ProxyLeaseSpec,
-    /// Whether nobody waits for this lease. A denial must then not count as demand and make the pool grow.
-    pub(crate) is_spare: bool,
-    /// The uid of the proxy that its session had last, so that other forwarders know which slot it waits for.
-    pub(crate) session_proxy: Option<String>,
-    /// The uids of proxies that the server would grant, although they have failed. The lease should ask for another one.
-    pub(crate) unwanted_proxies: Vec<String>,
 }
 
 /// Returns the most urgent actions. Those of later phases are left for the next round, which sees the effects of these.
@@ -113,7 +103,8 @@ impl State {
         effects
     }
 
-    /// Changes the state as an action says, and returns its effect.
+    /// Changes the state as an action says, and returns its effect. Returns `None` if the action needs no I/O, or if
+    /// its lease, request or route is gone.
     fn apply(&mut self, action: Action, now: Duration) -> Option<Effect> {
         match action {
             Action::Serve(route, id) => self.serve(route, id, now),
@@ -222,6 +213,7 @@ impl State {
         let joins_line = is_first_lease && route.key.is_shared() && self.has_many_sites();
         // Some detours are only for a site that needs a lease of its own, and can stay on the session's exit.
         let leaves_exit = purpose == Purpose::Detour && !route.needs_lease_for(&to.domain);
+        // The request remembers the proxy that its session had last, so that `room` can release a lease on that proxy.
         let expected_exit = if leaves_exit {
             let mut visits = route.visits.iter().map(|record| &record.visit);
             let at_site = visits.find(|visit| visit.to.domain == to.domain);
@@ -245,6 +237,7 @@ impl State {
             wait: Wait::new(now, session_proxy),
         };
         if leaves_exit {
+            // For a while, further connections to this site ask for a detour at once.
             let sites = &mut self.routes.get_mut(&route_id)?.detour_sites;
             sites.retain(|(site, until)| *site != request.to.domain && now < *until);
             sites.push((request.to.domain.clone(), now + REMEMBER_DETOUR));
@@ -283,80 +276,9 @@ impl State {
         self.order_lease(id, wait_seconds, now)
     }
 
-    /// Returns the spec of a new lease, from the forwarder's settings and the route's user name.
-    fn build_spec(&self, route: &Route, purpose: Purpose, to: &Destination) -> ProxyLeaseSpec {
-        let selection = route.key.selection.clone();
-        let mut spec = self.settings.lease.clone();
-        spec.wait_seconds = 0;
-        if selection.pool.is_some() {
-            spec.pool_ref = selection.pool;
-            spec.selector = None;
-        } else if !selection.labels.is_empty() {
-            spec.pool_ref = None;
-            spec.selector = None;
-            spec.selector.get_or_insert_default().match_labels = Some(selection.labels);
-        }
-        // A session's main lease does not take its first host as the target, because a browser begins with its own services.
-        spec.target = if route.key.is_shared() || purpose == Purpose::Detour {
-            Some(to.host.clone())
-        } else {
-            selection.site
-        };
-        let is_required = self.settings.requires_own_exit(route);
-        // The server gives a session its dead proxy again until the probes fail, and `Replace` would move the session for
-        // good. So the substitute for a proxy that has failed is a lease without the session.
-        let is_substitute = !is_required && self.has_failed_lease(route);
-        if selection.session.is_some() && !is_substitute {
-            spec.session = selection.session;
-            spec.session_waits = if is_required { None } else { Some(true) };
-        } else {
-            spec.session = None;
-            spec.session_policy = None;
-            spec.session_ttl_seconds = None;
-            spec.session_waits = None;
-        }
-        if let Some(prefix) = &self.settings.crawl_prefix
-            && self.settings.spreads(&route.key)
-            && purpose != Purpose::Detour
-        {
-            let crawl = spec.crawl.get_or_insert_default();
-            crawl.id = format!("{prefix}-{}", route.id.0);
-            crawl.needed_leases = self.settings.leases_without_extras().try_into().ok();
-        }
-        spec
-    }
-
-    /// Whether a route still uses a lease whose proxy has failed, while the server takes that proxy for healthy.
-    fn has_failed_lease(&self, route: &Route) -> bool {
-        self.leases_in(&route.leases)
-            .any(|(_, lease)| lease.has_failed && !lease.is_retired && !lease.status.is_draining)
-    }
-
     /// Returns the effect that creates the lease of a request.
     fn order_lease(&self, id: RequestId, wait_seconds: i32, now: Duration) -> Option<Effect> {
-        let request = self.requests.get(&id)?;
-        let route = self.routes.get(&request.route)?;
-        // The first lease of a route takes any proxy, because a failed one is better than none.
-        let is_choosy = !route.leases.is_empty() && request.spec.session.is_none();
-        let unwanted_proxies = if is_choosy {
-            self.failed_proxies.keys().cloned().collect()
-        } else {
-            Vec::new()
-        };
-        // A spare lease counts as demand if it enters the queue, or if connections wait for the pace and it is no extra one.
-        let is_extra = route.leases.len() >= self.settings.leases_without_extras();
-        let is_demand = request.purpose != Purpose::Spare
-            || wait_seconds != 0
-            || (!is_extra && is_held_back(self, route, now));
-        let order = LeaseOrder {
-            spec: ProxyLeaseSpec {
-                wait_seconds,
-                ..request.spec.clone()
-            },
-            is_spare: !is_demand,
-            session_proxy: request.wait.session_proxy.clone(),
-            unwanted_proxies,
-        };
+        let order = self.build_order(id, wait_seconds, now)?;
         Some(Effect::Create(id, Box::new(order)))
     }
 

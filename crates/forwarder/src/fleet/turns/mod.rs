@@ -3,10 +3,17 @@
 //! A *turn* is the permission to send one request through one exit. A *page* is one URL with all attempts at it, and a
 //! *hop* is a request that follows a redirect. Each page has a task. It takes a turn, hands it to the client, and waits for
 //! the client's report of the response, which arrives in the next request to `/turn`.
+//!
+//! [`Attempts`] is the state of that task. This file has its main loop, and the child modules add the steps: [`wait`]
+//! gets a turn, [`reported`] hands it over, [`judge`] decides about a failure, [`blame`] finds the exits that were at
+//! fault, and [`fallback`] tries other pools. A page has *come* when it has been loaded successfully.
 
+mod blame;
 mod challenge;
 mod client;
 mod comparison;
+mod count;
+mod describe;
 mod explain;
 mod fallback;
 mod judge;
@@ -16,6 +23,7 @@ mod reported;
 #[cfg(test)]
 mod tests;
 mod wait;
+mod warn;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,10 +32,10 @@ use lease_client::ReportResult;
 use serde_json::{Value, json};
 use tokio::sync::oneshot;
 
+use self::blame::Suspect;
 use self::client::Client;
 use self::explain::WaitCause;
 use self::fallback::FallbackEnd;
-use self::judge::Suspect;
 pub(crate) use self::own::{AfterFirstAttempt, OwnTurns};
 use self::reported::{Reported, TurnPurpose};
 use super::hosts::SharedHost;
@@ -65,7 +73,7 @@ pub(crate) async fn next_turn(
 async fn find_answer(
     fleet: &Arc<Fleet>,
     caller: Caller,
-    request: TurnRequest,
+    mut request: TurnRequest,
     first_turn: Option<Usage>,
 ) -> Result<Value, ForwarderRefusal> {
     if caller.selection.exit.is_some() {
@@ -84,6 +92,7 @@ async fn find_answer(
     if let Some(page_task) = page_task {
         let (reply, answered) = oneshot::channel();
         drop(page_task.send((request.clone(), reply)));
+        // The task drops `reply` if its page has ended and the client has asked for the next one.
         if let Ok(answer) = answered.await {
             return answer;
         }
@@ -93,9 +102,21 @@ async fn find_answer(
     }
     // Start the task of a new page, if the client has asked for one.
     let stop = json!({"action": "Stop"});
-    let Some(to) = request.next else {
+    let Some(to) = request.next.take() else {
         return Ok(stop);
     };
+    let answer = start_page(fleet, caller, &request, to, first_turn);
+    answer.await.unwrap_or(Ok(stop))
+}
+
+/// Starts the task of a page at `to`, and returns the receiver of its first answer.
+fn start_page(
+    fleet: &Arc<Fleet>,
+    caller: Caller,
+    request: &TurnRequest,
+    to: Destination,
+    first_turn: Option<Usage>,
+) -> oneshot::Receiver<Result<Value, ForwarderRefusal>> {
     let mut selection = caller.selection;
     let (reply, answer) = oneshot::channel();
     // The site of a user name would keep a crawl on one exit.
@@ -121,7 +142,7 @@ async fn find_answer(
         to,
         host,
         redirects: Vec::new(),
-        restart: NextStart::FirstUrl,
+        next_start: NextStart::FirstUrl,
         retries: Retries::new(DEFAULT_RETRIES, 0),
         not_before: Duration::ZERO,
         is_probe: false,
@@ -135,7 +156,7 @@ async fn find_answer(
         logged_wait: None,
     };
     tokio::spawn(attempts.run());
-    answer.await.unwrap_or(Ok(stop))
+    answer
 }
 
 /// Where the next attempt at a page begins.
@@ -167,7 +188,9 @@ struct Attempts {
     host: SharedHost,
     /// The redirects of this attempt that have led to the present request.
     redirects: Vec<Reported>,
-    restart: NextStart,
+    /// Where the next attempt begins. `choose_next_start` sets it after a failure, and `load` resets it once it has the
+    /// first turn of that attempt.
+    next_start: NextStart,
     retries: Retries,
     /// The next attempt begins no earlier than this.
     not_before: Duration,
@@ -219,8 +242,8 @@ impl Attempts {
             }
             return None;
         }
-        let is_paid_page = Box::pin(self.confirms_402(&mut usage, &last)).await?;
-        if is_paid_page {
+        let may_be_paid_page = Box::pin(self.confirms_402(&mut usage, &last)).await?;
+        if may_be_paid_page {
             return Some(());
         }
         if last.report.response.is_cut_off {
@@ -237,28 +260,30 @@ impl Attempts {
         // Without a delay, the rule has given the page up.
         let delay = decision.delay?;
         self.not_before = last.at + Duration::from_secs_f64(delay);
-        self.choose_restart(&last, decision);
+        self.choose_next_start(&last, decision);
         Some(())
     }
 
     /// Lets the next attempt begin at the last hop, if it need not go back to the first URL.
-    fn choose_restart(&mut self, last: &Reported, decision: Decision) {
+    fn choose_next_start(&mut self, last: &Reported, decision: Decision) {
         let is_repeatable_hop = last.report.response.can_repeat_hop && !self.redirects.is_empty();
+        // A repeatable hop has a `redirected_exit` exactly if the site has answered it.
         let has_no_response = last.attempt.redirected_exit.is_none();
         if decision.repeats_hop {
-            self.restart = NextStart::HopThroughRedirectedExit;
+            self.next_start = NextStart::HopThroughRedirectedExit;
         } else if is_repeatable_hop && has_no_response && !decision.falls_back {
-            self.restart = NextStart::Hop;
+            self.next_start = NextStart::Hop;
         }
     }
 
-    /// Has the client request the page and follow its redirects, perhaps through a fallback pool. Returns the last request.
+    /// Has the client request the page and follow its redirects. `pool` is the name of a fallback pool, or `None` for
+    /// the page's own pool. Returns the last request with its exit, or the reason why a request has got no turn.
     async fn load(
         &mut self,
         pool: Option<&str>,
     ) -> Option<Result<(Usage, Reported), ForwarderRefusal>> {
         self.is_probe = false;
-        let repeats_hop = self.restart != NextStart::FirstUrl;
+        let repeats_hop = self.next_start != NextStart::FirstUrl;
         let (mut next, mut purpose) = if repeats_hop {
             (self.to.clone(), TurnPurpose::Follow)
         } else {
@@ -280,7 +305,8 @@ impl Attempts {
                 Ok(usage) => usage,
                 Err(refusal) => return Some(Err(refusal)),
             };
-            self.restart = NextStart::FirstUrl;
+            // `take_turn` has read this to prefer the exit that got the redirect, so it is reset only now.
+            self.next_start = NextStart::FirstUrl;
             let reported = self.hand_over(&usage, purpose).await?;
             let may_follow = self.redirects.len() < MAX_REDIRECTS;
             let to = match reported.redirects_to() {

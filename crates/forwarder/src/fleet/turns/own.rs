@@ -34,7 +34,8 @@ pub(crate) enum AfterFirstAttempt {
     TestWithoutLogin(Selection),
 }
 
-/// The turns of one request. When this is dropped, the last response is reported.
+/// The turns of one request. Call [`Self::begin`] once, after the first attempt. Unless that says to respond, call
+/// [`Self::retry`] with each response until it returns `None`. When this is dropped, the last response is reported.
 pub(crate) struct OwnTurns {
     fleet: Arc<Fleet>,
     selection: Selection,
@@ -43,7 +44,7 @@ pub(crate) struct OwnTurns {
     /// Whether the site may have tied the request's cookie or login to an exit, so that another one would get a login form.
     may_be_tied: bool,
     began_at: Duration,
-    /// No retry begins after this time.
+    /// No retry begins after this time. [`Self::begin`] sets it when the first attempt has failed.
     deadline: Duration,
     /// The next request to `/turn`. It has an ID while a turn is open.
     report: TurnRequest,

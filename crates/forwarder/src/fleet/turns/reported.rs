@@ -9,19 +9,19 @@ use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 use std::time::Duration;
 
-use lease_client::{Grant, Pacer, Traffic, Turn};
+use lease_client::{Grant, Pacer, Turn};
 use serde_json::{Value, json};
 
 use super::Attempts;
 use super::comparison::TestPage;
 use crate::destination::Destination;
-use crate::fleet::exit::{Exit, GENERATION_MARK, PAID_PAGE_MARK, SeenFailure};
+use crate::fleet::exit::Exit;
 use crate::fleet::hosts::SharedHost;
+use crate::fleet::turn_record::SeenFailure;
 use crate::fleet::usage::Usage;
-use crate::plan::{Bottleneck, LeaseId};
+use crate::plan::LeaseId;
 use crate::retry::{Attempt, Kind, Success};
 use crate::turn_request::{Response, TurnRequest};
-use crate::user::EXIT_KEY;
 
 /// What the client is to request in a turn.
 #[derive(Clone, Copy)]
@@ -144,6 +144,7 @@ impl Attempts {
         let grant = exit.grant();
         self.note_if_host_serves_others(exit, &grant);
         let mut attempt = self.build_attempt(usage, &grant, response, &outcome, began_at, at);
+        // A request that only compares exits neither ends nor extends the exit's streak of failures.
         if !matches!(purpose, TurnPurpose::AnonymousControl(_)) {
             attempt.streak = exit.turns.lock().update_streak(&self.to.domain, &attempt);
         }
@@ -226,6 +227,7 @@ impl Attempts {
         ended_at: Duration,
     ) -> Attempt {
         let pacer = usage.exit.pacer.as_deref();
+        // The rule treats each exit that cannot pause as a gateway, also one that merely has no pacer.
         let is_gateway = !pacer.is_some_and(Pacer::can_pause);
         // Without TLS, a site's 502 may have been taken for that of the proxy.
         let has_response = response.status.is_some() && outcome.kind != Kind::ProxyError;
@@ -275,167 +277,8 @@ impl Attempts {
     }
 
     /// Whether this exit belongs to a fallback pool.
-    fn is_of_fallback(&self, usage: &Usage) -> bool {
+    pub(super) fn is_of_fallback(&self, usage: &Usage) -> bool {
         usage.visit.key.selection.pool != self.selection.pool
-    }
-
-    /// Returns the answer that gives the client a turn. docs/reference/protocol.md describes its fields.
-    fn describe_turn(&self, usage: &Usage, purpose: TurnPurpose<'_>, generation: u32) -> Value {
-        let action = match purpose {
-            TurnPurpose::Fetch => "Fetch",
-            TurnPurpose::Retry => "Retry",
-            TurnPurpose::Follow => "Follow",
-            TurnPurpose::Control(_) | TurnPurpose::AnonymousControl(_) => "Control",
-        };
-        let is_control = action == "Control";
-        let exit = &usage.visit.exit;
-        let name = exit.name();
-        let mut user = match generation {
-            0 => format!("{EXIT_KEY}{name}"),
-            _ => format!("{EXIT_KEY}{name}{GENERATION_MARK}{generation}"),
-        };
-        if self.is_paid_page() && !is_control {
-            user.push_str(PAID_PAGE_MARK);
-        }
-        let pacer = usage.exit.pacer.as_deref();
-        let is_gateway = match pacer {
-            Some(pacer) => !pacer.can_pause(),
-            None => exit.ip.is_none(),
-        };
-        let limit = pacer.and_then(|pacer| {
-            let (by, rate) = pacer.limit()?;
-            Some(json!({"by": by, "requestsPerSecond": rate, "heldBack": pacer.has_held_back()}))
-        });
-        json!({
-            "action": action,
-            "user": user,
-            "exit": name,
-            "exitIP": exit.ip,
-            "fallback": self.is_of_fallback(usage).then_some(true),
-            "proxy": exit.proxy.name,
-            "gateway": is_gateway.then_some(true),
-            "limit": limit,
-            "bottleneck": self.describe_bottleneck(usage),
-            "hop": matches!(purpose, TurnPurpose::Follow).then_some(true),
-            "anonymousControl": (!is_control).then_some(true),
-            "anonymous": matches!(purpose, TurnPurpose::AnonymousControl(_)).then_some(true),
-            "frontPage": matches!(purpose, TurnPurpose::AnonymousControl(TestPage::Front)).then_some(true),
-        })
-    }
-
-    /// Describes which of our own limits has held this turn back, for the log of the client.
-    fn describe_bottleneck(&self, usage: &Usage) -> Option<Value> {
-        let has_waited = usage
-            .exit
-            .pacer
-            .as_deref()
-            .is_some_and(Pacer::has_held_back);
-        let state = &mut self.fleet.table.lock().state;
-        let bottleneck = state.take_bottleneck(usage.visit.lease, has_waited)?;
-        Some(match bottleneck {
-            Bottleneck::Slots => json!({"by": "Slots"}),
-            Bottleneck::Quota(refusal) => json!({"by": "Quota", "message": refusal.to_string()}),
-            Bottleneck::LeaseApi => json!({"by": "LeaseAPI"}),
-            Bottleneck::LeasesPerSite => json!({"by": "LeasesPerSite"}),
-            Bottleneck::LeasesPerTarget => json!({"by": "LeasesPerTarget"}),
-        })
-    }
-
-    /// Counts a request for the lease, its pace and the plan, which decides about leases.
-    fn count(&self, reported: &Reported) {
-        let attempt = &reported.attempt;
-        self.count_for_lease(reported);
-        count_for_pace(reported);
-        let is_post = attempt.is_post || self.is_post;
-        let can_retry = attempt.may_repeat && !attempt.is_gateway && !is_post;
-        let is_retry = self.last_answer.is_some();
-        self.fleet
-            .table
-            .lock()
-            .state
-            .record_attempt(reported.lease, attempt, is_retry, can_retry);
-        match attempt.kind {
-            // The request has not reached the site.
-            Kind::ProxyError | Kind::NoTunnel => {},
-            Kind::Ok => self.count_accepted(reported),
-            Kind::NoResponse
-            | Kind::ServerError
-            | Kind::Forbidden
-            | Kind::RateLimited
-            | Kind::Busy => {
-                self.count_refused(reported);
-            },
-        }
-    }
-
-    /// Adds a request to the usage that its lease reports to the server.
-    fn count_for_lease(&self, reported: &Reported) {
-        let exit = &reported.exit;
-        match reported.attempt.kind {
-            Kind::Ok => exit.count_page(reported.attempt.status),
-            Kind::ProxyError | Kind::NoTunnel | Kind::NoResponse => exit.count_traffic(Traffic {
-                errors: 1,
-                ..Traffic::default()
-            }),
-            Kind::ServerError | Kind::Forbidden | Kind::RateLimited | Kind::Busy => {
-                exit.count_refusal();
-            },
-        }
-        if let Some(block) = reported.report.response.block {
-            self.fleet.name_block(exit, &self.to.host, block);
-        }
-    }
-
-    /// Records that the site has accepted a request. Unless the response is a redirect, the page has come.
-    fn count_accepted(&self, reported: &Reported) {
-        let fleet = &self.fleet;
-        let refused_at = None;
-        fleet
-            .table
-            .lock()
-            .state
-            .record_response(reported.lease, refused_at);
-        if reported.report.redirect.is_some() {
-            return;
-        }
-        reported.record_success();
-        fleet
-            .hosts
-            .lock()
-            .record_success(&reported.proxy, reported.attempt.started);
-        self.record_page(reported);
-        fleet.table.lock().state.record_page(reported.lease);
-        if let Some(pacer) = &reported.exit.pacer {
-            fleet.announce_success(reported.lease, pacer);
-        }
-    }
-
-    /// Records that the site has refused a request, or has not answered it.
-    fn count_refused(&self, reported: &Reported) {
-        let exit = &reported.exit;
-        let refused_at = Some(reported.at);
-        self.fleet
-            .table
-            .lock()
-            .state
-            .record_response(reported.lease, refused_at);
-        // A rotating gateway changes its address only with the connection, and a new generation makes the client open one.
-        let wants_new_address = reported.attempt.is_gateway && !reported.attempt.keeps_exit();
-        if wants_new_address && exit.grant().exit_ip.is_none() {
-            exit.turns.lock().generation += 1;
-        }
-    }
-}
-
-/// Tells the pacer of a paced request that its turns are pages, and whether a browser has sent further requests for them.
-fn count_for_pace(reported: &Reported) {
-    if let Some(pacer) = &reported.exit.pacer
-        && reported.turn.is_some()
-    {
-        pacer.set_counts_pages();
-        if reported.report.response.is_of_browser {
-            pacer.record_uncounted_requests();
-        }
     }
 }
 

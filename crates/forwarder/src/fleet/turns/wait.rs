@@ -18,10 +18,11 @@ use super::client::POLL_INTERVAL;
 use super::explain::WaitCause;
 use super::{Attempts, NextStart};
 use crate::destination::Destination;
+use crate::fleet::admission::choose_exit;
 use crate::fleet::hosts::SharedHost;
 use crate::fleet::pace::{LOOK_INTERVAL, PAGE_PATIENCE, take_turn};
 use crate::fleet::shared::Fleet;
-use crate::fleet::usage::{Usage, choose_exit};
+use crate::fleet::usage::Usage;
 use crate::plan::{Connection, LeaseId, Obstacle, RouteKey};
 use crate::refusal::ForwarderRefusal;
 
@@ -190,7 +191,7 @@ impl Attempts {
                 }
             }
         }
-        let preferred_exit = match self.restart {
+        let preferred_exit = match self.next_start {
             NextStart::HopThroughRedirectedExit => {
                 self.redirects.last().map(|it| it.address.clone())
             },
