@@ -3,6 +3,10 @@
 //! The *grants record* stores the limits of the proxy and its last *token*, the serial number under which a lease got
 //! the proxy. Every grant and release writes it. After a failed write, a *resync* reads the record and the affected
 //! leases again.
+//!
+//! A write goes from [`RecordState::start_write`] to [`RecordState::finish_write`], and several may be pending. Each
+//! expects the version that the one before it leaves, so they can commit only in order. Once one has failed and none
+//! is pending, the resync calls [`RecordState::set_stored`].
 
 use std::sync::Arc;
 
@@ -65,7 +69,8 @@ impl RecordState {
         failed.chain(failed_earlier).cloned().collect()
     }
 
-    /// Copies the limits of the object into the record. Returns whether the record must be written for it.
+    /// Copies the limits of the `Proxy` into the record. `None` stands for a missing object, which accepts no leases.
+    /// Returns whether the record must be written for it.
     pub(super) fn update(&mut self, info: Option<&ProxyInfo>) -> bool {
         let (accepting, max_leases, revision) = match info {
             Some(info) => (
@@ -89,6 +94,7 @@ impl RecordState {
         must_write
     }
 
+    /// Gives out the token of a new grant, which is above `floor` and above all earlier ones.
     pub(super) fn next_token(&mut self, floor: i64) -> i64 {
         self.record.last_token = self.record.last_token.max(floor) + 1;
         self.record.last_token
@@ -113,20 +119,25 @@ impl RecordState {
         expected_version
     }
 
+    /// Ends a pending write. `failed` is its effect, unless it is known to have committed.
     pub(super) fn finish_write(&mut self, failed: Option<Effect>) {
         self.pending_writes = self.pending_writes.saturating_sub(1);
         self.failed_writes.extend(failed);
     }
 
-    /// Replaces the record with the stored one.
+    /// Replaces the record with the stored one, and returns what the caller must correct. No write may be pending.
     pub(super) fn set_stored(&mut self, record: GrantsRecord, version: u64) -> FailedWrites {
         let effects = std::mem::take(&mut self.failed_writes);
         self.arriving_tokens.clear();
+        // This list is taken before `may_still_commit` changes. A lease that is dropped below may have committed just
+        // before this read, so it must be corrected once more.
         let earlier = self
             .may_still_commit
             .iter()
             .map(|(key, _)| key.clone())
             .collect();
+        // `self.version` is still the one from before the resync, and every failed write has expected a lower one.
+        // Once the store has reached it, none of them can commit any more.
         let failed = effects.iter().filter_map(Effect::lease);
         self.may_still_commit
             .extend(failed.map(|key| (key.clone(), self.version)));
@@ -137,6 +148,7 @@ impl RecordState {
         FailedWrites { effects, earlier }
     }
 
+    /// Notes that the record was deleted from the store.
     pub(super) fn confirm_removal(&mut self) {
         self.version = 0;
     }

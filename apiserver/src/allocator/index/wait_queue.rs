@@ -3,6 +3,14 @@
 //! When a slot becomes free, it is reserved for the oldest lease that accepts the proxy, so that new leases cannot take
 //! it. A controller then binds the lease to the slot. Leases that choose from the same proxies share a [`Queue`], which
 //! is skipped while none of these proxies has a free slot. A waiter is *unserved* until a slot is reserved for it.
+//!
+//! Each waiter is in one of three states, which decides the maps of [`WaitQueue`] that have it:
+//!
+//! - Unserved: `waiters`, `positions` and `queues`.
+//! - Reserved: `waiters` and `positions`, and `session_slots` if it has a session.
+//! - Paused: only `paused`. It keeps its position, but is not found or counted.
+//!
+//! This file only records reservations. The caller must take and free the slots of the proxies.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::ops::Bound;
@@ -49,11 +57,12 @@ pub(crate) struct WaitQueue {
     queues: HashMap<QueueKey, Queue>,
     /// By uid of the lease.
     positions: HashMap<Arc<str>, Position>,
+    /// The highest number that was given out. Its negative comes before all positions so far.
     last_position: Position,
     /// Waiters that must get no slot for now, by uid of the lease. They are in none of the other maps.
     paused: HashMap<Arc<str>, (Position, Waiter)>,
     /// Number of reserved slots of each session.
-    sessions: HashMap<SessionSlot, usize>,
+    session_slots: HashMap<SessionSlot, usize>,
 }
 
 /// The waiters of a queue have the same namespace, and choose from the same proxies.
@@ -67,8 +76,9 @@ pub(crate) struct QueueKey {
 
 #[derive(Debug, Default)]
 struct Queue {
+    /// The positions of the waiters that make each request.
     by_request: HashMap<Arc<LeaseRequest>, BTreeSet<Position>>,
-    /// The oldest waiter for each set of constraints. If no proxy is free for it, none is free for the others.
+    /// The oldest waiter for each request. If no proxy is free for it, none is free for the others.
     first: BTreeMap<Position, Arc<LeaseRequest>>,
     /// Number of waiters.
     len: usize,
@@ -87,7 +97,8 @@ impl QueueKey {
 }
 
 impl Queue {
-    /// Changes the positions of waiters with these constraints, and updates the first one.
+    /// Changes the positions of the waiters with this request. All changes go through here, because it keeps `first`,
+    /// `len` and `sessions` in step with `by_request`.
     fn update(
         &mut self,
         request: &Arc<LeaseRequest>,
@@ -191,6 +202,7 @@ impl WaitQueue {
             .collect()
     }
 
+    /// Removes a waiter for good, even a paused one.
     pub(crate) fn remove(&mut self, uid: &str) -> Option<Waiter> {
         let removed = self.take(uid).or_else(|| self.paused.remove(uid));
         removed.map(|(_, waiter)| waiter)
@@ -211,7 +223,7 @@ impl WaitQueue {
         Some(position)
     }
 
-    /// Removes a waiter and returns its position, for [`WaitQueue::restore`].
+    /// Removes a waiter and returns its position, for [`WaitQueue::restore`]. It does not find a paused one.
     pub(crate) fn take(&mut self, uid: &str) -> Option<(Position, Waiter)> {
         let position = self.positions.remove(uid)?;
         let waiter = self.waiters.remove(&position)?;
@@ -306,7 +318,7 @@ impl WaitQueue {
         Some(Arc::clone(&waiter.request))
     }
 
-    /// Reserves a slot of a proxy for a waiter.
+    /// Records the slot that is reserved for a waiter, which must be unserved. Returns its lease.
     pub(crate) fn reserve(
         &mut self,
         position: Position,
@@ -319,7 +331,7 @@ impl WaitQueue {
         let request = Arc::clone(&waiter.request);
         self.remove_from_queue(&request, position);
         if let Some(slot) = session_slot(&request, proxy) {
-            *self.sessions.entry(slot).or_default() += 1;
+            *self.session_slots.entry(slot).or_default() += 1;
         }
         Some(lease)
     }
@@ -337,17 +349,17 @@ impl WaitQueue {
 
     /// Whether a slot of a proxy is reserved for another lease of the same session and target.
     pub(crate) fn has_session_slot(&self, request: &LeaseRequest, proxy: ProxyId) -> bool {
-        session_slot(request, proxy).is_some_and(|slot| self.sessions.contains_key(&slot))
+        session_slot(request, proxy).is_some_and(|slot| self.session_slots.contains_key(&slot))
     }
 
     fn forget_session_slot(&mut self, request: &LeaseRequest, proxy: ProxyId) {
         let Some(slot) = session_slot(request, proxy) else {
             return;
         };
-        if let Some(count) = self.sessions.get_mut(&slot) {
+        if let Some(count) = self.session_slots.get_mut(&slot) {
             *count -= 1;
             if *count == 0 {
-                self.sessions.remove(&slot);
+                self.session_slots.remove(&slot);
             }
         }
     }
@@ -359,6 +371,7 @@ impl WaitQueue {
         });
     }
 
+    /// Takes a position out of its queue, if it is there, and drops the queue when that is empty.
     fn remove_from_queue(&mut self, request: &Arc<LeaseRequest>, position: Position) {
         let key = QueueKey::of(request);
         if let Some(queue) = self.queues.get_mut(&key) {

@@ -70,12 +70,14 @@ pub(crate) struct SiteExits {
     last_tried: Arc<str>,
     /// The uid of the lease that has got that exit, unless the exit has worked since.
     trial_lease: Option<Arc<str>>,
+    /// The earliest time of the next trial.
     next_trial: Duration,
 }
 
 #[derive(Debug, Default)]
 struct NamespaceExits {
     sites: HashMap<Arc<str>, SiteExits>,
+    /// The exits of all `sites`, by their `forgotten_at`. Only `insert` and `remove` change the two.
     by_end: BTreeSet<(Duration, ExitKey)>,
 }
 
@@ -85,6 +87,17 @@ pub(crate) struct BadExits {
     last_number: u64,
     /// The bans whose stored record is outdated.
     changed: BTreeSet<ExitKey>,
+}
+
+impl BadResult {
+    /// How long this result is remembered.
+    fn memory(self, is_outage: bool) -> Duration {
+        match self {
+            Self::Failed if is_outage => OUTAGE_MEMORY,
+            Self::Failed | Self::Rejected | Self::Slow => MEMORY,
+            Self::Banned => BAN_MEMORY,
+        }
+    }
 }
 
 impl SiteExits {
@@ -147,15 +160,12 @@ impl BadExits {
 
     /// Records a bad result, which ranks the exit behind all others. An earlier ban stays a ban.
     pub(crate) fn add(&mut self, key: &ExitKey, result: BadResult, now: Duration) {
+        // `bad_in_a_row` does not include this result yet, so this asks whether another one came since the last page.
         let is_outage = self.site_mut(key).is_some_and(|site| site.bad_in_a_row > 0);
-        let memory = match result {
-            BadResult::Failed if is_outage => OUTAGE_MEMORY,
-            BadResult::Failed | BadResult::Rejected | BadResult::Slow => MEMORY,
-            BadResult::Banned => BAN_MEMORY,
-        };
-        let end = now + memory;
+        let end = now + result.memory(is_outage);
         let (kept_result, end) = match self.get(key) {
-            // One ban causes several refusals. The first has stored its end, so the others need no write.
+            // A stored ban stays as it is, unless this result would last `MEMORY` longer, as only a later ban can. So the
+            // many refusals that one ban causes need only one write.
             Some(old) if old.result == BadResult::Banned && end < old.forgotten_at + MEMORY => {
                 (old.result, old.forgotten_at)
             },
@@ -167,10 +177,12 @@ impl BadExits {
             },
         };
         let site = self.insert(key, kept_result, end);
+        // A slow exit still serves pages.
         if result != BadResult::Slow {
             site.bad_in_a_row += 1;
         }
         site.working.retain(|exit| *exit != key.exit);
+        // The site's first bad exit starts the wait for a trial, and a failed trial starts it again.
         if site.len() == 1 || site.last_tried == key.exit {
             site.next_trial = now + TRIAL_INTERVAL;
         }
@@ -242,6 +254,7 @@ impl BadExits {
 /// These changes do not affect the ranks of the exits.
 impl BadExits {
     /// Records that an exit has served a page.
+    /// A site without bad exits has no entry, and remembers nothing.
     pub(crate) fn count_page(&mut self, key: &ExitKey) {
         if let Some(site) = self.site_mut(key) {
             site.bad_in_a_row = 0;
@@ -270,6 +283,7 @@ impl BadExits {
         }
     }
 
+    /// Returns and forgets the bans whose stored record must be written or deleted.
     pub(crate) fn take_changed(&mut self) -> BTreeSet<ExitKey> {
         std::mem::take(&mut self.changed)
     }

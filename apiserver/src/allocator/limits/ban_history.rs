@@ -4,6 +4,10 @@
 //! cooldown takes one level off. Many requests are in flight when a site bans an exit, and all of them may be
 //! reported. They count as one ban: a report counts only if its lease could still use the exit when the last cooldown
 //! had ended.
+//!
+//! A *refusal* is either a ban or a rate limit, and each of the two has its own level. The levels are stored in
+//! records of their own, and the end of a running cooldown in its `ProxyCooldown`. After a restart,
+//! [`BanHistory::restore_levels`] and [`BanHistory::restore_streak`] put them together again.
 
 use std::collections::{BTreeSet, HashMap};
 use std::num::NonZeroU32;
@@ -189,16 +193,26 @@ impl BanHistory {
         self.get(key).cooldown_end()
     }
 
+    /// A copy of what is known about an exit. An unknown one has the level 0.
     fn get(&self, key: &HistoryKey) -> Refusals {
         self.exits.get(key).copied().unwrap_or_default()
     }
 
+    /// Sets the level and the end of the cooldown, and marks the stored record as outdated.
     fn set(&mut self, key: HistoryKey, kind: BanKind, level: u32, cooldown_end: Duration) {
         self.changed.insert(key.clone());
-        self.restore_streak(key, kind, level, cooldown_end);
+        self.replace_streak(
+            key,
+            kind,
+            Streak {
+                level,
+                cooldown_end,
+            },
+        );
     }
 
     /// Sets the level and the end of the cooldown, as a `ProxyCooldown` object has them.
+    /// The stored record is outdated only if it has another level.
     pub(crate) fn restore_streak(
         &mut self,
         key: HistoryKey,
@@ -206,14 +220,23 @@ impl BanHistory {
         level: u32,
         cooldown_end: Duration,
     ) {
-        let mut refusals = self.remove(&key).unwrap_or_default();
-        if refusals.streak(kind).level != level {
+        if self.get(&key).streak(kind).level != level {
             self.changed.insert(key.clone());
         }
-        *refusals.streak(kind) = Streak {
-            level,
-            cooldown_end,
-        };
+        self.replace_streak(
+            key,
+            kind,
+            Streak {
+                level,
+                cooldown_end,
+            },
+        );
+    }
+
+    /// Replaces a streak. The entry is removed and inserted again, because its place in `by_end` changes.
+    fn replace_streak(&mut self, key: HistoryKey, kind: BanKind, streak: Streak) {
+        let mut refusals = self.remove(&key).unwrap_or_default();
+        *refusals.streak(kind) = streak;
         refusals.forgotten_at = refusals.cooldown_end() + MEMORY;
         self.insert(key, refusals);
     }
@@ -261,22 +284,23 @@ impl BanHistory {
 
     /// Counts a successful request. Returns whether that has lowered a level, which it does only after the cooldown.
     pub(crate) fn add_success(&mut self, key: &HistoryKey, now: Duration) -> bool {
-        let mut is_undone = false;
+        let mut is_lowered = false;
         if let Some(refusals) = self.exits.get_mut(key)
             && refusals.cooldown_end() <= now
         {
             for streak in [&mut refusals.rate_limits, &mut refusals.bans] {
-                is_undone |= streak.level > 0;
+                is_lowered |= streak.level > 0;
                 streak.level = streak.level.saturating_sub(1);
             }
             refusals.owner_bans = refusals.owner_bans.saturating_sub(1);
         }
-        if is_undone {
+        if is_lowered {
             self.changed.insert(key.clone());
         }
-        is_undone
+        is_lowered
     }
 
+    /// Forgets the history of an exit, so that its stored record is deleted too.
     pub(crate) fn forget(&mut self, key: &HistoryKey) {
         if self.remove(key).is_some() {
             self.changed.insert(key.clone());

@@ -2,6 +2,10 @@
 //!
 //! Each session has a stored [`SessionRecord`]. The transaction of a grant that changes the record also writes it. A
 //! controller writes all other changes, and deletes the records of sessions that have ended.
+//!
+//! [`Sessions::set`] changes only the record in memory. It is followed either by [`Sessions::start_write`] for the
+//! transaction of a grant, or by [`Sessions::request_write`] for the controller. An ended session stays in memory
+//! until its stored record is deleted.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -75,6 +79,7 @@ struct Session {
     ends_at: Duration,
     /// A move of the session to another exit that no lease shows in its status yet.
     moved: Option<SessionMove>,
+    /// Whether a write has started and not finished.
     is_writing: bool,
     /// Whether the record differs from the stored one, or from the one that is being written.
     is_changed: bool,
@@ -145,7 +150,8 @@ impl Sessions {
         }
     }
 
-    /// Restarts the time for which the session is remembered.
+    /// Restarts the time for which the session is remembered, or takes an ended session out of `by_end`. It must
+    /// follow each [`Self::set`] that begins or ends a session, because that leaves `by_end` alone.
     pub(crate) fn touch(&mut self, key: &Arc<SessionKey>, now: Duration) {
         let Some(session) = self.by_key.get_mut(key) else {
             return;
@@ -209,7 +215,8 @@ impl Sessions {
         self.touch(&key, now);
     }
 
-    /// The write of a record that has changed. [`Self::finish_write`] must follow.
+    /// Starts the write of a record, and [`Self::finish_write`] must follow. Returns `None` if nothing has changed,
+    /// or if another write is pending. The end of that write then hands the change to the controller.
     pub(crate) fn start_write(&mut self, key: &SessionKey) -> Option<RecordOp> {
         let session = self.by_key.get_mut(key)?;
         if !session.is_changed || session.is_writing {

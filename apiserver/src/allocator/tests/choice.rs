@@ -1,5 +1,8 @@
 //! Tests which proxy a lease gets, and why it gets none. `proxy(name, slots)` is a healthy member of the pool that
 //! all leases ask for. A proxy *flaps* if its health keeps changing.
+//!
+//! Unless a test changes the pool, each exit has room for one lease for each target. Leases are called `lease-1`,
+//! `lease-2` and so on, and `settle` stores all pending writes.
 
 use std::sync::Arc;
 
@@ -36,6 +39,8 @@ fn the_last_slot_goes_to_one_of_two_concurrent_creates() {
     assert_eq!(simulation.leases.len(), 1);
 }
 
+/// Each lease goes to a proxy with the fewest leases. Among those, the fastest comes first, and an unknown latency
+/// last.
 #[test]
 fn proxies_are_chosen_by_load_then_latency_then_last_release() {
     let mut simulation = Simulation::new();
@@ -151,6 +156,8 @@ fn a_flapping_proxy_is_chosen_only_when_no_other_has_a_free_slot() {
     }
 }
 
+/// The pool is so large that the shop gets a sorted list of its own. Each exit can have one lease for the shop, so
+/// the first 100 leases take the steady proxies, which have the odd numbers.
 #[test]
 fn flapping_proxies_also_come_last_in_the_ranking_of_a_target() {
     let mut simulation = Simulation::new();
@@ -229,6 +236,7 @@ fn a_denial_counts_each_proxy_for_one_reason() {
     let body: serde_json::Value = serde_json::from_slice(&error.to_json()).unwrap();
     assert_eq!(body["reason"], "NoProxyAvailable");
     assert_eq!(body["code"], 409);
+    // That is when the two leases expire.
     assert_eq!(body["details"]["retryAfterSeconds"], 60);
     let causes = body["details"]["causes"].as_array().unwrap();
     // The message of each cause begins with its number of proxies.
@@ -289,6 +297,7 @@ fn a_target_with_leases_on_many_exits_gets_the_other_exits() {
     assert_eq!(names.len(), 400, "each exit once");
     let denial = simulation.expect_denial(&shop);
     assert_eq!(denial.counts, [(denial::AT_TARGET_CAPACITY, 400)].into());
+    // One release frees an exit for the shop. Another site can use the second slot of any proxy.
     simulation.start_release(&Arc::from("lease-17"));
     simulation.settle();
     assert!(simulation.start_grant(&shop).unwrap().is_ok());

@@ -3,6 +3,9 @@
 //! A *crawl* is the set of leases that one process has for one site. Its holder regularly *offers* the exit of each
 //! lease back. The lease then keeps it, exchanges it for another one, or *gives way*: it ends, so that a waiting
 //! lease gets the exit. The leases that a crawl has beyond its need are *extra*.
+//!
+//! `private_pool(&[5; 3])` is a pool of three proxies with five slots each, whose uids are `uid-0` to `uid-2`. Whatever
+//! its slots, an exit has room for only one lease for the shop.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -125,6 +128,7 @@ fn a_crawl_uses_all_exits_equally_whatever_their_latency_and_their_other_sites()
     }
 }
 
+/// Rotates 16 leases three times as often as there are exits, and checks that each exit is visited three times.
 fn check_equal_use(exits: u32) {
     let mut simulation = private_pool(&[]);
     for number in 0..exits {
@@ -155,6 +159,8 @@ fn check_equal_use(exits: u32) {
     );
 }
 
+/// The session has used `uid-0`, so the crawl rotates through the other two. With the policy `Pack`, it stops
+/// rotating.
 #[test]
 fn a_crawl_keeps_its_exit_in_a_packed_pool_and_leaves_that_of_a_session_alone() {
     let mut simulation = private_pool(&[5; 3]);
@@ -178,6 +184,8 @@ fn a_crawl_keeps_its_exit_in_a_packed_pool_and_leaves_that_of_a_session_alone() 
     assert_eq!(visited(&mut simulation).len(), 1);
 }
 
+/// The lease stays while its surplus proxy is the only one, and moves when proxy 1 appears. Proxy 2 causes no further
+/// move, because proxy 1 is not surplus.
 #[test]
 fn a_lease_leaves_a_surplus_proxy_as_soon_as_another_has_room() {
     let mut simulation = private_pool(&[5]);
@@ -230,7 +238,8 @@ fn a_namespace_keeps_half_of_the_exits_against_many_crawlers_of_another() {
 #[test]
 fn leases_that_never_rotate_get_at_most_half_of_the_exits_from_a_crawl() {
     let crawlers = [crawl("crawlers", "a"), for_target(SHOP)];
-    // The crawl gives up two of four exits, but not its only one.
+    // The crawl gives up two of four exits, but not its only one. The other crawler begins with none, so its
+    // average stays just below half.
     assert_eq!(compete(&mut private_pool(&[5; 4]), &crawlers), [50, 49]);
     assert_eq!(compete(&mut private_pool(&[5]), &crawlers), [100, 0]);
 }
@@ -255,6 +264,8 @@ fn extra_leases_leave_an_eighth_of_a_quota_to_others() {
     assert_eq!(rotate(&mut simulation, &uid, Offer::OnlyIfNeeded), None);
 }
 
+/// The lease tries to move from `uid-0` to `uid-1`, and the allocator never hears the outcome. After it has read the
+/// store again, the other proxy must be free for one lease, and so must that of the lease after its release.
 #[test]
 fn an_exchange_whose_write_fails_or_gets_no_answer_leaves_the_lease_on_exactly_one_proxy() {
     for is_committed in [false, true] {
@@ -277,6 +288,8 @@ fn an_exchange_whose_write_fails_or_gets_no_answer_leaves_the_lease_on_exactly_o
     }
 }
 
+/// A return to the refused exit could prove a ban. That is worth a request only if the pool replaces banned proxies
+/// and the crawl belongs to its owner. Otherwise the later crawls take the other exit.
 #[test]
 fn short_crawls_return_to_a_refused_exit_only_if_its_pool_would_replace_it() {
     // Three crawls run one after the other, and the first is refused. The pool is in the namespace `fleet`.

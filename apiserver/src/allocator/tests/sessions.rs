@@ -1,5 +1,8 @@
 //! Tests leases with sticky sessions. A session keeps its exit. While that is unavailable, the session uses a
 //! *substitute*, and returns later. If the exit is gone or was replaced, the session moves for good.
+//!
+//! `proxy(name, slots)` has an exit of its own, with room for one lease for each site. `grant` keeps its lease, and
+//! `visit` releases it at once.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -28,6 +31,7 @@ fn required(target: Option<&str>, name: &str) -> LeaseConstraints {
     constraints
 }
 
+/// Gets a lease, and keeps it.
 fn grant(simulation: &mut Simulation, constraints: &LeaseConstraints) -> Slot {
     let slot = simulation.expect_grant(constraints);
     simulation.settle();
@@ -40,6 +44,7 @@ fn proxy_and_move(slot: &Slot) -> (&str, Option<&'static str>) {
     (&slot.proxy.name, moved.map(|moved| moved.reason))
 }
 
+/// Releases the lease with this number. The leases of a simulation are numbered from 1.
 fn release(simulation: &mut Simulation, number: u32) {
     simulation.start_release(&format!("lease-{number}").into());
     simulation.settle();
@@ -132,6 +137,8 @@ fn a_session_keeps_its_exit_after_a_release_and_a_crash_until_its_time_is_up() {
     assert!(simulation.sessions.is_empty());
 }
 
+/// Three leases of the session fill one proxy, although its exit allows only one lease for the shop. Other leases are
+/// bound by that limit, so one gets the second proxy, and the next is denied.
 #[test]
 fn leases_of_a_session_share_its_exit_beyond_the_limit_of_the_target() {
     let mut simulation = Simulation::new();
@@ -185,6 +192,9 @@ fn a_session_uses_one_substitute_while_its_exit_is_unavailable_and_then_returns(
     );
 }
 
+/// The French proxies are faster, but the session prefers `twin`, which has its IP, and then `german`, which is in
+/// its country. Only the first lease after a move shows a reason. In between, a lease that requires the lost IP is
+/// denied by all 21 remaining proxies.
 #[test]
 fn a_lost_exit_is_replaced_by_the_same_ip_then_by_the_same_country() {
     let mut simulation = Simulation::new();
@@ -340,6 +350,8 @@ fn waiting_leases_of_a_new_session_get_one_exit() {
     assert_eq!(exits.len(), 1);
 }
 
+/// A lease that requires the exit of its session waits, and the proxy with that exit is deleted. Another lease of the
+/// session then moves it to `b`, which so becomes the exit that the waiting lease accepts.
 #[test]
 fn a_waiting_lease_follows_its_session_to_another_exit() {
     let mut simulation = Simulation::new();
@@ -382,6 +394,8 @@ fn denial_reasons(
     denial.counts.into_keys().collect()
 }
 
+/// While another lease fills the exit `a`, the session does not take the free `b`. When `a` drains, `b` becomes its
+/// substitute. While a rival fills `b`, the session again does not take the free `c`.
 #[test]
 fn a_session_that_waits_leaves_neither_its_exit_nor_its_substitute_because_they_are_in_use() {
     let mut simulation = Simulation::new();
@@ -447,6 +461,8 @@ fn a_session_that_waits_leaves_its_exit_for_a_long_cooldown_and_only_for_that_si
     );
 }
 
+/// Each new session avoids the exits of the others, and so do the 200 leases without a session. Together they use
+/// every exit once.
 #[test]
 fn a_choice_skips_few_proxies_although_sessions_remember_most_exits() {
     let mut simulation = Simulation::new();
@@ -465,5 +481,6 @@ fn a_choice_skips_few_proxies_although_sessions_remember_most_exits() {
     }
     assert_eq!(exits.len(), 2_000);
     let inspected = simulation.inspected_proxies();
+    // That allows about two proxies for each of the 2,000 choices.
     assert!(inspected < 64 * 64, "{inspected}");
 }

@@ -3,6 +3,10 @@
 //! A *group* holds the proxies that a lease chooses from (its *candidates*): those of a pool, of a namespace, or with
 //! certain labels. A *ranking* is its free members, sorted best first. A group has a general ranking, and may have
 //! further ones for *classes* of leases with the same target and needs.
+//!
+//! Rankings do not follow changes by themselves. After a change of one proxy, call [`ProxyIndex::update_ranks`], and
+//! after one that concerns its whole exit, [`ProxyIndex::update_ranks_of_exit`]. Both also clear `free_exits`, the
+//! cached numbers of free exits.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -80,6 +84,8 @@ impl ProxyIndex {
 
 /// Changes.
 impl ProxyIndex {
+    /// Removes a proxy from all its groups. Its counts are subtracted from theirs, so this must come before it
+    /// changes.
     pub(super) fn leave_groups(&mut self, id: ProxyId, proxy: &mut TrackedProxy) {
         for group in std::mem::take(&mut proxy.groups) {
             if let Some(group) = self.groups.get_mut(&group) {
@@ -88,6 +94,7 @@ impl ProxyIndex {
         }
     }
 
+    /// Adds a proxy to the groups that its `info` belongs to. It is not ranked there until [`Self::update_ranks`].
     pub(super) fn join_groups(&mut self, id: ProxyId, proxy: &mut TrackedProxy) {
         if let Some(info) = &proxy.info {
             proxy.groups = self.groups_of(info);
@@ -141,6 +148,7 @@ impl ProxyIndex {
             self.update_ranks(id);
         }
         self.free_exits.clear();
+        // General rankings ignore the exit. So for the other proxies, only the rankings for this target can change.
         let all_groups: BTreeSet<GroupId>;
         let groups = if target == ALL_TARGETS {
             all_groups = self.ranked_groups.values().flatten().copied().collect();
@@ -186,6 +194,7 @@ impl ProxyIndex {
 
     /// The ID of the group for these candidates. It creates the group if there is none, and marks it as used.
     pub(super) fn group_id(&mut self, candidates: &Candidates) -> GroupId {
+        // This counter serves as the clock that tells which group was used last.
         self.group_lookups += 1;
         if let Some(id) = self.group_ids.get(candidates).copied() {
             if let Candidates::Labels { namespace, .. } = candidates
@@ -212,7 +221,7 @@ impl ProxyIndex {
     }
 
     /// Fills the new group of a selector with the matching proxies. If the namespace has too many such groups, the
-    /// oldest are removed.
+    /// least recently used are removed.
     fn add_label_group(&mut self, id: GroupId, namespace: &Arc<str>, candidates: &Candidates) {
         let members = self.candidates(&Candidates::Namespace(Arc::clone(namespace)));
         // A namespace without proxies keeps only the group of its latest selector.
@@ -221,6 +230,7 @@ impl ProxyIndex {
         } else {
             MAX_LABEL_GROUPS
         };
+        // Make room for the new group.
         self.remove_label_groups(namespace, limit - 1);
         let label_group = LabelGroup {
             id,

@@ -1,7 +1,11 @@
-//! Counts the leases, reservations and releases of each proxy.
+//! Counts the leases, reservations and releases of each proxy, and estimates from the releases when to retry.
 //!
 //! A slot is *reserved* for a waiting lease until that lease takes it. A release has two steps: the slot is free at
 //! once, but the lease counts against `maxLeasesPerTarget` until the release is stored.
+//!
+//! Each change first updates the counts of the proxy, and ranks it last, because its rank is computed from these
+//! counts. Waiting leases are offered a slot only after `capacity_freed` is set. A release that has only begun sets
+//! `slot_released` instead, which [`ProxyIndex::offer_released_slots`] turns into `capacity_freed`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,6 +16,7 @@ use crate::allocator::model::proxy_info::ProxyId;
 use crate::allocator::model::request::LeaseRequest;
 
 impl ProxyIndex {
+    /// Gives a lease a slot.
     pub(crate) fn add_lease(
         &mut self,
         id: ProxyId,
@@ -22,7 +27,7 @@ impl ProxyIndex {
             proxy.usage.add_lease();
         }
         self.count_namespace(id, namespace, Counts::add);
-        self.count_target(id, target, namespace, Counts::add);
+        self.count_target_and_rank(id, target, namespace, Counts::add);
     }
 
     /// Frees the slot of a lease. The lease still counts against `maxLeasesPerTarget` until [`Self::finish_release`].
@@ -43,7 +48,8 @@ impl ProxyIndex {
         self.slot_released = true;
     }
 
-    /// Gives a lease its slot back, because its release was not stored.
+    /// Undoes [`Self::start_release`], because the release was not stored. The lease has never stopped counting for
+    /// its target.
     pub(crate) fn cancel_release(&mut self, id: ProxyId, namespace: &Arc<str>) {
         if let Some(proxy) = self.proxies.get_mut(&id) {
             proxy.usage.finish_release();
@@ -63,7 +69,7 @@ impl ProxyIndex {
         if let Some(proxy) = self.proxies.get_mut(&id) {
             proxy.usage.finish_release();
         }
-        self.count_target(id, target, namespace, Counts::subtract);
+        self.count_target_and_rank(id, target, namespace, Counts::subtract);
         self.capacity_freed = true;
     }
 
@@ -73,15 +79,16 @@ impl ProxyIndex {
             proxy.usage.reserve();
         }
         self.count_namespace(id, &lease.namespace, Counts::add);
-        self.count_target(id, lease.target.as_ref(), &lease.namespace, Counts::add);
+        self.count_target_and_rank(id, lease.target.as_ref(), &lease.namespace, Counts::add);
     }
 
+    /// Undoes [`Self::reserve_slot`].
     pub(crate) fn unreserve_slot(&mut self, id: ProxyId, lease: &LeaseRequest) {
         if let Some(proxy) = self.proxies.get_mut(&id) {
             proxy.usage.unreserve();
         }
         self.count_namespace(id, &lease.namespace, Counts::subtract);
-        self.count_target(
+        self.count_target_and_rank(
             id,
             lease.target.as_ref(),
             &lease.namespace,
@@ -105,8 +112,9 @@ impl ProxyIndex {
         }
     }
 
-    /// Changes the number of leases for a target.
-    fn count_target(
+    /// Changes the number of leases for a target, in the proxy, its groups, its exit and its pool. It then updates
+    /// the ranks, also for a lease without a target.
+    fn count_target_and_rank(
         &mut self,
         id: ProxyId,
         target: Option<&Arc<str>>,
@@ -114,7 +122,8 @@ impl ProxyIndex {
         change: Change,
     ) {
         let Some(target) = target else {
-            return self.update_ranks(id);
+            self.update_ranks(id);
+            return;
         };
         let Some(proxy) = self.proxies.get_mut(&id) else {
             return;

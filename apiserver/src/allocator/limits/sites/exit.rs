@@ -158,10 +158,12 @@ impl Exit {
         } else {
             IDLE_SECONDS
         };
+        // The report covers the last `sent.seconds`. A gap lies between its start and the previous report.
         let has_gap = now - sent.seconds > self.last_report + gap;
         self.last_report = now;
         match &mut self.state {
             State::Working(run) => {
+                // After a gap or a long idle report, the burst of the host has refilled, so a new run begins.
                 if has_gap {
                     *run = Run::after_idle(now - sent.seconds);
                 } else if is_idle && sent.seconds >= IDLE_SECONDS / 2.0 {
@@ -172,6 +174,7 @@ impl Exit {
             },
             State::Refused(pause) if pause.is_ended_by(sent, now) => {
                 let cycle = pause.run.cycle(pause.began, pause.reopens - pause.began);
+                // The exit has worked again. If it was idle for long after its pause, it has a burst again.
                 let began = pause.ends.max(now - sent.seconds);
                 self.state = State::Working(Run {
                     began,
@@ -184,7 +187,8 @@ impl Exit {
         }
     }
 
-    /// Ends the run at a refusal after which the exit has worked without a pause.
+    /// Ends the run at a refusal after which the exit has worked without a pause, and returns it as a cycle without a
+    /// wait. If the exit is in a pause already, nothing changes and the result is `None`.
     pub(super) fn pass(&mut self, now: f64) -> Option<Cycle> {
         let State::Working(run) = &mut self.state else {
             return None;
@@ -196,6 +200,7 @@ impl Exit {
     /// Pauses the exit after a refusal. A refusal that arrives during a pause belongs to a request that was already on
     /// its way. It does not count again, but its `Retry-After` can lengthen the pause.
     pub(super) fn refuse(&mut self, retry_after: Duration, now: f64) -> Pause {
+        // A first refusal starts from an empty pause that has just ended, so that it counts below.
         let mut pause = match self.state {
             State::Refused(pause) => pause,
             State::Working(run) => Pause {

@@ -7,6 +7,9 @@
 //! - The pauses *run out* after `patience` seconds, and there is a *witness*: another exit that has worked for the
 //!   same crawler meanwhile. The exit is banned, and needs a cooldown.
 //! - No exit works. The host is down or closed to us, and nobody gets a cooldown.
+//!
+//! A [`Host`] also tells which refused exits a lease should return to, divides the learned rate among the leases, and
+//! gives its state for the status. A *visitor* is what it knows about one exit.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -117,6 +120,7 @@ struct Closed {
 pub(super) struct Host {
     pub(super) learner: Learner,
     pub(super) visitors: Visitors,
+    /// This time, `last_cure` and `last_ban` are `f64::MIN`, which is long past, until their event has happened.
     last_success: f64,
     last_refusal: f64,
     /// When a refused exit last worked again.
@@ -151,6 +155,7 @@ impl Host {
     ) -> Verdict {
         let seconds = Duration::from_millis(report.milliseconds).as_secs_f64();
         let stretch = Stretch::default().plus(report.successes.into(), seconds);
+        // This must be read first, while the visitor and the learner are as the holder has known them.
         let kept_rate = self
             .rate_for(from.uid, from.exit, now)
             .map(|(rate, _)| rate);
@@ -160,6 +165,7 @@ impl Host {
         let (demand, reported_at) = visitor.leases.entry(Arc::clone(from.uid)).or_default();
         demand.update(stretch, report.held_back, kept_rate);
         *reported_at = now;
+        // These are the other exits only, because that of the reporter is taken out.
         let others = self.visitors.leased().filter(|it| it.is_sending(now));
         let sent = Sent {
             exit: from.exit,
@@ -169,6 +175,8 @@ impl Host {
             exits: shares::number(others.count() + 1),
         };
         let is_idle = report.successes == 0 && !report.held_back && refusal.is_none();
+        // The successes came before the refusal of the same report. So they first end an earlier pause, and the
+        // refusal may then begin a new one.
         if let Some(cycle) = visitor.exit.add(stretch, is_idle, from.rotates, now) {
             self.learn(&mut visitor, cycle, &sent, now);
         }
@@ -205,6 +213,7 @@ impl Host {
         if visitor.exit.pause().is_none() {
             self.count_first_refusal(visitor, sent, refusal, now);
         }
+        // The exit has already worked again, so it needs no pause.
         if evidence.has_passed {
             if let Some(cycle) = visitor.exit.pass(now) {
                 self.learn(visitor, cycle, sent, now);
@@ -227,6 +236,7 @@ impl Host {
             let is_own_fault = self.works(now) || sent.exits <= 1.0;
             retry_after > MAX_PAUSE || (has_run_out && is_own_fault)
         };
+        // Only a ban with a witness begins a wave, in which further exits need none.
         let is_proved_ban = needs_cooldown && visitor.has_witness && evidence.unexplained;
         if is_proved_ban {
             self.last_ban = self.last_ban.max(pause.began);
@@ -253,6 +263,7 @@ impl Host {
     }
 
     /// Counts the first refusal of an exit after a success, and notes whether it will teach a rate once it is cured.
+    /// It must come before the exit is paused.
     fn count_first_refusal(
         &mut self,
         visitor: &mut Visitor,
@@ -363,6 +374,7 @@ impl Host {
         let own = visitor
             .and_then(|visitor| visitor.leases.get(uid))
             .map_or_else(Demand::default, |(demand, _)| *demand);
+        // The leases on all exits share a total rate, and only those on this exit share any other.
         let (sharing, limit): (Vec<_>, _) = if self.learner.learned().is_total {
             (self.visitors.leased().collect(), RateLimit::SiteTotal)
         } else {

@@ -4,16 +4,23 @@
 //! refusal. What one namespace has set or learned for a site is its *scope*. A lease is subject to the scopes of its own
 //! namespace and of its proxy's namespace.
 //!
+//! This file has [`Sites`], through which the allocator reaches all of this by domain. It also limits how many sites
+//! a namespace learns, and lists the `ProxySite` objects that must be read again.
+//!
 //! ```text
-//! exit      the runs and the pauses of one exit on one host
-//! visitors  the exits that a host has seen
-//! learner   learns the rate of a host from its refusals
-//! host      the rule for refusals: a pause, a rate, a cooldown, or a host that is down
-//! scope     what one namespace has set or learned for a site
-//! shares    divides a limit among leases
-//! holder    one lease of a site, and what it was told
-//! site      the leases of one site, and the pace of each
-//! ceilings  their shares of its ceilings
+//! exit             the runs and the pauses of one exit on one host
+//! visitors         the exits that a host has seen
+//! learner          learns the rate of a host from its refusals
+//! host             the rule for refusals: a pause, a rate, a cooldown, or a host that is down
+//! scope            what one namespace has set or learned for a site
+//! shares           divides a limit among leases
+//! holder           one lease of a site, and what it was told
+//! site             the leases of one site
+//! reports          counts the report of a holder
+//! ceilings         the leases' shares of the ceilings
+//! paces            the pace of each lease
+//! report_interval  when a holder reports next
+//! status           sums a site up for one namespace
 //! ```
 
 mod ceilings;
@@ -21,11 +28,15 @@ mod exit;
 mod holder;
 mod host;
 mod learner;
+mod paces;
+mod report_interval;
+mod reports;
 #[cfg(test)]
 mod rule_tests;
 mod scope;
 mod shares;
 mod site;
+mod status;
 #[cfg(test)]
 mod tests;
 mod visitors;
@@ -73,14 +84,16 @@ pub(crate) struct Sites {
     by_domain: HashMap<Arc<str>, Site>,
     /// The domains for which some namespace has set a ceiling or a block.
     limited: BTreeSet<Arc<str>>,
-    /// The number of sites that are being learned, by namespace.
+    /// The number of sites that are being learned, by namespace. It only grows, until [`Self::states`] counts anew.
     learning: HashMap<Arc<str>, usize>,
     /// Objects that users have written, and whose spec must be read again.
     written: BTreeSet<SiteKey>,
+    /// The serial number of the last pace. A holder repeats the number of its pace to confirm it.
     last_serial: i64,
 }
 
 impl Sites {
+    /// Whether state is kept for a site. Changes of other sites are ignored, so [`Self::add`] must come first.
     pub(crate) fn has(&self, domain: &str) -> bool {
         self.by_domain.contains_key(&*domain_key(domain))
     }
@@ -99,6 +112,7 @@ impl Sites {
         }
     }
 
+    /// Sets what the spec of a `ProxySite` says.
     pub(crate) fn set_limits(&mut self, key: &SiteKey, limits: SiteLimits) {
         let domain = domain_key(&key.domain);
         if let Some(site) = self.by_domain.get_mut(&*domain) {
@@ -274,17 +288,19 @@ impl Sites {
             return PaceOutcome::default();
         };
         // At a gateway, or if the namespace learns too many sites, no exit can pause, and the refusal is left out.
-        let mut can_pause = false;
-        if refusal.is_some()
+        let can_pause = if refusal.is_some()
             && let Some(lease) = site.lease(uid)
             && lease.exit.is_some()
         {
             let namespace = Arc::clone(&lease.namespace);
-            can_pause = start_learning(site, &mut self.learning, &namespace);
-        }
+            start_learning(site, &mut self.learning, &namespace)
+        } else {
+            false
+        };
         let pausing_refusal = if can_pause { refusal } else { None };
         let observed = site.observe(uid, report, pausing_refusal, now, patience);
-        // Without pauses, nothing shows that an unexplained refusal is a ban.
+        // A cooldown takes the place of the pause, but not after an unexplained refusal: without pauses, nothing shows
+        // that it is a ban.
         let is_explained = |refusal: Refusal| refusal.evidence.is_none_or(|it| !it.unexplained);
         let needs_cooldown = !can_pause && refusal.is_some_and(is_explained);
         self.last_serial += 1;
@@ -435,6 +451,7 @@ impl Sites {
     }
 
     /// Forgets the sites that have no limit any more, and returns the state of the others.
+    /// It also counts anew how many sites each namespace learns.
     pub(crate) fn states(&mut self, now: Duration) -> Vec<(SiteKey, SiteState)> {
         let now = now.as_secs_f64();
         let mut states = Vec::new();
@@ -479,6 +496,7 @@ fn start_learning(
             return false;
         }
     }
+    // This creates the scope, without which `Site::observe` would ignore the refusal.
     site.scope(namespace);
     true
 }

@@ -2,7 +2,7 @@
 //!
 //! A refused exit pauses, and its pauses grow until they run out after two minutes. A refusal that waiting cures
 //! teaches a rate. One that lasts is a ban if it has a *witness*: another exit that has worked for the same crawler
-//! meanwhile.
+//! meanwhile. The pauses last 1, 2, 4, 8 and then always 16 seconds.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -126,6 +126,7 @@ impl Crawl {
     }
 
     /// The lease `name` reports `successes` pages since its last report, and then possibly a refusal.
+    /// It always says that its rate has held it back, so that the learner tries higher ones.
     fn report(&mut self, name: &'static str, successes: u32, refusal: Option<Refusal>) -> Verdict {
         self.report_for(name, None, successes, refusal)
     }
@@ -230,6 +231,8 @@ fn an_exit_is_banned_when_its_pauses_run_out_while_another_works_for_the_same_cr
     assert_eq!(crawl.hosts()[0].learned.rate, None);
 }
 
+/// The site refuses one crawler on `a` and on `b`. The pages through `c` are those of another crawler, so no refusal
+/// has a witness, and the exits are not to blame.
 #[test]
 fn a_banned_cookie_starts_no_cooldown_although_another_crawler_gets_pages() {
     let mut crawl = Crawl::of(&["a", "b", "c"]);
@@ -243,6 +246,8 @@ fn a_banned_cookie_starts_no_cooldown_although_another_crawler_gets_pages() {
     );
 }
 
+/// The site refuses both exits from second 2 on. When it is back, a late refusal of `a` has `b` as its witness, but a
+/// new witness counts only at the next refusal. A single unexplained refusal that waiting cures teaches no rate.
 #[test]
 fn an_outage_is_shown_and_leaves_no_cooldown_and_no_rate() {
     for seconds in [20, 1200] {
@@ -291,6 +296,8 @@ fn a_site_that_bans_one_exit_after_another_gets_all_of_them_cooled_down() {
     assert_eq!(cooldowns, [("a", 127), ("b", 127), ("c", 143)]);
 }
 
+/// The refusals have a witness and last for five minutes. But they are errors, and no exit works, so the site counts
+/// as down.
 #[test]
 fn errors_of_a_failing_site_are_no_wave_of_bans_although_one_page_came_at_their_start() {
     let mut crawl = Crawl::of(&["a"]);
@@ -322,6 +329,8 @@ fn refused_in_turn(exits: &[&'static str], pages: u32, status: u16, rounds: usiz
     crawl
 }
 
+/// Errors this frequent teach a rate in each case. It is one for all exits only if the status is 502 or 504 and comes
+/// through more than one exit. A 503 is what nginx answers to a single address that is too fast.
 #[test]
 fn an_overload_through_several_exits_teaches_a_rate_for_all_exits_together() {
     for (exits, status, is_total) in [
@@ -341,6 +350,7 @@ fn an_overload_through_several_exits_teaches_a_rate_for_all_exits_together() {
     }
 }
 
+/// There is one error in about 20 pages. The learner tolerates one in ten as chance.
 #[test]
 fn a_few_server_errors_teach_no_rate_and_are_no_overload() {
     for status in [500, 502, 504] {
@@ -387,6 +397,8 @@ fn successes_from_before_a_pause_do_not_end_it() {
     assert_eq!(crawl.pace("a").pause_milliseconds, 2000);
 }
 
+/// The first lease leaves exit `a` after a refusal with a witness. The server remembers both, so one more refusal,
+/// ten minutes later and from another lease, proves the ban.
 #[test]
 fn a_later_crawl_meets_the_pause_and_confirms_the_ban() {
     let mut crawl = Crawl::of(&["a", "b"]);
@@ -413,6 +425,8 @@ fn a_later_crawl_meets_the_pause_and_confirms_the_ban() {
     );
 }
 
+/// A `Retry-After` of an hour is not believed at the first refusal, so the exit pauses for one second. At the next
+/// refusal, the exit gets the longest pause, and the status shows the whole hour from second 1.
 #[test]
 fn a_page_that_asks_for_an_hour_costs_a_second_and_a_used_up_quota_is_shown() {
     let mut crawl = Crawl::of(&["a"]);
@@ -429,6 +443,7 @@ fn a_page_that_asks_for_an_hour_costs_a_second_and_a_used_up_quota_is_shown() {
     assert_eq!(crawl.hosts()[0].closed_until, Some(3601.0));
 }
 
+/// A 403 that waiting has cured may have been an outage. It counts as a rate limit only when it is repeated.
 #[test]
 fn a_429_teaches_the_rate_with_its_first_pause_and_a_403_with_its_second() {
     for (seen, windows) in [(Seen::RateLimit, 1), (Seen::Unexplained, 2)] {
@@ -444,6 +459,7 @@ fn a_429_teaches_the_rate_with_its_first_pause_and_a_403_with_its_second() {
     }
 }
 
+/// The stored rate is one request in 16 seconds. The site refuses nothing, so trials raise the rate step by step.
 #[test]
 fn a_stored_rate_that_is_far_too_low_heals_within_minutes() {
     let mut crawl = Crawl::restored(SITE, 0.0635);
@@ -461,6 +477,8 @@ fn a_stored_rate_that_is_far_too_low_heals_within_minutes() {
     assert_eq!(cause, RateChange::Accepted);
 }
 
+/// The site refuses a request after every 25 pages, whatever the rate. After several lowerings in vain, the learner
+/// gives the rate up, and takes that share for random.
 #[test]
 fn refusals_that_no_lower_rate_prevents_are_tolerated() {
     let mut crawl = Crawl::of(&["a"]);
@@ -495,6 +513,8 @@ fn the_leases_and_refusals_of_another_namespace_change_nothing() {
     assert_eq!(crawl.pace("a").pause_milliseconds, 0);
 }
 
+/// Only the host `api` refuses, so neither `www` nor the whole lease gets a rate or a pause. Of many more refusing
+/// hosts, `MAX_HOSTS` in all get an entry, and the rest share one further entry.
 #[test]
 fn rates_and_pauses_belong_to_a_host_and_further_hosts_share_one() {
     let mut crawl = Crawl::of(&["a"]);
@@ -522,6 +542,8 @@ fn rates_and_pauses_belong_to_a_host_and_further_hosts_share_one() {
     assert_eq!(crawl.hosts().len(), MAX_HOSTS + 1);
 }
 
+/// An earlier release stored one rate for the whole site, which is restored under `OTHER_HOSTS`. A host takes that
+/// rate over with its first report.
 #[test]
 fn the_one_rate_of_an_earlier_release_is_where_each_host_starts() {
     let mut crawl = Crawl::restored(OTHER_HOSTS, 2.0);

@@ -67,7 +67,8 @@ impl Crawl {
             .unwrap()
     }
 
-    /// Each holder that is left reports three times. The first `busy` ones use their rate, and the others send nothing.
+    /// Each holder reports three times, so that shares can be given up, confirmed and taken by others.
+    /// The first `busy` ones use their rate, and the others send nothing.
     fn report(&mut self, busy: usize) {
         let mut sum: f64 = self.paces.iter().map(rate).sum();
         for holder in (0..self.paces.len()).cycle().take(3 * self.paces.len()) {
@@ -120,6 +121,7 @@ fn a_pace_does_not_sort_all_leases_of_its_site() {
     assert!(for_each_grant <= 110, "{for_each_grant}");
     crawl.site.sorted_claims = 0;
     crawl.report(LEASES);
+    // All 6,000 reports together may sort the claims once.
     assert!(crawl.site.sorted_claims <= LEASES);
 }
 
@@ -140,6 +142,9 @@ fn the_search_goes_on_after_an_early_refusal_that_is_cured_late() {
     let told_at = lowered_at + 0.5;
     let cured_at = 40.0;
     for (refused_at, is_searching) in [(lowered_at + 1.0, true), (30.0, false)] {
+        // The first cycle teaches a rate of about one request in six seconds, and two more lower it again. A refusal
+        // is early if it comes within the time of two requests after `lowered_at`, as that at second 8 does. The rate
+        // is then held for only three seconds, which counts as searching.
         let mut learner = Learner::default();
         learner.count_cycle(cycle(1.0), never_told, exits, lowered_at);
         for _ in 0..2 {
