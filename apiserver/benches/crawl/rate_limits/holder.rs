@@ -40,6 +40,12 @@ struct DoubtfulRefusal {
 /// - *Working*: its requests overlap. A refusal makes it paused, but one without an explanation only
 ///   makes it unproven while that page is retried.
 /// - *Paused*: it sends nothing until `paused_until`, and is then unproven.
+///
+/// `last_request_worked` is set exactly while it is working.
+///
+/// The simulation drives it with three pairs of methods. It calls [`Self::start`] at
+/// [`Self::next_start`], [`Self::finish`] at [`Self::next_result`], and [`Self::take_report`] at
+/// [`Self::report_time`]. It passes the server's answer to [`Self::adopt`].
 #[derive(Clone, Default)]
 pub(super) struct Holder {
     overlap: Overlap,
@@ -77,6 +83,7 @@ impl Holder {
         Self {
             overlap,
             paused_until: granted,
+            // Both lie far in the past, because there has been no request and no pause yet.
             last_start: f64::MIN,
             pause_began: f64::MIN,
             last_report: granted,
@@ -129,6 +136,7 @@ impl Holder {
 
     /// Records that a request has started.
     pub(super) fn start(&mut self, request: Request) {
+        // The crawler always has work, so any gap since the last response is due to the pace or a pause.
         if request.started > self.free_since {
             self.held_back = true;
         }
@@ -142,6 +150,7 @@ impl Holder {
             .doubtful_refusal
             .take_if(|doubt| doubt.retry_ends <= now)
         {
+            // If the exit has got a page since the refusal, it needs no pause.
             let has_passed = self.last_request_worked;
             self.report_and_pause(doubt.refusal, has_passed, now);
             return;
@@ -227,8 +236,8 @@ impl Holder {
         self.pace = pace;
     }
 
-    /// Makes a report due if this holder has no pace yet. It is called when another holder has got
-    /// an answer from the server.
+    /// Makes a report due if this holder has no pace yet, and has not reported for a second. It is
+    /// called when any holder has got an answer from the server.
     pub(super) fn ask_for_pace(&mut self, now: f64) {
         if self.pace.is_none() && now > self.last_report + 1.0 {
             self.report_at = Some(now);

@@ -1,5 +1,8 @@
 //! What the crawlers of each namespace are doing at each site now. It is only shown, and decides nothing.
 //!
+//! [`list`] gathers the [`SiteFacts`] of each site, picks one pool to show for it, and adds the numbers of that pool's
+//! proxies and of the requests that [`super::request_counts`] has counted.
+//!
 //! Holders report their requests in *batches*. A *bad* exit is one whose latest result for a site was bad. A cooldown
 //! is *lasting* unless it is the few seconds for which an exit is avoided after a lease has asked for another one.
 
@@ -17,15 +20,11 @@ use crate::allocator::limits::bad_exits::{BadResult, SiteExits};
 use crate::allocator::limits::ban_history::BanKind;
 use crate::allocator::limits::cooldowns::{ALL_TARGETS, Cooldown, Parties};
 use crate::allocator::limits::host_records::{LAST_COUNTS_SECONDS, LastFailure};
-use crate::allocator::limits::recent_requests::{Batch, Requests, SiteRequests};
+use crate::allocator::limits::recent_requests::{Batch, SiteRequests};
 use crate::allocator::model::constraints::Candidates;
 use crate::allocator::model::denial::NO_CANDIDATES;
-use crate::allocator::model::lease::LeaseKey;
 use crate::allocator::model::request::LeaseRequest;
 use crate::allocator::rules::{ProxyFacts, Reason};
-
-/// The batches of ended leases are forgotten when there are more batches than twice the leases plus this number.
-const SPARE_BATCHES: usize = 1000;
 
 /// A namespace, one of its sites, and the last failures there.
 pub(crate) type Activity = (Arc<str>, SiteActivity, LastFailures);
@@ -58,57 +57,17 @@ struct PoolExits {
     usable: usize,
     /// The number of proxies that accept leases, by exit.
     by_exit: HashMap<Arc<str>, usize>,
-    /// By site, the exits that are in cooldown, and whether that follows a ban.
-    cooldowns: HashMap<Arc<str>, Vec<(Arc<str>, bool)>>,
+    /// By site, the exits that have a lasting cooldown.
+    cooldowns: HashMap<Arc<str>, Vec<ExitInCooldown>>,
+}
+
+struct ExitInCooldown {
+    exit: Arc<str>,
+    /// Whether the cooldown follows a ban.
+    is_ban: bool,
 }
 
 impl State {
-    /// Returns the request statistics of a site for the lease's namespace, and the present time in seconds.
-    pub(crate) fn recent_requests(
-        &mut self,
-        lease: &LeaseKey,
-        site: &str,
-        pool: Candidates,
-    ) -> (&mut SiteRequests, f64) {
-        let now = self.now.as_secs_f64();
-        let record = self.recent_requests.site(&lease.namespace, site, pool, now);
-        (record, now)
-    }
-
-    /// Adds a batch to the speed of its site. A lease's first batch covers the time since its grant or its last renewal.
-    /// After a restart of the server, that time is unknown, so the requests of the first batch are left out.
-    pub(crate) fn count_batch(
-        &mut self,
-        lease: &LeaseKey,
-        site: &str,
-        pool: Candidates,
-        requests: Requests,
-        error_status: Option<u16>,
-    ) {
-        let tracked = self.leases.get(&lease.uid).filter(|it| it.proxy.is_some());
-        let renewed_at = tracked.map(|it| it.expires_at.saturating_sub(it.ttl).as_secs_f64());
-        let (requests, start) = match self.recent_requests.last_batches.get(&lease.uid) {
-            Some(Some(last)) => (requests, Some(last.end)),
-            // The lease was restored from the store, and this is its first batch since then.
-            Some(None) => (Requests::default(), None),
-            None => (requests, renewed_at),
-        };
-        let (record, end) = self.recent_requests(lease, site, pool);
-        if let Some(status) = error_status {
-            record.error_statuses.add(status.to_string(), end);
-        }
-        let batch = record.add(Batch {
-            requests,
-            start: start.unwrap_or(end),
-            end,
-        });
-        let batches = &mut self.recent_requests.last_batches;
-        if batches.len() > 2 * self.leases.iter().len() + SPARE_BATCHES {
-            batches.retain(|uid, _| self.leases.get(uid).is_some());
-        }
-        batches.insert(Arc::clone(&lease.uid), Some(batch));
-    }
-
     /// Whether a proxy has no cooldown for a site, apart from the seconds after a lease has asked for another exit.
     pub(crate) fn has_no_lasting_cooldown(
         &self,
@@ -143,6 +102,7 @@ impl State {
             }
             Some((Arc::clone(crawler_namespace), Arc::clone(site)))
         };
+        // The reports come first, because their 0 would overwrite a count of leases.
         for (crawler_namespace, site, record) in self.recent_requests.iter() {
             if let Some(key) = listed_key(crawler_namespace, Some(site)) {
                 let facts = sites.entry(key).or_default();
@@ -171,6 +131,7 @@ impl State {
                 sites.entry(key).or_default().wanted = Some(Arc::clone(request));
             }
         }
+        // The failures come last, because they are added only to sites that are listed already.
         for crawler_namespace in self.host_records.namespaces().filter(|it| is_wanted(it)) {
             self.add_failures(crawler_namespace, &mut sites);
         }
@@ -218,6 +179,7 @@ impl State {
         let lease = self.lease_facts(request);
         let mut counts = BTreeMap::<_, usize>::new();
         for id in candidates {
+            // One proxy that the lease may use is enough for `None`.
             let reason = self.proxies.check(&lease, id).err()?;
             let uid = self.proxies.get(id)?.uid();
             let site = request.target.as_deref();
@@ -260,7 +222,10 @@ impl PoolExits {
                 for cooldown in lasting_cooldowns(&proxy, namespace) {
                     let is_ban = matches!(cooldown.cause, Some((BanKind::Banned, _)));
                     let of_site = exits.cooldowns.entry(Arc::clone(&cooldown.target));
-                    of_site.or_default().push((Arc::clone(&exit), is_ban));
+                    of_site.or_default().push(ExitInCooldown {
+                        exit: Arc::clone(&exit),
+                        is_ban,
+                    });
                 }
                 let usable = usize::from(proxy.info.accepting.is_ok());
                 exits.proxies += 1;
@@ -276,7 +241,8 @@ impl PoolExits {
         // The exits that do not work for the site, each with whether a ban is among the causes.
         let mut unfit = HashMap::<&Arc<str>, bool>::new();
         for target in [shown.site.as_str(), ALL_TARGETS] {
-            for (exit, is_ban) in self.cooldowns.get(target).into_iter().flatten() {
+            for ExitInCooldown { exit, is_ban } in self.cooldowns.get(target).into_iter().flatten()
+            {
                 *unfit.entry(exit).or_default() |= *is_ban;
             }
         }

@@ -1,20 +1,20 @@
-//! Turns the reports that a site has refused an exit into cooldowns, and keeps their objects and stored records in
-//! step.
+//! Turns the reports that a site has refused an exit into cooldowns, and counts the successes that undo such refusals.
+//! [`super::cooldown_objects`] and [`super::ban_records`] keep the store in step with the results.
 //!
 //! A cooldown is *shared* if it applies to everybody who leases the proxy. A ban is *foreign* if it was reported from
 //! another namespace than that of the proxy. A namespace can share only a limited number of foreign bans, and further
-//! ones apply only to itself. The *level* of a ban is the number of bans in a row.
+//! ones apply only to itself.
+//!
+//! So each report has two *histories* of earlier refusals: the shared one, and the private one of its namespace. Both
+//! are read, but the report is added to only one. The *level* of a ban is the number of bans in a row in its history.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use jiff::Timestamp;
-
 use super::State;
 use crate::allocator::limits::bad_exits::{BadResult, ExitKey};
 use crate::allocator::limits::ban_history::{BanKind, HistoryKey};
-use crate::allocator::limits::ban_record::{BanFact, BanKey, BanRecord};
 use crate::allocator::limits::cooldowns::{Cooldown, CooldownKey};
 use crate::allocator::limits::report_limit::ReportedExit;
 use crate::allocator::model::constraints::Candidates;
@@ -22,9 +22,6 @@ use crate::allocator::model::constraints::Candidates;
 /// The most targets for which the reports of one namespace can put an exit in cooldown. Otherwise a single lease
 /// could fill the store with cooldowns for invented sites.
 pub(crate) const MAX_REPORTED_TARGETS: usize = 100;
-
-/// The most ended cooldowns that one call removes, so that it does not hold the lock for long.
-const MAX_ENDED: usize = 256;
 
 /// The shortest extension of a cooldown that counts. Requests that were in flight together get the same `Retry-After`,
 /// but their reports arrive one after the other.
@@ -72,7 +69,9 @@ struct RecordedRefusal {
 
 impl State {
     /// Starts or extends a cooldown because of a report, and returns it. Returns `None` if the report changes
-    /// nothing. `random` is between 0 and 1.
+    /// nothing. `random` is between 0 and 1, and varies the length of the cooldown.
+    ///
+    /// The caller must write the object of a returned cooldown, and then call [`Self::finish_cooldown_write`].
     pub(crate) fn count_refusal(
         &mut self,
         report: &RefusalReport,
@@ -107,35 +106,49 @@ impl State {
             self.add_bad_exit(&exit_key(exit, target, lease_namespace), BadResult::Banned);
         }
         if is_repeated && !extends_cooldown {
+            // The cooldown keeps its end, but may not yet say that this ban can replace the proxy.
             return self.add_missing_ban(report, random);
         }
 
-        // The cooldown is shared, unless the reporter has reached its limit on foreign bans.
+        let recorded = self.record_refusal(report, histories, is_repeated, now, random);
+        Some(self.start_reported_cooldown(report, recorded, random))
+    }
+
+    /// Adds a refusal to its shared history, or to its private one if the reporter has reached its limit on foreign bans.
+    fn record_refusal(
+        &mut self,
+        report: &RefusalReport,
+        [for_all, for_namespace]: [HistoryKey; 2],
+        is_repeated: bool,
+        now: Duration,
+        random: f64,
+    ) -> RecordedRefusal {
+        // The limit must know the cooldowns from before a restart when it is asked.
         self.count_restored_cooldowns();
         let pools = self.limited_pools(report);
         let shared = self.report_limit.try_add(&pools, now);
 
-        let [for_all, for_namespace] = histories;
         let history = if shared { for_all } else { for_namespace };
         let (level, cooldown_end) = if is_repeated {
-            let level = self.ban_history.extend(history, *refusal, wanted_end);
+            let wanted_end = report.wanted_end();
+            let level = self.ban_history.extend(history, report.refusal, wanted_end);
             (level, wanted_end)
         } else {
             self.ban_history
-                .add(history, *refusal, report.retry_after, now, random)
+                .add(history, report.refusal, report.retry_after, now, random)
         };
+        // The ban counts against the limit until its cooldown ends, and that end is known only now.
         if shared {
             for (reported_exit, _) in &pools {
                 self.report_limit.extend(reported_exit, cooldown_end);
             }
         }
-        let recorded = RecordedRefusal {
+        RecordedRefusal {
             shared,
             is_repeated,
             level,
             cooldown_end,
-        };
-        Some(self.start_reported_cooldown(report, recorded, random))
+        }
     }
 
     /// Starts the cooldown for a report, and returns it. An earlier cooldown of the exit for this target is merged into
@@ -175,6 +188,7 @@ impl State {
                 cooldown.cause = earlier.cause;
             }
         }
+        // These two bans tell the operator whether to replace the proxy, as `owner_bans.rs` explains.
         let earlier_owner_ban = earlier.and_then(|it| it.owner_ban.clone());
         let earlier_tenant_ban = earlier.and_then(|it| it.tenant_ban.clone());
         cooldown.owner_ban = self.record_owner_ban(report, earlier_owner_ban, is_repeated, random);
@@ -231,7 +245,7 @@ impl State {
     }
 
     /// Counts restored cooldowns against the limit on foreign bans, because their own records may not have been
-    /// stored.
+    /// stored. A cooldown whose exit is in no known pool yet stays in `uncounted` for the next call.
     fn count_restored_cooldowns(&mut self) {
         for key in std::mem::take(&mut self.uncounted) {
             let cooldown = self.proxies.cooldowns().get(&key);
@@ -281,6 +295,7 @@ impl State {
         for history in histories {
             let has_undone_refusal = self.ban_history.add_success(&history, now);
             if has_undone_refusal {
+                // The site accepts the exit again, so new leases for it need not be spaced out any more.
                 self.proxies.end_half_open(exit, target);
             }
         }
@@ -307,181 +322,10 @@ fn private_history(exit: &Arc<str>, target: &Arc<str>, lease_namespace: &Arc<str
     }
 }
 
-fn exit_key(exit: &Arc<str>, target: &Arc<str>, lease_namespace: &Arc<str>) -> ExitKey {
+pub(super) fn exit_key(exit: &Arc<str>, target: &Arc<str>, lease_namespace: &Arc<str>) -> ExitKey {
     ExitKey {
         namespace: Arc::clone(lease_namespace),
         target: Arc::clone(target),
         exit: Arc::clone(exit),
-    }
-}
-
-/// Cooldowns and their objects.
-impl State {
-    /// Adds a cooldown whose object will be written now. [`Self::finish_cooldown_write`] must follow.
-    pub(crate) fn start_cooldown(&mut self, cooldown: Cooldown) {
-        let key = cooldown.key.clone();
-        *self.pending_cooldowns.entry(key).or_default() += 1;
-        self.proxies.set_cooldown(cooldown);
-    }
-
-    /// Ends the write of a cooldown's object. `committed` is false if the write failed or its outcome is unknown, and
-    /// then the object is read again.
-    pub(crate) fn finish_cooldown_write(&mut self, key: &CooldownKey, committed: bool) {
-        if let Some(pending) = self.pending_cooldowns.get_mut(key) {
-            *pending -= 1;
-            if *pending == 0 {
-                self.pending_cooldowns.remove(key);
-            }
-        }
-        self.count_cooldown_write(key);
-        if !committed {
-            self.work.cooldowns.insert(key.clone());
-        }
-    }
-
-    /// Adds a cooldown that was read at start.
-    pub(crate) fn restore_cooldown(&mut self, cooldown: Cooldown) {
-        if let Some((refusal, level)) = cooldown.cause {
-            self.ban_history.restore_streak(
-                history_of(&cooldown),
-                refusal,
-                level,
-                cooldown.ends_at,
-            );
-        }
-        let is_foreign = |reporter: &Arc<str>| *reporter != cooldown.key.namespace;
-        if cooldown.shared && cooldown.reporter.as_ref().is_some_and(is_foreign) {
-            self.uncounted.push(cooldown.key.clone());
-        }
-        self.proxies.set_cooldown(cooldown);
-    }
-
-    /// Removes a cooldown before its end, and forgets the refusals that caused it.
-    pub(crate) fn remove_cooldown(&mut self, key: &CooldownKey) {
-        self.count_cooldown_write(key);
-        let removed = self.proxies.remove_cooldown(key);
-        if let Some(cooldown) = removed
-            && cooldown.cause.is_some()
-        {
-            self.ban_history.forget(&history_of(&cooldown));
-            if let Some(reporter) = &cooldown.reporter {
-                self.remove_bad_exit(&exit_key(&cooldown.exit, &cooldown.target, reporter));
-            }
-        }
-    }
-
-    /// Removes a cooldown whose object the store does not have, unless that object is being written.
-    pub(crate) fn observe_missing_cooldown(&mut self, key: &CooldownKey) {
-        if !self.pending_cooldowns.contains_key(key) {
-            self.remove_cooldown(key);
-        }
-    }
-
-    /// Asks the controller to read the object of a cooldown again.
-    pub(crate) fn retry_cooldown(&mut self, key: CooldownKey) {
-        self.work.cooldowns.insert(key);
-    }
-
-    /// Removes cooldowns that have ended, at most [`MAX_ENDED`]. Their objects must be deleted.
-    pub(crate) fn end_cooldowns(&mut self, now: Duration) {
-        for _ in 0..MAX_ENDED {
-            let Some(ended) = self.proxies.cooldowns().first_ended(now).cloned() else {
-                return;
-            };
-            self.proxies.start_half_open(&ended);
-            self.proxies.remove_cooldown(&ended.key);
-            self.work.cooldowns.insert(ended.key);
-        }
-    }
-
-    /// When a cooldown ends, or when a lease for a paced target may be granted.
-    pub(crate) fn next_cooldown_end(&self) -> Option<Duration> {
-        let next_end = self.proxies.cooldowns().next_end();
-        next_end.into_iter().chain(self.next_paced_grant).min()
-    }
-
-    /// Takes the cooldowns whose objects must be read, except those that are being written.
-    pub(crate) fn take_outdated_cooldowns(&mut self, now: Duration) -> Vec<CooldownKey> {
-        self.end_cooldowns(now);
-        let pending = &self.pending_cooldowns;
-        let outdated = &mut self.work.cooldowns;
-        outdated
-            .extract_if(.., |key| !pending.contains_key(key))
-            .collect()
-    }
-}
-
-/// The key of the bans that have caused a cooldown.
-fn history_of(cooldown: &Cooldown) -> HistoryKey {
-    HistoryKey {
-        exit: Arc::clone(&cooldown.exit),
-        target: Arc::clone(&cooldown.target),
-        namespace: Arc::clone(&cooldown.key.namespace),
-        shared: cooldown.shared,
-    }
-}
-
-/// The stored records that let the history of bans survive a restart. `wall` is the present time on the wall clock.
-impl State {
-    pub(crate) fn restore_ban(&mut self, record: BanRecord, wall: Timestamp) {
-        let time_left = Duration::try_from(record.until.duration_since(wall));
-        let until = self.now + time_left.unwrap_or_default();
-        match record.fact {
-            BanFact::Levels(key, levels) => self.ban_history.restore_levels(key, levels, until),
-            BanFact::Reported(exit) => self.report_limit.restore(exit, until),
-            BanFact::BadExit(key) => {
-                let now = self.now;
-                self.proxies
-                    .change_bad_exit(&key, |exits| exits.restore_ban(&key, until, now));
-            },
-        }
-    }
-
-    /// The records that must be written; `None` for those that must be deleted.
-    pub(crate) fn take_outdated_bans(
-        &mut self,
-        wall: Timestamp,
-    ) -> Vec<(BanKey, Option<BanRecord>)> {
-        let mut keys = std::mem::take(&mut self.work.bans);
-        keys.extend(
-            self.ban_history
-                .take_changed(self.now)
-                .into_iter()
-                .map(BanKey::Levels),
-        );
-        keys.extend(
-            self.report_limit
-                .take_changed(self.now)
-                .into_iter()
-                .map(BanKey::Reported),
-        );
-        let bad_exits = self.proxies.bad_exits_mut().take_changed();
-        keys.extend(bad_exits.into_iter().map(BanKey::BadExit));
-        keys.into_iter()
-            .map(|key| (key.clone(), self.ban_record(key, wall)))
-            .collect()
-    }
-
-    fn ban_record(&self, key: BanKey, wall: Timestamp) -> Option<BanRecord> {
-        let (until, fact) = match key {
-            BanKey::Levels(key) => {
-                let (levels, until) = self.ban_history.levels(&key)?;
-                (until, BanFact::Levels(key, levels))
-            },
-            BanKey::Reported(exit) => (self.report_limit.until(&exit)?, BanFact::Reported(exit)),
-            BanKey::BadExit(key) => {
-                let bad = self.proxies.bad_exits().get(&key);
-                let ban = bad.filter(|it| it.result == BadResult::Banned)?;
-                (ban.forgotten_at, BanFact::BadExit(key))
-            },
-        };
-        let until = wall
-            .checked_add(until.saturating_sub(self.now))
-            .unwrap_or(Timestamp::MAX);
-        Some(BanRecord { fact, until })
-    }
-
-    pub(crate) fn retry_bans(&mut self, keys: impl Iterator<Item = BanKey>) {
-        self.work.bans.extend(keys);
     }
 }

@@ -3,13 +3,17 @@
 //! [`State::update`]. Whatever must then be read or written is left in [`ControllerWork`].
 
 pub(super) mod activity;
+mod ban_records;
 pub(super) mod bans;
 mod choice;
+mod cooldown_objects;
 pub(super) mod decision;
 pub(super) mod decision_log;
 pub mod demand;
+mod exchange;
 mod exit_order;
 pub(super) mod explain;
+mod extra_leases;
 mod failures;
 mod giving_way;
 pub(super) mod grants;
@@ -19,10 +23,13 @@ mod owner_bans;
 mod pool_choice;
 pub(super) mod proxies;
 pub mod proxy_snapshot;
+mod request_counts;
 pub(super) mod resync;
 mod retry_time;
 pub(super) mod rotation;
 pub mod session_choice;
+mod session_records;
+mod site_states;
 mod sites;
 mod waiters;
 

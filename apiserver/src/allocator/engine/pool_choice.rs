@@ -4,6 +4,8 @@
 //! A pool that a site keeps refusing is *closed* for that site, and later *on trial*: leases use it again, but one
 //! refusal closes it. A *plain* client sees only tunnels and no responses, so it reports only bans. The pools of a
 //! lease are ordered from cheap to expensive.
+//!
+//! This file also closes pools because of reports, and notes which namespaces have spent their budget for a pool.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -15,7 +17,7 @@ use crawl_api::site::ClosingCause;
 
 use super::State;
 use crate::allocator::limits::closed_pools::Observation;
-use crate::allocator::limits::sites::{SiteKey, SiteState};
+use crate::allocator::limits::sites::SiteKey;
 use crate::allocator::model::constraints::Candidates;
 use crate::allocator::model::pool_info::PoolKey;
 use crate::allocator::model::request::LeaseRequest;
@@ -103,9 +105,11 @@ impl State {
         counts: RequestCounts,
     ) -> bool {
         let is_present = |pool: &PoolKey| matches!(&request.candidates, Candidates::Pool(present) if present == pool);
+        // If the present pool is no longer among those of the lease, all of them count as cheaper.
         let mut cheaper = request.pools.iter().take_while(|pool| !is_present(pool));
         let has_no_page =
             counts.seen_successes() == 0 && (counts.traffic.ok > 0 || counts.refusals > 0);
+        // A session stays even in a closed pool, because it would lose its exit.
         let follows_closure = has_no_page && request.session.is_none();
         let Some(chosen) = self.choose_pool(request) else {
             return false;
@@ -152,7 +156,7 @@ impl State {
     }
 
     /// Puts each waiting lease into the queue of the pool that serves it now. It keeps its position.
-    fn move_waiters(&mut self) {
+    pub(super) fn move_waiters(&mut self) {
         for (uid, request) in self.waiting.with_choice_of_pools() {
             let Some(pool) = self.choose_pool(&request) else {
                 continue;
@@ -174,43 +178,6 @@ impl State {
         }
     }
 
-    /// Forgets the sites that have no limit, closed pool or failing host any more, and returns the state of the others.
-    pub(crate) fn site_states(&mut self) -> Vec<(SiteKey, SiteState)> {
-        self.move_waiters();
-        for namespace in self.proxies.bad_exits().namespaces() {
-            self.forget_old_results(&namespace);
-        }
-        let mut states: HashMap<_, _> = self.sites.states(self.now).into_iter().collect();
-        let now = self.now.as_secs_f64();
-        for (site, closures) in self.closed_pools.closures(now, self.patience_seconds()) {
-            let state = states
-                .entry(site)
-                .or_insert_with_key(|site| self.state_without_limit(site));
-            state.closed_pools = closures;
-        }
-        for (site, hosts) in self.failing_hosts() {
-            let state = states
-                .entry(site)
-                .or_insert_with_key(|site| self.state_without_limit(site));
-            state.failing_hosts = hosts;
-        }
-        states.into_iter().collect()
-    }
-
-    /// The state of a site that has no rate, ceiling or block: only its numbers of leases.
-    fn state_without_limit(&self, site: &SiteKey) -> SiteState {
-        let leases: Vec<_> = self
-            .leases
-            .for_target(&site.domain)
-            .filter(|it| it.proxy.is_some() && it.key.namespace == site.namespace)
-            .collect();
-        SiteState {
-            leases: leases.len(),
-            unpaced_leases: leases.iter().filter(|it| !it.keeps_pace).count(),
-            ..SiteState::default()
-        }
-    }
-
     /// Sets which namespaces have spent their daily budget for which pools. The next day begins at the monotonic time
     /// `until`.
     pub(crate) fn set_spent_budgets(
@@ -229,7 +196,8 @@ impl State {
         self.next_budgets_at = until;
     }
 
-    fn patience_seconds(&self) -> f64 {
+    /// The setting `patience` of the ban times, in the unit in which `closed_pools` counts.
+    pub(super) fn patience_seconds(&self) -> f64 {
         self.ban_times().patience.as_secs_f64()
     }
 }

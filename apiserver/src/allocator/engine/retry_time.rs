@@ -1,7 +1,15 @@
 //! Estimates when a denied client should try again. The estimates decide nothing.
 //!
 //! A lease may have to wait for a slot, for room on an exit for its target, for the end of a cooldown, or until
-//! enough is free for the fair *shares* of other namespaces in a shared pool.
+//! enough is free for the fair *shares* of other namespaces in a shared pool. A denial has two estimates:
+//!
+//! - [`Denial::free_at`] assumes that all leases run until they expire. It is the earliest [`State::end_of`] among the
+//!   proxies, which [`with_shares`] then delays.
+//! - [`Denial::expected_at`] comes from [`State::expected_at`], which goes by how often leases are released, and by
+//!   whether the pool grows.
+//!
+//! The *holdback* of a lease says how many slots and exits must still become free for the shares of others, and until
+//! when new leases for its target are spaced out. All results are monotonic times.
 
 use std::collections::{BinaryHeap, HashMap};
 use std::sync::Arc;
@@ -51,6 +59,7 @@ impl State {
         let LeaseRequest {
             target, namespace, ..
         } = lease.request;
+        // The proxy is free once all its obstacles have ended, and not only `reason`. One that it does not have ends at zero.
         let ends = self.leases.on_proxy(proxy.id, None).map(|(_, end)| end);
         let slot_free = nth_end(proxy.slot_excess(), ends)?;
         let target_free = match lease.target_excess(proxy) {
@@ -124,6 +133,7 @@ impl State {
         }
         let is_ended_by =
             |event: EndedBy| denial.reasons().any(|reason| reason.ended_by() == event);
+        // A proxy is excluded by the shares only if it is otherwise free.
         let has_free_exit = is_excluded_by(Reason::AboveFairShare);
         let waits_for_share_of_exits =
             holdback.missing_exits > 1 || (holdback.missing_exits == 1 && has_free_exit);
@@ -138,13 +148,15 @@ impl State {
             return None;
         };
         let waiting = self.waiting.number_unserved(&request.candidates);
+        // The waiting leases come first. Of the missing slots, the last one lets this lease in.
         let releases_for_others = waiting + holdback.missing_slots.saturating_sub(1);
         self.proxies
             .plan_retry(request, target, releases_for_others, self.now)
     }
 }
 
-/// Returns the time for [`Denial::free_at`], delayed until enough is free for the shares of other namespaces.
+/// Returns the time for [`Denial::free_at`], delayed until enough is free for the shares of other namespaces. It is
+/// `None` if that time is unknown. Fails if the missing slots are about to be free, so that the caller decides again.
 pub(super) fn with_shares(
     state: &mut impl LockedState,
     request: &LeaseRequest,

@@ -9,6 +9,8 @@
 //! 3. It *exchanges* its exit for the next one, if a suitable one is free and could send in time.
 //! 4. It keeps its exit.
 //!
+//! [`super::exchange`] carries out a move to another proxy. A *visit* is the time that a lease spends on one exit.
+//!
 //! An exit is *bad* if it was last found banned, refused, failing or slow for the site. A proxy is *spare* if it is not
 //! a gateway, its health does not flap, and no session has its exit.
 
@@ -19,14 +21,11 @@ use crawl_api::rotation::RotationRequest;
 use super::choice::{Choice, Ground};
 use super::exit_order::GoodResult;
 use super::grants::Slot;
-use super::session_choice::SessionGrant;
 use super::{State, WritePending};
 use crate::allocator::index::proxy_index::choice::{Candidate, Search};
-use crate::allocator::index::record_write::{Arrival, Effect, RecordWrite};
+use crate::allocator::index::record_write::RecordWrite;
 use crate::allocator::limits::bad_exits::BadResult;
 use crate::allocator::limits::sites::RefusalState;
-use crate::allocator::model::disposition::LeaseDisposition;
-use crate::allocator::model::lease::TrackedLease;
 use crate::allocator::model::proxy_info::{Lifecycle, ProxyId};
 use crate::allocator::model::request::LeaseRequest;
 use crate::allocator::rules::LeaseFacts;
@@ -35,8 +34,6 @@ use crate::allocator::rules::LeaseFacts;
 const ASK_AGAIN: Duration = Duration::from_secs(2);
 /// An exit is ready if its next request may start within this time.
 const NEARLY_READY: Duration = Duration::from_millis(250);
-/// The highest number of free exits that is reported to a crawl.
-const MAX_FREE_EXITS: usize = 16;
 
 /// What happens to a lease whose exit a crawl has offered. `T` stands for the next proxy.
 #[derive(Debug)]
@@ -101,11 +98,13 @@ impl State {
         if let Some(waiter) = waiter {
             self.waiting.move_to_front(&waiter);
         }
+        // This concerns the present exit of the lease, so it must come before the exchange.
         self.record_end_of_visit(uid, request, offer);
         let Move::Exchange(next) = decision else {
             return Ok(Move::GiveWay);
         };
         self.count_trial(uid, next);
+        // Only a holder that can repeat a failed request is told that its new exit is on trial.
         let is_on_trial = offer.can_retry && self.bad_exit_key(uid, next).is_some();
         let exchange = self.exchange(uid, next, request, is_on_trial)?;
         Ok(Move::Exchange(Some(exchange)))
@@ -147,7 +146,7 @@ impl State {
     ) -> Plan {
         // The crawl gets no further lease, so neither its share of the pool nor the pacing of grants applies.
         let facts = self.session_facts(request);
-        let Some(plan) = self.next_exit(uid, &facts, offer) else {
+        let Some(plan) = self.plan_next_exit(uid, &facts, offer) else {
             return Plan::Stay(ASK_AGAIN, "no better exit is free");
         };
         if !is_dry_run
@@ -165,7 +164,7 @@ impl State {
     }
 
     /// Plans whether a lease moves to another exit, and to which. It is `None` if no other exit can be had.
-    fn next_exit(
+    fn plan_next_exit(
         &mut self,
         uid: &str,
         facts: &LeaseFacts<'_>,
@@ -258,6 +257,7 @@ impl State {
         let on_present_exit = present.leases;
         let is_trial_due = offer.can_retry && !offer.slow && self.is_trial_due(request);
         let best = self.choose_next_in_turn(facts, on_present_exit, is_trial_due);
+        // A lease that leaves a slow exit never moves to a bad one.
         if offer.slow {
             return best;
         }
@@ -316,111 +316,5 @@ impl State {
         let exit = self.proxies.get(id)?.exit();
         let wait = self.sites.wait_on(domain, uid, exit, self.now);
         wait.checked_sub(NEARLY_READY)
-    }
-
-    /// How many extra leases the crawl of a lease could take now. Bad exits count as free, because a crawl takes
-    /// extra leases only when a rate limit slows it down.
-    pub(crate) fn free_exits(&mut self, uid: &str, request: &LeaseRequest) -> usize {
-        let facts = self.lease_facts(request);
-        let room = self
-            .leases
-            .get(uid)
-            .and_then(|lease| self.room_for_extras(lease));
-        let most = room.unwrap_or(0).min(MAX_FREE_EXITS);
-        let due = self
-            .due_exits(request)
-            .into_iter()
-            .filter_map(|exit| self.proxies.choose_with_exit(&facts, &exit))
-            .take(most)
-            .count();
-        let domain = request.target.as_deref().unwrap_or_default();
-        let refusal_state = self
-            .sites
-            .refusal_states(&request.namespace, domain, self.now);
-        due + self.proxies.count_wanted(&facts, most - due, |it| {
-            it.is_spare && it.leases == 0 && refusal_state(it.exit) == RefusalState::Open
-        })
-    }
-
-    /// How many extra leases the quotas have room for. It is `None` if there are too many already.
-    fn room_for_extras(&self, lease: &TrackedLease) -> Option<usize> {
-        let namespace = &lease.key.namespace;
-        let of_pod = lease
-            .pod_uid
-            .as_ref()
-            .map(|pod| self.leases.number_of_pod(pod));
-        self.quotas
-            .room_for_extras(namespace, self.leases.number_in(namespace), of_pod)
-    }
-
-    /// Moves a lease to the proxy `next`. Until the transaction has finished, the lease counts for its old proxy, and
-    /// a slot of the new one is reserved.
-    fn exchange(
-        &mut self,
-        uid: &str,
-        next: ProxyId,
-        request: &LeaseRequest,
-        is_on_trial: bool,
-    ) -> Result<Exchange, WritePending> {
-        let info = self
-            .proxies
-            .get(next)
-            .and_then(|proxy| proxy.info().cloned())
-            .ok_or(WritePending)?;
-        let old = self.leases.get(uid).cloned().ok_or(WritePending)?;
-        let mut lease = TrackedLease {
-            proxy: Some(next),
-            expires_at: self.now + old.ttl,
-            drain_deadline: None,
-            renewed_at: None,
-            shown_disposition: LeaseDisposition::Keep,
-            ..old
-        };
-        let release = self.release(uid)?.ok_or(WritePending)?;
-        self.exchanges.count(&request.namespace, self.now);
-        self.proxies.reserve_slot(next, request);
-        self.count_visit(next, request.target.as_ref(), &request.namespace);
-        if let Some((domain, facts)) = lease.target.as_ref().zip(self.site_lease(&lease)) {
-            self.sites
-                .change_exit(domain, &lease.key.uid, facts, self.now);
-        }
-        let pace = self.pace(uid);
-        let share_of_ceiling = self.share_of_ceiling(uid);
-        let host_has_worked = self.host_has_worked(&lease);
-        let proxy = self.proxies.get_mut(next).ok_or(WritePending)?;
-        let token = proxy.next_token(self.token_floors);
-        lease.token = Some(token);
-        let slot = Slot {
-            proxy: info,
-            token,
-            session: SessionGrant::default(),
-            pace,
-            share_of_ceiling,
-            host_has_worked,
-            is_on_trial,
-        };
-        let request = request.clone();
-        let arrival = proxy.start_write(next, Effect::Arrive(Box::new(Arrival { lease, request })));
-        Ok(Box::new((slot, [arrival, release])))
-    }
-
-    /// Completes an exchange once the store has the lease with its new proxy.
-    pub(super) fn finish_exchange(&mut self, id: ProxyId, Arrival { lease, request }: Arrival) {
-        self.proxies.unreserve_slot(id, &request);
-        if let Some(proxy) = self.proxies.get_mut(id) {
-            proxy.finish_arrival(lease.token);
-        }
-        let target = request.target.as_ref();
-        let key = lease.key.clone();
-        let Some(old) = self.leases.get(&key.uid).and_then(|it| it.proxy) else {
-            return;
-        };
-        // A controller may have read the lease again already.
-        if old != id {
-            self.proxies.finish_release(old, target, &key.namespace);
-            self.proxies.add_lease(id, target, &key.namespace);
-            self.leases.insert(lease);
-            self.confirm_lease(id, &key);
-        }
     }
 }

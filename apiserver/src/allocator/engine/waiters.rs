@@ -3,6 +3,12 @@
 //!
 //! Leases that choose from the same proxies wait in one *queue*. The oldest lease comes first, but in a shared pool,
 //! a namespace that already has its fair *share* comes after all others.
+//!
+//! A *round* tries all waiting leases in that order, and begins when capacity was freed. `untried` holds the next lease
+//! of each queue in the present round. A round can take several changes, because the work of each is limited. A lease
+//! that joins a queue is noted in `arrived`, and is tried on its own unless a round will reach it.
+//!
+//! The last methods of this file add leases to the queues, pause them and remove them.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -64,6 +70,7 @@ impl State {
         if decision_log::is_enabled() {
             serving.to_explain.clone_from(&self.arrived);
         }
+        // Each step continues the present round, or else begins a new one, or else tries a lease that has just arrived.
         while !self.is_restoring && self.waiting.has_unserved() {
             if let Some((order, queue)) = self.untried.pop_first() {
                 self.try_next_of_queue(order, queue, &mut serving);
@@ -97,6 +104,7 @@ impl State {
     /// Tries the lease of a queue whose turn it is, and puts the next lease of that queue into `untried`.
     fn try_next_of_queue(&mut self, order: ServingOrder, queue: QueueKey, serving: &mut Serving) {
         let position = order.position;
+        // Without a free slot, the whole queue leaves this round.
         if !self.proxies.has_free_slots(&queue) {
             return;
         }
@@ -175,6 +183,7 @@ impl State {
                 "a slot is reserved for the waiting lease",
             );
         }
+        // The competitors are counted before the slot is reserved, so that the lease is not among them.
         let reservation = Reservation {
             proxy: id,
             exit: proxy.exit.into(),

@@ -12,6 +12,7 @@ mod checks;
 pub(crate) mod choice;
 pub(crate) mod comparison;
 mod exit_cooldowns;
+mod free_exits;
 mod groups;
 mod paced_grants;
 mod session_exits;

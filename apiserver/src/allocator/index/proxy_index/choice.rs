@@ -6,7 +6,6 @@
 //! A *crawl* is a set of leases that rotate through a pool. Its leases *spread*: they prefer the exit that their site
 //! has not seen for longest. An exit is *bad* if it was last found banned, refused, failing or slow for the site.
 
-use std::collections::HashSet;
 use std::sync::Arc;
 
 use crawl_api::pool::LeasePolicy;
@@ -17,17 +16,13 @@ use crate::allocator::index::ranking::{Rank, SiteUse};
 use crate::allocator::index::tracked_proxy::{GroupId, TrackedProxy};
 use crate::allocator::limits::bad_exits::SiteExits;
 use crate::allocator::limits::cooldowns::ALL_TARGETS;
-use crate::allocator::model::constraints::SchemeSet;
-use crate::allocator::model::proxy_info::{ProxyId, ProxyInfo};
+use crate::allocator::model::proxy_info::ProxyId;
 use crate::allocator::model::request::LeaseRequest;
 use crate::allocator::rules::{LeaseClass, LeaseFacts};
 
 /// The most proxies of equal load and latency that a choice compares, to find the one that was released longest ago for
 /// the target. A proxy that ranks behind the best one so far counts too, whether or not it could serve the lease.
 const MAX_COMPARED: usize = 32;
-
-/// The most proxies among which free exits are counted.
-const MAX_COUNTED: usize = 1024;
 
 /// The number of new rankings after which the removed ones are forgotten.
 const RANKINGS_PER_CLEANUP: u64 = 1024;
@@ -171,6 +166,7 @@ impl ProxyIndex {
         (id, class)
     }
 
+    /// The class of a lease in a group. It leaves out what makes no difference there, so that more leases share a ranking.
     pub(super) fn class_of(&self, id: GroupId, request: &LeaseRequest) -> LeaseClass {
         let LeaseRequest {
             target, namespace, ..
@@ -243,6 +239,10 @@ impl ProxyIndex {
 
     /// Chooses from the general ranking of a group. That ignores the target, so the first few proxies are compared by
     /// their rank for this class of leases.
+    ///
+    /// The search ends when no later proxy can be better, when one is good enough, or when enough were compared. A proxy
+    /// that the lease cannot take or would rather avoid does not count as compared, but as skipped. Many skipped ones
+    /// make [`Self::choose`] give the class its own ranking.
     fn compare(
         &self,
         group: &CandidateGroup,
@@ -279,6 +279,7 @@ impl ProxyIndex {
             }
             compared += 1;
             let is_unused = proxy.last_release(target) == 0;
+            // In a ranking for leases that spread, the proxies that have served the site would come last.
             if class.spreads && !is_unused {
                 found.skipped += 1;
             }
@@ -293,58 +294,6 @@ impl ProxyIndex {
         }
         found.best = best.map(|rank| rank.proxy);
         found
-    }
-
-    /// How many exits can be leased for a target. It returns `enough` if there are more, or if a gateway is free,
-    /// whose leases share no exit.
-    pub(super) fn free_exits(&mut self, request: &LeaseRequest, enough: usize) -> usize {
-        let id = self.group_id(&request.candidates);
-        let class = LeaseClass {
-            namespace: None,
-            has_session: false,
-            spreads: false,
-            bad_exits_of: None,
-            ..self.class_of(id, request)
-        };
-        let key = (id, class.clone());
-        if let Some(free) = self.free_exits.get(&key) {
-            return *free;
-        }
-        if let Some(group) = self.groups.get_mut(&id) {
-            group.mark_used(&class, self.group_lookups);
-        }
-        let (free, inspected) = self.count_free_exits(id, &class, enough);
-        self.inspected += inspected;
-        if inspected > free + MAX_SKIPPED {
-            self.add_class_ranking(id, &class);
-        }
-        self.free_exits.insert(key, free);
-        free
-    }
-
-    /// Returns the number of free exits, and how many proxies it has looked at. After [`MAX_COUNTED`] proxies, it
-    /// assumes that there are `enough` exits.
-    fn count_free_exits(&self, id: GroupId, class: &LeaseClass, enough: usize) -> (usize, usize) {
-        let Some(group) = self.groups.get(&id) else {
-            return (0, 0);
-        };
-        let ranking = group.ranking(class).unwrap_or(&group.free);
-        let mut exits = HashSet::new();
-        let mut inspected = 0;
-        for rank in ranking.iter(SchemeSet::ALL) {
-            inspected += 1;
-            let mut is_gateway = false;
-            if let Some(proxy) = self.get(rank.proxy)
-                && self.limits.may_serve(class, rank.proxy, proxy)
-            {
-                exits.insert(&proxy.exit);
-                is_gateway = proxy.info().is_some_and(ProxyInfo::is_gateway);
-            }
-            if is_gateway || exits.len() >= enough || inspected >= MAX_COUNTED {
-                return (enough, inspected);
-            }
-        }
-        (exits.len(), inspected)
     }
 
     /// Gives a class of leases a ranking of its own, if that speeds up their choices. Returns whether the ranking is
