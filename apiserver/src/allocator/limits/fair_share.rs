@@ -7,6 +7,8 @@
 //! - waits behind the leases of namespaces that have less than their share.
 //!
 //! If an exit can have only one lease for each target, the first rule also applies to the exits for each target.
+//!
+//! [`SlotUsage`] counts the slots and [`LeasedExits`] the exits. Both give a [`PoolUsage`], which applies the rule.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -33,6 +35,8 @@ pub(crate) struct PoolUsage {
 impl PoolUsage {
     /// How many more exits must become free before the namespace may take one. `count_free` counts free exits up to a limit.
     pub(crate) fn missing_exits(mut self, count_free: impl FnOnce(usize) -> usize) -> usize {
+        // Counting free exits is slow, so `free` is still 0 here. That gives the smallest possible share: a namespace
+        // below it is also below its true share. `missing` checks again with the counted exits.
         if !self.has_share() {
             return 0;
         }
@@ -141,6 +145,7 @@ struct Slots {
 }
 
 impl SlotUsage {
+    /// Replaces the numbers of used and free slots of a proxy.
     pub(crate) fn set(&mut self, id: ProxyId, used: usize, free: usize) {
         let slots = Slots { used, free };
         let before = self.by_proxy.insert(id, slots).unwrap_or_default();
@@ -154,6 +159,8 @@ impl SlotUsage {
         self.total.free -= before.free;
     }
 
+    /// Changes the used slots by namespace. The caller must keep them in step with [`Self::set`] and
+    /// [`Self::remove`].
     pub(crate) fn count_namespaces(&mut self, change: impl FnOnce(&mut Counts)) {
         change(&mut self.by_namespace);
     }
@@ -166,6 +173,7 @@ impl SlotUsage {
     /// How many more slots must become free before a namespace may take one.
     pub(crate) fn missing(&self, namespace: &str) -> usize {
         let usage = self.usage(namespace);
+        // Unlike for exits, the tenth is rounded up, so that even a small pool keeps a slot for others.
         usage.missing(usage.size().div_ceil(KEPT_DIVISOR))
     }
 

@@ -4,6 +4,8 @@
 //! The proxies are in the namespace `fleet`, and any other namespace is a *tenant*. A target is *paced* while most
 //! exits are in cooldown for it: new leases for it are then spaced out. After the cooldowns, the pool is *half-open*,
 //! and stays paced until a request succeeds or a minute has passed.
+//!
+//! `proxy(name, slots)` has an exit of its own, with room for one lease for each target. No test releases a lease.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -137,6 +139,7 @@ fn a_tenant_can_rest_a_fifth_of_a_shared_pool_for_others_and_all_for_itself() {
     assert_eq!(namespaces[9], "tenant");
     let denied = try_grant(&mut simulation, &lease_in("tenant", SHOP)).unwrap_err();
     assert_eq!(denied, r#"{"InCooldown": 10}"#);
+    // Another tenant is bound only by the two shared cooldowns, and gets each of the other exits once.
     for _ in 0..8 {
         assert!(try_grant(&mut simulation, &lease_in("other", SHOP)).is_ok());
     }
@@ -236,6 +239,7 @@ fn a_choice_skips_few_proxies_although_most_exits_rest() {
         }
     }
     for _ in 0..10 {
+        // The shop is paced, so time must pass between two leases.
         simulation.clock.advance(Duration::from_mins(1));
         let name = try_grant(&mut simulation, &for_target(Some(SHOP))).unwrap();
         assert_eq!(name.parse::<usize>().unwrap() % 10, 0);
@@ -245,6 +249,8 @@ fn a_choice_skips_few_proxies_although_most_exits_rest() {
     assert!(inspected < 10 * 64, "{inspected}");
 }
 
+/// One of three exits has two cooldowns. If it counted twice, most exits would seem to be in cooldown, and the second
+/// lease would have to wait.
 #[test]
 fn an_exit_that_rests_for_all_targets_and_for_one_counts_once() {
     let mut simulation = Simulation::new();
@@ -321,6 +327,8 @@ fn start_half_open_pool() -> Simulation {
     simulation
 }
 
+/// A success through the exit that was never banned says nothing about the bans. One through `a` shows that they are
+/// over, so the waiting lease gets a slot at once.
 #[test]
 fn a_half_open_pool_is_paced_until_an_exit_that_had_rested_succeeds() {
     let mut simulation = start_half_open_pool();

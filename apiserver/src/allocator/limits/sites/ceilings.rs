@@ -4,13 +4,16 @@
 //! A [`Claim`] is the rate that one lease holds and the rate that it could use. A [`Division`] turns the claims on
 //! one ceiling into shares. Only leases that *keep pace*, which means that they follow the rate they are told, take
 //! part.
+//!
+//! The division for one exit is computed for each pace. That for all exits together is cached in [`Site::divisions`],
+//! because a site may have thousands of leases.
 
 use std::sync::Arc;
 
 use crawl_api::pace::RateLimit;
 
 use super::holder::Holder;
-use super::shares::{Claim, Division};
+use super::shares::{Claim, ClaimChange, Division};
 use super::site::{FEW_HOLDERS, Site};
 
 /// The most seconds for which a computed [`Division`] is reused. A division does not notice when the ceiling of an exit
@@ -61,16 +64,16 @@ impl Site {
 
     /// Removes the claim of a holder from the cached divisions. This must come before each change of the holder.
     pub(super) fn remove_claim(&mut self, uid: &str) {
-        self.count_claim(uid, -1.0);
+        self.count_claim(uid, ClaimChange::Remove);
     }
 
     /// Adds the claim of a holder to the cached divisions. This must follow each change of the holder.
     pub(super) fn add_claim(&mut self, uid: &str) {
-        self.count_claim(uid, 1.0);
+        self.count_claim(uid, ClaimChange::Add);
     }
 
-    /// Counts the claim of a holder in each division that concerns it. `sign` is 1 to add it, and -1 to remove it.
-    fn count_claim(&mut self, uid: &str, sign: f64) {
+    /// Adds the claim of a holder to each division that concerns it, or removes it.
+    fn count_claim(&mut self, uid: &str, change: ClaimChange) {
         if self.divisions.is_empty() {
             return;
         }
@@ -81,7 +84,7 @@ impl Site {
         let mut divisions = std::mem::take(&mut self.divisions);
         for (namespace, division) in &mut divisions {
             if holder.shares_ceiling_of(namespace) {
-                division.count(self.claim_of_total(holder, namespace), sign);
+                division.count(self.claim_of_total(holder, namespace), change);
             }
         }
         self.divisions = divisions;

@@ -91,6 +91,12 @@ impl Demand {
     }
 }
 
+#[derive(Clone, Copy, Debug)]
+pub(super) enum ClaimChange {
+    Add,
+    Remove,
+}
+
 /// Shares may add up to this part more or less than a limit before they are computed again.
 const TOLERANCE: f64 = 0.01;
 
@@ -128,13 +134,17 @@ impl Division {
             unlimited: 0.0,
         };
         for claim in claims {
-            division.count(*claim, 1.0);
+            division.count(*claim, ClaimChange::Add);
         }
         division
     }
 
-    /// Adds a claim if `sign` is 1, and removes it if `sign` is -1.
-    pub(super) fn count(&mut self, claim: Claim, sign: f64) {
+    /// Adds or removes a claim.
+    pub(super) fn count(&mut self, claim: Claim, change: ClaimChange) {
+        let sign = match change {
+            ClaimChange::Add => 1.0,
+            ClaimChange::Remove => -1.0,
+        };
         self.leases += sign;
         self.shared += sign * self.fair_share(claim);
         match claim.held {
