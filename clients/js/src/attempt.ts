@@ -8,8 +8,8 @@ import { BLOCK_HEADER } from "./blocks.js";
 import { newCookies } from "./cookies.js";
 import { isSigned, type PageRequest } from "./credentials.js";
 import { LeaseError, type Turn } from "./forwarder.js";
+import type { Failure } from "./log-counts.js";
 import type { Result, SiteResponse } from "./options.js";
-import type { Failure } from "./site-log.js";
 
 /** The statuses with which a site rejects a signature that it has seen before. */
 const REPLAY_STATUSES = [401, 403];

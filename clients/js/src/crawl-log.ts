@@ -3,11 +3,13 @@
 //
 // `Counts` are the figures of a minute or of the whole crawl. An "own limit" is one of our settings that slows the
 // crawl down. A "control request" is one for a page that has worked before, with which the forwarder tests an exit.
+
+import { Counts, type Failure, FEW_REQUESTS, type Limit } from "./log-counts.js";
 import { check } from "./options.js";
 import { describeLimit, isOfPool, type OwnLimit } from "./own-limits.js";
 import { Recent } from "./recent.js";
-import type { Failure, Limit, State } from "./site-log.js";
-import { Counts, FEW_REQUESTS, isProblem, NO_PAGES, SiteLog, STATES, stateOf } from "./site-log.js";
+import { SiteLog, stateOf } from "./site-log.js";
+import { isProblem, NO_PAGES, STATES, type State } from "./site-verdicts.js";
 
 /** The time between two regular lines about a site. */
 const LINE_MS = 60_000;
@@ -30,6 +32,9 @@ interface Row {
   line: string;
   requests: number;
 }
+
+/** Whether a line is about the present minute or about the whole crawl. */
+type Period = "minute" | "summary";
 
 type Write = (line: string, isProblem: boolean) => void;
 let usersLog: Write | undefined;
@@ -56,6 +61,7 @@ export function seconds(): number {
 
 export class CrawlLog {
   readonly #sites = new Recent<string, SiteLog>(MAX_SITES);
+  /** The counts of all sites, for the whole crawl and for this minute. `#activate` gives them their real start. */
   readonly #total = new Counts(Infinity);
   #minute = new Counts(Infinity);
   /** Whether a failing proxy has been named in this minute. */
@@ -180,7 +186,7 @@ export class CrawlLog {
   /** Writes the lines of the sites that were busy in this minute, and begins the next one. */
   endMinute(): void {
     const busy = [...this.#sites.values()].filter((site) => site.minute);
-    for (const { site, state } of this.#writeSites(busy, this.#minute)) {
+    for (const { site, state } of this.#writeSites(busy, "minute")) {
       site.minute = undefined;
       site.announced = new Set([problemOf(site, state)]);
     }
@@ -195,7 +201,7 @@ export class CrawlLog {
   /** Writes the summary. */
   end(): void {
     this.#isOver = true;
-    this.#writeSites([...this.#sites.values()], this.#total);
+    this.#writeSites([...this.#sites.values()], "summary");
   }
 
   /** Returns the log of a site and its counts of this minute, and starts the timer if the crawl was idle. */
@@ -231,8 +237,8 @@ export class CrawlLog {
   }
 
   /** Writes the lines of these sites, the worst first, and returns the state of each. */
-  #writeSites(sites: SiteLog[], total: Counts): Row[] {
-    const isSummary = total === this.#total;
+  #writeSites(sites: SiteLog[], period: Period): Row[] {
+    const isSummary = period === "summary";
     const rows = sites.map((site) => {
       const counts = isSummary ? site.total : (site.minute ?? site.total);
       return { site, ...site.describe(counts, seconds()), requests: counts.requests };
@@ -241,7 +247,7 @@ export class CrawlLog {
     let shown = rows;
     if (rows.length > FEW_LINES) {
       // Many sites get one line with their total, and only the worst of them keep a line of their own.
-      this.#writeTotal(rows, total);
+      this.#writeTotal(rows, period);
       shown = rows.slice(0, FEW_LINES).filter(({ state }) => state !== "healthy");
     }
     for (const { state, line } of shown) this.#write(line, isProblem(state));
@@ -249,8 +255,9 @@ export class CrawlLog {
   }
 
   /** Writes one line for all these sites together. */
-  #writeTotal(rows: Row[], total: Counts): void {
-    const isSummary = total === this.#total;
+  #writeTotal(rows: Row[], period: Period): void {
+    const isSummary = period === "summary";
+    const total = isSummary ? this.#total : this.#minute;
     const until = isSummary ? Math.max(...rows.map(({ site }) => site.ended)) : seconds();
     const hosts = rows.length === MAX_SITES ? `at least ${rows.length} hosts` : `${rows.length} hosts`;
     const subject = isSummary ? `Summary of ${hosts}` : hosts;

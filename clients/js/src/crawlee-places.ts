@@ -24,7 +24,10 @@ export interface TaskCounter {
 class Tasks {
   /** The number of pages that have left their places. */
   away = 0;
-  /** The number of pages that load nothing: they are away, have lent their places, or wait to get one back. */
+  /**
+   * The number of pages that load nothing: they are away, have lent their places, or wait to get one back. A page
+   * is added when it stops running, and only `waitForPlace` takes it off again, once it may load.
+   */
   idle = 0;
   /** How much we have added to the pool's limits. */
   #added = 0;
@@ -86,6 +89,7 @@ export function crawleePlaces(crawler: TaskCounter, maxRequestsPerCrawl?: number
     const tasks = tasksOfPools.get(pool) ?? new Tasks(pool);
     tasksOfPools.set(pool, tasks);
     let state: "running" | "away" | "lent" = "running";
+    /** Records the new state, and adjusts the pool's limits to the number of pages that are away. */
     function move(to: typeof state): void {
       if (state === "running" && to !== "running") tasks.idle++;
       if (state === "away") tasks.away--;
@@ -99,6 +103,7 @@ export function crawleePlaces(crawler: TaskCounter, maxRequestsPerCrawl?: number
       leave: () => move("away"),
       async enter() {
         const hasPlace = state === "running";
+        // The task that was added for this page is taken back first, so that no new page starts while this one waits.
         move("running");
         if (!hasPlace) await tasks.waitForPlace();
       },

@@ -13,15 +13,9 @@ import { type EventEmitter, setMaxListeners } from "node:events";
 import { type BrowserPage, type Navigation, takeTurns } from "./browser.js";
 import { BrowserCache } from "./browser-cache.js";
 import { type Context, type Hooks, hooks, proxyInfoOf, RUN_ENDED, UNLIMITED_MS } from "./crawlee-hooks.js";
-import {
-  type Client3,
-  type Client4,
-  type Crawl,
-  exceptStatuses,
-  type LeasedClient,
-  wrapClient3,
-  wrapClient4,
-} from "./crawlee-http.js";
+import { type Crawl, exceptStatuses, type LeasedClient } from "./crawlee-http.js";
+import { type Client3, wrapClient3 } from "./crawlee-http3.js";
+import { type Client4, wrapClient4 } from "./crawlee-http4.js";
 import { leaseLists } from "./crawlee-lists.js";
 import { crawleePlaces, type TaskCounter } from "./crawlee-places.js";
 import {
@@ -136,6 +130,7 @@ export function leaseCrawler<O, C, Configuration = never>(
       if (request.skipNavigation || given.streamHandler) await robots?.beforeRequest(request);
       await handle();
     } catch (error) {
+      // Crawlee counts a retry for every error, but the end of the run must not use one up.
       if (error === RUN_ENDED) request.retryCount--;
       throw error;
     } finally {
@@ -236,6 +231,7 @@ function leasePages(pool: BrowserPool, turns: Turns<Navigation>, newPlace: () =>
       place: newPlace(),
       isOfCrawler: true,
     });
+    // A further navigation first sends the report of the one before, so there is never more than one in the list.
     const goto = page.goto;
     page.goto = async (url, options) => {
       await reports.pop()?.();

@@ -6,9 +6,9 @@ import { once } from "node:events";
 import { Agent, type IncomingMessage, type RequestOptions, request } from "node:http";
 import type { Socket } from "node:net";
 import { text } from "node:stream/consumers";
+import type { Limit } from "./log-counts.js";
 import { check, type LeaseOptions } from "./options.js";
 import type { OwnLimit } from "./own-limits.js";
-import type { Limit } from "./site-log.js";
 
 const DEFAULT_URL = "http://127.0.0.1:3128";
 /** The forwarder's port that asks for no user name, so a browser would send none. The sidecar's variables name it. */
@@ -107,6 +107,11 @@ export interface Turn {
   message?: string;
   /** Why a fallback pool has given the page no lease within the forwarder's `--wait`. */
   error?: string;
+}
+
+/** Returns the best name that a turn has for its proxy. */
+export function proxyOf({ proxy, exitIP, exit }: Turn): string {
+  return proxy ?? exitIP ?? exit;
 }
 
 /** Returns `HTTPS_PROXY` if that looks like a forwarder's port with authentication, and otherwise the default. */

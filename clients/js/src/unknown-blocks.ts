@@ -1,6 +1,9 @@
 // Notices a block that neither the table nor the user's rule knows: some exits keep getting the same status, redirect or
 // body, while other exits get pages. It then warns the user, and proposes a "rule", which is a function that recognises
 // the ban. This is a port of `_blocks/unknown.py` of the Python client.
+//
+// A "page" is a response that shows that the site works, which is mostly one with status 200. A block page with that
+// status counts too, so a kind of answer is compared only with the pages of other kinds.
 import { createHash } from "node:crypto";
 import { MAX_BODY_BYTES } from "./block-table.js";
 import { type Head, smallBody } from "./blocks.js";
@@ -43,16 +46,20 @@ interface Kind {
   key: string;
   /** How many of the site's pages were of this kind. */
   pages: number;
-  /** How often an exit has got this answer, and then another one. Such an answer is probably about the page. */
-  ended: number;
+  /**
+   * How often an exit has got this answer, and then another one. Such an answer is probably about the page, so each
+   * time makes the streak longer that is needed for a warning. A search for a marker that has failed counts too.
+   */
+  brokenStreaks: number;
 }
 
 /** The answers of one kind that an exit has got in a row. */
 interface AnswerStreak {
   kind: Kind;
   /** How many pages of other kinds the site had served when it began. */
-  otherPages: number;
+  otherPagesBefore: number;
   length: number;
+  /** Its latest URLs. The same body or redirect for one of these does not make it longer. */
   urls: string[];
 }
 
@@ -128,7 +135,7 @@ export class UnknownBlocks {
   /** The latest bodies of different kinds. We keep none until an exit gets a body twice. */
   readonly #samples = new Recent<string, Buffer>(MAX_SAMPLES);
   /** The key of the answer about which we have warned, for each topic. */
-  readonly #told = new Map<string, string>();
+  readonly #warned = new Map<string, string>();
   /** The number of the site's responses that count as pages. */
   #pages = 0;
 
@@ -158,29 +165,30 @@ export class UnknownBlocks {
     if (body && keepsSamples) this.#samples.set(key, body);
 
     const topic = topicOf(look);
-    if (this.#told.has(topic)) {
-      if (this.#told.get(topic) === key) crawlLog.suspect(new URL(url).hostname, seconds());
+    if (this.#warned.has(topic)) {
+      if (this.#warned.get(topic) === key) crawlLog.suspect(new URL(url).hostname, seconds());
       return;
     }
     if (!this.#looksLikeBlock(streak, look)) return;
+    // An answer without a body needs no marker, and gets the empty one. `undefined` means that the search has failed.
     const marker = body?.length ? this.#findMarker(body, key, previousBody) : "";
     if (marker === undefined) {
       // No rule could tell this body from the others, so a much longer streak must come before we search again.
-      streak.kind.ended++;
+      streak.kind.brokenStreaks++;
       return;
     }
-    this.#told.set(topic, key);
+    this.#warned.set(topic, key);
     const { hostname } = new URL(url);
     crawlLog.suspect(hostname, seconds());
     warnOfAnswer(proxy, hostname, look, marker);
   }
 
   /** Whether an exit has got this answer often enough in a row, while other exits have got enough other pages. */
-  #looksLikeBlock({ kind, length, otherPages }: AnswerStreak, { status, body }: Look): boolean {
+  #looksLikeBlock({ kind, length, otherPagesBefore }: AnswerStreak, { status, body }: Look): boolean {
     if (status === NOT_COMPARABLE) return false;
-    const neededLength = ANSWER_STREAK * (1 + kind.ended);
+    const neededLength = ANSWER_STREAK * (1 + kind.brokenStreaks);
     if (length < neededLength) return false;
-    const otherPagesSince = this.#pages - kind.pages - otherPages;
+    const otherPagesSince = this.#pages - kind.pages - otherPagesBefore;
     if (otherPagesSince < ANSWER_STREAK) return false;
     const isUsualBody = body && this.#isUsual(kind);
     return !isUsualBody;
@@ -190,9 +198,9 @@ export class UnknownBlocks {
   #continueStreak(exit: string, url: string, { key, status, target }: Look): AnswerStreak {
     let streak = this.#streaks.get(exit);
     if (streak?.kind.key !== key) {
-      if (streak) streak.kind.ended++;
-      const kind = this.#kinds.get(key) ?? { key, pages: 0, ended: 0 };
-      streak = { kind, otherPages: this.#pages - kind.pages, length: 0, urls: [] };
+      if (streak) streak.kind.brokenStreaks++;
+      const kind = this.#kinds.get(key) ?? { key, pages: 0, brokenStreaks: 0 };
+      streak = { kind, otherPagesBefore: this.#pages - kind.pages, length: 0, urls: [] };
     }
     this.#streaks.set(exit, streak);
     this.#kinds.set(key, streak.kind);
@@ -215,7 +223,8 @@ export class UnknownBlocks {
    */
   #isUsual(kind: Kind): boolean {
     const others = [...this.#streaks.values()].map((streak) => streak.kind).filter((other) => other !== kind);
-    const isSteady = ({ key, pages, ended }: Kind) => this.#samples.has(key) && pages >= ANSWER_STREAK && !ended;
+    const isSteady = ({ key, pages, brokenStreaks }: Kind) =>
+      this.#samples.has(key) && pages >= ANSWER_STREAK && !brokenStreaks;
     return others.some(isSteady) && 2 * others.length <= this.#streaks.size;
   }
 
