@@ -1,6 +1,9 @@
 """An event loop in a thread of its own. It renews leases also while the crawler is busy.
 
 Whatever the crawler shares with that loop must use the `Future` and the `lock` of this module, which work under gevent.
+
+gevent replaces threads, locks and selectors with its own, at any time in the program's life. The loop still needs a
+real thread, so this module also has the thread and the selector that work both with and without those patches.
 """
 
 import asyncio
@@ -25,7 +28,9 @@ EXIT_SECONDS = 25
 #: It is held to start the loop. There is one for the time before gevent patches the program, and one for after.
 _start_locks: dict[bool, AbstractContextManager[object]] = {}
 _loop: asyncio.AbstractEventLoop | None = None
+#: The tasks of `keep_running` that have not ended.
 _tasks: set[asyncio.Task[Any]] = set()
+#: Whether `_leave_gevent` has run. From then on, the selector no longer waits in gevent's loop.
 _is_exiting = False
 
 
@@ -40,7 +45,7 @@ class Future(concurrent.futures.Future[T]):
     def result(self, timeout: float | None = None) -> T:
         if not self.done() and _gevent.is_active():
             _gevent.wait_until_done(self, timeout)
-            timeout = 0
+            timeout = 0  # The wait is over, so the next call only returns the result or raises.
         return super().result(timeout)
 
 
@@ -64,6 +69,8 @@ def submit(coroutine: Coroutine[Any, Any, T]) -> Future[T]:
         future.add_done_callback(pass_on_cancellation)
 
     def finish(task: asyncio.Task[T]) -> None:
+        # The future stays pending until here, so that the caller can cancel it. It is cancelled before the next call,
+        # which wakes those who wait for a cancelled future and returns False for it.
         if task.cancelled():
             future.cancel()
         if future.set_running_or_notify_cancel():
@@ -100,6 +107,7 @@ def wait_at_exit(future: Future[Any]) -> None:
 
 
 def loop() -> asyncio.AbstractEventLoop:
+    """Returns the background loop, and starts it at the first call."""
     global _loop
     if _loop is None:
         with _start_locks.setdefault(_gevent.is_active(), lock()):
@@ -131,6 +139,7 @@ def in_thread(function: Callable[[], T]) -> asyncio.Future[T]:
 
 
 def _complete(future: Future[T], function: Callable[[], T]) -> None:
+    """Calls the function, and gives the future its result or its exception."""
     try:
         result = function()
     except BaseException as error:
@@ -180,6 +189,7 @@ def _leave_gevent() -> None:
     global _is_exiting
     _is_exiting = True
     if _loop is not None and _gevent.is_active():
+        # This wakes the selector, and returns when the loop has come out of its present wait.
         wait_at_exit(submit(asyncio.sleep(0)))
 
 

@@ -29,6 +29,7 @@ MAX_ROUTES_OF_FEW_HOSTS = 128
 @dataclass
 class Route(Generic[Response, Transport]):
     transport: Transport
+    #: The requests between `enter` and `leave`. A streamed body outlasts that, so `responses` keeps the route open too.
     requests: int = 0
     #: When a request last passed its proxy.
     last_used: float = 0
@@ -47,11 +48,18 @@ class Route(Generic[Response, Transport]):
         return self.has_failed or has_lost_login
 
     def note_tunnel(self) -> None:
+        """Records that a request has passed the proxy."""
         self.last_used = monotonic()
 
 
 class Routes(Generic[Response, Transport]):
-    """The open routes by name, the latest one last. A request calls `choose`, `enter`, `leave` and then `give_back`."""
+    """The open routes by name, the latest one last. A request calls these methods, in this order:
+
+    1. `choose` names its route. At a gateway, that reserves the route.
+    2. `enter` opens the route if necessary. The caller must close the transports that it returns.
+    3. `add_response` comes before `leave`, so that a route with a streamed body never looks idle.
+    4. `give_back` ends the reservation, once it is known whether the request has worked.
+    """
 
     def __init__(self, library: Library[Any, Response, Transport]) -> None:
         self._library = library
@@ -111,6 +119,7 @@ class Routes(Generic[Response, Transport]):
             return any(map(self._library.is_streaming, route.responses))
 
     async def close_idle(self) -> None:
+        """Closes the routes that have been unused for IDLE_SECONDS."""
         with self._lock:
             idle = []
             for name, route in list(self._routes.items()):

@@ -5,6 +5,10 @@ redirect or body, while other exits get pages. No I/O. The caller of `UnknownBlo
 getting the same look, `UnknownBlocks.add` returns a `Suspicion`, whose warning offers the user a rule: a function that
 recognises this answer as a ban.
 
+A "page" is a response that shows that the site works, which is mostly one with status 200. A block page with that
+status counts too, so a kind of answer is compared only with the pages of other kinds. A look of None is an HTML page
+that is too large to be a block, or whose body we lack. Neither it nor `UNREAD` ever causes a warning.
+
 A block page goes unnoticed if its body starts with a changing token that is not hexadecimal, or if each redirect has
 another path. Real pages that differ only in numbers can be mistaken for one.
 """
@@ -175,7 +179,8 @@ class _Kind:
     key: object
     #: How many of the site's pages were of this kind.
     pages: int = 0
-    #: How often an exit has got this answer, and then another one. Such an answer is probably about the page.
+    #: How often an exit has got this answer, and then another one. Such an answer is probably about the page, so
+    #: each time makes the streak longer that is needed for a warning. A search for a marker that has failed counts too.
     broken_streaks: int = 0
 
 
@@ -209,6 +214,7 @@ class UnknownBlocks:
         self._warned: dict[int | str, object] = {}
 
     def is_suspect(self, look: Look | None) -> bool:
+        """Whether this is an answer about which we have warned."""
         return look is not None and look is not UNREAD and look.key in self._warned.values()
 
     def add(self, exit: str, url: str, look: Look | None) -> Suspicion | None:
@@ -221,20 +227,25 @@ class UnknownBlocks:
                 self._pages += 1
             return None
         elif redirects := self._redirects_to(url):
-            # This request follows a redirect. If many lead here, it may have got the block page.
+            # This request follows a redirect, which was compared in its place. If several redirects lead here, it may
+            # have got the block page, so it does not even count as a page.
             if redirects == 1:
                 self._pages += 1
             return None
         streak = self._continue_streak(exit, url, look)
         if look is None or look is UNREAD:
             return None
+        return self._judge(look, streak)
 
+    def _judge(self, look: Look, streak: _AnswerStreak) -> Suspicion | None:
+        """Keeps a sample of the body, and returns a suspicion if this streak deserves the warning of its topic."""
         # The previous body of this kind is read before the new one takes its place.
         previous_body = self._samples.get(look.key)
         if look.body is not None and (self._samples or streak.length > 1):
             _remember(self._samples, look.key, look.body, MAX_SAMPLES)
         if look.topic in self._warned or not self._looks_like_block(look, streak):
             return None
+        # An answer without a body needs no marker, and gets the empty one. None means that the search has failed.
         marker = self._find_marker(look.body, look.key, previous_body) if look.body else b""
         if marker is None:
             # No rule could tell this body from the others, so a much longer streak must come before we search again.
@@ -265,6 +276,7 @@ class UnknownBlocks:
         if look is None or look.status == 200:
             self._pages += 1
             streak.kind.pages += 1
+        # A body or a redirect says something only if it comes for different URLs, but a status always does.
         is_new_url = hash(url) not in streak.urls
         if is_new_url or (look is not None and look.is_only_status):
             streak.urls.append(hash(url))
@@ -282,7 +294,11 @@ class UnknownBlocks:
         return look.body is None or not self._is_usual(streak.kind)
 
     def _is_usual(self, kind: _Kind) -> bool:
-        """Whether this body is the site's ordinary one. Of two bodies that keep coming, the rarer is the block."""
+        """Whether this body is the site's ordinary one. Of two bodies that keep coming, the rarer is the block.
+
+        So it is ordinary if at least half of the exits get it now, while some other exit keeps getting another body,
+        its "rival". Without such a rival, the site's real pages vary, and any body that repeats is suspect.
+        """
         kinds_of_exits = [streak.kind for streak in self._streaks.values()]
         exits_with_kind = sum(other is kind for other in kinds_of_exits)
         keys_of_bodies = {UNREAD.key, *self._samples}
