@@ -39,7 +39,9 @@ from crawl_leases._kube.api import GROUP_VERSION
 
 from . import RESULTS
 from .failures import RELEASE, _release_variables
-from .rate_limit import Bench, Kind, _idle_seconds, positive
+from .rate_limit import positive
+from .rate_limit_bench import Bench, _idle_seconds
+from .rate_limit_kinds import Kind
 
 EXITS = 100
 SHARED_POOL = "shared"

@@ -2,7 +2,8 @@
 
 A crawler uses a cheap pool whose fallback is an expensive gateway, and each site refuses the cheap exits in a different
 way. The crawl's speed and cost are compared with a reference: the same client in only one of the pools, whose case ends
-in `-alone`. `Kind`, `Case` and `Bench` come from rate_limit.py. A hit is a request as the site has recorded it.
+in `-alone`. `Kind`, `Case` and `Bench` come from the benchmark `rate-limit`. A hit is a request as the site has
+recorded it.
 """
 
 import json
@@ -23,7 +24,9 @@ from crawling.usage import usage
 from crawling.web import FORBIDDEN
 
 from . import RESULTS
-from .rate_limit import EXITS, Bench, Case, Kind, positive, side_by_side
+from .rate_limit import positive, side_by_side
+from .rate_limit_bench import Bench, Case
+from .rate_limit_kinds import EXITS, Kind
 
 CHEAP_EXITS = frozenset(EXITS)
 #: The prices are in dollars for a gigabyte.

@@ -3,6 +3,10 @@
 //!
 //! A [`Span`] has what the processes did between two moments. A *pass* is one reconcile, and the *lag* is how late
 //! a probe starts.
+//!
+//! [`Bench::run`] is the place to start. The first phase is in `startup.rs`, and those with leases are in `memory.rs`.
+//! All phases work on the same pool, so each begins with what the one before has left. The broken proxies are never
+//! repaired, which is why only the deletion follows that phase. The helpers that all phases share come last.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -125,6 +129,7 @@ impl Bench<'_> {
         Ok(())
     }
 
+    /// Measures the phase `Rest`, in which the operator only probes and should write nothing to our objects.
     async fn measure_idle(&mut self, operator: &Operator) -> Result<()> {
         // The first probes ran under load, so the operator writes better latencies a minute later. Wait until that is
         // over.
@@ -360,6 +365,7 @@ impl Bench<'_> {
             .await
     }
 
+    /// Deletes the pool, and measures how soon its Proxies and their instances are gone.
     async fn measure_deletion(&mut self, operator: &Operator) -> Result<()> {
         let count = self.plan.proxies();
         let span = Measurement::begin(self.env, operator).await?;
@@ -449,6 +455,7 @@ impl Bench<'_> {
         .await
     }
 
+    /// Polls until the condition holds. Fails after [`TIMEOUT`], or if a process other than the operator has exited.
     pub(crate) async fn wait_until(
         &self,
         what: &str,

@@ -13,8 +13,8 @@ from random import Random
 from crawling.failures import answers
 from crawling.failures.cases import BLOCK_SEEDS, BLOCK_THEMES, THEMES, Share, draw
 from crawling.vendors import CHEAP_LIST
-from crawls import fallback, rate_limit
-from crawls.rate_limit import Kind
+from crawls import fallback, rate_limit_kinds
+from crawls.rate_limit_kinds import Kind
 
 from ..scenario import Scenario
 from ..world.limiters import MINUTE, LimitedWebsite, scheme_of
@@ -76,8 +76,8 @@ def _rate_limit(sizes: list[Kind], seed: int) -> Scenario:
 
 def _rate_limit_kinds() -> Kinds:
     """Returns the kinds for `rate-limit`. Sites whose names differ only in a number are one kind, and alternate."""
-    groups = defaultdict(list, {"mostly-banned": list(rate_limit.NEXT_DAY.values())})
-    for name, kind in rate_limit.KINDS.items():
+    groups = defaultdict(list, {"mostly-banned": list(rate_limit_kinds.NEXT_DAY.values())})
+    for name, kind in rate_limit_kinds.KINDS.items():
         # The other sites with this prefix are repetitions for Node.js.
         if not name.startswith("tls-") or name == "tls-forbidden":
             groups[re.sub(r"-\d+$", "", name)].append(kind)

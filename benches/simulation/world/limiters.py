@@ -16,7 +16,7 @@ from crawling.failures.answers import Answer
 from crawling.failures.site import Site
 from crawling.limits import Bucket, Limit, Window
 from crawling.limits import Response as Refusal
-from crawls.rate_limit import SLOW_PAGE_SECONDS, Kind
+from crawls.rate_limit_kinds import SLOW_PAGE_SECONDS, Kind
 
 from .messages import NoResponse, Request, Response
 from .sites import Website
@@ -96,8 +96,12 @@ class LimitedWebsite(Website):
     """A website with the rate limit or the bans of a `Kind`, which describes a site of the real benchmarks."""
 
     def __init__(self, front: Site, kind: Kind, seconds: float, refusal_seconds: float) -> None:
-        """If the rate of this kind changes, it does so after half of the `seconds`."""
+        """If the rate of this kind changes, it does so after half of the `seconds`.
+
+        A refusal takes `refusal_seconds`, unless a model stands in for a real limiter, which has its own delay.
+        """
         super().__init__(front)
+        # The kind names a real limiter as a `partial` of its class. The model gets the same arguments.
         if isinstance(kind.limit, partial) and kind.limit.func in MODELS:
             self.limit = MODELS[kind.limit.func](*kind.limit.args, **kind.limit.keywords)
             refusal_seconds = self.limit.refusal_seconds if isinstance(self.limit, Haproxy) else 0

@@ -6,7 +6,7 @@ from crawling.failures import answers
 from crawling.failures.cases import Case
 from crawling.failures.crawl import SESSIONS
 from crawling.failures.proxies import Proxies
-from crawls.rate_limit import EXITS
+from crawls.rate_limit_kinds import EXITS
 
 PROXY_PORT = 3128
 PROBE_TARGET = "probe.example:443"
