@@ -1,4 +1,11 @@
 //! Starts the parts of the process, and runs them until a signal or the first failure.
+//!
+//! The start has three stages:
+//!
+//! 1. [`run`] binds the ports, so that `/readyz` can say what the later stages wait for.
+//! 2. `Startup` opens the store, connects to kube-apiserver, and serves the lease API. Every replica does this.
+//! 3. `Leader` restores the leases, and starts watches and controllers. With a store of its own, the process does this
+//!    before it serves. With a shared store, it does so in the background, once it is elected.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -198,6 +205,7 @@ impl Startup {
             namespaces: self.args.namespaces,
         })?;
 
+        // This comes before the server runs, so that a single replica handles no request before its restore.
         let leader = Leader {
             store: opened.store,
             cache: Arc::clone(server.cache()),
@@ -218,6 +226,7 @@ impl Startup {
         let serving = Box::pin(server.run(stop.cancelled_owned()));
         self.tasks.spawn("lease API", async move {
             let served = serving.await;
+            // The server has stopped, so the reports of its last requests are saved too.
             usage.save_at_stop().await;
             served
         });
@@ -350,6 +359,7 @@ struct Clients {
 
 /// What only the leader runs. A replica with a store of its own is always the leader.
 struct Leader {
+    /// The store without the fence, which the checks and the encryption at the start use.
     store: Arc<TransformedStore>,
     cache: Arc<StoreCache>,
     context: ControllerContext,
@@ -361,6 +371,7 @@ struct Leader {
 
 impl Leader {
     /// Restores the leases, and starts watches and controllers. `health` gets the readiness checks of the watches.
+    /// It is `self.health`, except after an election (see [`Self::start_when_elected`]).
     async fn start(&self, health: &Health) -> anyhow::Result<()> {
         data_format::check_and_record(&*self.store).await?;
         // Values are encrypted anew before the restore, because that changes the versions that the allocator
@@ -415,6 +426,7 @@ impl Leader {
         let candidate = Arc::new(candidate);
         let elected_candidate = Arc::clone(&candidate);
         let closing = self.tasks.closing();
+        // Heartbeats begin before the restore, so that no other replica takes over during a long one.
         self.tasks.spawn_closing("leadership", async move {
             tokio::select! {
                 lost = candidate.lead() => Err(lost),
@@ -435,6 +447,7 @@ impl Leader {
         }
         self.health
             .ready_check("watches", move || check(&watch_health));
+        // Requests have waited since the election, and are handled from now on.
         elected_candidate.start_leading();
         elected.set_ready();
         Ok(())

@@ -4,6 +4,10 @@
 //! Every write that takes a proxy from a lease carries a hook, which logs when the write is committed. If the hook is dropped
 //! instead, the write may still have been committed. Then `controllers/ended_bindings.rs` reads the lease to find out.
 //!
+//! The line also has the requests that the holder has reported, so this file counts them for each open binding. Counts
+//! that arrive after the line are ignored. Some holders send *running totals*, and mark the last ones. If those have
+//! not come, the line says that its counts are incomplete.
+//!
 //! The line is JSON with every `--log-format`, so that one query works in all installations. Hooks are used instead of a
 //! watch of the store, which would decode every renewal, and could not tell why a lease was deleted.
 
@@ -59,7 +63,9 @@ pub struct BindingLog {
 struct State {
     /// The counts of the open bindings. A binding without an entry has none.
     counts: HashMap<Id, Counts>,
+    /// The last [`MAX_REMEMBERED`] bindings that were logged. None of them is in `counts` or `unconfirmed`.
     logged: HashSet<Id>,
+    /// The same bindings as `logged`, in the order in which they are forgotten.
     oldest_logged_first: VecDeque<Id>,
     /// The bindings that a write with an unknown outcome may have ended.
     unconfirmed: HashMap<Id, EndedBinding>,
@@ -78,7 +84,7 @@ struct Counts {
     /// totals have not come.
     #[serde(rename = "counts_incomplete")]
     incomplete: bool,
-    /// Whether the holder has marked its newest running totals as final. It is `None` if the holder has sent no
+    /// Whether the holder has marked its newest running totals as the last. It is `None` if the holder has sent no
     /// totals.
     #[serde(skip)]
     has_last_totals: Option<bool>,
@@ -232,7 +238,7 @@ impl BindingLog {
         });
     }
 
-    /// Notes that the holder has sent running totals, and whether they are its final ones.
+    /// Notes that the holder has sent running totals, and whether they are its last ones.
     pub(crate) fn note_totals(&self, binding: &Binding, are_last: bool) {
         if binding.ended_at.is_none() {
             let id = self.id(&binding.lease.uid, &binding.proxy_uid, binding.token);
@@ -328,6 +334,7 @@ struct PendingEnd {
     /// The hook that the write had before, which runs first.
     first: Option<Box<dyn CommitHook>>,
     log: Arc<BindingLog>,
+    /// The commit takes it. If it is still here at the drop, the outcome is unknown, and it becomes *unconfirmed*.
     binding: Option<EndedBinding>,
 }
 

@@ -1,6 +1,10 @@
 //! Ended leases that will be deleted. They stay for a minute, so that their holders can read why they ended.
 //!
 //! Controllers add leases. `controllers/lease_retention.rs` deletes them.
+//!
+//! This file also counts the *kept* leases of each namespace: ended ones with finalizers, whose objects will outlast
+//! their deletion. They count towards the quota for such objects already, because a namespace could otherwise pile
+//! them up within that minute. So whoever adds a lease first calls [`EndedLeases::set_kept`].
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
@@ -117,6 +121,7 @@ impl EndedLeases {
 }
 
 impl Queue {
+    /// Takes the oldest leases: those whose time is up, or more if that leaves over [`MAX_LEASES`]. It takes at most `limit`.
     fn take_due(&mut self, now: Duration, limit: usize) -> Vec<LeaseKey> {
         let surplus = self.by_deadline.len().saturating_sub(MAX_LEASES);
         let due = self

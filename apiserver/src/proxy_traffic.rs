@@ -2,16 +2,19 @@
 //! `proxymetrics`. The counts are kept in two *periods* of half an hour. Each proxy has counts for its busiest sites, and
 //! one sum for all *others*.
 //!
+//! Beside the counts, it remembers how each site has last refused a proxy: the HTTP status, and the name of the block
+//! page. `leasereviews` shows these names too.
+//!
 //! The counts are only in memory, so they begin again when another replica takes over.
 
 mod blocks;
+mod totals;
 
 use std::cmp::Reverse;
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crawl_api::lease_report::{LeaseReportSpec, ReportResult, RequestCounts};
 use crawl_api::proxy_metrics::{RequestTotals, SiteMetrics};
 use crawl_api::target;
 use jiff::Timestamp;
@@ -19,6 +22,7 @@ use parking_lot::Mutex;
 use runtime_kit::clock::Clock;
 
 use self::blocks::{Blocks, ReportedBlock};
+pub(crate) use self::totals::{counted_result, totals_of_report, totals_of_traffic};
 use crate::allocator::cooldowns::ALL_TARGETS;
 
 /// The length of a period. The present and the previous one are kept.
@@ -91,12 +95,14 @@ impl ProxyTraffic {
         let before = proxy.busiest.len();
         let may_grow = present.site_count < MAX_SITES_IN_TOTAL;
         proxy.add(target, requests, may_grow);
+        // The number never falls, because a site is merged into the others only to make room for a new one.
         present.site_count += proxy.busiest.len() - before;
     }
 
     /// Remembers the status with which a site has last refused a proxy.
     pub(crate) fn add_refusal_status(&self, proxy_uid: &Arc<str>, site: &str, status: u16) {
         let site = site.into();
+        // Adding no requests gives the site an entry, if there is room. Only sites with an entry keep a status.
         self.add(proxy_uid, &site, RequestTotals::default());
         let mut periods = self.periods.lock();
         let proxy = periods.present.proxies.get_mut(proxy_uid);
@@ -170,45 +176,6 @@ impl ProxyTraffic {
     }
 }
 
-/// The result under which a report is counted. A `RateLimited` report that names a block page counts as `Banned`,
-/// although its exit only pauses.
-pub(crate) fn counted_result(report: &LeaseReportSpec) -> ReportResult {
-    if report.result == ReportResult::RateLimited && report.block.is_some() {
-        return ReportResult::Banned;
-    }
-    report.result
-}
-
-/// What a report of one request adds. With `in_traffic`, the holder's sums contain the request, so the report only tells
-/// which kind of refusal it was.
-pub(crate) fn totals_of_report(result: ReportResult, in_traffic: bool) -> RequestTotals {
-    let mut totals = RequestTotals::default();
-    let new_requests = i64::from(!in_traffic);
-    match result {
-        ReportResult::Ok => totals.ok = new_requests,
-        ReportResult::RateLimited => {
-            totals.rate_limited = 1;
-            totals.refusals = new_requests;
-        },
-        ReportResult::Banned => {
-            totals.banned = 1;
-            totals.refusals = new_requests;
-        },
-        ReportResult::Error => totals.errors = new_requests,
-    }
-    totals
-}
-
-pub(crate) fn totals_of_traffic(counts: RequestCounts) -> RequestTotals {
-    RequestTotals {
-        ok: counts.traffic.ok.into(),
-        errors: counts.traffic.errors.into(),
-        bytes: counts.traffic.bytes,
-        refusals: counts.refusals.into(),
-        ..RequestTotals::default()
-    }
-}
-
 /// Shows the name of a block page in the entry of its site, or else in the entry for all other sites, which comes last.
 fn show_block(traffic: &mut ReportedTraffic, host: &str, name: &str) {
     let domain = target::domain_of(host);
@@ -251,6 +218,7 @@ impl Period {
 }
 
 impl Sites {
+    /// Adds requests to the entry of a site. A new site gets an entry only if `may_grow`, and else counts with the others.
     fn add(&mut self, target: &Arc<str>, requests: RequestTotals, may_grow: bool) {
         if let Some(site) = self.busiest.get_mut(target) {
             return site.add(requests);

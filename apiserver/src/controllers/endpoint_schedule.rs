@@ -17,6 +17,13 @@ const MAX_BATCH: usize = 20;
 
 /// Says when the `ProxyEndpoint` of each proxy is written. Proxies are identified by uid. The controller uses the schedule
 /// after each change of a proxy, so no function looks at all of them.
+///
+/// In each round, the controller calls three functions in this order:
+///
+/// 1. [`Self::take_idle`] ends the [`INTERVAL`] after earlier writes. A proxy that has changed meanwhile joins the
+///    queue. The others are *idle*, and are forgotten.
+/// 2. [`Self::add`] notes new changes. The proxy joins the queue at once, unless its interval still runs.
+/// 3. [`Self::take_due`] takes all urgent proxies and one batch from the queue, and starts their intervals.
 #[derive(Default)]
 pub(super) struct EndpointSchedule {
     /// Proxies whose `ProxyEndpoint` must be written at once.
@@ -62,6 +69,7 @@ impl EndpointSchedule {
             && let Some(uid) = self.queue.pop_front()
         {
             if self.written_at.contains_key(&uid) {
+                // An urgent write has overtaken this entry. If need be, `take_idle` queues the proxy again.
                 continue;
             }
             let has_changed = self.changed.remove(&uid);
@@ -77,7 +85,8 @@ impl EndpointSchedule {
         due
     }
 
-    /// Takes the proxies that have not changed since their last write an [`INTERVAL`] ago.
+    /// Ends the intervals that are over. It queues the proxies that have changed since their last write, and returns
+    /// the others.
     pub(super) fn take_idle(&mut self, now: Duration) -> Vec<Arc<str>> {
         let mut idle = Vec::new();
         while let Some((at, uid)) = self.writes.pop_front_if(|(at, _)| *at + INTERVAL <= now) {

@@ -1,4 +1,5 @@
-//! Controllers of leases and of `ProxyEndpoint` objects, one per file.
+//! Controllers of leases and of `ProxyEndpoint` objects, one per file. This file starts them, and has the state and the
+//! helpers that they share. `ending.rs` has the shared writes that end or delete a lease.
 //!
 //! The allocator notifies a controller when there is work. Each piece of work is one transaction, so the process may
 //! be killed at any time. At the next start, [`restore`](ControllerContext::restore) finds the remaining work.
@@ -8,6 +9,7 @@ mod cluster_heartbeat;
 mod cooldowns;
 mod ended_bindings;
 mod ended_pods;
+mod ending;
 mod endpoint_schedule;
 mod lease_conditions;
 mod lease_expiry;
@@ -27,11 +29,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aggregated_api::error::ApiError;
-use aggregated_api::registry::{TxnExtras, Written};
+use aggregated_api::registry::TxnExtras;
 use aggregated_api::store::{Outcome, Store};
 use crawl_api::lease::ProxyLease;
 use futures::StreamExt;
-use http::StatusCode;
 use runtime_kit::clock::Clock;
 use runtime_kit::tasks::Spawner;
 use tokio::sync::Notify;
@@ -41,14 +42,11 @@ use self::proxy_credentials::CredentialReads;
 use crate::access::HolderAccess;
 use crate::allocator::Allocator;
 use crate::allocator::lease::LeaseKey;
-use crate::binding_log::{EndedBinding, POD_ENDED};
 use crate::cluster::cache::ClusterCache;
 use crate::cluster::lookup::ClusterLookup;
-use crate::ended_leases::{EndedLeases, will_be_kept};
+use crate::ended_leases::EndedLeases;
 use crate::metrics::Metrics;
 use crate::objects::Collections;
-use crate::objects::lease::fields;
-use crate::objects::lease::status::{self, EndReason};
 use crate::past_bindings::PastBindings;
 use crate::usage::Usage;
 
@@ -130,65 +128,6 @@ impl ControllerContext {
         let leases = &self.collections.leases;
         let lease = leases.get_latest(&key.namespace, &key.name).await?;
         Ok(lease.filter(|lease| lease.metadata.uid.as_deref() == Some(&*key.uid)))
-    }
-
-    /// Frees the slot of a lease, and returns what its write must contain. When that commits, the log gets a line
-    /// about the proxy that the lease had.
-    async fn release(
-        &self,
-        lease: &ProxyLease,
-        cause: &'static str,
-    ) -> Result<TxnExtras, ApiError> {
-        let extras = self.allocator.release(fields::uid(lease)).await?;
-        let ended = EndedBinding::of(lease, cause, None, self.clock.now());
-        Ok(self.past_bindings.log().log_on_commit(ended, extras))
-    }
-
-    /// Ends a lease and frees its slot in one transaction. Returns `false` if the lease was changed since it
-    /// was read.
-    async fn end_lease(&self, lease: &ProxyLease, reason: EndReason<'_>) -> Result<bool, ApiError> {
-        let key = fields::key(lease);
-        let extras = self.release(lease, reason.name()).await?;
-        let mut ended = lease.clone();
-        status::set_ended(&mut ended, reason, self.clock.now());
-        match self.collections.leases.replace(ended, extras).await {
-            Ok(Written::Committed(_)) => {
-                self.allocator.dequeue(&key.uid);
-                self.ended_leases.set_kept(&key, will_be_kept(lease));
-                self.ended_leases.add(key);
-                Ok(true)
-            },
-            Ok(Written::Conflict) => Ok(false),
-            // A full store accepts only deletes.
-            Err(error) if error.code() == StatusCode::INSUFFICIENT_STORAGE => {
-                self.remove_lease(lease, reason.name()).await
-            },
-            Err(error) => Err(error),
-        }
-    }
-
-    /// Deletes the lease of a pod that has ended, and frees its slot in one transaction. Returns `false` if the lease was
-    /// changed since it was read.
-    pub async fn delete_lease(&self, lease: &ProxyLease) -> Result<bool, ApiError> {
-        self.remove_lease(lease, POD_ENDED).await
-    }
-
-    async fn remove_lease(
-        &self,
-        lease: &ProxyLease,
-        cause: &'static str,
-    ) -> Result<bool, ApiError> {
-        let key = fields::key(lease);
-        let extras = self.release(lease, cause).await?;
-        self.past_bindings.add(lease);
-        match self.collections.leases.remove(lease, extras).await? {
-            Written::Committed(_) => {
-                self.allocator.dequeue(&key.uid);
-                self.ended_leases.remove(&key);
-                Ok(true)
-            },
-            Written::Conflict => Ok(false),
-        }
     }
 
     /// Commits a write of a proxy's internal record, without any object. Returns `false` after a conflict.

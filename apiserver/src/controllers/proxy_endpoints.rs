@@ -6,6 +6,9 @@
 //! - `accepting: false` is written only after the proxy's *grants record* refuses new leases. That is an internal
 //!   record in the store, which every transaction that grants a lease on the proxy checks.
 //! - `active` includes leases whose release is not stored yet.
+//!
+//! The allocator remembers a deleted `Proxy`, whose snapshot has no `info`, for as long as it has leases. After the
+//! last one, this controller deletes its `ProxyEndpoint` and its grants record.
 
 use std::sync::Arc;
 
@@ -39,7 +42,9 @@ impl ControllerContext {
         loop {
             let changed = self.allocator.notifiers().endpoints.notified();
             let now = self.clock.elapsed();
-            // In this order no change is missed: one between the two calls is either taken or notified.
+            // The allocator does not notify of ordinary changes of a proxy that is in the schedule, because this loop
+            // polls for them. For idle proxies, it has to notify again before the changes are taken. Then a change
+            // between the two calls is either taken or notified.
             self.allocator
                 .stop_polling_endpoints(&schedule.take_idle(now));
             schedule.add(self.allocator.take_changed_endpoints());
@@ -76,6 +81,7 @@ impl ControllerContext {
 
     /// Writes the grants record of a proxy, and then its `ProxyEndpoint`.
     async fn sync_endpoint(&self, uid: &Arc<str>) -> Result<EndpointWrite, ApiError> {
+        // Listen from now on, so that the wait below cannot miss a write that finishes meanwhile.
         let writes_finished = self.allocator.notifiers().writes_finished.notified();
         tokio::pin!(writes_finished);
         writes_finished.as_mut().enable();
@@ -88,16 +94,21 @@ impl ControllerContext {
         match self.allocator.snapshot(uid) {
             SnapshotResult::UnknownProxy => Ok(EndpointWrite::UpToDate),
             SnapshotResult::RecordOutdated => {
+                // The endpoint must not show limits that the stored record lacks, so wait for its pending writes.
                 tokio::select! {
                     () = writes_finished => {},
                     () = self.clock.sleep(RETRY_DELAY) => {},
                 }
                 Ok(EndpointWrite::Retry)
             },
-            SnapshotResult::Current(proxy) if proxy.info.is_none() && proxy.active_leases == 0 => {
-                self.delete_endpoint(&proxy).await
+            SnapshotResult::Current(proxy) => {
+                let is_proxy_deleted = proxy.info.is_none();
+                if is_proxy_deleted && proxy.active_leases == 0 {
+                    self.delete_endpoint(&proxy).await
+                } else {
+                    self.write_endpoint(&proxy).await
+                }
             },
-            SnapshotResult::Current(proxy) => self.write_endpoint(&proxy).await,
         }
     }
 
@@ -110,7 +121,8 @@ impl ControllerContext {
             new
         });
         let is_same_proxy = new.spec.proxy_uid == *proxy.uid;
-        if proxy.info.is_none() && !is_same_proxy {
+        let is_proxy_deleted = proxy.info.is_none();
+        if is_proxy_deleted && !is_same_proxy {
             // The `ProxyEndpoint` belongs to a new proxy of the same name.
             return Ok(EndpointWrite::UpToDate);
         }
@@ -138,7 +150,8 @@ impl ControllerContext {
             return Ok(EndpointWrite::Retry);
         };
         let mut extras = TxnExtras::default();
-        if version > 0 {
+        let is_record_stored = version > 0;
+        if is_record_stored {
             let key = grants_record::key(&proxy.uid);
             let compare = Compare::Version(Arc::clone(&key), version);
             extras.compares.push(compare);

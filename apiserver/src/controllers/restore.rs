@@ -1,4 +1,5 @@
-//! Restores the allocator's state from the store when the process starts.
+//! Restores the allocator's state from the store when the process starts, along with the daily usage, the
+//! identities of holders and the queue of ended leases.
 
 use std::sync::Arc;
 
@@ -29,6 +30,9 @@ struct LeaseCounts {
 impl ControllerContext {
     /// Reads everything that the allocator needs from the store. The ttl of every lease and session begins again,
     /// because it is unknown for how long the process did not run, and none may end early.
+    ///
+    /// It must have returned before the watches and controllers start. The allocator then still gives waiting leases
+    /// no slots, until `waiting_leases.rs` calls `finish_restore`, when all proxies are listed.
     pub async fn restore(&self) -> Result<(), ApiError> {
         self.allocator.start_restore();
         self.restore_bans().await?;
@@ -42,6 +46,7 @@ impl ControllerContext {
         let cooldowns = self.restore_cooldowns()?;
         self.restore_sites()?;
         self.restore_sessions().await?;
+        // Leases come last, so that each finds the record of its proxy, its site and its session.
         let LeaseCounts { active, ended } = self.restore_leases().await?;
         tracing::info!(active, ended, cooldowns, "leases and cooldowns restored");
         Ok(())

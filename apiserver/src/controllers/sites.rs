@@ -1,4 +1,9 @@
-//! Writes the status of `ProxySite` objects, which also stores the learned rates, and revokes the leases of blocked sites.
+//! The controller of `ProxySite` objects. Each of its rounds has three steps:
+//!
+//! 1. It reads the objects that users have written again, so that the allocator has their limits even if the response
+//!    to a write was lost.
+//! 2. It revokes the leases of blocked sites.
+//! 3. It writes the statuses that are outdated. They also store the learned rates.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -23,10 +28,18 @@ const WRITES_PER_ROUND: usize = 100;
 
 /// Remembers what the `ProxySite` objects show, to find those that must be written.
 struct ShownSites {
-    /// The state that each object shows. It is `None` if the object must be written in any case.
-    states: HashMap<SiteKey, Option<SiteState>>,
+    states: HashMap<SiteKey, Shown>,
     /// The last site of the previous round.
     last_written: Option<SiteKey>,
+}
+
+/// What the object of one site shows.
+#[derive(Default)]
+enum Shown {
+    /// This controller has not written the object yet, or a user has written it since. It counts as outdated.
+    #[default]
+    Unknown,
+    State(SiteState),
 }
 
 /// A site whose object does not show what the allocator knows.
@@ -51,7 +64,8 @@ impl ShownSites {
         }
         for (key, state) in present {
             let shown = self.states.entry(key.clone()).or_default();
-            if shown.as_ref() != Some(&state) {
+            let is_up_to_date = matches!(&*shown, Shown::State(old) if *old == state);
+            if !is_up_to_date {
                 outdated.push(OutdatedSite {
                     key,
                     state: Some(state),
@@ -68,8 +82,8 @@ impl ShownSites {
 
     /// Notes that the object of a site is up to date now.
     fn note_written(&mut self, site: OutdatedSite) {
-        if site.state.is_some() {
-            self.states.insert(site.key, site.state);
+        if let Some(state) = site.state {
+            self.states.insert(site.key, Shown::State(state));
         } else {
             self.states.remove(&site.key);
         }
@@ -86,13 +100,13 @@ impl ControllerContext {
                 .sites
                 .try_iter()
                 .flatten()
-                .map(|object| (site_fields::key(&object), None))
+                .map(|object| (site_fields::key(&object), Shown::Unknown))
                 .collect(),
             last_written: None,
         };
         loop {
             for key in self.allocator.take_written_sites() {
-                shown.states.insert(key.clone(), None);
+                shown.states.insert(key.clone(), Shown::Unknown);
                 if let Err(error) = self.read_site(&key).await {
                     self.back_off("reading a ProxySite again", &error).await;
                     self.allocator.retry_site(key);
@@ -106,6 +120,7 @@ impl ControllerContext {
             })
             .await;
             self.write_sites(&mut shown).await;
+            // Rates change all the time, so known sites are polled. Without any, the allocator wakes this loop.
             if shown.states.is_empty() {
                 self.allocator.notifiers().sites.notified().await;
             } else {

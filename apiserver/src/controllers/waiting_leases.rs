@@ -1,4 +1,5 @@
-//! Gives waiting leases the slots that are reserved for them.
+//! Gives waiting leases the slots that are reserved for them. This controller also ends the allocator's restore after
+//! a start, because no slot is reserved before that.
 
 use aggregated_api::error::ApiError;
 use aggregated_api::registry::{TxnExtras, Written};
@@ -12,6 +13,7 @@ use crate::objects::lease::status;
 
 impl ControllerContext {
     pub(super) async fn bind_waiting(self) {
+        // Several proxies can share an exit, so the leases of an exit are known only when all proxies are listed.
         while self.cluster.proxies_and_pools_watch() != WatchState::Synced {
             self.clock.sleep(SYNC_POLL_INTERVAL).await;
         }
@@ -29,7 +31,8 @@ impl ControllerContext {
         }
     }
 
-    /// Stores a waiting lease with the proxy that is reserved for it, if its holder still has the permissions.
+    /// Stores a waiting lease with the proxy that is reserved for it, if its holder still has the permissions. After a
+    /// write conflict, it reads the lease again and starts over.
     async fn bind_lease(&self, key: &LeaseKey) -> Result<(), ApiError> {
         loop {
             let lease = self.read_lease(key).await?.filter(|lease| {

@@ -38,7 +38,8 @@ const NOT_LEADER: &str = "this replica of lease-apiserver is not the leader";
 #[error("another replica has taken over")]
 pub struct LostLeadership;
 
-/// Version of [`EPOCH`] that this process wrote; 0 if it is not the leader.
+/// Version of [`EPOCH`] that this process wrote; 0 if it is not the leader. The store counts the versions of a key
+/// from 1. Only [`Candidate`] changes this number, and [`FencedStore`] and [`Followers`] read it.
 type Epoch = Arc<AtomicU64>;
 
 /// Says who the leader is, as the value of [`EPOCH`] and [`HEARTBEAT`]. The fingerprint differs after a restart.
@@ -137,7 +138,9 @@ impl Candidate {
 
     /// Returns when this process is elected. Until then it follows the leader, and `ready` is set while there is one.
     pub async fn campaign(&self, ready: &ReadyFlag) {
+        // The last heartbeat of the leader, from which the timeout counts.
         let mut seen = None;
+        // The leader with which this process has registered, and to which it forwards requests.
         let mut followed = None;
         loop {
             let attempt = async {
@@ -198,6 +201,7 @@ impl Candidate {
     async fn try_take_over(&self, seen: &mut Option<SeenHeartbeat>) -> Result<Attempt, Error> {
         let heartbeat = self.store.get(HEARTBEAT).await?;
         let epoch = self.store.get(EPOCH).await?;
+        // In comparisons, a missing key has the version 0 and the revision 0.
         let epoch_version = epoch.as_ref().map_or(0, |record| record.version);
         let is_ours = |record: &Option<Record>| {
             record
@@ -278,7 +282,7 @@ impl Candidate {
             match self.store.txn(compares, vec![heartbeat]).await {
                 Ok(Outcome::Committed(_)) => {},
                 Ok(Outcome::Conflict) => {
-                    self.epoch.store(0, Ordering::Release);
+                    self.forbid_writes();
                     self.leader.send_replace(Leader::Unknown);
                     return LostLeadership;
                 },
@@ -292,8 +296,9 @@ impl Candidate {
 
     /// Gives up the leadership, so that another replica can take over at once. This process cannot write any more.
     pub async fn resign(&self) {
+        // The comparison needs the epoch, so it comes first. Writes must stop before another replica can take over.
         let compares = vec![self.compare_epoch()];
-        self.epoch.store(0, Ordering::Release);
+        self.forbid_writes();
         let no_heartbeat = vec![Op::Delete(HEARTBEAT.into())];
         if let Err(error) = self.store.txn(compares, no_heartbeat).await {
             let error = runtime_kit::chain(&error).to_string();
@@ -304,6 +309,12 @@ impl Candidate {
         }
     }
 
+    /// Forgets the epoch, so that the [`FencedStore`] refuses all further writes of this process.
+    fn forbid_writes(&self) {
+        self.epoch.store(0, Ordering::Release);
+    }
+
+    /// The condition that this process is still the leader.
     fn compare_epoch(&self) -> Compare {
         Compare::Version(EPOCH.into(), self.epoch.load(Ordering::Acquire))
     }

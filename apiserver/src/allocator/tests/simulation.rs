@@ -75,7 +75,7 @@ pub(super) struct Simulation {
     pub(super) leases: BTreeMap<Arc<str>, LeaseRow>,
     /// Stored leases that wait for a proxy.
     pub(super) waiting: BTreeMap<Arc<str>, StoredLease>,
-    /// The last token of each proxy.
+    /// The last token of each proxy, to check that tokens only rise.
     tokens: HashMap<Arc<str>, i64>,
     pub(super) pending: Vec<Pending>,
     /// The stored `ProxyCooldown` objects.
@@ -270,7 +270,8 @@ impl Simulation {
         self.leases.keys().nth(index).cloned()
     }
 
-    /// Frees the slot of a lease; the transaction is pending.
+    /// Frees the slot of a lease; the transaction is pending. It does nothing if the lease has no slot, or if the
+    /// release would have to wait for another write.
     pub(super) fn start_release(&mut self, uid: &Arc<str>) {
         if let Some(Ok(extras)) = self.allocator.release(uid).now_or_never()
             && extras.on_commit.is_some()
@@ -313,9 +314,11 @@ impl Simulation {
         }
     }
 
-    /// Commits the pending transaction with the index `at`, or lets it fail with a conflict. The response is lost unless
-    /// `reported`. Returns whether the transaction was committed.
-    pub(super) fn decide(&mut self, at: usize, reported: bool) -> bool {
+    /// Commits the pending transaction with the index `at`, or lets it fail with a conflict. The allocator gets the
+    /// response only if `has_response`. Otherwise its hook is dropped, which asks for a resync.
+    ///
+    /// Returns whether the transaction was committed.
+    pub(super) fn decide(&mut self, at: usize, has_response: bool) -> bool {
         let Pending { extras, lease } = self.pending.remove(at);
         let TxnExtras {
             compares,
@@ -329,8 +332,9 @@ impl Simulation {
             self.write_record(op);
         }
         let requeued = self.write_lease(lease);
-        if reported && let Some(hook) = on_commit {
-            hook.committed(1);
+        if has_response && let Some(hook) = on_commit {
+            let any_revision = 1;
+            hook.committed(any_revision);
             if let Some(requeued) = requeued {
                 self.allocator.sync_lease(requeued);
             }
@@ -402,14 +406,14 @@ impl Simulation {
 
     /// Decides the oldest pending transaction. Returns whether it was committed.
     pub(super) fn finish_oldest_write(&mut self) -> bool {
-        let reported = true;
-        self.decide(0, reported)
+        let has_response = true;
+        self.decide(0, has_response)
     }
 
     /// Decides the oldest pending transaction, but the allocator gets no response.
     pub(super) fn finish_oldest_write_without_response(&mut self) {
-        let reported = false;
-        self.decide(0, reported);
+        let has_response = false;
+        self.decide(0, has_response);
     }
 
     fn write_session(&mut self, op: Op) {
@@ -479,7 +483,8 @@ impl Simulation {
         self.settle();
     }
 
-    /// Loses all pending transactions, and starts again from the store.
+    /// Loses all pending transactions, and starts again from the store. As in the server, the stored state comes
+    /// first, and then the pools and `proxies` that the watches would list.
     pub(super) fn crash(&mut self, proxies: &[ProxyInfo]) {
         self.pending.clear();
         self.allocator = Allocator::new(Arc::new(self.clock.clone()), self.limits);

@@ -69,6 +69,8 @@ fn a_freed_slot_goes_to_the_oldest_waiting_lease_before_new_ones() {
     assert_eq!(simulation.allocator.totals().waiting_leases, 1);
 }
 
+/// The proxy has a free slot, but an exit takes only one lease for each site. So the older waiting lease, which is for
+/// the shop too, cannot get the slot, and the younger one does.
 #[test]
 fn a_waiting_lease_that_cannot_be_served_does_not_block_others() {
     let mut simulation = Simulation::new();
@@ -90,6 +92,8 @@ fn for_selector(number: usize) -> LeaseConstraints {
     }
 }
 
+/// The allocator sorts the proxies that match a selector into a *group*, which gets an ID. Ten slots become free while
+/// leases with many selectors wait. The IDs stay the same, so no group was built again.
 #[test]
 fn proxies_are_sorted_once_for_each_selector_of_waiting_leases() {
     let mut simulation = Simulation::new();
@@ -121,6 +125,8 @@ fn proxies_are_sorted_once_for_each_selector_of_waiting_leases() {
     assert_eq!(groups(&simulation), sorted);
 }
 
+/// 500 leases wait, and a new proxy allows only the site of the last one. Trying each lease against all 101 proxies
+/// would examine about 50,000, so the allocator stops early, and leaves the rest to the controller.
 #[test]
 fn one_change_tries_a_limited_number_of_waiting_leases() {
     let mut simulation = Simulation::new();
@@ -215,6 +221,7 @@ fn bind_with_lost_answer(state: StoredState) -> (Simulation, [Arc<str>; 2]) {
     simulation.allocator.observe_proxy(proxy("a", 1));
     assert_eq!(take_reserved(&simulation), [&*first]);
     let (_, extras) = simulation.allocator.bind(&first).unwrap();
+    // A write that is dropped has an unknown outcome, so the allocator asks for a resync of its proxy.
     drop(extras);
     let proxies = simulation.allocator.take_resync().proxies;
     let [(proxy, leases)] = &proxies[..] else {
@@ -270,6 +277,8 @@ fn a_waiting_lease_expires_when_its_wait_is_over() {
     assert_eq!(expired[0].key.uid, uid);
 }
 
+/// Three creates have the same `requestID`. The second has to wait until a resync shows that the first was not stored.
+/// The third is then told of the second, and gets a lease of its own only when that one is gone.
 #[test]
 fn a_request_id_identifies_one_lease_until_it_ends() {
     let request = RequestKey {
@@ -286,6 +295,7 @@ fn a_request_id_identifies_one_lease_until_it_ends() {
             wait: WAIT,
             ..simulation.new_lease()
         });
+        // Asks for a lease. Returns `None` if the answer depends on an unfinished write.
         let create = |simulation: &Simulation, lease| {
             let answer = simulation
                 .allocator
@@ -293,6 +303,7 @@ fn a_request_id_identifies_one_lease_until_it_ends() {
                 .now_or_never()?;
             Some(answer.unwrap())
         };
+        // Starts a create that must be accepted, and returns its write. Dropping that is like losing its response.
         let begin = |simulation: &Simulation, lease| {
             let Some(GrantOutcome::Granted(_, extras) | GrantOutcome::Waits(extras)) =
                 create(simulation, lease)

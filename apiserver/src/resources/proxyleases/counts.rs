@@ -6,6 +6,8 @@
 
 use std::sync::Arc;
 
+use aggregated_api::registry::{CommitHook, TxnExtras};
+use aggregated_api::store::Revision;
 use crawl_api::lease_report::{RequestCounts, Sender};
 
 use super::LeaseStrategy;
@@ -73,5 +75,37 @@ impl LeaseStrategy {
             .count_request(&binding.lease, target, pool, recent);
         self.traffic.add(&binding.proxy_uid, target, request);
         self.usage.add(binding, target, request);
+    }
+}
+
+/// Counts requests if the renewal or the report that carries them succeeds. Otherwise the holder sends them again.
+pub(super) fn count_on_commit(
+    strategy: &Arc<LeaseStrategy>,
+    binding: Option<&Binding>,
+    counts: Option<RequestCounts>,
+) -> TxnExtras {
+    let (Some(binding), Some(counts)) = (binding, counts) else {
+        return TxnExtras::default();
+    };
+    if counts == RequestCounts::default() {
+        return TxnExtras::default();
+    }
+    TxnExtras::with_hook(PendingCounts {
+        strategy: Arc::clone(strategy),
+        binding: binding.clone(),
+        counts,
+    })
+}
+
+/// Requests that are counted when the transaction commits.
+struct PendingCounts {
+    strategy: Arc<LeaseStrategy>,
+    binding: Binding,
+    counts: RequestCounts,
+}
+
+impl CommitHook for PendingCounts {
+    fn committed(self: Box<Self>, _: Revision) {
+        self.strategy.count_traffic(&self.binding, self.counts);
     }
 }

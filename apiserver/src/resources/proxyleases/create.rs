@@ -1,43 +1,33 @@
 //! Handles the create of a `ProxyLease`: the lease gets a proxy from the [`allocator`](crate::allocator), waits for one,
 //! or is denied.
 //!
-//! aggregated-api then stores the lease and the proxy's record of grants in one transaction.
+//! aggregated-api first lets the strategy prepare and [validate](super::spec_validation) the lease, and calls `plan`
+//! last. It then stores the lease and the proxy's record of grants in one transaction.
+//!
+//! A create whose lease exists already goes to [`repeated_create`](super::repeated_create).
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 use aggregated_api::error::{ApiError, FieldError};
 use aggregated_api::registry::{CreatePlan, CreateStrategy, RequestCtx};
 use async_trait::async_trait;
-use crawl_api::endpoint::Scheme;
-use crawl_api::lease::{
-    Holder, ProxyLease, ProxyLeaseSpec, REASON_NO_PROXY_AVAILABLE, denial, has_random_id,
-};
-use crawl_api::names::GROUP;
-use http::StatusCode;
-use kube::ResourceExt;
+use crawl_api::lease::{Holder, ProxyLease, has_random_id};
 
 use super::credentials::create_response;
-use super::holder::{set_holder, token_pod, validate_owners};
+use super::holder::set_holder;
 use super::size_limit::validate_size;
-use super::{LeaseStrategy, invalid, not_listed, pace, rotation};
-use crate::allocator::constraints::{Candidates, LeaseConstraints};
+use super::{LeaseStrategy, invalid, not_listed};
+use crate::allocator::constraints::LeaseConstraints;
 use crate::allocator::denied_leases::AttemptId;
 use crate::allocator::lease::NewLease;
-use crate::allocator::proxy_info::ProxyInfo;
-use crate::allocator::quotas::ExceededQuota;
-use crate::allocator::{Decision, Denial, GrantOutcome, joined};
+use crate::allocator::{Decision, GrantOutcome, joined};
 use crate::cluster::cache::WatchState;
-use crate::objects::lease::{MAX_POD_TTL, MAX_TTL, MIN_TTL, fields, status};
+use crate::objects::lease::{fields, status};
 use crate::objects::target_domain;
-use crate::resources::references;
 
-/// `Retry-After` while the custom resources are not installed.
-const RETRY_NOT_INSTALLED_SECONDS: u32 = 10;
 /// How often one create asks the allocator for a slot before it fails with a conflict. It has to ask again if an earlier lease
 /// of the same name has just been deleted, and the allocator does not know that yet.
 const MAX_GRANT_ATTEMPTS: usize = 64;
-/// Longest list of denied hosts in a warning.
-const MAX_HOSTS_LENGTH: usize = 120;
 
 fn has_generated_name(lease: &ProxyLease) -> bool {
     let base = lease.metadata.generate_name.as_deref();
@@ -90,24 +80,7 @@ impl CreateStrategy<ProxyLease> for LeaseStrategy {
     }
 
     fn validate(&self, ctx: &RequestCtx, lease: &ProxyLease) -> Vec<FieldError> {
-        let spec = &lease.spec;
-        let mut errors = validate_owners(lease);
-        errors.extend(self.validate_ttl(ctx, lease));
-        errors.extend(references::validate_candidates(spec));
-        if spec.pool_ref.is_some() && spec.selector.is_some() {
-            let detail = "poolRef and selector exclude each other: name a pool or labels";
-            errors.push(FieldError::forbidden("spec.selector", detail));
-        }
-        if let Some(selector) = &spec.selector
-            && let Err(error) = Candidates::labels(&ctx.namespace, selector)
-        {
-            errors.push(FieldError::invalid("spec.selector", selector, &error));
-        }
-        errors.extend(validate_session(spec));
-        errors.extend(pace::validate_spec(spec));
-        errors.extend(rotation::validate_spec(spec));
-        errors.extend(validate_schemes(spec));
-        errors
+        self.validate_new_lease(ctx, lease)
     }
 
     /// Completes the lease as admission policies see it: without a proxy yet, but with its holder and the domain of
@@ -117,6 +90,8 @@ impl CreateStrategy<ProxyLease> for LeaseStrategy {
         status::set_pending(lease, holder, ctx.now);
     }
 
+    /// Decides what the create writes. `existing` is the stored lease of the same name. Permissions, owners and the
+    /// space in the store are checked before a slot is taken.
     async fn plan(
         &self,
         ctx: &RequestCtx,
@@ -138,37 +113,6 @@ impl CreateStrategy<ProxyLease> for LeaseStrategy {
         }
         Box::pin(self.grant(ctx, lease, &constraints, holder)).await
     }
-}
-
-/// Refuses a scheme that is listed twice.
-fn validate_schemes(spec: &ProxyLeaseSpec) -> Vec<FieldError> {
-    let mut errors = Vec::new();
-    let mut seen: Vec<Scheme> = Vec::new();
-    for (index, scheme) in spec.schemes.iter().enumerate() {
-        if seen.contains(scheme) {
-            let field = format!("spec.schemes[{index}]");
-            errors.push(FieldError::invalid(field, scheme, "is a duplicate"));
-        }
-        seen.push(*scheme);
-    }
-    errors
-}
-
-/// Refuses fields that have no effect without a session.
-fn validate_session(spec: &ProxyLeaseSpec) -> Vec<FieldError> {
-    if spec.session.is_some() {
-        return Vec::new();
-    }
-    let fields = [
-        ("spec.sessionTTLSeconds", spec.session_ttl_seconds.is_some()),
-        ("spec.sessionPolicy", spec.session_policy.is_some()),
-        ("spec.sessionWaits", spec.session_waits.is_some()),
-    ];
-    fields
-        .into_iter()
-        .filter(|(_, is_given)| *is_given)
-        .map(|(field, _)| FieldError::forbidden(field, "needs spec.session"))
-        .collect()
 }
 
 impl LeaseStrategy {
@@ -196,6 +140,7 @@ impl LeaseStrategy {
                     (extras, None)
                 },
                 GrantOutcome::Denied(denial) => {
+                    // The lease counts in the demand of its pool, until a later attempt removes it above.
                     self.allocator.add_denied(attempt, constraints, &denial);
                     return Err(self.denial_error(ctx, &lease, constraints, &denial));
                 },
@@ -226,28 +171,6 @@ impl LeaseStrategy {
         }
         let why = "a lease of this name has just ended; try again";
         Err(ApiError::conflict(self.resource(), &new.key.name, why))
-    }
-
-    fn validate_ttl(&self, ctx: &RequestCtx, lease: &ProxyLease) -> Option<FieldError> {
-        let is_pod = token_pod(&ctx.user).is_some();
-        let max_of_user = if is_pod { MAX_POD_TTL } else { MAX_TTL };
-        let max = max_of_user.min(self.max_ttl);
-        let ttl = fields::ttl(&lease.spec);
-        if (MIN_TTL..=max).contains(&ttl) {
-            return None;
-        }
-        let mut detail = format!(
-            "must be between {} and {}",
-            MIN_TTL.as_secs(),
-            max.as_secs()
-        );
-        if !is_pod && self.max_ttl > MAX_TTL {
-            let max_of_pods = MAX_POD_TTL.min(self.max_ttl).as_secs();
-            detail =
-                format!("{detail}, or up to {max_of_pods} with a token that is bound to a pod");
-        }
-        let given = &lease.spec.ttl_seconds;
-        Some(FieldError::invalid("spec.ttlSeconds", given, &detail))
     }
 
     /// Which proxies the lease accepts now. Also sets `status.fallbackPools`. Fails if the user may not lease from its pool.
@@ -281,27 +204,7 @@ impl LeaseStrategy {
         })
     }
 
-    /// Counts a denial in the metrics. Dry runs do not count, because `kubectl px doctor`, the dashboard and waiting
-    /// crawlers use them only to ask for the reason.
-    fn count_denial(&self, ctx: &RequestCtx, reason: &str) {
-        if !ctx.dry_run {
-            self.metrics.count_denial(reason);
-        }
-    }
-
-    fn not_installed(&self, ctx: &RequestCtx, lease: &ProxyLease) -> ApiError {
-        self.count_denial(ctx, "NotInstalled");
-        let text = format!(
-            "the CustomResourceDefinitions proxies.{GROUP} and proxypools.{GROUP} are not installed in this cluster"
-        );
-        let message = format!("no proxy can be leased: {text}");
-        ApiError::new(StatusCode::CONFLICT, REASON_NO_PROXY_AVAILABLE, message)
-            .regarding(self.resource(), &lease.name_any())
-            .retry_after(RETRY_NOT_INSTALLED_SECONDS)
-            .cause("CRDsNotInstalled", text, "")
-    }
-
-    /// The result of a dry run.
+    /// Plans a dry run: it answers like [`Self::grant`], but takes no slot.
     async fn preview(
         &self,
         ctx: &RequestCtx,
@@ -326,65 +229,7 @@ impl LeaseStrategy {
         Ok(CreatePlan::write(lease))
     }
 
-    /// Warns if the lease may reach hosts that its proxy must avoid, or that have put its exit in cooldown. The
-    /// server sees only the target of a lease and none of its requests, so it cannot prevent that for a lease without
-    /// a target, or for a whole domain.
-    fn warn_of_wide_target(
-        &self,
-        ctx: &RequestCtx,
-        constraints: &LeaseConstraints,
-        proxy: &ProxyInfo,
-    ) {
-        let host = constraints.target.as_deref();
-        let denied = proxy.denied_within(host);
-        if !denied.is_empty() {
-            let denied = runtime_kit::shortened(&denied.join(", "), MAX_HOSTS_LENGTH);
-            ctx.warn(format!(
-                "this proxy must not be used for {denied} (deniedTargets): name the host that you crawl in spec.target"
-            ));
-        }
-        let invalid = proxy.invalid_targets();
-        if !invalid.is_empty() {
-            let invalid = runtime_kit::shortened(&invalid.join("; "), MAX_HOSTS_LENGTH);
-            ctx.warn(format!(
-                "entries of allowedTargets or deniedTargets of the proxy {} match nothing: {invalid}. Write one host name \
-                 or IP address in each",
-                proxy.name
-            ));
-        }
-        if host.is_none() && self.allocator.has_cooldown(proxy, &constraints.namespace) {
-            ctx.warn("this exit is in cooldown for some sites: name yours with --site, or in spec.target, to get an exit that it accepts");
-        }
-    }
-
-    pub(super) fn quota_error(
-        &self,
-        ctx: &RequestCtx,
-        lease: &ProxyLease,
-        exceeded: &ExceededQuota,
-    ) -> ApiError {
-        self.count_denial(ctx, denial::QUOTA_EXCEEDED);
-        let why = exceeded.to_string();
-        let error = ApiError::forbidden(self.resource(), &lease.name_any(), &why);
-        match exceeded {
-            ExceededQuota::Leases { .. } => error.cause(denial::QUOTA_EXCEEDED, why, ""),
-            // These errors get no cause. It would tell clients to release a lease, which does not help with these quotas.
-            ExceededQuota::Finalizers { .. } | ExceededQuota::Selectors => error,
-        }
-    }
-
-    fn denial_error(
-        &self,
-        ctx: &RequestCtx,
-        lease: &ProxyLease,
-        constraints: &LeaseConstraints,
-        denial: &Denial,
-    ) -> ApiError {
-        self.count_denial(ctx, denial.main_reason());
-        let now = ctx.clock.elapsed();
-        denial.to_error(self.resource(), &lease.name_any(), constraints, now)
-    }
-
+    /// Describes a lease to the allocator, which needs this to grant it and to check its quotas.
     pub(super) fn new_lease(
         &self,
         ctx: &RequestCtx,
@@ -396,6 +241,7 @@ impl LeaseStrategy {
             ttl: fields::ttl(&lease.spec),
             pod_uid: holder.pod_uid.as_deref().map(Into::into),
             request: fields::request_key(lease, &ctx.user.name),
+            // Leases that finalizers keep after their deletion, now or soon. They have a quota of their own.
             terminating: self.leases.counts(&ctx.namespace).terminating
                 + self.ended_leases.kept(&ctx.namespace),
             wait: fields::max_wait(&lease.spec),

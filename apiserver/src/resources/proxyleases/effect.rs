@@ -87,17 +87,20 @@ impl LeaseStrategy {
         }
 
         let effect = &mut progress.effect;
+        // If the cooldown cannot be stored, the stage stays `Evaluated`, and a repeat begins again here.
         if progress.stage == Stage::Evaluated {
             effect.is_accepted = match &effect.cooldown_cause {
                 Some(refusal) => self.store_refusal(ctx, refusal).await?,
                 None => true,
             };
+            // A report about another site than the lease's target says nothing about closing its pool.
             if site == binding.target {
                 effect.is_pool_closed = self.observe_report(binding, report);
             }
             progress.stage = Stage::Applied;
         }
 
+        // The API calls the end of the cooldown `restUntil`.
         if let Some(refusal) = &effect.cooldown_cause
             && let Some(cooldown_end) = self.allocator.rest_end(refusal)
         {
@@ -137,6 +140,7 @@ impl LeaseStrategy {
             .as_ref()
             .map(|outcome| outcome.verdict)
             .unwrap_or_default();
+        // From here on, a refusal that pauses have not ended is counted and handled as a ban.
         report.turn_into_ban_if_proven(verdict);
         if report.is_request() {
             self.count_request(binding, site, report);
@@ -146,6 +150,8 @@ impl LeaseStrategy {
         let cooldown_kind = match report.event {
             Event::Ban { client } => self.handle_ban(binding, site, client),
             Event::Refusal { .. } => {
+                // A holder that keeps pace is told to pause instead. A block page is no rate limit, and causes a
+                // cooldown only once it has turned into a ban.
                 let only_pauses = pace_outcome.is_some() && verdict != Verdict::Cooldown;
                 let is_block_page = report.spec.block.is_some();
                 if only_pauses || is_block_page || self.is_gateway(binding) {

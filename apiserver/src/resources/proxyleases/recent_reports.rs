@@ -22,7 +22,8 @@ const MEMORY: Duration = crawl_api::pace::MAX_PAUSE;
 /// The most reports that are remembered about one binding. A batch rarely has more than three.
 const REPORTS_OF_A_BINDING: usize = 8;
 
-/// The last step that a report has completed.
+/// The last step that a report has completed. Callers compare stages, so the variants must stay in this order.
+/// `effect.rs` sets the first two steps, and the commit of the report sets one of the last two.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Stage {
     #[default]
@@ -51,7 +52,8 @@ pub struct RecentReports(parking_lot::Mutex<Table>);
 
 #[derive(Default)]
 struct Table {
-    /// By the uid of the proxy and the binding's serial number on it.
+    /// By the uid of the proxy and the binding's serial number on it. The reports are in the order of their
+    /// arrival. Those of one sender have rising sequence numbers, because an overtaken report is never added.
     by_binding: HashMap<(Arc<str>, i64), VecDeque<RecentReport>>,
     swept_at: Duration,
 }
@@ -113,6 +115,7 @@ impl Table {
         self.forget_old(now);
         let id = (Arc::clone(&binding.proxy_uid), binding.token);
         let reports = self.by_binding.entry(id).or_default();
+        // The numbers of a sender rise, so the first one that is not lower is this report itself, or a later one.
         let is_not_older =
             |it: &&RecentReport| *it.sender == sender.id && it.sequence >= sender.sequence;
         if let Some(first) = reports.iter().find(is_not_older) {

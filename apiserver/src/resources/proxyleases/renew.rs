@@ -1,8 +1,14 @@
 //! `proxyleases/renew`: the ttl of the lease begins again. If its proxy is drained, the lease ends earlier.
 //!
 //! If its budget is spent, or another pool serves its site now, the lease gives up its proxy instead, and waits for
-//! another one. A renewal may also carry the counts of requests for its *binding*, the present assignment of a proxy
-//! to the lease.
+//! another one.
+//!
+//! Both reasons depend on the requests of the *binding*, the present assignment of a proxy to the lease. A holder
+//! tells of them in one of two ways:
+//!
+//! - The renewal carries the `counts` since the last one. They are added to the usage when the renewal commits.
+//! - Reports have carried running totals, which are counted already. Their `growth` since the last renewal then takes
+//!   the place of the counts.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,6 +25,7 @@ use crawl_api::lease_report::RequestCounts;
 use jiff::Timestamp;
 use kube::ResourceExt;
 
+use super::counts::count_on_commit;
 use super::meaning::ClientKind;
 use super::{LeaseStrategy, fallback, response_metadata};
 use crate::allocator::joined;
@@ -47,22 +54,22 @@ impl SubresourceStrategy<ProxyLease> for Renew {
         strategy.check_usable(ctx, &mut lease, "renewed").await?;
         strategy.update_fallback_pools(ctx, &mut lease).await;
 
-        // Count the requests that the renewal carries, and find out whether the lease must give up its proxy.
+        // Find out whether the lease must give up its proxy. A dry run counts nothing, and always keeps the proxy.
         let counts = counts_in(body);
-        let binding = if ctx.dry_run {
-            None
-        } else {
-            Binding::of(&lease, &*ctx.clock)
-        };
-        let counting = count_on_commit(strategy, binding.as_ref(), Some(counts));
-        if let Some(binding) = &binding {
-            strategy.observe(binding, fallback::of_counts(counts));
-            let growth = strategy.usage.since_renewal(binding);
-            if let Some(why) = strategy.cause_to_leave(&lease, binding, counts, growth) {
-                if growth.is_some() {
-                    // A client sends its newest totals just before a renewal.
+        let mut counting = TxnExtras::default();
+        if !ctx.dry_run
+            && let Some(binding) = Binding::of(&lease, &*ctx.clock)
+        {
+            counting = count_on_commit(strategy, Some(&binding), Some(counts));
+            // This comes before the decision, because successes in the counts may open a closed pool again.
+            strategy.observe(&binding, fallback::of_counts(counts));
+            let growth = strategy.usage.since_renewal(&binding);
+            if let Some(why) = strategy.cause_to_leave(&lease, &binding, counts, growth) {
+                let sends_totals = growth.is_some();
+                if sends_totals {
+                    // A client sends its newest totals just before a renewal, so the log of the binding lacks none.
                     let are_last = true;
-                    strategy.past_bindings.log().note_totals(binding, are_last);
+                    strategy.past_bindings.log().note_totals(&binding, are_last);
                 }
                 return Box::pin(strategy.leave_at_renewal(ctx, &lease, why, counting)).await;
             }
@@ -257,38 +264,6 @@ impl LeaseStrategy {
     }
 }
 
-/// Counts requests if the renewal or the report that carries them succeeds. Otherwise the holder sends them again.
-pub(super) fn count_on_commit(
-    strategy: &Arc<LeaseStrategy>,
-    binding: Option<&Binding>,
-    counts: Option<RequestCounts>,
-) -> TxnExtras {
-    let (Some(binding), Some(counts)) = (binding, counts) else {
-        return TxnExtras::default();
-    };
-    if counts == RequestCounts::default() {
-        return TxnExtras::default();
-    }
-    TxnExtras::with_hook(PendingCounts {
-        strategy: Arc::clone(strategy),
-        binding: binding.clone(),
-        counts,
-    })
-}
-
-/// Requests that are counted when the transaction commits.
-struct PendingCounts {
-    strategy: Arc<LeaseStrategy>,
-    binding: Binding,
-    counts: RequestCounts,
-}
-
-impl CommitHook for PendingCounts {
-    fn committed(self: Box<Self>, _: Revision) {
-        self.strategy.count_traffic(&self.binding, self.counts);
-    }
-}
-
 fn check_name(body: &LeaseRenewal, name: &str) -> Result<(), ApiError> {
     match body.metadata.name.as_deref() {
         Some(given) if !given.is_empty() && given != name => Err(ApiError::bad_request(format!(
@@ -298,7 +273,7 @@ fn check_name(body: &LeaseRenewal, name: &str) -> Result<(), ApiError> {
     }
 }
 
-/// A renewal whose transaction has not finished.
+/// A renewal whose transaction has not finished. The allocator gets the new end only when the store has it.
 struct PendingRenewal {
     strategy: Arc<LeaseStrategy>,
     /// It is taken when the transaction has finished.

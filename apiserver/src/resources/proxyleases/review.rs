@@ -1,4 +1,7 @@
-//! The resource `leasereviews`: which proxies a lease could get now, and why not the others.
+//! The resource `leasereviews`: which proxies a lease could get now, and why not the others. The answer also has
+//! the failures and block pages that the namespace has reported for them.
+//!
+//! With `spec.onlyLimitedSites`, no proxy is reviewed, and the answer only lists the sites that have limits.
 
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
@@ -56,19 +59,24 @@ impl ReviewStrategy<LeaseReview> for Review {
         }
         let constraints = strategy.constraints(ctx, &mut lease).await?;
         if review.spec.only_limited_sites == Some(true) {
-            let owner = review
+            let pool_namespace = review
                 .spec
                 .pool_ref
                 .as_ref()
                 .and_then(|pool| pool.namespace.as_deref())
                 .unwrap_or(&ctx.namespace);
             review.status = Some(LeaseReviewStatus {
-                limited_sites: Some(strategy.allocator.limited_sites(&ctx.namespace, owner)),
+                limited_sites: Some(
+                    strategy
+                        .allocator
+                        .limited_sites(&ctx.namespace, pool_namespace),
+                ),
                 ..LeaseReviewStatus::default()
             });
             return Ok(review);
         }
         let verdicts = strategy.allocator.review(&constraints).await?;
+        // Quotas depend only on the namespace and the pod, so the lease needs no other details.
         lease.metadata.namespace = Some(ctx.namespace.clone());
         let holder = Holder {
             pod_uid: token_pod(&ctx.user).map(|pod| pod.uid.to_owned()),

@@ -1,0 +1,82 @@
+//! The writes with which controllers end or delete a lease. Each frees the lease's slot in the same transaction.
+//!
+//! An *ended* lease stays in the store for a while, so that its holder can read the reason. A *removed* one is gone at
+//! once. A waiting lease has no slot, and leaves the allocator's queue only after the write is committed.
+
+use aggregated_api::error::ApiError;
+use aggregated_api::registry::{TxnExtras, Written};
+use crawl_api::lease::ProxyLease;
+use http::StatusCode;
+
+use super::ControllerContext;
+use crate::binding_log::{EndedBinding, POD_ENDED};
+use crate::ended_leases::will_be_kept;
+use crate::objects::lease::fields;
+use crate::objects::lease::status::{self, EndReason};
+
+impl ControllerContext {
+    /// Frees the slot of a lease, and returns what its write must contain. When that commits, the log gets a line
+    /// about the proxy that the lease had.
+    async fn release(
+        &self,
+        lease: &ProxyLease,
+        cause: &'static str,
+    ) -> Result<TxnExtras, ApiError> {
+        let extras = self.allocator.release(fields::uid(lease)).await?;
+        let ended = EndedBinding::of(lease, cause, None, self.clock.now());
+        Ok(self.past_bindings.log().log_on_commit(ended, extras))
+    }
+
+    /// Ends a lease and frees its slot in one transaction. Returns `false` if the lease was changed since it
+    /// was read.
+    pub(super) async fn end_lease(
+        &self,
+        lease: &ProxyLease,
+        reason: EndReason<'_>,
+    ) -> Result<bool, ApiError> {
+        let key = fields::key(lease);
+        let extras = self.release(lease, reason.name()).await?;
+        let mut ended = lease.clone();
+        status::set_ended(&mut ended, reason, self.clock.now());
+        match self.collections.leases.replace(ended, extras).await {
+            Ok(Written::Committed(_)) => {
+                self.allocator.dequeue(&key.uid);
+                self.ended_leases.set_kept(&key, will_be_kept(lease));
+                self.ended_leases.add(key);
+                Ok(true)
+            },
+            Ok(Written::Conflict) => Ok(false),
+            // A full store accepts only deletes.
+            Err(error) if error.code() == StatusCode::INSUFFICIENT_STORAGE => {
+                self.remove_lease(lease, reason.name()).await
+            },
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Deletes the lease of a pod that has ended, and frees its slot in one transaction. Returns `false` if the lease was
+    /// changed since it was read.
+    pub async fn delete_lease(&self, lease: &ProxyLease) -> Result<bool, ApiError> {
+        self.remove_lease(lease, POD_ENDED).await
+    }
+
+    /// Removes a lease from the store. `cause` is for the log. Returns `false` if the lease was changed since it was read.
+    async fn remove_lease(
+        &self,
+        lease: &ProxyLease,
+        cause: &'static str,
+    ) -> Result<bool, ApiError> {
+        let key = fields::key(lease);
+        let extras = self.release(lease, cause).await?;
+        // This comes before the write, so that a report which finds no lease still finds the proxy that it had.
+        self.past_bindings.add(lease);
+        match self.collections.leases.remove(lease, extras).await? {
+            Written::Committed(_) => {
+                self.allocator.dequeue(&key.uid);
+                self.ended_leases.remove(&key);
+                Ok(true)
+            },
+            Written::Conflict => Ok(false),
+        }
+    }
+}
