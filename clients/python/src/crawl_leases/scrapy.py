@@ -10,18 +10,17 @@ docs/reference/client-options.md lists all settings.
 The middleware carries out the steps of a `Page`, which is one URL with all attempts to fetch it. `process_request` gets
 a `Ticket` for one request through a lease. After a failure, a control request may test the exit with a page that has
 worked. `process_response` and `process_exception` end the attempt, and a retry goes through the scheduler again.
+
+This module connects those steps to Scrapy, and carries out the page's decision: a retry, a redirect, or giving up. In
+the package `_scrapy`, tickets.py waits for the ticket, download.py sends the request through the proxy, and
+investigation.py sends control requests. Each ticket must be given back: by `_decide`, `page.abandon` or `page.cut_off`.
 """
 
-import asyncio
-import json
 import logging
 import uuid
 from collections import OrderedDict
-from concurrent.futures import Future, InvalidStateError
-from contextlib import suppress
-from functools import partial
 from time import monotonic
-from typing import Self, TypeVar
+from typing import Self
 
 from . import _versions
 
@@ -31,59 +30,40 @@ from scrapy import Request, exceptions, signals
 from scrapy.crawler import Crawler
 from scrapy.exceptions import IgnoreRequest
 from scrapy.http import Response
-from scrapy.http.request import NO_CALLBACK
 from scrapy.settings import default_settings
 from scrapy.utils.defer import deferred_from_coro
 from scrapy.utils.httpobj import urlparse_cached
 from scrapy.utils.misc import load_object
-from twisted.internet.defer import Deferred
 from twisted.internet.error import TimeoutError as TwistedTimeoutError
 
-from . import _background
-from ._adapter import front_page
 from ._lease.exit import hide_password
 from ._lease.lease import Client
 from ._lease.wanted import Source, Wanted, at_least, session_name, source_of
 from ._log.crawl_log import CrawlLog
-from ._page.acquire import Acquire
-from ._page.case import IDEMPOTENT, Sent
 from ._page.crawl import Crawl
-from ._page.deadline import Deadline, deadline_seconds
 from ._page.page import Page
-from ._page.steps import (
-    AnonymousControl,
-    Check,
-    CloseIdleConnections,
-    Confirm,
-    Control,
-    Cursor,
-    Done,
-    Final,
-    Send,
-    Wait,
-)
-from ._pool import Policy, Pool, Ticket
+from ._page.steps import Confirm, Done
+from ._pool import Pool, Ticket
 from ._private import scrapy as private
 from ._responses.outcome import REFUSALS, Outcome, Result
-from ._scrapy import scheduling
+from ._scrapy import options, scheduling
 from ._scrapy.advice import Advice
-from ._scrapy.browser import is_navigation_error, without_actions
-from ._scrapy.cookies import Cookies
 from ._scrapy.download import EXIT_IP, REFRESH, Download, Downloads
+from ._scrapy.futures import without_blocking
+from ._scrapy.investigation import Investigation
 from ._scrapy.redirects import Redirects
 from ._scrapy.refused import OWN_BANS_SETTING, SETTING, RefusedPages
+from ._scrapy.repeats import Repeats
 from ._scrapy.retry_middleware import BuiltInRetries
 from ._scrapy.robots import hide_own_robots_txt
 from ._scrapy.settings import warn_of_unknown
-from ._scrapy.slots import Place
 from ._scrapy.stop import Stop
 from ._scrapy.targets import Targets, UnusableProxies
+from ._scrapy.tickets import Tickets
 from ._scrapy.waiting import Waiting
 from .errors import ApiError, ConfigurationError, LeaseError, NoProxyAvailable, PageRefused, UnusableUrl
 
 log = logging.getLogger("crawl_leases")
-
-T = TypeVar("T")
 
 #: Keys in `meta`: the number of retries, the ID of the earlier attempts, and the priority before them.
 RETRIES = "lease_retries"
@@ -121,41 +101,58 @@ class LeaseMiddleware:
         _versions.warn_if_untested("scrapy")
         warn_of_unknown(settings)
         self._crawler = crawler
-        self._source = _configured_source(crawler)
+        self._source = options.configured_source(crawler)
         self._ttl = number("CRAWL_LEASES_TTL", default=300, minimum=1)
         self._max_leases = number("CRAWL_LEASES_MAX", default=settings.getint("CONCURRENT_REQUESTS") or 16, minimum=1)
         self._requests_per_lease: int | None = None
-        if _is_set(crawler, "CRAWL_LEASES_REQUESTS_PER_PROXY"):
+        if options.is_set(crawler, "CRAWL_LEASES_REQUESTS_PER_PROXY"):
             self._requests_per_lease = number("CRAWL_LEASES_REQUESTS_PER_PROXY", default=1, minimum=1)
         self._retry_times = number("CRAWL_LEASES_RETRY_TIMES", default=5, minimum=0)
-        self._deadline = _configured_deadline(crawler)
+        self._deadline = options.configured_deadline(crawler)
         self._retry_priority = settings.getint("RETRY_PRIORITY_ADJUST")
-        self._retries_errors = settings.getbool("RETRY_ENABLED")
-        self._network_errors = tuple(map(load_object, settings.getlist("RETRY_EXCEPTIONS")))
+        retries_errors = settings.getbool("RETRY_ENABLED")
+        network_errors = tuple(map(load_object, settings.getlist("RETRY_EXCEPTIONS")))
         self._is_offline = settings.getbool("HTTPCACHE_IGNORE_MISSING")
         self._client = Client()
         self._crawl: Crawl | None = None
-        pace = _switch(crawler, "CRAWL_LEASES_PACE")
+        pace = options.switch(crawler, "CRAWL_LEASES_PACE")
         self._pace = pace
+        self._repeats = Repeats(self._retry_times, retries_errors, pace)
         known_blocks = None
-        if _is_set(crawler, "CRAWL_LEASES_KNOWN_BLOCKS"):
-            known_blocks = _switch(crawler, "CRAWL_LEASES_KNOWN_BLOCKS")
+        if options.is_set(crawler, "CRAWL_LEASES_KNOWN_BLOCKS"):
+            known_blocks = options.switch(crawler, "CRAWL_LEASES_KNOWN_BLOCKS")
         self._downloads = Downloads(crawler, lambda: self._pool, pace=pace, known_blocks=known_blocks)
         self._log = CrawlLog()
         self._advice = Advice(crawler, self._log)
         self._targets = Targets(self._downloads.handlers, self._ttl, pace=pace)
-        self._rotation = self._rotation_policy()
+        self._rotation = options.rotation_policy(crawler, self._downloads)
         self._redirects = Redirects(crawler, self._reschedule, self._retry_times if pace else 0)
         self._waiting = Waiting(crawler)
         self._refused_pages = RefusedPages(crawler)
         #: The pages whose next attempt is in the scheduler, by the ID in its `meta[ATTEMPTS]`.
         self._scheduled: OrderedDict[str, Page] = OrderedDict()
         self._built_in_retries = BuiltInRetries(crawler)
-        self._cookies = Cookies(crawler)
         scheduling.connect(crawler)
         crawler.signals.connect(self._add_steps, signal=signals.spider_opened)
         # It wraps the downloader last, so that its retries pass all other steps.
         self._stop = Stop(crawler, self._downloads, self._log)
+        self._tickets = Tickets(
+            pool=lambda: self._pool,
+            targets=self._targets,
+            waiting=self._waiting,
+            stop=self._stop,
+            has_waited_enough=self._has_waited_enough,
+            count=self._count,
+        )
+        self._investigation = Investigation(
+            crawler,
+            pool=lambda: self._pool,
+            downloads=self._downloads,
+            repeats=self._repeats,
+            stop=self._stop,
+            network_errors=network_errors,
+            count=self._count,
+        )
         crawler.signals.connect(self.spider_closed, signal=signals.spider_closed)
         # This comes after the stats, so that the summary is the end of the log.
         crawler.signals.connect(self._log.end, signal=signals.engine_stopped)
@@ -164,19 +161,8 @@ class LeaseMiddleware:
     def from_crawler(cls, crawler: Crawler) -> Self:
         return cls(crawler)
 
-    def _rotation_policy(self) -> Policy | None:
-        """Returns how the leases change their exits, or None if they never do."""
-        is_set = _is_set(self._crawler, "CRAWL_LEASES_ROTATE")
-        has_no_maximum = not _is_set(self._crawler, "CRAWL_LEASES_MAX")
-        # The context of a browser has the cookies and the cache of its exit.
-        rotates = _switch(self._crawler, "CRAWL_LEASES_ROTATE") if is_set else not self._downloads.handlers.has_browser
-        if not rotates:
-            return None
-        # A delay counts for each lease, so extra ones would make the crawl faster than its settings allow.
-        takes_extras = has_no_maximum and not self._downloads.slots.has_any_delay
-        return Policy(from_start=is_set, skips_waits=has_no_maximum, takes_extras=takes_extras)
-
     def _source_for(self, request: Request) -> Source:
+        """Returns the pool or the selector for this request. Its `meta` wins over the settings."""
         pool = request.meta.get("lease_pool")
         selector = request.meta.get("lease_selector")
         if pool or selector is not None:
@@ -194,17 +180,17 @@ class LeaseMiddleware:
         scheduling.restore(request)
         # The spider may have copied it from a block page.
         request.meta.pop(BLOCK, None)
-        if (earlier := self._downloads.active.get(request)) and earlier.page is None:
+        if (earlier := self._downloads.active.get(request)) and earlier.is_control:
             return None  # A control request has its lease.
         if not self._needs_lease(request):
             return None
         private.require_last_middleware(self._crawler)
         account = session_name(request.meta.get("lease_account"))
         source = self._source_for(request)
-        place = self._place(request)
+        place = self._downloads.place_of(request)
         try:
             page = self._page(request, self._targets.wanted(request, source, account))
-            cursor, ticket = await self._take_suitable(request, page)
+            cursor, ticket = await self._tickets.take_suitable(request, page)
             # The spider may have yielded one object twice.
             if ticket is not None and request not in self._downloads.active:
                 cursor.answer(ticket)
@@ -223,6 +209,7 @@ class LeaseMiddleware:
 
     def _send_back(self, request: Request, page: Page, ticket: Ticket | None, scheduled_priority: int) -> Request:
         """Returns a copy for the scheduler of a request that cannot start now, or raises a timeout at its deadline."""
+        # A request with a ticket gets here only if the same object is already being downloaded.
         if ticket is not None:
             page.abandon(ticket)
         elif page.is_out_of_time:
@@ -250,7 +237,7 @@ class LeaseMiddleware:
                 raise outcome  # The spider's rule has raised it.
             # Nothing has come through the exit, for example because the cache had the page.
             retry = self._check_cached(request, response, page, download.ticket)
-            return retry or self._downloads.decompress(request, response)
+            return retry or self._downloads.reader.decompress(request, response)
         if outcome.result == Result.OK:
             self._stop.note_progress()
         if outcome.result in REFUSALS:
@@ -258,7 +245,7 @@ class LeaseMiddleware:
         if outcome.block:
             self._count(f"block/{outcome.block}")
         retry = self._decide(request, download, outcome)
-        return retry or self._downloads.decompress(request, response)
+        return retry or self._downloads.reader.decompress(request, response)
 
     def process_exception(self, request: Request, exception: Exception) -> Request | None:
         """Ends an attempt that has got no response. Returns a retry, or None to let the exception go on."""
@@ -267,31 +254,34 @@ class LeaseMiddleware:
             return None
         hide_password(exception, download.ticket.exit)
         if (page := download.page) is None:
-            return None
+            return None  # It is that of a control request.
         if not download.was_sent or isinstance(exception, IgnoreRequest):
             page.abandon(download.ticket, was_sent=download.was_sent)
             return None
         if page.deadline.has_passed and isinstance(exception, _TimeoutError):
             page.cut_off(download.ticket)
             self._expire(request, page)
-            return None
+            return None  # The timeout of the download goes on to the spider.
         step = download.cursor.step if download.cursor is not None else None
         if isinstance(step, Confirm) and step.outcome:
-            # `_investigate` has already read this attempt's error or response.
+            # `Investigation` has already read this attempt's error or response.
             return self._decide(request, download, step.outcome)
-        if self._is_network_error(exception):
-            return self._decide(request, download, self._downloads.read_error(download, exception))
+        if self._investigation.is_network_error(exception):
+            return self._decide(request, download, self._downloads.reader.read_error(exception, download.ticket.exit))
         outcome = Outcome(Result.ERROR, answer=f"no response ({type(exception).__name__})")
         return self._decide(request, download, outcome, may_repeat=False)
 
     async def spider_closed(self) -> None:
         if self._crawl is not None:
-            await _without_blocking(self._pool.close())
+            await without_blocking(self._pool.close())
 
     # --- Before the download -------------------------------------------------------------------
 
     def _needs_lease(self, request: Request) -> bool:
-        """Raises an exception if the request would leave without a proxy, unless the spider wants that."""
+        """Whether the request gets a proxy from us. It does not if it stays local, or the spider has set its proxy.
+
+        Raises an exception if the request would leave without a proxy, unless the spider wants that.
+        """
         meta = request.meta
         handlers = self._downloads.handlers
         in_browser = handlers.browser(request) is not None
@@ -308,9 +298,6 @@ class LeaseMiddleware:
             return False
         self._downloads.check(request)
         return True
-
-    def _place(self, request: Request) -> Place:
-        return self._downloads.slots.place_of(request, urlparse_cached(request).hostname or "")
 
     def _page(self, request: Request, wanted: Wanted) -> Page:
         """Returns the page of the request's earlier attempts, or a new one. The first call also creates the pool."""
@@ -350,69 +337,6 @@ class LeaseMiddleware:
             dialect="scrapy",
         )
 
-    async def _take_suitable(self, request: Request, page: Page) -> tuple[Cursor, Ticket | None]:
-        """Begins an attempt, and waits for a ticket. If no proxy suits, it asks for another kind of lease."""
-        can_retry = request.method in IDEMPOTENT and not request.meta.get("dont_retry")
-        while True:
-            wanted = page.wanted
-            cursor = Cursor(page.attempt(can_retry=can_retry))
-            try:
-                ticket = await self._take(request, page, cursor.expect(Acquire))
-            except LeaseError as error:
-                if not self._has_other_way(request, wanted, error):
-                    raise
-            else:
-                if ticket is None or self._targets.accepts(request, wanted, ticket.exit):
-                    return cursor, ticket
-                page.abandon(ticket)
-            page.move(self._targets.wanted(request, wanted.source, wanted.session))
-
-    def _has_other_way(self, request: Request, wanted: Wanted, error: LeaseError) -> bool:
-        try:
-            return self._targets.has_other_way(request, wanted, error)
-        except IgnoreRequest:
-            self._count("gave_up")
-            raise
-
-    async def _take(self, request: Request, page: Page, step: Acquire) -> Ticket | None:
-        """Waits for a ticket. Returns None if the request gives up, or should go back to the scheduler."""
-        if self._stop.gives_up(request) or page.is_out_of_time:
-            return None
-        started = monotonic()
-        # This future ends when the wait is over, or when the request is held back. A request that is held back waits on
-        # without counting in CONCURRENT_REQUESTS.
-        taken_or_held: Future[None] = _background.Future()
-
-        def wake(_: object = None) -> None:
-            with suppress(InvalidStateError):
-                taken_or_held.set_result(None)
-
-        def gives_up() -> bool:
-            """The pool asks this again and again while the request waits."""
-            if page.progress.failures:
-                page.tell_of_long_wait()
-            if not self._stop.has_begun:
-                if page.deadline.is_set:
-                    # It keeps its place. Otherwise ever more pages would start, and reach their deadline in a queue.
-                    return page.deadline.has_passed
-                if self._pool.is_in_moving_line(step.wanted) and not step.is_fallback:
-                    return False
-            if not taken_or_held.done() and self._is_held_back(step):
-                wake()
-            return self._has_waited_enough(request, started, is_held_back=taken_or_held.done())
-
-        taken = step.start(gives_up)
-        taken.add_done_callback(wake)
-        try:
-            await _without_blocking(taken_or_held)
-            if taken.done():
-                return taken.result()
-            with self._waiting.without_counting(request, is_retry=bool(page.progress.failures)):
-                return await _without_blocking(taken)
-        except BaseException:
-            self._pool.cancel(taken)
-            raise
-
     def _has_waited_enough(self, request: Request, started: float, *, is_held_back: bool) -> bool:
         """Whether a request that has waited for a proxy since `started` goes back to the scheduler now."""
         if not self._stop.has_begun:
@@ -421,13 +345,6 @@ class LeaseMiddleware:
             return True
         patience = CLOSING_PATIENCE if is_held_back else PATIENCE
         return monotonic() - started > patience and self._stop.may_save(request)
-
-    def _is_held_back(self, step: Acquire) -> bool:
-        """Whether other pages could be fetched meanwhile. If the proxies are just busy, they would wait too."""
-        if step.is_fallback or step.is_held_back:
-            return True
-        obstacle = self._pool.obstacle(step.wanted)
-        return obstacle is not None and "AtCapacity" not in getattr(obstacle, "causes", ())
 
     @property
     def _pool(self) -> Pool:
@@ -445,80 +362,34 @@ class LeaseMiddleware:
     # --- After the download --------------------------------------------------------------------
 
     def _add_steps(self) -> None:
-        """Lets Scrapy call `_collect_evidence` before the `process_response` of all middlewares.
+        """Lets Scrapy call `collect_evidence` before the `process_response` of all middlewares.
 
         A control request takes time. Our own `process_response` cannot wait for it, because subclasses use its result.
         """
         private.add_last_middleware(
-            self._crawler, self._downloads.prepare, self._collect_evidence, self._collect_evidence_of_error
+            self._crawler,
+            self._downloads.prepare,
+            self._investigation.collect_evidence,
+            self._investigation.collect_evidence_of_error,
         )
         hide_own_robots_txt(self._crawler)
-
-    async def _collect_evidence(self, request: Request, response: Response) -> Response:
-        """Sends a control request if the verdict on this response needs one."""
-        download = self._downloads.active.get(request)
-        if download is not None and isinstance(download.outcome, Outcome):
-            self._cookies.note_response(request, response, download.ticket, download.outcome)
-            await self._investigate(request, download, download.outcome)
-        return response
-
-    async def _collect_evidence_of_error(self, request: Request, exception: Exception) -> None:
-        """Tests the exit after a network error, because a site may refuse an exit by dropping its connections."""
-        download = self._downloads.active.get(request)
-        if download is None or download.page is None:
-            return
-        if download.was_sent and self._is_network_error(exception):
-            await self._investigate(request, download, self._downloads.read_error(download, exception))
-
-    async def _investigate(self, request: Request, download: Download, outcome: Outcome) -> None:
-        """Tells the page what its request has got, and carries out the checks for which the page then asks."""
-        if download.deadline.has_passed:
-            return
-        if (cursor := download.cursor) is not None and isinstance(cursor.step, Send):
-            cursor.answer(self._sent(request, download, outcome))
-            await cursor.run_checks(partial(self._check, request, download))
-
-    async def _check(self, failed: Request, download: Download, step: Check) -> object:
-        """Carries out a step that looks for the cause of a failure, and returns the answer to it."""
-        deadline = download.deadline
-        match step:
-            case Wait(future):
-                return await _without_blocking(future)
-            case CloseIdleConnections():
-                self._downloads.connections.close_unused()
-                return None
-            case Control(ticket, request):
-                with self._downloads.contexts.without_counting(download.browser, failed):
-                    turn = self._pool.wait_turn(ticket, lambda: self._stop.gives_up(request) or deadline.has_passed)
-                    has_turn = await _without_blocking(turn)
-                    if not has_turn:
-                        return None
-                    control = await self._download_control(request, ticket, deadline)
-                    return None if deadline.has_passed else control
-            case AnonymousControl(ticket, request, asks_for_front_page):
-                anonymous = _control_request(_front_page(request) if asks_for_front_page else request)
-                anonymous.meta["dont_merge_cookies"] = True
-                return await self._download_control(anonymous, ticket, deadline, is_anonymous=True)
-
-    def _is_network_error(self, exception: Exception) -> bool:
-        return isinstance(exception, self._network_errors) or is_navigation_error(exception)
-
-    def _sent(self, request: Request, download: Download, outcome: Outcome, *, may_repeat: bool = True) -> Sent:
-        may_repeat = may_repeat and self._may_repeat(request, outcome)
-        return Sent(request, request.method, outcome, may_repeat, in_browser=download.browser is not None)
 
     def _check_cached(self, request: Request, response: Response, page: Page, ticket: Ticket) -> Request | None:
         """Handles a response that has not come through the exit. Returns a retry for a ban page from the cache."""
         if "cached" not in response.flags or request.meta.get(REFRESH):
             return None
         if self._is_offline:
-            self._mark_block(request, page, self._downloads.read(request, response, ticket.exit))
+            self._mark_block(request, page, self._downloads.reader.read(request, response, ticket.exit))
             return None
-        outcome = self._downloads.read(request, response, ticket.exit)
+        outcome = self._downloads.reader.read(request, response, ticket.exit)
         if outcome.result == Result.OK:
             if outcome.redirect:
                 self._redirects.follow(
-                    request, page, None, outcome.redirect, may_retry=self._has_retry_left(request, page, outcome)
+                    request,
+                    page,
+                    None,
+                    outcome.redirect,
+                    may_retry=self._repeats.has_retry_left(request, page, outcome),
                 )
             else:
                 self._redirects.end(request, outcome)
@@ -536,64 +407,17 @@ class LeaseMiddleware:
             if self._refused_pages.raises_for_block(request, outcome):
                 raise _IgnoredPage(page.address.url, outcome.status or 0, outcome.block)
 
-    def _has_retry_left(self, request: Request, page: Page, outcome: Outcome) -> bool:
-        return page.progress.retries < self._retry_times and self._may_repeat(request, outcome)
-
-    def _may_repeat(self, request: Request, outcome: Outcome) -> bool:
-        """Whether the settings and the request's method allow any retry after this outcome."""
-        if self._retry_times == 0 or request.meta.get("dont_retry") or self._may_have_effect(request, outcome):
-            return False
-        if outcome.is_block_url:
-            return False
-        if outcome.result == Result.ERROR and not self._retries_errors:
-            # With RETRY_ENABLED off, the only error that is retried is a refusal by the proxy itself.
-            return outcome.was_not_sent and bool(outcome.status)
-        return True
-
-    def _may_have_effect(self, request: Request, outcome: Outcome) -> bool:
-        """Whether the site may have carried out a POST that has failed. RetryMiddleware then decides about a retry."""
-        if not self._pace or request.method in IDEMPOTENT or outcome.was_not_sent:
-            return False
-        return outcome.result != Result.OK and not outcome.was_turned_away
-
-    async def _download_control(
-        self, request: Request, ticket: Ticket, deadline: Deadline, *, is_anonymous: bool = False
-    ) -> Outcome:
-        """Sends a control request through all middlewares, so that it has the cookies and obeys DOWNLOAD_DELAY."""
-        download = Download(ticket, self._place(request), deadline=deadline, is_anonymous=is_anonymous)
-        self._downloads.start(request, download)
-        self._count("control_requests")
-        with suppress(Exception):
-            await self._crawler.engine.download_async(request)
-        self._downloads.finish(request)
-        return download.outcome if isinstance(download.outcome, Outcome) else Outcome(Result.ERROR)
-
     def _decide(
         self, request: Request, download: Download, outcome: Outcome, *, may_repeat: bool = True
     ) -> Request | None:
         """Ends the attempt with its final outcome. Returns the retry, if there is one."""
         page = download.page
         assert page is not None
-        done = self._last_step(request, download, outcome, may_repeat=may_repeat)
+        done = self._investigation.last_step(request, download, outcome, may_repeat=may_repeat)
         if done.tries_again:
             return self._retry_unless_expired(request, download, page, done.outcome)
         request.meta.pop(REFRESH, None)
         return self._end_page(request, page, download.ticket, done)
-
-    def _last_step(self, request: Request, download: Download, outcome: Outcome, *, may_repeat: bool) -> Done:
-        """Answers the remaining steps of the attempt, and returns the last one, which has the page's decision."""
-        cursor = download.cursor
-        assert cursor is not None
-        if isinstance(cursor.step, Send):
-            cursor.answer(None)  # `_investigate` has not run for this attempt.
-        investigated = cursor.expect(Confirm).outcome
-        # Another middleware may have changed the response since then.
-        changed = None
-        if outcome is not investigated and outcome != investigated:
-            changed = self._sent(request, download, outcome, may_repeat=may_repeat)
-        login_sign = self._cookies.sign_of(request, download.response, outcome)
-        cursor.answer(Final(login_sign, partial(_control_request, request), changed))
-        return cursor.expect(Done)
 
     def _retry_unless_expired(
         self, request: Request, download: Download, page: Page, outcome: Outcome
@@ -613,8 +437,9 @@ class LeaseMiddleware:
         """Handles the last response to this URL. After redirects to a refusal, it may return their first request."""
         outcome, control, _, returns_challenge = done
         if outcome.result == Result.OK and outcome.redirect:
+            # The redirect may lead to a ban page. Without pacing, a control request that has worked rules that out.
             exit_works = control is not None and control.result == Result.OK and not control.redirect
-            may_retry = self._has_retry_left(request, page, outcome) and (self._pace or not exit_works)
+            may_retry = self._repeats.has_retry_left(request, page, outcome) and (self._pace or not exit_works)
             self._redirects.follow(request, page, ticket, outcome.redirect, may_retry=may_retry)
             return None
         is_final = returns_challenge or outcome.is_block_url
@@ -626,6 +451,7 @@ class LeaseMiddleware:
         return None
 
     def _retry(self, request: Request, page: Page, outcome: Outcome) -> Request:
+        """Returns the page's next attempt. If urgent, it goes ahead of new pages. Else Scrapy's adjustment holds."""
         retry = self._reschedule(request, page)
         progress = page.progress
         retry.meta[RETRIES] = progress.retries
@@ -648,13 +474,14 @@ class LeaseMiddleware:
         self._count("gave_up")
         self._mark_block(request, page, outcome)
         if outcome.looks_like_success:
+            # The ban page has no error status, so Scrapy would pass it to the callback like a good page.
             if outcome.block:
                 return
             if self._refused_pages.raises_for(request):
                 raise _IgnoredPage(page.address.url, outcome.status or 0)
             message = "the spider gets the refused page %s. To call the errback instead, set %s"
             log.warning(message, page.address.url, OWN_BANS_SETTING)
-        if self._may_have_effect(request, outcome):
+        if self._repeats.may_have_effect(request, outcome):
             return
         if outcome.result == Result.ERROR and not (outcome.is_proxy_failure or outcome.no_tunnel):
             # It is the site's own error, so a RETRY_TIMES above the default or above our own retries applies.
@@ -668,6 +495,7 @@ class LeaseMiddleware:
         again = request.copy()
         scheduling.skip_filter(again)
         again.headers.pop("Proxy-Authorization", None)
+        # Only a subclass might await the copy by mistake.
         if type(self) is not LeaseMiddleware:
             scheduling.hide_await(again)
         again.meta[ATTEMPTS] = uuid.uuid4().hex
@@ -691,77 +519,10 @@ class LeaseMiddleware:
             deferred_from_coro(self._crawler.engine.close_spider_async(reason="crawl_leases_error"))
 
 
-def _configured_source(crawler: Crawler) -> Source:
-    names = "CRAWL_LEASES_POOL", "CRAWL_LEASES_SELECTOR"
-    pool = crawler.settings.get("CRAWL_LEASES_POOL")
-    selector = crawler.settings.get("CRAWL_LEASES_SELECTOR")
-    # The command line has a dict as JSON. `source_of` refuses any other text.
-    if isinstance(selector, str):
-        with suppress(ValueError):
-            selector = json.loads(selector or "null")
-    return source_of(pool, selector, names)
-
-
-def _configured_deadline(crawler: Crawler) -> float:
-    seconds = crawler.settings.get("CRAWL_LEASES_DEADLINE")
-    if isinstance(seconds, str):
-        with suppress(ValueError):
-            seconds = float(seconds)
-    return deadline_seconds("CRAWL_LEASES_DEADLINE", seconds)
-
-
-def _is_set(crawler: Crawler, name: str) -> bool:
-    return crawler.settings.get(name) is not None
-
-
-def _switch(crawler: Crawler, name: str) -> bool:
-    """Reads a setting that is True or False. A missing one counts as True."""
-    try:
-        return crawler.settings.getbool(name, True)
-    except ValueError:
-        raise ConfigurationError(f"{name} must be True or False, not {crawler.settings[name]!r}") from None
-
-
 def _is_about_one_request(error: LeaseError) -> bool:
+    """Whether other requests may still get a lease after this error, so that the spider stays open."""
     if isinstance(error, UnusableProxies):
         return True
     if isinstance(error, NoProxyAvailable):
         return error.causes.keys() != {"SchemeMismatch"}
     return isinstance(error, ApiError) and "spec.session" in error.fields
-
-
-def _control_request(request: Request) -> Request:
-    meta = without_actions(request.meta) | dict.fromkeys(["dont_cache", "dont_retry", "dont_redirect"], True)
-    return request.replace(meta=meta, callback=NO_CALLBACK, errback=None, cb_kwargs={}, cookies={})
-
-
-def _front_page(request: Request) -> Request:
-    """Returns a request for the front page. It is no subclass of Request, which may add a body or headers again."""
-    headers = {name: values for name, values in request.headers.items() if front_page.keeps_header(name)}
-    return Request(front_page.url_of(request.url), headers=headers, meta=request.meta)
-
-
-async def _without_blocking(future: "Future[T]") -> T:
-    """Awaits a future of the background loop, in whichever event loop Scrapy uses."""
-    if future.done():
-        return future.result()
-    try:
-        asyncio.get_running_loop()
-    except RuntimeError:
-        return await _to_deferred(future)
-    return await asyncio.wrap_future(future)
-
-
-def _to_deferred(future: "Future[T]") -> "Deferred[T]":
-    from twisted.internet import reactor
-
-    deferred: Deferred[T] = Deferred()
-
-    def fire() -> None:
-        if error := future.exception():
-            deferred.errback(error)
-        else:
-            deferred.callback(future.result())
-
-    future.add_done_callback(lambda _: reactor.callFromThread(fire))
-    return deferred

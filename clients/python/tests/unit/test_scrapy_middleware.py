@@ -42,13 +42,16 @@ def is_ban_page(response):
 )
 def test_a_rule_gets_the_decompressed_body_and_a_broken_one_does_not_hide_a_ban(status, body):
     response = Response(URL, status, headers={"Content-Encoding": "gzip"}, body=body)
-    assert middleware(CRAWL_LEASES_RULE=is_ban_page)._downloads.read(Request(URL), response, EXIT).result == "Banned"
+    assert (
+        middleware(CRAWL_LEASES_RULE=is_ban_page)._downloads.reader.read(Request(URL), response, EXIT).result
+        == "Banned"
+    )
     assert response.headers["Content-Encoding"] == b"gzip", "Scrapy still has to decompress it"
 
 
 def test_a_rate_limit_is_read_with_its_retry_after():
     response = Response(URL, 429, headers={"Retry-After": "90"})
-    assert middleware()._downloads.read(Request(URL), response, EXIT) == Outcome("RateLimited", 429, 90)
+    assert middleware()._downloads.reader.read(Request(URL), response, EXIT) == Outcome("RateLimited", 429, 90)
 
 
 class Renamed(HTTP11DownloadHandler):

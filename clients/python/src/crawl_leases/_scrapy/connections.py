@@ -2,6 +2,9 @@
 
 "Pool" here is Twisted's pool of connections. It has a timer for each idle connection, and `reset(0)` on that timer
 closes the connection.
+
+`watch` must see a request before its download. It hooks into the pool, so that new connections pass `_connect`. That
+counts the tunnels, whose handshakes cost bytes, and lets `receiving` tell which connection a response has come on.
 """
 
 from collections import Counter
@@ -38,7 +41,8 @@ class Connections:
         self._pools: set[Any] = set()
         #: The tunnels that no request has counted yet, by the site's host and by the host and port of the proxy.
         self._new_tunnels: Counter[tuple[object, ...]] = Counter()
-        #: The connection whose data is being read at this moment.
+        #: The connection whose data is being read at this moment, or None. Scrapy sends the signal `headers_received`
+        #: during that read, so its handler finds the connection of the response here.
         self.receiving: Any = None
 
     def watch(self, request: Request) -> None:
@@ -62,8 +66,9 @@ class Connections:
     def close(self, request: Request, connection: Any) -> bool:
         """Closes the connection of this response, unless another request has it by now.
 
-        Returns false if the handler has no way to do that.
+        Returns whether the request's handler lets us close connections at all, not whether this one was closed.
         """
+        # QUIESCENT is Twisted's name for a connection without a request.
         if connection is not None and connection.state == "QUIESCENT":
             connection.abort()
         return self._handlers.connection_pool(request) is not None

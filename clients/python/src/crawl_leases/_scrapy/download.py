@@ -2,6 +2,8 @@
 
 Scrapy's signals let us act there. No cache, job folder or other middleware gets the password, and the cache stores no
 ban page. A control request is our own repetition of a page that has worked, which tests an exit.
+
+On the way, this module counts the bytes that the request costs, and closes a gateway's connection after a failure.
 """
 
 from base64 import b64encode
@@ -12,13 +14,10 @@ from typing import Any
 
 from scrapy import Request, signals
 from scrapy.crawler import Crawler
-from scrapy.downloadermiddlewares.httpcompression import HttpCompressionMiddleware
-from scrapy.exceptions import NotSupported
 from scrapy.http import Headers, Response
 from scrapy.settings import BaseSettings
-from scrapy.utils.misc import load_object
+from scrapy.utils.httpobj import urlparse_cached
 
-from .._blocks.known import decompress
 from .._browser.documents import may_pass
 from .._lease.exit import Exit
 from .._page.deadline import NO_DEADLINE, Deadline
@@ -26,15 +25,14 @@ from .._page.page import Page
 from .._page.steps import Cursor
 from .._pool import LOGIN_HEADERS, Pool, Ticket
 from .._responses.meter import FRAMING_BYTES, HANDSHAKE_BYTES, header_bytes
-from .._responses.outcome import Outcome, Result, StatusCodes
-from .._responses.tunnel import NetworkError
+from .._responses.outcome import Outcome, Result
 from ..errors import ConfigurationError
-from .bodies import BODY_FILE, decompressed, file_of, with_small_file_loaded
+from .bodies import BODY_FILE, file_of
 from .browser import BrowserContexts
 from .connections import Connections
 from .handlers import Handlers, curl_bytes, curl_meta
+from .reader import Reader
 from .slots import Place, Slots
-from .tunnels import explain_unwatched
 
 #: Key in `meta`. It also marks requests whose proxy is ours: Scrapy copies `meta` when it retries and redirects.
 EXIT_IP = "lease_exit_ip"
@@ -70,6 +68,10 @@ class Download:
     #: The spider's values of the keys in `meta` that are changed for the moment.
     saved: dict[str, Any] = field(default_factory=dict)
 
+    @property
+    def is_control(self) -> bool:
+        return self.page is None
+
     def override(self, request: Request, values: dict[str, Any]) -> None:
         """Sets these keys of `meta` until `restore` is called."""
         for key, value in values.items():
@@ -77,16 +79,13 @@ class Download:
             request.meta[key] = value
 
     def restore(self, request: Request) -> None:
+        """Undoes all calls of `override` so far."""
         while self.saved:
             key, value = self.saved.popitem()
             if value is _ABSENT:
                 request.meta.pop(key, None)
             else:
                 request.meta[key] = value
-
-
-def _status_codes(settings: BaseSettings, name: str) -> set[int] | None:
-    return set(map(int, settings.getlist(name))) if name in settings else None
 
 
 def _check_sticky_keys(settings: BaseSettings) -> None:
@@ -100,13 +99,18 @@ def _check_sticky_keys(settings: BaseSettings) -> None:
 
 
 class Downloads:
-    """Knows the lease of each request that is being downloaded. A rule is the function in CRAWL_LEASES_RULE.
+    """Knows the lease of each request that is being downloaded.
 
-    A request passes these methods in this order:
+    A request passes these methods in this order. A response from the cache skips steps 3 to 5.
 
-    1. `start`, when it has got its lease, and `prepare`, after the last middleware.
-    2. `_add_login`, `_read_response` and `_remove_login`, which Scrapy's signals call around the download handler.
-    3. `finish`, when its response or error is back in our middleware.
+    1. `start`, when it has got its lease. If the cache has a ban page for it, this overrides `dont_cache`.
+    2. `prepare`, after the last middleware.
+    3. `_add_login`, before the download handler. It restores `meta`, and overrides the keys that the handler needs.
+    4. `_read_response`, if a response comes.
+    5. `_remove_login`, after the handler. It restores `meta`, and overrides `dont_cache` after a bad response.
+    6. `finish`, when the response or error is back in our middleware. It restores `meta` for the last time.
+
+    So each override is seen only by the part of Scrapy for which it is meant, and never by the spider.
     """
 
     def __init__(self, crawler: Crawler, pool: Callable[[], Pool], *, pace: bool, known_blocks: bool | None) -> None:
@@ -118,18 +122,7 @@ class Downloads:
         self.contexts = BrowserContexts(settings, self._may_pass)
         self.slots = Slots(crawler)
         self.active: dict[Request, Download] = {}
-        banned = _status_codes(settings, "CRAWL_LEASES_BANNED_STATUS")
-        rate_limited = _status_codes(settings, "CRAWL_LEASES_RATE_LIMITED_STATUS")
-        self._codes = StatusCodes.of(banned, rate_limited, paces=pace, known_blocks=known_blocks)
-        rule = settings.get("CRAWL_LEASES_RULE")
-        self._rule: Callable[[Response], object] | None = load_object(rule) if rule else None
-        self._decompression: HttpCompressionMiddleware | None = None
-        self._decompression_for_rule: HttpCompressionMiddleware | None = None
-        if rule and settings.getbool("COMPRESSION_ENABLED"):
-            self._decompression = HttpCompressionMiddleware(crawler=crawler)
-            self._decompression_for_rule = HttpCompressionMiddleware(crawler=crawler)
-            # The response is counted later, when it is decompressed for the spider.
-            self._decompression_for_rule.stats = None
+        self.reader = Reader(crawler, self._is_anonymous, pace=pace, known_blocks=known_blocks)
         #: The encoding of the proxy's login, if the spider has changed Scrapy's default, whose priority is 0.
         self._login_encoding = None
         if settings.getpriority("HTTPPROXY_AUTH_ENCODING"):
@@ -143,6 +136,10 @@ class Downloads:
         crawler.signals.connect(self._read_response, signal=signals.response_downloaded)
         crawler.signals.connect(self._remove_login, signal=signals.request_left_downloader)
 
+    def place_of(self, request: Request) -> Place:
+        """Returns the slot of Scrapy's downloader that the request would have without a lease."""
+        return self.slots.place_of(request, urlparse_cached(request).hostname or "")
+
     def start(self, request: Request, download: Download) -> None:
         """Puts the request on its lease's proxy, so far without the password."""
         self.active[request] = download
@@ -153,6 +150,7 @@ class Downloads:
             self._signals.connect(self._note_connection, signal=signals.headers_received)
             self._notes_connections = True
         if not ticket.standing.has_worked:
+            # A new exit opens new connections, so this is when their number grows.
             self.connections.limit_idle()
         request.meta.update({"proxy": ticket.exit.server, EXIT_IP: ticket.exit.exit_ip})
         if request.meta.get(REFRESH):
@@ -173,7 +171,7 @@ class Downloads:
         if download.is_anonymous:
             for name in LOGIN_HEADERS:
                 request.headers.pop(name, None)
-        if download.page is None and request.meta.get(BODY_FILE):
+        if download.is_control and request.meta.get(BODY_FILE):
             # A control request must not overwrite the file of the page that it repeats.
             request.meta[BODY_FILE] = True
             download.has_temporary_file = True
@@ -192,26 +190,6 @@ class Downloads:
         download.place.restore(request)
         return download
 
-    def read(self, request: Request, response: Response, exit: Exit) -> Outcome:
-        """Returns what the response means, by the spider's rule, its status and the known block pages."""
-        response = with_small_file_loaded(response)
-        ruling = self._ask_rule(request, response)
-        fields = dict.items(response.headers)
-        headers = {name.decode("latin-1").lower(): values[-1].decode("latin-1") for name, values in fields if values}
-        body = None
-        if self._codes.wants_body(response.status, headers) and not file_of(response):
-            # Scrapy's own middleware decompresses it only later.
-            body = decompress(response.body, headers.get("content-encoding"))
-        # A browser follows redirects itself.
-        final_url = response.url if "playwright" in response.flags and response.url != request.url else None
-        return self._codes.read_response(
-            request.url, response.status, headers, ruling, exit, body=body, final_url=final_url
-        )
-
-    def read_error(self, download: Download, error: Exception) -> Outcome:
-        explain_unwatched(error)
-        return self._codes.read_error(NetworkError(error), download.ticket.exit)
-
     def read_changes(self, download: Download, request: Request, response: Response) -> None:
         """Reads the response again if another middleware or a subclass has changed it since the download."""
         if not isinstance(download.outcome, Outcome) or "cached" in response.flags:
@@ -219,27 +197,15 @@ class Downloads:
         if response is not download.response or response.status != download.outcome.status:
             self._record_outcome(download, request, response)
 
-    def decompress(self, request: Request, response: Response) -> Response:
-        """With a rule, the following middlewares get the body that the rule has read."""
-        return decompressed(self._decompression, request, response)
-
-    def _ask_rule(self, request: Request, response: Response) -> object:
-        if self._rule is None or response.status in (304, 407):
-            return None
-        try:
-            return self._rule(decompressed(self._decompression_for_rule, request, response.replace(request=request)))
-        except Exception as error:
-            # The status code decides if the rule wants the body of a large file, or does not expect the page of a test.
-            wants_file = isinstance(error, AttributeError | NotSupported) and file_of(response)
-            download = self.active.get(request)
-            if wants_file or (download is not None and download.is_anonymous):
-                return None
-            raise
+    def _is_anonymous(self, request: Request) -> bool:
+        download = self.active.get(request)
+        return download is not None and download.is_anonymous
 
     def _may_pass(self, request: Request, response: Response) -> bool:
+        """Whether a browser should wait, because the response may be a challenge that its own script passes."""
         # If the rule raises an exception, it does so again when the response is judged.
         with suppress(Exception):
-            return may_pass(self.read(request, response, self.active[request].ticket.exit))
+            return may_pass(self.reader.read(request, response, self.active[request].ticket.exit))
         return False
 
     # --- What Scrapy's signals call around the download handler --------------------------------
@@ -284,6 +250,7 @@ class Downloads:
             request.headers["Connection"] = "close"
 
     def _note_connection(self, request: Request) -> None:
+        """Remembers the connection on which the headers of a response are arriving, so that it can be closed."""
         if download := self.active.get(request):
             download.connection = self.connections.receiving
 
@@ -308,7 +275,7 @@ class Downloads:
         """Stores the response and its outcome. After a failure at a gateway, it also gets rid of the connection."""
         download.response = response
         try:
-            download.outcome = self.read(request, response, download.ticket.exit)
+            download.outcome = self.reader.read(request, response, download.ticket.exit)
         except Exception as error:
             download.outcome = error
             return
@@ -322,6 +289,7 @@ class Downloads:
 
     def _remove_login(self, request: Request) -> None:
         """Takes the password out of the request after the download, and keeps a failed response out of the cache."""
+        # This also resets the count for a request without a lease, whose tunnels must not be charged to the next one.
         tunnels = self.connections.take_new_tunnels(request)
         if (download := self.active.get(request)) is None:
             return
@@ -339,6 +307,7 @@ class Downloads:
             download.override(request, {"dont_cache": True})
 
     def _authorization(self, exit: Exit) -> str | None:
+        """Returns the value of the header Proxy-Authorization, or None if the proxy has no login."""
         if self._login_encoding is None or exit.authorization is None:
             return exit.authorization
         login = "{username}:{password}".format_map(exit.playwright)

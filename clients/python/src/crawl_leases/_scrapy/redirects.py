@@ -6,6 +6,10 @@ redirect is a hop, and a URL such as /sorry, which is refused or leads to a refu
 
 If /product/2 is redirected to /sorry too, Scrapy drops that hop as a duplicate, and the page would be lost. So we
 retry its origin as soon as /sorry is known to be a dead end, which may be before or after the drop.
+
+The middleware calls `page_of` before a request, and after its response one of `follow`, `restart` and `end`. A chain
+goes back to its origin in two ways. `restart` does that while the hop has retries. `end` does it when the hop is given
+up, but only if the chain has never gone back before.
 """
 
 import uuid
@@ -37,7 +41,7 @@ class _Origin:
     """A request that has been redirected, with what has become of its hops."""
 
     chain: RedirectChain[Request]
-    #: Whether it still gets a retry if its last hop is given up.
+    #: Whether it still gets a retry if its last hop is given up. Any retry of the origin uses that up.
     has_retry_left: bool
     #: The URLs that have led this chain to a refusal.
     refused_urls: dict[str, Outcome] = field(default_factory=dict)
@@ -45,6 +49,11 @@ class _Origin:
     dropped_at: str | None = None
     #: The URLs of the redirects before that one.
     urls_before_drop: set[str] = field(default_factory=set)
+
+    @property
+    def has_restarted(self) -> bool:
+        """Whether the chain has gone back to this request before. Each restart adds to `refused_urls`."""
+        return bool(self.refused_urls)
 
 
 class Redirects:
@@ -69,7 +78,7 @@ class Redirects:
         origin = self._origin(request)
         if origin is None:
             origin = self._add_origin(request, page, may_retry=may_retry and request.method in SAFE_METHODS)
-        elif origin.refused_urls:
+        elif origin.has_restarted:
             # The cache may hold the redirect that has led to the refusal, so the next hop bypasses it.
             request.meta[REFRESH] = True
         origin.chain.follow(page, ticket, target)
@@ -139,10 +148,9 @@ class Redirects:
             return
         url = _without_fragment(request.url)
         if url in origin.refused_urls:
-            return
+            return  # The origin has already had a retry because of this URL.
         # After a restart, another exit may be redirected to another ban page.
-        has_restarted = bool(origin.refused_urls)
-        if origin.has_retry_left or has_restarted:
+        if origin.has_retry_left or origin.has_restarted:
             origin.dropped_at = url
             origin.urls_before_drop |= _urls(request)
             self._retry_if_dropped_at_dead_end(origin)
@@ -179,7 +187,7 @@ class Redirects:
 
 
 def _urls(request: Request) -> set[str]:
-    """Returns the URL of the request, and those of its earlier hops."""
+    """Returns the URL of the request, and those of its earlier hops. That leaves out the origin of a hop."""
     return {_without_fragment(url) for url in [*request.meta.get("redirect_urls", ())[1:], request.url]}
 
 

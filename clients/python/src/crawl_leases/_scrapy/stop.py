@@ -1,6 +1,10 @@
 """A graceful stop. Scrapy finishes the requests that have left the scheduler, so we do too, as long as pages arrive.
 
 A request for which the stop waits no longer is turned back to the scheduler. If that cannot save it, it is dropped.
+
+The middleware asks `gives_up` while a request waits for a proxy, and calls `turn_back` if the answer is yes. A stop
+also begins with `fail`, and then waits for nothing. As the scheduler hands out nothing during a stop, this module
+wraps the downloader's `fetch` to send the retries that the scheduler could not save.
 """
 
 import logging
@@ -22,7 +26,7 @@ from .._lease.wanted import at_least
 from .._log.crawl_log import CrawlLog
 from .._private import scrapy as private
 from . import scheduling
-from .download import Downloads
+from .download import Download, Downloads
 
 log = logging.getLogger("crawl_leases")
 
@@ -48,7 +52,7 @@ class Stop:
         self._turned_back: WeakSet[Request] = WeakSet()
         self._dropped = 0
         crawler.signals.connect(self._wrap_downloader, signal=signals.spider_opened)
-        crawler.signals.connect(self._check_saved, signal=signals.request_scheduled)
+        crawler.signals.connect(self._drop_unless_saved, signal=signals.request_scheduled)
         crawler.signals.connect(self._warn_of_total, signal=signals.spider_closed)
 
     @property
@@ -59,10 +63,14 @@ class Stop:
         self.has_failed = True
 
     def note_progress(self) -> None:
+        """A good page has come, so the waits of all hosts begin anew."""
         self._waiting_since.clear()
 
     def gives_up(self, request: Request) -> bool:
-        """Whether the stop waits no longer for this request. Any thread may ask."""
+        """Whether the stop waits no longer for this request. Any thread may ask.
+
+        The first question about a host during a stop starts the time for which its requests may wait.
+        """
         if not self.has_begun:
             return False
         if self.has_failed or _host(request) in self._given_up or private.stops_fast(self._crawler):
@@ -73,14 +81,15 @@ class Stop:
         # A large file or a long DOWNLOAD_DELAY may keep a working proxy busy. So the stop gives up only if every
         # running download uses an exit that has just failed, and is a retry or a test of that exit.
         downloads = self._downloads.active.copy().values()
-        return all(it.ticket.standing.has_failed and (it.page is None or it.page.progress.failures) for it in downloads)
+        return all(it.ticket.standing.has_failed and _is_retry_or_control(it) for it in downloads)
 
     def may_save(self, request: Request) -> bool:
         """Whether the scheduler keeps such requests for the next run. scrapy-redis has SCHEDULER_PERSIST."""
         settings = self._crawler.settings
         return request.callback is not NO_CALLBACK and bool(settings["JOBDIR"] or settings.getbool("SCHEDULER_PERSIST"))
 
-    def _can_save(self, request: Request) -> bool:
+    def _will_be_saved(self, request: Request) -> bool:
+        """Like `may_save`, but it also tries to serialize this very request, which is slower."""
         if not self.may_save(request):
             return False
         try:
@@ -122,13 +131,14 @@ class Stop:
 
     def _must_finish(self, request: Request) -> bool:
         is_retry = scheduling.is_repeated(request) and request not in self._turned_back
-        return is_retry and self.has_begun and not self._can_save(request)
+        return is_retry and self.has_begun and not self._will_be_saved(request)
 
-    def _check_saved(self, request: Request) -> None:
-        if request in self._turned_back and not self._can_save(request):
+    def _drop_unless_saved(self, request: Request) -> None:
+        if request in self._turned_back and not self._will_be_saved(request):
             self._drop(request)
 
     def _drop(self, request: Request) -> None:
+        """Counts and logs a request that is lost. The caller or the scheduler discards it."""
         url = urlparse_cached(request)
         if request.callback is NO_CALLBACK and url.path == "/robots.txt":
             return  # The next run fetches it anyway.
@@ -148,6 +158,10 @@ class Stop:
         if not (self.has_failed or private.stops_fast(self._crawler)):
             message += f". No good page had come for {self._seconds} s. To wait longer, raise {SETTING}"
         log.warning("%s", message)
+
+
+def _is_retry_or_control(download: Download) -> bool:
+    return download.page is None or bool(download.page.progress.failures)
 
 
 def _host(request: Request) -> str:

@@ -2,6 +2,9 @@
 
 The result is a `TunnelFailure`, which is attached to Scrapy's exception. Its argument is the head of the proxy's
 answer: empty if the proxy has opened no tunnel and its answer is unknown, and None if the proxy is unreachable.
+
+With Scrapy's default handler, `ProxyConnection` watches the connection to the proxy, and so knows its whole answer.
+If it cannot hook in, or with another handler, the connection is unwatched, and only the exception can tell us.
 """
 
 import re
@@ -26,12 +29,14 @@ class ProxyConnection:
 
     def __init__(self, endpoint: Any, *, is_tunnel: bool) -> None:
         self._endpoint = endpoint
+        #: It is false if we cannot hook into the CONNECT. Without a tunnel, there is none, so nothing is missed.
         self._is_watched = not is_tunnel or on_tunnel_request(endpoint, self._watch)
-        #: It is set once the proxy has accepted the connection.
+        #: It is set once the proxy has accepted the connection for a tunnel.
         self._transport: Any = None
         self._answer = bytearray()
 
     def open(self, factory: Any) -> Any:
+        """Connects, and returns a Deferred. Its `called` says that the tunnel stands or has failed."""
         from twisted.internet import reactor
 
         self._opening = self._endpoint.connect(factory)
@@ -61,10 +66,11 @@ class ProxyConnection:
         return protocol
 
     def _explain(self, failure: Any) -> NoReturn:
+        """Raises the error of a failed attempt, with how far it has got as its cause."""
         # Twisted shares one such error between all connections, so it must not get a cause.
         exception = failure.type(*failure.value.args) if failure.check(error.ConnectionClosed) else failure.value
         if not self._is_watched:
-            raise exception from _read(exception) or TunnelFailure(b"")
+            raise exception from _failure_shown_by(exception) or TunnelFailure(b"")
         if self._transport is None:
             raise exception from TunnelFailure(None)
         self._transport.abortConnection()
@@ -75,7 +81,7 @@ def explain_unwatched(exception: BaseException) -> None:
     """Gives a TunnelFailure to the error of a connection that we could not watch, if the error itself shows one."""
     # Scrapy wraps some errors of Twisted in its own.
     original = exception.__cause__ or exception
-    if original.__cause__ is None and (failure := _read(original)):
+    if original.__cause__ is None and (failure := _failure_shown_by(original)):
         original.__cause__ = failure
     elif _was_aiohttp_connecting(original):
         record_failure(exception, TunnelFailure(b""))
@@ -88,7 +94,7 @@ def _was_aiohttp_connecting(exception: BaseException) -> bool:
     return is_from_aiohttp_connector(exception)
 
 
-def _read(exception: BaseException) -> TunnelFailure | None:
+def _failure_shown_by(exception: BaseException) -> TunnelFailure | None:
     """Returns the failure of the proxy that this exception shows by itself, if any."""
     if type(exception).__name__ == "TunnelError":
         line = STATUS.search(str(exception))

@@ -1,0 +1,146 @@
+"""Tells a `Page` what its request has got, and carries out the checks with which it looks for the cause of a failure.
+
+The page asks for one step after the other, and the download's `Cursor` passes our answers back:
+
+1. `Send` is answered by `collect_evidence` or `collect_evidence_of_error`, before any middleware sees the result.
+2. Each `Check` is answered there too. It may be a control request, which repeats a good page to test the exit.
+3. `Confirm` is answered by `last_step`, when the result has reached our middleware. `Done` then has the decision.
+"""
+
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+
+from scrapy import Request
+from scrapy.crawler import Crawler
+from scrapy.http import Response
+from scrapy.http.request import NO_CALLBACK
+
+from .._adapter import front_page
+from .._page.case import Sent
+from .._page.deadline import Deadline
+from .._page.steps import AnonymousControl, Check, CloseIdleConnections, Confirm, Control, Done, Final, Send, Wait
+from .._pool import Pool, Ticket
+from .._responses.outcome import Outcome, Result
+from .browser import is_navigation_error, without_actions
+from .cookies import Cookies
+from .download import Download, Downloads
+from .futures import without_blocking
+from .repeats import Repeats
+from .stop import Stop
+
+
+class Investigation:
+    def __init__(
+        self,
+        crawler: Crawler,
+        *,
+        pool: Callable[[], Pool],
+        downloads: Downloads,
+        repeats: Repeats,
+        stop: Stop,
+        network_errors: tuple[type[Exception], ...],
+        count: Callable[[str], None],
+    ) -> None:
+        """`pool` is a function because the first request creates the pool. `count` adds 1 to one of our stats."""
+        self._crawler = crawler
+        self._pool = pool
+        self._downloads = downloads
+        self._repeats = repeats
+        self._stop = stop
+        self._network_errors = network_errors
+        self._count = count
+        self._cookies = Cookies(crawler)
+
+    async def collect_evidence(self, request: Request, response: Response) -> Response:
+        """Sends a control request if the verdict on this response needs one."""
+        download = self._downloads.active.get(request)
+        if download is not None and isinstance(download.outcome, Outcome):
+            self._cookies.note_response(request, response, download.ticket, download.outcome)
+            await self._investigate(request, download, download.outcome)
+        return response
+
+    async def collect_evidence_of_error(self, request: Request, exception: Exception) -> None:
+        """Tests the exit after a network error, because a site may refuse an exit by dropping its connections."""
+        download = self._downloads.active.get(request)
+        if download is None or download.is_control:
+            return
+        if download.was_sent and self.is_network_error(exception):
+            await self._investigate(
+                request, download, self._downloads.reader.read_error(exception, download.ticket.exit)
+            )
+
+    async def _investigate(self, request: Request, download: Download, outcome: Outcome) -> None:
+        """Tells the page what its request has got, and carries out the checks for which the page then asks."""
+        if download.deadline.has_passed:
+            return
+        if (cursor := download.cursor) is not None and isinstance(cursor.step, Send):
+            cursor.answer(self._sent(request, download, outcome))
+            await cursor.run_checks(partial(self._check, request, download))
+
+    async def _check(self, failed: Request, download: Download, step: Check) -> object:
+        """Carries out a step that looks for the cause of a failure, and returns the answer to it."""
+        deadline = download.deadline
+        match step:
+            case Wait(future):
+                return await without_blocking(future)
+            case CloseIdleConnections():
+                self._downloads.connections.close_unused()
+                return None
+            case Control(ticket, request):
+                with self._downloads.contexts.without_counting(download.browser, failed):
+                    turn = self._pool().wait_turn(ticket, lambda: self._stop.gives_up(request) or deadline.has_passed)
+                    has_turn = await without_blocking(turn)
+                    if not has_turn:
+                        return None
+                    control = await self._download_control(request, ticket, deadline)
+                    return None if deadline.has_passed else control
+            case AnonymousControl(ticket, request, asks_for_front_page):
+                anonymous = _control_request(_front_page(request) if asks_for_front_page else request)
+                anonymous.meta["dont_merge_cookies"] = True
+                return await self._download_control(anonymous, ticket, deadline, is_anonymous=True)
+
+    def is_network_error(self, exception: Exception) -> bool:
+        return isinstance(exception, self._network_errors) or is_navigation_error(exception)
+
+    def _sent(self, request: Request, download: Download, outcome: Outcome, *, may_repeat: bool = True) -> Sent:
+        may_repeat = may_repeat and self._repeats.may_repeat(request, outcome)
+        return Sent(request, request.method, outcome, may_repeat, in_browser=download.browser is not None)
+
+    async def _download_control(
+        self, request: Request, ticket: Ticket, deadline: Deadline, *, is_anonymous: bool = False
+    ) -> Outcome:
+        """Sends a control request through all middlewares, so that it has the cookies and obeys DOWNLOAD_DELAY."""
+        download = Download(ticket, self._downloads.place_of(request), deadline=deadline, is_anonymous=is_anonymous)
+        self._downloads.start(request, download)
+        self._count("control_requests")
+        with suppress(Exception):
+            await self._crawler.engine.download_async(request)
+        self._downloads.finish(request)
+        return download.outcome if isinstance(download.outcome, Outcome) else Outcome(Result.ERROR)
+
+    def last_step(self, request: Request, download: Download, outcome: Outcome, *, may_repeat: bool) -> Done:
+        """Answers the remaining steps of the attempt, and returns the last one, which has the page's decision."""
+        cursor = download.cursor
+        assert cursor is not None
+        if isinstance(cursor.step, Send):
+            cursor.answer(None)  # `_investigate` has not run for this attempt.
+        investigated = cursor.expect(Confirm).outcome
+        # Another middleware may have changed the response since then.
+        changed = None
+        if outcome is not investigated and outcome != investigated:
+            changed = self._sent(request, download, outcome, may_repeat=may_repeat)
+        login_sign = self._cookies.sign_of(request, download.response, outcome)
+        cursor.answer(Final(login_sign, partial(_control_request, request), changed))
+        return cursor.expect(Done)
+
+
+def _control_request(request: Request) -> Request:
+    meta = without_actions(request.meta) | dict.fromkeys(["dont_cache", "dont_retry", "dont_redirect"], True)
+    return request.replace(meta=meta, callback=NO_CALLBACK, errback=None, cb_kwargs={}, cookies={})
+
+
+def _front_page(request: Request) -> Request:
+    """Returns a request for the front page. It is no subclass of Request, which may add a body or headers again."""
+    headers = {name: values for name, values in request.headers.items() if front_page.keeps_header(name)}
+    return Request(front_page.url_of(request.url), headers=headers, meta=request.meta)
