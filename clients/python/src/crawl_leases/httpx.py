@@ -2,6 +2,14 @@
 
 with httpx.Client(transport=LeaseTransport("eu")) as client:
     response = client.get("https://shop.example.com/")
+
+`Adapter` does the leasing and the retries. `_Blocking` and `_Async` send one attempt for it, each with one transport of
+httpx for each exit. Usually httpx's client reads the body after our transport has returned. We read it earlier in three
+cases, and leave the raw bytes in the response for the client:
+
+- The user has a rule, which is a function that recognises bans. `send` loads the content for it.
+- The page has a deadline, and the program wants no stream. `send` reads the body while the deadline holds.
+- The response may be a known block page, and the program wants no stream. `Adapter` then calls `body`.
 """
 
 import ssl
@@ -35,6 +43,7 @@ from .errors import ApiError, ConfigurationError, UnusableUrl
 
 T = TypeVar("T")
 
+# A request of httpx has no room for our own data, so these two tables hold it for as long as the request exists.
 #: The files of each upload, and where its body begins in them.
 _positions: WeakKeyDictionary[httpx.Request, list[tuple[Any, int]]] = WeakKeyDictionary()
 #: The client that has sent each request.
@@ -46,6 +55,8 @@ class _InvalidURL(UnusableUrl, httpx.InvalidURL, httpx.UnsupportedProtocol):
 
 
 class _MeteredStream(httpx.SyncByteStream, httpx.AsyncByteStream):
+    """A body whose bytes are counted as they pass."""
+
     def __init__(self, stream: Any, meter: Meter) -> None:
         self._stream = stream
         self._meter = meter
@@ -65,7 +76,10 @@ class _MeteredStream(httpx.SyncByteStream, httpx.AsyncByteStream):
 
 
 class _Trace:
-    """Follows one attempt with the extension `trace`, and passes the events on to the program's own callback."""
+    """Finds out whether an attempt has failed at the proxy, and records that in its error.
+
+    It follows the attempt with the extension `trace`, and passes the events on to the program's own callback.
+    """
 
     def __init__(self, request: httpx.Request) -> None:
         self._callback = request.extensions.get("trace")
@@ -81,15 +95,18 @@ class _Trace:
 
     def note(self, event: str, details: dict[str, Any]) -> Any:
         if event == "connection.connect_tcp.started":
-            self._failure = TunnelFailure(None)
+            self._failure = TunnelFailure(None)  # The proxy would be unreachable.
         elif event.endswith(".send_request_headers.started"):
+            # An error would leave a CONNECT without an answer. Any other request is already for the site.
             self._failure = TunnelFailure(b"") if details["request"].method == b"CONNECT" else None
         elif event == "http11.receive_response_headers.complete" and self._failure:
+            # This is the proxy's answer to the CONNECT.
             _, status, reason, headers = details["return_value"]
             self._failure = None if 200 <= status < 300 else TunnelFailure.refusal(status, reason, headers)
         return self._callback(event, details) if self._callback else None
 
     def note_blocking(self, event: str, details: dict[str, Any]) -> Any:
+        """Like `note`. It also makes the reads of a new connection end at the deadline."""
         if running_deadline.get().is_set and event.endswith((".connect_tcp.complete", ".start_tls.complete")):
             read_until_deadline(details["return_value"])
         return self.note(event, details)
@@ -124,6 +141,7 @@ def _prepare_resending(request: httpx.Request) -> bool:
 
 
 def _measure(request: httpx.Request, response: httpx.Response, meter: Meter) -> None:
+    """Counts the heads, and wraps the body to count it too. The response gets the program's request, not our copy."""
     meter.connection(request.url, response.extensions.get("network_stream"))
     meter.request(request.url, request.headers)
     meter.response(request.method, response.status_code, response.headers)
@@ -136,17 +154,17 @@ def _read_raw(response: httpx.Response) -> bytes:
         return b"".join(stream)
 
 
-def _must_read_in_time() -> bool:
-    """Whether we read the body ourselves. The client would do that after the transport, where no deadline holds."""
-    return running_deadline.get().is_set and not private.is_streamed()
-
-
 async def _read_raw_async(response: httpx.Response) -> bytes:
     async with aclosing(cast(_MeteredStream, response.stream)) as stream:
         return b"".join([chunk async for chunk in stream])
 
 
-def _load(response: httpx.Response, raw: bytes, started: float) -> None:
+def _must_read_in_time() -> bool:
+    """Whether we read the body ourselves. The client would do that after the transport, where no deadline holds."""
+    return running_deadline.get().is_set and not private.is_streamed()
+
+
+def _load_for_rule(response: httpx.Response, raw: bytes, started: float) -> None:
     """Gives the response its `content` for the user's rule. A program that streams it can still read the raw body."""
     # These attributes describe a response that nobody has read yet. For a stream, they are restored afterwards.
     unread = vars(response) | {"stream": httpx.ByteStream(raw)}
@@ -157,7 +175,7 @@ def _load(response: httpx.Response, raw: bytes, started: float) -> None:
         vars(response).update(unread)
 
 
-def _replay(response: httpx.Response, raw: bytes) -> bytes | None:
+def _put_back_and_decompress(response: httpx.Response, raw: bytes) -> bytes | None:
     """Returns the decompressed body. A transport around ours, such as a cache, can still read the raw one."""
     response.stream = httpx.ByteStream(raw)
     return decompress(raw, response.headers.get("content-encoding"))
@@ -173,7 +191,7 @@ class _Httpx(Library[httpx.Request, httpx.Response, T]):
         private.check()
         # To load the CAs takes long, so all exits share them.
         self._arguments: dict[str, Any] = {"verify": httpx.create_ssl_context(verify), "http2": http2}
-        self._reads_body = options.get("rule") is not None
+        self._has_rule = options.get("rule") is not None
 
     def request_headers(self, request: httpx.Request) -> Mapping[str, str]:
         return request.headers
@@ -228,10 +246,11 @@ class _Httpx(Library[httpx.Request, httpx.Response, T]):
         return httpx.Request("GET", front_page.url_of(str(request.url)), headers=headers, extensions=extensions)
 
     def replace_request(self, hop: httpx.Request, earlier: httpx.Request, response: httpx.Response) -> None:
+        """Turns `hop` into the earlier request, because the client takes its own object for the one that was sent."""
         vars(hop).update(vars(earlier))
 
     def is_streaming(self, response: httpx.Response) -> bool:
-        return not (response.is_closed or self._reads_body or isinstance(response.stream, httpx.ByteStream))
+        return not (response.is_closed or self._has_rule or isinstance(response.stream, httpx.ByteStream))
 
 
 class _Blocking(_Httpx[httpx.HTTPTransport]):
@@ -248,16 +267,16 @@ class _Blocking(_Httpx[httpx.HTTPTransport]):
         with _Trace(request) as trace:
             response = transport.handle_request(_attempt_of(request, meter, trace.note_blocking))
         _measure(request, response, meter)
-        if self._reads_body:
-            _load(response, _read_raw(response), started)
+        if self._has_rule:
+            _load_for_rule(response, _read_raw(response), started)
         elif _must_read_in_time():
             response.stream = httpx.ByteStream(_read_raw(response))
         return response
 
     async def body(self, response: httpx.Response) -> bytes | None:
-        if self._reads_body:
+        if self._has_rule:
             return response.content
-        return None if private.is_streamed() else _replay(response, _read_raw(response))
+        return None if private.is_streamed() else _put_back_and_decompress(response, _read_raw(response))
 
     async def discard(self, response: httpx.Response) -> None:
         response.close()
@@ -275,16 +294,16 @@ class _Async(_Httpx[httpx.AsyncHTTPTransport]):
         with _Trace(request) as trace:
             response = await transport.handle_async_request(_attempt_of(request, meter, trace.note_async))
         _measure(request, response, meter)
-        if self._reads_body:
-            _load(response, await _read_raw_async(response), started)
+        if self._has_rule:
+            _load_for_rule(response, await _read_raw_async(response), started)
         elif _must_read_in_time():
             response.stream = httpx.ByteStream(await _read_raw_async(response))
         return response
 
     async def body(self, response: httpx.Response) -> bytes | None:
-        if self._reads_body:
+        if self._has_rule:
             return response.content
-        return None if private.is_streamed() else _replay(response, await _read_raw_async(response))
+        return None if private.is_streamed() else _put_back_and_decompress(response, await _read_raw_async(response))
 
     async def discard(self, response: httpx.Response) -> None:
         await response.aclose()

@@ -37,10 +37,12 @@ TIMEOUT = 180
 
 class _Request(NamedTuple):
     prepared: PreparedRequest
-    #: The arguments of `send`, and as `position` where the body begins in its file.
+    #: The arguments of `send`.
     arguments: dict[str, Any]
     #: The session that has sent it, if that is known.
     caller: Caller | None
+    #: Where the body begins in its file, to which each attempt rewinds it. It is None if there is no such file.
+    position: int | None = None
 
 
 class _Transport(NamedTuple):
@@ -77,6 +79,7 @@ class _SharedStream:
         return getattr(self._response.raw, name)
 
     def stream(self, *arguments: Any, **options: Any) -> Iterator[bytes]:
+        """Is called when the rule reads the body. It loads all of it, and gives the program a copy."""
         raw = self._response.raw
         body = raw.read(decode_content=False)
         replay = partial(
@@ -115,7 +118,7 @@ class _Requests(Library[_Request, Response, _Transport]):
     network_errors = (exceptions.ConnectionError, exceptions.Timeout, exceptions.ChunkedEncodingError)
 
     def __init__(self) -> None:
-        #: The responses whose body we have not read, each with that of http.client.
+        #: The responses whose body we have not read, such as streams, each with the response of http.client inside it.
         self._unread: WeakKeyDictionary[Response, HTTPResponse | None] = WeakKeyDictionary()
 
     def open(self, ticket: Ticket) -> _Transport:
@@ -126,12 +129,12 @@ class _Requests(Library[_Request, Response, _Transport]):
 
     async def send(self, transport: _Transport, request: _Request, meter: Meter) -> Response:
         adapter, exit = transport
-        prepared, arguments, _ = request
+        prepared, arguments, _, position = request
         sent: Any = prepared
         arguments = arguments | {"proxies": exit.requests}
-        position = arguments.pop("position", None)
         if position is not None:
             sent.body.seek(position)
+        # The size of a chunked upload is in no header, so its chunks are counted as they leave.
         if "Transfer-Encoding" in sent.headers and isinstance(sent.body, Iterator):
             sent = prepared.copy()
             sent.body = map(meter.chunk, sent.body)
@@ -159,6 +162,7 @@ class _Requests(Library[_Request, Response, _Transport]):
         return None if response in self._unread else response.content
 
     def for_rule(self, response: Response) -> Response:
+        """Returns what the user's rule gets. For a stream, that is a copy which the rule cannot use up."""
         if response not in self._unread:
             return response
         twin = twin_of(response)
@@ -180,11 +184,11 @@ class _Requests(Library[_Request, Response, _Transport]):
             caller.keep_cookies(response)
 
     def renew(self, request: _Request) -> _Request:
-        prepared, arguments, caller = request
-        if (position := arguments["position"]) is not None:
+        prepared, arguments, caller, position = request
+        if position is not None:
             # `auth` may read the file, or note its position.
             prepared.body.seek(position)  # type: ignore[union-attr]
-        return _Request(caller.renew(prepared), arguments, caller) if caller else request
+        return _Request(caller.renew(prepared), arguments, caller, position) if caller else request
 
     def has_lasting_signature(self, request: _Request) -> bool:
         return request.caller is not None and request.caller.has_lasting_signature
@@ -193,15 +197,16 @@ class _Requests(Library[_Request, Response, _Transport]):
         anonymous = request.prepared.copy()
         for name in LOGIN_HEADERS:
             anonymous.headers.pop(name, None)
-        return _Request(anonymous, request.arguments, caller=None)
+        return _Request(anonymous, request.arguments, caller=None, position=request.position)
 
     def front_page(self, request: _Request) -> _Request:
         headers = {name: value for name, value in request.prepared.headers.items() if front_page.keeps_header(name)}
         front = PreparedRequest()
         front.prepare("GET", front_page.url_of(request.prepared.url or ""), headers)
-        return _Request(front, request.arguments | {"position": None, "stream": False}, caller=None)
+        return _Request(front, request.arguments | {"stream": False}, caller=None)
 
     def replace_request(self, hop: _Request, earlier: _Request, response: Response) -> None:
+        """Turns `hop` into the earlier request, because the session takes its own object for the one it has sent."""
         vars(hop.prepared).update(vars(earlier.prepared.copy()))
 
     def is_streaming(self, response: Response) -> bool:
@@ -251,9 +256,9 @@ class LeaseAdapter(BaseAdapter):
         method = request.method or "GET"
         url = request.url or ""
         # A good GET may be repeated much later to test an exit, when its file is closed.
-        arguments["position"] = None if method in SAFE_METHODS else position_in(request.body)
-        can_resend = isinstance(request.body, bytes | bytearray | str | None) or arguments["position"] is not None
-        sent = _Request(request, arguments, Caller.of(request))
+        position = None if method in SAFE_METHODS else position_in(request.body)
+        can_resend = isinstance(request.body, bytes | bytearray | str | None) or position is not None
+        sent = _Request(request, arguments, Caller.of(request), position)
         response = run_blocking(self._adapter.fetch(sent, method, url, can_resend=can_resend))
         # Digest authentication sends its second request here. The inner adapter would send it without a proxy.
         response.connection = self  # type: ignore[assignment]

@@ -167,7 +167,10 @@ class Server(Api):
 
 
 def hold(server, steps, leases=1):
-    """Acquires the leases, runs `steps` with them in the background loop, and releases them."""
+    """Acquires the leases, runs `steps` with them in the background loop, and releases them.
+
+    A release sends the last totals, which a new server notes as the effect "last", and then deletes the lease.
+    """
 
     async def main():
         holdings = [Holding(server, WANTED) for _ in range(leases)]
@@ -217,6 +220,11 @@ def test_the_pages_and_renewals_of_many_leases_share_batches_of_at_most_256_item
 
 @pytest.mark.parametrize("kind", ["new", "narrow"])
 def test_lost_answers_count_no_page_twice_and_repeat_no_effect(kind):
+    """The answers to a ban, to a rate limit and to the last totals are lost, so the client repeats each report.
+
+    The server recognises the repeats by their sequence numbers, and acts on each report once.
+    """
+
     async def steps(holding):
         server.faults = ["lost", "lost"]
         count_page(holding)
@@ -236,6 +244,11 @@ def test_lost_answers_count_no_page_twice_and_repeat_no_effect(kind):
 
 @pytest.mark.parametrize("kind", ["new", "narrow", "old"])
 def test_after_a_lost_answer_to_an_offer_the_lease_continues_on_its_new_exit(kind):
+    """The server exchanges the exit, but its answer is lost. The client finds the new exit without a second exchange.
+
+    The one byte that is counted afterwards for the old exit still reaches the server.
+    """
+
     async def steps(holding):
         await count_page(holding)
         count_page(holding)
@@ -253,6 +266,8 @@ def test_after_a_lost_answer_to_an_offer_the_lease_continues_on_its_new_exit(kin
 
 
 def test_a_renewal_waits_for_the_answer_to_an_offer():
+    """A renewal is asked for while an offer is on its way. The answer brings a new exit, so no renewal is sent."""
+
     async def steps(holding):
         offering = asyncio.ensure_future(offer(holding))
         holding.check_lease(holding.exit)
@@ -268,6 +283,12 @@ def test_a_renewal_waits_for_the_answer_to_an_offer():
     [("Ceiling", 503, True), ("CeilingPerExit", 503, True), ("SitePerExit", 503, False), ("Ceiling", 429, False)],
 )
 def test_a_lease_doubts_its_share_of_a_ceiling_if_its_offer_may_have_arrived(limit, fault, waits, monkeypatch):
+    """After a 503, the server may have carried out the offer, and given the lease's share of a ceiling to another.
+
+    So the lease has no turn (`waits`) until it hears from the server. A 429 shows that nothing was done, and a learned
+    rate ("SitePerExit") is no ceiling. OFFER_SECONDS is 0, so that the offer is not repeated.
+    """
+
     async def steps(holding):
         first = holding.exit
         server.faults = [ApiError(fault, "", "not now")]
@@ -281,6 +302,8 @@ def test_a_lease_doubts_its_share_of_a_ceiling_if_its_offer_may_have_arrived(lim
 
 
 def test_an_offer_that_was_never_sent_leaves_the_lease_its_share(monkeypatch):
+    """`not_before` holds all requests back, as a Retry-After does. The offer expires unsent, so it has no effect."""
+
     async def steps(holding):
         server.not_before = monotonic() + 3600
         assert await offer(holding) is None
@@ -294,6 +317,11 @@ def test_an_offer_that_was_never_sent_leaves_the_lease_its_share(monkeypatch):
 
 
 def test_an_item_that_fails_is_repeated_alone_and_acts_although_a_later_one_has_succeeded():
+    """Of three items in a batch, the ban fails, and a later report of the same lease succeeds.
+
+    The ban is sent again in a batch of its own, and the server must not take it for a repeat that it has seen.
+    """
+
     def fail_ban_in_first_batch(_, spec):
         return 503 if spec["result"] == "Banned" and len(server.batches()) == 1 else None
 
@@ -311,6 +339,11 @@ def test_an_item_that_fails_is_repeated_alone_and_acts_although_a_later_one_has_
 
 
 def test_an_old_server_gets_each_count_once_also_if_it_is_upgraded():
+    """The old server refuses the first batch, so a report and a renewal carry the first two pages singly.
+
+    After the upgrade, the release tries a second batch, whose totals must add only the third page.
+    """
+
     async def steps(holding):
         await count_page(holding)
         count_page(holding)
@@ -341,6 +374,8 @@ def test_a_role_without_reports_sends_its_counts_in_renewals():
 
 @pytest.mark.parametrize("kind", ["new", "old"])
 def test_a_report_without_an_answer_does_not_hold_up_the_renewals(kind, monkeypatch):
+    """Reports and batches hang, and a renewal is due at once. It must still extend the lease, which keeps its state."""
+
     async def steps(holding):
         bound = holding.state
         expires = bound.expires
@@ -360,6 +395,8 @@ def test_a_report_without_an_answer_does_not_hold_up_the_renewals(kind, monkeypa
 
 @pytest.mark.parametrize(("kind", "code"), [("new", 400), ("new", 403), ("new", 422), ("narrow", 422)])
 def test_renewals_carry_the_counts_while_a_policy_denies_reports(kind, code):
+    """The policy denies reports for the second and the fourth page, but not for the others. Each page counts once."""
+
     async def steps(holding):
         await count_page(holding)
         server.policy = lambda subresource, spec: code if subresource == "report" else None
@@ -384,6 +421,11 @@ def test_renewals_carry_the_counts_while_a_policy_denies_reports(kind, code):
 @pytest.mark.parametrize("kind", ["new", "narrow"])
 @pytest.mark.parametrize("waits", [True, False])
 def test_the_counts_come_before_the_delete_if_a_policy_denies_renewals_and_replacements(kind, waits):
+    """The replacement is denied, so the client deletes the lease. It first sends its totals, which no renewal can.
+
+    `waits` says whether the program waits for its next exit, or releases the lease at once.
+    """
+
     async def steps(holding):
         await count_page(holding)
         count_page(holding)
@@ -400,6 +442,11 @@ def test_the_counts_come_before_the_delete_if_a_policy_denies_renewals_and_repla
 
 @pytest.mark.parametrize("pages", [0, 1])
 def test_a_role_without_reports_releases_its_lease_soon_after_an_outage(pages, monkeypatch):
+    """Just after an outage, a 403 may come from a kube-apiserver that is starting. Here it lasts, as the role says.
+
+    The release must not keep repeating the report: a renewal carries the counts, and the delete follows.
+    """
+
     async def steps(holding):
         server._last_outage = monotonic()
         holding.add_counts(holding.exit, {"ok": pages})

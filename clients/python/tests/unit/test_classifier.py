@@ -28,6 +28,10 @@ OFTEN = {"attempt": 3, "page_was_refused": True, "page_is_refused_often": True}
     ],
 )
 def test_what_a_response_looks_like(scheme, status, ruling, result):
+    """Over http, a 402, 407 or 502 may come from the proxy, so it is an error. Over https, only the site can answer.
+
+    A ruling wins over the status, except over a 407, which always is the proxy's.
+    """
     assert CODES.read(f"{scheme}://shop.example.com/", status, None, ruling).result == result
 
 
@@ -54,7 +58,12 @@ def test_what_a_response_looks_like(scheme, status, ruling, result):
     ],
 )
 def test_verdicts_without_pacing(status, facts, control, verdict):
-    """`facts` are fields of the `Evidence` about the page, and `control` is the result of a control request."""
+    """`facts` are fields of the `Evidence` about the page. `control` is the result of a control request.
+
+    A page is bad if fixed exits refuse it often while another page works or no other exit is left, or if its last
+    retry fails. robots.txt is bad at its second refusal. An exit is banned only if its control request is refused after
+    a 429. In all other cases, one page cannot tell.
+    """
     evidence = Evidence(CODES.read("http://shop.example.com/", status, None), **facts)
     found, _ = classify(evidence, control if needs_control(evidence) else None)
     assert found == verdict

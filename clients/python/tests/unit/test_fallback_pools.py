@@ -101,13 +101,22 @@ def crawler(server):
     ],
 )
 def test_a_page_tries_the_pools_that_it_may_use_in_their_order(forbidden, statuses, expected):
+    """A page gets three attempts in pool `a`, and six in each fallback pool, as the site may have banned all of `a`.
+
+    `forbidden` has the pools that grant no lease, which are skipped. A POST is not repeated after a 500, because the
+    site may have carried it out.
+    """
     with crawler(Pools(forbidden)) as fetch:
         assert fetch(**statuses) == expected
 
 
 @pytest.mark.parametrize(("later", "is_closed"), [(503, True), (200, False)])
 def test_an_outage_that_ends_during_a_fallback_is_not_reported(later, is_closed):
-    """`later` is the status that pool `a` gets for the second page. `is_closed` says that the fallback is reported."""
+    """The first page fails in pool `a`, and comes through `b`. That alone may be an outage that has just ended.
+
+    `later` is the status that `a` gets for the second page. Only if that fails too is the fallback reported
+    (`is_closed`).
+    """
     server = Pools()
     with crawler(server) as fetch:
         first_status, _ = fetch(a=503, b=200)
@@ -117,6 +126,7 @@ def test_an_outage_that_ends_during_a_fallback_is_not_reported(later, is_closed)
 
 
 def test_a_page_that_waits_for_a_silent_pool_makes_an_early_fallback(monkeypatch):
+    """A site that has served the pool must fail for MAX_PAUSE before a page falls back early. Here that is 0."""
     monkeypatch.setattr("crawl_leases._rule.fallbacks.MAX_PAUSE", 0)
     with crawler(Pools()) as fetch:
         assert fetch(a=200) == (200, "a")

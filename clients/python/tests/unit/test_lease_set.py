@@ -114,6 +114,11 @@ def test_requests_share_the_leases_that_a_quota_allows(target):
 
 @pytest.mark.parametrize("other_exit_works", [True, False])
 def test_a_retry_waits_for_a_slow_handover_if_that_brings_an_exit_that_works(other_exit_works):
+    """The quota allows two leases. One is busy for another site, and the other has just failed for this page.
+
+    If the busy exit has served a page, the retry waits for its handover. Otherwise it takes the failed exit again.
+    """
+
     async def crawl(leases):
         other_site = replace(WANTED, target="other.test")
         leases.finish(await take(leases, other_site), "OK" if other_exit_works else None)
@@ -146,6 +151,7 @@ def test_idle_leases_are_released(monkeypatch):
 
 
 def test_a_program_may_clear_the_frames_of_an_error_as_scrapy_does():
+    """Clearing a frame closes its coroutine. The set must still work afterwards, so none of its own may be affected."""
     api = FakeApi(0, ApiError(404, "NotFound", "there is no such pool"))
 
     async def crawl(leases):
@@ -155,7 +161,7 @@ def test_a_program_may_clear_the_frames_of_an_error_as_scrapy_does():
         api.free.append("proxy")
         assert await take(leases)
         await asyncio.wrap_future(leases.close())
-        api.free.clear()
+        api.free.clear()  # `run` expects as many free proxies as at the start.
 
     run(crawl, api)
 
@@ -184,6 +190,8 @@ def test_at_the_quota_a_release_causes_one_create_however_many_sites_wait(monkey
 
 
 def test_a_burst_of_new_hosts_takes_no_idle_lease_while_slots_are_free():
+    """More hosts ask than creates may run at once. They must wait for a create, and leave the idle lease alone."""
+
     async def crawl(leases):
         first = await take(leases)
         leases.finish(first)

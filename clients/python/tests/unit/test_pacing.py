@@ -102,6 +102,7 @@ class Server(SingleRequests):
 
 @pytest.fixture(autouse=True)
 def short_pauses(monkeypatch):
+    """Shortens the pause after a refusal to 0.1 s, unless the site asks for more."""
     monkeypatch.setattr("crawl_leases._lease.pace.pause_after", lambda refusals, asked: max(0.1, asked or 0))
 
 
@@ -128,6 +129,7 @@ def shortest_gap(times):
 
 
 def test_one_request_takes_one_turn_however_it_reads_the_proxy(turns, monkeypatch):
+    """Reads of `url` before the next `ok` belong to one request, and `exit_ip` takes no turn. So 3 rounds take 3."""
     monkeypatch.setattr(_lease, "SAME_REQUEST_SECONDS", 60)
     server = Server(pace(100))
     with lease(target=server.site, client=server) as proxy:
@@ -142,6 +144,7 @@ def test_one_request_takes_one_turn_however_it_reads_the_proxy(turns, monkeypatc
     assert len(turns) == 5
     assert shortest_gap(turns) >= GAP_AT_100
     assert sum(spec["pace"]["successes"] for spec in server.reports if "pace" in spec) == 3
+    # The first success has had a report of its own, so the renewal has only the other two.
     assert server.renewals == [{"ok": 2, "bytes": 30}]
 
 
@@ -165,6 +168,7 @@ def test_a_new_lease_for_each_request_keeps_the_rate_of_the_exit(turns):
 
 @pytest.mark.parametrize("exits", [{}, {"has_exit_ips": False, "fixed_exit": True}], ids=["known IP", "unknown IP"])
 def test_threads_report_one_refusal_and_keep_the_exit_after_the_pause(exits):
+    """Two threads have requests on one exit, and both get a 429. The second began before the pause, so is no news."""
     server = Server(**exits)
     with lease(target=server.site, client=server) as proxy, ThreadPoolExecutor(1) as thread:
         first = thread.submit(lambda: proxy.exit).result()
@@ -192,6 +196,7 @@ def test_the_successes_before_a_refusal_reach_the_server_with_it():
 
 
 def test_a_refusal_that_outlasts_the_pauses_changes_the_exit():
+    """The fake server answers a Retry-After above 120 s with a cooldown. A second report then asks for a new exit."""
     server = Server()
     with lease(target=server.site, client=server) as proxy:
         first = proxy.exit_ip
@@ -237,6 +242,7 @@ def test_alease_announces_a_pace_only_if_it_is_asked_to(turns):
 
 
 def test_a_thread_that_waits_for_a_share_learns_of_a_block():
+    """The lease's share of the ceiling is 0, so reading `url` waits. Its next report finds the lease revoked."""
     server = Server(pace(0, "Ceiling"))
     with ThreadPoolExecutor(1) as thread, lease(target=server.site, client=server) as proxy:
         reading = thread.submit(lambda: proxy.url)
@@ -372,6 +378,7 @@ def test_a_slow_response_does_not_waste_the_turns_of_its_exit(turns):
 
 
 def test_requests_stop_overlapping_when_the_site_has_refused_that():
+    """A request is refused while a slow one runs on the same exit. After the pause, the next waits for the slow one."""
     with crawler_of(Server(pace(100)), max_leases=1) as crawler:
         slow = crawler.take()
         mark_as_working(slow)
@@ -415,6 +422,10 @@ def test_before_the_first_page_a_retry_waits_for_a_busy_exit_if_the_free_ones_ha
 
 @pytest.mark.parametrize(("others", "pause", "waits"), [(2, 1, True), (2, 100, False), (1, 6, True)])
 def test_a_retry_skips_an_untried_exit_only_if_its_pause_is_long_and_two_others_work(others, pause, waits):
+    """A page has failed through all `others`, and the only untried exit pauses for `pause` seconds.
+
+    `waits` says whether the retry waits for that exit, instead of using one of the others again.
+    """
     with crawler_of(Server(proxies=others + 1), max_leases=others + 1) as crawler:
         paused, *working = [crawler.take() for _ in range(others + 1)]
         crawler.leases.reports.pause(paused, Refusal(paused.started, monotonic(), 429, pause))
@@ -428,6 +439,7 @@ def test_a_retry_skips_an_untried_exit_only_if_its_pause_is_long_and_two_others_
 
 
 def test_a_broken_proxy_does_not_make_a_retry_wait_for_a_long_pause():
+    """Of the two untried exits, one is broken and one pauses for 100 s. So the retry uses a tried one that works."""
     with crawler_of(Server(proxies=4), max_leases=4) as crawler:
         broken, paused, *working = [crawler.take() for _ in range(4)]
         crawler.leases.reports.pause(paused, Refusal(paused.started, monotonic(), 429, 100))
@@ -473,6 +485,7 @@ def test_one_refusal_gives_all_leases_of_the_site_a_pace():
 
 @pytest.mark.parametrize("limit", ["Ceiling", "SiteTotal"])
 def test_a_crawler_has_many_leases_only_while_more_exits_help(limit, turns, monkeypatch, caplog):
+    """With a rate for each exit, the crawler takes all three proxies. With one for the whole site, it keeps one."""
     monkeypatch.setattr(surplus, "SURPLUS_SECONDS", 0.2)
     server = Server(pace(100))
     with crawler_of(server) as crawler:
@@ -500,6 +513,7 @@ def test_a_block_ends_all_leases_and_fails_the_waiting_requests():
 
 @pytest.mark.parametrize("is_down", [False, True])
 def test_the_end_of_a_crawl_waits_for_a_slow_server_but_not_for_one_that_is_down(is_down, monkeypatch):
+    """`close` waits up to an hour for a slow delete, but not at all in an outage. The delete then goes on behind it."""
     monkeypatch.setattr("crawl_leases._lease.holding.RELEASE_PATIENCE", 0)
     monkeypatch.setattr("crawl_leases._lease.holding.SLOW_RELEASE_PATIENCE", 3600)
     server = Server()

@@ -3,6 +3,10 @@
 The code that decides is the real one, while the sites, the leases and the server are models. After a refusal, an exit
 pauses for some seconds. If it is still refused after its pauses, it goes into cooldown. The names of the tests say
 "rest" for that.
+
+`simulate(site).run(paths)` crawls with 16 workers through ten exits, each of which serves about ten requests a second.
+`site` gets the `Simulation`, the number of an exit and a path, and returns the response. A control request repeats a
+good page to test an exit. A strike is a failure that may be due to the page, and _rule/strikes.py has their limits.
 """
 
 import heapq
@@ -350,6 +354,7 @@ def test_twenty_pages_that_refuse_everybody_rest_one_exit_at_most(simulate, refu
 
 
 def test_without_pacing_the_first_pages_rest_one_exit_at_most(simulate):
+    """No page has worked yet, so nothing can confirm a ban. Only one exit may be reported without proof."""
     crawl = simulate(lambda _, exit, path: 429 if "bad" in path else 200, pace=False)
     assert len(crawl.run(pages(20, "bad") + pages(100), workers=20).in_cooldown) == 1
 
@@ -357,6 +362,7 @@ def test_without_pacing_the_first_pages_rest_one_exit_at_most(simulate):
 def test_a_page_that_asks_everybody_to_slow_down_is_reported_once_and_given_up(simulate):
     crawl = simulate(lambda _, exit, path: 429 if path == "/page/50" else 200).run(pages(1500))
     assert crawl.reported_paths == ["/page/50"]
+    # The first 429 is blamed on its exit. The page then gets RATE_LIMITED_STRIKES, which is 11.
     assert crawl.requests["/page/50"] == 12
     assert crawl.in_cooldown == set()
     assert crawl.lost == {"/page/50"}
@@ -365,11 +371,14 @@ def test_a_page_that_asks_everybody_to_slow_down_is_reported_once_and_given_up(s
 def test_a_page_that_always_answers_500_is_given_up_and_pauses_no_exit(simulate):
     crawl = simulate(lambda _, exit, path: 500 if path.endswith("99") else 200).run(pages(1000))
     assert crawl.reported_paths == []
+    # Three strikes with the same status show a bad page.
     assert crawl.requests["/page/499"] == 3
     assert crawl.lost == {path for path in pages(1000) if path.endswith("99")}
 
 
 def test_a_long_row_of_forbidden_pages_does_not_get_a_paused_exit_banned(simulate):
+    """Exit 0 pauses once, and then only forbidden pages follow, for longer than all pauses. They show no ban."""
+
     def site(crawl, exit, path):
         return 403 if "bad" in path or (exit == 0 and 1 < crawl.now < 3) else 200
 
@@ -379,6 +388,7 @@ def test_a_long_row_of_forbidden_pages_does_not_get_a_paused_exit_banned(simulat
 
 
 def test_a_page_that_has_waited_in_a_queue_keeps_its_retries(simulate):
+    """The page is refused at 10 s, and gets its next attempt only at 1,000 s. That wait must not end its retries."""
     crawl = simulate(lambda crawl, *_: 403 if crawl.now >= 10 else 200, exits=1)
     page = Page(crawl._crawl, crawl._wanted, f"{SITE}/late")
     crawl.run(pages(20), workers=1)
@@ -389,6 +399,7 @@ def test_a_page_that_has_waited_in_a_queue_keeps_its_retries(simulate):
 
 
 def test_errors_that_may_come_from_a_broken_proxy_leave_a_page_all_its_retries(simulate, monkeypatch):
+    """Over http, a 502 may be the proxy's. So five of them show no bad page, and the sixth attempt succeeds."""
     monkeypatch.setitem(globals(), "SITE", "http://shop.example.com")
     crawl = simulate(lambda crawl, _, path: 502 if crawl.requests[path] < 5 else 200, exits=2).run(pages(1))
     assert crawl.lost == set()
@@ -396,6 +407,8 @@ def test_errors_that_may_come_from_a_broken_proxy_leave_a_page_all_its_retries(s
 
 
 def test_an_unlucky_page_keeps_its_retries(simulate):
+    """Ten 429s use none of the page's five retries, so it comes at its eleventh request."""
+
     def site(crawl, _, path):
         return 429 if path == "/page/50" and crawl.requests[path] < 10 else 200
 
@@ -422,6 +435,7 @@ def test_a_page_gets_up_to_ten_more_attempts_while_a_site_refuses_good_pages(sim
     crawl = simulate(site)
     crawl.run([*pages(200), "/bad", *pages(3000, "later")], workers=4)
     assert crawl.lost == {"/bad"}
+    # A page usually has six attempts, and up to MAX_FORGIVEN strikes, which is 10, do not count.
     assert crawl.requests["/bad"] in range(7, 17)
 
 

@@ -4,6 +4,10 @@
 //! It takes the steps of a real create with the *sample*, an ordinary object that the caller supplies, except that it
 //! sends no review to a webhook. It also considers real requests that were refused recently.
 //!
+//! A *check* is a policy or a webhook. It has a *defect* if one of its expressions cannot be compiled. Each check yields
+//! a list of problems, of which the diagnosis names the one with the greatest [`Impact`]. Among equals it names the
+//! first, so the order in which they are collected matters.
+//!
 //! It runs in the server, which alone knows its flags and permissions. It runs only on request, because checks in the
 //! background would contact other people's webhooks unasked.
 
@@ -211,7 +215,8 @@ impl Diagnoser<'_> {
         }
     }
 
-    /// The problem of parameters that cannot be read, if there are such.
+    /// The problem of parameters that cannot be read, if there are such. It certainly refuses writes if the sample would
+    /// be refused in every selected namespace, or if the read still fails for a request that was refused recently.
     fn params_problem(
         &self,
         matchers: &[&Matcher],
@@ -249,7 +254,8 @@ impl Diagnoser<'_> {
         Some(Problem::new(why, refuses_sample || still_refuses))
     }
 
-    /// The problem of a policy's expressions, if one of them fails for the sample or cannot be compiled.
+    /// The problem of a policy's expressions, if one of them fails for the sample or cannot be compiled. For a mere
+    /// failure, [`sample_problem`] says why the mode matters.
     async fn expression_problem(
         &self,
         policy: &Policy,
@@ -290,6 +296,7 @@ impl Diagnoser<'_> {
         let options = Map::new();
         let request = self.request(namespace, &user, &options);
         let no_params = [expression::Value::Null];
+        // A webhook whose conditions exclude every object of this kind is not contacted.
         let is_relevant =
             has_refused || may_apply(&request, &webhook.conditions, &[], &no_params).await;
         if !is_relevant {
@@ -297,6 +304,7 @@ impl Diagnoser<'_> {
         }
         let mut scope = Scope::new(&request, &request.requested, &[]);
         let conditions_hold = scope.matches(&webhook.conditions).await;
+        // A condition that fails does not exclude the sample. Only one that is false does.
         let applies_to_sample =
             matches_all(&matchers, &request, namespace) && conditions_hold != Ok(false);
 
@@ -433,6 +441,7 @@ fn sample_problem(why: &str) -> Problem {
 fn unrepeatable_problem(selection: &Selection<'_>) -> Option<Problem> {
     let failure = &selection.refused.as_ref()?.failure;
     match failure.cause {
+        // The diagnosis reads the parameters and connects to the webhook itself, and so sees whether these causes last.
         Cause::Params | Cause::Connection => None,
         Cause::Other => Some(Problem {
             impact: Impact::Refuses,

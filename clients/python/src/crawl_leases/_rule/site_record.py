@@ -5,7 +5,15 @@ down or has banned a cookie. So a ban needs several witnesses: pages that this e
 through another one. A refusal was an accident if its exit works again.
 
 A control request repeats a page that has worked, through the same exit. A section is a host with the first part of a
-path. The caller holds a lock.
+path. The caller, _page/unpaced.py, holds a lock.
+
+The record keeps two things, and `succeed` ends both:
+
+- The evidence against each exit. `refuse` returns the exit's streaks, which the refused page keeps and passes to
+  `witness` if it comes later. If that proves a ban, the caller reports the exit and calls `close_case`. An exit with a
+  witness that is neither cleared nor reported is an open case.
+- A blackout, in which the site refuses every exit. It begins when `suspect` was called for two exits. `take_turn` then
+  spaces all requests of the site.
 """
 
 import math
@@ -58,43 +66,48 @@ class RefusalStreak:
     proven_refusals: int = 0
     #: When the last witness came.
     witnessed_at: float = -math.inf
-    #: Whether a success has ended it.
-    has_passed: bool = False
+    #: Whether a success of its exit has ended it. Pages may still hold it then.
+    is_cleared: bool = False
+    #: Whether its exit has been reported. It then takes no more witnesses.
+    is_closed: bool = False
 
 
 class SiteRecord:
     def __init__(self) -> None:
         self.successes = 0
-        #: The last refusal of an exit that was left by a page without retries. The next success is its witness.
+        #: The refusal that `swap_left` keeps, or None. Only the caller knows its type.
         self._left: object = None
         #: The streak of each exit and section. The section None stands for the whole site.
         self._streaks: OrderedDict[tuple[str, str | None], RefusalStreak] = OrderedDict()
         #: The value of `successes` at the last refusals that turned out to be accidents. The latest comes first.
         self._accidents: deque[int] = deque(maxlen=8)
+        #: The value of `successes` at the last witness against an exit that was not cleared.
         self._successes_at_witness = -math.inf
-        #: The exit that was reported without proof.
+        #: The one exit that may be reported without proof.
         self._doubtful_exit: str | None = None
         #: The exits whose control request was refused since the site's last success, and whether they had ever worked.
         self.suspects: dict[str, bool] = {}
         self._blackout_since: float | None = None
+        #: When the site last refused any request.
         self._refused_at = -math.inf
-        #: Seconds between two requests until the next success, or 0, and the time of the next one.
+        #: Seconds between two requests until the next success, or 0 if they are not spaced.
         self._interval = 0.0
+        #: When the next of those requests may start.
         self._next_probe = 0.0
 
     def succeed(self, exit: str, section: str) -> bool:
         """Records a success, which ends the exit's streaks. Returns whether it was suspected of a ban until now."""
         self.successes += 1
-        self._forget_refusals()
+        self._end_blackout()
         if not self._streaks:
             return False
         of_section = self._streaks.pop((exit, section), None)
         if of_section is not None:
-            of_section.has_passed = True
+            of_section.is_cleared = True
         of_site = self._streaks.pop((exit, None), None)
         if of_site is None:
             return False
-        of_site.has_passed = True
+        of_site.is_cleared = True
         was_suspected = of_site.witnesses > 0
         if was_suspected:
             self._accidents.appendleft(self.successes)
@@ -103,7 +116,10 @@ class SiteRecord:
     # --- Bans ----------------------------------------------------------------------------------
 
     def refuse(self, exit: str, section: str, now: float, *, with_control: bool) -> tuple[RefusalStreak, RefusalStreak]:
-        """Returns the exit's streaks for the site and for the section. `with_control` adds a refused control."""
+        """Records a refusal. Returns the exit's streaks for the site and for the section.
+
+        `with_control` adds the refusal of a control request.
+        """
         self._note_refusal(now)
         streaks = (
             self._streaks.setdefault((exit, None), RefusalStreak()),
@@ -117,7 +133,10 @@ class SiteRecord:
         return streaks
 
     def suspect(self, exit: str, now: float, *, has_worked: bool) -> None:
-        """The site has refused a control request through this exit."""
+        """Records that the site has refused a control request through this exit.
+
+        Call `refuse` first, because that forgets the suspects if the last refusal was long ago.
+        """
         self.suspects.setdefault(exit, has_worked)
         if len(self.suspects) > 1 and self._blackout_since is None:
             self._blackout_since = now
@@ -128,15 +147,17 @@ class SiteRecord:
     ) -> bool:
         """A refused page has come after all. Returns whether that proves a ban of the exit that had these streaks.
 
+        `refused_at` is when the page was refused. `refusals` is 2 if its control request was refused too, and else 1.
         The end of an outage is a witness against every exit. So only a refusal after the last witness counts.
         """
         of_site, _ = streaks
-        if of_site.has_passed:
+        if of_site.is_cleared:
             self._accidents.appendleft(self.successes)
         else:
             self._successes_at_witness = self.successes
         for streak in streaks:
-            if not streak.has_passed and refused_at > streak.witnessed_at:
+            is_open = not (streak.is_cleared or streak.is_closed)
+            if is_open and refused_at > streak.witnessed_at:
                 streak.witnesses += 1
                 streak.proven_refusals += refusals
                 streak.witnessed_at = now
@@ -182,7 +203,11 @@ class SiteRecord:
         return self._doubtful_exit == exit
 
     def swap_left(self, refusal: object) -> object:
-        """Keeps the refusal of an exit that was left, or None, and returns the one that it had before."""
+        """Keeps this refusal, or None, and returns the one that it has kept until now.
+
+        A page without retries cannot be a witness. If the crawl leaves its exit, the caller stores the refusal
+        here. The next success of any page then serves as its witness.
+        """
         earlier = self._left
         self._left = refusal
         return earlier
@@ -193,7 +218,7 @@ class SiteRecord:
         sections = [section for name, section in self._streaks if name == exit]
         for section in sections:
             streak = self._streaks.pop((exit, section))
-            streak.witnessed_at = math.inf
+            streak.is_closed = True
 
     # --- A site that refuses every exit --------------------------------------------------------
 
@@ -202,6 +227,7 @@ class SiteRecord:
             return Blackout.NONE
         if now < self._blackout_since + PATIENCE:
             return Blackout.RECENT
+        # At a site that refuses at random, `refusals_needed` is higher, and a recent witness may be an accident.
         is_wave = self._has_recent_witness and self.refusals_needed == MIN_REFUSALS
         return Blackout.OF_BANS if is_wave else Blackout.LASTING
 
@@ -212,6 +238,7 @@ class SiteRecord:
         return never_worked < MAX_FRESH_EXITS
 
     def exits_to_avoid(self, now: float) -> set[str]:
+        """Returns the suspects during a blackout, as long as a fresh exit might work."""
         return set(self.suspects) if self.blackout(now) != Blackout.NONE and self.wants_fresh_exit else set()
 
     def slow_down(self, interval: float) -> None:
@@ -233,10 +260,11 @@ class SiteRecord:
 
     def _note_refusal(self, now: float) -> None:
         if now > self._refused_at + MEMORY_SECONDS:
-            self._forget_refusals()
+            self._end_blackout()
         self._refused_at = now
 
-    def _forget_refusals(self) -> None:
+    def _end_blackout(self) -> None:
+        """Forgets the suspects, and stops spacing the requests. The streaks stay."""
         self.suspects.clear()
         self._blackout_since = None
         self._interval = 0

@@ -3,6 +3,9 @@
 A page is bad, and is given up, after its last strike. A strike stops counting if its exit turns out to be at fault.
 `Retries` in retry.py keeps one `Strikes` for each page. A host is flaky if it has recently refused a good page to an
 exit that had worked, or to a gateway.
+
+There are three lists, each a part of the one before. `all` has every strike. `recent` has those since the last pardon,
+which wipes the count. `_counted` leaves out the forgiven ones, whose exits have since been found at fault.
 """
 
 from .attempt import Attempt, Kind
@@ -46,10 +49,15 @@ class Strikes:
         self.recent = []
 
     def used_retries(self, host: Host) -> int:
+        """Returns how many of the user's retries are spent. A strike that tells the page to wait spends none."""
         return self._used + sum(not strike.asks_to_wait for strike in self._counted(host))
 
     def would_be_last(self, host: Host, attempt: Attempt) -> bool:
-        """Whether this attempt would be the page's last strike."""
+        """Whether this attempt would be the page's last strike. Call it before `add`, as it counts the attempt itself.
+
+        A page that is told to wait has a limit of its own. Any other ends with its retries, or earlier if it keeps
+        getting the same status.
+        """
         if not attempt.may_repeat:
             return True
         free_strikes = self._free_strikes(host, attempt)
@@ -79,6 +87,7 @@ class Strikes:
             return ROBOTS_TXT_STRIKES if attempt.kind is Kind.FORBIDDEN else None
         if attempt.status is None or attempt.status < 400:
             return None  # Errors without a response and captchas come and go.
+        # Under a rate limit or at a flaky host, good pages are refused too, so a repeated status shows nothing.
         if attempt.has_rate or host.is_flaky(attempt.ended):
             return None
         if attempt.status == host.bad_status:
@@ -88,7 +97,7 @@ class Strikes:
     def _counted(self, host: Host) -> list[Attempt]:
         """Returns the recent strikes without those whose exits have since been found at fault."""
         if len(self.recent) >= self._limit + MAX_FORGIVEN:
-            return self.recent
+            return self.recent  # Nothing is forgiven any more, so that the page ends even if all exits are at fault.
         return [it for it in self.recent if it.is_gateway or it.ended > host.exit(it.exit).blamed_at]
 
     def _free_strikes(self, host: Host, attempt: Attempt) -> int:

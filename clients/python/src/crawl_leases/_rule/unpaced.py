@@ -1,6 +1,7 @@
 """Says who is at fault for an attempt in a crawl without pacing, as far as one page can show that.
 
 site_record.py adds what several pages show. A control request repeats a page that has worked, through the same exit.
+The caller first asks `needs_control`, sends that request if so, and passes its result to `classify`.
 """
 
 from dataclasses import dataclass
@@ -39,15 +40,21 @@ def needs_control(evidence: Evidence) -> bool:
     if evidence.outcome.result not in REFUSALS or evidence.is_robots_txt:
         return False
     if evidence.outcome.is_rate_limit:
+        # A page that alone keeps getting a rate limit is checked only at its first and its last refusal.
         return not evidence.page_was_refused or evidence.exit_was_refused or evidence.is_last_attempt
     if evidence.site_refuses_all:
+        # One refused control request for each exit is enough.
         return not evidence.exit_is_suspect
     is_repeated = evidence.exit_was_refused or evidence.page_was_refused
     return (is_repeated or evidence.is_last_attempt) and not evidence.control_has_worked
 
 
 def classify(evidence: Evidence, control: Result | None) -> tuple[Verdict, str]:
-    """Returns the verdict that one page allows, and its reason. `control` is None if no control request was sent."""
+    """Returns the verdict that one page allows, and its reason. `control` is None if no control request was sent.
+
+    The order matters: all signs that the exit or the site is at fault come before those against the page. Only a rate
+    limit blames the exit at once. Any other ban needs the witnesses that site_record.py collects.
+    """
     result = evidence.outcome.result
     if result == Result.OK:
         return Verdict.OK, ""
@@ -63,6 +70,7 @@ def classify(evidence: Evidence, control: Result | None) -> tuple[Verdict, str]:
     is_forbidden = _is_forbidden_again(evidence) and evidence.page_is_refused_often
     if is_forbidden and (control == Result.OK or evidence.control_has_worked):
         return Verdict.BAD_PAGE, "it was refused again and again, and another page works"
+    # A retry prefers another exit, so getting the same one again means that there is no other.
     has_tried_all = is_forbidden and evidence.is_same_exit and control is None
     if has_tried_all or (evidence.is_last_attempt and evidence.attempt > 1):
         return Verdict.BAD_PAGE, "it failed through every exit that was tried"
