@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use crawl_api::lease_demand::{DELETING, STARTING};
 
-use super::PoolDemand;
 use super::crawls::Crawls;
+use super::numbers::PoolDemand;
 use super::wanted_sites::WantedSites;
 use crate::allocator::engine::{LockedState, PROXIES_PER_LOCK, State};
 use crate::allocator::index::tracked_proxy::TrackedProxy;

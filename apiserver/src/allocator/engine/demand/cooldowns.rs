@@ -3,7 +3,7 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
-use super::PoolDemand;
+use super::numbers::PoolDemand;
 use super::wanted_sites::WantedSites;
 use crate::allocator::engine::{LockedState, PROXIES_PER_LOCK};
 use crate::allocator::limits::cooldowns::ALL_TARGETS;

@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use super::crawls::Crawls;
-use super::{PoolDemand, name};
+use super::numbers::{PoolDemand, name};
 use crate::allocator::engine::{LockedState, PROXIES_PER_LOCK, State, explain};
 use crate::allocator::index::denied_leases::DeniedLease;
 use crate::allocator::index::recent_denials;

@@ -4,7 +4,7 @@
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
-use super::UnservedLeases;
+use super::numbers::UnservedLeases;
 use super::unserved::{EqualLeases, Field};
 use crate::allocator::index::tracked_proxy::TrackedProxy;
 use crate::allocator::model::constraints::SessionKey;
