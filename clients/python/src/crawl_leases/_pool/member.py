@@ -12,9 +12,10 @@ from dataclasses import dataclass, field
 from time import monotonic
 
 from .._lease.exit import Exit
-from .._lease.holding import Bound, Holding
+from .._lease.holding import Holding
 from .._lease.pace import Pace
 from .._lease.pacer import Pacer
+from .._lease.states import Bound
 from .._rule.backoff import NO_BACKOFF, LeaseBackoff
 from .visit import SHORTEST_VISIT, Standing, Visit
 

@@ -19,7 +19,7 @@ from typing import NamedTuple
 
 from .. import _background
 from .._lease.exit import Exit
-from .._lease.holding import OfferAnswer
+from .._lease.offers import OfferAnswer
 from .._lease.sender import ROUTINE, SOON
 from .member import Member
 from .visit import SHORTEST_VISIT, Visit

@@ -10,7 +10,8 @@ from time import monotonic
 
 from .._kube.api import exceeds_quota, is_outage
 from .._kube.reasons import ENDED_BY, EndedBy
-from .._lease.holding import Bound, Holding, Lost, Unheld
+from .._lease.holding import Holding
+from .._lease.states import Bound, Lost, Unheld
 from ..errors import LeaseError, NoProxyAvailable
 from .member import Member
 
