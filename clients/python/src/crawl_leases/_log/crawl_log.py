@@ -15,7 +15,9 @@ from time import monotonic
 from .. import _background
 from .._lease.pace import Limit
 from .._rule.attempt import Kind
-from .site_log import FEW_REQUESTS, NO_PAGES, Counts, Failure, Problem, SiteLog, State, state_of
+from .counts import FEW_REQUESTS, Counts, Failure
+from .site_log import Problem, SiteLog, state_of
+from .verdicts import NO_PAGES, State
 
 log = logging.getLogger("crawl_leases")
 

@@ -8,7 +8,7 @@ import math
 
 from .._blocks.known import BLOCKS
 from .._log.block_news import EVERY_EXIT, EVERY_EXIT_AFTER_PAGES, KEPT_EXIT, SOME_PAGES, advice_for
-from .._log.site_log import Failure
+from .._log.counts import Failure
 from .._pool import Ticket, joins_other_login
 from .._responses.outcome import BANNED_STATUS, Outcome, Result, Verdict
 from .._rule.attempt import Kind
