@@ -1,4 +1,7 @@
-"""The lease API: one method for each request, which repeats it while the API server is not available."""
+"""The lease API: one method for each request, which repeats it while the API server is not available.
+
+The functions at the end turn its refusals into exceptions, and tell an outage from a denial or a full quota.
+"""
 
 import asyncio
 import json
@@ -244,12 +247,12 @@ class Api:
         path: str,
         body: Mapping[str, Any] | None = None,
         patience: float = PATIENCE,
-        seconds: int = 0,
+        seconds: int | None = None,
     ) -> Any:
         """Sends a request, and returns the JSON of the response.
 
-        Temporary failures are repeated for `patience` seconds. `seconds` limits each attempt. If it is 0,
-        REQUEST_TIMEOUT applies.
+        Temporary failures are repeated for `patience` seconds. `seconds` limits each attempt. It defaults to
+        REQUEST_TIMEOUT. After a 401, one further attempt follows at once, with new credentials.
         """
         content = _as_json(body)
         deadline = monotonic() + patience

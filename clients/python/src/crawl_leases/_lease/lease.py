@@ -1,7 +1,12 @@
 """`lease` and `alease`, the `with` blocks in which a program holds one proxy and reports on its responses.
 
 If the site has a rate limit, each request waits for its turn, which is the time at which the pace lets it start. We do
-not see the program's requests, so reading a property such as `url` counts as the start of one.
+not see the program's requests, so reading a property such as `url` counts as the start of one. A report, such as
+`ok()`, ends it, and is about the exit that the same thread or task has read last.
+
+`_Lease` has what the blocking `Proxy` and `AsyncProxy` share. It runs in the program's threads, and passes the work on
+to a `Holding` in the background loop. `Client` finds the cluster, and `_release_all` ends the leases that remain at
+exit.
 """
 
 import asyncio
@@ -158,9 +163,11 @@ class _Lease:
         _, labels = split_source(source_of(None, selector or None))  # The server refuses it together with a pool.
         self._wanted = Wanted(pool, target, labels, tuple(schemes), ttl, wait, name, session_name(session), pace)
         self._holding: Holding | None = None
+        #: The ID of the process that has entered the `with` block.
         self._process = 0
         self._callers: WeakKeyDictionary[object, _Caller] = WeakKeyDictionary()
-        #: Counts the turns whose request has not been reported yet.
+        #: Counts the turns whose request has not been reported yet. It is only a counter for all threads, because one
+        #: may report the request of another. Nobody waits for it.
         self._open_turns = threading.Semaphore(0)
 
     @property
@@ -191,7 +198,7 @@ class _Lease:
     @property
     def exit_ip(self) -> str | None:
         """The address that sites see, if it is known. Reading it takes no turn."""
-        return self._read(None).exit_ip
+        return self._read_without_turn().exit_ip
 
     def ok(self, *, bytes: int = 0) -> None:
         """An answer came through the proxy. `bytes` is its size on the wire. Many calls cause few API requests.
@@ -237,24 +244,25 @@ class _Lease:
         return self._holding
 
     def _current(self) -> Exit:
+        """Returns the present exit. While that changes, only `Proxy` waits for the next one."""
         return self._held().exit
 
     def _caller(self) -> _Caller:
         return self._callers.setdefault(_task_or_thread(), _Caller())
 
-    def _read(self, name: str | None) -> Exit:
-        """Returns the exit, and remembers that this caller uses it.
-
-        `name` is the property that was read for a request. It is None for a read that takes no turn.
-        """
+    def _read(self, name: str) -> Exit:
+        """Returns the exit for a request, and remembers that this caller uses it. `name` is the property."""
         caller = self._caller()
-        if name is None and caller.uses_browser:
+        caller.exit = self._take_turn(caller, name)
+        caller.reads = [*caller.reads[-EARLIER_READS:], name]  # This comes second, because a new turn clears them.
+        return caller.exit
+
+    def _read_without_turn(self) -> Exit:
+        """Returns the exit without beginning a request."""
+        caller = self._caller()
+        if caller.uses_browser:
             return self._current()  # A browser keeps its proxy, so reports are still about the exit that it got.
-        if name is None:
-            caller.exit = self._current()
-        else:
-            caller.exit = self._take_turn(caller, name)
-            caller.reads = [*caller.reads[-EARLIER_READS:], name]
+        caller.exit = self._current()
         return caller.exit
 
     def _take_turn(self, caller: _Caller, name: str) -> Exit:
@@ -262,13 +270,19 @@ class _Lease:
         return self._current()
 
     def _begin_request(self, caller: _Caller) -> None:
+        """Notes that the caller has got its turn, and sends its request now."""
         caller.turn = monotonic()
         caller.reads = []
         self._open_turns.release()
         if pacer := self._held().pacer:
             pacer.keeper.note_sent(caller.turn)
 
+    def _close_turn(self) -> bool:
+        """Notes that a request is reported. Returns whether it had taken a turn, which `_begin_request` has counted."""
+        return self._open_turns.acquire(blocking=False)
+
     def _after_report(self, had_turn: bool) -> None:
+        """Notes when the report has returned. `Proxy` first waits for a turn if the request had none."""
         self._caller().reported = monotonic()
 
     def _count(self, result: str, size: int) -> None:
@@ -277,7 +291,7 @@ class _Lease:
         used = self._used()
         started = self._caller().end_request(now)
         _background.call(holding.count, result, used, started, now, size)
-        had_turn = self._open_turns.acquire(blocking=False)
+        had_turn = self._close_turn()
         self._after_report(had_turn)
 
     def _count_refusal(self, size: int) -> None:
@@ -297,7 +311,7 @@ class _Lease:
             # Not the next one, which this caller cannot have used yet.
             return self._held().exit
         except LeaseError:
-            return self._current()
+            return self._current()  # It has no exit now. `Proxy` waits for one, and `AsyncProxy` raises the error.
 
     def _replace(self, result: str, **details: float | None) -> "Future[Exit]":
         """Reports `result` on the exit that the caller has used, and asks for another one."""
@@ -309,7 +323,7 @@ class _Lease:
                 caller.exit.label,
             )
         caller.end_request(monotonic())
-        self._open_turns.acquire(blocking=False)
+        self._close_turn()
         if result == "OK":
             _background.call(self._held().add_reported, self._used(), {"ok": 1})
         given = {key: value for key, value in details.items() if value is not None}
@@ -353,7 +367,7 @@ class Proxy(_Lease):
         pace, the exit changes.
         """
         self._count_refusal(bytes)
-        had_turn = self._open_turns.acquire(blocking=False)
+        had_turn = self._close_turn()
         _background.wait(self._slow_down(retry_after, status))
         self._after_report(had_turn)
 
@@ -389,6 +403,7 @@ class Proxy(_Lease):
     def _current(self) -> Exit:
         holding = self._held()
         if not holding.is_changing:
+            # The background loop may begin a change at this moment. Any other error comes again from `next_exit`.
             with suppress(LeaseError):
                 return holding.exit
         return _background.wait(_background.submit(holding.next_exit()))

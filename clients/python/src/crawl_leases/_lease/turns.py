@@ -12,6 +12,7 @@ from .pace import IDLE_GAP, Gate, Limit, Pace, Refusal, Timekeeper
 
 #: The most hosts that have a timekeeper of their own. Further ones share that of UNNAMED_HOSTS.
 MAX_HOSTS = 16
+#: The name under which our reports count those further hosts together, and those whose names the server would refuse.
 UNNAMED_HOSTS = "*.*"
 #: The name under which a pace has the common limit of all hosts that it does not list.
 OTHER_HOSTS = "*"
@@ -34,7 +35,7 @@ class Turns:
         return [self.own, *self._hosts.values()]
 
     def of(self, host: str | None) -> Timekeeper:
-        """Returns the timekeeper that has the pauses of this host."""
+        """Returns the timekeeper that has the pauses of this host. The first call for a host creates it."""
         if host is None:
             return self.own
         if (keeper := self._hosts.get(host)) is not None:

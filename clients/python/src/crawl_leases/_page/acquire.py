@@ -36,7 +36,9 @@ class Acquire:
     _fallback: Fallback
     #: The ticket that got the redirect to this page, if any.
     _redirected: Ticket | None
+    #: Whether its request can be sent again. One that cannot must not test a bad exit.
     _can_retry: bool
+    #: Whether the last `take_turn` has made it wait.
     _is_delayed: bool = False
 
     def start(self, gives_up: Callable[[], bool]) -> "Future[Ticket | None]":
@@ -70,7 +72,10 @@ class Acquire:
         return self._is_delayed or self._memory.record.is_slowed_down or self._crawl.pool.is_held_back(self.wanted)
 
     def take_turn(self) -> float:
-        """Returns 0 if the page may ask the pool now, and otherwise the seconds that it has to wait."""
+        """Returns 0 if the page may ask the pool now, and otherwise the seconds that it has to wait.
+
+        The result 0 uses up the host's turn, such as its one probe during an outage, so `ask_pool` has to follow.
+        """
         now = monotonic()
         delay = max(0.0, self._progress.waits_until - now)
         if not (delay or self.is_fallback):

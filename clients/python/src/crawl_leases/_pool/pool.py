@@ -98,10 +98,13 @@ class Pool:
         self._leasing = Leasing(api, self._slots, self._update_soon)
         self.reports = Reports(self._sites, self._leasing, self._slots)
         self.feedback = Feedback(self._lock)
+        #: Whether a request may be in a queue. `_enqueue` sets it, and only `_update` clears it. While it is set, the
+        #: crawler's threads leave their tickets to the background loop, so that no request overtakes a waiting one.
         self._has_waiters = False
         self._ticker: asyncio.Task[Any] | None = None
         #: The next update. It is due at once, or at the next turn for which a request waits.
         self._next_update: asyncio.Handle | None = None
+        #: See BUSY_UPDATE_SECONDS.
         self._no_update_before = -math.inf
         _open[self] = os.getpid()
         at_worker_exit(_close_all)
@@ -144,7 +147,10 @@ class Pool:
             acquiring.add_done_callback(give_back)
 
     def finish(self, ticket: Ticket, result: str | None = None, *, ends_retries: bool = False) -> None:
-        """The request has ended. `result` is "OK" or "Error" if it is known whether the proxy has worked."""
+        """The request has ended. `result` is "OK" or "Error" if it is known whether the proxy has worked.
+
+        `ends_retries` says that its page needs no further attempt, so that the extra leases of retries may go.
+        """
         use = use_of(ticket)
         if result == "OK" and not ends_retries:
             with self._lock:
@@ -359,6 +365,7 @@ class Pool:
             self._leasing.create(site)
 
     def _carry_out(self, site: Site, plan: Plan) -> None:
+        """Hands out the tickets of a plan, and releases its leases. `_get_leases` sees to new ones."""
         self._leasing.release(plan.unneeded)
         for waiter, use in plan.served:
             waiter.future.set_result(ticket_for(use))

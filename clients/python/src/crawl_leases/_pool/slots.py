@@ -3,6 +3,10 @@
 While the proxy pool is full, a site waits in line here instead of asking the server. A site is stuck if its requests
 cannot go on with the leases that it has. Its rivals are the sites that could use one of its slots. A kept lease is one
 through which the crawl may have logged in.
+
+`Slots` answers three questions for the pool, each in its own section: who may create a lease (`admit`), which idle
+leases go back (`find_idle`), and whether a retry can expect a new exit (`forecast`). Three waits differ: `site.queue`
+has a site's requests, `_wanting` orders the sites that want a lease, and the server's queue has pending leases.
 """
 
 import math
@@ -70,7 +74,7 @@ class Slots:
         self._sites = sites
         self._full: dict[Scope, Full] = {}
         #: The sites that want another lease, in the order in which they have asked.
-        self._queue: list[Site] = []
+        self._wanting: list[Site] = []
         #: When the next site of a crawl with many sites may leave the line and ask the server.
         self._next_test = -math.inf
         #: By pool: when it last granted a lease.
@@ -88,8 +92,8 @@ class Slots:
         In a full pool, sites wait here for a release, because the server's queue costs twice the requests.
         """
         now = monotonic()
-        self._update_queue(wanting)
-        candidates = [site for site in self._queue if not site.supply.is_asking]
+        self._update_wanting(wanting)
+        candidates = [site for site in self._wanting if not site.supply.is_asking]
         if not candidates:
             return
         creates = Counter(site.wanted.source for site in self._sites if site.supply.loads_api)
@@ -115,10 +119,10 @@ class Slots:
             creates[pool] += 1
             yield site
 
-    def _update_queue(self, wanting: list[Site]) -> None:
-        """Makes the queue hold just these sites. Those that were in it keep their order, and new ones come last."""
+    def _update_wanting(self, wanting: list[Site]) -> None:
+        """Makes `_wanting` hold just these sites. Those that were in it keep their order, and new ones come last."""
         still_wanting = set(wanting)
-        self._queue = [site for site in dict.fromkeys(self._queue + wanting) if site in still_wanting]
+        self._wanting = [site for site in dict.fromkeys(self._wanting + wanting) if site in still_wanting]
 
     def _line_for(self, site: Site, lenders: Lenders, is_full: Callable[[Scope], bool]) -> Line | None:
         """Returns what the site has to wait for, or None if it may ask the server."""
@@ -166,13 +170,13 @@ class Slots:
         return site.supply.lacks_first_slot and any(it.supply.members for it in others)
 
     def note_grant(self, site: Site) -> None:
-        """The site has got a lease. If it wants yet another one, it joins the end of the queue."""
-        self._queue = [other for other in self._queue if other is not site]
+        """The site has got a lease. If it wants yet another one, it goes to the end of `_wanting`."""
+        self._wanting = [other for other in self._wanting if other is not site]
         self._granted_at[site.wanted.source] = monotonic()
 
     def note_release(self) -> None:
         """One slot is free, so one of the sites that the server has denied may ask again before its time."""
-        for site in self._queue:
+        for site in self._wanting:
             if site.supply.is_paused and site.supply.awaits_release:
                 site.supply.resume()
                 return
