@@ -15,8 +15,6 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 const BUFFER_BYTES: usize = 64 * 1024;
-/// The number of directions of a tunnel. The tunnel is over when both have ended.
-const BOTH_DIRECTIONS: usize = 2;
 /// The silence after which a tunnel ends, once one side has closed. Otherwise a client that is gone could keep a lease
 /// for ever.
 const HALF_CLOSED_TIMEOUT: Duration = Duration::from_mins(5);
@@ -28,16 +26,19 @@ thread_local! {
 pub(crate) trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
 impl<T: AsyncRead + AsyncWrite + Unpin + Send> Stream for T {}
 
-/// One direction of a tunnel.
+/// One direction of a tunnel. It reads only while its backlog is empty, which keeps the bytes in order and slows the sender
+/// down to the speed of the receiver.
 #[derive(Default)]
 struct Pipe {
     /// Bytes that were read and that the other side has not accepted at once. The first `written` of them are sent by now.
     backlog: Vec<u8>,
     written: usize,
+    /// Whether bytes were written since the last flush. TLS may hold them back, so they are flushed before the pipe waits
+    /// for more.
     needs_flush: bool,
-    /// Whether the side that it reads from has closed.
+    /// Whether the side that it reads from has closed. The other side must then still be shut down.
     is_at_end: bool,
-    /// Whether this direction has ended.
+    /// Whether this direction has ended, by that shutdown or by a write error. It is then ready at every further poll.
     is_done: bool,
     /// The number of bytes that were read since they were last counted.
     bytes: usize,
@@ -73,7 +74,8 @@ impl Pipe {
         Poll::Ready(Ok(()))
     }
 
-    /// Reads once, and writes as much of that as the other side accepts. The remainder becomes the backlog.
+    /// Reads once, and writes as much of that as the other side accepts. The remainder becomes the backlog, which
+    /// must be empty before.
     fn poll_chunk(
         &mut self,
         context: &mut Context<'_>,
@@ -124,10 +126,19 @@ impl Pipe {
     }
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum TunnelState {
+    /// Both directions are open.
+    Open,
+    /// One direction has ended.
+    HalfClosed,
+    /// Both directions have ended, one side has reset its connection, or a half-closed tunnel was silent for too long.
+    Over,
+}
+
 /// What one poll of both directions has shown.
 struct Progress {
-    /// The number of directions that have ended. After a read error, both count as ended.
-    ended: usize,
+    state: TunnelState,
     has_moved_bytes: bool,
 }
 
@@ -156,40 +167,43 @@ pub(crate) async fn relay(
         if has_moved_bytes {
             count(sent, received);
         }
-        let is_reset = results.iter().any(|it| matches!(it, Poll::Ready(Err(_))));
-        let ended = if is_reset {
-            BOTH_DIRECTIONS
-        } else {
-            results.iter().filter(|it| it.is_ready()).count()
+        let state = match results {
+            [Poll::Ready(Err(_)), _]
+            | [_, Poll::Ready(Err(_))]
+            | [Poll::Ready(Ok(())), Poll::Ready(Ok(()))] => TunnelState::Over,
+            [Poll::Ready(Ok(())), Poll::Pending] | [Poll::Pending, Poll::Ready(Ok(()))] => {
+                TunnelState::HalfClosed
+            },
+            [Poll::Pending, Poll::Pending] => TunnelState::Open,
         };
         Progress {
-            ended,
+            state,
             has_moved_bytes,
         }
     };
     // While both directions are open, there is no time limit.
-    let mut ended = poll_fn(|context| {
+    let mut state = poll_fn(|context| {
         let progress = poll_both(context);
-        if progress.ended > 0 {
-            Poll::Ready(progress.ended)
-        } else {
+        if progress.state == TunnelState::Open {
             Poll::Pending
+        } else {
+            Poll::Ready(progress.state)
         }
     })
     .await;
     // Once one has ended, the other must keep moving bytes. Each time that it does, the time limit begins anew.
-    while ended < BOTH_DIRECTIONS {
+    while state != TunnelState::Over {
         let next_change = poll_fn(|context| {
             let progress = poll_both(context);
-            if progress.has_moved_bytes || progress.ended == BOTH_DIRECTIONS {
-                Poll::Ready(progress.ended)
+            if progress.has_moved_bytes || progress.state == TunnelState::Over {
+                Poll::Ready(progress.state)
             } else {
                 Poll::Pending
             }
         });
         // Boxed, so that the timer takes no memory while both directions are open.
         let limited = Box::pin(tokio::time::timeout(HALF_CLOSED_TIMEOUT, next_change));
-        ended = limited.await.unwrap_or(BOTH_DIRECTIONS);
+        state = limited.await.unwrap_or(TunnelState::Over);
     }
 }
 

@@ -22,14 +22,22 @@ pub(crate) struct Settings {
     pub(crate) namespace: String,
     /// What leases ask for, before a user name has changed pool, session and target.
     pub(crate) lease: ProxyLeaseSpec,
+    /// How long a connection may wait.
     pub(crate) wait: Duration,
+    /// A lease without connections is released after this time.
     pub(crate) release_after: Duration,
+    /// The most leases of a site, for clients with neither a session nor a site in their user name.
     pub(crate) leases_per_site: usize,
+    /// The higher limit that applies while connections wait for the site's pace.
     pub(crate) leases_per_paced_site: usize,
+    /// That limit including the *extra* leases, which take only free exits.
     pub(crate) leases_with_extras: usize,
     /// The random beginning of each `spec.crawl.id`. Without it, no lease offers its exit.
     pub(crate) crawl_prefix: Option<String>,
+    /// The most routes with a session or a site.
     pub(crate) max_sessions: usize,
+    /// Whether each connection without a session gets the next exit (`--rotate`). This is not the exchange of exits
+    /// with the server, which `crawl_prefix` allows.
     pub(crate) rotates: bool,
 }
 
@@ -74,6 +82,7 @@ impl Settings {
 pub(crate) struct State {
     pub(super) settings: Settings,
     pub(super) routes: BTreeMap<RouteId, Route>,
+    /// The ID of each of `routes`, by its key.
     pub(super) route_ids: HashMap<Arc<RouteKey>, RouteId>,
     /// The number of routes with a session or a site.
     pub(super) sessions: usize,
@@ -82,6 +91,7 @@ pub(crate) struct State {
     pub(super) requests: BTreeMap<RequestId, Request>,
     /// What the requests have found out about each pool.
     pub(super) lines: HashMap<Selection, Line>,
+    /// The connections that wait for a lease. Those of one route are adjacent, the oldest first.
     pub(super) waiting: BTreeMap<(RouteId, ConnectionId), WaitingConnection>,
     /// The waiting leases of other clients, by their names.
     pub(super) other_waiters: BTreeMap<String, OtherWaiter>,
@@ -191,7 +201,22 @@ impl State {
 
     /// The pools whose demand matters, because we hold several leases there or have recently given some up.
     pub(crate) fn pools_to_observe(&self) -> Vec<PoolRef> {
-        // Each pool with the number of our leases in it.
+        let mut pools = self.count_spread_leases_by_pool();
+        // A contested pool is observed however few leases we have there. It is removed here so that it is listed only once.
+        let is_contested = |pool: &PoolRef| self.waiting_tenants.iter().any(|(own, _)| own == pool);
+        pools.retain(|(pool, leases)| *leases > 1 && !is_contested(pool));
+        let contested = self.waiting_tenants.iter().map(|(pool, _)| pool);
+        pools
+            .into_iter()
+            .map(|(pool, _)| pool)
+            .chain(contested)
+            .cloned()
+            .collect()
+    }
+
+    /// Counts for each pool the leases of the routes that spread their connections. A crawl whose clients take turns is
+    /// left out, because the server shares out its leases itself.
+    fn count_spread_leases_by_pool(&self) -> Vec<(&PoolRef, usize)> {
         let mut pools: Vec<(&PoolRef, usize)> = Vec::new();
         let routes = self.routes.values().filter(|it| !it.is_reported_crawl());
         for route in routes.filter(|route| self.settings.spreads(&route.key)) {
@@ -203,14 +228,6 @@ impl State {
                 None => pools.push((pool, route.leases.len())),
             }
         }
-        let is_contested = |pool: &PoolRef| self.waiting_tenants.iter().any(|(own, _)| own == pool);
-        pools.retain(|(pool, leases)| *leases > 1 && !is_contested(pool));
-        let contested = self.waiting_tenants.iter().map(|(pool, _)| pool);
         pools
-            .into_iter()
-            .map(|(pool, _)| pool)
-            .chain(contested)
-            .cloned()
-            .collect()
     }
 }

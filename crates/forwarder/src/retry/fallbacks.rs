@@ -3,6 +3,9 @@
 //! A page *falls back* if it is tried in the fallback pools, and is *rescued* if it is loaded there. The `Breaker` has the
 //! host's *streak*, which is its run of failures in the page's own pool. `Owner` says whose fault a failure is. Times are
 //! seconds.
+//!
+//! After a failure, the rule asks `admit_early` if the page has a retry left, and `admit_last` if it has none. Both may use
+//! up a probe, so a page that is admitted is expected to fall back. Its result then comes to `end_page`.
 
 use super::attempt::{Attempt, DEFAULT_RETRIES, MAX_PAUSE, SUSPECT_STREAK};
 use super::backoff::{MAX_BACKOFF, backoff};
@@ -18,7 +21,9 @@ const PROMISING_FALLBACK_ATTEMPTS: u32 = 6;
 /// page goes there, as a *probe*.
 #[derive(Debug, Default)]
 struct Ration {
+    /// The number of pages that have failed in the fallback pools too.
     failures: u32,
+    /// The next probe may go at this time.
     next_probe: f64,
 }
 
@@ -43,9 +48,9 @@ impl Ration {
 pub(super) struct Fallbacks {
     /// When a page last came through a fallback pool.
     rescued_at: Option<f64>,
-    /// The limit for the pages of a failing host.
+    /// The limit for the pages of a failing host. It is lifted when the host's streak ends.
     for_streak: Ration,
-    /// The limit for pages that are blocked while others work.
+    /// The limit for pages that are blocked while others work. It is lifted when a page is rescued.
     for_blocks: Ration,
 }
 
@@ -55,6 +60,7 @@ impl Fallbacks {
         if !matches!(owner, Owner::Host | Owner::Exit) || !seems_to_refuse_pool(breaker) {
             return false;
         }
+        // Until a page has been rescued, only probes go early, however few pages have failed in the fallback pools.
         self.rescue_pages(breaker, now) || self.for_streak.take_probe(now)
     }
 
@@ -67,6 +73,7 @@ impl Fallbacks {
         is_second_time: bool,
     ) -> bool {
         let now = attempt.ended;
+        // Unless the host fails as a whole, a session stays in its pool, and only block pages are rationed.
         if owner != Owner::Host {
             if attempt.has_session {
                 return false;
@@ -76,6 +83,7 @@ impl Fallbacks {
         if self.rescue_pages(breaker, now) {
             return true;
         }
+        // A host that has never worked anywhere is not worth a second round.
         if is_second_time && breaker.success == Success::None {
             return false;
         }
@@ -94,6 +102,7 @@ impl Fallbacks {
         if self.have_worked(now) {
             return PROMISING_FALLBACK_ATTEMPTS;
         }
+        // Little is to be expected if the fallback pools have failed too, or if the host is busy or silent.
         if self.for_streak.failures > 0 || streak.is_busy() || !streak.has_responded() {
             return FALLBACK_ATTEMPTS;
         }
@@ -144,11 +153,14 @@ fn seems_to_refuse_pool(breaker: &Breaker) -> bool {
     let streak = &breaker.streak;
     let has_served = breaker.success >= Success::Response;
     let is_refused_from_start = !(has_served || streak.is_busy());
+    // A refusal from the start or a lasting block shows itself within the attempts of one page.
     if is_refused_from_start || streak.last_response == LastResponse::LastingBlock {
         return streak.failures > DEFAULT_RETRIES;
     }
+    // A host that has served this pool and now limits its rate will serve it again.
     if has_served && streak.last_response == LastResponse::RateLimit {
         return false;
     }
+    // Other failures may pass, so they must outlast the longest pause of an exit.
     streak.seconds() >= MAX_PAUSE
 }

@@ -10,6 +10,8 @@ use super::table::{Owner, Row};
 
 /// The free retries of a hop before its chain starts again at the first URL.
 const HOP_RETRIES: u32 = 3;
+/// The free retries of a hop that has got a block page.
+const BLOCKED_HOP_RETRIES: u32 = 1;
 
 /// Where the next attempt begins.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -24,7 +26,9 @@ pub(super) enum Restart {
 /// Counts the free retries of the present hop.
 #[derive(Debug, Default)]
 pub(super) struct Hops {
+    /// The most free retries of a hop that has got no block page.
     limit: u32,
+    /// The free retries that the hop has had, or [`HOP_RETRIES`] if it is to get no more.
     retries: u32,
 }
 
@@ -48,8 +52,10 @@ impl Hops {
         let Some(redirected_exit) = &attempt.redirected_exit else {
             return Restart::FirstUrl;
         };
-        if control.is_some_and(|it| it.is_redirected_too) || attempt.retry_after > MAX_PAUSE {
-            self.retries = HOP_RETRIES; // The redirect itself is the refusal.
+        let redirect_is_refusal =
+            control.is_some_and(|it| it.is_redirected_too) || attempt.retry_after > MAX_PAUSE;
+        if redirect_is_refusal {
+            self.forfeit_free_retries();
             return Restart::FirstUrl;
         }
         if !attempt.is_block {
@@ -66,15 +72,23 @@ impl Hops {
         if attempt.has_session && may_be_page {
             return Restart::Hop;
         }
+        // A hop is retried through the exit that got the redirect. That is worth a try if the block came through another
+        // exit, or if a session would stay on its exit anyway.
         if attempt.has_session || attempt.exit != *redirected_exit {
-            return self.take_retry(1);
+            return self.take_retry(BLOCKED_HOP_RETRIES);
         }
         Restart::FirstUrl
     }
 
-    /// The seconds before a free retry. It skips the two steps of the backoff that have no wait.
+    /// The seconds before a free retry. It skips the two steps of the backoff that have no wait. Call it after
+    /// [`Self::choose`], which counts that retry.
     pub(super) fn free_delay(&self, attempt: &Attempt) -> f64 {
         backoff(self.retries + 2).max(attempt.asked_pause())
+    }
+
+    /// Takes away the remaining free retries, because repeating this hop cannot help.
+    fn forfeit_free_retries(&mut self) {
+        self.retries = HOP_RETRIES;
     }
 
     /// Uses a free retry if the hop has had fewer than `limit`.

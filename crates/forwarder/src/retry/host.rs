@@ -3,6 +3,11 @@
 //! A *page* is one URL with all attempts at it, and a *streak* is a run of failures without a success in between. A *cut*
 //! is a request that gets no response. A *strike* is a failure that may be due to the page or to its exit. A *control
 //! request* asks the same exit for a page that has worked before. Times are seconds.
+//!
+//! An exit is *blamed* once a failure has proved to be its fault, until a request that began later works. A host is *flaky*
+//! for a while after it has refused a good page to a gateway, or to an exit that had worked.
+//!
+//! [`Host`] also says when the next attempt may start. For that it asks its circuit breaker and its slowdown.
 
 use std::collections::HashMap;
 
@@ -50,11 +55,13 @@ impl ExitRecord {
         self.blamed_at > self.worked_from
     }
 
-    /// Whether its next failure makes it so doubtful that only a control request can clear it.
+    /// Whether a further failure calls for a control request: the exit is blamed already, or that failure would bring its
+    /// streak to [`SUSPECT_STREAK`].
     pub(super) fn needs_control(&self) -> bool {
         self.is_blamed() || self.failures + 1 >= SUSPECT_STREAK
     }
 
+    /// Counts an attempt through this exit. One without a tunnel has not reached the host, and so is no failure here.
     fn add(&mut self, attempt: &Attempt) {
         self.seen_at = attempt.ended;
         if attempt.kind == Kind::Ok {
@@ -203,16 +210,19 @@ impl Host {
 
 /// Recording.
 impl Host {
-    /// Counts a request that is not certainly the proxy's failure.
+    /// Counts a request that is not certainly the proxy's failure. `is_new_page` says that it is the first such failure
+    /// of its page, and is ignored for a success.
     pub(crate) fn record(&mut self, attempt: &Attempt, is_new_page: bool) {
         let now = attempt.ended;
         if self.exits.len() > MAX_EXITS {
             self.exits.retain(|_, it| now < it.seen_at + MEMORY);
         }
+        // Both checks compare with the end of the previous attempt, so `last_end` is updated after them.
         if attempt.started < self.last_end {
             self.parallel_at = now;
         }
         if attempt.started > self.last_end + RETRY_DEADLINE {
+            // Failures from before such a long silence say nothing about the host now.
             self.end_streak();
         }
         self.last_end = now;
@@ -259,6 +269,7 @@ impl Host {
     }
 
     fn succeed(&mut self, attempt: &Attempt) {
+        // An outage ends here. This is checked first, because `end_streak` resets the breaker.
         if self.has_tripped_breaker() {
             self.recovered_at = attempt.ended;
             self.flaky_at = NEVER;

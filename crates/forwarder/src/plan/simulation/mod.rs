@@ -166,6 +166,8 @@ fn more_sessions_with_one_site_than_exits_take_turns_on_their_own_exits() {
     }
 }
 
+/// A crawl of 50 sites wants more than the six slots, so leases keep being released for others. The session is idle
+/// most of the time, but its lease must never be the one that goes.
 #[test]
 #[ignore = "group: slow"]
 fn a_session_keeps_even_its_lease_beside_a_crawl_that_fills_the_pool() {
@@ -219,6 +221,8 @@ fn spare_leases_give_way_to_everybody_although_their_tunnels_stay_open() {
     }
 }
 
+/// The stranger has the only slot, so the lease of the three clients waits. When the stranger leaves, that lease
+/// must serve all three at once, and not only the first.
 #[test]
 fn a_lease_that_had_to_wait_serves_all_connections_before_it_gives_way_again() {
     let mut world = World::new(0, Server::new(1, 1), &[settings()]);
@@ -254,6 +258,8 @@ fn spare_leases_stay_if_their_release_would_not_help() {
     world.finish();
 }
 
+/// A *route* is the set of leases of one user name. Releasing one of them cannot help a waiting lease that selects
+/// another value of the same label.
 #[test]
 fn a_route_is_not_in_the_way_of_a_lease_that_wants_other_labels() {
     let spec = |selector| {
@@ -286,6 +292,8 @@ fn a_route_is_not_in_the_way_of_a_lease_that_wants_other_labels() {
     }
 }
 
+/// The crawl holds three leases, of which two are spare. It releases those if other namespaces are known to wait,
+/// and also if it may not see whether they do.
 #[test]
 fn spare_leases_give_way_to_other_namespaces_even_if_we_cannot_see_them_wait() {
     for demand in [Demand::TenantsWait, Demand::Hidden] {
@@ -315,7 +323,7 @@ fn a_burst_and_a_sequence_of_connections_spread_over_all_exits() {
             let habit = if is_burst {
                 keep_alive(shop_crawler())
             } else {
-                // With rotation, a sequence has one exit at a time.
+                // With rotation, a sequence has one exit at a time. So this turns it off for the odd seeds, too.
                 world.server.knows_rotation = false;
                 shop_crawler()
             };
@@ -396,6 +404,8 @@ fn a_connection_finds_the_one_exit_that_reaches_its_site() {
     }
 }
 
+/// Both sessions are denied while the only proxy is cordoned. Afterwards they must take turns on its one slot, so
+/// each gets several connections.
 #[test]
 fn sessions_that_were_denied_for_a_cordon_share_the_slot_afterwards() {
     for seed in seeds() {
@@ -430,6 +440,8 @@ fn more_sessions_than_the_quota_allows_take_turns() {
     }
 }
 
+/// 150 sites want a lease each from a pool of ten slots. The forwarder must queue them itself, instead of sending
+/// creates again and again that the full pool would deny.
 #[test]
 fn a_crawl_of_many_sites_has_few_creates_under_way_and_remembers_a_full_pool() {
     let patient = Settings {
@@ -523,6 +535,8 @@ fn connections_avoid_an_exit_that_pauses() {
     world.finish();
 }
 
+/// Two of ten leases must wait a second after a refusal, and the others are free now. A retry prefers the waiting
+/// lease that it has not tried, whereas a new page takes a free one.
 #[test]
 fn a_retry_takes_the_turn_that_follows_the_refusal_of_another_page() {
     let mut world = paced_crawl(RateFor::EachExit);
@@ -555,6 +569,8 @@ fn a_retry_takes_the_turn_that_follows_the_refusal_of_another_page() {
     assert!(![own, other].contains(&choose(&[])), "a new page waits");
 }
 
+/// A connection that has not asked `/turn` arrives while all leases pause, and waits. Afterwards it must still be
+/// treated as such a connection, which takes the oldest of equal leases.
 #[test]
 fn a_connection_without_turns_stays_on_the_oldest_lease_although_it_had_to_wait() {
     let mut world = paced_crawl(RateFor::EachExit);
@@ -588,6 +604,8 @@ fn a_connection_without_turns_stays_on_the_oldest_lease_although_it_had_to_wait(
     assert_eq!(choice.unwrap().id, oldest);
 }
 
+/// A lease has a failure and leaves its exit, so the request for its replacement inherits the backoff. A late page
+/// through the old exit shows that the proxy worked, and resets that backoff.
 #[test]
 fn a_page_that_comes_after_its_lease_has_left_the_exit_ends_the_backoff() {
     let mut world = paced_crawl(RateFor::AllExits);

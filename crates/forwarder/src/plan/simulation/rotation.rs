@@ -110,6 +110,8 @@ fn with_one_lease_per_site_a_crawl_moves_only_if_it_has_to() {
     world.finish();
 }
 
+/// The pool has one exit, which our crawl holds, and another crawl waits for it. We give it up only if our own
+/// connections can wait for its return, and if that cuts no long tunnel.
 #[test]
 fn the_last_lease_gives_way_to_a_crawl_unless_a_tunnel_stays_open_or_nobody_may_wait() {
     // A row has the habit of one more client, the seconds of `--wait`, and whether the waiting crawl gets the only exit.
@@ -132,6 +134,8 @@ fn the_last_lease_gives_way_to_a_crawl_unless_a_tunnel_stays_open_or_nobody_may_
     }
 }
 
+/// Each exit allows one page in five seconds, which is too few for 20 clients. So the crawl takes all 40 exits,
+/// unless the user has limited it to six leases.
 #[test]
 fn a_crawl_that_waits_for_a_rate_takes_free_exits_unless_the_user_has_set_a_limit() {
     for (settings, leases) in [(settings(), 40), (with_leases_per_site(6), 6)] {
@@ -170,6 +174,8 @@ fn a_crawl_that_takes_turns_spreads_although_the_api_is_slow() {
     world.finish();
 }
 
+/// Each exit allows one page in five seconds, and the crawl may hold 32 of the 110. By exchanging the exits that it
+/// has just used, it must come close to the speed of its clients.
 #[test]
 fn a_crawl_with_few_leases_gets_the_rate_of_a_long_list_although_offers_wait_for_their_batch() {
     let mut world = crawl(0, 110, 0, with_leases_per_site(32));
@@ -190,13 +196,15 @@ fn a_crawl_with_few_leases_gets_the_rate_of_a_long_list_although_offers_wait_for
     world.run(15);
     let before = count_pages(&world);
     world.run(15);
-    // Without a limit, the clients would get 240 pages. Without exchanges, they would get 96.
+    // In 15 seconds, eight clients with two pages a second could get 240 pages, and we ask for 90 % of that. Without
+    // exchanges, 32 exits with three pages each would give 96.
     let pages = count_pages(&world) - before;
     assert!(pages >= 216, "{pages}");
 }
 
 #[test]
 fn a_connection_that_cannot_be_retried_uses_an_exit_on_trial_only_if_there_is_no_other() {
+    // A row says whether the client can retry, how many exits there are, and whether it uses the first, which is on trial.
     for (can_retry, exits, uses_exit_on_trial) in
         [(true, 3, true), (false, 3, false), (false, 1, true)]
     {

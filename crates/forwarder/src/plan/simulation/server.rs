@@ -23,6 +23,7 @@ pub(super) struct Proxy {
     pub(super) banned_by: Vec<String>,
     /// The registrable domains that it cannot reach. The server does not know that.
     pub(super) blocked: Vec<String>,
+    /// Whether it has recently failed. The server only passes that on to the forwarders.
     pub(super) is_on_trial: bool,
     /// When a rotation last left this proxy, on a counter that only grows.
     left_at: u64,
@@ -38,6 +39,14 @@ pub(super) struct Lease {
     pub(super) session_proxy: Option<String>,
 }
 
+#[derive(Clone, Copy)]
+struct SessionProxies {
+    /// The proxy of its first lease. It never changes.
+    own: usize,
+    /// The other proxy that it has had last. It is forgotten when the session returns to an own proxy that no site bans.
+    substitute: Option<usize>,
+}
+
 pub(super) struct Server {
     pub(super) proxies: Vec<Proxy>,
     /// The number of slots of each proxy.
@@ -48,8 +57,10 @@ pub(super) struct Server {
     pub(super) knows_rotation: bool,
     /// By their number, so the oldest comes first.
     pub(super) leases: BTreeMap<u64, Lease>,
-    /// The own proxy of each session, and its substitute.
-    sessions: BTreeMap<String, (usize, Option<usize>)>,
+    /// The proxies of each session that has had a lease, by its name.
+    sessions: BTreeMap<String, SessionProxies>,
+    /// Counts creates and exchanges together. A create takes the count for its lease's number, and an exchange for
+    /// `left_at`.
     last_number: u64,
 }
 
@@ -85,13 +96,15 @@ impl Server {
         closed.or_else(|| is_banned.then_some(Reason::InCooldown))
     }
 
-    /// The proxies that a lease with `sessionWaits` waits for.
+    /// The proxies that a lease with `sessionWaits` waits for. An empty list means that the lease accepts any proxy.
     fn awaited(&self, spec: &ProxyLeaseSpec) -> Vec<usize> {
         let session = spec
             .session
             .as_ref()
             .and_then(|name| self.sessions.get(name));
-        let Some(&(own, substitute)) = session.filter(|_| spec.session_waits == Some(true)) else {
+        let Some(&SessionProxies { own, substitute }) =
+            session.filter(|_| spec.session_waits == Some(true))
+        else {
             return Vec::new();
         };
         let is_usable = |proxy: &usize| self.unusable(*proxy, site_of(spec)).is_none();
@@ -110,6 +123,7 @@ impl Server {
         let awaited = self.awaited(spec);
         let site = site_of(spec);
         let reason_against = |proxy: usize| {
+            // A rival is a lease for the same site. The leases of one session may share their exit.
             let is_rival = |other: &Lease| {
                 site_of(&other.spec) == site
                     && (spec.session.is_none() || other.spec.session != spec.session)
@@ -126,13 +140,13 @@ impl Server {
             }
         };
         let all = || 0..self.proxies.len();
-        let own = spec
+        let session = spec
             .session
             .as_ref()
             .and_then(|name| self.sessions.get(name));
         // The session's own proxy comes first, then the one that a crawl has left longest ago, then the least busy one.
         let rank = |proxy: &usize| {
-            let is_own = own.is_some_and(|(own, _)| own == proxy);
+            let is_own = session.is_some_and(|it| it.own == *proxy);
             let left_at = spec.crawl.as_ref().map(|_| self.proxies[*proxy].left_at);
             (!is_own, left_at, self.leases_on(*proxy).count())
         };
@@ -167,7 +181,8 @@ impl Server {
     }
 
     /// Answers the offer of a lease as the allocator's `engine/rotation.rs` does. A lease gives its exit only to a waiting
-    /// crawl of the same site that has fewer leases.
+    /// crawl of the same site that has fewer leases. This only answers `GaveWay`, and the caller then deletes the lease.
+    /// If neither that nor an exchange applies, the outcome is the default, `Kept`.
     pub(super) fn rotate(&mut self, number: u64, offer: Offer) -> Rotation {
         let Lease { spec, proxy, .. } = &self.leases[&number];
         let own = proxy.unwrap();
@@ -224,11 +239,15 @@ impl Server {
             let lease = self.leases.get_mut(&number).unwrap();
             lease.proxy = Some(proxy);
             if let Some(name) = &lease.spec.session {
-                let (own, substitute) = self.sessions.entry(name.clone()).or_insert((proxy, None));
-                if *own != proxy {
-                    *substitute = Some(proxy);
+                let first = SessionProxies {
+                    own: proxy,
+                    substitute: None,
+                };
+                let session = self.sessions.entry(name.clone()).or_insert(first);
+                if session.own != proxy {
+                    session.substitute = Some(proxy);
                 } else if self.proxies[proxy].banned_by.is_empty() {
-                    *substitute = None;
+                    session.substitute = None;
                 }
             }
         }

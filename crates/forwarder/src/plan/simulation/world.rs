@@ -3,6 +3,10 @@
 //!
 //! At each step it checks that no connection is refused or uses a banned exit, and that a session moves only if it must and
 //! is told so. An *offer* is a lease's request to exchange its exit.
+//!
+//! In each step the clients act first, and then each forwarder. The plan returns *effects*: those for a client happen at
+//! once, and those for the server become *calls*, which arrive after the latency. A lease goes from `Forwarder::requested`
+//! to `Forwarder::held` when the forwarder sees its proxy, and back when it exchanges its exit.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
@@ -58,8 +62,11 @@ pub(super) fn settings() -> Settings {
 /// How a client behaves. The times are in milliseconds.
 #[derive(Clone)]
 pub(super) struct Habit {
+    /// The session in its user name.
     pub(super) session: Option<String>,
+    /// The site in its user name.
     pub(super) site: Option<String>,
+    /// Each connection goes to a random one of these.
     pub(super) hosts: Vec<String>,
     pub(super) connection_time: Range<u64>,
     pub(super) pause: Range<u64>,
@@ -156,11 +163,13 @@ pub(super) struct World {
     pub(super) pace: Option<Outlook>,
     pub(super) forwarders: Vec<Forwarder>,
     pub(super) clients: Vec<Client>,
+    /// Whether the clients open no further connections.
     is_stopping: bool,
 }
 
 impl World {
-    /// Creates a world without clients. With an odd seed, the server knows rotation in any case.
+    /// Creates a world without clients. With an odd seed, the server knows rotation in any case, so a test with several
+    /// seeds covers both kinds of server. A test that needs one kind sets `server.knows_rotation` afterwards.
     pub(super) fn new(seed: u64, mut server: Server, forwarders: &[Settings]) -> Self {
         server.knows_rotation |= seed % 2 == 1;
         let mut rng = StdRng::seed_from_u64(seed);
@@ -271,6 +280,7 @@ impl World {
         }
     }
 
+    /// Hands the connection of a client to its forwarder, which admits it at once or lets it wait.
     fn connect(&mut self, index: usize, retry: Option<RetryCause>) {
         let client = &mut self.clients[index];
         let selection = Selection {
@@ -283,6 +293,7 @@ impl World {
             to: &client.to,
             client_port: index.try_into().unwrap(),
             retry,
+            // A list, even an empty one, marks the connection as a turn.
             tried: self.takes_turns.then_some(&[]),
             preferred_exit: None,
             can_retry: self.takes_turns,
@@ -295,7 +306,8 @@ impl World {
         }
     }
 
-    /// Lets a client use the lease that it has got, and checks that it is a proper one.
+    /// Lets a client use the lease that it has got, and checks that it is a proper one. If its proxy cannot reach the site,
+    /// the client connects again instead.
     fn admit(&mut self, index: usize, admission: Admission) {
         let seed = self.seed;
         let now = self.now;
@@ -343,6 +355,8 @@ impl World {
         client.activity = Activity::Connected(visit, turn + Duration::from_millis(time));
     }
 
+    /// Lets a forwarder learn what has happened, then decide, and then act. The calls that it makes here reach the
+    /// server in a later step, even without latency.
     fn step_forwarder(&mut self, index: usize) {
         self.make_calls(index);
         if !self.is_api_down {
@@ -361,24 +375,31 @@ impl World {
             "seed {seed}: the plan does not settle"
         );
         for effect in effects {
-            match effect {
-                Effect::Serve(id, admission) => self.admit(self.find_client(index, id), admission),
-                Effect::Refuse(id, refusal) => {
-                    let client = self.find_client(index, id);
-                    panic!("seed {seed}, {now:?}: client {client} is refused: {refusal}");
-                },
-                Effect::Offer(offer) => self.forwarders[index].offers.push(offer),
-                call @ (Effect::Create(..)
-                | Effect::Check(..)
-                | Effect::Cancel(_)
-                | Effect::Release { .. }) => {
-                    self.forwarders[index]
-                        .calls
-                        .push_back((now + self.latency, call));
-                },
-            }
+            self.carry_out(index, effect);
         }
         self.forwarders[index].send_batch(now, self.latency);
+    }
+
+    /// Answers a waiting client of the forwarder with this index, or queues a call or an offer for the server.
+    fn carry_out(&mut self, index: usize, effect: Effect) {
+        let seed = self.seed;
+        let now = self.now;
+        match effect {
+            Effect::Serve(id, admission) => self.admit(self.find_client(index, id), admission),
+            Effect::Refuse(id, refusal) => {
+                let client = self.find_client(index, id);
+                panic!("seed {seed}, {now:?}: client {client} is refused: {refusal}");
+            },
+            Effect::Offer(offer) => self.forwarders[index].offers.push(offer),
+            call @ (Effect::Create(..)
+            | Effect::Check(..)
+            | Effect::Cancel(_)
+            | Effect::Release { .. }) => {
+                self.forwarders[index]
+                    .calls
+                    .push_back((now + self.latency, call));
+            },
+        }
     }
 
     fn find_client(&self, forwarder: usize, id: ConnectionId) -> usize {
@@ -445,11 +466,13 @@ impl World {
         }
     }
 
-    /// Tells a forwarder what its watches would show.
+    /// Tells a forwarder what its watches would show: which of its leases have got a proxy, the status of those that it
+    /// holds, and who else waits.
     fn watch(&mut self, index: usize) {
         let forwarder = &mut self.forwarders[index];
         let server = &mut self.server;
         let now = self.now;
+        // A test may have changed the proxies, which the server does not notice by itself.
         server.serve_waiting();
         for (id, number) in forwarder.requested.clone() {
             let Some(proxy) = server.leases[&number].proxy else {

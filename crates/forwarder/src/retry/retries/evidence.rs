@@ -1,0 +1,117 @@
+//! Collects the evidence on whether the page or its exit has caused a failure, and says when a further test is needed.
+//!
+//! A *page* is one URL with all attempts at it, and a *strike* is a failure that may be due to either of the two. There are
+//! two tests. A *control request* asks the same exit for a page that has worked before, and a *control CONNECT* asks its
+//! proxy for a tunnel to the target of its health check. A *streak* is a run of failures without a success in between.
+
+use super::Retries;
+use crate::retry::attempt::{Attempt, Kind, MAX_PAUSE, SUSPECT_STREAK};
+use crate::retry::host::Host;
+
+/// The length of a streak through a gateway that causes a control request.
+const GATEWAY_SUSPECT_STREAK: u32 = 16;
+
+/// What the earlier attempts and the control request say about a failed attempt.
+#[derive(Clone, Copy)]
+pub(super) struct Evidence {
+    /// Whether the exit is at fault, so that the attempt is no strike.
+    pub(super) blames_exit: bool,
+    /// Whether other pages or a control request have worked, which points to this page.
+    pub(super) others_work: bool,
+    /// Whether the page would be given up if this attempt were a strike.
+    pub(super) is_last_strike: bool,
+}
+
+/// The caller asks these questions before it passes the attempt to [`Self::fail`].
+impl Retries {
+    /// Whether to test the proxy with a CONNECT to the target of its health check. If that fails too, the kind of the
+    /// attempt is [`Kind::ProxyError`].
+    pub(crate) fn needs_control_connect(host: &Host, attempt: &Attempt) -> bool {
+        if attempt.kind != Kind::NoTunnel || host.is_down() || is_unreachable(host, attempt) {
+            return false;
+        }
+        host.streak().failures >= SUSPECT_STREAK || !host.has_worked()
+    }
+
+    /// Whether to request a page that has worked before through the same exit.
+    pub(crate) fn needs_control(&self, host: &Host, attempt: &Attempt) -> bool {
+        let has_no_tunnel = matches!(attempt.kind, Kind::ProxyError | Kind::NoTunnel);
+        let is_explained = has_no_tunnel || attempt.is_bad_certificate || attempt.has_better_exit;
+        if is_explained || !attempt.has_control_page {
+            return false;
+        }
+        if attempt.is_robots_txt || attempt.returns_challenge() || host.is_down() {
+            return false;
+        }
+        let evidence = self.evidence(host, attempt, None);
+        if evidence.blames_exit {
+            return false;
+        }
+        if evidence.is_last_strike {
+            // A page is given up as bad only if something shows that the exit works.
+            return !evidence.others_work;
+        }
+        if attempt.is_gateway && !attempt.keeps_exit() {
+            // Bad pages alone must not trip the circuit breaker, nor be its only probes.
+            return host.streak().failures >= GATEWAY_SUSPECT_STREAK;
+        }
+        host.exit(&attempt.exit).needs_control()
+    }
+}
+
+impl Retries {
+    /// Returns what the records and the control request say about an attempt. The attempt must not be recorded yet: it is
+    /// compared with the earlier ones, and would otherwise count twice.
+    pub(super) fn evidence(
+        &self,
+        host: &Host,
+        attempt: &Attempt,
+        control: Option<&Attempt>,
+    ) -> Evidence {
+        let is_last_strike = self.strikes.would_be_last(host, attempt);
+        match control {
+            None => Evidence {
+                blames_exit: self.blames_exit_at_once(host, attempt),
+                others_work: self.strikes.have_others_worked(host, attempt),
+                is_last_strike,
+            },
+            // This control request proves nothing, so the page counts as the cause only once it has had its retries.
+            Some(control) if may_be_used_link(attempt, control) => Evidence {
+                blames_exit: false,
+                others_work: self.tries >= self.limit,
+                is_last_strike,
+            },
+            Some(control) => Evidence {
+                blames_exit: control.kind != Kind::Ok,
+                others_work: control.kind == Kind::Ok,
+                is_last_strike,
+            },
+        }
+    }
+
+    /// Whether the exit is at fault, without a control request to show it.
+    fn blames_exit_at_once(&self, host: &Host, attempt: &Attempt) -> bool {
+        if attempt.is_pausing {
+            return true;
+        }
+        if self.tries > 0 || attempt.was_redirected || attempt.is_gateway {
+            return false; // A retry may be the fault of the page.
+        }
+        if attempt.kind == Kind::RateLimited {
+            return attempt.retry_after <= MAX_PAUSE; // One page may ask everybody to wait for an hour.
+        }
+        // An exit that is blamed already is blamed again, unless the host is known to have bad pages.
+        host.exit(&attempt.exit).is_blamed() && host.bad_status.is_none()
+    }
+}
+
+/// Whether a host that has never worked gets no tunnel through an exit that serves other hosts.
+pub(super) fn is_unreachable(host: &Host, attempt: &Attempt) -> bool {
+    attempt.kind == Kind::NoTunnel && attempt.exit_serves_others && !host.has_worked()
+}
+
+/// Whether the control request may have been forbidden only because its link works once. It then proves nothing, so the
+/// page gets its retries.
+pub(super) fn may_be_used_link(attempt: &Attempt, control: &Attempt) -> bool {
+    control.kind == Kind::Forbidden && attempt.kind != Kind::Forbidden
+}
