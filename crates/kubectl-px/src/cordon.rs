@@ -1,6 +1,9 @@
 //! `kubectl px cordon`, `uncordon` and `drain`: change the spec of proxies, and wait for a drain. A
 //! *cordoned* proxy gets no new leases, but keeps its present ones. A drain also ends those within
 //! a deadline, and `uncordon` undoes both.
+//!
+//! Before it waits, `drain` also warns if it leaves a pool without proxies, or if another Proxy
+//! keeps the same machine in use.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::ExitCode;
@@ -113,6 +116,7 @@ async fn drain(flags: &DrainFlags) -> Result<(), Error> {
 /// Warns of each pool in which the drain leaves no proxy to lease. A pool starts no machine for a
 /// drained member.
 async fn warn_of_empty_pools(session: &Session, draining: &[Proxy]) {
+    // Each pool with whether its members are managed, which decides whether `replace` can help.
     let pools = draining
         .iter()
         .filter_map(|proxy| Some((&proxy.pool()?.name, proxy.is_managed())));

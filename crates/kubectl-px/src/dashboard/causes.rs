@@ -3,6 +3,8 @@
 //! For example, a cloud that rejects the operator's credentials also leaves a pool with too few
 //! members. The second problem is then listed as an effect on the card of the first. Each problem's
 //! [`Link`] says what it can follow from.
+//!
+//! A *card* is a problem that the page shows, and a *scope* is a single proxy or a group of proxies.
 
 use std::collections::BTreeSet;
 
@@ -22,7 +24,7 @@ pub(super) enum Family {
     Access,
 }
 
-/// Whether a problem can follow from another one.
+/// Whether a problem can follow from another one. [`merge`] handles the roles in this order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Role {
     /// It needs a remedy of its own.
@@ -138,6 +140,7 @@ fn find_cause(cards: &[Problem], problem: &Problem) -> Option<usize> {
     }
     let most = explained.iter().copied().max()?;
     if most == 0 {
+        // The problem affects no proxy or pool, so nothing can explain it.
         return None;
     }
     // The first card wins a tie.
@@ -182,6 +185,7 @@ fn absorb(card: &mut Problem, problem: Problem) {
     } else if !card.effects.contains(&problem.title) {
         card.effects.push(problem.title);
     }
+    // A card that has taken in another cause now also explains the effects of that cause.
     if let (Some(link), Some(other)) = (&mut card.link, problem.link)
         && other.role == Role::Cause
     {

@@ -128,9 +128,14 @@ fn ban(exit: u32) -> Value {
     ban_in(exit, "fleet", true)
 }
 
+/// The JSON of the overview, without any recorded history.
+fn page(snapshot: &Snapshot) -> Value {
+    overview::render(snapshot, &History::default())
+}
+
 /// The cards of the page, each as `TITLE | CAUSE`.
 fn problems(snapshot: &Snapshot) -> Vec<String> {
-    let page = overview::render(snapshot, &History::default());
+    let page = page(snapshot);
     let problems = page["problems"].as_array().unwrap().iter();
     problems
         .map(|problem| {
@@ -141,6 +146,8 @@ fn problems(snapshot: &Snapshot) -> Vec<String> {
         .collect()
 }
 
+/// Two of the four exits report a block page, which is counted but makes no card. A card appears once the server
+/// lists the host as failing with that block.
 #[test]
 fn a_block_is_named_for_its_exits_and_is_a_problem_if_every_exit_gets_it() {
     let mut snapshot = fleet();
@@ -149,7 +156,7 @@ fn a_block_is_named_for_its_exits_and_is_a_problem_if_every_exit_gets_it() {
     let status = json!({"total": requests, "sites": [site]});
     snapshot.metrics =
         part(["eu-1", "eu-2"].map(|name| object(name, &json!({"proxyUID": "u"}), &status)));
-    let page = overview::render(&snapshot, &History::default());
+    let page = page(&snapshot);
     assert_eq!(page["sites"][0]["blocks"], json!({"aws-waf": 2}));
     assert_eq!(
         page["proxies"][0]["sites"]["shop.example"]["block"],
@@ -213,6 +220,8 @@ fn many_banning_sites_are_summed_up() {
     assert!(found[3].contains("7 more sites"), "{found:?}");
 }
 
+/// A shared cooldown of the namespace team covers only that team's own proxies, so it does not count for our pool.
+/// One that is not shared keeps the team's leases from our exits, so the card asks its question from there.
 #[test]
 fn cooldowns_of_another_namespace_count_only_if_they_are_for_its_leases() {
     let mut snapshot = fleet();
@@ -220,7 +229,7 @@ fn cooldowns_of_another_namespace_count_only_if_they_are_for_its_leases() {
     assert_eq!(problems(&snapshot), NO_PROBLEMS);
     snapshot.cooldowns = part([ban(1), ban_in(2, "team", false), ban_in(3, "team", false)]);
     assert!(problems(&snapshot)[0].ends_with("only to crawlers in team."));
-    let why = &overview::render(&snapshot, &History::default())["problems"][0]["why"];
+    let why = &page(&snapshot)["problems"][0]["why"];
     assert_eq!(why["namespace"], "team");
     assert_eq!(
         why["spec"]["poolRef"],
@@ -288,6 +297,8 @@ fn a_shortage_names_the_limit_that_is_reached() {
     }
 }
 
+/// Sites that limit the rate or are blocked work as intended. Only c.example gets a card, because it has a ceiling
+/// and leases that keep no pace.
 #[test]
 fn a_limit_is_no_problem_unless_leases_escape_a_ceiling() {
     let ceiling = json!({"maxRequestsPerSecond": 5});
@@ -318,7 +329,7 @@ fn a_limit_is_no_problem_unless_leases_escape_a_ceiling() {
 fn a_server_without_proxysites_is_no_problem() {
     let mut snapshot = fleet();
     snapshot.sites = unread(&Access::NotServed);
-    let page = overview::render(&snapshot, &History::default());
+    let page = page(&snapshot);
     assert_eq!(page["problems"], json!([]));
     assert_eq!(page["access"].get("proxysites"), None);
 }
@@ -350,6 +361,8 @@ fn a_steady_crawl_gives_a_steady_line_that_survives_an_empty_list() {
     assert!(trend.sites.is_empty());
 }
 
+/// The failing sites have one card, whether there is one or 500 of them. The second card is that of the banning
+/// shop, and the pool's cooldowns are merged into it.
 #[test]
 fn a_failing_site_has_one_card_and_many_with_the_same_state_share_one() {
     let dead = |number: i32| {
@@ -377,6 +390,8 @@ fn a_failing_site_has_one_card_and_many_with_the_same_state_share_one() {
     }
 }
 
+/// The dry run of the pool is denied because its proxies are unhealthy. The cards of the two sites already say so,
+/// and the pool's problem is merged into one of them.
 #[test]
 fn each_site_of_a_failing_vendor_has_a_card_and_the_pool_has_none() {
     let failing = |site| json!({"site": site, "waitReason": "Unhealthy"});
@@ -400,6 +415,8 @@ fn forbidden_autoscalers_are_not_taken_for_none() {
     assert!(!problems(&snapshot)[0].contains("AutoScaler"));
 }
 
+/// One unavailable resource gets a card of its own. Once no resource of a server can be read, one card names that
+/// server instead: first the lease API, and then the whole cluster.
 #[test]
 fn an_outage_is_told_once_and_names_what_is_down() {
     let down = Access::Unavailable {
@@ -437,7 +454,7 @@ fn leases_that_no_demand_counts_are_shown_without_the_secrets_of_their_target() 
     let mut snapshot = fleet();
     snapshot.pending = part([object("a", &spec, &status), object("b", &spec, &status)]);
     assert!(problems(&snapshot)[0].starts_with("No proxy for 2 leases in namespace fleet"));
-    let page = overview::render(&snapshot, &History::default());
+    let page = page(&snapshot);
     for data in [page, leases::row(&snapshot.pending.objects[0])] {
         let text = data.to_string();
         assert!(text.contains("\"www.shop.example\""), "{text}");
@@ -489,19 +506,17 @@ fn a_namespace_cannot_change_the_path_of_the_review() {
     }
 }
 
-fn page(snapshot: &Snapshot) -> Value {
-    overview::render(snapshot, &History::default())
-}
-
 fn condition(type_: &str, status: &str, reason: &str) -> Value {
     json!({"type": type_, "status": status, "reason": reason, "message": "details", "lastTransitionTime": at(0)})
 }
 
+/// The `ProxyPool` fleet/eu, whose status asks for the replicas of its spec.
 fn pool(spec: &Value, conditions: &[Value]) -> Value {
     let status = json!({"desiredReplicas": spec["replicas"], "observedGeneration": 1, "conditions": conditions});
     object("eu", spec, &status)
 }
 
+/// A Proxy that belongs to the pool fleet/eu.
 fn member(name: &str, spec: &Value, status: &Value) -> Value {
     let mut proxy = object(name, spec, status);
     proxy["metadata"]["ownerReferences"] = json!([{"apiVersion": "crawl.example.com/v1alpha1", "kind": "ProxyPool",
@@ -520,6 +535,8 @@ fn denied(pool: &str, reason: Reason, bind_command: Option<&str>) -> (Scope, Dry
     (Scope::group_of("fleet", Some(pool)), outcome)
 }
 
+/// Only eu-1 has noticed the provider's error, but that counts for all proxies of the provider. So the failed
+/// probes, the missing members and the denied lease all follow from it.
 #[test]
 fn a_cloud_that_is_down_is_one_problem_with_its_effects() {
     let spec = json!({"provider": "local"});
@@ -559,6 +576,8 @@ fn a_cloud_that_is_down_is_one_problem_with_its_effects() {
     }
 }
 
+/// The demand calls the dead proxy Starting, and the page corrects that to Unhealthy. The invalid line in the
+/// pool's list does not explain a dead proxy, so each has its own card.
 #[test]
 fn a_dead_proxy_of_a_vendor_has_one_state_and_its_address_and_hides_behind_no_other_problem() {
     let endpoint = json!({"host": "gate.example", "port": 8000});
@@ -604,6 +623,7 @@ fn pools_that_one_command_mends_are_one_problem() {
     assert_eq!(page["pools"][0]["grants"], false);
 }
 
+/// The crawl counts as ended when the site has no leases and the pool's next trial, at minute 15, is overdue.
 #[test]
 fn a_closed_pool_has_a_card_until_its_crawl_has_ended() {
     // A pool is closed for a site that refuses it, so that leases go to its fallback pool.
@@ -627,6 +647,8 @@ fn a_closed_pool_has_a_card_until_its_crawl_has_ended() {
     assert_eq!(problems(&snapshot).len(), 1);
 }
 
+/// The spent budget shows in the dry run, in the demand's denials, or in both. Each case gives the same single
+/// card.
 #[test]
 fn a_spent_budget_is_one_problem_that_asks_for_no_proxies() {
     let dry_run = vec![denied("eu", Reason::BudgetSpent, None)];
@@ -651,6 +673,8 @@ fn a_spent_budget_is_one_problem_that_asks_for_no_proxies() {
     }
 }
 
+/// Two leases wait for a full pool. That is a shortage only if one of them is not spare, which means that its
+/// crawler has no other exit.
 #[test]
 fn spare_leases_of_crawlers_that_have_exits_are_no_problem() {
     let mut snapshot = fleet();
