@@ -251,6 +251,8 @@ mod tests {
         assert_eq!(oldest(&store).await, second);
     }
 
+    /// Each process lives for one tick, and stores the time of its own revision. From minute 5 on, a process finds a stored
+    /// time that is five minutes old, compacts that revision and removes its time. So at most five times are stored.
     #[tokio::test]
     async fn a_process_that_restarts_every_minute_compacts_after_five() {
         let folder = tempfile::tempdir().unwrap();
@@ -280,6 +282,8 @@ mod tests {
         }
     }
 
+    /// The only revision is noted at minute 0, and not again at minute 1. The compaction at minute 5 removes that note, and
+    /// minute 6 does not add a new one for a revision that is already compacted.
     #[tokio::test]
     async fn an_idle_store_is_compacted_once() {
         let store = Arc::new(RedbStore::in_memory(Options::default()).unwrap());
@@ -324,6 +328,7 @@ mod tests {
                 break;
             }
         }
+        // A compacted revision itself can still be listed, so the error shows that `second` was compacted too.
         assert!(compacted, "the first revision is compacted");
         tokio::time::resume();
         assert_eq!(

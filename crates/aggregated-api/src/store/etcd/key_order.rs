@@ -3,7 +3,12 @@
 //! Such transactions are sent one after the other, in the order of [`KeyOrder::enqueue`]. All others are sent
 //! concurrently, so that etcd can sync them to disk together.
 //!
-//! A transaction signals its end by cancelling a `CancellationToken`, for which the later ones wait.
+//! A caller takes a position with `enqueue`, awaits [`QueuePosition::wait`], sends its transaction, and drops the
+//! position after etcd's response. The drop *ends* the transaction: it cancels the token for which later ones wait.
+//!
+//! A transaction waits only for its direct predecessors on each key, and relies on them to have waited for theirs. So
+//! the order holds only if no position is dropped before its `wait` has finished. If A, B and C change one key, and B
+//! gives up while A is under way, then C is sent at once and may overtake A.
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
@@ -24,6 +29,7 @@ pub(super) struct KeyOrder {
 struct State {
     /// The number that the next transaction gets.
     next_number: u64,
+    /// The keys that are in use. A key is removed when the last of its users ends.
     keys: HashMap<Arc<str>, KeyUsers>,
     /// Every transaction by its number, with a token that is cancelled when the transaction ends.
     running: HashMap<u64, CancellationToken>,
@@ -32,11 +38,13 @@ struct State {
 /// The transactions that use one key.
 #[derive(Debug, Default)]
 struct KeyUsers {
-    /// The last transaction that changes the key, with its number.
-    writer: Option<(u64, CancellationToken)>,
-    /// Later transactions that only compare the key.
+    /// The token of the last transaction that changes the key. It stays here after that transaction has ended, because
+    /// a cancelled token delays nobody.
+    writer: Option<CancellationToken>,
+    /// The transactions after `writer` that only compare the key, by their numbers.
     readers: HashMap<u64, CancellationToken>,
-    /// The number of transactions that change or compare the key and have not ended.
+    /// How often the key is among the `keys` of a [`QueuePosition`]. This includes the earlier users that `writer` has
+    /// replaced, until they end.
     users: usize,
 }
 
@@ -45,6 +53,7 @@ struct KeyUsers {
 pub(super) struct QueuePosition {
     key_order: Arc<KeyOrder>,
     number: u64,
+    /// The keys in whose `users` this transaction is counted.
     keys: Vec<Arc<str>>,
     /// The tokens of the earlier transactions for which this one waits.
     predecessors: Vec<CancellationToken>,
@@ -55,6 +64,9 @@ pub(super) struct QueuePosition {
 impl KeyOrder {
     /// Adds a transaction, which waits for earlier ones with the same keys. A transaction without operations waits for
     /// all earlier ones.
+    ///
+    /// No key may occur twice in `ops`, or the transaction would wait for itself. The caller must first call
+    /// `limits::check`, which refuses that. A key may occur in both `compares` and `ops`, and repeatedly in `compares`.
     pub(super) fn enqueue(self: &Arc<Self>, compares: &[Compare], ops: &[Op]) -> QueuePosition {
         let done = CancellationToken::new();
         let mut state = self.state.lock();
@@ -69,20 +81,21 @@ impl KeyOrder {
         for op in ops {
             let (Op::Put(key, _) | Op::Delete(key)) = op;
             let key_users = state.keys.entry(Arc::clone(key)).or_default();
-            predecessors.extend(key_users.writer.take().map(|(_, done)| done));
+            predecessors.extend(key_users.writer.take());
             predecessors.extend(key_users.readers.drain().map(|(_, done)| done));
-            key_users.writer = Some((number, done.clone()));
+            key_users.writer = Some(done.clone());
             key_users.users += 1;
             keys.push(Arc::clone(key));
         }
         // A comparison only waits for the last change of its key.
         for compare in compares {
             let (Compare::ModRevision(key, _) | Compare::Version(key, _)) = compare;
+            // If this transaction also changes the key, it is the `writer` by now, and must not wait for itself.
             if ops.iter().any(|op| op_key(op) == &**key) {
                 continue;
             }
             let key_users = state.keys.entry(Arc::clone(key)).or_default();
-            predecessors.extend(key_users.writer.iter().map(|(_, done)| done.clone()));
+            predecessors.extend(key_users.writer.clone());
             key_users.readers.insert(number, done.clone());
             key_users.users += 1;
             keys.push(Arc::clone(key));
@@ -101,6 +114,9 @@ impl KeyOrder {
 
 impl QueuePosition {
     /// Waits until the transactions before this one have ended.
+    ///
+    /// Call it only once. If the future is dropped early, the position forgets its predecessors, so the transaction must
+    /// not be sent.
     pub(super) async fn wait(&mut self) {
         for predecessor in self.predecessors.drain(..) {
             predecessor.cancelled().await;

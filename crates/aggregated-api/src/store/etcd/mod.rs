@@ -8,20 +8,26 @@
 //! | `members` | connections |
 //! | `client` | calls, with failover |
 //! | `keys` | names of the keys in etcd |
+//! | `wire` | the messages of etcd's protocol |
+//! | `meta` | the numbers that the store keeps in etcd for itself |
 //! | `key_order` | keeps concurrent transactions on one key in order |
 //! | `watch` | watches |
 //! | `compaction`, `revision_times` | removal of old history, and its age |
 //! | `restore`, `offset` | fills a prefix from another store, and continues its revisions |
-//! | `restore_detection` | detects that etcd was restored from a snapshot |
+//! | `restore_detection`, `restore_recovery` | detects that etcd itself was restored from a snapshot, and continues after that |
+//!
+//! This file has the options, and the reads and transactions of [`EtcdStore`].
 
 mod client;
 mod compaction;
 mod key_order;
 mod keys;
 mod members;
+mod meta;
 mod offset;
 mod restore;
 mod restore_detection;
+mod restore_recovery;
 mod revision_times;
 mod watch;
 mod wire;
@@ -131,8 +137,9 @@ struct Shared {
     restore_detector: Arc<RestoreDetector>,
     /// The revision that watches should reach soon, because readers wait for it.
     awaited_revision: tokio::sync::watch::Sender<Revision>,
-    /// Oldest revision that is known to be readable.
+    /// The revision up to which this process knows the history to be compacted. Earlier ones cannot be read.
     oldest: AtomicU64,
+    /// The size of etcd's data at the start, or after the last compaction by this process.
     size_bytes: AtomicU64,
     /// Whether the last put failed because etcd's quota was exhausted.
     full: AtomicBool,
@@ -155,6 +162,9 @@ impl Shared {
     /// Calls etcd and checks that it was not restored. Returns the response and its revision.
     ///
     /// Only for linearizable calls, whose responses are never older than earlier ones.
+    ///
+    /// It does not record the revision. A caller whose result reaches the users of the store must pass the revision to
+    /// [`RestoreDetector::advance`] before it returns, because [`Store::revision`] has to include it.
     async fn call<C: Call>(&self, request: C) -> Result<(C::Response, Revision), EtcdError> {
         self.restore_detector.check().map_err(EtcdError::Other)?;
         let seen_before = self.restore_detector.last_revision();
@@ -191,6 +201,7 @@ impl Shared {
         };
         drop(last_reading);
         self.restore_detector.advance(revision);
+        // The caller will wait for a watch to reach this revision, so the watches ask etcd for their progress.
         self.awaited_revision.send_if_modified(|awaited| {
             let newer = revision > *awaited;
             *awaited = revision.max(*awaited);
@@ -242,6 +253,9 @@ impl Shared {
     }
 
     /// Waits for the transactions before this one, then sends it.
+    ///
+    /// An error also drops `position`, and so releases the next transactions on its keys. After a timeout of the wait,
+    /// they may overtake an earlier one that is still under way; see the module `key_order`.
     async fn commit(
         &self,
         mut position: key_order::QueuePosition,
@@ -431,6 +445,7 @@ impl Store for EtcdStore {
     }
 
     async fn txn(&self, compares: Vec<Compare>, ops: Vec<Op>) -> Result<Outcome, Error> {
+        // This must precede `enqueue`, which requires that no key is changed twice.
         let _: usize = limits::check(self.max_transaction_bytes(), &compares, &ops)?;
         // Nothing may be awaited before this: transactions are ordered by their first polls.
         let position = self.shared.key_order.enqueue(&compares, &ops);

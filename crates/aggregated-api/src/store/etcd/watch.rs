@@ -30,14 +30,15 @@ const MAX_RETRY_DELAY: Duration = Duration::from_secs(2);
 
 /// The state that a watch keeps from one batch to the next. A watch is in one of three states:
 ///
-/// - Without a `connection`, it opens one that begins at `after`. It tries again as long as etcd is unavailable.
+/// - Without a `connection`, it opens one that continues after `delivered_until`. It tries again as long as etcd is
+///   unavailable.
 /// - With a `connection`, it turns etcd's responses into batches. When the stream breaks, it drops the connection.
 /// - It has `ended` once it has returned an error.
 struct Watcher {
     shared: Arc<Shared>,
     prefix: String,
-    /// All events up to this revision are delivered.
-    after: Revision,
+    /// All events up to this revision are delivered. Only [`Self::deliver`] moves it.
+    delivered_until: Revision,
     /// The highest revision that this process has seen in any response of etcd.
     seen: tokio::sync::watch::Receiver<Revision>,
     /// The highest revision for which a reader waits.
@@ -47,8 +48,8 @@ struct Watcher {
     ended: bool,
     /// Delay before the next attempt to connect.
     retry_delay: Duration,
-    /// The value of `after` when the stream was last reopened because an event lacked its previous record (`prev_kv`).
-    /// The stream is reopened only once for each such value.
+    /// The value of `delivered_until` when the stream was last reopened because an event lacked its previous record
+    /// (`prev_kv`). The stream is reopened only once for each such value.
     reopened_after: Option<Revision>,
 }
 
@@ -56,13 +57,33 @@ struct Connection {
     stream: WatchStream,
     /// etcd's revision when it was opened.
     opened_at: Revision,
-    /// Events of a response that is not complete yet.
+    /// etcd splits a large response into *fragments*. These are the events of the fragments so far, which must not be
+    /// delivered before the last one has come.
     pending: Vec<wire::Event>,
     /// The last time that the stream was opened, delivered events, or was asked for progress.
     last_activity: Instant,
 }
 
 impl Connection {
+    /// When the next progress request is due, for a watch that has reached `delivered_until`. Returns `None` if no later
+    /// revision is known. `awaited` is the highest revision for which a reader waits, and `seen` the highest of all.
+    fn progress_due(
+        &self,
+        delivered_until: Revision,
+        awaited: Revision,
+        seen: Revision,
+    ) -> Option<Instant> {
+        // The events from before the stream was opened are urgent too, because the first batch must come at once.
+        let urgent_revision = awaited.max(self.opened_at);
+        if delivered_until < urgent_revision {
+            Some(self.last_activity + URGENT_PROGRESS_INTERVAL)
+        } else if delivered_until < seen {
+            Some(self.last_activity + IDLE_PROGRESS_INTERVAL)
+        } else {
+            None
+        }
+    }
+
     /// Asks etcd which revision the stream has reached.
     fn request_progress(&mut self) {
         self.last_activity = Instant::now();
@@ -87,7 +108,7 @@ pub(super) fn stream(
         awaited_revision: shared.awaited_revision.subscribe(),
         shared,
         prefix: prefix.to_owned(),
-        after,
+        delivered_until: after,
         connection: None,
         first_batch_sent: false,
         ended: false,
@@ -113,8 +134,10 @@ pub(super) fn stream(
 
 /// The reason why a watch has stopped waiting.
 enum Woken {
+    /// `None` means that etcd has ended the stream.
     Response(Option<Result<WatchResponse, tonic::Status>>),
     ProgressDue,
+    /// `seen` or `awaited_revision` has risen, so the time of the next progress request has to be computed again.
     NewRevision,
 }
 
@@ -127,25 +150,18 @@ impl Watcher {
                 continue;
             };
             // There are no newer events, so the first batch is empty.
-            if !self.first_batch_sent && connection.opened_at <= self.after {
-                return Ok(self.deliver(self.after, Vec::new()));
+            if !self.first_batch_sent && connection.opened_at <= self.delivered_until {
+                return Ok(self.deliver(self.delivered_until, Vec::new()));
             }
             let seen = *self.seen.borrow_and_update();
             let awaited_revision = *self.awaited_revision.borrow_and_update();
-            // The events from before the stream was opened are urgent too, because the first batch must come at once.
-            let urgent_revision = awaited_revision.max(connection.opened_at);
-            let interval = if self.after < urgent_revision {
-                Some(URGENT_PROGRESS_INTERVAL)
-            } else if self.after < seen {
-                Some(IDLE_PROGRESS_INTERVAL)
-            } else {
-                None
-            };
-            let progress_due = interval.map(|interval| connection.last_activity + interval);
+            let progress_due =
+                connection.progress_due(self.delivered_until, awaited_revision, seen);
             let woken = tokio::select! {
                 response = next_response(&mut connection.stream) => Woken::Response(response),
                 () = sleep_until(progress_due) => Woken::ProgressDue,
                 Ok(()) = self.awaited_revision.changed() => Woken::NewRevision,
+                // A higher `seen` cannot bring forward a request that is already scheduled.
                 Ok(()) = self.seen.changed(), if progress_due.is_none() => Woken::NewRevision,
             };
             match woken {
@@ -167,7 +183,7 @@ impl Watcher {
     /// Makes the next batch, and records that everything up to `revision` is delivered.
     fn deliver(&mut self, revision: Revision, events: Vec<Event>) -> Batch {
         self.first_batch_sent = true;
-        self.after = revision;
+        self.delivered_until = revision;
         Batch { revision, events }
     }
 
@@ -205,15 +221,15 @@ impl Watcher {
     /// Opens a stream that begins after the last delivered revision, and waits until etcd confirms it.
     async fn open(&mut self) -> Result<(), Error> {
         let AgreedHistory { oldest, current } = self.shared.agreed_history().await?;
-        if self.after < oldest {
+        if self.delivered_until < oldest {
             return Err(Error::Compacted {
-                asked: self.after,
+                asked: self.delivered_until,
                 oldest,
             });
         }
-        if self.after > current {
+        if self.delivered_until > current {
             return Err(Error::Future {
-                asked: self.after,
+                asked: self.delivered_until,
                 current,
             });
         }
@@ -221,7 +237,7 @@ impl Watcher {
         let create = WatchCreateRequest {
             key,
             range_end,
-            start_revision: signed(self.after + 1),
+            start_revision: signed(self.delivered_until + 1),
             prev_kv: true,
             fragment: true,
         };
@@ -265,15 +281,17 @@ impl Watcher {
     fn check_compacted(&self, response: &WatchResponse) -> Result<(), Error> {
         if response.compact_revision > 0 {
             return Err(Error::Compacted {
-                asked: self.after,
+                asked: self.delivered_until,
                 oldest: unsigned(response.compact_revision),
             });
         }
         Ok(())
     }
 
-    /// Handles a response, which cancels the watch, has events or a part of them, or only reports progress. Returns a batch
-    /// if it brings anything new.
+    /// Handles a response, which cancels the watch, has events or a fragment of them, or only reports progress.
+    ///
+    /// Returns `None` if there is no batch yet: the response has nothing new, more fragments follow, or the connection
+    /// was dropped and has to be opened again. In each case, [`Self::next`] just continues its loop.
     async fn handle_response(&mut self, response: WatchResponse) -> Result<Option<Batch>, Error> {
         if response.canceled {
             self.check_compacted(&response)?;
@@ -302,7 +320,7 @@ impl Watcher {
     /// Makes the empty batch for a progress report.
     fn deliver_progress(&mut self, revision: Revision) -> Option<Batch> {
         // The report brings nothing new, for example because this member lags behind the one that was used before.
-        if revision <= self.after {
+        if revision <= self.delivered_until {
             return None;
         }
         self.shared.restore_detector.advance(revision);
@@ -318,13 +336,13 @@ impl Watcher {
             // A busy etcd can send the first events of a new watch without `prev_kv`. That looks like a compaction, so
             // the stream is opened once more before the error counts.
             let looks_compacted = matches!(converted, Err(Error::Compacted { .. }));
-            if looks_compacted && self.reopened_after != Some(self.after) {
-                self.reopened_after = Some(self.after);
+            if looks_compacted && self.reopened_after != Some(self.delivered_until) {
+                self.reopened_after = Some(self.delivered_until);
                 self.connection = None;
                 return Ok(None);
             }
             let event = converted?;
-            if event.revision > self.after {
+            if event.revision > self.delivered_until {
                 events.push(event);
             }
         }
@@ -349,7 +367,7 @@ impl Watcher {
         if previous_kv.is_none() && !creates_key {
             // The record before the change was compacted while the watch was behind.
             return Err(Error::Compacted {
-                asked: self.after,
+                asked: self.delivered_until,
                 oldest: revision,
             });
         }
