@@ -2,6 +2,9 @@
 //!
 //! The store keeps an object without its resourceVersion, which is only known after the commit. An [`Entry`] has it
 //! inserted into the JSON, so that responses can send the bytes as they are.
+//!
+//! The insertion searches the bytes for the first `"metadata":{`. So the JSON must be compact, and the object's own
+//! metadata must come before any nested field of that name. [`encode`] writes a `kube::CustomResource` in that way.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
@@ -39,7 +42,7 @@ pub(crate) enum EntryError {
 pub(crate) struct Entry {
     /// Store key.
     pub(crate) key: Arc<str>,
-    /// The `resourceVersion`; 0 for the result of a dry run, which has none.
+    /// The `resourceVersion`; 0 for an object that has none, such as a computed one or the result of a dry-run create.
     pub(crate) revision: Revision,
     /// The whole object as JSON, with its resourceVersion.
     pub(crate) body: Bytes,
@@ -136,10 +139,7 @@ impl Entry {
         Ok(Self {
             key: Arc::clone(key),
             revision,
-            body: match revision {
-                0 => value,
-                _ => insert_resource_version(key, &value, revision)?,
-            },
+            body: body_at(key, value, revision)?,
             namespace: metadata.namespace.unwrap_or_default().into(),
             name: metadata.name.unwrap_or_default().into(),
             labels: Labels::new(metadata.labels),
@@ -159,10 +159,7 @@ impl Entry {
 
     /// This object in another version, in which it is encoded as `value`. Conversions keep the metadata.
     pub(crate) fn converted(&self, value: Bytes) -> Result<Self, EntryError> {
-        let body = match self.revision {
-            0 => value,
-            revision => insert_resource_version(&self.key, &value, revision)?,
-        };
+        let body = body_at(&self.key, value, self.revision)?;
         Ok(self.with_body(self.revision, body))
     }
 
@@ -286,6 +283,14 @@ pub(crate) fn encode(
     let mut json = Vec::with_capacity(1024);
     serde_json::to_writer(&mut json, object)?;
     Ok(json.into())
+}
+
+/// The [`Entry::body`] for the encoded object `value`. An object with the revision 0 gets no resourceVersion.
+fn body_at(key: &Arc<str>, value: Bytes, revision: Revision) -> Result<Bytes, EntryError> {
+    if revision == 0 {
+        return Ok(value);
+    }
+    insert_resource_version(key, &value, revision)
 }
 
 /// The position after `"metadata":{` in an encoded object.

@@ -54,7 +54,7 @@ pub(crate) struct Watcher {
     options: ListOptions,
     /// Wakes the watch when an object of its kind changes.
     changed: watch::Receiver<()>,
-    /// The client has got every event up to this revision.
+    /// The client has got every change up to this revision. In phase 1, it is already the revision of the initial events.
     sent_until: Revision,
     /// An error that is sent as the only event.
     start_error: Option<ApiError>,
@@ -69,7 +69,8 @@ pub(crate) struct Watcher {
     next_bookmark: Duration,
     /// The revision of the last bookmark. The next one is only sent if the watch has advanced since.
     last_bookmark: Revision,
-    /// Whether the watch has sent an error, or was stopped while it waited for the store.
+    /// Whether the watch has sent an error, or was stopped while it waited for the store. It is not set when phase 3 ends
+    /// in the normal way, where [`Self::next`] just returns without an event.
     ended: bool,
 }
 
@@ -172,8 +173,12 @@ impl Watcher {
         })
     }
 
-    /// Waits for events, and calls `send` for each of them until it returns false or there are no more. If `send` was not
+    /// Waits for the next events, which all come from one phase, and calls `send` for each of them. If `send` was not
     /// called, the watch has ended.
+    ///
+    /// `send` always takes its event, and returns whether it wants more in this call. After `false`, the next call
+    /// continues with the following event. The exception is a batch from the store, which is always sent whole, because
+    /// it cannot be read again.
     pub(crate) async fn next(&mut self, send: &mut impl FnMut(WatchEvent<'_>) -> bool) {
         if let Some(error) = self.start_error.take() {
             self.fail(&error, send);
@@ -201,7 +206,8 @@ impl Watcher {
                 return;
             }
             let now = self.clock.elapsed();
-            if now >= self.end {
+            let is_time_over = now >= self.end;
+            if is_time_over {
                 return;
             }
             let sent_bookmark = self.send_bookmark_if_due(now, send);
@@ -233,8 +239,9 @@ impl Watcher {
     /// Whether the watch goes on, and has no events to send now.
     pub(crate) fn is_up_to_date(&self) -> bool {
         let next = self.resource.kind_cache().changes_after(self.sent_until, 1);
-        let has_started = self.initial.is_none() && !self.is_initial_bookmark_due;
-        has_started && !self.ended && next.is_ok_and(|next| next.changes.is_empty())
+        let has_sent_all_changes = next.is_ok_and(|next| next.changes.is_empty());
+        let has_sent_initial_events = self.initial.is_none() && !self.is_initial_bookmark_due;
+        has_sent_initial_events && has_sent_all_changes && !self.ended
     }
 
     /// Sends an error, which ends the watch.
@@ -306,7 +313,7 @@ impl Watcher {
     }
 
     /// Sends the next changes from the store, until the history in the cache has all later ones. Returns whether it sent
-    /// any.
+    /// any event, which may be an error. At a shutdown, or when the time is over, it ends the watch without an event.
     async fn send_from_store(&mut self, send: &mut impl FnMut(WatchEvent<'_>) -> bool) -> bool {
         let Some(history) = &mut self.store_history else {
             return false;
@@ -357,6 +364,7 @@ impl Watcher {
                 },
             };
             for change in &new.changes {
+                // The watch can stop after any change, because no two objects change in the same revision.
                 self.sent_until = change.revision;
                 if let Some((kind, entry)) = self.visible_change(change) {
                     sent_any = true;
@@ -367,6 +375,7 @@ impl Watcher {
                 }
             }
             self.sent_until = new.revision;
+            // If the selectors have hidden all of these changes, the loop reads the next ones.
             if sent_any || new.changes.is_empty() {
                 return sent_any;
             }

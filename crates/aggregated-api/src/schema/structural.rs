@@ -1,6 +1,9 @@
 //! Applies the schema of a kind to an object, as kube-apiserver does for CustomResourceDefinitions: it removes unknown
 //! fields, sets defaults and validates.
 //!
+//! Call [`Schema::prune`], [`Schema::set_defaults`] and [`Schema::validate`] in this order. Validation does not report
+//! unknown fields, and it would refuse nulls and missing fields that `set_defaults` mends.
+//!
 //! The schema must be *structural*, which is Kubernetes' word for a schema that states the type of every field.
 
 use std::collections::BTreeMap;
@@ -56,6 +59,7 @@ pub(crate) struct UnknownFields {
 /// A node of a structural schema.
 #[derive(Debug, Default)]
 pub(crate) struct Schema {
+    /// `None` only if `int_or_string` or `preserve_unknown` is set.
     ty: Option<Type>,
     nullable: bool,
     int_or_string: bool,
@@ -265,8 +269,13 @@ impl Schema {
     /// absent fields.
     fn default_object(&self, object: &mut Map<String, Value>) {
         object.retain(|name, value| {
-            let keeps_null = |schema: &Self| schema.nullable && self.required.contains(name);
-            !value.is_null() || self.properties.get(name).is_none_or(keeps_null)
+            if !value.is_null() {
+                return true;
+            }
+            match self.properties.get(name) {
+                Some(declared) => declared.nullable && self.required.contains(name),
+                None => true,
+            }
         });
         for (name, schema) in &self.properties {
             if let Some(default) = &schema.default

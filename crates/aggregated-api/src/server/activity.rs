@@ -1,6 +1,8 @@
-//! Counts the open requests of a connection, to detect idle connections.
+//! Tells a connection when to close: when it has been idle for too long, or after a response with `Connection: close`.
 //!
-//! A request stays open until its response has been sent, so [`TrackedBody`] wraps the body of each response.
+//! [`Activity`] counts the open requests of the connection. A request stays open until its response has been sent, so
+//! [`TrackedBody`] wraps the body of each response. That wrapper also stops the response's timer, and cuts large
+//! responses into small frames.
 
 use std::{
     pin::Pin,
@@ -53,6 +55,7 @@ impl Activity {
     /// Waits until the connection has had no open request for `limit`.
     pub(super) async fn wait_until_idle(&self, limit: Duration) {
         loop {
+            // Nothing wakes this loop when a request ends. While one is open, it looks again after `limit`.
             let idle_from = if self.open_requests.load(Ordering::Acquire) > 0 {
                 Instant::now()
             } else {
@@ -87,6 +90,7 @@ impl Drop for OpenRequest {
     fn drop(&mut self) {
         let millis =
             u64::try_from(self.activity.connected_at.elapsed().as_millis()).unwrap_or(u64::MAX);
+        // The time is stored first. Otherwise `wait_until_idle` could see no open request together with an old time.
         self.activity.idle_from.store(millis, Ordering::Release);
         self.activity.open_requests.fetch_sub(1, Ordering::AcqRel);
     }

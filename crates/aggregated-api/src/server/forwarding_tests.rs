@@ -246,6 +246,8 @@ async fn in_time<T>(future: impl Future<Output = T>) -> T {
     tokio::time::timeout(DEADLINE, future).await.unwrap()
 }
 
+/// The follower forwards Jane's create with her real groups, and drops the `x-replica-group` that she has forged. She gets
+/// the leader's response unchanged, whether it is a success with a warning or an error.
 #[tokio::test]
 async fn the_leader_gets_the_user_and_the_client_gets_the_response_as_it_is() {
     let (leader, follower) = TestReplica::start_two().await;
@@ -287,6 +289,8 @@ async fn the_leader_gets_the_user_and_the_client_gets_the_response_as_it_is() {
     assert_eq!(follower.authorizer.requests().len(), 1);
 }
 
+/// Every request claims in a header to come through the front proxy, but [`Users`] says so only of `proxied`. The origin
+/// shows in the name that the leader authorizes: it is empty for the front proxy, and `a` for Jane, whose claim is ignored.
 #[tokio::test]
 async fn the_leader_learns_from_its_follower_and_not_from_the_client_where_a_request_comes_from() {
     let (leader, follower) = TestReplica::start_two().await;
@@ -326,6 +330,8 @@ async fn a_request_is_counted_once_by_the_replica_that_the_client_talks_to() {
     assert_eq!(counted(), [2, 1]);
 }
 
+/// The leader accepts `x-replica-user` only with the certificate of one of its followers. A client that sends the header
+/// gets 401. A follower that the leader has forgotten is refused too, and its own client gets 503 so that it tries again.
 #[tokio::test]
 async fn only_a_known_replica_can_name_the_user() {
     let (leader, follower) = TestReplica::start_two().await;
@@ -351,6 +357,8 @@ async fn only_a_known_replica_can_name_the_user() {
     assert!(leader.recorder.users.lock().is_empty());
 }
 
+/// A follower keeps its creates while it knows no leader, or only one that cannot be reached. They succeed as soon as a
+/// working replica leads, be it another one or the follower itself.
 #[tokio::test]
 async fn a_request_waits_until_there_is_a_leader() {
     let (leader, follower) = TestReplica::start_two().await;
@@ -377,6 +385,8 @@ async fn a_request_waits_until_there_is_a_leader() {
     assert_eq!(follower.recorder.users.lock().len(), 1);
 }
 
+/// The leader stops while the create of `never` hangs in its [`Recorder`]. The follower cannot know whether it was stored,
+/// so it neither sends it again nor invites the client to retry.
 #[tokio::test]
 async fn a_write_is_not_repeated_if_the_leader_ends_before_its_response() {
     let (leader, follower) = TestReplica::start_two().await;

@@ -2,6 +2,13 @@
 //!
 //! A program calls [`Server::start`], adds its resources, and calls [`Server::run`]. That serves the TLS port and runs the
 //! background tasks, such as the compaction of the store, until the shutdown or until one of them fails.
+//!
+//! The shutdown has this order. If a background task fails, the server begins to stop without the delay of step 1.
+//!
+//! 1. The readiness checks fail, but the server works as before for [`ServerConfig::shutdown_delay`].
+//! 2. The background tasks end, and the port closes.
+//! 3. Open requests get [`ServerConfig::shutdown_grace`] to finish.
+//! 4. The server waits for the writes that cancelled requests have left running.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -129,6 +136,7 @@ pub struct Server {
     authentication: Arc<DelegatedConfig>,
     namespaces: Arc<KubeNamespaces>,
     service: ApiServiceBuilder,
+    /// Set when the shutdown begins. Its only effect is that the readiness checks fail.
     stopping: Arc<AtomicBool>,
 }
 
@@ -162,6 +170,8 @@ impl Server {
         );
         let stopping = Arc::new(AtomicBool::new(false));
         let is_stopping = Arc::clone(&stopping);
+        // This check is added twice: to `/readyz` of the API's port, and to the checks of the admin port. As a "role
+        // check", it does not keep the API from handling requests.
         let not_stopping = move || {
             if is_stopping.load(Ordering::Acquire) {
                 return Err("the process is stopping".to_owned());
@@ -309,8 +319,8 @@ impl Server {
             namespaces,
             tls: Arc::clone(&tls),
         };
-        // Two futures run together. `serving` handles connections until `close` is cancelled. `stop` runs the background
-        // tasks, and cancels `close` at the shutdown or when one of them fails.
+        // Two futures run together. `serving` handles connections until `close` is cancelled. `supervising` runs the
+        // background tasks, and cancels `close` at the shutdown or when one of them fails.
         let close = CancellationToken::new();
         let serving = async {
             // Wait until the cluster's certificate authorities are known, or valid client certificates would be rejected.
@@ -318,12 +328,12 @@ impl Server {
             if close.run_until_cancelled(synced).await.is_none() {
                 return;
             }
-            let shutdown = Shutdown {
+            let port_shutdown = Shutdown {
                 stop: close.clone(),
                 grace: config.shutdown_grace,
             };
             let limits = Limits::default();
-            let aborted = serve(config.listener, tls, service, limits, shutdown).await;
+            let aborted = serve(config.listener, tls, service, limits, port_shutdown).await;
             if aborted > 0 {
                 tracing::warn!(
                     connections = aborted,
@@ -331,21 +341,23 @@ impl Server {
                 );
             }
         };
-        let stop = async {
-            let requested = async {
+        let supervising = async {
+            let shutdown_and_delay = async {
                 shutdown.await;
                 stopping.store(true, Ordering::Release);
                 config.clock.sleep(config.shutdown_delay).await;
             };
             let result = tokio::select! {
-                () = requested => Ok(()),
+                () = shutdown_and_delay => Ok(()),
                 error = tasks.run() => Err(error),
             };
+            // The flag is not set yet if a task has failed.
             stopping.store(true, Ordering::Release);
             close.cancel();
             result
         };
-        let ((), result) = Box::pin(async { tokio::join!(serving, stop) }).await;
+        let ((), result) = Box::pin(async { tokio::join!(serving, supervising) }).await;
+        // This comes after the port has closed, because no request may start a write from here on.
         cache.wait_for_writes().await;
         result
     }
@@ -367,17 +379,18 @@ struct BackgroundTasks {
 impl BackgroundTasks {
     /// Runs all tasks until one of them fails. Dropping the future ends them.
     async fn run(self) -> ServerError {
-        let end = CancellationToken::new();
+        // The tasks require a token, but they are ended by being dropped.
+        let never_cancelled = CancellationToken::new();
         let compactor = Compactor::new(self.store, self.store_history, Arc::clone(&self.clock));
         let reload = self
             .certificate
-            .watch(RELOAD_INTERVAL, self.clock, end.clone());
+            .watch(RELOAD_INTERVAL, self.clock, never_cancelled.clone());
         let ended = tokio::select! {
             cause = self.cache.wait_for_failure() => return ServerError::WatchStore(cause),
             error = compactor.run() => return ServerError::CompactStore(error),
-            () = self.authentication.run(self.client, end.clone()) => "authentication settings",
-            () = self.namespaces.run(end.clone()) => "namespaces",
-            () = self.tls.run(end.clone()) => "client authorities",
+            () = self.authentication.run(self.client, never_cancelled.clone()) => "authentication settings",
+            () = self.namespaces.run(never_cancelled.clone()) => "namespaces",
+            () = self.tls.run(never_cancelled.clone()) => "client authorities",
             () = reload => "certificate",
         };
         ServerError::TaskEnded(ended)

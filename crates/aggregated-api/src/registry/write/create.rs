@@ -28,16 +28,27 @@ use crate::schema::object_meta;
 /// The number of names that are tried for one `generateName`.
 const MAX_GENERATED_NAMES: usize = 8;
 
+/// Who has chosen the name of the new object.
+#[derive(Clone, Copy)]
+enum NameSource {
+    Client,
+    /// The server has generated it from `generateName`. `attempts` is the number of names so far, including this one.
+    Generated {
+        attempts: usize,
+    },
+}
+
 /// One create request.
 pub(crate) struct Create<'a, T> {
     strategy: &'a dyn CreateStrategy<T>,
     namespaces: &'a dyn NamespaceLifecycle,
+    /// The body of the request. `mutate` takes it, and runs only once.
     body: Decoded,
-    /// The resourceVersion in the body.
+    /// The resourceVersion in the body. `prepare` moves it here, and the first `plan` refuses it.
     given_resource_version: Option<String>,
-    /// Names generated so far; 0 if the client chose the name.
-    generated_names: usize,
-    /// The validated object, which is kept so that only `plan` has to run again after a conflict.
+    name_source: NameSource,
+    /// The validated object. `plan` must put it here whenever it may be called again, because the earlier steps cannot
+    /// be repeated without `body`.
     prepared: Option<T>,
     /// The owners of the new object's fields, if the request is a server-side apply.
     applied_by: Option<Managers>,
@@ -54,7 +65,7 @@ impl<'a, T: Object> Create<'a, T> {
             namespaces,
             body,
             given_resource_version: None,
-            generated_names: 0,
+            name_source: NameSource::Client,
             prepared: None,
             applied_by: None,
         }
@@ -87,17 +98,21 @@ impl<'a, T: Object> Create<'a, T> {
         Ok(())
     }
 
-    /// Gives the object another generated name because `taken_name` exists, and lets `plan` run again.
+    /// Gives the object another generated name because `taken_name` exists, and lets `plan` run again. `attempts` is the
+    /// number of names that were generated so far.
     fn retry_with_other_name(
         &mut self,
         mut new: T,
         resource: &GroupResource,
         taken_name: &str,
+        attempts: usize,
     ) -> Result<Plan, ApiError> {
-        if self.generated_names == MAX_GENERATED_NAMES {
+        if attempts == MAX_GENERATED_NAMES {
             return Err(ApiError::generate_name_exhausted(resource, taken_name));
         }
-        self.generated_names += 1;
+        self.name_source = NameSource::Generated {
+            attempts: attempts + 1,
+        };
         generate_name(new.meta_mut());
         self.prepared = Some(new);
         Ok(Plan::Again)
@@ -139,7 +154,7 @@ impl<T: Object> Operation<T> for Create<'_, T> {
             .is_some_and(|prefix| !prefix.is_empty());
         if !has_name && has_prefix {
             generate_name(meta);
-            self.generated_names = 1;
+            self.name_source = NameSource::Generated { attempts: 1 };
         }
         write.collection.set_system_fields(meta);
         self.strategy.prepare(write.ctx, new)
@@ -192,12 +207,13 @@ impl<T: Object> Operation<T> for Create<'_, T> {
         let key = collection.key_of(&new);
         let existing = get_existing(collection, &key).await?;
         let mut is_name_taken = existing.is_some();
+        // A taken name is not yet an error if the client has chosen it in a plain create. The strategy decides that below.
         if is_name_taken {
             if self.is_apply() {
                 return Err(ApiError::already_exists(resource, &name));
             }
-            if self.generated_names > 0 {
-                return self.retry_with_other_name(new, resource, &name);
+            if let NameSource::Generated { attempts } = self.name_source {
+                return self.retry_with_other_name(new, resource, &name, attempts);
             }
         } else {
             write.check_space(&name)?;
@@ -217,6 +233,7 @@ impl<T: Object> Operation<T> for Create<'_, T> {
         let reword = |error| reword_already_exists(error, resource, new.meta(), is_being_deleted);
         let transaction = match decision.map_err(reword)? {
             CreatePlan::Existing { object, response } => {
+                // The strategy has found an object of this very name after all, so the apply has to update it.
                 if self.is_apply() && collection.key_of(&object) == key {
                     return Err(ApiError::already_exists(resource, &name));
                 }
@@ -230,6 +247,7 @@ impl<T: Object> Operation<T> for Create<'_, T> {
                 if is_name_taken {
                     return Err(reword(ApiError::already_exists(resource, &name)));
                 }
+                // In `managedFields`, the server owns the fields that the strategy has changed.
                 collection.track_own_change(&new, &mut object)?;
                 put_new_object(key, object, extras, response)?
             },
@@ -238,6 +256,7 @@ impl<T: Object> Operation<T> for Create<'_, T> {
                 Transaction::delete(key, revision_of(&old)?, extras)
             },
         };
+        // `plan` runs again if the commit conflicts, or if it only deletes the old object.
         self.prepared = Some(new);
         Ok(Plan::Commit(transaction))
     }

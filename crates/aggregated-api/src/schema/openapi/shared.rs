@@ -40,8 +40,10 @@ pub(super) fn definitions(versions: &[GroupVersionDiscovery]) -> Map<String, Val
     }
     declare_kind(&mut definitions, "DeleteOptions", versions);
     declare_kind(&mut definitions, "WatchEvent", versions);
+    // `Status` exists only in the core group.
     declare_kind(&mut definitions, "Status", &[]);
     complete_scale(&mut definitions);
+    // This comes last, because it depends on the required fields and on the defaults that the steps above have changed.
     for definition in definitions.values_mut() {
         visit(definition, &add_defaults);
     }
@@ -173,6 +175,9 @@ fn complete_event(event: &mut Value) {
 
 /// Adds Go's zero values as defaults. Required strings get `""`. So do strings in a list or map, and structs in a list or
 /// map get `{}`.
+///
+/// It also wraps a reference that has siblings. [`visit`] handles a node before its children, so a reference that gets
+/// its default here is wrapped when the visit reaches it.
 fn add_defaults(node: &mut Map<String, Value>) {
     wrap_reference(node);
     let required = node.get("required").cloned().unwrap_or_default();

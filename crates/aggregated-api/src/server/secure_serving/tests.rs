@@ -37,6 +37,7 @@ use crate::{
     server::{PeerAddress, ShutdownToken},
 };
 
+mod der;
 mod websocket;
 
 /// The time after which a test fails instead of waiting any longer.
@@ -66,6 +67,7 @@ struct Setup {
 impl Default for Setup {
     fn default() -> Self {
         Self {
+            // The server trusts neither a client CA nor a CA of the front proxy.
             clients: trusting(None, None),
             limits: Limits::default(),
             grace: DEADLINE,
@@ -89,9 +91,10 @@ impl Setup {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let stop = CancellationToken::new();
-        let followed = Arc::clone(&tls);
-        let stopped = stop.clone();
-        tokio::spawn(async move { followed.run(stopped).await });
+        // This task applies changes of the client authorities.
+        let updated_tls = Arc::clone(&tls);
+        let stop_updates = stop.clone();
+        tokio::spawn(async move { updated_tls.run(stop_updates).await });
         let shutdown = Shutdown {
             stop: stop.clone(),
             grace: self.grace,
@@ -292,6 +295,8 @@ async fn a_client_without_a_certificate_is_served() {
     assert_eq!(answer, (StatusCode::OK, "no certificate".to_owned()));
 }
 
+/// The handshake does not check who has signed a client certificate, because the authenticators do so for each request.
+/// So the handler gets the certificate of a stranger, with TLS 1.2 and with 1.3.
 #[tokio::test]
 async fn a_certificate_of_an_unknown_ca_completes_the_handshake_in_either_version() {
     let clients = trusting(Some(&Authority::new("client-ca")), None);
@@ -311,63 +316,17 @@ async fn a_certificate_of_an_unknown_ca_completes_the_handshake_in_either_versio
     }
 }
 
-/// The elements of a DER sequence, with their headers.
-fn der_elements(der: &[u8]) -> Vec<&[u8]> {
-    let mut rest = contents(der);
-    let mut found = Vec::new();
-    while !rest.is_empty() {
-        let (element, tail) = rest.split_at(rest.len() - after(rest).len());
-        found.push(element);
-        rest = tail;
-    }
-    found
-}
-
-/// The lengths of the header and of the contents of a DER element. From 0x80 on, the second byte does not have the length
-/// itself, but the number of the bytes that have it.
-fn lengths(der: &[u8]) -> (usize, usize) {
-    match usize::from(der[1]) {
-        short @ 0..0x80 => (2, short),
-        long => {
-            let octets = &der[2..2 + long - 0x80];
-            let length = octets
-                .iter()
-                .fold(0, |length, &octet| length << 8 | usize::from(octet));
-            (2 + octets.len(), length)
-        },
-    }
-}
-
-fn contents(der: &[u8]) -> &[u8] {
-    let (header, length) = lengths(der);
-    &der[header..header + length]
-}
-
-/// The bytes after the first DER element.
-fn after(der: &[u8]) -> &[u8] {
-    let (header, length) = lengths(der);
-    &der[header + length..]
-}
-
-/// Encodes a DER sequence, with a length of two bytes.
-fn sequence(elements: &[&[u8]]) -> Vec<u8> {
-    let contents = elements.concat();
-    let length = u16::try_from(contents.len()).unwrap().to_be_bytes();
-    // 0x30 is the tag of a sequence, and 0x82 announces the two bytes of its length.
-    [&[0x30, 0x82], &length[..], &contents].concat()
-}
-
 #[tokio::test]
 async fn a_version_1_certificate_completes_the_handshake() {
     let mut old = Authority::new("client-ca").client("old");
-    let [signed_part, algorithm, signature] = der_elements(&old.certificate)[..] else {
+    let [signed_part, algorithm, signature] = der::elements(&old.certificate)[..] else {
         panic!("a certificate has three parts");
     };
     // Version 1 lacks the first and the last field, which are the version and the extensions. The signature then no
     // longer fits, but the handshake does not check it.
-    let fields = der_elements(signed_part);
-    let version_1_part = sequence(&fields[1..fields.len() - 1]);
-    old.certificate = sequence(&[&version_1_part, algorithm, signature]).into();
+    let fields = der::elements(signed_part);
+    let version_1_part = der::sequence(&fields[1..fields.len() - 1]);
+    old.certificate = der::sequence(&[&version_1_part, algorithm, signature]).into();
 
     let server = Setup::default().start(app()).await;
     let stream = server.connect(&["http/1.1"], Some(&old)).await.stream;
@@ -375,6 +334,8 @@ async fn a_version_1_certificate_completes_the_handshake() {
     assert_eq!(answer, (StatusCode::OK, "a certificate".to_owned()));
 }
 
+/// A client presents somebody else's certificate, but signs the handshake with its own key. The server checks that
+/// signature, and ends the connection with a TLS alert.
 #[tokio::test]
 async fn a_client_that_does_not_hold_the_key_is_not_taken_for_the_owner() {
     let server = Setup::default().start(app()).await;
@@ -446,6 +407,7 @@ async fn alpn_offers_http2_and_http1() {
     assert_eq!(text(response).await, "no certificate");
 }
 
+/// Each handler waits at a barrier until all 500 have arrived. So they respond only if the server runs all at once.
 #[tokio::test]
 async fn five_hundred_requests_run_at_once_on_one_connection() {
     const REQUESTS: usize = 500;
@@ -599,6 +561,8 @@ async fn an_http2_client_that_says_nothing_is_cut_off() {
     closes(server.connect(&["h2"], None).await.stream).await;
 }
 
+/// The connection with the watch is opened first, so it would have timed out before the idle one. It still works after
+/// that has ended, because an open response counts as activity even if it sends nothing.
 #[tokio::test]
 async fn an_idle_connection_ends_and_one_that_streams_does_not() {
     let app = app().route("/watch", get(async || Body::from_stream(endless())));
@@ -665,6 +629,8 @@ async fn start_with_large_response() -> (Server, Arc<Notify>) {
     (setup.start(app).await, freed)
 }
 
+/// The client does not read 32 MiB within the timeout of 100 ms, so the server drops the response and resets its stream.
+/// The connection stays open, and serves the next request.
 #[tokio::test]
 async fn an_http2_response_that_is_not_read_ends_alone() {
     let (server, freed) = start_with_large_response().await;
@@ -676,6 +642,8 @@ async fn an_http2_response_that_is_not_read_ends_alone() {
     assert_eq!(text(client.get("/").await).await, "no certificate");
 }
 
+/// The client never reads the response. HTTP/1.1 cannot end a single response, so its memory is freed only when the server
+/// drops the connection.
 #[tokio::test]
 async fn an_http1_response_that_is_not_read_ends_the_connection() {
     let (server, freed) = start_with_large_response().await;
@@ -732,6 +700,8 @@ async fn a_user_of_a_thousand_groups_fits_and_headers_over_a_mebibyte_do_not() {
     assert_eq!(answer, b"HTTP/1.1 431");
 }
 
+/// The shutdown begins while a watch and a slow request are open. The watch sees the `ShutdownToken` and ends, and the
+/// slow request may finish after the port has closed, so no connection is cut off.
 #[tokio::test]
 async fn stopping_finishes_requests_and_lets_watches_end_themselves() {
     let entered = Arc::new(Barrier::new(2));
@@ -775,6 +745,7 @@ async fn stopping_finishes_requests_and_lets_watches_end_themselves() {
     assert_eq!(stopped.await.unwrap(), 0);
 }
 
+/// This response ignores the shutdown and never ends. After the grace of 50 ms, the server cuts off its connection.
 #[tokio::test]
 async fn what_does_not_finish_in_time_is_cut() {
     let app = Router::new().route("/", get(async || Body::from_stream(endless())));
@@ -795,6 +766,8 @@ async fn what_does_not_finish_in_time_is_cut() {
     );
 }
 
+/// One connection has finished its request, and another has not begun its TLS handshake. Neither has an open request, so
+/// the shutdown closes both without having to cut them off.
 #[tokio::test]
 async fn an_idle_kept_alive_connection_does_not_hold_the_stop_up() {
     let server = Setup::default().start(app()).await;

@@ -60,6 +60,8 @@ async fn a_client_that_responds_to_pings_stays_and_one_that_has_vanished_does_no
     assert!(matches!(served.await.unwrap(), Err(WebSocketError::NoPong)));
 }
 
+/// One event with its frame header is larger than the connection holds, so its write never finishes. The server gives up
+/// without having fetched a second event.
 #[tokio::test(start_paused = true)]
 async fn no_events_are_fetched_for_a_client_that_does_not_read() {
     let fetched = Arc::new(AtomicUsize::new(0));
@@ -74,6 +76,8 @@ async fn no_events_are_fetched_for_a_client_that_does_not_read() {
     assert_eq!(fetched.load(Ordering::Relaxed), 1);
 }
 
+/// The client reads one event in each `ping_timeout`, so it is silent for much longer than a ping allows. The server does
+/// not ping while it has events to send, so the watch reaches its normal end.
 #[tokio::test(start_paused = true)]
 async fn a_slow_client_gets_every_event_although_it_sends_nothing() {
     let event = Message::text("x".repeat(CONNECTION_BYTES));
