@@ -7,22 +7,26 @@
 //! A *snapshot* of the open bindings is saved in the same write as the daily sums. After a kill, the next report of
 //! such a binding makes up for what was not saved. A binding that has ended gets no further report, so its last
 //! report stores an [`EndRecord`] if it has unsaved counts.
+//!
+//! Snapshots are numbered. Each growth notes the number of the next snapshot, which is the first to include it, and is
+//! *unsaved* until a snapshot with at least that number is stored.
+
+mod totals;
 
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crawl_api::lease_report::{RequestCounts, Traffic};
+use crawl_api::lease_report::RequestCounts;
 use crawl_api::usage::Money;
 use runtime_kit::tables::shrink_if_sparse;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
+use self::totals::{Senders, Totals};
 use crate::allocator::pool_info::PoolKey;
 use crate::objects::lease::binding::{Binding, MAX_REPORT_DELAY};
 
-/// The most processes that can count for one binding. If there are more, the one that has been silent for longest is forgotten.
-const MAX_SENDERS: usize = 64;
 /// The most senders in a snapshot, so that it fits into one write. The last sender of each binding is stored in any case.
 const MAX_STORED_SENDERS: usize = 4096;
 
@@ -40,131 +44,6 @@ fn binding_id(binding: &Binding) -> Id {
     id_of(&format!("{}/{}", binding.proxy_uid, binding.token))
 }
 
-/// The running totals of one sender, or their growth.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Deserialize, Serialize)]
-#[serde(from = "StoredTotals", into = "StoredTotals")]
-struct Totals {
-    ok: i64,
-    errors: i64,
-    bytes: i64,
-    refusals: i64,
-    tunnels: i64,
-    error_pages: i64,
-}
-
-/// The stored form of [`Totals`], which is a list to keep the records small. It lacks the error pages. They are only
-/// used to show a crawler's present speed, and that calculation ignores the first report after a restart anyway.
-type StoredTotals = [i64; 5];
-
-impl From<StoredTotals> for Totals {
-    fn from([ok, errors, bytes, refusals, tunnels]: StoredTotals) -> Self {
-        Self {
-            ok,
-            errors,
-            bytes,
-            refusals,
-            tunnels,
-            error_pages: 0,
-        }
-    }
-}
-
-impl From<Totals> for StoredTotals {
-    fn from(totals: Totals) -> Self {
-        [
-            totals.ok,
-            totals.errors,
-            totals.bytes,
-            totals.refusals,
-            totals.tunnels,
-        ]
-    }
-}
-
-impl Totals {
-    fn of(counts: RequestCounts) -> Self {
-        Self {
-            ok: counts.traffic.ok.into(),
-            errors: counts.traffic.errors.into(),
-            bytes: counts.traffic.bytes,
-            refusals: counts.refusals.into(),
-            tunnels: counts.tunnels.unwrap_or(0).into(),
-            error_pages: counts.error_pages.unwrap_or(0).into(),
-        }
-    }
-
-    fn counts(self) -> RequestCounts {
-        let capped = |count: i64| i32::try_from(count).unwrap_or(i32::MAX);
-        let unless_zero = |count: i64| (count > 0).then_some(capped(count).unsigned_abs());
-        let traffic = Traffic {
-            ok: capped(self.ok),
-            errors: capped(self.errors),
-            bytes: self.bytes,
-        };
-        let mut counts = RequestCounts::new(traffic, capped(self.refusals).unsigned_abs());
-        counts.tunnels = unless_zero(self.tunnels);
-        counts.error_pages = unless_zero(self.error_pages);
-        counts
-    }
-
-    /// Whether these totals change the daily sums. Tunnels and error pages are a part of the successes, so they add
-    /// nothing by themselves.
-    fn is_usage(self) -> bool {
-        self.ok != 0 || self.errors != 0 || self.bytes != 0 || self.refusals != 0
-    }
-
-    fn plus(self, more: Self) -> Self {
-        self.combined(more, i64::saturating_add)
-    }
-
-    /// By how much each total exceeds the earlier one.
-    fn above(self, earlier: Self) -> Self {
-        self.combined(earlier, |new, old| (new - old).max(0))
-    }
-
-    /// Applies `combine` to each total and its counterpart in `other`.
-    fn combined(self, other: Self, combine: fn(i64, i64) -> i64) -> Self {
-        Self {
-            ok: combine(self.ok, other.ok),
-            errors: combine(self.errors, other.errors),
-            bytes: combine(self.bytes, other.bytes),
-            refusals: combine(self.refusals, other.refusals),
-            tunnels: combine(self.tunnels, other.tunnels),
-            error_pages: combine(self.error_pages, other.error_pages),
-        }
-    }
-}
-
-/// The totals of each sender of a binding. The one that has reported last is at the end.
-#[derive(Clone, Debug, Default, Deserialize, Serialize)]
-struct Senders(Vec<(Id, Totals)>);
-
-impl Senders {
-    /// The senders that have reported last, at most `count` of them.
-    fn last(&self, count: usize) -> Self {
-        Self(self.0[self.0.len().saturating_sub(count)..].to_vec())
-    }
-
-    /// Records the new totals of a sender, and returns by how much they exceed its earlier ones.
-    fn advance(&mut self, sender: Id, totals: Totals) -> Totals {
-        let index = self.0.iter().position(|(id, _)| *id == sender);
-        let earlier = match index {
-            Some(index) => {
-                let (_, earlier) = self.0.remove(index);
-                earlier
-            },
-            None => Totals::default(),
-        };
-        if self.0.len() == MAX_SENDERS {
-            self.0.remove(0);
-        }
-        let growth = totals.above(earlier);
-        self.0.reserve_exact(1);
-        self.0.push((sender, earlier.plus(growth)));
-        growth
-    }
-}
-
 /// The pool and the site in whose daily sums the counts of a binding are added, and the price per gigabyte.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub(super) struct Account {
@@ -173,11 +52,14 @@ pub(super) struct Account {
     pub(super) price: Money,
 }
 
+/// The totals of the binding that a lease has at present.
 #[derive(Debug, Default)]
 struct OpenBinding {
     id: Id,
     senders: Senders,
+    /// The growth of all senders since the lease was last renewed. It is not stored.
     since_renewal: Totals,
+    /// It is `None` until the binding has added to the daily sums in this process.
     last_growth: Option<LastGrowth>,
 }
 
@@ -229,15 +111,19 @@ pub(super) struct EndRecord {
     pub(super) account: Account,
 }
 
+/// The totals of one namespace. A binding's totals are in `open` or in `ended`, never in both.
 #[derive(Debug, Default)]
 pub(super) struct Ledger {
-    /// By the uid of the lease.
+    /// By the uid of the lease. Nobody tells the ledger when a binding ends, so the binding stays here until its
+    /// lease reports on another one, or [`Self::forget_old`] finds that the lease has no proxy.
     open: HashMap<Arc<str>, OpenBinding>,
+    /// By the id of the binding. They are in no snapshot.
     ended: HashMap<Id, EndedTotals>,
     /// The number of the last snapshot that was taken.
     last_taken: u64,
-    /// The number of the last snapshot that is stored.
+    /// The number of the last snapshot that is stored. It is at most `last_taken`.
     pub(super) last_saved: u64,
+    /// The end records that still have to be deleted from the store.
     pub(super) end_records: Vec<StoredEnd>,
 }
 
@@ -258,22 +144,32 @@ impl Ledger {
         let sender_id = id_of(sender);
         let reported = Totals::of(totals);
         let is_open = self.open.get(uid).is_some_and(|open| open.id == id);
-        match binding.ended_at {
-            _ if is_open => {},
-            None => self.begin_binding(uid, id, now),
-            Some(ended_at) => {
-                let is_forgotten = ended_at <= restored_at && !self.ended.contains_key(&id);
-                if is_forgotten {
-                    // An earlier process may have counted these totals.
-                    return RequestCounts::default();
-                }
-                return self
-                    .ended_senders(id, now)
-                    .advance(sender_id, reported)
-                    .counts();
-            },
+        if is_open {
+            return self.advance_open(uid, sender_id, reported, account);
         }
-        let open = self.open.entry(Arc::clone(uid)).or_default();
+        let Some(ended_at) = binding.ended_at else {
+            self.begin_binding(uid, id, now);
+            return self.advance_open(uid, sender_id, reported, account);
+        };
+        // The report is about a binding that has ended. If that was before this process began and its totals are
+        // unknown, an earlier process may have counted them, so they must not count again.
+        let is_forgotten = ended_at <= restored_at && !self.ended.contains_key(&id);
+        if is_forgotten {
+            return RequestCounts::default();
+        }
+        let growth = self.ended_senders(id, now).advance(sender_id, reported);
+        growth.counts()
+    }
+
+    /// Records the totals of a sender on the open binding of a lease, and returns their growth.
+    fn advance_open(
+        &mut self,
+        lease_uid: &Arc<str>,
+        sender_id: Id,
+        reported: Totals,
+        account: &Account,
+    ) -> RequestCounts {
+        let open = self.open.entry(Arc::clone(lease_uid)).or_default();
         let growth = open.senders.advance(sender_id, reported);
         open.since_renewal = open.since_renewal.plus(growth);
         if growth.is_usage() {
@@ -314,6 +210,7 @@ impl Ledger {
         (open.id == binding_id(binding)).then(|| open.since_renewal.counts())
     }
 
+    /// Starts the count for [`Self::since_renewal`] anew.
     pub(super) fn renew(&mut self, lease_uid: &str) {
         if let Some(open) = self.open.get_mut(lease_uid) {
             open.since_renewal = Totals::default();
@@ -332,6 +229,7 @@ impl Ledger {
         })
     }
 
+    /// Copies the open bindings into the next snapshot. The caller sets `last_saved` once it has stored that.
     pub(super) fn take_snapshot(&mut self) -> Snapshot {
         self.last_taken += 1;
         let senders_per_binding = (MAX_STORED_SENDERS / self.open.len().max(1)).max(1);
@@ -345,6 +243,8 @@ impl Ledger {
         }
     }
 
+    /// Loads the stored snapshot at the start. It must come before [`Self::replay`], which skips the end records
+    /// that the snapshot includes.
     pub(super) fn restore(&mut self, snapshot: Snapshot) {
         self.last_taken = snapshot.number;
         self.last_saved = snapshot.number;
@@ -360,19 +260,17 @@ impl Ledger {
         if record.snapshot <= self.last_saved {
             return RequestCounts::default();
         }
+        // The next snapshot must get a number above the record's, so that storing it makes the record outdated.
         self.last_taken = self.last_taken.max(record.snapshot);
         let senders = match self.open.values_mut().find(|it| it.id == record.binding) {
             Some(open) => &mut open.senders,
             None => self.ended_senders(record.binding, now),
         };
-        let mut growth = Totals::default();
-        for (sender, totals) in &record.senders.0 {
-            growth = growth.plus(senders.advance(*sender, *totals));
-        }
-        growth.counts()
+        senders.advance_to(&record.senders).counts()
     }
 
-    /// Keeps the totals of an ended binding only for as long as reports about it count.
+    /// Moves the bindings of leases without a proxy from `open` to `ended`, and drops the ended ones about which no
+    /// report counts any more. `has_proxy` takes the uid of a lease.
     pub(super) fn forget_old(&mut self, has_proxy: impl Fn(&str) -> bool, now: Duration) {
         for (_, binding) in self.open.extract_if(|uid, _| !has_proxy(uid)) {
             self.ended

@@ -3,7 +3,11 @@
 //! The leader counts in memory, so no request waits for the store. [`storage`] writes the sums that have changed.
 //!
 //! Requests are reported for a *binding*, which is one assignment of a proxy to a lease. A holder that names itself
-//! as a *sender* reports running totals, and the [`ledger`] turns those into their growth.
+//! as a *sender* reports running totals, and the [`ledger`] turns those into their growth. They come in through
+//! [`Usage::add_totals`]. All other holders report only their new requests, which come in through [`Usage::add`].
+//!
+//! Each leasing namespace has a pool's whole `budgetPerDay` for itself. The allocator withholds the proxies, and
+//! [`Usage::enforce_budgets`] tells it which budgets are spent.
 
 mod day;
 mod ledger;
@@ -43,6 +47,7 @@ pub struct Usage {
     store: Arc<dyn Store>,
     clock: Arc<dyn Clock>,
     counters: Counters,
+    /// The allocator and the cluster cache are called under this lock, so they must never call into the usage.
     state: Mutex<State>,
     /// Allows only one save at a time. Otherwise a slow save could overwrite newer sums with older ones.
     saving: tokio::sync::Mutex<()>,
@@ -52,9 +57,11 @@ pub struct Usage {
 struct State {
     /// The sums are copied on write, so that readers need not hold the lock.
     days: BTreeMap<DayKey, Arc<DaySums>>,
+    /// The entries of `days` that have changed since they were last stored.
     unsaved: BTreeSet<DayKey>,
     /// By leasing namespace.
     ledgers: BTreeMap<Arc<str>, Ledger>,
+    /// When this process read the stored sums and began to count, on the monotonic clock.
     restored_at: Duration,
 }
 
@@ -66,6 +73,7 @@ struct Budget {
 }
 
 impl Budget {
+    /// Whether the limit is reached once `more` is added. A namespace that has spent nothing never reaches it.
     fn is_spent_with(self, more: Money) -> bool {
         let cost = self.cost.saturating_add(more);
         cost >= self.limit && cost > Money::default()
@@ -130,12 +138,14 @@ impl Usage {
         ledger.since_renewal(binding)
     }
 
+    /// Starts the count for [`Self::since_renewal`] anew. Call it when a renewal is stored.
     pub(crate) fn note_renewal(&self, lease: &LeaseKey) {
         if let Some(ledger) = self.state.lock().ledgers.get_mut(&lease.namespace) {
             ledger.renew(&lease.uid);
         }
     }
 
+    /// Where the requests of a binding to `site` are added, and at which price.
     fn account(&self, state: &State, binding: &Binding, site: &Arc<str>) -> Account {
         let (_, pool) = self.keys_of(binding);
         Account {
@@ -164,10 +174,12 @@ impl Usage {
         }
         let key = (day_of(self.clock.now()), Arc::clone(namespace));
         more.cost = price.for_bytes(more.bytes);
+        // The budget is read before the sums grow, to see below whether these very requests have used it up.
         let before = self.budget(&state, &key, &pool);
         self.counters.add(namespace, &pool, more);
         state.unsaved.insert(key.clone());
         Arc::make_mut(state.days.entry(key).or_default()).add(pool, price, &site, more);
+        // `enforce_budgets` takes the lock again.
         drop(state);
         // The allocator is told at once if these requests have used up the budget.
         if before.is_some_and(|budget| !budget.is_spent() && budget.is_spent_with(more.cost)) {
@@ -233,6 +245,8 @@ impl Usage {
         price.unwrap_or_default()
     }
 
+    /// The pool's budget with its cost on the day and in the namespace of `key`. It is `None` if the pool is unknown
+    /// or has no budget.
     fn budget(&self, state: &State, key: &DayKey, pool: &PoolKey) -> Option<Budget> {
         let limit = amount(self.cluster.pool(pool)?.spec.budget_per_day.as_deref())?;
         let cost = state

@@ -6,22 +6,24 @@
 //! A write has the whole sums and not their growth, so it can be repeated if its outcome is unknown.
 //!
 //! A namespace's day is one record, so more leases or sites cause no more writes, and no request waits for them.
+//!
+//! This file has the keys, the start and the periodic save. [`end_records`] writes and replays the end records, and
+//! [`cleanup`] deletes what is outdated.
+
+mod cleanup;
+mod end_records;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use aggregated_api::registry::{CommitHook, TxnExtras};
-use aggregated_api::store::{Error, Op, Record, Revision};
-use crawl_api::usage::{KEPT_DAYS, first_day};
+use aggregated_api::store::{Error, Op, Record};
 use futures::StreamExt;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::ledger::{EndRecord, Ledger, StoredEnd};
-use super::{DayKey, State, Usage, first_key, until_midnight};
-use crate::allocator::lease::LeaseKey;
-use crate::proxy_traffic::totals_of_traffic;
+use super::ledger::Ledger;
+use super::{DayKey, Usage, until_midnight};
 
 /// The key of a day's sums is this prefix and `DAY/NAMESPACE`. Versions up to 0.3.0 do not read these keys.
 const KEY_PREFIX: &str = "/internal/usage/";
@@ -29,8 +31,6 @@ const KEY_PREFIX: &str = "/internal/usage/";
 const SNAPSHOT_PREFIX: &str = "/internal/usage-totals/";
 /// The key of an end record is this prefix and `NAMESPACE/BINDING-SNAPSHOT`. Versions up to 0.4.0 do not read these keys.
 const END_PREFIX: &str = "/internal/usage-ends/";
-/// The most deletes in one transaction. By default, etcd allows 128 operations in a transaction.
-const DELETES_IN_ONE_WRITE: usize = 100;
 /// The time between two saves. It is less than a third of the shortest ttl, which is the time between two renewals. So if
 /// the process is killed, a client that sends no totals loses at most the counts of one renewal.
 const WRITE_INTERVAL: Duration = Duration::from_secs(3);
@@ -64,27 +64,9 @@ fn decode<T: DeserializeOwned>(stored: &Record) -> Result<T, Error> {
     serde_json::from_slice(&stored.value).map_err(|error| corrupt(stored, error))
 }
 
-/// A write with an [`EndRecord`]. Whatever its outcome is, the record may exist afterwards, and must be deleted in time.
-struct PendingEndRecord {
-    usage: Arc<Usage>,
-    namespace: Arc<str>,
-    record: StoredEnd,
-}
-
-impl CommitHook for PendingEndRecord {
-    fn committed(self: Box<Self>, _: Revision) {}
-}
-
-impl Drop for PendingEndRecord {
-    fn drop(&mut self) {
-        if let Some(ledger) = self.usage.state.lock().ledgers.get_mut(&self.namespace) {
-            ledger.end_records.push(self.record.clone());
-        }
-    }
-}
-
 impl Usage {
-    /// Reads the sums and the snapshots, and adds what the end records have beyond them.
+    /// Reads the sums and the snapshots, and adds what the end records have beyond them. The end records must come
+    /// last, because they are compared with the snapshots and added to the sums.
     pub(crate) async fn restore(&self) -> Result<(), Error> {
         let list = |prefix: &'static str| self.store.list(prefix, None, None, None);
         let now = self.clock.elapsed();
@@ -108,74 +90,19 @@ impl Usage {
         Ok(())
     }
 
-    /// Adds the counts of a stored end record that the restored sums lack.
-    fn replay_end_record(&self, stored: Record, now: Duration) -> Result<(), Error> {
-        let record: EndRecord = decode(&stored)?;
-        let after_prefix = stored.key.trim_start_matches(END_PREFIX);
-        let namespace: Arc<str> = after_prefix.split('/').next().unwrap_or_default().into();
-        let mut state = self.state.lock();
-        let ledger = state.ledgers.entry(Arc::clone(&namespace)).or_default();
-        ledger.end_records.push(StoredEnd {
-            key: stored.key,
-            snapshot: record.snapshot,
-        });
-        let unsaved = totals_of_traffic(ledger.replay(&record, now));
-        self.add_to(state, &namespace, record.account, unsaved);
-        Ok(())
-    }
-
-    /// What a write that takes the proxy from a lease must contain, so that a kill cannot lose its last counts.
-    pub(crate) fn keep_last_counts(self: &Arc<Self>, lease: &LeaseKey) -> TxnExtras {
-        self.end_record_write(lease).unwrap_or_default()
-    }
-
-    /// The write of a lease's end record. Returns `None` if the lease has no unsaved counts.
-    fn end_record_write(self: &Arc<Self>, lease: &LeaseKey) -> Option<TxnExtras> {
-        let namespace = &lease.namespace;
-        let record = self
-            .state
-            .lock()
-            .ledgers
-            .get(namespace)?
-            .end_record(&lease.uid)?;
-        let key: Arc<str> = format!(
-            "{END_PREFIX}{namespace}/{:x}-{}",
-            record.binding, record.snapshot
-        )
-        .into();
-        Some(TxnExtras {
-            ops: vec![put(Arc::clone(&key), &record).ok()?],
-            ..TxnExtras::with_hook(PendingEndRecord {
-                usage: Arc::clone(self),
-                namespace: Arc::clone(namespace),
-                record: StoredEnd {
-                    key,
-                    snapshot: record.snapshot,
-                },
-            })
-        })
-    }
-
-    /// Stores the last counts of a lease that its holder is about to delete. If that fails, they are still in memory.
-    pub(crate) async fn store_last_counts(self: &Arc<Self>, lease: &LeaseKey) {
-        let TxnExtras { ops, on_commit, .. } = self.keep_last_counts(lease);
-        // The hook acts when it is dropped, so it must live until the write has ended.
-        let has_unsaved_counts = on_commit.is_some();
-        if has_unsaved_counts {
-            drop(self.store.txn(Vec::new(), ops).await);
-        }
-    }
-
     /// Keeps the store up to date. While it fails, the sums stay in memory and budgets still hold.
     pub(crate) async fn keep_saving(self: Arc<Self>) {
+        // Only the first failure in a row is logged.
         let mut has_warned = false;
         loop {
-            let next = self
+            // The timer starts before the work, so that a slow store does not stretch the interval.
+            let next_round = self
                 .clock
                 .sleep(WRITE_INTERVAL.min(until_midnight(self.clock.now())));
             // A new day may have begun.
             self.enforce_budgets();
-            // Each step runs even if an earlier one has failed.
+            // Each step runs even if an earlier one has failed. Pruning follows the save, because a stored snapshot
+            // is what makes end records outdated.
             let deleted = self.delete_old_days().await;
             let saved = self.save().await;
             let pruned = self.prune_ledgers().await;
@@ -186,7 +113,7 @@ impl Usage {
                 tracing::warn!(%error, "the daily usage cannot be stored, trying again");
             }
             has_warned = result.is_err();
-            next.await;
+            next_round.await;
         }
     }
 
@@ -251,72 +178,5 @@ impl Usage {
             }
         }
         Ok(())
-    }
-
-    /// Forgets old totals and the ledgers of namespaces without usage. Returns the keys in the store that are no longer
-    /// needed: the snapshots of those ledgers, and the end records that a stored snapshot includes.
-    fn forget_old_totals(&self) -> Vec<Arc<str>> {
-        let has_proxy = |uid: &str| self.allocator.lease(uid).is_some();
-        let mut outdated = Vec::new();
-        let mut state = self.state.lock();
-        let State { ledgers, days, .. } = &mut *state;
-        ledgers.retain(|namespace, ledger| {
-            ledger.forget_old(has_proxy, self.clock.elapsed());
-            let is_unused = ledger.is_empty() && days.keys().all(|(_, other)| other != namespace);
-            if is_unused {
-                outdated.push(snapshot_key(namespace));
-                return false;
-            }
-            let last_saved = ledger.last_saved;
-            let included = ledger
-                .end_records
-                .extract_if(.., |record| record.snapshot <= last_saved);
-            outdated.extend(included.map(|record| record.key));
-            true
-        });
-        outdated
-    }
-
-    /// Removes what the ledgers no longer need, from memory and from the store.
-    async fn prune_ledgers(&self) -> Result<(), Error> {
-        let mut outdated = self.forget_old_totals();
-        // What is left after a failure does no harm, and is deleted after the next start.
-        outdated.sort_unstable();
-        outdated.dedup();
-        for keys in outdated.chunks(DELETES_IN_ONE_WRITE) {
-            let deletes = keys.iter().cloned().map(Op::Delete).collect();
-            self.store.txn(Vec::new(), deletes).await?;
-        }
-        Ok(())
-    }
-
-    async fn delete_old_days(&self) -> Result<(), Error> {
-        let first_kept = first_key(first_day(KEPT_DAYS, self.clock.now()));
-        let oldest = || self.state.lock().days.keys().next().cloned();
-        while let Some(key) = oldest().filter(|key| *key < first_kept) {
-            self.store
-                .txn(Vec::new(), vec![Op::Delete(store_key(&key))])
-                .await?;
-            self.forget_day(&key);
-        }
-        Ok(())
-    }
-
-    /// Removes the sums of a day from memory, and the metrics of the pools that its namespace has not used since.
-    fn forget_day(&self, key: &DayKey) {
-        let mut state = self.state.lock();
-        state.unsaved.remove(key);
-        let deleted = state.days.remove(key).unwrap_or_default();
-        let (_, namespace) = key;
-        for pool in deleted.pools() {
-            let is_used_later = state
-                .days
-                .iter()
-                .filter(|((_, other), _)| other == namespace)
-                .any(|(_, sums)| sums.pools().any(|used| used == pool));
-            if !is_used_later {
-                self.counters.remove(namespace, pool);
-            }
-        }
     }
 }

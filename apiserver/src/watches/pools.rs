@@ -1,4 +1,6 @@
-//! Watches `ProxyPool` objects.
+//! Watches `ProxyPool` objects, and passes each change to the allocator and the cluster cache.
+//!
+//! The budgets are enforced last, because `enforce_budgets` reads them from the pools in that cache.
 
 use kube::api::ObjectMeta;
 use runtime_kit::watch::CompleteList;
@@ -12,6 +14,7 @@ use crate::controllers::ControllerContext;
 pub(super) struct PoolHandler(pub(super) ControllerContext);
 
 impl PoolHandler {
+    /// Undoes all that `applied` has recorded about a pool.
     fn remove(&self, key: &PoolKey) {
         self.0.allocator.observe_pool(key, None);
         self.0.allocator.set_trusted_namespaces(key, &[]);
@@ -35,6 +38,7 @@ impl WatchHandler for PoolHandler {
     fn applied(&self, key: &PoolKey, pool: PoolFields) {
         let pool = pool.into_pool();
         let info = PoolInfo::of(&pool);
+        // The trusted namespaces are those whose bans may replace the pool's members.
         let replace_banned = pool.spec.replace_banned.as_ref();
         let trusted = replace_banned.map_or(&[][..], |it| &it.trusted_namespaces);
         self.0.allocator.set_trusted_namespaces(key, trusted);
