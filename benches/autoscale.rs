@@ -38,7 +38,10 @@ const TIMEOUT: Duration = Duration::from_mins(5);
 const CLIENTS: usize = 16;
 /// One in this many AutoScalers uses the metric source that hangs.
 const AUTOSCALERS_PER_HANGING_ONE: usize = 50;
+/// The size of each Deployment.
 const REPLICAS: u32 = 5;
+/// The load that the AutoScalers aim at for each replica.
+const TARGET_PER_REPLICA: u32 = 100;
 
 /// Measure proxy-operator with many AutoScalers on a real control plane.
 #[derive(Debug, clap::Parser)]
@@ -80,6 +83,26 @@ async fn benchmark(flags: &Flags) -> Result<()> {
     progress.say(&format!("creating {count} Deployments and AutoScalers"));
     create_objects(&client, count).await?;
     progress.say("waiting until all Deployments have a status");
+    wait_for_statuses(&client).await?;
+
+    let (operator, admin) = start_operator(&cluster).await?;
+    progress.say("waiting until all are evaluated");
+    wait_for_evaluations(&operator, admin, count).await?;
+    progress.say("waiting until nothing is written for 10 s");
+    wait_until_idle(admin, &*clock).await?;
+
+    progress.say(&format!("measuring for {} s", flags.seconds));
+    let duration = Duration::from_secs(flags.seconds);
+    let rows = measure(&operator, admin, &*clock, duration).await?;
+    let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).with_file_name("bench");
+    std::fs::create_dir_all(&folder)?;
+    table::write(&rows, &folder.join("autoscale.json"))?;
+    table::print(&rows);
+    Ok(())
+}
+
+/// Waits until kube-controller-manager has written the status of each Deployment.
+async fn wait_for_statuses(client: &Client) -> Result<()> {
     let deployments: Api<Deployment> = Api::namespaced(client.clone(), NAMESPACE);
     wait_for("statuses of the Deployments", TIMEOUT, async || {
         let Ok(list) = deployments.list(&ListParams::default()).await else {
@@ -92,9 +115,11 @@ async fn benchmark(flags: &Flags) -> Result<()> {
         Ok(list.iter().all(has_status).then_some(()))
     })
     .await?;
+    Ok(())
+}
 
-    let (operator, admin) = start_operator(&cluster).await?;
-    progress.say("waiting until all are evaluated");
+/// Waits until the operator has evaluated its `count` AutoScalers.
+async fn wait_for_evaluations(operator: &Process, admin: SocketAddr, count: usize) -> Result<()> {
     wait_for("evaluations", TIMEOUT, async || {
         operator.check_running()?;
         let Ok(scrape) = scrape::scrape(admin).await else {
@@ -105,17 +130,23 @@ async fn benchmark(flags: &Flags) -> Result<()> {
         Ok(is_ready.then_some(()))
     })
     .await?;
-    progress.say("waiting until nothing is written for 10 s");
-    wait_until_idle(admin, &*clock).await?;
+    Ok(())
+}
 
-    progress.say(&format!("measuring for {} s", flags.seconds));
+/// Compares the operator's metrics and processor time before and after `duration`, and returns the rows of the result.
+async fn measure(
+    operator: &Process,
+    admin: SocketAddr,
+    clock: &dyn Clock,
+    duration: Duration,
+) -> Result<[Row; 7]> {
     let before = scrape::scrape(admin).await?;
     let time_before = process::processor_time(operator.pid())?;
     let started = clock.elapsed();
-    clock.sleep(Duration::from_secs(flags.seconds)).await;
+    clock.sleep(duration).await;
     let after = scrape::scrape(admin).await?;
     let seconds = clock.elapsed().saturating_sub(started).as_secs_f64();
-    let time = process::processor_time(operator.pid())?.saturating_sub(time_before);
+    let processor_time = process::processor_time(operator.pid())?.saturating_sub(time_before);
 
     let lag_metric = "proxy_operator_autoscaler_lag_seconds";
     let lag = after
@@ -123,7 +154,7 @@ async fn benchmark(flags: &Flags) -> Result<()> {
         .since(&before.histogram(lag_metric));
     let grown = |value: fn(&Scrape) -> f64| value(&after) - value(&before);
     let row = |name: &str, unit, value| Row::new(name.to_owned(), unit, value);
-    let rows = [
+    Ok([
         row(
             "evaluations per second",
             "1/s",
@@ -145,31 +176,26 @@ async fn benchmark(flags: &Flags) -> Result<()> {
         row(
             "processor time of the operator per hour",
             "s/h",
-            Some(time.as_secs_f64() * 3600.0 / seconds),
+            Some(processor_time.as_secs_f64() * 3600.0 / seconds),
         ),
         row(
             "resident memory",
             "MiB",
             Some(machine::resident_mib(operator.pid())?),
         ),
-    ];
-    let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).with_file_name("bench");
-    std::fs::create_dir_all(&folder)?;
-    table::write(&rows, &folder.join("autoscale.json"))?;
-    table::print(&rows);
-    Ok(())
+    ])
 }
 
 /// Waits until the operator has written nothing for ten seconds, but at most for five minutes.
 async fn wait_until_idle(admin: SocketAddr, clock: &dyn Clock) -> Result<()> {
-    let mut writes_before = f64::NAN;
+    let mut writes_before: Option<f64> = None;
     for _ in 0..30 {
         clock.sleep(Duration::from_secs(10)).await;
         let writes_now = writes(&scrape::scrape(admin).await?);
-        if writes_now.total_cmp(&writes_before).is_eq() {
+        if writes_before.is_some_and(|before| writes_now.total_cmp(&before).is_eq()) {
             break;
         }
-        writes_before = writes_now;
+        writes_before = Some(writes_now);
     }
     Ok(())
 }
@@ -229,7 +255,7 @@ async fn create_objects(client: &Client, count: usize) -> Result<()> {
         } else {
             "main"
         };
-        let metric = |name: &str| json!({"name": name, "type": "Prometheus", "metricProfileRef": source, "targetPerReplica": 100});
+        let metric = |name: &str| json!({"name": name, "type": "Prometheus", "metricProfileRef": source, "targetPerReplica": TARGET_PER_REPLICA});
         let spec = json!({
             "targetRef": {"name": name},
             "minReplicas": 1,
@@ -248,7 +274,7 @@ async fn create_objects(client: &Client, count: usize) -> Result<()> {
 /// address of its metrics.
 async fn start_operator(cluster: &Cluster) -> Result<(Process, SocketAddr)> {
     // This load is exactly the target of the AutoScalers, so none of them scales.
-    let load = REPLICAS * 100;
+    let load = REPLICAS * TARGET_PER_REPLICA;
     let answer = json!({
         "status": "success",
         "data": {"resultType": "vector", "result": [{"metric": {}, "value": [0, load.to_string()]}]},

@@ -30,7 +30,9 @@ use runtime_kit::clock::SystemClock;
 use serde_json::json;
 
 use crate::environment::Environment;
-use crate::pool::{ALL_SERVED, MAX_LEASES, MIN_PROXIES, Observation, Pool, ROWS, observe_until};
+use crate::pool::{
+    ALL_SERVED, MAX_LEASES, MIN_PROXIES, Observation, Pool, ROWS, RoundFigures, observe_until,
+};
 
 /// The pool of the AutoScaler, and those of two HorizontalPodAutoscalers.
 const POOLS: [&str; 3] = ["autoscaler", "hpa", "hpa-unlimited"];
@@ -80,6 +82,7 @@ async fn main() -> ExitCode {
 async fn benchmark(flags: &Flags) -> Result<()> {
     let clock = SystemClock::shared();
     let progress = Progress::new(&clock);
+    // All three scalers read the demand at this interval, and wait for this window before they shrink a pool.
     let poll_seconds = flags.usual_or_quick(15, 5);
     let window_seconds = flags.usual_or_quick(60, 10);
     let crawlers = flags
@@ -132,6 +135,7 @@ async fn benchmark(flags: &Flags) -> Result<()> {
             .map(|pool| pool.start_crawlers(round, crawlers));
         try_join_all(starts).await?;
         observe_until(&env, &mut pools, "proxies for all crawlers", is_served).await?;
+        // Once all are served, the crawlers stay for one more boot time.
         let stay_until = clock.elapsed() + boot;
         let is_over = |seen: &Observation| seen.at >= stay_until;
         observe_until(&env, &mut pools, "the crawlers to go", is_over).await?;
@@ -171,9 +175,6 @@ async fn wait_for_first_proxies(env: &Environment) -> Result<()> {
     }
     Ok(())
 }
-
-/// The figures of one pool in one round, in the order of [`ROWS`].
-type RoundFigures = [f64; ROWS.len()];
 
 /// Compares the medians of our pool with those of the other two. `figures` has the rounds of each of the [`POOLS`].
 fn compare_medians(figures: &[Vec<RoundFigures>; 3], boot: Duration) -> Vec<Row> {

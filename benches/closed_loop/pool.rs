@@ -24,6 +24,7 @@ pub(crate) const MAX_LEASES: u16 = 10;
 /// The leases that the autoscalers aim at for each proxy. The remaining slots are for crawlers whose exit was banned.
 pub(crate) const TARGET_LEASES: u16 = 8;
 
+/// The name of the only figure that has a goal.
 pub(crate) const ALL_SERVED: &str = "all crawlers with a proxy after";
 
 /// The name and the unit of each figure of a round.
@@ -35,6 +36,10 @@ pub(crate) const ROWS: [(&str, &str); 5] = [
     ("crawlers gone: smallest size after", "s"),
 ];
 
+/// The figures of one pool in one round, in the order of [`ROWS`].
+pub(crate) type RoundFigures = [f64; ROWS.len()];
+
+/// The number of sites over which the crawlers of a round are spread.
 const SITES: u16 = 10;
 const OBSERVE_INTERVAL: Duration = Duration::from_millis(500);
 /// The average number of observations between two bans of one crawler, which makes five minutes. After each
@@ -142,7 +147,8 @@ impl<'a> Pool<'a> {
         Ok(seen)
     }
 
-    /// Reports that a site has banned this crawler's exit, and asks for another exit.
+    /// Reports that a site has banned this crawler's exit, and asks for another exit. It does nothing if
+    /// no crawler has this number.
     async fn ban(&self, crawler: usize) -> Result<()> {
         let Some(name) = self.crawlers.get(crawler) else {
             return Ok(());
@@ -163,7 +169,7 @@ impl<'a> Pool<'a> {
 
     /// Computes the figures of [`ROWS`] for the last round, whose crawlers went at the time `left`. Returns `None` if
     /// the pool did not follow them.
-    pub(crate) fn compute_figures(&self, crawlers: u16, left: Duration) -> Option<[f64; 5]> {
+    pub(crate) fn compute_figures(&self, crawlers: u16, left: Duration) -> Option<RoundFigures> {
         let seconds_until = |from: Duration, condition: &dyn Fn(&Observation) -> bool| {
             let mut later = self.observations.iter().filter(|seen| seen.at >= from);
             let found = later.find(|seen| condition(seen))?;
@@ -180,6 +186,7 @@ impl<'a> Pool<'a> {
             });
             parts.sum::<f64>()
         };
+        // The pool begins with this many slots, so a further crawler must have got a new proxy.
         let first_capacity = i32::from(MIN_PROXIES * MAX_LEASES);
         Some([
             seconds_until(self.started, &|seen| seen.served > first_capacity)?,
@@ -210,6 +217,7 @@ pub(crate) async fn observe_until(
         for (pool, done) in pools.iter_mut().zip(&mut done) {
             *done |= is_done(&pool.observe().await?);
         }
+        // All pools get the same ban, so that they can be compared.
         let banned = rand::random_range(0..OBSERVATIONS_PER_BAN);
         for pool in &*pools {
             pool.ban(banned).await?;

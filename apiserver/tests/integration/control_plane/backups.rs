@@ -96,7 +96,7 @@ impl HighestSeen {
 }
 
 impl TestCluster {
-    /// Starts the stopped server with changed flags, and waits until it serves leases.
+    /// Starts the stopped server with changed flags, and waits until it serves leases. The flags of earlier starts stay.
     async fn restart_with(&mut self, flags: &[&str]) {
         self.serve_with(flags);
         let is_ready = || self.ready().filter(|(is_ready, _)| *is_ready);
@@ -115,6 +115,9 @@ impl TestCluster {
     }
 }
 
+/// The lease `kept` must come unchanged through four restores: two into the embedded store, one into etcd, and one
+/// back. After each, `check_watches` creates a lease, whose token and resourceVersion must be above all earlier
+/// ones.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "group: slow"]
 async fn an_encrypted_store_is_backed_up_in_use_restored_twice_and_moved_to_etcd_and_back() {
@@ -143,17 +146,19 @@ async fn an_encrypted_store_is_backed_up_in_use_restored_twice_and_moved_to_etcd
 
     // This backup has to read the store's journal, because the lease is not yet in the database.
     let backup = succeeds(&["backup", &embedded], b"").stdout;
+    // The backup stays encrypted, so it does not show the name of the lease's session.
     assert!(!String::from_utf8_lossy(&backup).contains("swordfish"));
     // A restore is refused while the server runs, and also without the encryption keys.
     let restore = ["restore", "--replace", &embedded, &keys];
     fails(&restore, &backup, "--maintenance");
-    let restore_without_keys = &restore[..3];
+    let restore_without_keys = ["restore", "--replace", &embedded];
     fails(
-        restore_without_keys,
+        &restore_without_keys,
         &backup,
         "--encryption-provider-config must have the keys",
     );
-    // The lease `later` is not in the backup, so each restore removes it.
+    // The lease `later` is not in the backup, so each restore removes it. `check_watches` then creates it again, so
+    // the second restore goes back to a backup that is older than the first restore.
     seen.create(&cluster, "later", &json!({}));
     for _ in 0..2 {
         cluster.kill();
@@ -188,6 +193,7 @@ async fn an_encrypted_store_is_backed_up_in_use_restored_twice_and_moved_to_etcd
     cluster.restart_with(&["--store=etcd", &servers]).await;
     assert_kept(&cluster);
     seen.check_watches(&cluster, "on-etcd");
+    // Restored leases can be changed and deleted on etcd.
     cluster.kubectl(&["-n", "crawlers", "label", "proxylease", "kept", "a=b"]);
     cluster.kubectl(&["-n", "crawlers", "delete", "proxylease", "later"]);
 

@@ -8,14 +8,8 @@ use super::TestCluster;
 use crate::lease;
 use serde_json::{Value, json};
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_lease_is_created_shown_watched_renewed_and_deleted_with_kubectl() {
-    let cluster = TestCluster::start().await;
-    let crawler = cluster.crawler().await;
-    cluster.proxy("a", 1, "203.0.113.1", &json!({"geo": "eu"}));
-    cluster.accepting("a").await;
-
-    // kubectl finds the resources in discovery, and their fields in the OpenAPI document.
+/// Checks that kubectl finds the resources in discovery, and their fields in the OpenAPI document.
+async fn check_discovery(cluster: &TestCluster) {
     let resources = cluster.kubectl(&[
         "api-resources",
         "--api-group",
@@ -34,6 +28,16 @@ async fn a_lease_is_created_shown_watched_renewed_and_deleted_with_kubectl() {
                 .then_some(())
         })
         .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_lease_is_created_shown_watched_renewed_and_deleted_with_kubectl() {
+    let cluster = TestCluster::start().await;
+    let crawler = cluster.crawler().await;
+    cluster.proxy("a", 1, "203.0.113.1", &json!({"geo": "eu"}));
+    cluster.accepting("a").await;
+
+    check_discovery(&cluster).await;
 
     // Create, as a user who can only lease.
     let file = cluster.lease_file(
@@ -128,6 +132,8 @@ async fn a_lease_is_created_shown_watched_renewed_and_deleted_with_kubectl() {
     cluster.kubectl_as(&crawler, &["delete", "pxl", "shop-0"]);
     let gone = cluster.kubectl_fails(&crawler, &["delete", "pxl", "shop-0"]);
     assert!(gone.contains("NotFound"), "{gone}");
+
+    // The freed slot goes to the lease that was denied before, with the proxy's second token.
     cluster.kubectl_as(&crawler, &["create", "-f", second.to_str().unwrap()]);
     assert_eq!(cluster.lease("shop-1").unwrap()["status"]["lastToken"], 2);
     let metrics = cluster.metrics();
@@ -191,11 +197,13 @@ async fn the_endpoint_shows_when_a_holder_last_reported_a_success() {
     assert_eq!(report["kind"], "LeaseReport");
     assert_eq!(report["verbs"], json!(["create"]));
 
+    // The time of the last success, as the proxy's endpoint shows it.
     let reported = || {
         let path = "jsonpath={.status.lastSuccessReportTime}";
         let time = cluster.kubectl(&["-n", "crawlers", "get", "pxe", "a", "-o", path]);
         (!time.is_empty()).then_some(time)
     };
+    // The arguments with which kubectl posts `body` to a subresource of a lease.
     let arguments_to_post = |name: &str, subresource: &str, body: &Value| {
         let file = cluster.file(body);
         let path = format!("{base}/namespaces/crawlers/proxyleases/{name}/{subresource}");
@@ -342,7 +350,8 @@ async fn leases_end_with_their_pod_and_their_namespace() {
         })
         .await;
 
-    // The crawler's token is not bound to a pod, so it may not ask for a ttl of two hours.
+    // The crawler's token is not bound to a pod, so it may not ask for a ttl of two hours. The error
+    // names the 86400 seconds that a pod could have.
     let crawler = cluster.crawler().await;
     let refused = cluster.kubectl_fails(&crawler, &["create", "-f", file.to_str().unwrap()]);
     assert!(
@@ -554,6 +563,7 @@ async fn errors_name_the_invalid_field() {
             json!({"poolRef": {"name": "eu"}, "selector": {}}),
             "spec.selector",
         ),
+        // No such pool exists, and the crawler may not lease from another namespace.
         (json!({"poolRef": {"name": "eu"}}), "spec.poolRef.name"),
         (
             json!({"poolRef": {"name": "eu", "namespace": "fleet"}}),

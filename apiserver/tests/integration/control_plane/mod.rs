@@ -39,6 +39,7 @@ pub struct TestCluster {
     pub control_plane: Arc<Cluster>,
     /// The test's namespace. It has the ServiceAccount `crawler`, which may create leases.
     pub namespace: String,
+    /// It is `None` before the first start, and while the server is stopped.
     server: Option<Arc<Process>>,
     /// The flags of the server.
     arguments: Vec<String>,
@@ -56,7 +57,8 @@ impl TestCluster {
         cluster
     }
 
-    /// A cluster that several tests use, each in another namespace.
+    /// A cluster that several tests use, each in another namespace. A test that stops the server or changes its flags
+    /// needs a cluster of its own, from [`Self::start`] or [`Self::without_crds`].
     pub async fn shared() -> Self {
         static CLUSTER: OnceCell<TestCluster> = OnceCell::const_new();
         static NAMESPACES: AtomicU32 = AtomicU32::new(0);
@@ -160,13 +162,13 @@ impl TestCluster {
         self.server = Some(Arc::new(self.control_plane.spawn(&name, command).unwrap()));
     }
 
-    /// Starts the server with changed flags.
+    /// Starts the server with changed flags, which all later starts keep.
     pub fn serve_with(&mut self, flags: &[&str]) {
         self.arguments = self.with_flags(flags);
         self.serve();
     }
 
-    /// The arguments of the server with changed flags.
+    /// The arguments of the server, in which each of `flags` replaces the one with the same name, or is added.
     fn with_flags(&self, flags: &[&str]) -> Vec<String> {
         fn name(flag: &str) -> &str {
             flag.split('=').next().unwrap_or_default()
@@ -209,6 +211,7 @@ impl TestCluster {
             .unwrap_or_default()
     }
 
+    /// Ends the server with SIGKILL.
     pub fn kill(&mut self) {
         self.server.take().unwrap().kill9().unwrap();
     }
@@ -242,7 +245,7 @@ impl TestCluster {
     }
 }
 
-/// Runs kubectl.
+/// Runs kubectl, and waits for conditions.
 impl TestCluster {
     /// Runs a command as the administrator. It may fail.
     pub fn try_kubectl(&self, arguments: &[&str]) -> Output {
@@ -299,7 +302,7 @@ impl TestCluster {
         self.kubectl(&["apply", "-f", self.file(object).to_str().unwrap()])
     }
 
-    /// Writes an object into a file.
+    /// Writes an object into a file. That replaces the file of an earlier object with the same kind and name.
     pub fn file(&self, object: &Value) -> PathBuf {
         let name = object["metadata"]["name"].as_str().unwrap_or("unnamed");
         let kind = object["kind"].as_str().unwrap();

@@ -62,10 +62,12 @@ struct Replicas {
     cluster: TestCluster,
     members: Vec<Replica>,
     balancer: Balancer,
+    /// The kubeconfig of that user.
     crawler: PathBuf,
 }
 
 impl Replicas {
+    /// One replica for each name, on a shared etcd. The methods take the index of a replica in `names`.
     async fn start(names: &[&str]) -> Self {
         let mut cluster = TestCluster::without_crds().await;
         let servers = format!("--etcd-servers={}", cluster.control_plane.etcd_url());
@@ -80,6 +82,7 @@ impl Replicas {
 
     async fn start_on(cluster: TestCluster, names: &[&str]) -> Self {
         cluster.install_crds();
+        // The APIService points to the port of the usual single server. The balancer listens there instead.
         let service_port = cluster
             .arguments
             .iter()
@@ -118,6 +121,7 @@ impl Replicas {
         replicas
     }
 
+    /// Waits until all replicas are ready. It restarts those that have ended because they lost the leadership.
     async fn all_ready(&mut self) {
         let Self {
             cluster, members, ..
@@ -131,6 +135,7 @@ impl Replicas {
         cluster.until("all replicas to be ready", all_ready).await;
     }
 
+    /// Ends a replica with SIGTERM, and checks that it exits without an error.
     async fn terminate(&mut self, replica: usize) {
         let process = self.members[replica].process.take().unwrap();
         let ended = process.terminate().await.unwrap();
@@ -182,6 +187,7 @@ async fn every_replica_is_ready_and_handles_writes_also_after_the_leader_has_end
     let cluster = &replicas.cluster;
     cluster.proxy("a", 3, "203.0.113.1", &json!({}));
     cluster.accepting("a").await;
+    // The manifests of the leases `x0` to `x4`. The proxy has slots for three of them.
     let files = [0, 1, 2, 3, 4].map(|n| {
         let spec = json!({"target": format!("site-{n}.com")});
         cluster.lease_file(&format!("x{n}"), &spec)
@@ -223,6 +229,12 @@ async fn every_replica_is_ready_and_handles_writes_also_after_the_leader_has_end
         assert_eq!(demands["kind"], "LeaseDemandList");
     }
 
+    check_changes_of_leader(&mut replicas, &files).await;
+}
+
+/// Ends replicas in three ways, and each time replaces one lease through a replica that is left. It expects that the
+/// leases `x0` to `x2` fill the proxy, and that `files` has the manifests of `x0` to `x4`.
+async fn check_changes_of_leader(replicas: &mut Replicas, files: &[PathBuf; 5]) {
     // Replica 2 goes on alone. Six leases were granted so far, so the next token is 7.
     replicas.members[0].kill();
     replicas.members[1].kill();

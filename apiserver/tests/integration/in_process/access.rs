@@ -21,6 +21,12 @@ use super::{Caller, LEASES, Server};
 use crate::lease;
 
 const MANAGER: Caller = Caller::named("manager");
+/// A time in which the server is sure to notice a lost permission. It reuses a permission for 15 seconds, and checks
+/// the holders every five.
+const SECONDS_TO_SUSPEND: u64 = 20;
+/// A time in which the server is sure to revoke a lease after a lost permission: [`SECONDS_TO_SUSPEND`], 30 seconds
+/// of suspension, and five until the next check.
+const SECONDS_TO_REVOKE: u64 = 55;
 /// The prefix under which the store keeps the identities of the holders.
 const HOLDERS: &str = "/internal/holders/";
 
@@ -226,6 +232,8 @@ async fn a_suspended_lease_gets_nothing_more_and_ends_after_thirty_seconds() {
     assert_eq!(server.active(), 0);
 }
 
+/// The response to a repeated offer normally has the lease's new proxy with its password. Once the lease is
+/// suspended, the repeat is refused instead.
 #[tokio::test]
 async fn the_repeat_of_an_offer_shows_a_suspended_lease_no_password() {
     let server = with_pool(2).await;
@@ -240,7 +248,7 @@ async fn the_repeat_of_an_offer_shows_a_suspended_lease_no_password() {
         "Exchanged"
     );
     server.deny("lease");
-    server.pass_seconds(20).await;
+    server.pass_seconds(SECONDS_TO_SUSPEND).await;
     assert_suspended(server.report(&CRAWLER, "a", &offer).await, 503);
 }
 
@@ -256,6 +264,7 @@ async fn the_controller_ends_the_leases_of_a_silent_holder_within_a_minute_with_
         .lease_from_pool(&Caller::named("other"), "b", &Value::Null)
         .await;
     server.pass_seconds(5).await;
+    // A holder needs two permissions: to create leases, and the verb `lease` on the pool.
     assert_eq!(
         server.permissions.reviews.lock().len(),
         4,
@@ -263,7 +272,7 @@ async fn the_controller_ends_the_leases_of_a_silent_holder_within_a_minute_with_
     );
 
     server.set_rule(|user, request| Some(user.name == "other" || request.verb != "lease"));
-    server.pass_seconds(55).await;
+    server.pass_seconds(SECONDS_TO_REVOKE).await;
     for number in 0..20 {
         server
             .assert_revoked(&format!("a-{number}"), "pool owner/eu")
@@ -273,6 +282,7 @@ async fn the_controller_ends_the_leases_of_a_silent_holder_within_a_minute_with_
     // The server reviews each holder, and not each of the 21 leases.
     assert!(server.permissions.reviews.lock().len() < 30);
     server.pass_seconds(5).await;
+    // The identities of the revoked leases' holder are deleted, and only that of `b` is left.
     assert_eq!(server.stored_holders().await.len(), 1);
 
     // This time only the clock drives the controller.
@@ -313,7 +323,7 @@ async fn a_failed_check_neither_ends_a_lease_nor_lifts_its_suspension() {
     assert_eq!(server.renew(&CRAWLER, "a").await.0, 201);
 
     server.deny("lease");
-    server.pass_seconds(20).await;
+    server.pass_seconds(SECONDS_TO_SUSPEND).await;
     server.set_rule(|_, _| None);
     server.pass_seconds(120).await;
     assert_suspended(server.renew(&CRAWLER, "a").await, 403);
@@ -331,14 +341,17 @@ async fn names_and_labels_close_a_pool_but_its_deletion_and_an_invalid_selector_
     let invalid = json!({"allowedNamespaces": {"selector": {"matchExpressions": [expression]}}});
     let server = with_pool(1).await;
     server.deny("lease");
-    let open_with = |spec: &Value| add_pool(&server, "eu", 0, spec.clone());
+    // Nobody has the verb `lease` here, so only the pool's `allowedNamespaces` can open it to the lease.
+    let set_pool_spec = |spec: &Value| add_pool(&server, "eu", 0, spec.clone());
 
-    open_with(&by_name);
+    // The lease outlasts an invalid selector and the deletion of its pool. It is revoked only when the pool is back
+    // and no longer names the namespace.
+    set_pool_spec(&by_name);
     server
         .lease_from_pool(&CRAWLER, "named", &Value::Null)
         .await;
     server.pass_seconds(60).await;
-    open_with(&invalid);
+    set_pool_spec(&invalid);
     server.pass_seconds(60).await;
     server.context.cluster.remove_pool(&PoolKey {
         namespace: "owner".into(),
@@ -346,13 +359,14 @@ async fn names_and_labels_close_a_pool_but_its_deletion_and_an_invalid_selector_
     });
     server.pass_seconds(60).await;
     assert_eq!(server.renew(&CRAWLER, "named").await.0, 201);
-    open_with(&json!({}));
-    server.pass_seconds(55).await;
+    set_pool_spec(&json!({}));
+    server.pass_seconds(SECONDS_TO_REVOKE).await;
     server
         .assert_revoked("named", "not open to namespace \"crawlers\"")
         .await;
 
-    open_with(&by_label);
+    // This lease is revoked when its namespace loses the label that the pool selects.
+    set_pool_spec(&by_label);
     server
         .lookup
         .labels
@@ -364,7 +378,7 @@ async fn names_and_labels_close_a_pool_but_its_deletion_and_an_invalid_selector_
     server.pass_seconds(60).await;
     assert_eq!(server.renew(&CRAWLER, "labelled").await.0, 201);
     server.lookup.labels.lock().clear();
-    server.pass_seconds(55).await;
+    server.pass_seconds(SECONDS_TO_REVOKE).await;
     server
         .assert_revoked("labelled", "not open to namespace \"crawlers\"")
         .await;
@@ -381,7 +395,7 @@ async fn every_lease_needs_the_permission_to_create_it_but_none_to_renew_it() {
             "own",
             json!({"ttlSeconds": 3600, "poolRef": {"name": "eu"}}),
         ),
-        ("foreign", of_pool("", &Value::Null)["spec"].clone()),
+        ("foreign", of_pool("foreign", &Value::Null)["spec"].clone()),
     ];
     for (name, spec) in &specs {
         assert_eq!(server.create(&CRAWLER, &lease(name, spec)).await.0, 201);
@@ -405,7 +419,7 @@ async fn every_lease_needs_the_permission_to_create_it_but_none_to_renew_it() {
     assert_eq!(server.active(), 4);
     // Then the holder may create only the lease named `applied`.
     server.set_rule(|_, request| Some(request.verb == "lease" || request.name == "applied"));
-    server.pass_seconds(55).await;
+    server.pass_seconds(SECONDS_TO_REVOKE).await;
     for (name, _) in &specs {
         server
             .assert_revoked(name, "may not create proxyleases")
@@ -414,6 +428,9 @@ async fn every_lease_needs_the_permission_to_create_it_but_none_to_renew_it() {
     server.assert_phase("applied", "Bound").await;
 }
 
+/// Only the group `shoppers` is allowed after the restart, so the leases `a` and `b` survive only if the server has
+/// stored their holders' groups. A manager's request or a dry run does not replace that identity, but a real request
+/// of the holder does.
 #[tokio::test]
 async fn the_whole_identity_of_the_holder_counts_and_outlasts_a_restart_unseen() {
     let member = CRAWLER.in_group("shoppers");
@@ -480,6 +497,8 @@ async fn a_lease_from_an_older_store_waits_for_the_next_request_of_its_holder() 
     server.assert_revoked("a", "pool owner/eu").await;
 }
 
+/// Four leases wait for one exit, in the order `a`, `second`, `third`, `b`. While the holder of `a` has no
+/// permission, `second` overtakes it. When the permission is back, `a` still comes before `third`.
 #[tokio::test]
 async fn a_suspended_lease_that_waits_leaves_the_slot_to_others_and_keeps_its_place() {
     let other = Caller::named("other");
@@ -511,8 +530,9 @@ async fn a_suspended_lease_that_waits_leaves_the_slot_to_others_and_keeps_its_pl
     server.allow_all();
     server.pass_seconds(10).await;
     hand_over("second", "a").await;
+    // A lease that stays suspended is revoked, even if it has never had a proxy.
     server.set_rule(only_other);
-    server.pass_seconds(55).await;
+    server.pass_seconds(SECONDS_TO_REVOKE).await;
     server.assert_revoked("b", "may not create").await;
     assert_eq!(server.lease_status("b").await["proxy"], Value::Null);
 }
@@ -522,7 +542,7 @@ async fn a_lease_in_a_fallback_pool_ends_when_its_holder_loses_that_pool() {
     // The site has refused the lease's first pool, so the lease `a` has a proxy of the fallback pool `dear`.
     let server = with_closed_pool().await;
     server.deny("lease");
-    server.pass_seconds(55).await;
+    server.pass_seconds(SECONDS_TO_REVOKE).await;
     server.assert_revoked("a", "pool owner/dear").await;
 }
 

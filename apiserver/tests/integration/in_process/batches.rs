@@ -186,6 +186,7 @@ async fn each_item_is_answered_like_its_single_request_and_fails_alone() {
     ] {
         server.assert_counted("apiserver_batch_items_total", subresource, code, count);
     }
+    // The metric of HTTP requests counts the batch once, and none of its items.
     server.assert_counted("apiserver_request_total", "report", "201", 1);
     server.assert_counted("apiserver_request_total", "renew", "403", 0);
 
@@ -263,6 +264,7 @@ async fn a_repeated_refusal_counts_once_even_if_its_cooldown_could_not_be_stored
         assert!(status["restUntil"].is_string(), "{status}");
         assert!(status["binding"].is_null(), "{status}");
     }
+    // Both the binding's line in the log and the proxy's metrics count each repeated report once.
     let counted = ["rate_limited", "banned"].map(|field| log.lines()[0][field].clone());
     assert_eq!(json!(counted), json!([1, 1]));
     let metrics = server
@@ -290,6 +292,7 @@ async fn a_repeated_offer_exchanges_once_and_learns_of_the_new_exit_also_after_a
     assert_ne!(first["binding"], bound.binding);
     assert_eq!(second["rotation"]["lease"], first["rotation"]["lease"]);
 
+    // An offer with a new sequence number is no repeat. It names the binding that has ended, so it is ignored.
     assert!(server.send(bound.offer(2, 4)).await["rotation"].is_null());
 
     // After a kill, a repeat of the first offer still learns the new binding, and exchanges
@@ -337,6 +340,8 @@ async fn kills_neither_lose_nor_double_the_totals_of_open_and_ended_bindings() {
     for bound in [&open, &rotating, &released] {
         server.send(bound.counts(1, 1)).await;
     }
+    // Only the first page of each lease is saved. Then `a` keeps its binding, `b` exchanges one and releases the
+    // next, and `c` sends its last totals.
     server.context.usage.save_at_stop().await;
     server.send(open.counts(2, 10)).await;
     let next = server.send(rotating.offer(2, 200)).await;
@@ -348,6 +353,7 @@ async fn kills_neither_lose_nor_double_the_totals_of_open_and_ended_bindings() {
 
     // Each binding has reported another digit of 43,210, so the sum shows which one was lost or
     // doubled.
+    // After each kill, two of them repeat their totals, as their clients would.
     let mut server = server;
     for _ in 0..3 {
         server = server.killed(5).await;
@@ -364,6 +370,10 @@ async fn kills_neither_lose_nor_double_the_totals_of_open_and_ended_bindings() {
     }
 }
 
+/// The log has a line for each binding that ends. Its counts are complete if the client has marked its totals as the
+/// last ones (`whole`), or has sent them with the offer that ended the binding (`rotated`). They are not if the
+/// lease is deleted after ordinary totals (`cut`), or if the lease has the label of a client that sends totals, and
+/// none have come (`silent`).
 #[tokio::test]
 async fn the_log_says_if_the_last_totals_have_not_come() {
     let server = Server::start().await;

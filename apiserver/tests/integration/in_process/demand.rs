@@ -98,6 +98,8 @@ async fn the_demand_of_a_pool_counts_each_lease_that_somebody_wants_once() {
             );
         }
     }
+    // The shop is the most wanted site, with five leases: the waiting one, and all denied ones except `r`, which has
+    // no target.
     let demand = server.demand().await;
     let expected = json!({
         "asOf": demand["asOf"], "active": 2, "waiting": 1, "denied": 5, "deniedInCooldown": 0,
@@ -146,6 +148,7 @@ async fn denials_because_of_cooldowns_are_counted_apart() {
     let (code, _) = server.create(&CRAWLER, &wanted("x", "shop.example")).await;
     assert_eq!(code, 409);
     let demand = server.demand().await;
+    // The only proxy has free slots, so the cooldown alone is the cause of the denial.
     assert_eq!(demand["denied"], 0);
     assert_eq!(demand["deniedInCooldown"], 1);
     assert_eq!(demand["largestTargetWanted"], 0);
@@ -332,15 +335,24 @@ async fn proxy_metrics_sum_up_what_holders_report_by_site() {
     );
 }
 
-/// Returns the demand after ten crawlers have created a lease with `spec`, and may wait. The pool has `proxies`
-/// members with `slots` slots each, of which the first `in_cooldown` have a cooldown for the target.
-async fn demand_of_ten(proxies: usize, slots: usize, in_cooldown: usize, mut spec: Value) -> Value {
+/// The members of the pool in [`demand_of_ten`].
+#[derive(Clone, Copy)]
+struct Members {
+    proxies: usize,
+    /// The slots of each proxy.
+    slots: usize,
+    /// How many of the proxies have a cooldown for the target of the leases.
+    in_cooldown: usize,
+}
+
+/// Returns the demand after ten crawlers have created a lease with `spec`, and may wait.
+async fn demand_of_ten(members: Members, mut spec: Value) -> Value {
     let server = Server::start().await;
     server.pool("eu");
-    for number in 0..proxies {
-        server.pool_member(&number.to_string(), slots);
+    for number in 0..members.proxies {
+        server.pool_member(&number.to_string(), members.slots);
     }
-    for number in 0..in_cooldown {
+    for number in 0..members.in_cooldown {
         let mut cooldown =
             json!({"proxyUID": format!("uid-{number}"), "until": "2100-01-01T00:00:00Z"});
         if let Some(target) = spec.get("target") {
@@ -357,7 +369,12 @@ async fn demand_of_ten(proxies: usize, slots: usize, in_cooldown: usize, mut spe
 
 #[tokio::test]
 async fn leases_that_wait_for_a_cooldown_count_for_scaling_like_those_denied_for_it() {
-    let demand = demand_of_ten(2, 5, 2, json!({"target": "shop.example"})).await;
+    let members = Members {
+        proxies: 2,
+        slots: 5,
+        in_cooldown: 2,
+    };
+    let demand = demand_of_ten(members, json!({"target": "shop.example"})).await;
     assert_eq!(demand["largestTargetWanted"], 10);
     assert_eq!(demand["waiting"], 10);
     assert_eq!(demand["deniedInCooldown"], 0);
@@ -372,17 +389,32 @@ async fn leases_that_wait_for_a_cooldown_count_for_scaling_like_those_denied_for
 #[tokio::test]
 async fn proxies_in_cooldown_do_not_count_as_usable() {
     // Of ten proxies, four are in cooldown. Ten leases for one site need ten others.
-    let demand = demand_of_ten(10, 5, 4, json!({"target": "shop.example"})).await;
+    let members = Members {
+        proxies: 10,
+        slots: 5,
+        in_cooldown: 4,
+    };
+    let demand = demand_of_ten(members, json!({"target": "shop.example"})).await;
     assert_eq!(demand["largestTargetWanted"], 10);
     assert_eq!(demand["proxiesWantedWithCooldown"], 14);
-    let grown = demand_of_ten(14, 5, 4, json!({"target": "shop.example"})).await;
+    let members = Members {
+        proxies: 14,
+        slots: 5,
+        in_cooldown: 4,
+    };
+    let grown = demand_of_ten(members, json!({"target": "shop.example"})).await;
     assert_eq!(
         grown["proxiesWantedWithCooldown"], 14,
         "the pool does not shrink again"
     );
     // Leases without a site can share proxies: five with two slots each, besides the three in
     // cooldown.
-    let without_target = demand_of_ten(5, 2, 3, json!({})).await;
+    let members = Members {
+        proxies: 5,
+        slots: 2,
+        in_cooldown: 3,
+    };
+    let without_target = demand_of_ten(members, json!({})).await;
     assert_eq!(without_target["proxiesWantedWithCooldown"], 8);
 }
 
@@ -390,12 +422,22 @@ async fn proxies_in_cooldown_do_not_count_as_usable() {
 async fn the_leases_of_a_session_want_one_exit() {
     let mut spec = json!({"target": "shop.example", "session": "account"});
     for proxies in [0, 1] {
-        let demand = demand_of_ten(proxies, 10, 0, spec.clone()).await;
+        let members = Members {
+            proxies,
+            slots: 10,
+            in_cooldown: 0,
+        };
+        let demand = demand_of_ten(members, spec.clone()).await;
         assert_eq!(demand["largestTargetWanted"], 1);
     }
     spec["sessionPolicy"] = json!("Required");
     // The session's only proxy has four slots.
-    let demand = demand_of_ten(1, 4, 0, spec).await;
+    let members = Members {
+        proxies: 1,
+        slots: 4,
+        in_cooldown: 0,
+    };
+    let demand = demand_of_ten(members, spec).await;
     assert_eq!(demand["active"], 4);
     assert_eq!(demand["waiting"], 6);
     let for_scaling = &demand["forScaling"];

@@ -35,7 +35,7 @@ fn proxy_failure() -> Value {
     json!({"result": "OK", "failure": failure, "then": "Replace"})
 }
 
-/// The offer of an exit after ten pages, with these flags.
+/// The offer of an exit after ten pages. The flag `slow` marks the exit as bad, and `canRetry` accepts one on trial.
 fn offer(flags: &[&str]) -> Value {
     let mut rotation = json!({"traffic": {"ok": 10}});
     for flag in flags {
@@ -109,6 +109,7 @@ impl Server {
         self.until("the end of the cooldowns", ended).await;
     }
 
+    /// Waits until the store has exactly this number of records of banned exits.
     async fn wait_for_stored_bans(&self, bans: usize) {
         let stored = async || {
             let list = self
@@ -138,6 +139,7 @@ async fn banned_exits_come_last_after_their_cooldowns_and_after_a_restart() {
     let server = server.restarted(MINUTE * 60 * 24).await;
     server.add_numbered_exits(4);
     assert_eq!(server.take_exit("a", &of_crawl()).await, 3);
+    // The lease keeps its exit, and gets none of the banned ones on trial.
     assert_eq!(server.exits_after(&[offer(&["canRetry"])]).await, [3]);
     // Exit 3 is taken, so `b` gets a banned exit. Its success there makes the server forget that
     // ban.
@@ -212,6 +214,7 @@ async fn the_results_of_one_namespace_do_not_change_the_order_for_another() {
     server
         .report_status("a", &json!({"result": "Banned", "then": "Release"}))
         .await;
+    // Exit 0 is in its cooldown, so the next leases get the other two.
     assert_eq!(server.take_exit("b", &spec).await, 1);
     server.delete(&CRAWLER, "b").await;
     assert_eq!(server.take_exit("c", &spec).await, 2);
@@ -331,11 +334,13 @@ async fn a_crawl_that_waits_for_a_rate_uses_slow_exits() {
         server.exits_after(&[offer(&["slow"]), offer(&[])]).await,
         [1, 2]
     );
+    // The ceiling allows no request yet through the two exits that the lease has just left, so it keeps exit 2.
     let kept = &server.report_status("a", &offer(&[])).await["rotation"];
     assert_eq!(kept["outcome"], "Kept");
     assert_eq!(kept["freeExits"], 2);
 
-    // The slow exit is ready, whereas the good one has just been used.
+    // Eight seconds later, an ordinary offer gets the good exit 1. The next offer says that the rate holds the crawl
+    // back. It gets the slow exit 0, which is ready, whereas exit 2 has just been used.
     server.clock.advance(Duration::from_secs(8));
     let mut waiting = paced("OK", &Value::Null, 1);
     waiting["rotation"] = json!({});

@@ -3,6 +3,9 @@
 //! trial*: a success opens it, and a refusal closes it again. The rule is in
 //! `allocator/limits/closed_pools.rs`.
 //!
+//! Refusals alone close no pool. The last of them must be a *proof* that the pool is at fault: a ban, or a page that
+//! has then come through the fallback pool.
+//!
 //! Here, leases ask for the pool `cheap`, and fall back to `dear`. A *crawl* is a group of leases
 //! that one crawler uses for one site. A *tunnel* is a connection whose responses the client cannot
 //! see, and a *plain* client has only tunnels and reports only bans.
@@ -12,6 +15,7 @@ use std::time::Duration;
 use crawl_api::pool::ProxyPool;
 use crawl_api::proxy::ExitMode;
 use lease_apiserver::allocator::pool_info::{PoolInfo, PoolKey};
+use lease_apiserver::allocator::proxy_info::ProxyInfo;
 use serde_json::{Value, json};
 
 use super::sites::{CRAWLER, SITE};
@@ -23,9 +27,19 @@ const TIME_UNTIL_TRIAL: Duration = Duration::from_mins(10);
 /// The number of refusals in a row that closes a pool.
 const REFUSALS_TO_CLOSE: usize = 16;
 
-/// Adds or changes a pool in the namespace `owner`, with `exits` further proxies. Two names are
-/// special: the proxies of `dear` are gateways, and those of `unfit` must not be used for [`SITE`].
-pub(super) fn add_pool(server: &Server, name: &str, exits: usize, mut spec: Value) {
+/// Adds or changes a pool in the namespace `owner`, with `exits` further proxies.
+pub(super) fn add_pool(server: &Server, name: &str, exits: usize, spec: Value) {
+    add_pool_with(server, name, exits, spec, |_| {});
+}
+
+/// Like [`add_pool`], but `change` is applied to each new proxy.
+fn add_pool_with(
+    server: &Server,
+    name: &str,
+    exits: usize,
+    mut spec: Value,
+    change: fn(&mut ProxyInfo),
+) {
     spec["template"] = json!({"spec": {"mode": "External"}});
     let pool = json!({"metadata": {"name": name, "namespace": "owner"}, "spec": spec});
     let pool: ProxyPool = serde_json::from_value(pool).unwrap();
@@ -37,22 +51,21 @@ pub(super) fn add_pool(server: &Server, name: &str, exits: usize, mut spec: Valu
         let mut proxy = Server::proxy_info(&format!("{name}-{exit}"), 50);
         proxy.namespace = "owner".into();
         proxy.pool = Some(key.clone());
-        match name {
-            "dear" => {
-                proxy.exit_mode = ExitMode::Session;
-                proxy.exit_ip = None;
-            },
-            "unfit" => proxy.denied_targets = vec![SITE.to_owned()],
-            _ => {},
-        }
+        change(&mut proxy);
         allocator.observe_proxy(proxy);
     }
 }
 
 /// Adds the pool `cheap` and its fallback pools, of which only `dear` can serve the site.
 pub(super) fn with_pools(server: Server, cheap_exits: usize) -> Server {
-    add_pool(&server, "dear", 1, json!({}));
-    add_pool(&server, "unfit", 1, json!({}));
+    // The one proxy of `dear` is a gateway, so it has an exit for every lease.
+    add_pool_with(&server, "dear", 1, json!({}), |proxy| {
+        proxy.exit_mode = ExitMode::Session;
+        proxy.exit_ip = None;
+    });
+    add_pool_with(&server, "unfit", 1, json!({}), |proxy| {
+        proxy.denied_targets = vec![SITE.to_owned()];
+    });
     let spec = json!({"fallbackPools": ["missing", "unfit", "dear"], "allowedNamespaces": {"names": ["crawlers"]}});
     add_pool(&server, "cheap", cheap_exits, spec);
     server
@@ -96,7 +109,7 @@ async fn next_pool(server: &Server, caller: &Caller, spec: Value) -> Value {
 }
 
 /// Reports `pages` times that a page which `cheap` did not get has come through the fallback pool.
-/// Returns the lease's pool afterwards.
+/// Each report counts as one refusal with a proof. Returns the lease's pool afterwards.
 async fn fall_back(server: &Server, name: &str, pages: usize) -> String {
     for _ in 0..pages {
         assert_eq!(pool_of(server, name).await, "cheap");
@@ -139,6 +152,7 @@ async fn a_pool_is_closed_only_for_one_site_one_namespace_and_those_who_may_leas
         server.get("a").await.unwrap()["status"]["fallbackPools"],
         json!(["dear"])
     );
+    // `cheap` is closed for all hosts of the site, but not for another site.
     assert_eq!(
         next_pool(&server, &CRAWLER, json!({"target": "www.shop.example"})).await,
         "dear"
@@ -147,10 +161,12 @@ async fn a_pool_is_closed_only_for_one_site_one_namespace_and_those_who_may_leas
         next_pool(&server, &CRAWLER, json!({"target": "open.example"})).await,
         "cheap"
     );
+    // The user `guest` lacks the verb `lease`, which `dear` requires, so it stays with `cheap`.
     assert_eq!(
         next_pool(&server, &Caller::named("guest"), json!({})).await,
         "cheap"
     );
+    // The site has refused only the namespace `crawlers`.
     let path = LEASES.replace("crawlers", "others");
     let mut body = of_cheap("b", json!({}));
     body["metadata"]["namespace"] = json!("others");
@@ -160,6 +176,8 @@ async fn a_pool_is_closed_only_for_one_site_one_namespace_and_those_who_may_leas
     assert_eq!(made["status"]["pool"], "cheap", "{made}");
 }
 
+/// The `ProxySite` is where a closure is stored. So the test waits for it before the restart, and deleting it opens
+/// the pool.
 #[tokio::test]
 async fn a_closed_pool_outlasts_a_restart_and_opens_when_its_site_is_deleted() {
     let server = with_closed_pool().await;
@@ -195,10 +213,13 @@ async fn a_crawl_is_back_within_twenty_minutes_after_a_closed_hour_and_trials_st
             }
         }
         assert_eq!(trials, 6);
+        // The pool is open and no longer on trial, so one refusal does not close it.
         assert_eq!(fall_back(&server, "a", 1).await, "cheap");
     }
 }
 
+/// The only exit of `cheap` is refused 40 times, but never with a proof, so the pool stays open. A new lease finds
+/// that exit taken, and gets no proxy instead of one of `dear`.
 #[tokio::test]
 async fn rate_limits_outages_and_a_full_pool_close_nothing() {
     for status in [429, 403, 503] {
@@ -253,6 +274,9 @@ async fn the_ban_of_the_last_exit_moves_waiting_leases_but_a_rate_limit_does_not
     }
 }
 
+/// Three leases are in `dear` when the trial of `cheap` begins. The crawl `a` gives up its proxy at its next offer.
+/// The lease `silent` reports no traffic, so it could not show whether `cheap` works, and stays. The session `me`
+/// keeps its exit until it asks for another.
 #[tokio::test]
 async fn a_crawl_returns_at_a_rotation_but_a_session_and_a_silent_holder_stay() {
     let server = with_closed_pool().await;
@@ -284,6 +308,7 @@ async fn a_crawl_returns_at_a_rotation_but_a_session_and_a_silent_holder_stay() 
 #[tokio::test]
 async fn a_lease_leaves_a_pool_that_is_no_fallback_pool_any_more() {
     let server = with_closed_pool().await;
+    // The new spec of `cheap` has no `fallbackPools`.
     add_pool(&server, "cheap", 0, json!({}));
     assert_eq!(renew(&server, "a").await, "cheap");
 }
@@ -292,10 +317,11 @@ async fn a_lease_leaves_a_pool_that_is_no_fallback_pool_any_more() {
 async fn bans_close_a_large_pool_only_if_no_pages_come_between_them() {
     // Each ban comes with this number of successful requests. One is too few to keep the pool open,
     // and five are enough.
-    for (tunnels, pool) in [(1, "dear"), (5, "cheap")] {
+    for (pages, pool) in [(1, "dear"), (5, "cheap")] {
         let server = with_pools(Server::start().await, 100);
         start_crawl(&server, "a").await;
-        let ban = json!({"result": "Banned", "then": "Replace", "traffic": {"ok": tunnels, "refusals": 1}});
+        let ban =
+            json!({"result": "Banned", "then": "Replace", "traffic": {"ok": pages, "refusals": 1}});
         for _ in 0..REFUSALS_TO_CLOSE {
             assert_eq!(pool_of(&server, "a").await, "cheap");
             server.report_status("a", &ban).await;
@@ -348,6 +374,7 @@ async fn tunnels_neither_outweigh_reported_refusals_nor_open_a_pool_and_they_fol
         fall_back(&server, "a", 1).await;
     }
     assert_eq!(pool_of(&server, "a").await, "dear");
+    // Now that `cheap` is closed, the leases with tunnels leave it too.
     assert_eq!(rotate().await, "GaveWay");
     send_tunnels(&server, "curl").await;
     assert_eq!(next_pool(&server, &CRAWLER, json!({})).await, "dear");
@@ -378,7 +405,8 @@ async fn a_seen_success_among_tunnels_opens_a_pool() {
 async fn tunnels_outweigh_only_the_scattered_bans_of_a_plain_client() {
     let reported_ban = json!({"result": "Banned", "then": "Replace"});
     // Each row has the ban that is repeated, whether a renewal with tunnels comes before each one,
-    // and the lease's pool in the end.
+    // and the lease's pool in the end. Five tunnels before a plain ban, or a renewal with tunnels, break the row of
+    // refusals. They do not break a row of bans from a client that sees its responses.
     for (ban, renews, pool) in [
         (plain_ban(1), false, "dear"),
         (plain_ban(5), false, "cheap"),
@@ -398,6 +426,9 @@ async fn tunnels_outweigh_only_the_scattered_bans_of_a_plain_client() {
     }
 }
 
+/// A plain client cannot report a success, so for it a pool on trial counts as open once tunnels have gone through
+/// it. In the first trial, the ban is the first report about `cheap`, because the renewal before it still counts for
+/// `dear`. So the ban closes the pool again.
 #[tokio::test]
 async fn a_plain_ban_ends_a_trial_unless_tunnels_without_a_ban_have_come_before() {
     let server = with_closed_pool().await;

@@ -154,13 +154,13 @@ fn fill_in(body: &mut Value, base: &Value) {
 
 #[tokio::test]
 async fn a_sample_of_the_fields_of_every_kind_gets_small_refusals() {
-    check_fields(12).await;
+    check_fields(Some(12)).await;
 }
 
 #[tokio::test]
 #[ignore = "group: slow"]
 async fn every_field_of_every_kind_gets_a_small_refusal() {
-    check_fields(usize::MAX).await;
+    check_fields(None).await;
 }
 
 /// A request that carries a body with a large field.
@@ -246,8 +246,9 @@ async fn send_and_check(
     is_refused
 }
 
-/// Makes up to `per_route` fields of each kind and subresource large, one after the other.
-async fn check_fields(per_route: usize) {
+/// Makes the fields of each kind and subresource large, one after the other, and checks the refusals. With a
+/// `sample_size`, it takes only that number of random fields of each.
+async fn check_fields(sample_size: Option<usize>) {
     let seed =
         std::env::var_os("REFUSALS_SEED").map_or(1, |seed| seed.to_str().unwrap().parse().unwrap());
     let server = Server::start().await;
@@ -265,11 +266,15 @@ async fn check_fields(per_route: usize) {
         };
         let schema = &content.values().next().unwrap()["schema"];
         let (_, route) = template.split_once("{namespace}/").unwrap();
+        // Subresources are those of the lease `a`, which `writable_objects` has created.
         let collection = format!("{BASE}/{}", route.replace("{name}", "a"));
         let mut refusals = 0;
         let mut variants = generator.variants(schema);
         variants.shuffle(&mut generator.random);
-        for (index, body) in variants.into_iter().take(per_route).enumerate() {
+        if let Some(size) = sample_size {
+            variants.truncate(size);
+        }
+        for (index, body) in variants.into_iter().enumerate() {
             let origin = format!("seed {seed}, variant {index}");
             let requests =
                 requests_with(body, &collection, objects.get(route), &mut generator.random);
@@ -281,6 +286,7 @@ async fn check_fields(per_route: usize) {
                 }
             }
         }
+        // Some large fields are valid, but a route without any refusal would have tested nothing.
         assert!(refusals > 0, "{route}");
         tested.push(route);
     }
@@ -295,6 +301,7 @@ async fn check_fields(per_route: usize) {
     }
 }
 
+/// The manifest of a lease whose selector has `count` invalid values, each of which is one cause of a refusal.
 fn lease_with_invalid_values(count: usize) -> Value {
     let expression = json!({"key": "a", "operator": "In", "values": vec!["!"; count]});
     lease(
@@ -326,6 +333,8 @@ async fn a_refusal_counts_the_causes_that_it_leaves_out() {
     );
 }
 
+/// Each body has a field with at least 1,000 invalid parts. The refusal has a single cause, for the size of that
+/// field, and none for the parts.
 #[tokio::test]
 async fn a_field_that_is_too_large_is_not_checked_further() {
     let server = Server::start().await;
@@ -382,6 +391,7 @@ async fn no_verb_decodes_or_builds_too_many_values() {
             &json!([{"op": "add", "path": "/a", "value": too_large}]),
         ),
         ("PATCH", &lease_path, JSON_PATCH, &json!(copies)),
+        // This patch is just within the limit, but the patched lease would exceed it.
         (
             "PATCH",
             &lease_path,

@@ -18,6 +18,18 @@ use crate::lease;
 
 const CRAWLER: Caller = Caller::named("system:serviceaccount:crawlers:crawler");
 const OTHER: Caller = Caller::named("system:serviceaccount:crawlers:other");
+/// The resource version with which a proxy is drained. A new proxy has the version 1.
+const DRAINED_VERSION: u64 = 7;
+
+/// Waits until a lease has this phase, and returns the lease.
+async fn wait_for_phase(server: &Server, name: &str, phase: &str) -> Value {
+    let what = format!("{name} to be {phase}");
+    let in_phase = async || {
+        let lease = server.get(name).await?;
+        (lease["status"]["phase"] == phase).then_some(lease)
+    };
+    server.until(&what, in_phase).await
+}
 
 /// Asserts that a response has this status code and this reason.
 #[track_caller]
@@ -67,14 +79,7 @@ async fn a_name_is_an_idempotency_key_for_its_holder_and_spec() {
 
     // An expired lease is replaced.
     server.clock.advance(Duration::from_mins(5));
-    server
-        .until("the lease to expire", async || {
-            server
-                .get("shop")
-                .await
-                .filter(|lease| lease["status"]["phase"] == "Expired")
-        })
-        .await;
+    wait_for_phase(&server, "shop", "Expired").await;
     let (code, anew) = server.create(&CRAWLER, &lease("shop", &spec)).await;
     assert_eq!(code, 201);
     assert_ne!(anew["metadata"]["uid"], first["metadata"]["uid"]);
@@ -123,6 +128,7 @@ async fn a_create_with_generated_name_can_be_repeated_with_its_request_id() {
             && text.contains("has spec.ttlSeconds 60 instead of 61"),
         "{text}"
     );
+    // A requestID belongs to its user, and ends with its lease.
     let (_, foreign) = server.create(&OTHER, &generated("r1", 60)).await;
     assert_ne!(foreign["metadata"]["name"], first["metadata"]["name"]);
     assert_eq!(server.active(), 3);
@@ -174,16 +180,18 @@ async fn a_client_that_repeats_a_create_after_a_timeout_gets_the_first_lease() {
 
 #[tokio::test]
 async fn a_create_can_be_repeated_with_its_request_id_after_the_stores_response_was_lost() {
-    // In the second case, the proxies are drained, so that the lease waits.
-    for wait in [0, 60] {
+    // The store writes the lease, but its client gets an error. The repeat must find that lease, whether it has a proxy
+    // or waits because the proxies are drained.
+    for (is_drained, wait) in [(false, 0), (true, 60)] {
         let (server, store) = start_on_a_faulty_store().await;
         for name in ["a", "b"] {
-            if wait > 0 {
-                server.drain(name, 7);
+            if is_drained {
+                server.drain(name, DRAINED_VERSION);
             }
             let shown = async || {
                 let endpoint = server.endpoint(name).await?;
-                (endpoint["status"]["accepting"] == (wait == 0)).then_some(())
+                let should_accept = !is_drained;
+                (endpoint["status"]["accepting"] == should_accept).then_some(())
             };
             server.until("the endpoint", shown).await;
         }
@@ -270,6 +278,8 @@ async fn cancelled_requests_leave_no_slot_without_a_lease_and_no_lease_without_a
     }
 }
 
+/// 64 clients create and delete leases while their only proxy is drained. The store numbers all writes with rising
+/// revisions, so each lease must have been created at a lower one than the endpoint that shows the drain.
 #[tokio::test]
 #[ignore = "group: slow"]
 async fn nothing_is_granted_after_the_endpoint_shows_that_a_proxy_does_not_accept_leases() {
@@ -301,16 +311,17 @@ async fn nothing_is_granted_after_the_endpoint_shows_that_a_proxy_does_not_accep
         for _ in 0..round * 40 {
             tokio::task::yield_now().await;
         }
-        server.drain("a", 7);
-        // The second argument of `drain` is the proxy's new resource version, which the endpoint
-        // must show.
+        server.drain("a", DRAINED_VERSION);
         let refusing = server
             .until("the endpoint to show the drain", async || {
                 let endpoint = server.endpoint("a").await?;
                 (endpoint["status"]["accepting"] == false).then_some(endpoint)
             })
             .await;
-        assert_eq!(refusing["status"]["observedProxyResourceVersion"], "7");
+        assert_eq!(
+            refusing["status"]["observedProxyResourceVersion"],
+            DRAINED_VERSION.to_string()
+        );
         let drain_revision: u64 = revision(&refusing);
         is_published.store(true, Ordering::SeqCst);
         for client in clients {
@@ -364,18 +375,11 @@ async fn the_endpoint_counts_the_first_lease_at_once_and_the_next_within_five_se
     wait_for_count(3).await;
 }
 
+/// The ttl of the first lease runs out while its create still waits for the store, so there is no object to expire
+/// yet. It must expire once it is stored, and later leases must expire as usual.
 #[tokio::test]
 async fn leases_expire_after_the_disk_stalled_for_longer_than_a_ttl() {
     let (server, store) = start_on_a_faulty_store().await;
-    let wait_until_expired = async |name: &str| {
-        let what = format!("{name} to expire");
-        server
-            .until(&what, async || {
-                let lease = server.get(name).await?;
-                (lease["status"]["phase"] == "Expired").then_some(())
-            })
-            .await;
-    };
     let spec = json!({"ttlSeconds": 10});
     let stall = store.stall().await;
     let first = lease("first", &spec);
@@ -392,12 +396,12 @@ async fn leases_expire_after_the_disk_stalled_for_longer_than_a_ttl() {
     };
     let ((code, made), ()) = tokio::join!(server.create(&CRAWLER, &first), stall_beyond_ttl);
     assert_eq!(code, 201, "{made}");
-    wait_until_expired("first").await;
+    wait_for_phase(&server, "first", "Expired").await;
 
     let (code, made) = server.create(&CRAWLER, &lease("second", &spec)).await;
     assert_eq!(code, 201, "{made}");
     server.clock.advance(Duration::from_secs(10));
-    wait_until_expired("second").await;
+    wait_for_phase(&server, "second", "Expired").await;
 }
 
 #[tokio::test]
@@ -511,6 +515,7 @@ async fn reports_every_second_cause_one_write_every_fifteen_seconds() {
         wait_for_success_time(&server, "a", begun + step).await;
         server.clock.advance(Duration::from_secs(1));
     }
+    // A minute has four such periods.
     assert_eq!(server.endpoint_writes("a").await - before, 4);
 }
 
@@ -620,11 +625,7 @@ async fn only_the_holder_of_a_bound_lease_can_report_and_only_known_results() {
 
     // A report still counts shortly after its lease has expired.
     server.clock.advance(Duration::from_secs(40));
-    server
-        .until("the lease to expire", async || {
-            (server.get("x").await?["status"]["phase"] == "Expired").then_some(())
-        })
-        .await;
+    wait_for_phase(&server, "x", "Expired").await;
     let (code, late) = server.report(&CRAWLER, "x", &ok).await;
     assert_eq!((code, &late["status"]["counted"]), (201, &json!(true)));
 }
@@ -657,14 +658,7 @@ async fn a_waiting_lease_is_bound_when_a_slot_becomes_free_or_expires() {
     assert_error(code, &refused, 409, "LeasePending");
 
     server.delete(&CRAWLER, "x").await;
-    let bound = server
-        .until("the first to be bound", async || {
-            server
-                .get("first")
-                .await
-                .filter(|lease| lease["status"]["phase"] == "Bound")
-        })
-        .await;
+    let bound = wait_for_phase(&server, "first", "Bound").await;
     assert_eq!(condition(&bound, "Bound")["status"], "True");
     assert_eq!(bound["status"]["lastToken"], 2);
     assert_eq!(
@@ -673,14 +667,7 @@ async fn a_waiting_lease_is_bound_when_a_slot_becomes_free_or_expires() {
     );
 
     server.clock.advance(Duration::from_secs(30));
-    let over = server
-        .until("the wait of the second to end", async || {
-            server
-                .get("second")
-                .await
-                .filter(|lease| lease["status"]["phase"] == "Expired")
-        })
-        .await;
+    let over = wait_for_phase(&server, "second", "Expired").await;
     assert_eq!(condition(&over, "Bound")["reason"], "WaitTimedOut");
     assert_eq!(
         server.get("first").await.unwrap()["status"]["phase"],
@@ -741,14 +728,7 @@ async fn a_lease_that_is_being_deleted_holds_no_slot() {
     assert_eq!(server.delete(&CRAWLER, "x").await.0, 200);
     assert!(server.get("x").await.unwrap()["metadata"]["deletionTimestamp"].is_string());
     assert_eq!(server.active(), 0);
-    let released = server
-        .until("the lease to say that it is over", async || {
-            server
-                .get("x")
-                .await
-                .filter(|lease| lease["status"]["phase"] == "Revoked")
-        })
-        .await;
+    let released = wait_for_phase(&server, "x", "Revoked").await;
     assert_eq!(condition(&released, "Bound")["status"], "False");
     assert_eq!(condition(&released, "Bound")["reason"], "Released");
     assert_eq!(
@@ -913,7 +893,7 @@ async fn after_a_restart_expires_at_has_the_new_end() {
     wait_for_end("drained", 3600).await;
     // A drain shortens the long lease to its deadline of 15 minutes. The short lease keeps its
     // earlier end.
-    server.drain("a", 7);
+    server.drain("a", DRAINED_VERSION);
     wait_for_end("drained", 900).await;
     wait_for_end("bare", 300).await;
 }

@@ -2,6 +2,9 @@
 //!
 //! That server has the real API, controllers and allocator, which decides who gets which proxy. Its clock moves
 //! only when a test advances it, and the tests tell it about proxies, pools and pods in place of its watches.
+//!
+//! The test modules add helpers of their own to [`Server`]. The widely used ones, such as `exits` and `report_status`,
+//! are in `sites.rs`.
 
 #![allow(unreachable_pub, reason = "helpers of tests")]
 
@@ -183,12 +186,17 @@ impl ClusterLookup for FakeLookup {
 /// A lease API server that runs inside the test.
 #[derive(Clone)]
 pub struct Server {
+    /// Answers requests, without a socket.
     service: ApiService,
+    /// Gives tests direct access to the allocator, the store and the cluster cache.
     context: ControllerContext,
     pub clock: SteppedClock,
     lookup: Arc<FakeLookup>,
+    /// Decides whether holders may keep their existing leases. Requests have another authorizer, whose rules are
+    /// fixed.
     permissions: Arc<Permissions>,
     registry: Registry,
+    /// Keeps the controllers running.
     _tasks: Arc<Supervisor>,
 }
 
@@ -201,6 +209,9 @@ impl Server {
     }
 
     /// Starts another server on the same store, when `later` has passed. The first one must not be used any more.
+    ///
+    /// This is like a kill: the first one saves nothing. The new one knows no proxies, pools or pods until the test adds
+    /// them again.
     pub async fn restarted(&self, later: Duration) -> Self {
         let clock = SteppedClock::new(self.clock.now() + later);
         Self::start_on(Arc::clone(&self.context.store), clock).await
@@ -216,7 +227,7 @@ impl Server {
         limits: LeaseLimits,
     ) -> Self {
         let shared: Arc<dyn Clock> = Arc::new(clock.clone());
-        let authorizer = ListAuthorizer::allow_all()
+        let request_authorizer = ListAuthorizer::allow_all()
             .allow(Pattern::user("manager"))
             .deny(Pattern::user("guest").verb("lease"), "a guest")
             .deny(Pattern::default().verb("manage"), "not a manager");
@@ -242,13 +253,14 @@ impl Server {
         let service = api
             .serve(ApiService::builder(
                 Arc::new(HeaderAuthenticator),
-                Arc::new(authorizer),
+                Arc::new(request_authorizer),
                 Arc::new(StaticNamespaces::all()),
                 shared,
             ))
             .build(&registry)
             .unwrap();
         context.restore().await.unwrap();
+        // No watch runs, so the server is told that it has listed everything. Until then it would grant no lease.
         context.cluster.set_proxies_watch(WatchState::Synced);
         context.cluster.set_pools_watch(WatchState::Synced);
         context.cluster.set_quotas_watch(WatchState::Synced);
@@ -367,7 +379,7 @@ impl Server {
         self.context.allocator.observe_proxy(proxy);
     }
 
-    /// Marks a proxy as draining, with a deadline in 15 minutes.
+    /// Marks a proxy as draining, with a deadline in 15 minutes. The proxy gets 64 slots, and the new `resource_version`.
     pub fn drain(&self, name: &str, resource_version: u64) {
         let mut proxy = Self::proxy_info(name, 64);
         proxy.resource_version = resource_version;
@@ -585,7 +597,7 @@ impl Server {
         metrics.iter().find(has_labels).cloned()
     }
 
-    /// Repeats `probe` until it returns something.
+    /// Repeats `probe` until it returns something. The server's clock does not move meanwhile, unless `probe` advances it.
     pub async fn until<T>(&self, what: &str, mut probe: impl AsyncFnMut() -> Option<T>) -> T {
         let waiting = async {
             loop {

@@ -4,6 +4,9 @@
 //! them. It lists only bans that the owner's namespace or a trusted one has reported. A *tenant* is another
 //! namespace that may use the pool. With `ipv6PrefixLength`, all addresses of one IPv6 network count as one
 //! exit.
+//!
+//! A listed ban has its own end, apart from the exit's cooldown, which any user of the pool can prolong. It is
+//! `refusedAtOnce` if the address has never been seen to work for the site.
 
 use std::time::Duration;
 
@@ -166,7 +169,7 @@ impl Pool {
 
     /// Asserts that exactly one ban is listed, and that it lasts as long as the first ban of an exit does: 10
     /// to 20 minutes.
-    async fn assert_first_ban(&self) {
+    async fn assert_one_short_ban(&self) {
         let seconds_left = self.only_ban().await["secondsLeft"].as_u64().unwrap();
         assert!((590..=1201).contains(&seconds_left), "{seconds_left}");
     }
@@ -180,6 +183,7 @@ impl Pool {
         list["items"].as_array().unwrap().clone()
     }
 
+    /// Lets three hours pass, and waits until the cooldowns are deleted.
     async fn wait_for_end_of_cooldowns(&self) {
         self.server.clock.advance(Duration::from_hours(3));
         let ended = async || self.cooldowns().await.is_empty().then_some(());
@@ -214,7 +218,7 @@ async fn a_ban_of_the_owner_outlasts_a_restart_and_passes_to_the_next_proxy_with
         spec,
         &[ADDRESS],
     );
-    pool.assert_first_ban().await;
+    pool.assert_one_short_ban().await;
     pool.add_member("new", ADDRESS);
     let [old, new] = pool.bans().await.try_into().unwrap();
     assert_eq!(old["site"], SHOP);
@@ -227,7 +231,7 @@ async fn a_ban_of_the_owner_outlasts_a_restart_and_passes_to_the_next_proxy_with
 #[tokio::test]
 async fn another_namespace_can_neither_report_nor_prolong_nor_hide_a_ban() {
     let pool = Pool::replacing().await;
-    // Each of these doubles the next cooldown.
+    // The tenant's bans are not listed. Each doubles the next cooldown, but must not lengthen the owner's first ban.
     for _ in 0..3 {
         pool.ban(TENANT).await;
         assert!(pool.bans().await.is_empty());
@@ -235,7 +239,7 @@ async fn another_namespace_can_neither_report_nor_prolong_nor_hide_a_ban() {
     }
     pool.lease(TENANT, "other", json!({})).await.unwrap();
     pool.ban(OWNER).await;
-    pool.assert_first_ban().await;
+    pool.assert_one_short_ban().await;
     let prolonged =
         json!({"result": "Banned", "target": SHOP, "retryAfterSeconds": SECONDS_PER_DAY});
     pool.report(TENANT, "other", prolonged).await;
@@ -243,13 +247,15 @@ async fn another_namespace_can_neither_report_nor_prolong_nor_hide_a_ban() {
         pool.cooldowns().await[0]["status"]["reporterNamespace"],
         TENANT
     );
-    pool.assert_first_ban().await;
+    pool.assert_one_short_ban().await;
     // The owner's ban has ended, although the tenant's report keeps the cooldown going.
     pool.server.clock.advance(Duration::from_mins(21));
     assert!(pool.bans().await.is_empty());
     assert_eq!(pool.cooldowns().await.len(), 1);
 }
 
+/// The tenant's report starts a cooldown of a day, so the owner's report adds nothing to that. The owner's ban is
+/// still recorded in the cooldown, with its own short time.
 #[tokio::test]
 async fn a_ban_of_the_owner_counts_although_a_tenant_has_reported_it_first() {
     let pool = Pool::replacing().await;
@@ -258,7 +264,7 @@ async fn a_ban_of_the_owner_counts_although_a_tenant_has_reported_it_first() {
     let long = json!({"result": "Banned", "target": SHOP, "retryAfterSeconds": SECONDS_PER_DAY});
     pool.report(TENANT, "other", long).await;
     pool.report(OWNER, "own", json!({"result": "Banned"})).await;
-    pool.assert_first_ban().await;
+    pool.assert_one_short_ban().await;
     assert!(pool.cooldowns().await[0]["status"]["ownerBan"].is_object());
 }
 
@@ -274,6 +280,8 @@ async fn bans_of_the_owner_in_a_row_double_the_time() {
     assert!(pool.only_ban().await["secondsLeft"].as_u64().unwrap() >= 2400);
 }
 
+/// A report of `Banned` with status 429, or with 503 and `Retry-After`, counts as a rate limit too. Only the 403 is
+/// listed, and the rate limit of a day after it does not lengthen it.
 #[tokio::test]
 async fn a_rate_limit_is_no_ban_and_prolongs_none() {
     let pool = Pool::replacing().await;
@@ -290,7 +298,7 @@ async fn a_rate_limit_is_no_ban_and_prolongs_none() {
         .await;
     let limit = json!({"result": "RateLimited", "retryAfterSeconds": SECONDS_PER_DAY});
     pool.report(OWNER, "own", limit).await;
-    pool.assert_first_ban().await;
+    pool.assert_one_short_ban().await;
 }
 
 #[tokio::test]
@@ -301,6 +309,7 @@ async fn sessions_and_leases_for_other_sites_keep_a_member() {
     pool.report(OWNER, "own", json!({"result": "Banned"})).await;
     // `keptFor` says why the operator must not replace the banned member yet.
     assert_eq!(pool.only_ban().await["keptFor"], "Session");
+    // Once the session has left the member, only a lease that may use it for another site keeps it.
     let leaves = json!({"result": "Banned", "then": "Replace"});
     pool.report(OWNER, "own", leaves).await;
     assert_eq!(pool.only_ban().await["keptFor"], Value::Null);
@@ -312,6 +321,8 @@ async fn sessions_and_leases_for_other_sites_keep_a_member() {
     }
 }
 
+/// If the owner has closed the site on purpose, with a `ProxySite` or a cooldown of its own, the banned member is
+/// kept. That holds whether or not the reporting lease has a target.
 #[tokio::test]
 async fn a_block_or_a_cooldown_of_the_owner_keeps_a_member() {
     let block = json!({"metadata": {"name": SHOP}, "spec": {"blocked": true}});
@@ -374,7 +385,7 @@ async fn the_ban_of_a_tenant_counts_while_the_pool_trusts_it_and_is_otherwise_on
     assert!(pool.cooldowns().await[0]["status"]["ownerBan"].is_null());
 
     pool.set_spec(trusting_tenant());
-    pool.assert_first_ban().await;
+    pool.assert_one_short_ban().await;
     assert_eq!(pool.ignored().await, 0);
     pool.set_spec(json!({"replaceBanned": {"trustedNamespaces": [STRANGER]}}));
     pool.assert_listed_and_ignored(0, 1).await;
@@ -388,7 +399,7 @@ async fn a_trusted_ban_outlasts_a_restart_and_passes_to_the_next_proxy_with_the_
     pool.ban(TENANT).await;
     let restarted = pool.server.restarted(Duration::ZERO).await;
     let pool = Pool::on(restarted, trusting_tenant(), &[ADDRESS]);
-    pool.assert_first_ban().await;
+    pool.assert_one_short_ban().await;
     pool.add_member("new", ADDRESS);
     let [old, new] = pool.bans().await.try_into().unwrap();
     assert_eq!(old["site"], SHOP);
@@ -396,6 +407,8 @@ async fn a_trusted_ban_outlasts_a_restart_and_passes_to_the_next_proxy_with_the_
     assert_eq!(new["inherited"], true);
 }
 
+/// The untrusted namespace reports three bans before the tenant's, and one of a day after it. The tenant's ban is
+/// listed with the short time of a first ban all the same.
 #[tokio::test]
 async fn a_stranger_can_neither_prolong_nor_overwrite_a_trusted_ban() {
     let pool = Pool::on(Server::start().await, trusting_tenant(), &[ADDRESS]);
@@ -406,13 +419,15 @@ async fn a_stranger_can_neither_prolong_nor_overwrite_a_trusted_ban() {
     }
     pool.lease(STRANGER, "other", json!({})).await.unwrap();
     pool.ban(TENANT).await;
-    pool.assert_first_ban().await;
+    pool.assert_one_short_ban().await;
     let long = json!({"result": "Banned", "target": SHOP, "retryAfterSeconds": SECONDS_PER_DAY});
     pool.report(STRANGER, "other", long).await;
-    pool.assert_first_ban().await;
+    pool.assert_one_short_ban().await;
     assert_eq!(pool.ignored().await, 0);
 }
 
+/// Both report a ban of the same exit, which is listed once. It stays listed without the trust, because the owner
+/// has reported it too.
 #[tokio::test]
 async fn the_owner_and_a_trusted_tenant_report_one_ban_that_stays_when_the_trust_ends() {
     let pool = Pool::on(Server::start().await, trusting_tenant(), &[ADDRESS]);
@@ -420,9 +435,9 @@ async fn the_owner_and_a_trusted_tenant_report_one_ban_that_stays_when_the_trust
     pool.ban(TENANT).await;
     let ban = json!({"result": "Banned", "target": SHOP});
     pool.report(OWNER, "own", ban).await;
-    pool.assert_first_ban().await;
+    pool.assert_one_short_ban().await;
     pool.set_spec(json!({"replaceBanned": {}}));
-    pool.assert_first_ban().await;
+    pool.assert_one_short_ban().await;
     assert_eq!(pool.ignored().await, 0);
 }
 
@@ -440,6 +455,7 @@ async fn a_trusted_tenant_replaces_nothing_with_a_rate_limit_and_its_success_cou
     }
     let ban = json!({"result": "Banned", "httpStatus": 403});
     pool.report(TENANT, "a", ban).await;
+    // The tenant's first report was a success, so the address has worked.
     assert_eq!(pool.only_ban().await["refusedAtOnce"], Value::Null);
 }
 
@@ -509,6 +525,8 @@ async fn a_cooldown_keeps_its_meaning_when_the_prefix_length_changes() {
     assert_eq!(pool.usable_exits().await.len(), 3);
 }
 
+/// The session `a` gets one of two addresses in one network. The session `b` prefers an exit without a session, so
+/// it gets the other network and not the second address.
 #[tokio::test]
 async fn a_session_keeps_its_address_and_others_avoid_its_network() {
     let spec = json!({"ipv6PrefixLength": 64, "maxLeasesPerTarget": 9});

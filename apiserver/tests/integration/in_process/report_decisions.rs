@@ -39,7 +39,7 @@ struct Case<'a> {
     lease: &'a str,
     /// The kind of proxy: `fixed`, `gateway` or `gateway+fallback`.
     proxy: &'a str,
-    /// What has happened before the report.
+    /// What has happened before the report. [`send_report`] explains each state.
     state: &'a str,
     /// The name of a report in [`report_named`].
     report: &'a str,
@@ -175,16 +175,20 @@ async fn send_report(server: &Server, case: Case<'_>, granted: &Value) -> (u16, 
         send_before(report_named("ok")).await;
     }
     match case.state {
+        // Nothing has happened. For `unknown`, `report_spec` has put a token into the report that never existed.
         "bound" | "unknown" => {},
         "dry-run" => {
             let name = format!("{}?dryRun=All", case.name);
             return server.report(&CRAWLER, &name, &spec).await;
         },
+        // The holder loses its permission for the pool.
         "suspended" => server.deny("lease"),
+        // In these four states, the binding that the report names has ended.
         "exchanged" => send_before(report_named("offer")).await,
         "waiting" => send_before(json!({"result": "OK", "then": "Replace"})).await,
         "ended" => send_before(json!({"result": "OK", "then": "Release"})).await,
         "deleted" => assert_eq!(server.delete(&CRAWLER, case.name).await.0, 200),
+        // The same report has been sent and answered before.
         "repeated" | "repeated+suspended" => {
             send_before(spec.clone()).await;
             settled_status(server, case).await;
@@ -194,12 +198,14 @@ async fn send_report(server: &Server, case: Case<'_>, granted: &Value) -> (u16, 
                 server.clock.advance(Duration::from_secs(11));
             }
         },
+        // A later report of the same sender has arrived first.
         "overtaken" => {
             let mut later = report_named("counts");
             later["binding"] = binding_of(granted);
             later["sender"] = json!({"id": "me", "sequence": 2});
             send_before(later).await;
         },
+        // The report and its repeat arrive together.
         "concurrent" => {
             let send = || server.report(&CRAWLER, case.name, &spec);
             let (_original, repeat) = tokio::join!(send(), send());
@@ -290,6 +296,7 @@ async fn describe_session(server: &Server, case: Case<'_>, granted: &Value) -> S
 
 /// Runs a case, and returns its result in the form of the right half of its row, without padding.
 async fn run(server: &Server, case: Case<'_>) -> String {
+    // An earlier case on this server may have denied a permission.
     server.allow_all();
     add_proxies(server, case);
     let (code, made) = server
@@ -302,6 +309,7 @@ async fn run(server: &Server, case: Case<'_>) -> String {
     // Send the report, and note its immediate effects.
     let (code, body) = send_report(server, case, granted).await;
     let response = describe_response(code, &body);
+    // This lease has given up the only proxy, so it would never stop waiting.
     let status = if case.state == "waiting" {
         server.get(case.name).await.unwrap()["status"].clone()
     } else {
@@ -320,6 +328,7 @@ async fn run(server: &Server, case: Case<'_>) -> String {
     // The exit is marked `last` if a new lease prefers another one. Leases also avoid the exit of a
     // session, so the session has to end first.
     server.clock.advance(SESSION_TTL);
+    // This call makes the allocator forget the expired session now, without waiting for the controller.
     drop(server.context.allocator.take_session_writes());
     if next_grant(server, &case.plain_spec()).await["proxy"] != granted["proxy"] {
         marks.push("last");

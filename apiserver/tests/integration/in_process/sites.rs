@@ -4,6 +4,8 @@
 //! learned from refusals. A lease with `keepsPace` gets a rate from the server, and reports what it has done at that rate.
 //! A refusal *pauses* its exit for some seconds, and only lasting refusals start a cooldown. A request returns its status
 //! code and its body.
+//!
+//! Other test modules also use the helpers at the top of this file.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -43,7 +45,7 @@ pub(super) fn paced(result: &str, pace: &Value, successes: u32) -> Value {
 }
 
 impl Server {
-    /// Adds `number` proxies to the pool `eu`.
+    /// Makes sure that the pool `eu` has `number` proxies. They are named `0`, `1` and so on, and have nine slots each.
     pub(super) fn exits(&self, number: usize) {
         for exit in 0..number {
             self.pool_member(&exit.to_string(), 9);
@@ -95,7 +97,8 @@ impl Server {
     }
 
     /// Teaches the server that the site accepts five requests a second, and returns the new pace. The leases `a` and `b`
-    /// each get ten pages in one second, and are then asked to wait for another second.
+    /// each get ten pages in one second, and are then asked to wait for another second. That makes ten pages in two
+    /// seconds for each exit.
     async fn learn_five_a_second(&self) -> Value {
         for name in ["a", "b"] {
             let mut refusal = paced("RateLimited", &Value::Null, 10);
@@ -214,6 +217,8 @@ fn forbidden() -> Value {
     report
 }
 
+/// The first 403 only pauses the exit. The same refusal two minutes later makes it a ban: the lease loses its proxy,
+/// and the cooldown counts as a ban of the pool's owner.
 #[tokio::test]
 async fn a_403_that_outlasts_the_pauses_is_a_ban_like_a_reported_one() {
     let server = Server::start().await;
@@ -334,6 +339,7 @@ async fn a_block_revokes_leases_and_covers_later_exits_until_it_is_deleted() {
     let other_site = lease("c", &json!({"target": "other.example"}));
     assert_eq!(server.create(&CRAWLER, &other_site).await.0, 201);
 
+    // A block denies even a lease that is willing to wait.
     let patient = lease("d", &json!({"target": SITE, "waitSeconds": 600}));
     assert_eq!(server.create(&CRAWLER, &patient).await.0, 409);
     server.delete_site("crawlers").await;
@@ -456,11 +462,12 @@ impl Holder {
             0 => Event::Kill,
             1 if step % 2 == 0 => Event::RestartServer,
             2 => Event::DeleteLease,
+            _ if self.is_alive => Event::Report {
+                successes: if draw < 6 { 0 } else { 20 },
+            },
             // The lease of a killed holder is deleted sooner than that of a living one.
-            3..10 if !self.is_alive => Event::DeleteLease,
-            _ if !self.is_alive => Event::Nothing,
-            ..6 => Event::Report { successes: 0 },
-            _ => Event::Report { successes: 20 },
+            3..10 => Event::DeleteLease,
+            _ => Event::Nothing,
         }
     }
 }

@@ -33,6 +33,28 @@ const DATABASE: &str = "leases.redb";
 const JOURNAL: &str = "leases.redb.journal";
 const CRAWLER: Caller = Caller::named("crawler");
 const USAGES: &str = "/apis/leases.crawl.example.com/v1alpha1/namespaces/crawlers/proxyusages";
+/// Stores with sessions and cooldowns, from the oldest to the newest.
+const STORES_BY_AGE: [&str; 11] = [
+    "dc3ed24/killed",
+    "dbb9e31/killed",
+    "dbb9e31/closed",
+    "13aff22e/killed",
+    "13aff22e/closed",
+    "e3f7aff5/killed",
+    "e3f7aff5/closed",
+    "9b033be1/killed",
+    "9b033be1/closed",
+    "353ed95c/killed",
+    "353ed95c/closed",
+];
+
+/// The stores that `commit` and later ones wrote. A test begins with the first release that stored what it checks.
+fn stores_since(commit: &str) -> &'static [&'static str] {
+    let first = STORES_BY_AGE
+        .iter()
+        .position(|name| name.starts_with(commit));
+    &STORES_BY_AGE[first.unwrap()..]
+}
 
 impl Server {
     /// Adds a pool or changes it, as the watch would.
@@ -61,6 +83,7 @@ fn paths_in(folder: impl AsRef<Path>) -> impl Iterator<Item = PathBuf> {
 }
 
 impl Fixture {
+    /// Unpacks a store of `tests/stores` into a temporary folder. `name` is `COMMIT/closed` or `COMMIT/killed`.
     fn unpack(name: impl AsRef<Path>) -> Self {
         let folder = tempfile::tempdir().unwrap();
         for path in paths_in(Path::new(STORES).join(name)) {
@@ -113,6 +136,8 @@ impl Fixture {
                 let mut proxy = Server::proxy_info(name, 5);
                 proxy.uid = status["proxy"]["uid"].as_str().unwrap().into();
                 proxy.exit_ip = status["exitIP"].as_str().map(Into::into);
+                // This is above any stored version, so that the server does not take it for a restore of the
+                // cluster.
                 proxy.resource_version = 1_000_000;
                 server.context.allocator.observe_proxy(proxy);
             }
@@ -121,7 +146,7 @@ impl Fixture {
     }
 
     /// Leases all free slots, checks that their tokens are new, and returns their number.
-    async fn fill(&self, server: &Server) -> usize {
+    async fn lease_free_slots(&self, server: &Server) -> usize {
         for granted in 0..=25 {
             let new = lease(&format!("new-{granted}"), &json!({}));
             let (code, new) = server.create(&CRAWLER, &new).await;
@@ -141,7 +166,8 @@ impl Fixture {
         self.assert_whole_on(Arc::new(self.open().unwrap())).await
     }
 
-    /// Starts a server on `store`, and asserts that it has everything that the old server has served.
+    /// Starts a server on `store`, and asserts that it has everything that the old server has served. To check
+    /// the free slots it leases them, so the returned server has none.
     async fn assert_whole_on(&self, store: Arc<dyn Store>) -> Server {
         let server = self.start_on(store).await;
         let collections = &server.context.collections;
@@ -162,7 +188,7 @@ impl Fixture {
         // There are five proxies, and 20 of their 25 slots are taken.
         assert_eq!(collections.endpoints.list().len(), 5);
         assert_eq!(server.active(), 20);
-        assert_eq!(self.fill(&server).await, 5);
+        assert_eq!(self.lease_free_slots(&server).await, 5);
         server
     }
 }
@@ -224,19 +250,7 @@ async fn the_stores_of_earlier_releases_open_whole() {
 #[tokio::test]
 #[ignore = "group: slow"]
 async fn sessions_and_cooldowns_of_earlier_releases_still_apply() {
-    for name in [
-        "dc3ed24/killed",
-        "dbb9e31/killed",
-        "dbb9e31/closed",
-        "13aff22e/killed",
-        "13aff22e/closed",
-        "e3f7aff5/killed",
-        "e3f7aff5/closed",
-        "9b033be1/killed",
-        "9b033be1/closed",
-        "353ed95c/killed",
-        "353ed95c/closed",
-    ] {
+    for name in stores_since("dc3ed24") {
         let fixture = Fixture::unpack(name);
         assert_sessions_and_cooldowns_apply(&fixture.start().await).await;
     }
@@ -244,16 +258,7 @@ async fn sessions_and_cooldowns_of_earlier_releases_still_apply() {
 
 #[tokio::test]
 async fn ceilings_blocks_and_learned_rates_of_earlier_releases_still_apply() {
-    for name in [
-        "13aff22e/killed",
-        "13aff22e/closed",
-        "e3f7aff5/killed",
-        "e3f7aff5/closed",
-        "9b033be1/killed",
-        "9b033be1/closed",
-        "353ed95c/killed",
-        "353ed95c/closed",
-    ] {
+    for name in stores_since("13aff22e") {
         let fixture = Fixture::unpack(name);
         let server = fixture.start().await;
         let create = async |site: &str| {
@@ -284,14 +289,7 @@ async fn ceilings_blocks_and_learned_rates_of_earlier_releases_still_apply() {
 #[tokio::test]
 #[ignore = "group: slow"]
 async fn the_rates_of_hosts_of_earlier_releases_still_apply() {
-    for name in [
-        "e3f7aff5/killed",
-        "e3f7aff5/closed",
-        "9b033be1/killed",
-        "9b033be1/closed",
-        "353ed95c/killed",
-        "353ed95c/closed",
-    ] {
+    for name in stores_since("e3f7aff5") {
         let fixture = Fixture::unpack(name);
         let server = fixture.start().await;
         // This host has accepted 20 requests a second, and the domain itself five.
@@ -307,14 +305,7 @@ async fn the_rates_of_hosts_of_earlier_releases_still_apply() {
 
 #[tokio::test]
 async fn closed_pools_and_spent_budgets_of_earlier_releases_still_apply() {
-    for name in [
-        "e3f7aff5/killed",
-        "e3f7aff5/closed",
-        "9b033be1/killed",
-        "9b033be1/closed",
-        "353ed95c/killed",
-        "353ed95c/closed",
-    ] {
+    for name in stores_since("e3f7aff5") {
         let fixture = Fixture::unpack(name);
         let server = fixture.start().await;
         // These proxies have no cooldown, so only the closed pool can keep a lease away from them.
@@ -419,15 +410,17 @@ async fn no_token_is_used_again_after_an_old_journal_was_lost() {
         let server = fixture.start().await;
         let kept = server.active();
         assert!(kept < 20, "some leases were only in the journal");
-        assert_eq!(fixture.fill(&server).await, 25 - kept);
+        assert_eq!(fixture.lease_free_slots(&server).await, 25 - kept);
     }
 }
 
+/// The database is emptied, so all 25 slots are free, and the server knows none of the old tokens.
+/// `lease_free_slots` checks that the new ones are higher all the same.
 #[tokio::test]
 async fn no_token_is_used_again_after_the_grants_records_were_lost() {
     let fixture = Fixture::unpack("dc3ed24/closed");
     std::fs::write(fixture.folder.path().join(DATABASE), "").unwrap();
-    assert_eq!(fixture.fill(&fixture.start().await).await, 25);
+    assert_eq!(fixture.lease_free_slots(&fixture.start().await).await, 25);
 }
 
 #[tokio::test]

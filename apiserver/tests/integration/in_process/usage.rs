@@ -130,8 +130,9 @@ impl Fleet {
             .await;
     }
 
-    /// How often each usage record in the store was written.
-    async fn writes(&self) -> Vec<u64> {
+    /// How often each usage record in the store was written. There is one record for each day and namespace, so
+    /// `[1, 1]` means two records that were written once each.
+    async fn writes_per_record(&self) -> Vec<u64> {
         let stored = self
             .server
             .context
@@ -149,7 +150,7 @@ impl Fleet {
     async fn until_written(&self, writes: &[u64]) {
         self.server
             .until("the records", async || {
-                (self.writes().await == writes).then_some(())
+                (self.writes_per_record().await == writes).then_some(())
             })
             .await;
     }
@@ -210,6 +211,7 @@ async fn each_request_counts_once_in_the_usage_the_metrics_and_the_log() {
         fleet.read("a/proxyusages").await["items"][0]["status"],
         json!({"total": total, "rows": [row]})
     );
+    // The proxy's metrics, the log of bindings and the Prometheus metrics must show the same counts.
     let hourly = json!({"ok": 13, "rateLimited": 1, "banned": 1, "refusals": 13, "errors": 1, "bytes": 1500});
     assert_eq!(
         fleet.read("fleet/proxymetrics/p").await["status"]["total"],
@@ -280,6 +282,7 @@ async fn many_renewals_are_one_write_that_survives_a_kill_for_35_days() {
     for _ in 0..10 {
         fleet.spend("a", "shop", GB / 10).await;
     }
+    // The server saves every three seconds. The clock has stood still so far, so one save has all ten renewals.
     fleet.server.clock.advance(Duration::from_secs(10));
     fleet.until_written(&[1]).await;
 
@@ -292,8 +295,9 @@ async fn many_renewals_are_one_write_that_survives_a_kill_for_35_days() {
         // At shutdown, two saves can run at the same time. They must not both write the record.
         let usage = &fleet.server.context.usage;
         tokio::join!(usage.save_at_stop(), usage.save_at_stop());
-        assert_eq!(fleet.writes().await, [1, 1]);
+        assert_eq!(fleet.writes_per_record().await, [1, 1]);
     }
+    // A day later the first record is deleted. The metrics stay until the last record of the pool goes.
     fleet.server.clock.advance(DAY);
     assert_eq!(fleet.costs("a/proxyusages").await, rows[1..]);
     fleet.until_written(&[1]).await;
@@ -306,9 +310,11 @@ async fn many_renewals_are_one_write_that_survives_a_kill_for_35_days() {
             series().is_none().then_some(())
         })
         .await;
-    assert!(fleet.writes().await.is_empty());
+    assert!(fleet.writes_per_record().await.is_empty());
 }
 
+/// The first save fails, either before the store has written it or afterwards. `restarted` saves again, and in both
+/// cases the new server must find the cost of exactly one GB.
 #[tokio::test]
 #[ignore = "group: slow"]
 async fn a_failing_store_neither_loses_nor_doubles_usage() {
@@ -351,6 +357,7 @@ async fn a_spent_budget_stops_one_namespace_until_it_is_raised() {
     fleet.spend("b", "news", GB).await;
     assert_eq!(fleet.spent_ratio("b"), Some(0.4));
 
+    // A higher budget gives `a` its proxies back. A lower one stops `b`, which has spent 4.
     fleet.set_pool("4", "20");
     fleet.until_bound("shop").await;
     assert!(fleet.lease("a", "new").await);

@@ -3,7 +3,9 @@
 //! is about `probeTarget`, with which a client finds out who is at fault.
 //!
 //! A *crawl* is a group of leases that one crawler uses for one site. A `LeaseReview` says what a
-//! new lease could expect.
+//! new lease could expect. A host *has worked* once a lease has reported a page from it.
+//!
+//! The sibling modules also use the helpers at the top, which set up the pool `eu` and a crawl.
 
 use std::time::Duration;
 
@@ -133,6 +135,8 @@ async fn tunnels_count_for_scaling_but_do_not_show_that_the_host_has_worked() {
     assert_eq!(lease["status"]["hostHasWorked"], Value::Null);
 }
 
+/// The renewal stores in the lease that its host has worked. So the new server counts all three leases for scaling,
+/// and not only one.
 #[tokio::test]
 async fn a_restart_does_not_lower_the_demand_of_a_crawl_that_works() {
     let server = crawled_pool().await;
@@ -144,6 +148,8 @@ async fn a_restart_does_not_lower_the_demand_of_a_crawl_that_works() {
     assert_eq!(leases_for_scaling(&server).await, 3);
 }
 
+/// The lease `a` gets a page from its host. New leases for that host are told so, although `a` has then failed and
+/// was deleted. A lease for another host of the site is not, and neither is one that comes ten minutes later.
 #[tokio::test]
 async fn the_next_crawl_learns_for_ten_minutes_that_the_host_has_worked() {
     let server = pool_of(4).await;
@@ -193,10 +199,13 @@ async fn a_review_quotes_the_failure_of_a_proxy_only_for_its_namespace_and_its_s
     assert_eq!(answer_in("crawlers", SITE).await, "402");
     assert_eq!(answer_in("crawlers", "other.example").await, Value::Null);
     assert_eq!(answer_in("others", SITE).await, Value::Null);
+    // A page through another proxy of the pool ends the failure.
     server.report_status("b", &json!({"result": "OK"})).await;
     assert_eq!(answer_in("crawlers", SITE).await, Value::Null);
 }
 
+/// The host `www` fails. A review for the bare domain shows that too, but one for the sibling `api` or from another
+/// namespace does not. Once the bare domain has served a page itself, only a review for `www` shows the failure.
 #[tokio::test]
 async fn a_review_has_the_failure_of_its_host_and_not_that_of_a_sibling() {
     let server = pool_of(2).await;
@@ -214,6 +223,8 @@ async fn a_review_has_the_failure_of_its_host_and_not_that_of_a_sibling() {
     assert_eq!(failing("crawlers", HOST).await, HOST);
 }
 
+/// `hostHasWorked` is null while the namespace has no crawl, false while its crawl has had no page, and then true.
+/// The lease `silent` belongs to no crawl, so it does not count.
 #[tokio::test]
 async fn a_review_says_whether_a_crawl_that_has_a_proxy_has_got_a_page() {
     let server = pool_of(2).await;
@@ -251,6 +262,8 @@ async fn after_a_failure_a_lease_gets_another_exit_or_the_same_one_at_once() {
     }
 }
 
+/// The report of a failure has the result `OK`. With or without `inTraffic`, that must not count as a page in the
+/// lease, the proxy's metrics or the server's.
 #[tokio::test]
 async fn a_failure_is_no_success_of_the_proxy_or_the_host() {
     let server = pool_of(1).await;

@@ -12,13 +12,34 @@ use crate::in_process::LEASES;
 
 const RELEASED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/released");
 
-/// Starts a server in one of the states that the files of queries describe. In `banned`, the only
-/// proxy is in a cooldown, and in all others it is `full`. In addition, a lease has reported
-/// traffic in a renewal (`spent`) or as running totals (`totals`), or has sent a `batch`.
-async fn start_in(state: &str) -> Server {
+/// The states that the files of queries describe. In each, three leases wait for the only proxy, and one was denied.
+#[derive(Clone, Copy)]
+enum State {
+    /// The proxy is in a cooldown.
+    Banned,
+    /// The proxy has no free slot, as in all further states.
+    Full,
+    /// A lease has reported traffic in a renewal.
+    Spent,
+    /// A lease has reported the same traffic as running totals.
+    Totals,
+    /// A lease has sent a batch.
+    Batch,
+}
+
+/// Each state with its name in those files.
+const STATES: [(&str, State); 5] = [
+    ("banned", State::Banned),
+    ("full", State::Full),
+    ("spent", State::Spent),
+    ("totals", State::Totals),
+    ("batch", State::Batch),
+];
+
+async fn start_in(state: State) -> Server {
     let server = Server::start().await;
     let price = json!({"pricePerGB": "4", "budgetPerDay": "10"});
-    let has_price = matches!(state, "spent" | "totals");
+    let has_price = matches!(state, State::Spent | State::Totals);
     let spec = if has_price { price } else { json!({}) };
     server.pool_with_spec("crawlers", "eu", spec);
     server.pool_member("a", 2);
@@ -30,7 +51,7 @@ async fn start_in(state: &str) -> Server {
     };
     // The only proxy is either in a cooldown or full. So three further leases wait, and one is
     // denied.
-    if state == "banned" {
+    if matches!(state, State::Banned) {
         assert_eq!(create("first", "shop.example", 0).await, 201);
         let ban = json!({"result": "Banned", "then": "Release"});
         assert_eq!(server.report(&CRAWLER, "first", &ban).await.0, 201);
@@ -43,10 +64,10 @@ async fn start_in(state: &str) -> Server {
     }
     assert_eq!(create("denied", "shop.example", 0).await, 409);
     match state {
-        "spent" => renew_with_traffic(&server).await,
-        "totals" => report_totals_twice(&server).await,
-        "batch" => send_batch(&server).await,
-        _ => {},
+        State::Spent => renew_with_traffic(&server).await,
+        State::Totals => report_totals_twice(&server).await,
+        State::Batch => send_batch(&server).await,
+        State::Banned | State::Full => {},
     }
     server
 }
@@ -141,11 +162,11 @@ fn cases_for(state: &str, queries: &[Value]) -> Vec<Value> {
 async fn promtool_gets_the_results_that_the_queries_had_in_their_release() {
     let queries = released_queries();
     let mut tests = Vec::new();
-    for state in ["banned", "full", "spent", "totals", "batch"] {
-        let cases = cases_for(state, &queries);
+    for (name, state) in STATES {
+        let cases = cases_for(name, &queries);
         assert!(!cases.is_empty());
         let input = input_series(&start_in(state).await);
-        tests.push(json!({"name": state, "interval": "1m", "input_series": input, "promql_expr_test": cases}));
+        tests.push(json!({"name": name, "interval": "1m", "input_series": input, "promql_expr_test": cases}));
     }
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&file, json!({"tests": tests}).to_string()).unwrap();
