@@ -1,23 +1,31 @@
-//! The files of the embedded store, behind the trait [`Disk`], and the reserve that keeps deletions working on a full disk.
+//! The disk of the embedded store, and the *reserve* that keeps deletions working when that disk is full.
 //!
 //! redb needs free space even to delete. So a second file reserves some, and is deleted when the disk is full.
 //!
-//! [`PreallocatingBackend`] allocates blocks before they are written. Otherwise some file systems would report a full
-//! disk only after they had accepted a write.
+//! - [`Disk`] gives access to the store's files. The child modules implement it for real files and for memory.
+//! - [`DiskSpace`] wraps a disk, and knows whether it is full. [`DiskSpace::set_full`] frees the reserve after a write
+//!   has failed, and [`DiskSpace::try_create_reserve`] ends that state.
+//! - [`PreallocatingBackend`] is the database file as redb sees it. It allocates blocks before they are written.
+//!   Otherwise some file systems would report a full disk only after they had accepted a write.
+
+mod file_disk;
+mod memory_disk;
 
 use std::collections::BTreeSet;
 use std::fmt::Debug;
-use std::fs::{File, OpenOptions};
 use std::io;
 use std::ops::Bound;
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use ::redb::backends::{FileBackend, InMemoryBackend};
 use ::redb::{BackendError, StorageBackend};
 use parking_lot::Mutex;
 use tokio::time::{Duration, Instant};
+
+pub(super) use self::file_disk::{FileDisk, remove_file};
+#[cfg(test)]
+pub(super) use self::memory_disk::MemoryBackend;
+pub(super) use self::memory_disk::MemoryDisk;
 
 /// The unit in which blocks are allocated, in bytes.
 pub(super) const ALLOCATION_UNIT: u64 = 1 << 20;
@@ -62,238 +70,6 @@ pub(super) trait Disk: Debug + Send + Sync {
 
     /// Free space, in bytes.
     fn free_bytes(&self) -> u64;
-}
-
-/// A database in a file.
-#[derive(Debug)]
-pub(super) struct FileDisk {
-    path: PathBuf,
-}
-
-impl FileDisk {
-    pub(super) fn new(path: PathBuf) -> Self {
-        Self { path }
-    }
-
-    fn file(&self) -> io::Result<File> {
-        open_file(&self.path)
-    }
-
-    /// Syncs the folder of the database. Without this, a new file may be gone after a loss of power, even if it was synced.
-    pub(super) fn sync_folder(&self) -> io::Result<()> {
-        match File::open(self.path.with_file_name("."))?.sync_all() {
-            // Some network file systems cannot sync folders.
-            Err(err)
-                if matches!(
-                    err.kind(),
-                    io::ErrorKind::InvalidInput | io::ErrorKind::Unsupported
-                ) =>
-            {
-                Ok(())
-            },
-            other => other,
-        }
-    }
-
-    /// The path of the file with this suffix.
-    pub(super) fn path_with(&self, suffix: &str) -> PathBuf {
-        let mut name = self.path.clone().into_os_string();
-        name.push(suffix);
-        name.into()
-    }
-}
-
-fn open_file(path: &Path) -> io::Result<File> {
-    OpenOptions::new()
-        .read(true)
-        .write(true)
-        .create(true)
-        .truncate(false)
-        .open(path)
-}
-
-fn backend(file: File) -> io::Result<Box<dyn StorageBackend>> {
-    let backend = FileBackend::new(file).map_err(io::Error::other)?;
-    Ok(Box::new(backend))
-}
-
-pub(super) fn remove_file(path: &Path) -> io::Result<()> {
-    match std::fs::remove_file(path) {
-        Err(err) if err.kind() != io::ErrorKind::NotFound => Err(err),
-        _ => Ok(()),
-    }
-}
-
-impl Disk for FileDisk {
-    fn file_name(&self, suffix: &str) -> String {
-        self.path_with(suffix).display().to_string()
-    }
-
-    fn has_file(&self, suffix: &str) -> bool {
-        // If this check fails, assume that the file exists. Opening it then reports the error.
-        self.path_with(suffix).try_exists().unwrap_or(true)
-    }
-
-    fn backend(&self) -> io::Result<Box<dyn StorageBackend>> {
-        let file = self.file()?;
-        self.sync_folder()?;
-        backend(file)
-    }
-
-    fn journal(&self) -> io::Result<Option<Box<dyn StorageBackend>>> {
-        let file = open_file(&self.path_with(JOURNAL))?;
-        self.sync_folder()?;
-        backend(file).map(Some)
-    }
-
-    fn remove_journal(&self) -> io::Result<()> {
-        remove_file(&self.path_with(JOURNAL))
-    }
-
-    fn allocate(&self, from: u64, to: u64) -> io::Result<()> {
-        allocate(&self.file()?, from, to)
-    }
-
-    fn hold_reserve(&self, bytes: u64, spare: u64) -> io::Result<()> {
-        let file = open_file(&self.path_with(RESERVE))?;
-        // The spare bytes are allocated too, only to prove that they are free.
-        let reserved = allocate(&file, 0, bytes.saturating_add(spare)).and_then(|()| {
-            // Truncating the file frees the spare blocks.
-            file.set_len(bytes.saturating_add(spare))?;
-            file.set_len(bytes)
-        });
-        if reserved.is_err() {
-            self.release_reserve()?;
-        }
-        reserved
-    }
-
-    fn release_reserve(&self) -> io::Result<()> {
-        remove_file(&self.path_with(RESERVE))
-    }
-
-    #[cfg(unix)]
-    fn used_bytes(&self) -> u64 {
-        use std::os::unix::fs::MetadataExt;
-        // Counts blocks, because redb's files are sparse. `stat` reports them in units of 512 bytes.
-        std::fs::metadata(&self.path).map_or(0, |metadata| metadata.blocks() * 512)
-    }
-
-    #[cfg(not(unix))]
-    fn used_bytes(&self) -> u64 {
-        std::fs::metadata(&self.path).map_or(0, |metadata| metadata.len())
-    }
-
-    fn free_bytes(&self) -> u64 {
-        free_bytes(&self.path)
-    }
-}
-
-/// Free bytes on the file system of a file, or `u64::MAX` if that is unknown.
-#[cfg(target_os = "linux")]
-fn free_bytes(path: &Path) -> u64 {
-    nix::sys::statvfs::statvfs(path).map_or(u64::MAX, |volume| {
-        volume
-            .blocks_available()
-            .saturating_mul(volume.fragment_size())
-    })
-}
-
-#[cfg(not(target_os = "linux"))]
-fn free_bytes(_path: &Path) -> u64 {
-    u64::MAX
-}
-
-/// Allocates blocks of a file. Keeps its length, because redb compares that with its header.
-#[cfg(target_os = "linux")]
-fn allocate(file: &File, from: u64, to: u64) -> io::Result<()> {
-    use nix::errno::Errno;
-    use nix::fcntl::{FallocateFlags, fallocate};
-
-    let offset = i64::try_from(from).map_err(io::Error::other)?;
-    let length = i64::try_from(to.saturating_sub(from)).map_err(io::Error::other)?;
-    match fallocate(file, FallocateFlags::FALLOC_FL_KEEP_SIZE, offset, length) {
-        // File systems without preallocation report a full disk on the write itself.
-        Ok(()) | Err(Errno::EOPNOTSUPP | Errno::ENOSYS) => Ok(()),
-        Err(errno) => Err(errno.into()),
-    }
-}
-
-#[cfg(not(target_os = "linux"))]
-fn allocate(_file: &File, _from: u64, _to: u64) -> io::Result<()> {
-    Ok(())
-}
-
-/// A database in memory.
-#[derive(Debug, Default)]
-pub(super) struct MemoryDisk {
-    bytes: Arc<InMemoryBackend>,
-}
-
-impl Disk for MemoryDisk {
-    fn has_file(&self, _suffix: &str) -> bool {
-        false
-    }
-
-    fn backend(&self) -> io::Result<Box<dyn StorageBackend>> {
-        Ok(Box::new(MemoryBackend(Arc::clone(&self.bytes))))
-    }
-
-    fn journal(&self) -> io::Result<Option<Box<dyn StorageBackend>>> {
-        Ok(None)
-    }
-
-    fn remove_journal(&self) -> io::Result<()> {
-        Ok(())
-    }
-
-    fn allocate(&self, _from: u64, _to: u64) -> io::Result<()> {
-        Ok(())
-    }
-
-    fn hold_reserve(&self, _bytes: u64, _spare: u64) -> io::Result<()> {
-        Ok(())
-    }
-
-    fn release_reserve(&self) -> io::Result<()> {
-        Ok(())
-    }
-
-    fn used_bytes(&self) -> u64 {
-        self.bytes.len().unwrap_or(0)
-    }
-
-    fn free_bytes(&self) -> u64 {
-        u64::MAX
-    }
-}
-
-/// The backend of a [`MemoryDisk`].
-#[derive(Debug)]
-pub(super) struct MemoryBackend(pub(super) Arc<InMemoryBackend>);
-
-impl StorageBackend for MemoryBackend {
-    fn len(&self) -> io::Result<u64> {
-        self.0.len()
-    }
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
-        self.0.read(offset, out)
-    }
-    fn set_len(&self, len: u64) -> io::Result<()> {
-        self.0.set_len(len)
-    }
-    fn sync_data(&self) -> io::Result<()> {
-        Ok(())
-    }
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
-        self.0.write(offset, data)
-    }
-    fn try_lock_range(&self, _: Bound<u64>, _: Bound<u64>) -> Result<bool, BackendError> {
-        Ok(true)
-    }
-    fn unlock_range(&self, _: Bound<u64>, _: Bound<u64>) -> Result<(), BackendError> {
-        Ok(())
-    }
 }
 
 /// A disk, with what is known about its free space. This knowledge stays when the database is opened again.
@@ -412,6 +188,7 @@ impl DiskSpace {
     /// Allocates the blocks from `offset` to `end`, and notes if the disk is then almost full.
     fn before_write(&self, offset: u64, end: u64) -> io::Result<()> {
         if self.is_full() {
+            // Whole units would use up the little space that the reserve has left for deletions.
             return Ok(());
         }
         let mut allocated = self.allocated.lock();

@@ -1,5 +1,7 @@
 //! Watches of the embedded store. They read recent events from a [`Window`], which keeps the latest commits in memory, and
 //! older events from the database. The writer never waits for them.
+//!
+//! The function [`blocking`], which runs a read of the database on another thread, also serves the store's other reads.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -101,7 +103,10 @@ impl Window {
         drop(dropped);
     }
 
-    /// Events after a revision and up to `upto`. Returns `None` if the window begins later.
+    /// Events after a revision and up to `upto`. The batch has whole commits, and ends early after [`BATCH_EVENTS`].
+    ///
+    /// Returns `None` if the window has already dropped some of these events, or has no commit in this range. The caller
+    /// then reads the database.
     fn read(&self, prefix: &str, after: Revision, upto: Revision) -> Option<Batch> {
         let mut taken: Vec<Arc<Commit>> = Vec::new();
         {
@@ -122,6 +127,7 @@ impl Window {
             }
         }
         let revision = taken.last()?.last;
+        // `after` may lie inside the first commit, which can have several revisions.
         let events = taken
             .iter()
             .flat_map(|commit| &commit.events)
@@ -140,7 +146,9 @@ struct Watcher {
     after: Revision,
     /// The last revision whose events the writer has made available.
     published: watch::Receiver<Revision>,
+    /// The first batch is special: the start is checked before it, and it is sent even if there are no events.
     first_batch_sent: bool,
+    /// Whether an error was delivered, which is the last item of the stream.
     ended: bool,
 }
 
@@ -170,6 +178,7 @@ pub(super) fn stream(
 }
 
 impl Watcher {
+    /// Waits for the next batch. After the store was closed, it delivers the remaining events, and then an error.
     async fn next(&mut self) -> Result<Batch, Error> {
         // Without this, a watch that always has events would never yield to other tasks.
         tokio::task::consume_budget().await;
@@ -177,6 +186,7 @@ impl Watcher {
             self.check_start().await?;
         }
         loop {
+            // This marks the revision as seen, so `changed` below returns for anything later, and also for a close.
             let upto = *self.published.borrow_and_update();
             if upto > self.after {
                 let batch = match self.shared.window.read(&self.prefix, self.after, upto) {

@@ -1,48 +1,55 @@
-//! The one thread that writes to the embedded store.
+//! The one thread that writes to the embedded store. This file has its commands, its state and its loop.
 //!
-//! It takes all queued transactions as a batch, applies them in order, and syncs them to the journal, which is a
-//! write-ahead log. Then it publishes their events to the watches and responds to the callers. The slower commit to the
-//! database, called a checkpoint, happens when the journal is full and before others read the database. Between batches,
-//! the thread compacts the history.
+//! The thread takes all queued transactions as a *batch*, applies them in order, and syncs them to the *journal*, which is
+//! a write-ahead log. Then it publishes their events to the watches and responds to the callers. The slower commit to the
+//! database, called a *checkpoint*, happens when the journal is full and before others read the database. Between
+//! batches, the thread *compacts*: it removes the history of old revisions.
 //!
 //! The writer is in one of three states:
 //!
 //! - *Normal*, as described above.
-//! - *Full*, after a write has failed for lack of space. The disk's reserve is freed, batches are committed directly to
-//!   the database, and transactions that have only puts are refused. This ends when the reserve fits on the disk again.
-//! - *Closed*, after any other error. Every later call fails.
+//! - *Full*, while `shared.space.is_full()`. A write has failed for lack of space, and [`full_disk`] says what follows.
+//! - *Closed*, while `shared.is_closed()`. Any other error leads here, through [`Writer::fail`]. Every later call fails.
+//!
+//! | module | what it does |
+//! |---|---|
+//! | `batch` | makes a batch durable, and responds to its callers |
+//! | `transaction` | applies one transaction to the tables |
+//! | `checkpoint` | commits to the database what is only in the journal |
+//! | `catch_up` | applies the journal to a database that has just been opened |
+//! | `compaction` | removes history |
+//! | `full_disk` | keeps deletions working when the disk is full |
+//! | `revision_times` | stores the times of revisions |
 
+mod batch;
+mod catch_up;
+mod checkpoint;
 mod compaction;
+mod full_disk;
+mod revision_times;
 mod transaction;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread::JoinHandle;
 
-use ::redb::{Database, WriteTransaction};
 use tokio::sync::{mpsc, oneshot};
 
+pub(super) use self::catch_up::replay;
+use self::checkpoint::Uncommitted;
 use self::compaction::Compaction;
-use self::transaction::{Buffers, Tables};
+use self::full_disk::ShrinkSchedule;
+use self::transaction::Buffers;
 use super::Shared;
-use super::history::revision_range;
 use super::journal::{Entry, Journal};
-use super::opening::open_database;
-use super::tables::{
-    CLOSED_FORMAT, META, META_FORMAT, META_JOURNAL, META_REVISION, failure, io_failure,
-};
-use super::watch::Commit;
-use crate::store::{Compare, Error, Event, Op, Outcome, Revision, RevisionTime};
+use super::tables::{CLOSED_FORMAT, META, META_FORMAT, META_JOURNAL, failure, io_failure};
+use crate::store::{Compare, Error, Op, Outcome, Revision, RevisionTime};
+
+/// The target of the log lines of this module, which its children use too, so that log filters need only one name.
+const LOG_TARGET: &str = module_path!();
 
 /// Most transactions in one batch, so that the first callers of a long queue do not wait for all of it.
 const MAX_BATCH_TRANSACTIONS: usize = 1024;
-
-/// The largest number of operations that may be only in the journal. With more, the checkpoint would delay the next
-/// transactions for too long.
-const MAX_UNCOMMITTED_OPERATIONS: usize = 1024;
-
-/// An estimate of the bytes that redb writes for one operation, not counting its values.
-const PAGE_BYTES_PER_OPERATION: usize = 16 << 10;
 
 /// An entry of the queue.
 pub(super) enum Command {
@@ -61,11 +68,6 @@ pub(super) struct Submission {
     pub(super) response: oneshot::Sender<Result<Outcome, Error>>,
     /// Counts the transaction's size as queued for as long as the submission exists.
     pub(super) _size: QueuedBytes,
-}
-
-/// Whether a transaction has puts but no deletions. A full disk refuses such transactions.
-fn only_puts(ops: &[Op]) -> bool {
-    !ops.is_empty() && ops.iter().all(|op| matches!(op, Op::Put(..)))
 }
 
 /// Counts the bytes of a queued transaction until it is dropped.
@@ -105,7 +107,7 @@ pub(super) fn spawn(
         uncommitted: None,
         journal_entry: Entry::default(),
         compaction: None,
-        deleted_bytes: usize::MAX,
+        shrink_schedule: ShrinkSchedule::AtOnce,
         buffers: Buffers::default(),
     };
     // In a thread of its own, because it mostly waits for the disk.
@@ -117,10 +119,12 @@ pub(super) fn spawn(
         })
 }
 
+/// The state of the thread. Its methods are spread over the child modules.
 struct Writer {
     shared: Arc<Shared>,
     /// The revision of the last durable transaction.
     revision: Revision,
+    /// The size of redb's page cache, which is needed to open the database again.
     cache_bytes: usize,
     /// `None` in memory, or if the disk was full at the start.
     journal: Option<Journal>,
@@ -128,40 +132,11 @@ struct Writer {
     uncommitted: Option<Uncommitted>,
     /// The journal entry of the batch that is being applied.
     journal_entry: Entry,
+    /// The compaction that is under way, if any.
     compaction: Option<Compaction>,
-    /// The bytes of the values that were deleted since the last compaction on a full disk. It starts at `usize::MAX`, so
-    /// that the first such compaction is not delayed.
-    deleted_bytes: usize,
+    /// When a full disk is next worth a compaction that shrinks the file.
+    shrink_schedule: ShrinkSchedule,
     buffers: Buffers,
-}
-
-/// The open write transaction of redb. It has the store's transactions that are durable only in the journal so far.
-struct Uncommitted {
-    write: WriteTransaction,
-    operations: usize,
-    /// Estimated bytes that the commit writes.
-    bytes: usize,
-}
-
-impl Uncommitted {
-    /// Adds the events of a batch to the number of operations and to the estimated size.
-    fn count_events(&mut self, events: &[Event]) {
-        self.operations += events.len();
-        let records = events
-            .iter()
-            .flat_map(|event| [&event.current, &event.previous]);
-        let values = records.flatten().map(|record| record.value.len());
-        // redb rounds the pages of a value up to a power of two.
-        self.bytes += values.sum::<usize>() * 2 + events.len() * PAGE_BYTES_PER_OPERATION;
-    }
-}
-
-/// A batch that is durable, but that neither its callers nor the watches know of yet.
-struct WrittenBatch {
-    /// The response to each transaction, in the order of the batch.
-    responses: Vec<Result<Outcome, Error>>,
-    /// The events for the watches. `None` if the batch has changed nothing.
-    changes: Option<Commit>,
 }
 
 /// Closes the store when the writer ends, also by a panic.
@@ -176,6 +151,9 @@ impl Drop for CloseOnDrop {
 
 impl Writer {
     /// Handles commands until the store is dropped.
+    ///
+    /// Each round writes the queued transactions, then makes one checkpoint for all who have asked for it, and then
+    /// removes at most one piece of history. So a long compaction delays a transaction only by one piece.
     fn run(mut self, mut queue: mpsc::UnboundedReceiver<Command>) {
         let mut commands = Vec::new();
         let mut batch = Vec::new();
@@ -192,6 +170,7 @@ impl Writer {
             } else {
                 let received = queue.blocking_recv_many(&mut commands, MAX_BATCH_TRANSACTIONS);
                 if received == 0 {
+                    // The store has been dropped, and the queue is empty.
                     self.close();
                     return;
                 }
@@ -200,10 +179,10 @@ impl Writer {
                 match command {
                     Command::Txn(submission) => batch.push(submission),
                     Command::Checkpoint(response) => checkpoint_waiters.push(response),
-                    Command::Compact(upto, response) => {
-                        // Earlier transactions go first, because `upto` may be the revision of one of them.
+                    Command::Compact(boundary, response) => {
+                        // Earlier transactions go first, because `boundary` may be the revision of one of them.
                         self.handle_batch(&mut batch);
-                        self.start_compaction(upto, response);
+                        self.start_compaction(boundary, response);
                     },
                     Command::RecordRevisionTime(time, response) => {
                         self.record_revision_time(time, response);
@@ -217,12 +196,13 @@ impl Writer {
                     send(response, ());
                 }
             }
-            self.compact_early();
+            self.start_compaction_if_space_is_short();
             self.compact_piece();
         }
     }
 
-    /// Commits everything to the database, and then deletes the journal.
+    /// Commits everything to the database, and then deletes the journal. If that commit fails, the journal stays, so that
+    /// the next start can replay it.
     fn close(&mut self) {
         self.checkpoint_or_fail();
         if self.shared.is_closed() || !self.shared.is_database_current() {
@@ -233,7 +213,8 @@ impl Writer {
         }
     }
 
-    /// Marks the database as closed, and deletes the journal.
+    /// Marks the database as closed, and then deletes the journal. In the other order, a crash could leave a database that
+    /// names a missing journal, which looks like lost writes.
     fn remove_journal(&self) -> Result<(), Error> {
         let write = self.begin()?.write;
         let mut meta = write.open_table(META).map_err(failure)?;
@@ -244,255 +225,6 @@ impl Writer {
         self.shared.space.remove_journal().map_err(io_failure)
     }
 
-    /// Makes a checkpoint, and closes the store if that fails.
-    fn checkpoint_or_fail(&mut self) {
-        if self.shared.is_closed() {
-            return;
-        }
-        if let Err(err) = self.checkpoint() {
-            self.fail(&err);
-        }
-    }
-
-    /// Applies a batch and makes it durable, publishes its events and responds to the callers. Empties the batch.
-    fn handle_batch(&mut self, batch: &mut Vec<Submission>) {
-        if batch.is_empty() {
-            return;
-        }
-        if self.shared.is_closed() {
-            refuse_all(batch, || self.shared.closed_error());
-            return;
-        }
-        if self.shared.space.is_full() {
-            let has_space_again = self.shared.space.try_create_reserve();
-            if has_space_again {
-                tracing::info!("the store's disk has space again");
-            }
-        }
-        match self.write_batch(batch) {
-            Err(Error::NoSpace) => self.retry_on_full_disk(batch),
-            written => self.finish_batch(batch, written),
-        }
-    }
-
-    /// Handles a batch for which the disk had no space: removes the history, and tries again. Empties the batch.
-    fn retry_on_full_disk(&mut self, batch: &mut Vec<Submission>) {
-        let made_room = self.make_room();
-        if made_room.is_ok() && batch.len() > 1 {
-            // Smaller commits need less space, so that at least deletions succeed.
-            let mut second_half = batch.split_off(batch.len() / 2);
-            self.handle_batch(batch);
-            self.handle_batch(&mut second_half);
-            return;
-        }
-        let written = made_room.and_then(|()| self.write_batch(batch));
-        // After another failed write, the database has to be opened again.
-        if matches!(written, Err(Error::NoSpace))
-            && let Err(err) = self.reopen_full()
-        {
-            self.fail(&err);
-        }
-        self.finish_batch(batch, written);
-    }
-
-    /// Tells the watches and the callers how a batch has ended. Any error except a full disk closes the store. Empties the
-    /// batch.
-    fn finish_batch(&mut self, batch: &mut Vec<Submission>, written: Result<WrittenBatch, Error>) {
-        match written {
-            Ok(WrittenBatch { responses, changes }) => {
-                // This comes first, so that the store's revision includes a transaction when its caller gets the response.
-                if let Some(changes) = changes {
-                    self.publish(changes);
-                }
-                for (submission, response) in batch.drain(..).zip(responses) {
-                    respond(submission, response);
-                }
-            },
-            Err(Error::NoSpace) => refuse_all(batch, || Error::NoSpace),
-            Err(err) => {
-                self.fail(&err);
-                refuse_all(batch, || self.shared.closed_error());
-            },
-        }
-    }
-
-    /// Advances the revision to the end of a durable batch, and gives its events to the watches.
-    fn publish(&mut self, changes: Commit) {
-        self.revision = changes.last;
-        self.deleted_bytes = self.deleted_bytes.saturating_add(changes.deleted_bytes());
-        self.shared.window.push(changes);
-        self.shared.published.send_replace(self.revision);
-    }
-
-    /// Applies a batch and makes it durable. After an error nothing of the batch is stored.
-    fn write_batch(&mut self, batch: &[Submission]) -> Result<WrittenBatch, Error> {
-        let is_full = self.shared.space.is_full();
-        let uses_journal = !is_full && self.journal.is_some();
-        let mut uncommitted = match self.uncommitted.take() {
-            Some(uncommitted) => uncommitted,
-            None => self.begin()?,
-        };
-        let mut responses = Vec::with_capacity(batch.len());
-        let mut revision = self.revision;
-        let mut events = Vec::with_capacity(batch.len());
-        self.journal_entry.clear();
-        let mut tables = Tables::open(&uncommitted.write, &mut self.buffers)?;
-        for Submission { compares, ops, .. } in batch {
-            if is_full && only_puts(ops) {
-                responses.push(Err(Error::NoSpace));
-                continue;
-            }
-            let revision_before = revision;
-            let outcome = tables.apply(compares, ops, &mut revision, &mut events)?;
-            responses.push(Ok(outcome));
-            if uses_journal && revision > revision_before {
-                self.journal_entry.push(ops);
-            }
-        }
-        // The tables borrow the write transaction, which cannot be moved or committed while they are open.
-        drop(tables);
-        uncommitted.count_events(&events);
-        // If nothing has changed, there is nothing to sync.
-        if revision == self.revision {
-            self.uncommitted = Some(uncommitted);
-            return Ok(WrittenBatch {
-                responses,
-                changes: None,
-            });
-        }
-        let is_in_journal = uses_journal && self.write_journal(&uncommitted);
-        if is_in_journal {
-            self.uncommitted = Some(uncommitted);
-        } else {
-            self.commit_bypassing_journal(uncommitted.write, revision)?;
-        }
-        let changes = Some(Commit {
-            last: revision,
-            events,
-        });
-        Ok(WrittenBatch { responses, changes })
-    }
-
-    /// Makes a batch that is not in the journal durable, by a commit to the database.
-    fn commit_bypassing_journal(
-        &mut self,
-        mut write: WriteTransaction,
-        revision: Revision,
-    ) -> Result<(), Error> {
-        // redb silently drops a damaged last commit unless it had two phases. A journal would reveal that loss, so the
-        // slower second phase is only needed without one.
-        write.set_two_phase_commit(self.journal.is_none());
-        self.commit_and_reset_journal(write, revision)?;
-        if let Some(journal) = &self.journal
-            && let Err(error) = journal.record_commit(revision)
-        {
-            tracing::warn!(%error, "the journal of the store cannot be written");
-        }
-        Ok(())
-    }
-
-    /// Begins a write transaction of redb.
-    fn begin(&self) -> Result<Uncommitted, Error> {
-        let guard = self.shared.database.read();
-        let database = guard.as_ref().ok_or_else(|| self.shared.closed_error())?;
-        Ok(Uncommitted {
-            write: database.begin_write().map_err(failure)?,
-            operations: 0,
-            bytes: 0,
-        })
-    }
-
-    /// Syncs the entry to the journal. Returns `false` if the database has to be committed instead.
-    fn write_journal(&mut self, uncommitted: &Uncommitted) -> bool {
-        let Some(journal) = &mut self.journal else {
-            return false;
-        };
-        // The callers are told of their success before the checkpoint, so the disk must have space for that checkpoint.
-        let has_disk_space = self.shared.space.has_free(uncommitted.bytes);
-        let is_checkpoint_due = uncommitted.operations > MAX_UNCOMMITTED_OPERATIONS;
-        if is_checkpoint_due || !has_disk_space || !journal.has_space(&self.journal_entry) {
-            return false;
-        }
-        let written = journal.append(self.revision, &self.journal_entry);
-        if let Err(error) = &written {
-            tracing::warn!(%error, "the journal of the store cannot be written");
-        }
-        written.is_ok()
-    }
-
-    /// Commits everything up to `revision` to the database, after which the journal's entries are no longer needed.
-    fn commit_and_reset_journal(
-        &mut self,
-        write: WriteTransaction,
-        revision: Revision,
-    ) -> Result<(), Error> {
-        commit_at_revision(write, revision)?;
-        if let Some(journal) = &mut self.journal {
-            journal.reset();
-        }
-        self.shared
-            .database_revision
-            .store(revision, Ordering::Release);
-        Ok(())
-    }
-
-    /// Commits to the database what is only in the journal.
-    fn checkpoint(&mut self) -> Result<(), Error> {
-        let Some(Uncommitted { write, .. }) = self.uncommitted.take() else {
-            return Ok(());
-        };
-        if self.shared.is_database_current() {
-            return write.abort().map_err(failure);
-        }
-        match self.commit_and_reset_journal(write, self.revision) {
-            Err(Error::NoSpace) => self.reopen_full(),
-            other => other,
-        }
-    }
-
-    /// Handles a write that failed on a full disk: frees the reserved space, and opens the database again. If that fails,
-    /// the store is closed.
-    fn reopen_full(&mut self) -> Result<(), Error> {
-        self.uncommitted = None;
-        self.try_reopen_full().map_err(|err| {
-            self.fail(&err);
-            self.shared.closed_error()
-        })
-    }
-
-    /// Does the work of [`Self::reopen_full`], and leaves its errors to the caller.
-    fn try_reopen_full(&mut self) -> Result<(), Error> {
-        if self.shared.space.sync_failed() {
-            return Err(super::unavailable_without_cause(
-                "the disk became full while data was being synced to it",
-            ));
-        }
-        if !self.shared.space.is_full() {
-            tracing::warn!("the store's disk is full");
-        }
-        self.shared.space.set_full().map_err(io_failure)?;
-        // Readers wait for this lock until the database is open again. The old handle must be closed first, because it
-        // has the file locked.
-        let mut database = self.shared.database.write();
-        *database = None;
-        let opened = open_database(&self.shared.space, self.cache_bytes)?;
-        if let Some(journal) = &mut self.journal {
-            catch_up_with_journal(&opened, journal)?;
-        }
-        let revision = revision_range(&opened)?.revision;
-        if revision != self.revision {
-            return Err(Error::Corrupt(format!(
-                "revision {revision} was found where {} had been written",
-                self.revision
-            )));
-        }
-        self.shared
-            .database_revision
-            .store(revision, Ordering::Release);
-        *database = Some(opened);
-        Ok(())
-    }
-
     /// Logs the error and closes the store, so that all later calls fail.
     fn fail(&self, err: &Error) {
         let error: &dyn std::error::Error = err;
@@ -501,55 +233,7 @@ impl Writer {
     }
 }
 
-/// Commits to a database what it lacks from the journal.
-fn catch_up_with_journal(database: &Database, journal: &mut Journal) -> Result<(), Error> {
-    let mut revision = revision_range(database)?.revision;
-    let transactions = journal.read(revision)?.transactions;
-    if !transactions.is_empty() {
-        let write = database.begin_write().map_err(failure)?;
-        replay(&write, &transactions, &mut revision)?;
-        commit_at_revision(write, revision)?;
-    }
-    journal.reset();
-    Ok(())
-}
-
-/// Applies transactions of the journal, and counts them in `revision`.
-pub(super) fn replay(
-    write: &WriteTransaction,
-    transactions: &[Vec<Op>],
-    revision: &mut Revision,
-) -> Result<(), Error> {
-    let mut buffers = Buffers::default();
-    let mut tables = Tables::open(write, &mut buffers)?;
-    for ops in transactions {
-        tables.apply(&[], ops, revision, &mut Vec::new())?;
-    }
-    Ok(())
-}
-
-/// Stores `revision` as the last one of the database, and syncs all changes to the disk.
-fn commit_at_revision(write: WriteTransaction, revision: Revision) -> Result<(), Error> {
-    write
-        .open_table(META)
-        .map_err(failure)?
-        .insert(META_REVISION, revision)
-        .map_err(failure)?;
-    write.commit().map_err(failure)
-}
-
-/// Responds to every caller of a batch with an error, and empties the batch.
-fn refuse_all(batch: &mut Vec<Submission>, error: impl Fn() -> Error) {
-    for submission in batch.drain(..) {
-        respond(submission, Err(error()));
-    }
-}
-
-/// Responds to a caller, if it still waits.
-fn respond(submission: Submission, result: Result<Outcome, Error>) {
-    send(submission.response, result);
-}
-
+/// Responds to a caller. It is no error if the caller has stopped waiting.
 fn send<T>(to: oneshot::Sender<T>, value: T) {
     drop(to.send(value));
 }

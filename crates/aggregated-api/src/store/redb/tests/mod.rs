@@ -1,6 +1,7 @@
 //! Tests of the embedded store. It must fulfil the contract of all stores, and the other tests cover its own behaviour.
 
 mod damage;
+mod faulty_disk;
 mod full_disk;
 mod journal;
 mod model;

@@ -1,7 +1,19 @@
-//! The writer's part of compaction, which removes the history of old revisions from the database.
+//! The writer's part of *compaction*, which removes the history of old revisions from the database.
 //!
-//! The history is removed in small pieces between the commits, so that transactions do not wait long. When the disk
-//! fills up, the writer also compacts without being asked.
+//! A compaction has a *boundary*, the last revision whose history it removes. Afterwards, the state at the boundary can
+//! still be read, but no earlier one. The database stores the boundary under [`META_COMPACTED`], and watches read a copy
+//! of it from `Shared::oldest`.
+//!
+//! The history is removed in small *pieces* between the batches, so that transactions do not wait long. The commit of the
+//! first piece already stores the final boundary. So no read sees a history that is partly removed, and a process that
+//! starts after a crash knows how far to continue.
+//!
+//! There is at most one compaction at a time, and further requests extend it. They come from callers of the store, or
+//! from [`full_disk`](super::full_disk) when space is short.
+//!
+//! A piece needs disk space too. If a write finds none, the writer enters the *full state*: it deletes the *reserve*, a
+//! file that holds space for this emergency, and opens the database again. A compaction in that state ends by shrinking
+//! the database file.
 
 use std::sync::atomic::Ordering;
 
@@ -12,19 +24,19 @@ use super::{Writer, send};
 use crate::store::redb::tables::{
     LOG, META, META_COMPACTED, REVISION_TIMES, UNDO, failure, log_keys,
 };
-use crate::store::{Error, Revision, RevisionTime};
+use crate::store::{Error, Revision};
+
+/// The target of all log lines about compaction.
+pub(super) const LOG_TARGET: &str = module_path!();
 
 /// The number of revisions whose history is removed in one piece.
 const REVISIONS_PER_PIECE: usize = 1024;
 
-/// The bytes that must have been deleted before the file is shrunk on a full disk. Shrinking a large file takes long.
-const MIN_DELETED_BYTES_TO_SHRINK: usize = 2 << 20;
-
 /// A compaction that is not finished.
 pub(super) struct Compaction {
     /// The last revision whose history is removed.
-    upto: Revision,
-    /// The callers that get the result at the end.
+    boundary: Revision,
+    /// The callers that get the result at the end. It is empty if only the writer itself wants the compaction.
     waiting: Vec<oneshot::Sender<Result<(), Error>>>,
 }
 
@@ -44,12 +56,13 @@ enum CompactionProgress {
 }
 
 impl Writer {
-    /// Continues a compaction that an earlier process had begun.
+    /// Continues a compaction that an earlier process may have left unfinished. If it had finished, the first piece finds
+    /// nothing to remove.
     pub(super) fn resume_compaction(&mut self) {
-        let upto = self.shared.oldest();
-        if upto > 0 {
+        let boundary = self.shared.oldest();
+        if boundary > 0 {
             self.compaction = Some(Compaction {
-                upto,
+                boundary,
                 waiting: Vec::new(),
             });
         }
@@ -58,132 +71,47 @@ impl Writer {
     /// Accepts a request to compact. `response` gets the result once the last piece is removed.
     pub(super) fn start_compaction(
         &mut self,
-        upto: Revision,
+        boundary: Revision,
         response: oneshot::Sender<Result<(), Error>>,
     ) {
         if self.shared.is_closed() {
             send(response, Err(self.shared.closed_error()));
             return;
         }
-        if upto > self.revision {
+        if boundary > self.revision {
             let error = Error::Future {
-                asked: upto,
+                asked: boundary,
                 current: self.revision,
             };
             send(response, Err(error));
             return;
         }
-        if upto <= self.shared.oldest() && self.compaction.is_none() {
+        // While a compaction is under way, history before the stored boundary may be left, so the caller has to wait.
+        if boundary <= self.shared.oldest() && self.compaction.is_none() {
             send(response, Ok(()));
             return;
         }
-        let compaction = self.start_or_extend_compaction(upto);
+        let compaction = self.start_or_extend_compaction(boundary);
         compaction.waiting.push(response);
     }
 
     /// Starts a compaction up to a revision, or extends the running one.
-    fn start_or_extend_compaction(&mut self, upto: Revision) -> &mut Compaction {
+    pub(super) fn start_or_extend_compaction(&mut self, boundary: Revision) -> &mut Compaction {
         let compaction = self.compaction.get_or_insert_with(|| Compaction {
-            upto,
+            boundary,
             waiting: Vec::new(),
         });
-        compaction.upto = compaction.upto.max(upto);
+        compaction.boundary = compaction.boundary.max(boundary);
         compaction
     }
 
-    /// Starts a compaction that nobody has requested, if the disk is full and enough was deleted, or if it has just become
-    /// almost full.
-    pub(super) fn compact_early(&mut self) {
-        if self.shared.is_closed() {
-            return;
-        }
-        let oldest = self.shared.oldest();
-        let upto = if self.shared.space.is_full() {
-            if self.deleted_bytes < MIN_DELETED_BYTES_TO_SHRINK {
-                return;
-            }
-            self.deleted_bytes = 0;
-            self.revision
-        } else if self.shared.space.take_almost_full() {
-            // Only the older half, because clients resume watches and lists with the newer one.
-            oldest + (self.revision - oldest) / 2
-        } else {
-            return;
-        };
-        tracing::warn!(
-            revision = upto,
-            "the store's disk is almost full: old revisions are removed early, and clients that need them get 410"
-        );
-        self.start_or_extend_compaction(upto);
-    }
-
-    /// Opens the database again after a write without space, and removes all history.
-    pub(super) fn make_room(&mut self) -> Result<(), Error> {
-        self.reopen_full()?;
-        // This makes `compact_early` act, however little was deleted.
-        self.deleted_bytes = usize::MAX;
-        self.compact_early();
-        while self.compaction.is_some() {
-            self.compact_piece();
-        }
-        if self.shared.is_closed() {
-            return Err(self.shared.closed_error());
-        }
-        Ok(())
-    }
-
-    /// See [`Store::record_revision_time`](crate::store::Store::record_revision_time).
-    pub(super) fn record_revision_time(
-        &mut self,
-        time: RevisionTime,
-        response: oneshot::Sender<Result<(), Error>>,
-    ) {
-        let result = self.try_record_revision_time(time);
-        // Any error except a full disk closes the store.
-        if let Err(err) = &result
-            && !matches!(err, Error::NoSpace)
-            && !self.shared.is_closed()
-        {
-            self.fail(err);
-        }
-        send(response, result);
-    }
-
-    fn try_record_revision_time(&mut self, time: RevisionTime) -> Result<(), Error> {
-        if self.shared.is_closed() {
-            return Err(self.shared.closed_error());
-        }
-        if self.shared.space.is_full() {
-            // The space that was reserved for a full disk is only for deletions.
-            return Err(Error::NoSpace);
-        }
-        // redb allows only one write transaction at a time, so the checkpoint ends the open one.
-        let checkpoint = self.checkpoint();
-        let written = checkpoint.and_then(|()| self.write_revision_time(time));
-        if matches!(written, Err(Error::NoSpace)) {
-            self.reopen_full()?;
-        }
-        written
-    }
-
-    fn write_revision_time(&self, time: RevisionTime) -> Result<(), Error> {
-        let guard = self.shared.database.read();
-        let database = guard.as_ref().ok_or_else(|| self.shared.closed_error())?;
-        let write = database.begin_write().map_err(failure)?;
-        write
-            .open_table(REVISION_TIMES)
-            .map_err(failure)?
-            .insert(time.revision, time.at.as_millisecond())
-            .map_err(failure)?;
-        write.commit().map_err(failure)
-    }
-
-    /// Removes the next piece of history. After the last one, responds to the callers.
+    /// Removes the next piece of history, if a compaction is under way. The last piece or an error ends the compaction,
+    /// and its callers get the result. Any error except a full disk also closes the store.
     pub(super) fn compact_piece(&mut self) {
         let Some(compaction) = self.compaction.take() else {
             return;
         };
-        match self.advance_compaction(compaction.upto) {
+        match self.advance_compaction(compaction.boundary) {
             Ok(CompactionProgress::Unfinished) => self.compaction = Some(compaction),
             Ok(CompactionProgress::Finished) => compaction.respond(|| Ok(())),
             Err(Error::NoSpace) => compaction.respond(|| Err(Error::NoSpace)),
@@ -194,59 +122,48 @@ impl Writer {
         }
     }
 
-    /// Removes one piece of the history up to `upto`, and handles a full disk.
-    fn advance_compaction(&mut self, upto: Revision) -> Result<CompactionProgress, Error> {
+    /// Removes one piece, and decides how the compaction goes on if the disk is or becomes full.
+    fn advance_compaction(&mut self, boundary: Revision) -> Result<CompactionProgress, Error> {
         // redb allows only one write transaction at a time, so the checkpoint ends the open one.
         let checkpoint = self.checkpoint();
         // This is read after the checkpoint, which may have found the disk full.
         let was_full = self.shared.space.is_full();
-        match checkpoint.and_then(|()| self.remove_piece(upto)) {
+        match checkpoint.and_then(|()| self.remove_piece(boundary)) {
             Ok(CompactionProgress::Finished) if was_full => {
-                self.shrink()?;
+                // The removal has only freed pages inside the file, and the disk needs them back.
+                self.shrink_file()?;
                 Ok(CompactionProgress::Finished)
             },
+            Ok(progress) => Ok(progress),
             Err(Error::NoSpace) => {
-                self.reopen_full()?;
+                self.enter_full_state()?;
                 if was_full {
-                    return Err(Error::NoSpace);
+                    // The piece has failed although the reserve was already freed, so another try would fail too.
+                    Err(Error::NoSpace)
+                } else {
+                    // Entering the full state has just freed the reserve, so the piece gets another try.
+                    Ok(CompactionProgress::Unfinished)
                 }
-                // The disk's reserve has just been freed, so the piece gets another try.
-                Ok(CompactionProgress::Unfinished)
             },
-            other => other,
-        }
-    }
-
-    /// Frees the unused space in the file. Reads wait meanwhile, so this is only done on a full disk, where deletions
-    /// alone do not free space.
-    fn shrink(&mut self) -> Result<(), Error> {
-        let shrunk = match self.shared.database.write().as_mut() {
-            Some(database) => database.compact().map_err(failure),
-            None => return Err(self.shared.closed_error()),
-        };
-        match shrunk {
-            Ok(_) => {
-                self.shared.space.try_create_reserve();
-                Ok(())
-            },
-            Err(Error::NoSpace) => self.reopen_full(),
             Err(err) => Err(err),
         }
     }
 
-    /// Records that the history up to `upto` is compacted, and removes the oldest piece of it from the tables.
-    fn remove_piece(&self, upto: Revision) -> Result<CompactionProgress, Error> {
+    /// Stores the boundary and removes the oldest piece of the history up to it, both in one commit.
+    fn remove_piece(&self, boundary: Revision) -> Result<CompactionProgress, Error> {
         let guard = self.shared.database.read();
         let database = guard.as_ref().ok_or_else(|| self.shared.closed_error())?;
         let write = database.begin_write().map_err(failure)?;
-        let previous_limit = raise_compacted_limit(&write, upto)?;
-        let removed_revisions = remove_oldest_revisions(&write, upto)?;
-        if removed_revisions == 0 && previous_limit >= upto {
+        let previous_boundary = raise_stored_boundary(&write, boundary)?;
+        let removed_revisions = remove_oldest_revisions(&write, boundary)?;
+        if removed_revisions == 0 && previous_boundary >= boundary {
+            // Nothing has changed, so the commit and its sync are not needed.
             write.abort().map_err(failure)?;
             return Ok(CompactionProgress::Finished);
         }
         write.commit().map_err(failure)?;
-        self.shared.oldest.fetch_max(upto, Ordering::AcqRel);
+        self.shared.oldest.fetch_max(boundary, Ordering::AcqRel);
+        // A piece of the largest size may have left more behind.
         if removed_revisions == REVISIONS_PER_PIECE {
             Ok(CompactionProgress::Unfinished)
         } else {
@@ -255,31 +172,35 @@ impl Writer {
     }
 }
 
-/// Stores `upto` as the revision up to which the history is compacted, unless the stored limit is at least as high, and
-/// removes the times of the revisions up to it. Returns the previous limit.
-fn raise_compacted_limit(write: &WriteTransaction, upto: Revision) -> Result<Revision, Error> {
+/// Stores `boundary` and removes the times of the revisions up to it, unless the stored boundary is at least as high.
+/// Returns the boundary that was stored before.
+fn raise_stored_boundary(write: &WriteTransaction, boundary: Revision) -> Result<Revision, Error> {
     let mut meta = write.open_table(META).map_err(failure)?;
-    let previous_limit = meta
+    let previous_boundary = meta
         .get(META_COMPACTED)
         .map_err(failure)?
         .map_or(0, |value| value.value());
-    if previous_limit < upto {
-        meta.insert(META_COMPACTED, upto).map_err(failure)?;
+    if previous_boundary < boundary {
+        meta.insert(META_COMPACTED, boundary).map_err(failure)?;
         let mut times = write.open_table(REVISION_TIMES).map_err(failure)?;
-        times.retain_in(..=upto, |_, _| false).map_err(failure)?;
+        times
+            .retain_in(..=boundary, |_, _| false)
+            .map_err(failure)?;
     }
-    Ok(previous_limit)
+    Ok(previous_boundary)
 }
 
-/// Removes the history of at most [`REVISIONS_PER_PIECE`] revisions up to `upto`, and returns their number. The history of
-/// a revision is its entry in `log`, which names the changed keys, and the replaced records of these keys in `undo`.
-fn remove_oldest_revisions(write: &WriteTransaction, upto: Revision) -> Result<usize, Error> {
+/// Removes the history of at most [`REVISIONS_PER_PIECE`] revisions up to `boundary`, and returns their number.
+///
+/// The history of a revision is its entry in the table `log`, which names the changed keys, and the replaced records of
+/// these keys in the table `undo`.
+fn remove_oldest_revisions(write: &WriteTransaction, boundary: Revision) -> Result<usize, Error> {
     let mut log = write.open_table(LOG).map_err(failure)?;
     let mut undo = write.open_table(UNDO).map_err(failure)?;
     let mut removed_revisions = 0;
     // The iterator removes each entry that it yields.
     for entry in log
-        .extract_from_if(..=upto, |_, _| true)
+        .extract_from_if(..=boundary, |_, _| true)
         .map_err(failure)?
         .take(REVISIONS_PER_PIECE)
     {
