@@ -328,6 +328,7 @@ async fn applies(kubectl: &Kubectl) {
     let without =
         "apiVersion: wardle.example.com/v1beta1\nkind: Flunder\nmetadata: {name: applied}\n";
     let differs = kubectl.outcome(&["diff", "-f", "-"], without).await;
+    // `kubectl diff` exits with 1 if there is a difference.
     assert_eq!(differs.code, Some(1), "{differs:?}");
     assert!(
         differs.stdout.contains("-  flunderReference: s"),
@@ -370,9 +371,15 @@ async fn lists(kubectl: &Kubectl) {
             .collect();
         assert_eq!(names.lines().collect::<Vec<_>>(), expected);
     }
-    for output in ["", "--output=wide", "--show-labels", "--chunk-size=3"] {
-        let args = ["get", "flunders", "--sort-by=.metadata.name", output];
-        let table = kubectl.run(args.strip_suffix(&[""]).unwrap_or(&args)).await;
+    for flag in [
+        None,
+        Some("--output=wide"),
+        Some("--show-labels"),
+        Some("--chunk-size=3"),
+    ] {
+        let mut args = vec!["get", "flunders", "--sort-by=.metadata.name"];
+        args.extend(flag);
+        let table = kubectl.run(&args).await;
         let names: Vec<_> = table
             .lines()
             .filter_map(|line| line.split(' ').next())
@@ -450,6 +457,7 @@ async fn watches_and_waits(kubectl: &Kubectl) {
     ];
     let (value, _) = tokio::join!(kubectl.run(&for_value), kubectl.run(&patch));
     assert_eq!(value, "flunder.wardle.example.com/second condition met\n");
+    // Only `second` has got the label that this watch selects.
     assert_eq!(changes.line().await, "flunder.wardle.example.com/second");
     yaml.line_of("  name: second").await;
     yaml.line_of("  flunderReference: awaited").await;
@@ -470,6 +478,7 @@ async fn watches_and_waits(kubectl: &Kubectl) {
     kubectl.run(&["delete", "flunders", "--all"]).await;
 }
 
+/// Runs all scenarios in one namespace. Each must delete its flunders, because the next one expects none.
 async fn run_all_commands(binary: Binary) {
     let kubectl = Kubectl::new(shared().await, binary).await;
     discovers_and_explains(&kubectl).await;

@@ -9,6 +9,7 @@
 
 #![expect(clippy::print_stdout, reason = "the report of a run is what it prints")]
 
+mod answer;
 mod case;
 mod client;
 mod fault_list;

@@ -3,6 +3,8 @@
 //! the Go sample-apiserver.
 //!
 //! [`transcript`] applies the rules, and [`RULES`] describes them for the page `conformance.md`.
+//! Nothing ties the two together, so a change of a rule needs a change of its text. [`differences`]
+//! then compares two normalised answers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::LazyLock;
@@ -104,8 +106,9 @@ static REVISION_TEXTS: LazyLock<Option<Regex>> = LazyLock::new(|| {
     Regex::new(r"(resource version: |current: |in record \(|precondition \(|\()\d+").ok()
 });
 
-/// Applies every rule to the answers of one server.
+/// Applies every rule to the answers of one server, each of which comes with the number of its step.
 pub(crate) fn transcript(answers: &[(usize, Value)]) -> Vec<(usize, Value)> {
+    // A rank depends on the versions in all answers, so they are collected before any is rewritten.
     let mut ranks = Ranks::default();
     for (_, answer) in answers {
         ranks.collect(answer);
@@ -158,6 +161,7 @@ fn allowed_headers(headers: &Value) -> Value {
     Value::Object(kept)
 }
 
+/// Whether a header is the oracle's warning that its v1alpha1 is deprecated.
 fn is_deprecation(warning: &str) -> bool {
     warning.contains("is deprecated in v1.3+")
 }
@@ -216,6 +220,7 @@ fn rewrite(value: &mut Value, ranks: &Ranks, uids: &mut BTreeMap<String, usize>)
     }
 }
 
+/// Applies the rules that concern the members of one JSON object. [`rewrite`] then descends into them.
 fn rewrite_object(
     members: &mut Map<String, Value>,
     ranks: &Ranks,
@@ -263,6 +268,7 @@ fn remove_kind_of_items(members: &mut Map<String, Value>) {
         .strip_suffix("List")
         .unwrap_or_default()
         .to_owned();
+    // Both servers give the kind of these items, so it is compared.
     if item_kind == "PartialObjectMetadata" {
         return;
     }
@@ -323,7 +329,7 @@ fn rewrite_metadata(
 }
 
 /// Replaces a uid with a number in the order of appearance. A uid that was already replaced stays
-/// as it is.
+/// as it is, because the uid in `metadata` comes here twice: with its parent, and as a member of its own object.
 fn numbered(uid: &str, uids: &mut BTreeMap<String, usize>) -> String {
     if uid.starts_with("<uid ") {
         return uid.to_owned();

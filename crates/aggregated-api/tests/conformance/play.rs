@@ -1,18 +1,21 @@
 //! Plays a conformance case: it carries out the case's steps against one server on one route, and records the answers. It
 //! checks the case's own expectations at once. The comparison with the other server follows later, from the recorded
 //! [`Transcript`].
+//!
+//! A step can go wrong in two ways. An unmet expectation is recorded, and the case goes on. An error, such as a broken
+//! connection or a missing variable, is recorded too, but ends the case.
 
 use std::collections::HashMap;
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow};
 use bytes::Bytes;
-use http::HeaderMap;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 
+use crate::answer::{stream_head, whole_answer};
 use crate::case::{self, Case, Compare, Route, Step};
-use crate::client::{Reply, Stream};
+use crate::client::Stream;
 use crate::faults::FAULT_HEADER;
 use crate::gadgets;
 use crate::pattern::{Variables, fill, fill_value, mismatches};
@@ -22,15 +25,6 @@ use crate::subjects::Subject;
 const DEADLINE: Duration = Duration::from_mins(5);
 /// Pause between two tries of a step that waits for a condition.
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
-
-/// The headers with which a server accepts a WebSocket.
-const HANDSHAKE_HEADERS: [&str; 5] = [
-    "connection",
-    "upgrade",
-    "sec-websocket-accept",
-    "sec-websocket-protocol",
-    "sec-websocket-extensions",
-];
 
 /// Characters of a query that need no encoding.
 const QUERY: &AsciiSet = &NON_ALPHANUMERIC
@@ -140,6 +134,7 @@ impl Player<'_> {
     /// Carries out one step. A step has exactly one of the fields that are tested here, and only the first three can be repeated.
     async fn step(&mut self, number: usize, step: &Step) -> anyhow::Result<()> {
         for count in 1..=step.repeat.unwrap_or(1) {
+            // With leading zeros, names that contain `${i}` sort in the order of their creation.
             self.variables.insert("i".to_owned(), format!("{count:03}"));
             if let Some(request) = &step.request {
                 self.send_request(number, step, request).await?;
@@ -349,7 +344,8 @@ impl Player<'_> {
             .transpose()
     }
 
-    /// Takes variables from an answer, and keeps it for the comparison.
+    /// Takes variables from an answer, and keeps it for the comparison with the oracle, the Go sample-apiserver. The answers
+    /// of a step with `repeat` are not compared. The variables come first, so they can be taken from ignored parts too.
     fn record_answer(
         &mut self,
         number: usize,
@@ -478,62 +474,4 @@ fn leave_out(answer: &mut Value, pointer: &str) {
         },
         _ => {},
     }
-}
-
-/// The headers as a JSON object. A header with several values becomes an array.
-fn headers_as_json(headers: &HeaderMap, route: Route) -> Value {
-    let mut out = Map::new();
-    for name in headers.keys() {
-        let mut values: Vec<_> = headers
-            .get_all(name)
-            .iter()
-            .map(|value| String::from_utf8_lossy(value.as_bytes()).into_owned())
-            .collect();
-        if route == Route::Aggregated {
-            // Kube-apiserver adds its own of some headers.
-            values.dedup();
-        }
-        let value = match values.as_slice() {
-            [one] => json!(one),
-            several => json!(several),
-        };
-        out.insert(name.as_str().to_owned(), value);
-    }
-    Value::Object(out)
-}
-
-/// The head of a stream as a value that patterns are matched with. For a WebSocket, it has only the headers of the handshake,
-/// because upstream writes that response itself and leaves out those of its filters, such as `Audit-Id`.
-fn stream_head(stream: &Stream, route: Route) -> Value {
-    let headers = headers_as_json(&stream.headers, route);
-    let length = stream.headers.contains_key("content-length");
-    if stream.websocket.is_none() {
-        return json!({"status": stream.status, "headers": headers, "length": length});
-    }
-    let handshake: Map<_, _> = HANDSHAKE_HEADERS
-        .into_iter()
-        .map(|name| (name.to_owned(), headers[name].clone()))
-        .collect();
-    json!({"status": stream.status, "handshake": handshake, "length": length})
-}
-
-/// An answer as a value that patterns are matched with.
-fn whole_answer(reply: &Reply, route: Route) -> Value {
-    let headers = headers_as_json(&reply.headers, route);
-    let media = headers["content-type"].as_str().unwrap_or_default();
-    let text = String::from_utf8_lossy(&reply.body);
-    let is_json = media.starts_with("application/json");
-    let body = if is_json && !text.is_empty() {
-        serde_json::from_slice(&reply.body).unwrap_or_else(|_| json!({ "unreadable": text }))
-    } else if media.starts_with("application/yaml") {
-        serde_saphyr::from_str(&text).unwrap_or_else(|_| json!({ "unreadable": text }))
-    } else {
-        json!(text)
-    };
-    let mut answer = json!({"status": reply.status, "headers": headers, "body": body});
-    if is_json {
-        answer["pretty"] = json!(text.trim_end().contains('\n'));
-        answer["newline"] = json!(text.ends_with('\n'));
-    }
-    answer
 }

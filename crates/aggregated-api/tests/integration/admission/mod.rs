@@ -1,6 +1,9 @@
 //! Tests that our validating admission decides as kube-apiserver does. The made-up kind `Gadget` is served twice: as a
 //! custom resource, and by our server in this process. Both get the policies and webhooks of one cluster, and the same
 //! requests, and must answer alike.
+//!
+//! The same test then checks what only our server has: its report of broken policies and webhooks, and its handling of
+//! those that it cannot evaluate.
 
 mod servers;
 mod webhook;
@@ -26,7 +29,7 @@ struct Case {
     webhooks: Vec<Value>,
     /// Whether kube-apiserver is expected to admit every request without a warning.
     passes: bool,
-    /// Messages are compared up to this text.
+    /// Messages are compared only up to this text, because the servers word the rest differently.
     same_until: Option<String>,
     /// Whether only the first request is sent, which is a dry run.
     is_short: bool,
@@ -252,18 +255,7 @@ async fn policies_and_webhooks_give_the_verdicts_of_kube_apiserver() {
     for case in &cases {
         case.install(&servers, &webhook).await;
     }
-    // A server learns of policies, bindings and webhooks in the order of their creation. So all
-    // cases are in force once this additional, last one warns and denies.
-    let last = json!({"name": "last", "policy": {}, "binding": {"validationActions": ["Warn"]}, "webhooks": [{"path": "deny"}]});
-    let last: Case = serde_json::from_value(last).unwrap();
-    last.install(&servers, &webhook).await;
-    for side in [Side::Kubernetes, Side::Ours] {
-        servers::wait_for("the last case", async || {
-            let result = dry_run(&servers, side, "last").await;
-            result["code"] == 403 && result["warnings"] != json!([])
-        })
-        .await;
-    }
+    wait_until_cases_are_in_force(&servers, &webhook).await;
 
     let compared =
         futures::stream::iter(&cases).map(|case| case.first_difference(&servers, &webhook));
@@ -271,8 +263,30 @@ async fn policies_and_webhooks_give_the_verdicts_of_kube_apiserver() {
     let differences: Vec<String> = outcomes.into_iter().flatten().collect();
     assert!(differences.is_empty(), "{}", differences.join("\n"));
 
-    // Our server's report names the policies and webhooks that could not be evaluated, and leaves
-    // out those for other API groups.
+    // The report has only the problems that the requests above have caused, so this must follow them.
+    check_report(&servers);
+    what_we_cannot_evaluate_follows_the_failure_policy(&servers, &webhook).await;
+}
+
+/// Waits until both servers apply all cases that were installed before.
+async fn wait_until_cases_are_in_force(servers: &Servers, webhook: &TestWebhook) {
+    // A server learns of policies, bindings and webhooks in the order of their creation. So all
+    // cases are in force once this additional, last one warns and denies.
+    let last = json!({"name": "last", "policy": {}, "binding": {"validationActions": ["Warn"]}, "webhooks": [{"path": "deny"}]});
+    let last: Case = serde_json::from_value(last).unwrap();
+    last.install(servers, webhook).await;
+    for side in [Side::Kubernetes, Side::Ours] {
+        servers::wait_for("the last case", async || {
+            let result = dry_run(servers, side, "last").await;
+            result["code"] == 403 && result["warnings"] != json!([])
+        })
+        .await;
+    }
+}
+
+/// Checks that our server's report names the policies and webhooks that could not be evaluated, and leaves out those for
+/// other API groups. The names are those of cases in `policies.yaml` and `webhooks.yaml`.
+fn check_report(servers: &Servers) {
     let report = servers.admission.report();
     let problem = |name: &str| {
         let check = report.checks.iter().find(|check| check.name == name);
@@ -287,8 +301,6 @@ async fn policies_and_webhooks_give_the_verdicts_of_kube_apiserver() {
             .iter()
             .any(|check| check.name == "other-group")
     );
-
-    what_we_cannot_evaluate_follows_the_failure_policy(&servers, &webhook).await;
 }
 
 /// The problem that our server reports for the policy or the first webhook of a case. It is empty if there is none.
@@ -356,6 +368,7 @@ async fn what_we_cannot_evaluate_follows_the_failure_policy(
         .await;
     }
 
+    // Once the policy `zone` is deleted, the request that it has refused is admitted.
     let policy = "/apis/admissionregistration.k8s.io/v1/validatingadmissionpolicies/zone";
     servers.delete(policy).await;
     servers::wait_for("the end of the policy", async || {

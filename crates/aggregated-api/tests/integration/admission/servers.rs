@@ -27,6 +27,7 @@ use tower::ServiceExt;
 pub(super) const GROUP: &str = "wardle.example.com";
 const RBAC: &str = "rbac.authorization.k8s.io";
 
+/// Defines `Gadget` in a module of its own. The versions have the same fields.
 macro_rules! gadget {
     ($module:ident, $version:literal) => {
         mod $module {
@@ -72,14 +73,18 @@ impl Convert<v1::Gadget> for v2::Gadget {
 
 /// One request about a gadget.
 pub(super) struct Step {
+    /// Names the step in reports. Two names also have an effect: a PATCH whose name begins with `apply` is a server-side
+    /// apply, and the results of `deletecollection` are compared without the names of objects.
     pub(super) name: &'static str,
     method: &'static str,
     path: String,
+    /// `Null` for a request without a body.
     body: Value,
 }
 
 impl Step {
-    /// The requests that create, change and delete a gadget in every way. The first one is a dry run.
+    /// The requests that create, change and delete a gadget in every way. They must be sent in this order, because most
+    /// need the gadget that an earlier one has created. The first one is a dry run, so it can be sent alone and repeatedly.
     pub(super) fn all(namespace: &str) -> Vec<Self> {
         let gadget = |version: &str| {
             json!({
@@ -171,6 +176,8 @@ impl Step {
         } else {
             self.body.to_string().into_bytes()
         };
+        // Our server takes the user from these headers. They name the user and the groups that kube-apiserver gets from
+        // the client `alice`.
         let request = Request::builder()
             .method(self.method)
             .uri(&self.path)

@@ -26,8 +26,11 @@ use tokio_rustls::TlsAcceptor;
 /// The reviews that have arrived, by their namespace and then by their path.
 type Reviews = Arc<Mutex<BTreeMap<String, BTreeMap<String, Vec<Value>>>>>;
 
+/// The key in `TestWebhook::ports` for all paths without a port of their own. Its certificate is an ordinary, trusted one.
+const OTHER_PATHS: &str = "";
+
 pub(super) struct TestWebhook {
-    /// The port and the `caBundle`, by the path that uses them. The empty path is for all others.
+    /// The port and the `caBundle`, by the path that uses them.
     ports: BTreeMap<&'static str, (u16, String)>,
     reviews: Reviews,
     _servers: JoinSet<()>,
@@ -111,7 +114,7 @@ impl TestWebhook {
         let mut ports = BTreeMap::new();
         let mut servers = JoinSet::new();
         for (path, (pair, bundle)) in [
-            ("", issued(&ca)),
+            (OTHER_PATHS, issued(&ca)),
             ("untrusted", issued(&other)),
             ("self-signed", self_signed("127.0.0.1", 3000)),
             ("marked-as-ca", marked_as_ca()),
@@ -132,7 +135,10 @@ impl TestWebhook {
 
     /// The `clientConfig` with which an API server calls this path.
     pub(super) fn client_config(&self, path: &str) -> Value {
-        let (port, bundle) = self.ports.get(path).unwrap_or_else(|| &self.ports[""]);
+        let (port, bundle) = self
+            .ports
+            .get(path)
+            .unwrap_or_else(|| &self.ports[OTHER_PATHS]);
         let url = format!("https://127.0.0.1:{port}/{path}");
         json!({"url": url, "caBundle": ByteString(bundle.clone().into())})
     }
@@ -259,6 +265,7 @@ fn fixed_verdict(path: &str) -> Option<Value> {
         "details" => {
             json!({"allowed": false, "status": {"code": 200, "reason": "Odd", "details": {"name": "n", "causes": [{"reason": "R", "message": "m", "field": "spec"}]}}})
         },
+        // A response without `allowed` is a denial. `busy` comes here after its first request.
         "silent" | "busy" => json!({}),
         "patch" => json!({"allowed": true, "patch": "W10=", "patchType": "JSONPatch"}),
         "other-uid" => json!({"allowed": true, "uid": "other"}),
@@ -268,7 +275,8 @@ fn fixed_verdict(path: &str) -> Option<Value> {
     })
 }
 
-/// Sends `response` as the answer to `review`. It gets the uid of the request, unless it has one of its own.
+/// Sends `response` as the answer to `review`. It gets the uid of the request, unless it has one of its own. The path
+/// `no-kind` leaves out `apiVersion` and `kind`, which makes the answer invalid.
 fn answer_review(review: &Value, path: &str, mut response: Value) -> Response {
     if let Some(fields) = response.as_object_mut() {
         fields

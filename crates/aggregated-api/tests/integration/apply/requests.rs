@@ -176,6 +176,7 @@ async fn an_apply_that_creates_needs_the_permission_and_the_namespace() {
     let (code, error) = server.send(as_patcher()).await;
     let message = r#"widgets.apply.example.com "a" is forbidden: User "patcher" cannot create resource "widgets" in API group "apply.example.com" in the namespace "default""#;
     assert_eq!((code, &error["message"]), (403, &json!(message)));
+    // Once another user has created the widget, the same apply only needs the permission to patch.
     server.apply("m", &json!({})).await;
     assert_eq!(server.send(as_patcher()).await.0, 200);
 
@@ -212,6 +213,7 @@ async fn of_concurrent_applies_one_creates_and_none_is_lost() {
     let object = server.ok("GET", &path(""), JSON, &Value::Null).await;
     assert_eq!(object["spec"]["tags"].as_array().unwrap().len(), 16);
 
+    // An apply that names an old resource version conflicts.
     let mut stale = widget(&json!({}));
     stale["metadata"]["resourceVersion"] = json!("1");
     let (code, error) = server
@@ -243,6 +245,8 @@ async fn tracking_begins_with_the_first_apply_and_times_change_with_the_object()
     server.clock.advance(Duration::from_secs(1));
     server.apply("m", &json!({"args": ["x"]})).await;
     let object = patch(json!({"spec": {"port": 2}})).await;
+    // The first apply has given the existing fields to `before-first-apply`, and the patch is named after its user agent.
+    // Applies are listed before updates, and older entries before newer ones.
     let all = [
         "z Apply",
         "m Apply",
@@ -271,6 +275,8 @@ async fn tracking_begins_with_the_first_apply_and_times_change_with_the_object()
     assert_eq!(managers(&set(json!([])).await), NO_MANAGERS);
 }
 
+/// `count` is not in the manifests, and has its default of 3. The emptied maps stay, whereas the emptied list `tags` is
+/// removed.
 #[tokio::test]
 async fn a_manifest_can_empty_an_object_or_a_list() {
     let server = Server::start().await;
@@ -285,6 +291,8 @@ async fn a_manifest_can_empty_an_object_or_a_list() {
     );
 }
 
+/// The entry in `managedFields` is nested even more deeply than its value. The second apply removes `free` only if the
+/// server can read that entry back, which leaves just the default of `count`.
 #[tokio::test]
 async fn the_managers_of_deep_values_can_be_read() {
     let server = Server::start().await;
