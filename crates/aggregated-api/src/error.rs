@@ -8,11 +8,15 @@ use std::fmt;
 use http::StatusCode;
 use serde::Serialize;
 
-use self::size::{MAX_CAUSE_BYTES, MAX_MESSAGE_BYTES};
+use self::details::Details;
+pub use self::field::{FieldError, FieldErrors};
+use self::size::MAX_MESSAGE_BYTES;
 pub(crate) use self::size::{
     MAX_LIST_BYTES, MAX_QUOTED_BYTES, MAX_REPORTED, abridged, excerpt, listed,
 };
 
+mod details;
+mod field;
 mod size;
 
 /// Group and plural name of a resource.
@@ -34,186 +38,6 @@ impl fmt::Display for GroupResource {
     }
 }
 
-/// An entry of `details.causes`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-struct Cause {
-    #[serde(skip_serializing_if = "String::is_empty")]
-    reason: String,
-    #[serde(skip_serializing_if = "String::is_empty")]
-    message: String,
-    #[serde(skip_serializing_if = "String::is_empty")]
-    field: String,
-}
-
-impl Cause {
-    fn bytes(&self) -> usize {
-        self.message.len() + self.field.len()
-    }
-}
-
-/// An invalid field. Messages and reasons are those of `k8s.io/apimachinery/pkg/util/validation/field`.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct FieldError {
-    field: String,
-    reason: &'static str,
-    message: String,
-    /// The number of errors that [`FieldErrors`] has left out after this one.
-    omitted: usize,
-}
-
-impl FieldError {
-    fn new(field: impl Into<String>, reason: &'static str, message: &str) -> Self {
-        Self {
-            field: excerpt(&field.into()),
-            reason,
-            message: abridged(message, MAX_CAUSE_BYTES),
-            omitted: 0,
-        }
-    }
-
-    /// A required field is missing.
-    pub fn required(field: impl Into<String>, detail: &str) -> Self {
-        let message = if detail.is_empty() {
-            "Required value".to_owned()
-        } else {
-            format!("Required value: {detail}")
-        };
-        Self::new(field, "FieldValueRequired", &message)
-    }
-
-    /// The value is not allowed. The message contains it as JSON.
-    pub fn invalid(field: impl Into<String>, value: &impl Serialize, detail: &str) -> Self {
-        let message = format!("Invalid value: {}: {detail}", quoted_json(value));
-        Self::new(field, "FieldValueInvalid", &message)
-    }
-
-    /// The value has the wrong JSON type.
-    pub(crate) fn type_invalid(
-        field: impl Into<String>,
-        value: &impl Serialize,
-        detail: &str,
-    ) -> Self {
-        Self {
-            reason: "FieldValueTypeInvalid",
-            ..Self::invalid(field, value, detail)
-        }
-    }
-
-    /// The value is not one of the supported values.
-    pub fn not_supported(
-        field: impl Into<String>,
-        value: &impl Serialize,
-        supported: &[String],
-    ) -> Self {
-        let quoted: Vec<_> = supported.iter().map(|s| format!("{s:?}")).collect();
-        let message = format!(
-            "Unsupported value: {}: supported values: {}",
-            quoted_json(value),
-            quoted.join(", ")
-        );
-        Self::new(field, "FieldValueNotSupported", &message)
-    }
-
-    /// The field must not be set or changed.
-    pub fn forbidden(field: impl Into<String>, detail: &str) -> Self {
-        Self::new(
-            field,
-            "FieldValueForbidden",
-            &format!("Forbidden: {detail}"),
-        )
-    }
-
-    /// The text is too long. The message always says bytes, as in apimachinery.
-    pub fn too_long(field: impl Into<String>, max: u64) -> Self {
-        let message = format!("Too long: may not be more than {max} bytes");
-        Self::new(field, "FieldValueTooLong", &message)
-    }
-
-    /// The list has more items than allowed.
-    pub fn too_many(field: impl Into<String>, given: u64, max: u64) -> Self {
-        let message = format!("Too many: {given}: must have at most {max} items");
-        Self::new(field, "FieldValueTooMany", &message)
-    }
-}
-
-/// A value as JSON, in the length in which an error quotes it.
-fn quoted_json(value: &impl Serialize) -> String {
-    serde_json::to_string(value).map_or_else(|_| "?".to_owned(), |json| excerpt(&json))
-}
-
-/// Collects the first errors of a request, and only counts the others. Use it where the client chooses how many errors there
-/// are, as for the items of a list. The count survives the conversion to a `Vec`, and [`ApiError::invalid`] reports it.
-#[derive(Clone, Debug, Default)]
-#[non_exhaustive]
-pub struct FieldErrors(Vec<FieldError>);
-
-impl FieldErrors {
-    /// Adds an error. If the list is full, it only counts the error.
-    pub fn push(&mut self, error: FieldError) {
-        let is_full = self.0.len() >= MAX_REPORTED;
-        match self.0.last_mut() {
-            Some(last) if is_full => last.omitted += 1 + error.omitted,
-            Some(_) | None => self.0.push(error),
-        }
-    }
-}
-
-impl Extend<FieldError> for FieldErrors {
-    fn extend<I: IntoIterator<Item = FieldError>>(&mut self, errors: I) {
-        for error in errors {
-            self.push(error);
-        }
-    }
-}
-
-impl From<FieldErrors> for Vec<FieldError> {
-    fn from(errors: FieldErrors) -> Self {
-        errors.0
-    }
-}
-
-impl fmt::Display for FieldError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: {}", self.field, self.message)
-    }
-}
-
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "camelCase")]
-struct Details {
-    #[serde(skip_serializing_if = "String::is_empty")]
-    name: String,
-    #[serde(skip_serializing_if = "String::is_empty")]
-    group: String,
-    #[serde(skip_serializing_if = "String::is_empty")]
-    kind: String,
-    #[serde(skip_serializing_if = "String::is_empty")]
-    uid: String,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    causes: Vec<Cause>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    retry_after_seconds: Option<u32>,
-    /// The number of causes that did not fit.
-    #[serde(skip)]
-    omitted_causes: usize,
-}
-
-impl Details {
-    /// The details as the client gets them. kubectl prints only the causes of an invalid object, so the last of them counts
-    /// those that are left out.
-    fn for_client(&self) -> Self {
-        let mut details = self.clone();
-        if self.omitted_causes > 0 {
-            details.causes.push(Cause {
-                reason: "CausesOmitted".to_owned(),
-                message: format!("and {} more", self.omitted_causes),
-                field: "…".to_owned(),
-            });
-        }
-        details
-    }
-}
-
 /// An error response to a request. Its message goes to the client; the cause of [`Self::internal`] goes only to the
 /// log.
 #[derive(Clone, Debug)]
@@ -225,10 +49,12 @@ struct Inner {
     reason: String,
     message: String,
     details: Option<Details>,
+    /// The token with which the client can continue a list that has expired.
     continue_token: Option<String>,
     /// The cause that goes only to the log.
     internal: Option<String>,
-    /// The store did not respond, so the result of a write is unknown.
+    /// The store did not respond, so the result of a write is unknown. [`ApiError::interpret_store_error`] converts only
+    /// errors with this mark.
     store_unavailable: bool,
 }
 
@@ -363,6 +189,7 @@ impl ApiError {
         for one in errors {
             error = error.cause(one.reason, &one.message, &one.field);
         }
+        // This comes after the loop, because no cause is added once one counts as left out.
         error.0.details.get_or_insert_default().omitted_causes += omitted;
         error
     }
@@ -377,7 +204,7 @@ impl ApiError {
         Self::new(StatusCode::UNAUTHORIZED, "Unauthorized", "Unauthorized")
     }
 
-    /// 403. `name` is empty for a collection.
+    /// 403. `name` is empty for a collection. For a path that is no resource, such as `/metrics`, `resource` is empty too.
     pub fn forbidden(resource: &GroupResource, name: &str, why: &str) -> Self {
         let is_path = resource.resource.is_empty() && resource.group.is_empty();
         let message = match name {
@@ -491,19 +318,8 @@ impl ApiError {
     /// Adds an entry to `details.causes`. If they are full, it is only counted.
     #[must_use]
     pub fn cause(mut self, reason: &str, message: impl Into<String>, field: &str) -> Self {
-        let cause = Cause {
-            reason: excerpt(reason),
-            message: abridged(&message.into(), MAX_CAUSE_BYTES),
-            field: excerpt(field),
-        };
         let details = self.0.details.get_or_insert_default();
-        let bytes: usize = details.causes.iter().map(Cause::bytes).sum();
-        let fits = details.causes.len() < MAX_REPORTED && bytes + cause.bytes() <= MAX_LIST_BYTES;
-        if fits && details.omitted_causes == 0 {
-            details.causes.push(cause);
-        } else {
-            details.omitted_causes += 1;
-        }
+        details.add_cause(reason, &message.into(), field);
         self
     }
 
@@ -511,11 +327,7 @@ impl ApiError {
     pub(crate) fn brief(mut self) -> Self {
         self.0.message = excerpt(&self.0.message);
         if let Some(details) = &mut self.0.details {
-            details.omitted_causes += details.causes.len().saturating_sub(1);
-            details.causes.truncate(1);
-            for cause in &mut details.causes {
-                cause.message = excerpt(&cause.message);
-            }
+            details.keep_first_cause();
         }
         self
     }

@@ -1,37 +1,33 @@
-//! The watch cache: all stored objects in memory. One task applies the changes of the store to it.
+//! The watch cache: all stored objects in memory. After [`start`] has loaded it, one task, [`follow_store`], applies the changes
+//! of the store to it. Nothing else changes its objects.
 //!
 //! Reads see every acknowledged write, because they wait until the cache has reached the store's revision. Each kind also
 //! has a *history* of its recent changes. All watches of the kind read from it, so they need no queues of their own.
+//!
+//! The cache also does two things for writes. It counts the bytes of each namespace, so that none can fill the store. And it
+//! tracks the writes that are under way, so that a shutdown can wait for them.
+
+mod spawn_on_drop;
+mod start;
 
 use std::collections::HashMap;
-use std::pin::Pin;
 use std::sync::{Arc, Weak};
-use std::task::{Context, Poll};
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures::StreamExt;
-use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use parking_lot::{Mutex, RwLock};
 use runtime_kit::chain;
-use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio_util::task::TaskTracker;
 
+use self::spawn_on_drop::SpawnOnDrop;
 use super::entry::{Entry, EntryError};
 use super::kind_cache::{Change, HistoryLimits, KindCache};
 use crate::error::ApiError;
 use crate::shares::Shares;
-use crate::store::{self, Batch, Compare, Listing, Op, Revision, SERVED_PREFIX, Store};
+use crate::store::{self, Batch, Revision, Store};
 
-/// A key that is written to a new store, so that its revision is not 0.
-const FIRST_KEY: &str = "/internal/begun";
-/// How many revisions of history the cache reads from the store when it starts.
-const RELOADED_REVISIONS: u64 = 16_384;
-/// How many records the cache reads from the store at a time when it starts. Reading all at once would need twice the
-/// memory.
-const RECORDS_PER_READ: usize = 1000;
 /// How long a read waits for the cache to reach a revision.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -42,6 +38,7 @@ pub struct StoreCache {
     kinds: RwLock<HashMap<String, Arc<KindCache>>>,
     /// Bytes of the stored objects, by namespace.
     stored_bytes: Mutex<Shares>,
+    /// The limits on the history of each kind.
     limits: HistoryLimits,
     /// The cache has all changes up to this revision.
     revision: watch::Sender<Revision>,
@@ -52,87 +49,6 @@ pub struct StoreCache {
 }
 
 impl StoreCache {
-    /// Loads the store, and applies its changes until the cache is dropped or the store fails.
-    ///
-    /// # Errors
-    /// The store cannot be read, or has an object that this version cannot read.
-    pub async fn start(store: Arc<dyn Store>) -> Result<Arc<Self>, ApiError> {
-        Self::start_with(store, HistoryLimits::default()).await
-    }
-
-    /// Starts the cache like [`Self::start`], with these limits on the history of each kind.
-    ///
-    /// # Errors
-    /// As [`Self::start`].
-    pub async fn start_with(
-        store: Arc<dyn Store>,
-        limits: HistoryLimits,
-    ) -> Result<Arc<Self>, ApiError> {
-        write_first_key_if_new(&*store).await?;
-        // Load the objects at an earlier revision, and follow the store from there. That fills the history for watches.
-        let first_page = list_at_earlier_revision(&*store).await?;
-        let loaded_revision = first_page.revision;
-        let cache = Arc::new(Self {
-            kinds: RwLock::new(HashMap::new()),
-            stored_bytes: Mutex::default(),
-            limits,
-            revision: watch::Sender::new(loaded_revision),
-            failure: watch::Sender::new(None),
-            writes: TaskTracker::new(),
-            store: Arc::clone(&store),
-        });
-        cache.load_objects(first_page).await?;
-        let latest_revision = store.revision();
-        let batches = store.watch(SERVED_PREFIX, loaded_revision);
-        drop(tokio::spawn(follow_store(Arc::downgrade(&cache), batches)));
-        cache.wait_for_replay(latest_revision).await?;
-        Ok(cache)
-    }
-
-    /// Loads the objects of the first page of a list, and then reads and loads its other pages.
-    async fn load_objects(&self, first_page: Listing) -> Result<(), ApiError> {
-        let revision = first_page.revision;
-        let mut page = first_page;
-        loop {
-            for record in &page.records {
-                let entry = Entry::decode(&record.key, &record.value, record.mod_revision)
-                    .map_err(|e| {
-                        ApiError::internal("the store holds an unreadable object", chain(&e))
-                    })?;
-                self.update_stored_bytes(None, Some(&entry));
-                self.kind(kind_prefix(&record.key)).load(entry);
-            }
-            let next_key = match page.records.last() {
-                // The smallest key after the last one is that key followed by a zero byte.
-                Some(last) if page.more => format!("{}\0", last.key),
-                _ => return Ok(()),
-            };
-            page = self
-                .store
-                .list(
-                    SERVED_PREFIX,
-                    Some(revision),
-                    Some(&next_key),
-                    Some(RECORDS_PER_READ),
-                )
-                .await?;
-        }
-    }
-
-    /// Waits at the start until the cache has replayed the history up to `revision`. There is no timeout, because on a busy
-    /// node that takes longer than [`CATCH_UP_TIMEOUT`].
-    async fn wait_for_replay(&self, revision: Revision) -> Result<(), ApiError> {
-        let mut reached = self.revision.subscribe();
-        tokio::select! {
-            biased;
-            cause = self.wait_for_failure() => {
-                return Err(ApiError::internal("the store cannot be loaded", cause));
-            },
-            _ = reached.wait_for(|current| *current >= revision) => {},
-        }
-        Ok(())
-    }
-
     /// The store behind the cache.
     pub fn store(&self) -> &Arc<dyn Store> {
         &self.store
@@ -170,11 +86,13 @@ impl StoreCache {
         self.writes.wait().await;
     }
 
-    /// The cache of the kind with this key prefix. The first call creates it.
+    /// The cache of the kind with this key prefix. The first call creates it, empty and at the current revision. That is
+    /// correct because a kind that has stored objects already has a cache.
     pub(crate) fn kind(&self, prefix: &str) -> Arc<KindCache> {
         if let Some(kind) = self.kinds.read().get(prefix) {
             return Arc::clone(kind);
         }
+        // Another thread may have created it between the two locks, so this inserts only if it is still missing.
         let mut kinds = self.kinds.write();
         let revision = *self.revision.borrow();
         let kind = kinds
@@ -222,7 +140,8 @@ impl StoreCache {
 
     /// Gives the cache of each kind its changes. The kinds without changes advance to `revision` too.
     fn advance_kinds(&self, revision: Revision, mut by_kind: HashMap<&str, Vec<Arc<Change>>>) {
-        // This creates the cache of each kind that has none yet.
+        // This creates the cache of each kind that has none yet. `self.revision` is still that from before the batch, so the
+        // history of a new cache covers the batch.
         for prefix in by_kind.keys() {
             drop(self.kind(prefix));
         }
@@ -292,27 +211,6 @@ impl StoreCache {
     }
 }
 
-/// Moves a new store past the revision 0, because clients read that resourceVersion as "any state".
-async fn write_first_key_if_new(store: &dyn Store) -> Result<(), store::Error> {
-    if store.revision() == 0 {
-        let is_absent = Compare::Version(FIRST_KEY.into(), 0);
-        let put = Op::Put(FIRST_KEY.into(), Bytes::new());
-        store.txn(vec![is_absent], vec![put]).await?;
-    }
-    Ok(())
-}
-
-/// Reads the first page of all objects as they were [`RELOADED_REVISIONS`] ago, or else at the oldest revision that the
-/// store still has.
-async fn list_at_earlier_revision(store: &dyn Store) -> Result<Listing, store::Error> {
-    let wanted = store.revision().saturating_sub(RELOADED_REVISIONS).max(1);
-    let list_at = |at| store.list(SERVED_PREFIX, Some(at), None, Some(RECORDS_PER_READ));
-    match list_at(wanted).await {
-        Err(store::Error::Compacted { oldest, .. }) => list_at(oldest).await,
-        other => other,
-    }
-}
-
 /// Applies the changes of the store to the cache, until the cache is dropped or the store fails.
 async fn follow_store(
     weak: Weak<StoreCache>,
@@ -338,35 +236,6 @@ async fn follow_store(
     }
 }
 
-/// A future that is spawned if it is dropped before its end.
-struct SpawnOnDrop<T: Send + 'static>(Option<BoxFuture<'static, T>>);
-
-impl<T: Send + 'static> Future for SpawnOnDrop<T> {
-    type Output = T;
-
-    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<T> {
-        // The future is taken out while it is polled, so that `drop` does not spawn it if it panics.
-        let Some(mut future) = self.0.take() else {
-            return Poll::Pending;
-        };
-        let polled = future.as_mut().poll(cx);
-        if polled.is_pending() {
-            self.0 = Some(future);
-        }
-        polled
-    }
-}
-
-impl<T: Send + 'static> Drop for SpawnOnDrop<T> {
-    fn drop(&mut self) {
-        if let Some(future) = self.0.take()
-            && let Ok(runtime) = Handle::try_current()
-        {
-            drop(runtime.spawn(future));
-        }
-    }
-}
-
 /// The part of a key that all objects of its kind share: `/registry/<group>/<resource>/`.
 fn kind_prefix(key: &str) -> &str {
     let mut slashes = key.match_indices('/').map(|(at, _)| at);
@@ -376,7 +245,9 @@ fn kind_prefix(key: &str) -> &str {
 
 #[cfg(test)]
 mod tests {
+    use super::start::{FIRST_KEY, RECORDS_PER_READ};
     use super::*;
+    use crate::store::Op;
     use crate::store::redb::{Options, RedbStore};
     use crate::store::testing::FaultyStore;
 
@@ -405,6 +276,7 @@ mod tests {
             let put = Op::Put(format!("/registry/g/ks/{name}").into(), value.into());
             store.txn(Vec::new(), vec![put]).await.unwrap();
         }
+        // The cache gets "b" only from the history. A start that gave up as early as a read does would miss it.
         store.set_watch_delay(CATCH_UP_TIMEOUT * 2);
         let cache = StoreCache::start(store).await.unwrap();
         assert_eq!(cache.kind("/registry/g/ks/").snapshot().objects.len(), 2);

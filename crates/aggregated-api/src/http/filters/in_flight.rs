@@ -1,6 +1,15 @@
-//! Limits the number of concurrent requests, and the memory of their bodies and responses, as
-//! `k8s.io/apiserver/pkg/server/filters/maxinflight.go`. In addition, each user gets only a share of a limit:
-//! nobody may hold more of it than is still free, so one user alone gets half.
+//! Two filters that keep clients from overloading the server, after `k8s.io/apiserver/pkg/server/filters/maxinflight.go`.
+//!
+//! - [`limit_requests_in_flight`] limits concurrent reads, concurrent writes, and the memory of request bodies. It is also
+//!   the place where the body of a write is read, so later filters and the handlers find it in memory.
+//! - [`limit_unread_responses`] limits the memory of large responses that clients have not read yet.
+//!
+//! The second filter is further out in the chain, where the user is not known. So the first one names the user in the
+//! response, as its [`Reader`].
+//!
+//! Each of the four limits is a [`Limit`], of which nobody may hold more than is still free. So one user alone gets half.
+
+mod limit;
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -16,13 +25,12 @@ use http::StatusCode;
 use http::header::{HeaderValue, RETRY_AFTER};
 use http_body::{Body as _, Frame, SizeHint};
 use http_body_util::{BodyExt, LengthLimitError, Limited};
-use parking_lot::Mutex;
 
-use crate::auth::{GROUP_MASTERS, User, is_always_allowed};
+use self::limit::{Limit, Usage};
+use crate::auth::{User, is_always_allowed};
 use crate::error::ApiError;
 use crate::http::health::text;
 use crate::http::request::RequestInfo;
-use crate::shares::Shares;
 
 /// Concurrent requests that only read, without watches. The default of kube-apiserver's `--max-requests-inflight`.
 const MAX_READS: usize = 400;
@@ -53,23 +61,9 @@ pub(in crate::http) struct InFlightLimits {
     response_bytes: Arc<Limit>,
 }
 
-/// A limit that all users share.
-struct Limit {
-    capacity: usize,
-    /// What each user may use, even if the limit is reached.
-    guaranteed: usize,
-    held: Mutex<Shares>,
-}
-
-/// The part of a [`Limit`] that one request uses. Dropping it releases that part.
-struct Share {
-    limit: Arc<Limit>,
-    user: Arc<User>,
-    amount: usize,
-}
-
 /// Counts a request towards the limit of reads or of writes while it is handled, and reads the body of a write into memory.
-/// Responds with 429 if the user has used up their share of a limit.
+/// Responds with 429 if the user may not use more of a limit. Watches and health probes are not counted, and the body of a
+/// request that only reads is discarded.
 pub(in crate::http) async fn limit_requests_in_flight(
     State(in_flight): State<Arc<InFlightLimits>>,
     Extension(info): Extension<Arc<RequestInfo>>,
@@ -78,30 +72,31 @@ pub(in crate::http) async fn limit_requests_in_flight(
     next: Next,
 ) -> Result<Response, ApiError> {
     let (parts, body) = request.into_parts();
-    let mut body_share = in_flight.body_bytes.share(&user);
+    let mut body_usage = in_flight.body_bytes.usage_of(&user);
     let (request_limit, body_in_memory) = match info.verb() {
         "watch" => (None, Bytes::new()),
+        // The verb is empty for paths such as discovery.
         "" | "get" | "list" => (Some(&in_flight.reads), Bytes::new()),
         // The body is read before the request is counted, so that slow clients do not use up the limit.
         _ => {
-            let bytes = read_body(body, &mut body_share).await?;
+            let bytes = read_body(body, &mut body_usage).await?;
             (Some(&in_flight.writes), bytes)
         },
     };
     let is_health_probe = is_always_allowed(&info.path);
-    let mut request_share = None;
+    let mut request_usage = None;
     if !is_health_probe && let Some(limit) = request_limit {
-        let mut share = limit.share(&user);
-        if !share.try_grow(1) {
+        let mut usage = limit.usage_of(&user);
+        if !usage.try_grow(1) {
             return Ok(too_many_requests());
         }
-        request_share = Some(share);
+        request_usage = Some(usage);
     }
     let request = Request::from_parts(parts, Body::from(body_in_memory));
     let mut response = next.run(request).await;
-    // Both shares must be held until here, because dropping them releases what the request uses.
-    drop(request_share);
-    drop(body_share);
+    // Both guards must be held until here, because dropping them releases what the request uses.
+    drop(request_usage);
+    drop(body_usage);
     if matches!(info.verb(), "get" | "list") {
         response.extensions_mut().insert(Reader(user));
     }
@@ -123,13 +118,13 @@ pub(in crate::http) async fn limit_unread_responses(
 ) -> Result<Response, ApiError> {
     let mut response = next.run(request).await;
     match response.extensions_mut().remove() {
-        Some(Reader(user)) => limit_response(response, in_flight.response_bytes.share(&user)),
+        Some(Reader(user)) => limit_response(response, in_flight.response_bytes.usage_of(&user)),
         None => Ok(response),
     }
 }
 
-/// Adds the size of a large response to the share `held`, until the response's body is dropped.
-fn limit_response(response: Response, mut held: Share) -> Result<Response, ApiError> {
+/// Adds the size of a large response to `held`, until the response's body is dropped.
+fn limit_response(response: Response, mut held: Usage) -> Result<Response, ApiError> {
     let size = response
         .body()
         .size_hint()
@@ -149,7 +144,7 @@ fn limit_response(response: Response, mut held: Share) -> Result<Response, ApiEr
 /// A response body whose memory counts until it is dropped.
 struct HeldBody {
     body: Body,
-    _held: Share,
+    _held: Usage,
 }
 
 impl http_body::Body for HeldBody {
@@ -173,7 +168,7 @@ impl http_body::Body for HeldBody {
 }
 
 /// Reads a whole body, and counts its memory in `held`.
-async fn read_body(body: Body, held: &mut Share) -> Result<Bytes, ApiError> {
+async fn read_body(body: Body, held: &mut Usage) -> Result<Bytes, ApiError> {
     hold_body_bytes(held, REQUEST_BYTES)?;
     let mut body = Limited::new(body, MAX_BODY_BYTES);
     let mut bytes = BytesMut::new();
@@ -193,8 +188,8 @@ async fn read_body(body: Body, held: &mut Share) -> Result<Bytes, ApiError> {
     Ok(bytes.freeze())
 }
 
-/// Adds `bytes` to a request's share of the memory for bodies. Fails with 429 if that is too much for its user.
-fn hold_body_bytes(held: &mut Share, bytes: usize) -> Result<(), ApiError> {
+/// Adds `bytes` to what a request uses of the memory for bodies. Fails with 429 if that is too much for its user.
+fn hold_body_bytes(held: &mut Usage, bytes: usize) -> Result<(), ApiError> {
     if held.try_grow(bytes) {
         return Ok(());
     }
@@ -228,49 +223,6 @@ impl Default for InFlightLimits {
     }
 }
 
-impl Limit {
-    fn new(capacity: usize, guaranteed: usize) -> Arc<Self> {
-        Arc::new(Self {
-            capacity,
-            guaranteed,
-            held: Mutex::default(),
-        })
-    }
-
-    fn share(self: &Arc<Self>, user: &Arc<User>) -> Share {
-        Share {
-            limit: Arc::clone(self),
-            user: Arc::clone(user),
-            amount: 0,
-        }
-    }
-}
-
-impl Share {
-    /// Uses more of the limit. Returns false if that is too much for this user. `system:masters` have no limit, and neither
-    /// has the first request while nothing is in use.
-    fn try_grow(&mut self, by: usize) -> bool {
-        let name = &self.user.name;
-        let mut held = self.limit.held.lock();
-        let is_fair = held.allows(name, by, self.limit.capacity);
-        let is_guaranteed = held.held_by(name).saturating_add(by) <= self.limit.guaranteed;
-        let is_exempt = held.is_empty() || self.user.in_group(GROUP_MASTERS);
-        let allowed = is_fair || is_guaranteed || is_exempt;
-        if allowed {
-            held.add(name, by);
-            self.amount += by;
-        }
-        allowed
-    }
-}
-
-impl Drop for Share {
-    fn drop(&mut self) {
-        let mut held = self.limit.held.lock();
-        held.remove(&self.user.name, self.amount);
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -284,7 +236,7 @@ mod tests {
                 ..User::default()
             };
             let body = Body::from(vec![0; size * SMALL_RESPONSE_BYTES]);
-            limit_response(Response::new(body), limit.share(&Arc::new(user)))
+            limit_response(Response::new(body), limit.usage_of(&Arc::new(user)))
         };
         // Sizes are multiples of a small response, and the limit is 10. The first response is exempt from it.
         let large = respond("alice", 20).unwrap();
@@ -302,17 +254,18 @@ mod tests {
     #[test]
     fn every_user_gets_the_guaranteed_amount() {
         let limit = Limit::new(100, 4);
-        let share = |name: &str| {
-            limit.share(&Arc::new(User {
+        let usage = |name: &str| {
+            limit.usage_of(&Arc::new(User {
                 name: name.to_owned(),
                 ..User::default()
             }))
         };
-        let mut others: Vec<_> = (0..20).map(|n| share(&n.to_string())).collect();
+        // Twenty users take all that they may, which uses up the capacity of 100. Alice still gets her 4, but no more.
+        let mut others: Vec<_> = (0..20).map(|n| usage(&n.to_string())).collect();
         for other in &mut others {
             while other.try_grow(1) {}
         }
-        let mut alice = share("alice");
+        let mut alice = usage("alice");
         assert!(alice.try_grow(4));
         assert!(!alice.try_grow(1));
     }
