@@ -2,6 +2,15 @@
 //!
 //! A *denial* is what a policy does to a request that breaks its rules. A *failure* means that the policy itself cannot be
 //! evaluated, and its `failurePolicy` decides whether that refuses the request.
+//!
+//! [`Policy`] and [`Binding`] are the cluster's objects in the form that is kept between requests. An [`Evaluation`] applies
+//! one policy with one binding to one request. There are three kinds of failure:
+//!
+//! | what has failed | effect, unless the `failurePolicy` is `Ignore` |
+//! |---|---|
+//! | a match condition or a validation | the binding's actions, as for a validation that is false |
+//! | the parameters or an audit annotation | a denial, whatever the binding's actions are |
+//! | a `messageExpression` | none: the fixed message is used |
 
 use http::StatusCode;
 use k8s_openapi::api::admissionregistration::v1::{
@@ -26,9 +35,11 @@ pub(super) struct Policy {
     pub(super) check: Check,
     pub(super) matcher: Matcher,
     param_kind: Option<ParamKind>,
+    /// The `matchConditions`. The policy applies only to requests for which all are true.
     pub(super) conditions: Vec<Expression>,
     pub(super) variables: Vec<(String, Expression)>,
     validations: Vec<Validation>,
+    /// The `auditAnnotations`, each with its key.
     annotations: Vec<(String, Expression)>,
 }
 
@@ -66,9 +77,11 @@ pub(super) struct Binding {
     name: String,
     /// Its resourceVersion.
     pub(super) version: String,
+    /// The name of the policy that it binds.
     pub(super) policy: String,
     pub(super) matcher: Matcher,
     param_ref: Option<ParamRef>,
+    /// The `validationActions`: any of `Deny`, `Warn` and `Audit`.
     actions: Vec<String>,
 }
 
@@ -96,6 +109,7 @@ impl Policy {
             .flatten()
             .map(Validation::new)
             .collect();
+        // The first expression that cannot be compiled. A `messageExpression` is left out, because it cannot refuse a request.
         let defect = conditions
             .iter()
             .chain(variables.iter().chain(&annotations).map(|(_, value)| value))
@@ -159,6 +173,9 @@ impl Binding {
 }
 
 /// The evaluation of a policy with one of its bindings.
+///
+/// Its results go into the caller's `denial` and `failure`, so that several evaluations can share them. Only `denial` decides
+/// about the request. A failure that refuses the request sets both: `denial` for the client, and `failure` for administrators.
 pub(super) struct Evaluation<'a> {
     pub(super) policy: &'a Policy,
     pub(super) binding: &'a Binding,
@@ -166,7 +183,8 @@ pub(super) struct Evaluation<'a> {
     /// The objects of the request, in the API version that the policy asks for.
     pub(super) variant: &'a Variant,
     pub(super) namespace: Option<&'a NamespaceObject>,
-    /// `None` for the made-up request of a diagnosis, which must not appear in the metrics or the log.
+    /// `None` turns off all metrics and log lines. That is for a [diagnosis](super::diagnosis), which tries the policy on a
+    /// made-up request to find out whether it fails.
     pub(super) reporter: Option<&'a Reporter>,
     /// Gets the first denial. The evaluation continues, because the client gets all warnings.
     pub(super) denial: &'a mut Option<ApiError>,
@@ -263,6 +281,7 @@ impl<'a> Evaluation<'a> {
         validation.message.clone()
     }
 
+    /// Counts a result in the metric.
     fn count(&self, result: &str) {
         if let Some(reporter) = self.reporter {
             reporter.count(&self.policy.check, result);
@@ -323,6 +342,7 @@ impl<'a> Evaluation<'a> {
                     self.count("audited");
                     self.audit("validation_failure", message);
                 },
+                // This is `Deny` or an unknown action. `Binding::denies` must agree with it.
                 _ => self.deny(message, reason),
             }
         }
@@ -330,7 +350,8 @@ impl<'a> Evaluation<'a> {
 
     /// Writes an audit annotation to our own log, because an aggregated server cannot add to kube-apiserver's audit log.
     fn audit(&self, key: &str, value: &str) {
-        if self.reporter.is_none() {
+        let is_diagnosis = self.reporter.is_none();
+        if is_diagnosis {
             return;
         }
         let Request {
@@ -350,6 +371,7 @@ impl<'a> Evaluation<'a> {
         );
     }
 
+    /// Counts a denial, and makes it the client's error unless there is an earlier one. `reason` chooses the status code.
     fn deny(&mut self, message: &str, reason: Option<&str>) {
         self.count("denied");
         let reason = reason.unwrap_or("Invalid");

@@ -2,6 +2,13 @@
 //!
 //! A *check* is one policy or webhook. It *fails* if it cannot be evaluated or called, which is not the same as denying a
 //! request. Unless its `failurePolicy` is `Ignore`, a failure *refuses* the request.
+//!
+//! A [`Check`] remembers two things independently, and only the [`Reporter`] changes them:
+//! - Its last logged failure, even an ignored one. [`Reporter::fail`] sets it, and [`Reporter::describe`] shows it.
+//! - The last request that a failure has refused. [`Reporter::record`] sets and clears it, and the
+//!   [diagnosis](super::diagnosis) reads it with [`Reporter::recently_refused`].
+//!
+//! So a caller uses `fail` for every failure, and also `record` for one that refuses the request.
 
 use std::fmt;
 use std::sync::Arc;
@@ -19,12 +26,13 @@ const LOG_INTERVAL: Duration = Duration::from_secs(10);
 const FAILURE_RETENTION: Duration = Duration::from_hours(1);
 /// How long a refusal counts as current, unless a request of the same kind passes.
 const REFUSAL_RETENTION: Duration = Duration::from_mins(5);
+/// The length to which the text of a failure is shortened.
 pub(super) const MAX_PROBLEM_BYTES: usize = 1000;
 
 /// The policies and webhooks whose rules include the group of the server.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Report {
-    /// Why they are not known yet.
+    /// Why the server could not list them yet, or `None` if it has.
     pub unlisted: Option<String>,
     /// The policies that have a binding, then the webhooks.
     pub checks: Vec<CheckReport>,
@@ -102,6 +110,15 @@ impl RefusedRequest {
     }
 }
 
+/// A failure that has been written to the log.
+#[derive(Clone)]
+struct LoggedFailure {
+    /// When it was logged, by [`Clock::elapsed`].
+    at: Duration,
+    /// Its date and cause, as a report shows them.
+    text: String,
+}
+
 /// The name, the `failurePolicy` and the recent failures of one policy or webhook.
 pub(super) struct Check {
     kind: CheckKind,
@@ -109,8 +126,9 @@ pub(super) struct Check {
     pub(super) ignores_failures: bool,
     /// Why one of its expressions cannot be compiled.
     pub(super) defect: Option<String>,
-    /// Monotonic time and text of the last failure that was logged.
-    failure: Mutex<Option<(Duration, String)>>,
+    /// The last failure that was logged. Later ones within [`LOG_INTERVAL`] are only counted.
+    last_logged: Mutex<Option<LoggedFailure>>,
+    /// The last request that a failure has refused, until a request like it meets no such failure.
     refused: Mutex<Option<RefusedRequest>>,
 }
 
@@ -126,7 +144,7 @@ impl Check {
             name,
             ignores_failures: failure_policy == Some("Ignore"),
             defect,
-            failure: Mutex::new(None),
+            last_logged: Mutex::new(None),
             refused: Mutex::new(None),
         }
     }
@@ -144,6 +162,7 @@ impl Reporter {
                     could not be evaluated or called.";
         let options = Opts::new("apiserver_admission_results_total", help);
         let results = IntCounterVec::new(options, &["kind", "result"])?;
+        // This creates the series with the value 0, so that Prometheus sees their first increase.
         for kind in ["policy", "webhook"] {
             for result in ["allowed", "denied", "error"] {
                 results.with_label_values(&[kind, result]);
@@ -153,6 +172,7 @@ impl Reporter {
         Ok(Self { results, clock })
     }
 
+    /// Counts one result of a check, such as `allowed` or `denied`.
     pub(super) fn count(&self, check: &Check, result: &str) {
         let labels = [&*check.kind.to_string(), result];
         self.results.with_label_values(&labels).inc();
@@ -162,10 +182,10 @@ impl Reporter {
     pub(super) fn fail(&self, check: &Check, why: &str) {
         self.count(check, "error");
         let now = self.clock.elapsed();
-        let mut last = check.failure.lock();
+        let mut last = check.last_logged.lock();
         if last
             .as_ref()
-            .is_none_or(|(at, _)| now >= *at + LOG_INTERVAL)
+            .is_none_or(|logged| now >= logged.at + LOG_INTERVAL)
         {
             let why = runtime_kit::shortened(why, MAX_PROBLEM_BYTES);
             let Check {
@@ -175,11 +195,13 @@ impl Reporter {
                 ..
             } = check;
             tracing::warn!(%kind, name, ignored = ignores_failures, why, "an admission check failed");
-            *last = Some((now, format!("at {:.0}: {why}", self.clock.now())));
+            let text = format!("at {:.0}: {why}", self.clock.now());
+            *last = Some(LoggedFailure { at: now, text });
         }
     }
 
-    /// Records that `failure` has refused a request. Without a failure, it forgets an earlier refusal of a similar request.
+    /// Records how a check has ended for a request. `Some` means that this failure has refused it. `None` means that no failure
+    /// has, which shows that an earlier refusal of a similar request is over.
     pub(super) fn record(
         &self,
         check: &Check,
@@ -208,9 +230,11 @@ impl Reporter {
         refused.filter(|last| last.resource == resource && now < last.at + REFUSAL_RETENTION)
     }
 
+    /// The entry of a check in the [`Report`]. A defect is permanent, so it is shown rather than a recent failure.
     pub(super) fn describe(&self, check: &Check) -> CheckReport {
-        let last_failure = check.failure.lock().clone();
-        let failure = last_failure.filter(|(at, _)| self.clock.elapsed() < *at + FAILURE_RETENTION);
+        let last_failure = check.last_logged.lock().clone();
+        let failure =
+            last_failure.filter(|logged| self.clock.elapsed() < logged.at + FAILURE_RETENTION);
         let defect = check.defect.as_ref();
         CheckReport {
             kind: check.kind,
@@ -218,7 +242,7 @@ impl Reporter {
             ignores_failures: check.ignores_failures,
             problem: defect
                 .map(|why| runtime_kit::shortened(why, MAX_PROBLEM_BYTES))
-                .or_else(|| failure.map(|(_, why)| why)),
+                .or_else(|| failure.map(|logged| logged.text)),
         }
     }
 }

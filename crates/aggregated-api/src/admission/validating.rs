@@ -2,6 +2,13 @@
 //!
 //! [`ValidatingAdmission`] watches the policies and webhooks, which are together called *checks*. The HTTP layer asks it
 //! whether one of them can match a write, and if so, creates a [`Validation`] for that request.
+//!
+//! The checks that are in force are one immutable [`Configuration`], which [`ValidatingAdmission::run`] replaces after each
+//! change. It is *unlisted* while the server does not know all checks. In [`Mode::Enforce`], writes then get 503, because
+//! they might break a rule that is not known.
+//!
+//! Administrators can ask which checks apply ([`ValidatingAdmission::report`]), and which of them fail
+//! ([`ValidatingAdmission::diagnose`]).
 
 use std::sync::Arc;
 
@@ -78,11 +85,12 @@ impl ValidatingAdmission {
 
     /// Watches the policies and webhooks until the future is dropped.
     pub async fn run(&self) {
-        let (tell_need, learn_need) = watch::channel(false);
+        // Checks can select namespaces by their labels. The namespaces are watched only while there is a check to enforce.
+        let (need_sender, need_receiver) = watch::channel(false);
         let both = async {
             tokio::join!(
-                self.follow_configuration(&tell_need),
-                self.watch_namespaces_while_needed(learn_need)
+                self.follow_configuration(&need_sender),
+                self.watch_namespaces_while_needed(need_receiver)
             )
         };
         Box::pin(both).await;
@@ -196,13 +204,17 @@ impl ValidatingAdmission {
             return false;
         }
         let configuration = self.configuration.load();
+        // The first test assumes that the namespace may have any labels. Only if that can match are its real labels looked up.
         let unknown_labels = None;
         if !configuration.may_match(target, unknown_labels) {
             // While the configuration is unknown, every write needs a `Validation`, which refuses it.
             return configuration.unlisted.is_some();
         }
-        let namespace = self.namespaces.known(target.namespace);
-        namespace.is_none_or(|namespace| configuration.may_match(target, Some(&namespace.labels)))
+        let Some(namespace) = self.namespaces.known(target.namespace) else {
+            // The labels are not cached. The `Validation` will read the namespace, and match again.
+            return true;
+        };
+        configuration.may_match(target, Some(&namespace.labels))
     }
 
     /// Evaluates all policies that match the request, and returns the first denial.
@@ -231,6 +243,7 @@ impl ValidatingAdmission {
         // All parameters are read at once, because many policies match every resource and only then look at the kind.
         // There is one result for each matching binding. The loops below visit the bindings in the same order, and take one each.
         let mut read_results = join_all(reads).await.into_iter();
+        // The client gets the first denial of all policies, whereas each policy has its own record of failures.
         let mut denial = None;
         for (policy, variant, bindings) in matched {
             let mut failure = None;
@@ -254,15 +267,17 @@ impl ValidatingAdmission {
     }
 
     /// Calls all webhooks that match the request at the same time, and returns the first error in their order.
+    ///
+    /// The loop only collects the calls. So if a match condition fails and refuses the request, no webhook is called.
     async fn call_webhooks(
         &self,
         configuration: &Configuration,
         request: &Request<'_>,
-        namespace: Option<&Labels>,
+        namespace_labels: Option<&Labels>,
     ) -> Result<(), ApiError> {
         let mut calls = Vec::new();
         for webhook in &configuration.webhooks {
-            let Some(variant) = webhook.matcher.matches(request, namespace) else {
+            let Some(variant) = webhook.matcher.matches(request, namespace_labels) else {
                 continue;
             };
             let mut scope = Scope::new(request, variant, &[]);
@@ -291,6 +306,7 @@ pub(crate) struct Validation {
 }
 
 impl Validation {
+    /// Admits or refuses the write of one object. The webhooks are called only if no policy has denied it.
     pub(crate) async fn check(&self, request: &Request<'_>) -> Result<(), ApiError> {
         let admission = &*self.admission;
         let configuration = admission.configuration.load_full();

@@ -123,6 +123,9 @@ impl Managers {
 
     /// Merges the oldest entries of updates, until there are at most [`MAX_UPDATERS`]. Only those of the same version can
     /// be merged.
+    ///
+    /// It visits the entries from old to new. The oldest of each version is only remembered. Each later one is moved into the
+    /// entry [`ANCIENT_CHANGES`] of its version, which saves one entry.
     pub(super) fn limit_updaters(&mut self) {
         let mut updaters: Vec<_> = self
             .0

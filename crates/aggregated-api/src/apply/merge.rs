@@ -16,6 +16,7 @@ pub(super) fn merge(shape: &Shape, live: &Value, manifest: &Value) -> Value {
     if live_parts.is_empty() || shape.is_atomic(manifest) {
         return manifest.clone();
     }
+    // Only objects and lists have parts.
     let Value::Object(live_fields) = live else {
         return merge_lists(shape, live, &live_parts, manifest);
     };
@@ -40,6 +41,10 @@ fn merge_part(shape: &Shape, live_parts: &Parts<'_>, step: &Step, given: &Value)
 /// Merges two lists whose items have identities. The manifest's items get the manifest's order. Items that only the
 /// stored list has stay near their neighbours. For example, the stored `[a, x, b, y]` and the manifest `[a, n, b]` give
 /// `[a, x, n, b, y]`.
+///
+/// It goes through the manifest's items in their order. Before it adds one, it reads on in the stored list, and copies the
+/// items that only that list has. An item that both lists have is *shared*. It is added at its place in the manifest, and never
+/// copied: the stored `[a, x, b]` and the manifest `[b, a]` give `[x, b, a]`.
 fn merge_lists(shape: &Shape, live: &Value, live_parts: &Parts<'_>, manifest: &Value) -> Value {
     let manifest_items = shape.ordered_parts(manifest);
     let mut merger = ListMerger {
@@ -66,6 +71,7 @@ fn merge_lists(shape: &Shape, live: &Value, live_parts: &Parts<'_>, manifest: &V
 
 /// Reads a stored list from its start, and copies the items that the manifest does not have into the merged list.
 struct ListMerger<'a> {
+    /// The manifest's items, to look up whether a stored item is shared.
     manifest_parts: Parts<'a>,
     unread_live_items: VecDeque<(Step, &'a Value)>,
     /// The merged list so far.
@@ -78,6 +84,7 @@ impl ListMerger<'_> {
     fn copy_live_items_before(&mut self, current: &Step, next_shared: Option<&Step>) {
         while let Some((step, item)) = self.unread_live_items.pop_front() {
             if step == *current {
+                // This is the stored place of `current`, which the caller adds next.
                 return;
             }
             if next_shared == Some(&step) {
@@ -88,8 +95,11 @@ impl ListMerger<'_> {
             let is_only_stored = !self.manifest_parts.contains_key(&step);
             if is_only_stored {
                 self.list.push(item.clone());
-            } else if next_shared.is_none() {
-                // The manifest has moved this item to an earlier place, and has only new items left. `current` takes its place.
+                continue;
+            }
+            // This item is shared, but the manifest has it at another place, so it is skipped here. If the manifest has only new
+            // items left, `current` fills the gap. Otherwise the search goes on towards `next_shared`.
+            if next_shared.is_none() {
                 return;
             }
         }
@@ -106,7 +116,8 @@ impl ListMerger<'_> {
     }
 }
 
-/// Returns a copy of `value` without these fields.
+/// Returns a copy of `value` without these fields. A field that is itself in the set goes with all its parts. If no part of a
+/// value remains, it becomes `{}` or null, as [`Shape::emptied`] says.
 pub(super) fn remove(shape: &Shape, value: &Value, fields: &FieldSet) -> Value {
     if !fields.has_parts() || shape.is_atomic(value) {
         return value.clone();

@@ -1,7 +1,13 @@
 //! The step of server-side apply that removes what a client no longer applies.
 //!
 //! A client that owns fields is called their manager. If its new manifest leaves out a field that its last one had, the
-//! field is removed from the object, unless another manager owns it too.
+//! field is removed from the object, unless another manager owns it too. Such a field is *abandoned*.
+//!
+//! For example, a manager has applied `spec.a` and `spec.b`, and now applies only `spec.c`. If another manager owns `spec.b`,
+//! only `spec.a` is removed.
+//!
+//! Managers do not own a declared parent such as `spec`, only the fields in it. [`Shape::with_parents`] adds these parents to a
+//! set. That lets a parent go with the old fields of the applying manager, and keeps it if anybody owns something in it.
 
 use std::collections::BTreeMap;
 
@@ -44,15 +50,17 @@ pub(super) fn prune(
         .lost_by_removing(&last_fields)
         .without(&owned_by_anybody);
 
-    // Managers in other versions can own the same fields at other paths. Those fields are not abandoned.
+    // Managers in other versions can own the same fields at other paths. Those fields are not abandoned. Paths cannot be
+    // converted, but objects can. So this removes the fields on trial in each version, and looks at what is missing afterwards.
     for (other_version, owned) in fields_in_other_versions(managers, version) {
-        if let Some(restored) = object.remove_unless_owned(&abandoned, other_version, &owned) {
-            let still_missing = Changes::between(shape, object.value, &restored).all();
+        if let Some(trial) = object.remove_unless_owned(&abandoned, other_version, &owned) {
+            let still_missing = Changes::between(shape, object.value, &trial).all();
             abandoned = abandoned.intersection(&still_missing);
         }
     }
 
-    // Fields that this manager never had stay, unless they are within one that it abandons.
+    // Only fields that this manager has owned are named for removal. Any other field, such as one that a default has set, stays
+    // unless it is within one of them.
     let to_remove = object
         .lost_by_removing(&abandoned)
         .intersection(&last_fields);
@@ -120,10 +128,10 @@ impl MergedObject<'_> {
             return None;
         }
         let lost_and_unowned = lost.without(&other_shape.with_parents(owned));
-        let restored = remove(other_shape, &before, &lost_and_unowned);
+        let trial = remove(other_shape, &before, &lost_and_unowned);
         Some(
             self.kind
-                .convert(&restored, other_version, self.version)?
+                .convert(&trial, other_version, self.version)?
                 .into_owned(),
         )
     }

@@ -176,6 +176,7 @@ impl Shape {
     /// the schema made the value atomic.
     pub(super) fn widen_to_atomic(&self, set: &FieldSet) -> FieldSet {
         let is_container = matches!(self.0, Form::List { .. } | Form::Object { .. });
+        // For a list or an object, the schema alone says whether it is atomic, so any value will do.
         if is_container && self.is_atomic(&Value::Null) {
             return FieldSet::root();
         }

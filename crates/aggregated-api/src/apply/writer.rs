@@ -90,6 +90,10 @@ impl Writer<'_> {
 
     /// Applies a manifest to `live`, which has these managers. `normalize` writes the values of a manifest as they are stored.
     ///
+    /// It merges the manifest into the object, removes what this manager no longer applies, and only then looks for conflicts,
+    /// by comparing the result with `live`. The search also takes the changed fields from their managers. After a conflict
+    /// that has no effect, because `managers` is dropped with the error.
+    ///
     /// # Errors
     /// 400 if the manifest does not fit the schema. Without `force`, 409 if it changes the fields of others.
     pub(crate) fn apply(
@@ -104,6 +108,7 @@ impl Writer<'_> {
         let mut normalized = manifest.clone();
         normalize(&mut normalized);
         let client_side_fields = last_applied::unchanged_fields(self.shape, live, normalize);
+        // Without managers, the existing fields would have no owner, and this apply could overwrite them without a conflict.
         if managers.is_empty() {
             self.start_tracking(&mut managers, live, client_side_fields.clone());
         }
@@ -132,11 +137,13 @@ impl Writer<'_> {
             self.refuse_conflicts(conflicts, client_side_fields)?;
         }
 
+        // An apply that changes no value keeps the time of the old entry.
         if !are_equal(live, &object) {
             new_entry.time = Some(self.now);
         }
         new_entry.fields = new_entry.fields.without(&UNOWNED);
         managers.0.insert(applier, new_entry);
+        // This comes last, so that rewriting the annotation causes neither a conflict nor a new time.
         if self.is_kubectl() {
             last_applied::update_annotation(&mut object, &normalized);
         }
@@ -207,7 +214,8 @@ impl Writer<'_> {
         writer_named(BEFORE_FIRST_APPLY).add_update(managers, &fields);
     }
 
-    /// Removes the managers of versions that the kind does not have any more, and follows changes of its schema.
+    /// Removes the managers of versions that the kind does not have any more, and follows changes of its schema: who owned
+    /// a part of a value that has since become atomic now owns that whole value.
     fn fit_to_schema(&self, managers: &mut Managers) {
         managers.0.retain(|_, owned| {
             let Some(shape) = self.kind.shape(&owned.api_version) else {
@@ -219,14 +227,16 @@ impl Writer<'_> {
     }
 
     /// Takes every field that differs between `old` and `new` away from its managers. Returns, for each manager, the fields
-    /// that it has lost because they got a new value.
+    /// that it has lost because they got a new value. These are the conflicts of an apply, and an update ignores them.
+    /// Managers that have no field left are removed.
     fn take_changed_fields(&self, managers: &mut Managers, old: &Value, new: &Value) -> Conflicts {
-        let mut by_version = BTreeMap::new();
+        // The paths of a manager are those of its API version, so the changes are computed once for each version.
+        let mut changes_by_version = BTreeMap::new();
         let mut conflicts = Conflicts::new();
         for (manager, owned) in &mut managers.0 {
             let version = &owned.api_version;
             // A new object that cannot be converted is refused later, with the errors of its fields.
-            let changes = by_version
+            let changes = changes_by_version
                 .entry(version.clone())
                 .or_insert_with(|| self.changes_in(version, old, new).unwrap_or_default());
             conflicts.insert(manager.clone(), owned.fields.intersection(&changes.written));
@@ -246,6 +256,7 @@ impl Writer<'_> {
         Some(self.changes(self.kind.shape(version)?, &old, &new))
     }
 
+    /// The changes from `old` to `new`, without those of the ignored fields.
     fn changes(&self, shape: &Shape, old: &Value, new: &Value) -> Changes {
         let Changes { written, removed } = Changes::between(shape, old, new);
         Changes {

@@ -31,7 +31,7 @@ pub enum ConfigState {
     Pending,
     /// The ConfigMap has been read.
     Loaded,
-    /// The ConfigMap does not exist: only tokens authenticate clients.
+    /// The ConfigMap does not exist. Authorities that were read earlier stay valid. Without any, only tokens authenticate.
     Absent,
     /// This server may not read it: not ready.
     Forbidden,
@@ -107,8 +107,8 @@ impl DelegatedConfig {
         self.revision.send_modify(|revision| *revision += 1);
     }
 
-    /// Follows the ConfigMap until `stop`. Continues when the cluster forbids it, because somebody may grant the
-    /// permission; [`DelegatedConfig::state`] reports it.
+    /// Follows the ConfigMap until `stop`, by a watch and by a periodic read. Continues when the cluster forbids it, because
+    /// somebody may grant the permission; [`DelegatedConfig::state`] reports it.
     pub async fn run(&self, client: Client, stop: CancellationToken) {
         let api: Api<RawObject<ConfigMap>> = Api::namespaced(client, NAMESPACE);
         // The Role grants access to this name only, so list and watch need a field selector.
@@ -116,6 +116,7 @@ impl DelegatedConfig {
         let mut events = watch_decoded(api.clone(), &only_ours, &[]);
         let mut reread = tokio::time::interval(REREAD_INTERVAL);
         reread.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        // Otherwise the first tick would come at once, although the watch begins with a list anyway.
         reread.reset();
         // Whether the current list has had the ConfigMap. A list that ends without it means that it does not exist.
         let mut listed = false;

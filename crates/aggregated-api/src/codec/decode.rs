@@ -1,7 +1,8 @@
 //! Parses request bodies in JSON and YAML, and finds duplicate keys.
 //!
 //! It limits the depth, the number of values and the expansion of YAML aliases, so that a small body cannot take much
-//! memory.
+//! memory. The serde visitor [`Reader`] does that for both formats. [`Path`], with which it names a duplicate key, also serves
+//! other modules that name a field in an error.
 
 use std::fmt;
 
@@ -10,6 +11,9 @@ use serde_json::{Map, Value};
 use serde_saphyr::{Budget, DuplicateKeyPolicy, MergeKeyPolicy};
 
 use crate::error::{ApiError, MAX_REPORTED, excerpt};
+
+/// The `max_values` of a server that has set no limit. YAML is then parsed with the parser's default limits.
+const NO_VALUE_LIMIT: usize = usize::MAX;
 
 /// Maximum nesting of a body.
 const MAX_DEPTH: usize = 128;
@@ -64,6 +68,7 @@ pub(crate) fn decode(body: &[u8], format: Format, max_values: usize) -> Result<D
         Format::Yaml => read_yaml(body, &mut progress),
         Format::Protobuf => Err(malformed(&"protobuf is not supported")),
     };
+    // This comes before `value?`. At the limit, the reader stops the parser with an error that looks like a syntax error.
     if progress.has_too_many_values() {
         return Err(ApiError::too_many_values(max_values));
     }
@@ -86,8 +91,7 @@ fn read_json(body: &[u8], progress: &mut Progress) -> Result<Value, ApiError> {
 /// parser copies the value of a merge key once for each merge key that encloses it.
 fn read_yaml(body: &[u8], progress: &mut Progress) -> Result<Value, ApiError> {
     let text = std::str::from_utf8(body).map_err(|e| malformed(&e))?;
-    let is_unlimited = progress.max_values == usize::MAX;
-    if is_unlimited {
+    if progress.max_values == NO_VALUE_LIMIT {
         return parse_yaml(
             text,
             progress,
@@ -176,9 +180,11 @@ impl From<Path<'_>> for String {
 /// What has been read of a body so far.
 #[derive(Default)]
 struct Progress {
+    /// The paths of repeated keys, at most [`MAX_REPORTED`].
     duplicates: Vec<String>,
     values: usize,
     max_values: usize,
+    /// The bytes of all keys and strings, with aliases expanded.
     text_bytes: usize,
 }
 
@@ -328,7 +334,7 @@ mod tests {
 
     /// Decodes without a limit of values.
     fn decode(body: &[u8], format: Format) -> Result<Decoded, ApiError> {
-        super::decode(body, format, usize::MAX)
+        super::decode(body, format, NO_VALUE_LIMIT)
     }
 
     #[test]

@@ -1,6 +1,15 @@
 //! Serves the discovery and OpenAPI documents, which tell clients what the API has.
 //!
 //! They are built once at the start. The large ones have an `ETag`, so that clients need not download them again.
+//!
+//! | path | document |
+//! |---|---|
+//! | `/` | all paths of the server |
+//! | `/apis` | all groups; with *aggregated discovery*, if the client asks for it, also their resources |
+//! | `/apis/GROUP`, `/apis/GROUP/VERSION` | the versions of one group, or the resources of one version |
+//! | `/openapi/v2` | the schemas of all versions |
+//! | `/openapi/v3` | an index with the URL of each version's document |
+//! | `/openapi/v3/apis/GROUP/VERSION` | the schemas of one version |
 
 use std::collections::HashMap;
 
@@ -27,6 +36,7 @@ use crate::schema::openapi;
 
 const AGGREGATED: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
 
+/// An encoded document with its entity tag, which is a hash of it.
 struct Document {
     body: Bytes,
     etag: String,
@@ -61,8 +71,10 @@ pub(super) struct Documents {
     openapi_v2: Document,
     /// Compressed once, because every kube-apiserver reads this large document.
     openapi_v2_gzip: Option<Bytes>,
+    /// The document of each version, by path.
     openapi_v3: HashMap<String, Document>,
     openapi_v3_index: Document,
+    /// When the documents were built, for `Last-Modified`.
     created: Timestamp,
     /// The document that lists all paths of the server.
     paths: Value,
@@ -127,25 +139,35 @@ impl Documents {
         let headers = &request.parts.headers;
         match info.path.as_str() {
             "/" | "/index.html" => Ok(raw_json(StatusCode::OK, &self.paths)),
-            "/openapi/v2" => Ok(self.openapi_v2(headers)),
-            "/openapi/v3" => Ok(self.openapi(&self.openapi_v3_index, headers)),
+            "/openapi/v2" => Ok(self.respond_with_openapi_v2(headers)),
+            "/openapi/v3" => Ok(self.respond_with_openapi(&self.openapi_v3_index, headers)),
             path => {
                 if let Some(document) = self.openapi_v3.get(path) {
-                    return Ok(self.openapi_v3(path, document, headers, &info.query, now));
+                    return Ok(self.respond_with_openapi_v3(
+                        path,
+                        document,
+                        headers,
+                        &info.query,
+                        now,
+                    ));
                 }
                 match path.trim_end_matches('/') {
                     "/apis" => {
                         only_get(&info.method)?;
-                        self.groups(request)
+                        self.respond_with_groups(request)
                     },
-                    path => self.group_or_version(path, request),
+                    path => self.respond_with_group_or_version(path, request),
                 }
             },
         }
     }
 
     /// Responds with the discovery document of one group or version, or with 404.
-    fn group_or_version(&self, path: &str, request: &AuthorizedRequest) -> HandlerResult {
+    fn respond_with_group_or_version(
+        &self,
+        path: &str,
+        request: &AuthorizedRequest,
+    ) -> HandlerResult {
         if let Some(document) = self.unaggregated.get(path) {
             only_get(&request.info.method)?;
             return value(StatusCode::OK, document, request.representation.clone()?);
@@ -161,13 +183,14 @@ impl Documents {
 
     /// Responds to `/apis`: with all groups and their resources if the client asks for aggregated discovery, and otherwise
     /// with the list of groups.
-    fn groups(&self, request: &AuthorizedRequest) -> HandlerResult {
+    fn respond_with_groups(&self, request: &AuthorizedRequest) -> HandlerResult {
         let headers = &request.parts.headers;
         if wants_aggregated_discovery(headers) {
             let mut response = document_response(&self.aggregated, headers);
             let out = response.headers_mut();
             out.insert(VARY, HeaderValue::from_static("Accept"));
             out.insert(CACHE_CONTROL, HeaderValue::from_static("public"));
+            // A 304 has no body, and must not get a content type.
             if out.contains_key(CONTENT_TYPE) {
                 out.insert(CONTENT_TYPE, HeaderValue::from_static(AGGREGATED));
             }
@@ -185,9 +208,10 @@ impl Documents {
         value(StatusCode::OK, &list, representation)
     }
 
-    fn openapi_v2(&self, headers: &HeaderMap) -> Response<Body> {
+    /// Responds with the document of all versions, compressed if the client accepts gzip.
+    fn respond_with_openapi_v2(&self, headers: &HeaderMap) -> Response<Body> {
         let mut response = if accepts_json(headers) {
-            self.openapi(&self.openapi_v2, headers)
+            self.respond_with_openapi(&self.openapi_v2, headers)
         } else {
             not_acceptable()
         };
@@ -208,7 +232,7 @@ impl Documents {
 
     /// Responds with the document of one version. If the URL has the document's hash, the client may cache it for ever. An
     /// outdated hash is redirected to the current one.
-    fn openapi_v3(
+    fn respond_with_openapi_v3(
         &self,
         path: &str,
         document: &Document,
@@ -222,7 +246,7 @@ impl Documents {
         } else if hash.is_some_and(|hash| hash != document.etag) {
             redirect(path, &document.etag)
         } else {
-            let mut response = self.openapi(document, headers);
+            let mut response = self.respond_with_openapi(document, headers);
             if hash.is_some() {
                 let out = response.headers_mut();
                 out.insert(CACHE_CONTROL, HeaderValue::from_static("public, immutable"));
@@ -238,7 +262,7 @@ impl Documents {
     }
 
     /// An OpenAPI document with `Last-Modified`.
-    fn openapi(&self, document: &Document, headers: &HeaderMap) -> Response<Body> {
+    fn respond_with_openapi(&self, document: &Document, headers: &HeaderMap) -> Response<Body> {
         let mut response = document_response(document, headers);
         if response.status() == StatusCode::OK {
             insert_date(response.headers_mut(), LAST_MODIFIED, self.created);

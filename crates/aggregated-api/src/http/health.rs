@@ -17,6 +17,8 @@ const ENDPOINTS: [&str; 3] = ["healthz", "livez", "readyz"];
 
 /// The checks of a server. `/livez` and `/healthz` have only `ping`.
 pub(super) struct Health {
+    /// All checks with their names, in this order: `ping`, the other required checks, and the role checks. [`Self::can_serve`]
+    /// and [`Self::checks_of`] rely on that order, because each takes the start of the list.
     checks: Vec<(String, ReadyCheck)>,
     /// The number of checks, from the first one, that must pass before the server handles requests.
     required: usize,

@@ -22,7 +22,7 @@ pub struct ShutdownToken(pub CancellationToken);
 /// A request for an API object or collection.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ResourceRequest {
-    /// Verb, as in RBAC rules.
+    /// Verb, as in RBAC rules. Empty for an HTTP method that has none, such as OPTIONS.
     pub(crate) verb: &'static str,
     pub(crate) group: String,
     pub(crate) version: String,
@@ -94,7 +94,8 @@ impl RequestInfo {
             };
         };
         let mut name = request.name.clone();
-        // A list or watch of one name is authorized for that name.
+        // A list or watch of one name is authorized for that name. As in kube-apiserver, that does not hold for the prefix
+        // `watch/`.
         let reads_collection = name.is_empty() && matches!(request.verb, "list" | "watch");
         if reads_collection
             && !request.watch_prefix
@@ -126,7 +127,8 @@ impl ResourceRequest {
         self.verb == "create" && self.name == BATCH_NAME && !self.subresource.is_empty()
     }
 
-    /// `None` if the path is not that of an API object or collection.
+    /// Parses `/apis/GROUP/VERSION[/watch][/namespaces/NAMESPACE]/RESOURCE[/NAME[/SUBRESOURCE]]`. Returns `None` for any other
+    /// path.
     fn parse(method: &Method, path: &str, query: &Query) -> Option<Self> {
         let parts: Vec<_> = path.trim_matches('/').split('/').collect();
         let ["apis", group, version, rest @ ..] = parts.as_slice() else {

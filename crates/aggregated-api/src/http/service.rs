@@ -54,6 +54,7 @@ pub struct ApiServiceBuilder {
     ready_checks: Vec<(String, ReadyCheck)>,
     role_checks: Vec<(String, ReadyCheck)>,
     forwarder: Option<Arc<Forwarder>>,
+    /// The largest number of JSON values in a body. `usize::MAX` means that there is no limit.
     max_values: usize,
 }
 
@@ -173,7 +174,13 @@ impl ApiServiceBuilder {
         };
         let in_flight = Arc::new(InFlightLimits::default());
         let unread = Arc::clone(&in_flight);
-        // A request passes the filters from top to bottom, and its response from bottom to top.
+        // A request passes the filters from top to bottom, and its response from bottom to top. The order matters:
+        // - `parse_request` is first, because most others read what it adds to the request.
+        // - `limit_unread_responses` is above `format_response`, so that it counts the compressed size.
+        // - `format_response` is above the remaining filters, so that their errors get the client's format too.
+        // - `limit_requests_in_flight` needs the user from `authenticate`. It reads the body into memory for those below it.
+        // - `accept_websocket` is above `forward_to_leader`, so that it can also wrap a watch that the leader serves.
+        // - `authorize` is below `forward_to_leader`, because the leader authorizes the requests that it gets.
         let service = ServiceBuilder::new()
             .layer(filter(from_fn(parse_request)))
             .layer(filter(from_fn_with_state(counter, count_request)))

@@ -74,6 +74,7 @@ impl ChunkStream {
         let chunk = std::mem::take(&mut encoder.chunk).freeze();
         let pauses = self.watcher.is_up_to_date();
         self.pause_end = pauses.then(|| Instant::now() + BATCH_PAUSE);
+        // The watcher returns without an event only at its end. After a failure of the encoder, it is not asked at all.
         if chunk.is_empty() { None } else { Some(chunk) }
     }
 }

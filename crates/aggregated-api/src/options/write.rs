@@ -31,7 +31,8 @@ pub(crate) struct WriteOptions {
 }
 
 impl WriteOptions {
-    /// Reads and checks the options. `kind` is the name of the options for errors, such as `PatchOptions`.
+    /// Reads and checks the options. `kind` is the name of the options for errors, such as `PatchOptions`. It also
+    /// tells a patch from other writes: only a patch has the option `force`, which is valid only if `is_apply`.
     ///
     /// # Errors
     /// 422 for invalid parameters.
@@ -44,7 +45,8 @@ impl WriteOptions {
         }
         let values: Vec<_> = query.all("dryRun").collect();
         let dry_run = parse_dry_run(&values, &mut errors);
-        if kind == "PatchOptions" && !is_apply && query.non_empty("force").is_some() {
+        let is_patch = kind == "PatchOptions";
+        if is_patch && !is_apply && query.non_empty("force").is_some() {
             errors.push(FieldError::forbidden(
                 "force",
                 "may not be specified for non-apply patch",

@@ -1,6 +1,7 @@
 //! Tests who the delegated authenticator takes a request for, given its certificate, its token and its headers.
 //!
-//! The front proxy is kube-apiserver when it passes a request on. Only it may name the user in `X-Remote-User`.
+//! The front proxy is kube-apiserver when it passes a request on. Only it may name the user in `X-Remote-User`. Its certificate
+//! must be signed by `proxy_ca` and have the name `front-proxy-client`, which is the only one that `trusting` allows.
 
 use serde_json::json;
 
@@ -19,7 +20,7 @@ struct Server {
     reviews: Calls,
 }
 
-/// Returns a server whose kube-apiserver accepts only the token `good`.
+/// Returns a server whose kube-apiserver accepts only the token `good`, as the user `by-token`.
 fn server() -> Server {
     let client_ca = Authority::new("client-ca");
     let proxy_ca = Authority::new("proxy-ca");
@@ -90,6 +91,8 @@ async fn a_certificate_of_an_unknown_ca_is_refused_and_not_anonymous() {
     assert!(server.is_refused(&request(Some(&stranger), &[])).await);
 }
 
+/// The certificate has the right CA but not the allowed name, so its headers do not count. The request is refused, unless a
+/// valid token identifies a user.
 #[tokio::test]
 async fn headers_under_a_name_that_is_not_the_front_proxys_are_ignored() {
     let server = server();
@@ -132,6 +135,7 @@ async fn the_group_is_added_once_and_never_to_the_unauthenticated() {
     }
 }
 
+/// The front proxy's headers are tried first and name the user, so the token is never sent to the cluster for review.
 #[tokio::test]
 async fn a_request_of_the_front_proxy_asks_nobody() {
     let server = server();
@@ -178,6 +182,8 @@ async fn a_bad_token_is_refused_and_not_anonymous() {
     );
 }
 
+/// The certificate is rejected, and the cluster refuses to review the token. The token may still be valid, so the result must
+/// be "unavailable", which the client retries, and not a rejection.
 #[tokio::test]
 async fn a_token_that_could_not_be_judged_is_not_a_bad_token() {
     let (client, _) = client(|_| async { failure(403, "Forbidden") });
@@ -222,6 +228,7 @@ fn not_synced() -> (Arc<DelegatedConfig>, DelegatedAuthenticator) {
     (config, authenticator)
 }
 
+/// The server cannot verify any certificate yet. So every request that no token identifies gets "unavailable", and is retried.
 #[tokio::test]
 async fn before_the_authorities_are_known_nobody_is_anonymous_or_refused() {
     let (_, authenticator) = not_synced();
@@ -239,6 +246,7 @@ async fn before_the_authorities_are_known_nobody_is_anonymous_or_refused() {
     }
 }
 
+/// A token needs no authority, because the cluster reviews it. A health probe needs no credentials at all.
 #[tokio::test]
 async fn before_the_authorities_are_known_tokens_and_probes_work() {
     let (_, authenticator) = not_synced();

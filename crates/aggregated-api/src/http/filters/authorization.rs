@@ -139,6 +139,9 @@ mod tests {
         }
     }
 
+    /// The first request caches "allowed for any name". A direct request must not use that answer, because the cluster can
+    /// deny a single name.
+    ///
     /// Only a direct request is tested for the name "secret". Through the front proxy, kube-apiserver would refuse it itself.
     #[tokio::test]
     async fn a_name_that_a_webhook_denies_is_refused_directly_although_any_name_is_cached_as_allowed()
@@ -148,6 +151,8 @@ mod tests {
         assert_eq!(cluster.status(Origin::Direct, "/secret").await, 403);
     }
 
+    /// The first request caches "allowed for any name", and then the permission is revoked. A direct request is reviewed with
+    /// its own name, which is not cached, so it is refused at once. The cached answer expires after ten seconds.
     #[tokio::test]
     async fn a_revoked_permission_ends_with_the_cache_and_at_once_for_a_new_name_of_a_direct_request()
      {
@@ -161,6 +166,8 @@ mod tests {
         assert_eq!(cluster.status(Origin::FrontProxy, "/a").await, 403);
     }
 
+    /// Every review without a name fails. A request for one object falls back to a review with its name. A list has no name to
+    /// fall back to, so it gets 500.
     #[tokio::test]
     async fn the_name_decides_if_the_review_without_it_fails() {
         let cluster = Cluster::new(|name| (!name.is_empty()).then_some(name == "mine"));
@@ -169,6 +176,7 @@ mod tests {
         assert_eq!(cluster.status(Origin::FrontProxy, "").await, 500);
     }
 
+    /// The authorizer denies everything. Only the probe's own path is exempt, and not the single checks below it.
     #[tokio::test]
     async fn probes_need_no_authorization() {
         for (path, status) in [("/readyz", 200), ("/readyz/store", 403), ("/apis", 403)] {
