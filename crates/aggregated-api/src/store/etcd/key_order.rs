@@ -6,9 +6,8 @@
 //! A caller takes a position with `enqueue`, awaits [`QueuePosition::wait`], sends its transaction, and drops the
 //! position after etcd's response. The drop *ends* the transaction: it cancels the token for which later ones wait.
 //!
-//! A transaction waits only for its direct predecessors on each key, and relies on them to have waited for theirs. So
-//! the order holds only if no position is dropped before its `wait` has finished. If A, B and C change one key, and B
-//! gives up while A is under way, then C is sent at once and may overtake A.
+//! A transaction waits only for its direct predecessors on each key, and relies on them to have waited for theirs. So a
+//! caller that stops waiting must not drop its position, but call [`QueuePosition::give_up`].
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
@@ -114,13 +113,16 @@ impl KeyOrder {
 
 impl QueuePosition {
     /// Waits until the transactions before this one have ended.
-    ///
-    /// Call it only once. If the future is dropped early, the position forgets its predecessors, so the transaction must
-    /// not be sent.
-    pub(super) async fn wait(&mut self) {
-        for predecessor in self.predecessors.drain(..) {
+    pub(super) async fn wait(&self) {
+        for predecessor in &self.predecessors {
             predecessor.cancelled().await;
         }
+    }
+
+    /// Ends a transaction that was not sent. It keeps its position until its predecessors have ended, because the next
+    /// transaction could otherwise overtake them.
+    pub(super) fn give_up(self) {
+        tokio::spawn(async move { self.wait().await });
     }
 }
 
@@ -158,63 +160,71 @@ mod tests {
         Compare::Version(Arc::from(key), 1)
     }
 
-    fn can_start(position: &mut QueuePosition) -> bool {
-        // This does not poll `wait`, which would remove the tokens from the position.
-        position
-            .predecessors
-            .iter()
-            .all(CancellationToken::is_cancelled)
+    fn can_start(position: &QueuePosition) -> bool {
+        position.wait().now_or_never().is_some()
+    }
+
+    #[tokio::test]
+    async fn a_transaction_that_gives_up_lets_no_later_one_overtake_an_earlier_one() {
+        let key_order = Arc::new(KeyOrder::default());
+        let under_way = key_order.enqueue(&[], &[put("a")]);
+        let impatient = key_order.enqueue(&[], &[put("a")]);
+        let last = key_order.enqueue(&[], &[put("a")]);
+        impatient.give_up();
+        tokio::task::yield_now().await;
+        assert!(!can_start(&last));
+        drop(under_way);
+        last.wait().await;
     }
 
     #[test]
     fn transactions_on_one_key_are_sequential_and_others_concurrent() {
         let key_order = Arc::new(KeyOrder::default());
-        let mut first = key_order.enqueue(&[], &[put("a")]);
-        let mut second = key_order.enqueue(&[], &[put("a"), put("b")]);
-        let mut third = key_order.enqueue(&[], &[put("b")]);
-        let mut other = key_order.enqueue(&[], &[put("c")]);
-        assert!(can_start(&mut first));
-        assert!(can_start(&mut other));
-        assert!(!can_start(&mut second));
-        assert!(!can_start(&mut third));
+        let first = key_order.enqueue(&[], &[put("a")]);
+        let second = key_order.enqueue(&[], &[put("a"), put("b")]);
+        let third = key_order.enqueue(&[], &[put("b")]);
+        let other = key_order.enqueue(&[], &[put("c")]);
+        assert!(can_start(&first));
+        assert!(can_start(&other));
+        assert!(!can_start(&second));
+        assert!(!can_start(&third));
         drop(first);
-        assert!(can_start(&mut second));
-        assert!(!can_start(&mut third));
-        assert_eq!(second.wait().now_or_never(), Some(()));
+        assert!(can_start(&second));
+        assert!(!can_start(&third));
         drop(second);
-        assert!(can_start(&mut third));
+        assert!(can_start(&third));
     }
 
     #[test]
     fn comparisons_of_a_key_are_concurrent_but_do_not_overtake_its_changes() {
         let key_order = Arc::new(KeyOrder::default());
-        let mut one = key_order.enqueue(&[compare("epoch")], &[put("a")]);
-        let mut two = key_order.enqueue(&[compare("epoch")], &[put("b")]);
-        let mut change = key_order.enqueue(&[compare("epoch")], &[put("epoch")]);
-        let mut after = key_order.enqueue(&[compare("epoch")], &[put("c")]);
-        assert!(can_start(&mut one));
-        assert!(can_start(&mut two));
-        assert!(!can_start(&mut change));
-        assert!(!can_start(&mut after));
+        let one = key_order.enqueue(&[compare("epoch")], &[put("a")]);
+        let two = key_order.enqueue(&[compare("epoch")], &[put("b")]);
+        let change = key_order.enqueue(&[compare("epoch")], &[put("epoch")]);
+        let after = key_order.enqueue(&[compare("epoch")], &[put("c")]);
+        assert!(can_start(&one));
+        assert!(can_start(&two));
+        assert!(!can_start(&change));
+        assert!(!can_start(&after));
         drop(two);
-        assert!(!can_start(&mut change));
+        assert!(!can_start(&change));
         drop(one);
-        assert!(can_start(&mut change));
-        assert!(!can_start(&mut after));
+        assert!(can_start(&change));
+        assert!(!can_start(&after));
         drop(change);
-        assert!(can_start(&mut after));
+        assert!(can_start(&after));
     }
 
     #[test]
     fn a_transaction_without_operations_waits_for_all_earlier_ones() {
         let key_order = Arc::new(KeyOrder::default());
         let running = key_order.enqueue(&[], &[put("a")]);
-        let mut fence = key_order.enqueue(&[compare("never")], &[]);
-        let mut later = key_order.enqueue(&[], &[put("b")]);
-        assert!(!can_start(&mut fence));
-        assert!(can_start(&mut later));
+        let fence = key_order.enqueue(&[compare("never")], &[]);
+        let later = key_order.enqueue(&[], &[put("b")]);
+        assert!(!can_start(&fence));
+        assert!(can_start(&later));
         drop(running);
-        assert!(can_start(&mut fence));
+        assert!(can_start(&fence));
     }
 
     #[test]

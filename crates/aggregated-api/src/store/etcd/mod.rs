@@ -253,16 +253,14 @@ impl Shared {
     }
 
     /// Waits for the transactions before this one, then sends it.
-    ///
-    /// An error also drops `position`, and so releases the next transactions on its keys. After a timeout of the wait,
-    /// they may overtake an earlier one that is still under way; see the module `key_order`.
     async fn commit(
         &self,
-        mut position: key_order::QueuePosition,
+        position: key_order::QueuePosition,
         request: TxnRequest,
     ) -> Result<Outcome, Error> {
         let waited = tokio::time::timeout(self.client.timeout(), position.wait()).await;
         if waited.is_err() {
+            position.give_up();
             return Err(unavailable(
                 "etcd has not received the transactions before this one; it was not sent",
             ));
