@@ -1,38 +1,35 @@
-//! `kubectl px replace`: adds a request to `spec.replaceRequests` of pools, and waits for their
-//! rolling updates.
+//! `kubectl px replace`: adds a request to `spec.replaceRequests` of pools. The operator then
+//! replaces their members in a rolling update, which [`progress`] follows for `--wait`.
 //!
 //! Each such request has a unique *token*. It applies to the selected members that are older than
 //! it. The members that the pool creates afterwards are its *successors*, and the request
 //! *precedes* them.
 
-use std::collections::{BTreeMap, BTreeSet};
+mod progress;
+
+use std::collections::BTreeMap;
 use std::process::ExitCode;
 
-use crawl_api::pool::{ProxyPool, ProxyPoolStatus};
-use crawl_api::progress::{RECONCILING, STALLED};
+use crawl_api::pool::ProxyPool;
 use crawl_api::proxy::{DeletionPolicy, Proxy};
 use crawl_api::replace_request::{MAX_NAMES, ReplaceRequest};
 use crawl_api::text::single_line;
-use crawl_api::{conditions as c, names};
 use kube::ResourceExt;
 use kube::api::{Patch, PatchParams};
-use runtime_kit::plural::count;
 use runtime_kit::{Clock, SystemClock};
 use serde_json::json;
 
+use self::progress::wait_until_replaced;
 use crate::doctor::surge_warning;
 use crate::error::Error;
 use crate::selection::{Selection, members_of, qualified_name};
 use crate::session::{KubeFlags, Session, patch_params};
 use crate::terminal::{exit_code, print, print_to_stderr};
-use crate::waiting::{self, WaitFlags};
+use crate::waiting::WaitFlags;
 
 /// The start of the tokens that this command makes. It removes only such requests from a pool, once
 /// they are done.
 const TOKEN_PREFIX: &str = "kubectl-px-";
-
-/// How many members a line of progress names.
-const MAX_AWAITED: usize = 3;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 enum DryRun {
@@ -179,6 +176,8 @@ impl Replace {
         let build = |(pool, members): (String, Vec<Proxy>)| {
             let mut request = ReplaceRequest::default();
             request.token.clone_from(&token);
+            // A request can select by zone and provider, and selects all members if it has neither.
+            // It knows no labels or machine types, so any other selection becomes a list of names.
             if self.selection.is_by_place() {
                 request.zone.clone_from(&self.selection.zone);
                 request.provider.clone_from(&self.selection.provider);
@@ -237,7 +236,7 @@ fn pool_to_replace(proxy: &Proxy) -> Result<String, String> {
     let name = proxy.name_any();
     let pool = proxy.pool().map(|pool| pool.name.clone());
     match (pool, proxy.is_managed()) {
-        (Some(_), true) if is_skipped(proxy) => Err(format!(
+        (Some(_), true) if is_kept_by_pause(proxy) => Err(format!(
             "proxy {name} is paused, so its machine cannot be deleted: unset its spec.paused to replace it"
         )),
         (Some(pool), true) => Ok(pool),
@@ -254,8 +253,9 @@ fn pool_to_replace(proxy: &Proxy) -> Result<String, String> {
     }
 }
 
-/// Whether requests leave this member alone, because it is paused.
-fn is_skipped(member: &Proxy) -> bool {
+/// Whether requests leave this member alone, because it is paused. One that is already being
+/// deleted still counts as part of the rolling update.
+fn is_kept_by_pause(member: &Proxy) -> bool {
     member.spec.paused && member.metadata.deletion_timestamp.is_none()
 }
 
@@ -279,7 +279,7 @@ async fn submit(
         let is_unfinished = |earlier: &ReplaceRequest| {
             members
                 .iter()
-                .any(|member| earlier.applies_to(member) && !is_skipped(member))
+                .any(|member| earlier.applies_to(member) && !is_kept_by_pause(member))
         };
         requests
             .retain(|earlier| !earlier.token.starts_with(TOKEN_PREFIX) || is_unfinished(earlier));
@@ -304,199 +304,6 @@ async fn submit(
          to 0.6.0 or newer"
             .to_owned(),
     ))
-}
-
-#[derive(Debug, PartialEq, Eq)]
-enum Progress {
-    Waiting(String),
-    Done(String),
-    Failed(String),
-}
-
-/// Says how far a pool has come with a request. `members` include those that are being deleted,
-/// whose machines still exist.
-fn compute_progress(replacement: &Replacement, pool: &ProxyPool, members: &[Proxy]) -> Progress {
-    let request = &replacement.request;
-    let old = members.iter().filter(|member| request.applies_to(member));
-    let (skipped, awaited): (Vec<&Proxy>, Vec<&Proxy>) = old.partition(|member| is_skipped(member));
-    let remaining = awaited.len();
-    if remaining > 0 && !pool.spec.replace_requests.contains(request) {
-        return Progress::Failed(
-            "somebody has removed the request from spec.replaceRequests".into(),
-        );
-    }
-    let status = match &pool.status {
-        Some(status) if status.observed_generation == pool.metadata.generation => status,
-        Some(_) | None => return Progress::Waiting("waiting for proxy-operator".into()),
-    };
-    let progressing = pool.condition(c::PROGRESSING);
-    if let Some(halt) = progressing.filter(|condition| condition.reason == c::REASON_ROLLOUT_HALTED)
-    {
-        return Progress::Failed(format!("the rolling update has halted: {}", halt.message));
-    }
-
-    let total = count_unskipped(&replacement.members, &skipped).max(remaining);
-    let text = format!(
-        "{} of {} replaced, {} of {} ready",
-        total - remaining,
-        count(total, "machine"),
-        status.ready_replicas,
-        status.desired_replicas
-    );
-    if remaining == 0 && are_successors_ready(request, status, members) {
-        return Progress::Done(text);
-    }
-    let mut parts = vec![text];
-    parts.extend(
-        pool.condition(c::WITHHELD)
-            .map(|withheld| withheld.message.clone()),
-    );
-    parts.extend(describe_awaited(members));
-    Progress::Waiting(parts.join("; "))
-}
-
-/// Counts the `selected` members, except those that are `skipped` because they are paused by now.
-fn count_unskipped(selected: &[Proxy], skipped: &[&Proxy]) -> usize {
-    let is_paused = |member: &Proxy| {
-        skipped
-            .iter()
-            .any(|paused| paused.metadata.name == member.metadata.name)
-    };
-    selected.iter().filter(|member| !is_paused(member)).count()
-}
-
-/// Whether the pool has created all the successors that it is going to, and they work.
-fn are_successors_ready(
-    request: &ReplaceRequest,
-    status: &ProxyPoolStatus,
-    members: &[Proxy],
-) -> bool {
-    let staying: Vec<_> = members
-        .iter()
-        .filter(|member| member.metadata.deletion_timestamp.is_none() && !member.is_surplus())
-        .collect();
-    let has_all_members =
-        i32::try_from(staying.len()).is_ok_and(|number| number >= status.desired_replicas);
-    // A stalled pool gets no further members, so there is nothing to wait for.
-    let is_stalled = c::is_true(&status.conditions, STALLED);
-    if !has_all_members && !is_stalled {
-        return false;
-    }
-    // Only the successors have to work. This request does not repair other members.
-    staying
-        .into_iter()
-        .filter(|member| request.precedes(member))
-        .all(is_ready_or_drained)
-}
-
-fn is_ready_or_drained(member: &Proxy) -> bool {
-    let ready = member.condition(c::READY);
-    member.spec.drain || ready.is_some_and(|ready| ready.status == "True")
-}
-
-/// Names the members that can hold up a rolling update, each with its reason. Those that are being deleted use up `maxSurge`,
-/// and those that are not ready use up `maxUnavailable`.
-fn describe_awaited(members: &[Proxy]) -> Option<String> {
-    let (deleted, others): (Vec<&Proxy>, Vec<&Proxy>) = members
-        .iter()
-        .partition(|member| member.metadata.deletion_timestamp.is_some());
-    let mut parts = Vec::new();
-    for member in deleted {
-        // Only the message tells whether the cloud refuses a deletion. It is long, so we show that of the first member.
-        let with_message = parts.is_empty();
-        let cause = describe_delay(member, with_message);
-        parts.push(format!("{} is being deleted ({cause})", member.name_any()));
-    }
-    for member in others {
-        if !member.is_surplus() && !is_ready_or_drained(member) {
-            let with_message = false;
-            let cause = describe_delay(member, with_message);
-            parts.push(format!("{} is not ready ({cause})", member.name_any()));
-        }
-    }
-    if parts.len() > MAX_AWAITED {
-        let more = parts.split_off(MAX_AWAITED).len();
-        parts.push(format!("and {more} more"));
-    }
-    (!parts.is_empty()).then(|| parts.join(", "))
-}
-
-/// Says what a member waits for: the remedy if its machine type is out of stock, or else the reason
-/// of the condition that holds it up.
-fn describe_delay(member: &Proxy, with_message: bool) -> String {
-    if let Some(remedy) = crawl_api::stock::remedy_for(member) {
-        return remedy.to_owned();
-    }
-    let cause = [STALLED, RECONCILING, c::WITHHELD]
-        .into_iter()
-        .filter_map(|type_| member.condition(type_))
-        .find(|condition| condition.status == "True");
-    match cause {
-        Some(cause) if with_message => format!("{}: {}", cause.reason, cause.message),
-        Some(cause) => cause.reason.clone(),
-        None => c::REASON_PENDING.to_owned(),
-    }
-}
-
-/// Says how many successors have a new address. A cloud may hand out one that a replaced machine has just given up.
-fn describe_addresses(replacement: &Replacement, members: &[Proxy]) -> Option<String> {
-    fn address(proxy: &Proxy) -> Option<&str> {
-        proxy.exit_ip().or_else(|| Some(&proxy.endpoint()?.host))
-    }
-    let old: BTreeSet<_> = replacement.members.iter().filter_map(address).collect();
-    let successors = members
-        .iter()
-        .filter(|member| replacement.request.precedes(member) && address(member).is_some());
-    let (reused, new): (Vec<_>, Vec<_>) =
-        successors.partition(|member| address(member).is_some_and(|address| old.contains(address)));
-    let total = reused.len() + new.len();
-    let text = format!(
-        "the address is new for {} of {}",
-        new.len(),
-        count(total, "machine")
-    );
-    if reused.is_empty() {
-        return (total > 0).then_some(text);
-    }
-    let names: Vec<_> = reused.iter().map(|member| member.name_any()).collect();
-    Some(format!(
-        "{text}. The cloud gave old addresses to the others. To try again, run: kubectl px replace -n {} {} --wait",
-        reused[0].namespace().unwrap_or_default(),
-        names.join(" ")
-    ))
-}
-
-/// Prints the progress of each pool to standard error whenever it changes.
-async fn wait_until_replaced(session: &Session, all: &[Replacement]) -> Result<(), Error> {
-    for replacement in all {
-        let name = format!("proxypool.{}/{}", names::GROUP, replacement.pool);
-        let mut printed = String::new();
-        loop {
-            let members = session
-                .list::<Proxy>(&members_of(&replacement.pool))
-                .await?;
-            let pool = session.get(&replacement.pool).await?;
-            match compute_progress(replacement, &pool, &members.readable) {
-                Progress::Waiting(text) if text == printed => {},
-                Progress::Waiting(text) => {
-                    print_to_stderr(&format!("{name}: {}", single_line(&text)));
-                    printed = text;
-                },
-                Progress::Done(text) => {
-                    if let Some(addresses) = describe_addresses(replacement, &members.readable) {
-                        print_to_stderr(&format!("{name}: {addresses}"));
-                    }
-                    print_to_stderr(&format!("{name} is done: {text}"));
-                    break;
-                },
-                Progress::Failed(text) => {
-                    return Err(Error::Usage(format!("{name}: {}", single_line(&text))));
-                },
-            }
-            tokio::time::sleep(waiting::POLL).await;
-        }
-    }
-    Ok(())
 }
 
 #[cfg(test)]

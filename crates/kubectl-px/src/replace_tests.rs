@@ -2,8 +2,9 @@
 //! command adds a request with a unique *token* to the pool. Members that the pool creates after
 //! that request are its *successors*.
 
-use crawl_api::conditions::ConditionUpdate;
+use crawl_api::conditions::{self as c, ConditionUpdate};
 use crawl_api::pool::{ProxyPoolSpec, ProxyTemplate, TemplateMetadata};
+use crawl_api::progress::{RECONCILING, STALLED};
 use crawl_api::proxy::ProxySpec;
 use crawl_api::replace_request::tokens_annotation;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
@@ -11,7 +12,8 @@ use k8s_openapi::jiff::Timestamp;
 use kube::Resource;
 use serde_json::Value;
 
-use super::Progress::{Done, Failed, Waiting};
+use super::progress::Progress::{Done, Failed, Waiting};
+use super::progress::{Progress, compute_progress, describe_addresses, describe_awaited};
 use super::*;
 
 const TOKEN: &str = "kubectl-px-1";

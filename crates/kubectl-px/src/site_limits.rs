@@ -3,33 +3,34 @@
 //! It combines two sources. A `LeaseReview` says which proxies a lease could get now, and the
 //! summary of the site says how its crawl is going. A *closed pool* is one that the site refuses,
 //! so that new leases go to a fallback pool.
+//!
+//! This file reads the objects, and chooses the remedies that depend on both sources. [`review`]
+//! merges the two into one summary, and [`lease_notes`] points out single leases.
+
+mod lease_notes;
+mod review;
 
 use std::collections::BTreeSet;
 
-use crawl_api::activity::SiteActivity;
 use crawl_api::conditions::HEALTHY;
-use crawl_api::lease::ProxyLease;
 use crawl_api::lease::denial::{Reason, Shortage};
 use crawl_api::lease_review::{LeaseReviewSpec, LeaseReviewStatus};
 use crawl_api::pace::RateLimit;
 use crawl_api::proxy::Proxy;
-use crawl_api::site::{self, ClosedPool, ProxySite};
+use crawl_api::site::{self, ProxySite};
 use crawl_api::target;
 use crawl_api::usage::ProxyUsage;
 use jiff::Timestamp;
-use kube::ResourceExt;
 use kube::api::ListParams;
-use runtime_kit::plural::{count, count_with};
+use runtime_kit::plural::count_with;
 use runtime_kit::{Clock, SystemClock};
 use serde::Serialize;
 
+use self::lease_notes::read_lease_notes;
+pub(crate) use self::review::{lasting_reasons, summarize_with_review};
 use crate::error::Error;
-use crate::numbers::rounded;
 use crate::session::Session;
-use crate::summary::{
-    Evidence, SiteSummary, Sources, State, UNKNOWN_SECONDS, describe_failing_proxies, is_on_trial,
-    today_selector,
-};
+use crate::summary::{SiteSummary, Sources, State, describe_failing_proxies, today_selector};
 
 /// The remedy for proxies that are in cooldown only because a lease has just given them up for
 /// another exit.
@@ -67,6 +68,7 @@ impl SiteLimits {
     ) -> Self {
         let mut limits = Self::new(review, None);
         limits.notes.extend(quote_unhealthy(session, review).await);
+        // Without a site there is no crawl to summarise, so the notes are all that can be said.
         let Some(Ok(host)) = lease.target.as_deref().map(target::host) else {
             if let Some(failure) = &review.proxy_failure {
                 limits.notes.push(describe_failing_proxies(failure));
@@ -87,13 +89,7 @@ impl SiteLimits {
         ))
         .await;
 
-        // Today's usage has the site's activity, which is what crawlers have reported in the last
-        // minute.
-        let today = ListParams::default().fields(&today_selector(now));
-        let usage = session
-            .list::<ProxyUsage>(&today)
-            .await
-            .map(|listing| listing.readable);
+        let usage = Box::pin(read_usage(session, now)).await;
         let sources = Sources::new(usage.as_deref().unwrap_or_default(), &[], &sites, now);
         let mut evidence = sources.evidence(&session.namespace, domain, pool_namespace);
         if let Err(error) = &usage {
@@ -121,6 +117,7 @@ impl SiteLimits {
         limits
     }
 
+    /// Takes from the review what needs no further request. The notes begin with its block pages.
     pub(crate) fn new(review: &LeaseReviewStatus, summary: Option<SiteSummary>) -> Self {
         let blocks = review.blocks.iter().map(|(name, proxies)| {
             let title = forwarder::describe_block(name).map_or("a block page", |(title, _)| title);
@@ -196,6 +193,13 @@ impl SiteLimits {
     }
 }
 
+/// Reads today's usage. It has each site's *activity*, which is what crawlers have reported in the
+/// last minute.
+async fn read_usage(session: &Session, now: Timestamp) -> Result<Vec<ProxyUsage>, Error> {
+    let today = ListParams::default().fields(&today_selector(now));
+    Ok(session.list::<ProxyUsage>(&today).await?.readable)
+}
+
 /// Reads the `ProxySite`s that apply to a lease: that of its own namespace, and that of its pool's.
 /// It adds a note for each one that cannot be read.
 async fn read_sites(
@@ -220,97 +224,6 @@ async fn read_sites(
         }
     }
     sites
-}
-
-/// Lists the leases that have a proxy, and returns the notes of [`describe_leases`].
-async fn read_lease_notes(
-    session: &Session,
-    domain: &str,
-    closed: &[ClosedPool],
-    now: Timestamp,
-) -> Vec<String> {
-    let bound = ListParams::default().fields("status.phase=Bound");
-    match session.list::<ProxyLease>(&bound).await {
-        Ok(leases) => describe_leases(leases.readable, domain, closed, now),
-        Err(error) => vec![format!("The leases of the site are unknown: {error}")],
-    }
-}
-
-/// Returns each reason of the review with its number of proxies. It leaves out the proxies that a
-/// lease has just given up for another exit, whose cooldown lasts only seconds.
-pub(crate) fn lasting_reasons(review: &LeaseReviewStatus) -> impl Iterator<Item = (&str, i32)> {
-    let replaced: i32 = review
-        .proxies
-        .iter()
-        .map(|proxy| i32::from(proxy.just_replaced))
-        .sum();
-    review
-        .reasons
-        .iter()
-        .map(move |counted| {
-            let is_cooldown = counted.reason == Reason::InCooldown.name();
-            let short_cooldowns = if is_cooldown { replaced } else { 0 };
-            (counted.reason.as_str(), counted.proxies - short_cooldowns)
-        })
-        .filter(|(_, proxies)| *proxies > 0)
-}
-
-/// Summarises the crawl of a site for one of its hosts and one pool. The site's activity covers all
-/// hosts and pools, so the review's findings replace it where they are more exact.
-pub(crate) fn summarize_with_review<'a>(
-    mut evidence: Evidence<'a>,
-    host: &'a str,
-    review: &LeaseReviewStatus,
-) -> SiteSummary {
-    evidence.host = Some(host);
-    evidence.blocked_proxies = review.blocks.values().sum();
-    take_failures_from(review, &mut evidence.activity);
-    take_wait_reason_from(review, &mut evidence.activity);
-    // If the site has leases for which we have no figures, its speed is unknown and not zero.
-    let has_no_figures = evidence.activity.leases == 0 && evidence.activity.proxies == 0;
-    if has_leases_for_site(review) && has_no_figures {
-        evidence.has_speed = false;
-    }
-    evidence.summary()
-}
-
-/// Replaces what the activity says about failures and pages with what the review knows of its host.
-fn take_failures_from(review: &LeaseReviewStatus, activity: &mut SiteActivity) {
-    activity.proxy_failure.clone_from(&review.proxy_failure);
-    activity.host_failure.clone_from(&review.host_failure);
-    if activity.refused_with.is_empty() {
-        activity.refused_with.extend(review.blocks.keys().cloned());
-    }
-    if review.host_failure.is_some() || review.host_has_worked == Some(false) {
-        activity.seconds_since_page = None;
-    } else if review.host_has_worked == Some(true) && activity.leases == 0 {
-        activity.seconds_since_page.get_or_insert(UNKNOWN_SECONDS);
-    }
-}
-
-/// Corrects the activity's reason why leases wait, so that it is about the reviewed proxies.
-fn take_wait_reason_from(review: &LeaseReviewStatus, activity: &mut SiteActivity) {
-    if review.free > 0 {
-        // The leases that wait want another pool, or other proxies.
-        activity.wait_reason = None;
-        return;
-    }
-    // No proxy may be free just because the site's crawl uses them all, or has just changed exits.
-    let has_changed_exits = review.proxies.iter().any(|proxy| proxy.just_replaced);
-    let is_shortage_normal = has_leases_for_site(review) || has_changed_exits;
-    if review.free == 0 && activity.leases == 0 && !is_shortage_normal {
-        let main_reason = lasting_reasons(review).max_by_key(|(_, proxies)| *proxies);
-        // The empty reason stands for a pool or a selector without any proxy.
-        activity.wait_reason = Some(main_reason.map_or("", |(reason, _)| reason).to_owned());
-    }
-}
-
-/// Whether the review shows that leases for its site exist, because they fill some proxy.
-fn has_leases_for_site(review: &LeaseReviewStatus) -> bool {
-    review
-        .reasons
-        .iter()
-        .any(|counted| counted.reason == Reason::AtTargetCapacity.name())
 }
 
 /// Quotes the condition Healthy of the first unhealthy proxy, or says why it cannot be read. A
@@ -348,67 +261,11 @@ fn describe_unreadable_site(namespace: &str, name: &str, error: &Error) -> Strin
     }
 }
 
-/// Returns notes about the leases of a site. They count the sessions that are left in a closed
-/// pool, and name the lease with the largest share of a ceiling, because a dead crawler keeps its
-/// share.
-fn describe_leases(
-    mut leases: Vec<ProxyLease>,
-    domain: &str,
-    closed: &[ClosedPool],
-    now: Timestamp,
-) -> Vec<String> {
-    leases.retain(|lease| {
-        lease
-            .status
-            .as_ref()
-            .and_then(|status| status.target.as_deref())
-            == Some(domain)
-    });
-    let mut notes: Vec<_> = closed
-        .iter()
-        .filter(|pool| !is_on_trial(pool, now))
-        .filter_map(|pool| describe_sessions_in(pool, &leases))
-        .collect();
-    let largest = leases
-        .iter()
-        .filter_map(|lease| Some((lease.name_any(), lease.status.as_ref()?.share_of_ceiling?.0)))
-        .filter(|(_, share)| *share > 0.0)
-        .max_by(|(_, a), (_, b)| a.total_cmp(b));
-    if let Some((name, share)) = largest {
-        let rate = count(rounded(share), "request");
-        notes.push(format!(
-            "In this namespace, lease {name} has the largest share of the ceiling, {rate} a second. If its crawler is dead, delete it."
-        ));
-    }
-    notes
-}
-
-fn describe_sessions_in(pool: &ClosedPool, leases: &[ProxyLease]) -> Option<String> {
-    let sessions: BTreeSet<_> = leases
-        .iter()
-        .filter(|lease| {
-            lease
-                .status
-                .as_ref()
-                .and_then(|status| status.pool.as_ref())
-                == Some(&pool.name)
-        })
-        .filter_map(|lease| lease.spec.session.as_ref())
-        .collect();
-    if sessions.is_empty() {
-        return None;
-    }
-    let sessions = count_with(sessions.len(), "session is", "sessions are");
-    Some(format!(
-        "{sessions} still in the closed pool {}, because a session moves only when its own exit is refused.",
-        pool.name
-    ))
-}
-
 #[cfg(test)]
 mod tests {
     use serde_json::{from_value, json};
 
+    use super::lease_notes::describe_leases;
     use super::*;
 
     #[test]
@@ -440,6 +297,7 @@ mod tests {
             notes[1].contains("lease dead has the largest share of the ceiling, 2 requests"),
             "{notes:?}"
         );
+        // A share of 0 is not named, and at the end of time the pool is on trial again.
         assert!(describe_leases(leases[..1].to_vec(), "a.com", &closed, Timestamp::MAX).is_empty());
     }
 }

@@ -2,41 +2,29 @@
 //! proxy that the user has selected.
 //!
 //! The command creates a `LeaseReview`, in which the server answers for each proxy without leasing
-//! it. That answer is the proxy's *verdict*: `Free`, or the reason against it. The state of the
-//! crawl comes from [`SiteLimits`].
+//! it. The state of the crawl comes from [`SiteLimits`], and [`output`] puts both into words.
 
-use std::collections::HashMap;
+mod output;
+
 use std::io::IsTerminal;
 use std::process::ExitCode;
 
 use crawl_api::lease::PoolRef;
-use crawl_api::lease::denial::{EndedBy, Reason, Shortage};
+use crawl_api::lease::denial::{Reason, Shortage};
 use crawl_api::lease_review::{LeaseReviewSpec, LeaseReviewStatus};
 use crawl_api::pace::RateLimit;
 use crawl_api::proxy::Proxy;
-use crawl_api::text::single_line;
-use runtime_kit::shell;
 
+use self::output::{Question, render, render_proxies};
 use crate::error::Error;
 use crate::finding::Scope;
-use crate::finding::remedies::denial_remedy;
 use crate::lease::flags::{SchemeFlag, check_site, scheme};
 use crate::lease::label_selector::parse_selector;
-use crate::numbers::{decimal_number, short};
 use crate::pool_create::gateway::GATEWAY_ADVICE;
 use crate::pool_flags::PoolFlags;
 use crate::session::{KubeFlags, Session};
-use crate::site_limits::{JUST_REPLACED_REMEDY, SiteLimits, lasting_reasons};
-use crate::summary::{Exits, SiteSummary};
-use crate::table::render_table;
+use crate::site_limits::SiteLimits;
 use crate::terminal::{exit_code, print};
-
-/// The verdict of a proxy that a lease has left in the last ten seconds.
-const JUST_REPLACED: &str = "JustReplaced";
-/// The most rows that a table on a terminal shows in full.
-const MAX_ROWS: usize = 10;
-/// The number of rows that a longer table shows for each verdict.
-const ROWS_OF_VERDICT: usize = 3;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Why {
@@ -173,228 +161,6 @@ async fn may_be_gateway(
     }
 }
 
-/// What the user has asked about.
-struct Question<'a> {
-    /// The namespace of the lease.
-    namespace: &'a str,
-    pool: Option<Scope>,
-    /// The selector as the user wrote it. It is valid, so it has no quote that would end its
-    /// quoting in a command.
-    selector: Option<&'a str>,
-    site: Option<&'a str>,
-}
-
-/// The remedy for a reason, as a sentence. If it has a command, it ends with that, so that it can
-/// be copied.
-fn remedy_in_pool(reason: Reason, pool: &Scope, site: Option<&str>) -> String {
-    if reason == Reason::Unhealthy || reason.ended_by() == EndedBy::Repair {
-        let doctor = pool.doctor_command();
-        return format!("To find the cause and its remedy: {doctor}");
-    }
-    let mut remedy = denial_remedy(reason, pool, site);
-    if let Some(first) = remedy.advice.get_mut(..1) {
-        first.make_ascii_uppercase();
-    }
-    if remedy.command.is_none() {
-        remedy.advice.push('.');
-    }
-    remedy.to_string()
-}
-
-/// The remedy if the user has named no pool. The proxies may belong to several pools or to none, so
-/// a command must change only the selected ones.
-fn remedy_without_pool(reason: Reason, question: &Question<'_>) -> String {
-    let scope = Scope::group_of(question.namespace, None);
-    match question.selector {
-        Some(selector) if reason == Reason::InCooldown => {
-            let remedy = remedy_in_pool(reason, &scope, question.site);
-            remedy.replacen(" --all ", &format!(" -l {} ", shell::quoted(selector)), 1)
-        },
-        _ if reason == Reason::BudgetSpent => format!("{}.", reason.remedy()),
-        _ => remedy_in_pool(reason, &scope, question.site),
-    }
-}
-
-/// The verdict and the figures of a crawl.
-fn render_summary(summary: &SiteSummary) -> String {
-    let exits = summary.exits.map(|exits| {
-        let Exits {
-            total,
-            working,
-            banned,
-        } = exits;
-        let pool = summary
-            .pool
-            .as_ref()
-            .map(|pool| format!(" in pool {pool}"))
-            .unwrap_or_default();
-        format!("{working} of {total} working{pool}, {banned} banned")
-    });
-    let reach = if summary.limited_by.is_some() {
-        "reached"
-    } else {
-        "not reached"
-    };
-    let speed = summary
-        .pages_per_second
-        .map(|pages| format!("{} pages/s", short(pages)));
-    let limit = summary
-        .limit
-        .as_ref()
-        .map(|limit| format!("{limit}, {reach}"));
-    let cost = summary
-        .cost_today
-        .map(|cost| format!("{} today", decimal_number(cost)));
-    let figures = [
-        ("State", Some(format!("{:?}", summary.state))),
-        ("Speed", speed),
-        ("Refused", summary.describe_refusals()),
-        ("4xx", summary.describe_error_pages()),
-        ("Limit", limit),
-        ("Proxies", exits),
-        ("Cost", cost),
-        ("Next", summary.command.clone()),
-    ];
-    let mut text = format!("{}\n\n", summary.verdict);
-    for (name, value) in figures {
-        let name = format!("{name}:");
-        text.extend(value.map(|value| format!("{name:<9} {}\n", single_line(&value))));
-    }
-    text.extend(summary.facts.iter().map(|fact| format!("{fact}\n")));
-    text
-}
-
-/// How many proxies a lease could get, and a remedy for each reason against the others.
-fn render_reasons(
-    status: &LeaseReviewStatus,
-    limits: &SiteLimits,
-    question: &Question<'_>,
-) -> String {
-    let excluded: i32 = status.reasons.iter().map(|reason| reason.proxies).sum();
-    let free = status.free;
-    let total = free + excluded;
-    let mut text = format!("A lease can get {free} of {total} proxies");
-    // Each namespace has its own share and cooldowns, so the answer says which one has asked.
-    if question
-        .pool
-        .as_ref()
-        .is_some_and(|pool| pool.namespace != question.namespace)
-    {
-        text.extend([format!(
-            " when namespace {} asks for it",
-            question.namespace
-        )]);
-    }
-    text.push_str(".\n");
-    if let Some(fallback) = status.fallback_pool.as_deref().map(single_line) {
-        text.extend([format!("They belong to the fallback pool {fallback}, because the site refuses the pool that you named.\n")]);
-    }
-    if total == 0 {
-        let namespace = question.namespace;
-        text.extend([match (&question.pool, question.selector) {
-            (Some(pool), _) => format!("To find out why the pool has no members: {}\n", pool.doctor_command()),
-            (None, Some(_)) => format!("No proxy matches the selector. To see their labels: kubectl get proxies --show-labels -n {}\n", shell::word(namespace)),
-            (None, None) => format!("Namespace {namespace} has no proxies. For a pool of another namespace, write --pool NAMESPACE/NAME.\n"),
-        }]);
-    }
-    for (name, proxies) in lasting_reasons(status) {
-        let reviewed = status.reasons.iter().find(|counted| counted.reason == name);
-        let message = reviewed
-            .map(|counted| single_line(&counted.message))
-            .unwrap_or_default();
-        text.extend([format!("{proxies} {name}: {message}\n")]);
-        if let Some(reason) = Reason::named(name) {
-            let remedy = match (limits.remedy(reason), &question.pool) {
-                (Some(remedy), _) => format!("{remedy}."),
-                (None, Some(pool)) => remedy_in_pool(reason, pool, question.site),
-                (None, None) => remedy_without_pool(reason, question),
-            };
-            text.extend([format!("  {remedy}\n")]);
-        }
-    }
-    let replaced = status
-        .proxies
-        .iter()
-        .filter(|proxy| proxy.just_replaced)
-        .count();
-    if replaced > 0 {
-        text.extend([format!("{replaced} {JUST_REPLACED}: a lease has just asked for another exit\n  {JUST_REPLACED_REMEDY}.\n")]);
-    }
-    text
-}
-
-/// Explains why the summary counts more banned proxies than the table shows in cooldown.
-fn explain_bans_without_cooldown(
-    status: &LeaseReviewStatus,
-    summary: &SiteSummary,
-    question: &Question<'_>,
-) -> Option<String> {
-    let in_cooldown = lasting_reasons(status)
-        .find(|(name, _)| *name == Reason::InCooldown.name())
-        .map_or(0, |(_, proxies)| proxies);
-    if summary.exits?.banned <= in_cooldown {
-        return None;
-    }
-    let namespace = summary
-        .pool_namespace
-        .as_deref()
-        .unwrap_or(question.namespace);
-    let top = Scope::group_of(namespace, summary.pool.as_deref())
-        .command("top")
-        .unwrap_or_else(|| format!("kubectl px top -n {}", shell::word(namespace)));
-    Some(format!(
-        "A proxy counts as banned until it works again, and can be leased while it has no cooldown.\n  \
-         To see which proxies the site refuses: {top} --site {} --by exit\n",
-        shell::word(&summary.site)
-    ))
-}
-
-/// Everything above the table. It begins with the answer.
-fn render(status: &LeaseReviewStatus, limits: &SiteLimits, question: &Question<'_>) -> String {
-    let notes: String = limits
-        .notes
-        .iter()
-        .map(|note| single_line(note) + "\n")
-        .collect();
-    let reasons = render_reasons(status, limits, question);
-    match &limits.summary {
-        Some(summary) => {
-            let bans = explain_bans_without_cooldown(status, summary, question).unwrap_or_default();
-            format!("{}{notes}\n{reasons}{bans}", render_summary(summary))
-        },
-        None => reasons + &notes,
-    }
-}
-
-/// The table of proxies. If `may_shorten`, a long one has only the first proxies of each verdict.
-fn render_proxies(status: &LeaseReviewStatus, may_shorten: bool) -> String {
-    let mut rows = Vec::new();
-    let is_shortened = may_shorten && status.proxies.len() > MAX_ROWS;
-    let mut seen = HashMap::<_, usize>::new();
-    for proxy in &status.proxies {
-        let verdict = if proxy.just_replaced {
-            JUST_REPLACED
-        } else {
-            proxy.reason.as_deref().unwrap_or("Free")
-        };
-        let number = seen.entry(verdict).or_default();
-        *number += 1;
-        if !is_shortened || *number <= ROWS_OF_VERDICT {
-            let until = proxy.until.as_ref().map(|until| until.0.to_string());
-            rows.push(vec![
-                proxy.proxy.name.clone(),
-                verdict.to_owned(),
-                until.unwrap_or_default(),
-            ]);
-        }
-    }
-    let table = render_table(&["PROXY", "VERDICT", "UNTIL"], &rows);
-    match status.proxies.len() - rows.len() {
-        0 => table,
-        more => format!("{table}--all shows {more} more.\n"),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use serde_json::{Value, from_value, json};
@@ -423,7 +189,7 @@ mod tests {
         render(&review, &limits, &question)
     }
 
-    /// A review in which no proxy is free.
+    /// Adds to a review that no proxy is free, because all 20 are refused for this `reason`.
     fn full(reason: &str, mut review: Value) -> Value {
         review["free"] = json!(0);
         review["reasons"] = json!([{"reason": reason, "proxies": 20, "message": "taken"}]);
@@ -487,6 +253,8 @@ mod tests {
 
     #[test]
     fn the_seconds_after_a_replacement_are_no_cooldown() {
+        // The server counts a proxy that a lease has just left as InCooldown. So only a second such
+        // proxy is a real cooldown, and gets the advice for a ban.
         let mut replaced = proxy(1, Some("InCooldown"));
         replaced["justReplaced"] = json!(true);
         for (proxies, is_cooldown) in [(1, false), (2, true)] {
@@ -520,6 +288,8 @@ mod tests {
 
     #[test]
     fn a_host_that_works_does_not_get_the_verdict_of_its_sibling() {
+        // Two other hosts of the site fail, but the review says that www.example.com has worked. So
+        // its crawl is healthy, and their failures appear only among the facts.
         let closed =
             json!({"name": "old.example.com", "refusesAllExitsSince": "2030-01-01T00:00:00Z"});
         let failing = json!({"host": "dead.example.com", "answer": "503"});
@@ -547,6 +317,8 @@ mod tests {
 
     #[test]
     fn a_pool_with_free_proxies_does_not_get_the_verdict_of_another() {
+        // Leases for the site wait for unhealthy proxies. The reviewed pool has free ones, so those
+        // leases must want another pool.
         let waiting = json!({"leases": 0, "waitReason": "Unhealthy"});
         let text = answer(&json!({"free": 2}), &waiting, &Value::Null);
         assert!(

@@ -218,6 +218,7 @@ fn no_ready_proxy_at_all_is_a_failure() {
 
 #[test]
 fn proxies_that_are_not_ready_are_never_ok() {
+    // Each proxy is checked beside a ready one. A cordon is deliberate, so it is only a note.
     let ready = proxy("a", Phase::Ready, &[]);
     let mut cordoned = proxy("b", Phase::Cordoned, &[]);
     cordoned.spec.cordoned = true;
@@ -231,6 +232,8 @@ fn proxies_that_are_not_ready_are_never_ok() {
 
 #[test]
 fn a_pool_that_shrinks_is_no_problem() {
+    // Member b is surplus and only waits for its leases to end, so it is not counted among the
+    // proxies that should be ready.
     let mut surplus = proxy("b", Phase::Cordoned, &[]);
     let since = crawl_api::names::ANNOTATION_SURPLUS_SINCE.to_owned();
     surplus.metadata.annotations = Some([(since, Timestamp::UNIX_EPOCH.to_string())].into());
@@ -343,6 +346,7 @@ fn deleted<T: kube::Resource>(mut object: T) -> T {
 
 /// What `kubectl px doctor POOL` knows about a pool with these members.
 fn examine(mut pool: ProxyPool, members: &[Proxy]) -> PoolState {
+    // This marks the status as one that the operator has written.
     pool.status.as_mut().unwrap().observed_generation = Some(1);
     PoolState::new(pool, members.to_vec(), Vec::new(), Vec::new())
 }
@@ -357,6 +361,8 @@ fn assert_shows(state: &PoolState, parts: &[&str]) {
 
 #[test]
 fn a_deleted_pool_says_what_its_deletion_waits_for() {
+    // The conditions of a deleted pool are no longer updated, so neither they nor their remedies
+    // are shown. The deletion waits for the last member's leases, or for the end of its pause.
     let eu = deleted(pool("eu", &[IS_READY, HAS_MISTYPED_REQUEST]));
     let mut last = deleted(member(
         "a",
@@ -398,6 +404,9 @@ fn the_doctor_of_a_pool_fails_for_a_halted_update_that_lacks_members() {
 
 #[test]
 fn a_cloud_that_does_not_answer_is_no_rate_limit_and_holds_up_a_deletion() {
+    // The operator uses the reason RateLimited also for a cloud that is down, so only the message
+    // tells them apart. A deleted member no longer counts as ready, although its status still says
+    // so.
     let limited = member(
         "a",
         Phase::Ready,
@@ -446,6 +455,8 @@ fn a_paused_member_stays_although_its_line_was_removed() {
 
 #[test]
 fn an_overdue_password_gets_the_remedy_of_its_cause() {
+    // A password is rotated by replacing its member, and the new member waits for the limit on
+    // creates. So the next step is the remedy for that limit.
     let overdue = (c::PASSWORDS_ROTATED, false, c::REASON_PASSWORD_OVERDUE);
     let waiting = [
         (c::PROVISIONED, false, c::REASON_PENDING),
@@ -467,6 +478,8 @@ fn an_overdue_password_gets_the_remedy_of_its_cause() {
 
 #[test]
 fn missing_members_come_before_a_pause_or_a_mistyped_request() {
+    // The pool first has all three problems, and the quota that keeps member b from starting wins.
+    // The pause and the request get their remedy when each is the only problem.
     let mut paused = member(
         "a",
         Phase::Ready,
@@ -485,6 +498,7 @@ fn missing_members_come_before_a_pause_or_a_mistyped_request() {
     );
     assert_shows(&state, &["NEXT\nraise the quota"]);
     let mut held = pool("eu", &[pause]);
+    // The doctor finds the member for its command by the name in this message.
     held.status.as_mut().unwrap().conditions[0].message =
         "the pool neither replaces nor deletes a until".into();
     assert_shows(

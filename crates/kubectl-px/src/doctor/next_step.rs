@@ -16,6 +16,13 @@ use crate::finding::remedies::{
 };
 use crate::finding::{Finding, Level, Remedy, Scope};
 
+/// The advice for a healthy proxy. Only a step with this very text gives way to another remedy, in
+/// the `or_remedy_*` methods of [`NextStep`].
+const PROXY_WORKS: &str = "nothing: the proxy works";
+/// The advice for a proxy or a pool that the operator has not seen yet.
+pub(super) const NO_STATUS: &str =
+    "the operator examines it. If nothing happens, check that proxy-operator runs";
+
 /// What the operator or the user does next about a proxy or a pool.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct NextStep {
@@ -40,7 +47,8 @@ fn after(condition: &Condition, seconds: u32) -> Option<Timestamp> {
         .ok()
 }
 
-/// Returns the next step for a proxy. It checks the conditions in the order in which the operator decides.
+/// Returns the next step for a proxy. The first case that applies wins, in the order in which the
+/// operator decides: a pause, a drain, a deletion, a withheld action, provisioning, and health.
 pub(crate) fn next_proxy_step(proxy: &Proxy) -> NextStep {
     let spec = &proxy.spec;
     let scope = Scope::of_proxy(proxy);
@@ -50,6 +58,8 @@ pub(crate) fn next_proxy_step(proxy: &Proxy) -> NextStep {
         .as_ref()
         .map_or(&empty, |status| &status.conditions);
     let deleting = is_deleting(proxy);
+    // A pause stops all work on a managed proxy. For an external one, it matters only if its pool
+    // would delete it.
     if spec.paused && proxy.is_managed() {
         return next(
             unpause_remedy("nothing, until you unset spec.paused", &scope),
@@ -60,29 +70,8 @@ pub(crate) fn next_proxy_step(proxy: &Proxy) -> NextStep {
         let advice = "its line was removed from the list, but its pool deletes it only after you unset spec.paused";
         return next(unpause_remedy(advice, &scope), None);
     }
-    if let Some(drained) = find(conditions, c::DRAINED) {
-        if drained.status != "True" {
-            let then = if spec.drain && !deleting {
-                "remaining leases end"
-            } else {
-                "remaining leases end, and the operator deletes the instance"
-            };
-            return next(then, after(drained, spec.drain_timeout_seconds));
-        }
-        if proxy.is_unlisted() && !deleting {
-            return next(
-                "its pool deletes it, because its line was removed from the list",
-                None,
-            );
-        }
-        if spec.drain && !deleting {
-            let uncordon = scope.command("uncordon").unwrap_or_default();
-            let action = Remedy::run(
-                "nothing, because the proxy is drained. To lease it again",
-                uncordon,
-            );
-            return next(action, None);
-        }
+    if let Some(step) = next_drain_step(proxy, conditions, &scope) {
+        return step;
     }
     if deleting {
         return next(proxy_deletion_remedy(proxy), None);
@@ -107,6 +96,39 @@ pub(crate) fn next_proxy_step(proxy: &Proxy) -> NextStep {
         Some(_) => next_health_step(proxy, conditions),
         None => next("the operator creates the instance", None),
     }
+}
+
+/// The next step for a proxy whose drain runs or has ended. It is `None` if there is no drain, or
+/// if the drain has ended and the step depends on something else, such as a deletion.
+fn next_drain_step(proxy: &Proxy, conditions: &[Condition], scope: &Scope) -> Option<NextStep> {
+    let drained = find(conditions, c::DRAINED)?;
+    let deleting = is_deleting(proxy);
+    // A drain that the user has asked for keeps the instance. Any other one ends with its deletion.
+    let keeps_instance = proxy.spec.drain && !deleting;
+    if drained.status != "True" {
+        let action = if keeps_instance {
+            "remaining leases end"
+        } else {
+            "remaining leases end, and the operator deletes the instance"
+        };
+        return Some(next(
+            action,
+            after(drained, proxy.spec.drain_timeout_seconds),
+        ));
+    }
+    if proxy.is_unlisted() && !deleting {
+        let action = "its pool deletes it, because its line was removed from the list";
+        return Some(next(action, None));
+    }
+    if keeps_instance {
+        let uncordon = scope.command("uncordon").unwrap_or_default();
+        let action = Remedy::run(
+            "nothing, because the proxy is drained. To lease it again",
+            uncordon,
+        );
+        return Some(next(action, None));
+    }
+    None
 }
 
 impl NextStep {
@@ -166,38 +188,9 @@ fn next_health_step(proxy: &Proxy, conditions: &[Condition]) -> NextStep {
     if healthy.status == "Unknown" {
         return next("the first probes run", None);
     }
-    let is_login_refused = healthy.reason == c::REASON_PROXY_AUTH_FAILED;
-    if is_login_refused && proxy.present_login_kind() == LoginKind::PerLease {
-        return next(
-            "the machine and the Secret of spec.auth have different keys, so give both the same file. On an existing VM, \
-             `lease-logins.py install` does that",
-            None,
-        );
-    }
-    if refuses_proven_login(proxy) {
-        return next(
-            "this login has worked before, so check the account at the vendor: its traffic may be used up, it may have \
-             too many connections, or its password may have changed. Probes continue, and notice when it works again",
-            None,
-        );
-    }
-    // The operator generates the Secret of a member whose login comes from its pool's list.
-    let is_listed = proxy.pool().is_some()
-        && !proxy.is_managed()
-        && proxy.credentials_secret() == Some(generated_secret_name(&proxy.name_any()));
-    if is_login_refused && is_listed {
-        return next(
-            "the login in its pool's list has never worked. Correct the list, wait for its next download, or check the \
-             account at the vendor",
-            None,
-        );
-    }
-    if is_login_refused {
-        return next(
-            "correct the Secret of spec.auth: the proxy refuses its credentials. Another instance \
-             would refuse them, too",
-            None,
-        );
+    // The probes fail. Causes that another instance would not remove come first.
+    if healthy.reason == c::REASON_PROXY_AUTH_FAILED {
+        return next(advise_on_refused_login(proxy), None);
     }
     if healthy.reason == c::REASON_INVALID_HEALTH_CHECK {
         return next(
@@ -240,9 +233,27 @@ fn next_health_step(proxy: &Proxy, conditions: &[Condition]) -> NextStep {
     )
 }
 
-const PROXY_WORKS: &str = "nothing: the proxy works";
-pub(super) const NO_STATUS: &str =
-    "the operator examines it. If nothing happens, check that proxy-operator runs";
+/// The advice for a proxy that refuses the login of the probes, by where that login comes from.
+fn advise_on_refused_login(proxy: &Proxy) -> &'static str {
+    if proxy.present_login_kind() == LoginKind::PerLease {
+        return "the machine and the Secret of spec.auth have different keys, so give both the same file. On an existing VM, \
+                `lease-logins.py install` does that";
+    }
+    if refuses_proven_login(proxy) {
+        return "this login has worked before, so check the account at the vendor: its traffic may be used up, it may have \
+                too many connections, or its password may have changed. Probes continue, and notice when it works again";
+    }
+    // The operator generates the Secret of a member whose login comes from its pool's list.
+    let has_login_from_list = proxy.pool().is_some()
+        && !proxy.is_managed()
+        && proxy.credentials_secret() == Some(generated_secret_name(&proxy.name_any()));
+    if has_login_from_list {
+        return "the login in its pool's list has never worked. Correct the list, wait for its next download, or check the \
+                account at the vendor";
+    }
+    "correct the Secret of spec.auth: the proxy refuses its credentials. Another instance \
+     would refuse them, too"
+}
 
 #[cfg(test)]
 mod tests {

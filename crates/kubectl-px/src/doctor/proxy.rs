@@ -5,7 +5,7 @@ use crawl_api::admin_api::ProxyView;
 use crawl_api::conditions as c;
 use crawl_api::lease::denial::Reason;
 use crawl_api::names;
-use crawl_api::proxy::Proxy;
+use crawl_api::proxy::{Proxy, ProxyStatus};
 use crawl_api::proxy_endpoint::ProxyEndpoint;
 use crawl_api::text::single_line;
 use k8s_openapi::api::events::v1::Event;
@@ -40,6 +40,7 @@ pub(crate) struct ProxyState {
     next: NextStep,
 }
 
+/// Reads all that is known about a proxy. It fails only if the Proxy itself cannot be read.
 pub(crate) async fn read(
     session: &Session,
     name: &str,
@@ -71,6 +72,7 @@ pub(crate) async fn read(
         findings.retain(|finding| finding.remedy.is_some());
     }
     findings.extend(check_access(std::slice::from_ref(&proxy)));
+    // The operator's step comes first, then the remedy of a finding, and last that of the denial.
     let next = next_proxy_step(&proxy).or_remedy_of_findings(&findings);
     Ok(ProxyState {
         live,
@@ -111,6 +113,11 @@ fn render_columns(columns: &[(&str, Vec<String>); 4]) -> String {
     text
 }
 
+/// A line such as `zone a`, or `zone none` without a value.
+fn or_none(what: &str, value: Option<String>) -> String {
+    format!("{what} {}", value.unwrap_or_else(|| "none".to_owned()))
+}
+
 impl ProxyState {
     pub(crate) fn findings(&self) -> &[Finding] {
         &self.findings
@@ -147,19 +154,19 @@ impl ProxyState {
 
     /// The title and the lines of each of the four columns.
     fn columns(&self) -> [(&'static str, Vec<String>); 4] {
-        let spec = &self.proxy.spec;
         let status = self.proxy.status.clone().unwrap_or_default();
-        let reason = |type_| {
-            let condition = self.proxy.condition(type_);
-            condition.map_or_else(
-                || "unknown".to_owned(),
-                |condition| condition.reason.clone(),
-            )
-        };
-        let or_none = |what: &str, value: Option<String>| {
-            format!("{what} {}", value.unwrap_or_else(|| "none".to_owned()))
-        };
+        [
+            ("OBJECT", self.object_column(&status)),
+            ("CLOUD", self.cloud_column(&status)),
+            ("PROBES", self.probes_column(&status)),
+            ("LEASES", self.leases_column()),
+        ]
+    }
+
+    fn object_column(&self, status: &ProxyStatus) -> Vec<String> {
+        let spec = &self.proxy.spec;
         let generation = self.proxy.metadata.generation.unwrap_or_default();
+        // Until the operator has seen the object, its status has a negative generation.
         let observed = status.observed_generation.unwrap_or_default().max(0);
         let mut object = vec![
             format!("phase {}", status.phase.as_str()),
@@ -177,17 +184,24 @@ impl ProxyState {
         if let Some(deleted) = &self.proxy.metadata.deletion_timestamp {
             object.push(format!("deleted {}", deleted.0));
         }
+        object
+    }
+
+    fn cloud_column(&self, status: &ProxyStatus) -> Vec<String> {
         let hash = self.proxy.annotations().get(names::ANNOTATION_SPEC_HASH);
-        let provider = match &spec.provider {
-            None => vec![reason(c::PROVISIONED), "External".to_owned()],
+        match &self.proxy.spec.provider {
+            None => vec![self.reason(c::PROVISIONED), "External".to_owned()],
             Some(provider) => vec![
-                format!("{provider}: {}", reason(c::PROVISIONED)),
+                format!("{provider}: {}", self.reason(c::PROVISIONED)),
                 or_none("id", status.provider_id.clone()),
                 or_none("ip", status.ip.clone()),
                 or_none("zone", status.zone.clone()),
                 or_none("hash", hash.cloned()),
             ],
-        };
+        }
+    }
+
+    fn probes_column(&self, status: &ProxyStatus) -> Vec<String> {
         let endpoint = status.endpoint.as_ref();
         let address =
             endpoint.map(|at| format!("{}:{} ({})", at.host, at.port, at.scheme.as_str()));
@@ -196,14 +210,17 @@ impl ProxyState {
             .last_health_check_time
             .as_ref()
             .map(|time| time.0.to_string());
-        let probe = vec![
-            reason(c::HEALTHY),
+        vec![
+            self.reason(c::HEALTHY),
             or_none("address", address),
             or_none("exit", status.exit_ip.clone()),
             or_none("latency", latency),
             or_none("since", probed),
-        ];
-        let leases = match &self.endpoint {
+        ]
+    }
+
+    fn leases_column(&self) -> Vec<String> {
+        match &self.endpoint {
             Err(error) => vec![error.clone()],
             Ok(endpoint) => {
                 let view = endpoint.status.clone().unwrap_or_default();
@@ -213,13 +230,16 @@ impl ProxyState {
                     or_none("reason", view.reason),
                 ]
             },
-        };
-        [
-            ("OBJECT", object),
-            ("CLOUD", provider),
-            ("PROBES", probe),
-            ("LEASES", leases),
-        ]
+        }
+    }
+
+    /// The reason of the proxy's condition of this type.
+    fn reason(&self, type_: &str) -> String {
+        let condition = self.proxy.condition(type_);
+        condition.map_or_else(
+            || "unknown".to_owned(),
+            |condition| condition.reason.clone(),
+        )
     }
 
     pub(crate) fn to_json(&self) -> Value {

@@ -1,8 +1,13 @@
 //! `kubectl px pool create`: turns a file with a list of proxies into a Secret, a pool, and the permissions that they need.
+//!
+//! It checks the list and the flags, tries every write in a dry run, writes the objects, and waits
+//! for the probes. `--dry-run=client` ends after the first step, and `--dry-run=server` after the
+//! second.
 
 pub(crate) mod gateway;
 mod input;
 mod objects;
+mod permissions;
 mod probes;
 
 use std::path::PathBuf;
@@ -15,21 +20,21 @@ use crawl_api::names::{ANNOTATION_REQUIRE_LIST_LABEL, LABEL_PROXY_LIST};
 use crawl_api::pool::ProxyPool;
 use crawl_api::proxy::{Exit, Proxy};
 use k8s_openapi::ByteString;
-use k8s_openapi::api::core::v1::{Secret, ServiceAccount};
-use k8s_openapi::api::rbac::v1::RoleBinding;
+use k8s_openapi::api::core::v1::Secret;
 use proxy_dial::list::ListedEndpoint;
 use runtime_kit::plural::count;
 use serde_json::json;
 
 use self::objects::{Change, Object};
+use self::permissions::Bindings;
 use crate::duration::parse_timeout;
 use crate::error::Error;
 use crate::finding::Scope;
 use crate::lease::flags::{SchemeFlag, scheme};
 use crate::probe_cost::{HEALTHY_INTERVAL_SECONDS, ProbeCost, price_of};
-use crate::secret_bindings::{self as bindings, SERVERS};
+use crate::secret_bindings::SERVERS;
 use crate::session::{KubeFlags, Session, parse_namespace};
-use crate::terminal::{exit_code, print, print_to_stderr, print_warning};
+use crate::terminal::{exit_code, print, print_to_stderr};
 
 /// The `maxLeases` of the members of a new pool. A crawl of many hosts needs a slot for each host
 /// that it is fetching. `maxLeasesPerTarget` still protects each site.
@@ -132,6 +137,7 @@ impl CreatePool {
         let session = self.kube.session().await?;
         session.require_namespace().await?;
         // Every write is tried before the first one is made, so that a refusal leaves nothing half done.
+        // `prepare` also remembers whether an object exists, which makes its later write a patch.
         Box::pin(secret.prepare(&session)).await?;
         let existing = Box::pin(session.find::<ProxyPool>(&self.name)).await?;
         let mut pool = self.pool(exit.as_ref(), existing.as_ref());
@@ -139,19 +145,16 @@ impl CreatePool {
             .await?
             .try_parse::<ProxyPool>()
             .map_err(|error| Error::Output(std::io::Error::other(error)))?;
-        let missing_bindings = Box::pin(self.prepare_bindings(&session)).await?;
-        if self.dry_run.is_some() {
+        let bindings = Box::pin(permissions::check(&session, &self.operator_namespace)).await?;
+        if self.dry_run == Some(DryRun::Server) {
             self.print_advice(&planned, &listed, &[]);
             return self.print_dry_run(secret, pool, listed.len()).await;
         }
 
-        let objects: Vec<_> = missing_bindings
-            .iter()
-            .flatten()
-            .chain([&secret, &pool])
-            .collect();
+        // The pool comes last, so that the operator can read its list as soon as it sees the pool.
+        let objects: Vec<_> = bindings.missing().iter().chain([&secret, &pool]).collect();
         let changes = write_all(&session, &objects).await?;
-        if missing_bindings.is_some() {
+        if matches!(bindings, Bindings::Checked { .. }) {
             print(&format!(
                 "Both servers can now read all Secrets of namespace {}, and the operator can also write them.\n",
                 session.namespace
@@ -245,53 +248,7 @@ impl CreatePool {
         Object::new::<ProxyPool>(json!({"metadata": metadata, "spec": spec}))
     }
 
-    /// Builds the RoleBinding that lets one of the two servers use the Secrets of the namespace.
-    fn binding(&self, server: &str) -> Object {
-        Object::new::<RoleBinding>(bindings::manifest(server, &self.operator_namespace))
-    }
-
-    /// Returns the bindings that have to be created, or `None` if the user may not see which exist.
-    async fn prepare_bindings(&self, session: &Session) -> Result<Option<Vec<Object>>, Error> {
-        // The namespace in which the servers run.
-        let home = &self.operator_namespace;
-        let namespace = &session.namespace;
-        let commands = SERVERS.map(|server| bindings::command(server, home, namespace));
-        let admin_advice = format!("an administrator has to run: {}", commands.join("; "));
-        let mut missing = Vec::new();
-        for server in SERVERS {
-            let object = self.binding(server);
-            match session.find::<RoleBinding>(&bindings::name(server)).await {
-                Ok(Some(found)) if bindings::home_in(&found, server).is_some() => {},
-                Ok(Some(_)) => {
-                    return Err(Error::Usage(format!(
-                        "{object} exists, but does not give {server} its role: correct or delete it"
-                    )));
-                },
-                Ok(None) => {
-                    require_account(&session.in_namespace(home), server).await?;
-                    Box::pin(object.try_write(session)).await.map_err(|error| {
-                        if error.is_forbidden() {
-                            error.with_hint(Some(format!("First {admin_advice}")))
-                        } else {
-                            error
-                        }
-                    })?;
-                    missing.push(object);
-                },
-                // A user with the role `edit` may not read bindings. That is only a warning,
-                // because the chart may well have created them.
-                Err(error) if error.is_forbidden() => {
-                    print_warning(&format!(
-                        "you may not get rolebindings in namespace {namespace}. Unless the servers can read its Secrets already, {admin_advice}"
-                    ));
-                    return Ok(None);
-                },
-                Err(error) => return Err(error),
-            }
-        }
-        Ok(Some(missing))
-    }
-
+    /// Says that the objects are valid, or with `-o yaml` prints their manifests.
     async fn print_dry_run(
         &self,
         secret: Object,
@@ -306,7 +263,8 @@ impl CreatePool {
         }
         print_to_stderr(&size);
         let namespace = self.kube.read_namespace().await?;
-        let mut objects = Vec::from(SERVERS.map(|server| self.binding(server)));
+        let mut objects =
+            Vec::from(SERVERS.map(|server| permissions::binding(server, &self.operator_namespace)));
         if self.with_secret {
             objects.push(secret);
         }
@@ -353,18 +311,5 @@ fn advise_if_now_gateway(before: &ProxyPool, after: &ProxyPool) {
             "If a site has banned this gateway while it counted as one exit, end that cooldown: {}",
             Scope::of_pool(after).forgive_command(None)
         ));
-    }
-}
-
-/// Fails if a server's ServiceAccount is known not to exist. A binding for it would go to whoever
-/// creates that account later.
-async fn require_account(home: &Session, server: &str) -> Result<(), Error> {
-    match home.find::<ServiceAccount>(server).await {
-        Ok(None) => Err(Error::Usage(format!(
-            "namespace {} has no ServiceAccount {server}: name the namespace of the servers with --operator-namespace",
-            home.namespace
-        ))),
-        Err(error) if !error.is_forbidden() => Err(error),
-        Ok(Some(_)) | Err(_) => Ok(()),
     }
 }

@@ -26,7 +26,7 @@ impl Evidence<'_> {
         {
             facts.push(describe_failing_proxies(failure));
         }
-        for object in &self.objects {
+        for object in &self.proxy_sites {
             let namespace = object.namespace().unwrap_or_default();
             if namespace == self.namespace {
                 facts.extend(describe_ceilings(object));

@@ -81,17 +81,21 @@ fn each_crawl_has_a_state_and_a_sentence_with_its_remedy() {
         (json!({}), none, State::Healthy, "is healthy, so there is nothing to do"),
         (json!({"secondsSincePage": 25}), none, State::Healthy, "no page for 25 seconds"),
         (json!({}), &per_exit, State::AtSiteLimit, "each proxy to 0.33 requests a second, so only more proxies"),
+        // 20 proxies would allow 6.7 requests a second, and the crawl uses only two of them.
         (json!({"leases": 2, "pagesPerSecond": 0.6}), &per_exit, State::AtSiteLimit, "leaves proxies unused"),
         (json!({"secondsSincePage": null}), &per_exit, State::Starting, "no page yet"),
         (json!({}), &total, State::AtSiteLimit, "all proxies together to 0.33 requests a second, so more proxies would not"),
+        // A reported failure decides the state once no page has come for 15 seconds.
         (failure("hostFailure", Some("aws-waf"), 60), none, State::BlockPages, "(aws-waf): only a browser can help"),
         (failure("hostFailure", Some("new"), 60), none, State::BlockPages, "a block page (new): this plugin does not know"),
         (failure("hostFailure", None, 60), none, State::HostDown, r#"from www.example.com ("no\u{1b}")"#),
         (failure("proxyFailure", None, 60), none, State::ProxiesFail, "check your balance"),
+        // Only a status below 500 that the site itself has sent is a refusal.
         (ended_on("status 403"), none, State::RefusesAll, "status 403"),
         (ended_on("the site answers 429"), none, State::RefusesAll, "answers 429"),
         (ended_on("status 503"), none, State::HostDown, "status 503"),
         (ended_on("the proxy answered 403"), none, State::HostDown, "answered 403"),
+        // Block pages decide the state once three proxies have got one, or the crawl has ended.
         (blocked(1, 1), none, State::Starting, "no page yet"),
         (blocked(3, 1), none, State::BlockPages, "only a browser"),
         (blocked(1, 0), none, State::BlockPages, "only a browser"),
@@ -99,6 +103,7 @@ fn each_crawl_has_a_state_and_a_sentence_with_its_remedy() {
         (failure("hostFailure", None, 1), none, State::Healthy, "healthy"),
         (failure("proxyFailure", None, 1), none, State::Healthy, "healthy"),
         (json!({"refusedWith": ["aws-waf"], "pagesPerSecond": 0}), none, State::Idle, "in the last minute"),
+        // No lease has a proxy, so the reason for which they wait decides.
         (waits("Unhealthy"), none, State::ProxiesFail, "No proxy for example.com is healthy"),
         (waits("BudgetSpent"), &per_exit, State::BudgetSpent, "midnight"),
         (waits("AtTargetCapacity"), none, State::NoProxy, "add proxies, or wait"),
@@ -106,14 +111,18 @@ fn each_crawl_has_a_state_and_a_sentence_with_its_remedy() {
         (json!({"refusedWith": ["403"]}), &refusing, State::RefusesAll, "refuses every exit (403)"),
         (json!({"bannedProxies": 13, "refusedWith": ["403"]}), &per_exit, State::MostlyBanned, "13 of 20 proxies (403)"),
         (json!({"bannedProxies": 13, "refusedWith": ["aws-waf"]}), none, State::MostlyBanned, "(aws-waf): only a browser"),
+        // The trial of the closed pool is ten minutes ahead, and then due now.
         (json!({}), &closed("1970-01-01T00:10:00Z"), State::OnFallback, "uses a fallback pool"),
         (json!({}), &closed("1970-01-01T00:00:00Z"), State::OnFallback, "testing again"),
+        // Errors or refusals are many above 25% of the requests. The crawl has 6.5 pages a second.
         (json!({"errorsPerSecond": 6.5}), none, State::ManyErrors, "50% of the requests"),
         (json!({"refusalsPerSecond": 6.5, "refusedWith": ["403"]}), none, State::ManyRefusals, "50% of the requests (403)"),
         (json!({"refusalsPerSecond": 6.5}), &ceiling, State::ManyRefusals, "50% of the requests"),
         (json!({"refusalsPerSecond": 1, "errorsPerSecond": 2}), none, State::Healthy, "healthy"),
+        // Three errors in a minute count only if no page comes at all.
         (json!({"pagesPerSecond": 0.05, "errorsPerSecond": 0.05}), none, State::Healthy, "healthy"),
         (json!({"pagesPerSecond": 0, "errorsPerSecond": 0.05}), none, State::ManyErrors, "100% of the requests"),
+        // Error pages and tunnels are among the 6.5 pages, and decide the state above half of them.
         (json!({"errorPagesPerSecond": 6.5, "errorStatuses": ["401"]}), &per_exit, State::Mostly4xx, "(401), so check your URLs"),
         (json!({"errorPagesPerSecond": 2.6, "errorStatuses": ["418"]}), none, State::Healthy, "40% of the pages of example.com have an error status (418)"),
         (json!({"tunnelsPerSecond": 6.5}), none, State::OnlyTunnels, "nobody sees"),
@@ -122,9 +131,11 @@ fn each_crawl_has_a_state_and_a_sentence_with_its_remedy() {
         let found = summary(&activity, status);
         assert_eq!(found.state, state, "{activity}: {found:?}");
         assert!(found.verdict.contains(words), "{activity}: {found:?}");
+        // The doctor is suggested only if leases wait, because it sees no failure before that.
         if state == State::ProxiesFail {
             assert_eq!(found.command.is_some(), activity["waitReason"].is_string());
         }
+        // A verdict is a single sentence.
         assert!(!found.verdict.contains(". "), "{}", found.verdict);
         // A dead host tells nothing about the proxies.
         assert_eq!(found.exits.is_none(), state == State::HostDown);
@@ -138,6 +149,9 @@ fn each_crawl_has_a_state_and_a_sentence_with_its_remedy() {
 
 #[test]
 fn the_thresholds_are_those_of_the_crawlers_logs() {
+    // Each shared case has the requests of one minute, and the state that a crawler's log gives
+    // them. Here they become the activity that the server would have, which must give the same
+    // state.
     let shared = include_str!("../../../../testing/health-cases.json");
     let shared: Value = serde_json::from_str(shared).unwrap();
     let cases = shared["cases"].as_array().unwrap().iter();
@@ -149,7 +163,7 @@ fn the_thresholds_are_those_of_the_crawlers_logs() {
         let activity = json!({"pagesPerSecond": rate("pages"), "errorPagesPerSecond": rate("errorPages"),
             "refusalsPerSecond": rate("refusals") + rate("banned"), "errorsPerSecond": rate("errors"),
             "proxies": number("working") + number("banned"), "bannedProxies": number("banned"),
-            "hostFailure": failure, "secondsSincePage": number("downFor") + verdict::REPORT_SECONDS});
+            "hostFailure": failure, "secondsSincePage": number("downFor") + state::REPORT_SECONDS});
         let status = (number("heldBack") > 0).then(|| json!({"limitedBy": "SitePerExit"}));
         assert_eq!(
             json!(summary(&activity, &json!(status)).state),
@@ -189,6 +203,8 @@ fn the_ceiling_of_the_owner_applies_and_its_requests_count_once() {
 
 #[test]
 fn an_owner_that_has_crawled_earlier_today_does_not_count_its_tenants_again() {
+    // Namespace n crawls through a pool of fleet, whose ProxySite counts those requests too. Fleet
+    // has a summary only because of its earlier cost, so it is idle and adds no speed.
     let mut earlier = usage(&Value::Null);
     earlier.metadata.namespace = Some("fleet".to_owned());
     let status = earlier.status.as_mut().unwrap();
@@ -214,6 +230,8 @@ fn a_blocked_site_is_a_warning_only_while_a_lease_wants_it() {
 
 #[test]
 fn an_old_server_gives_the_speed_only_for_a_site_that_has_an_object() {
+    // An old server has no activity, so the speed is estimated from the ProxySite if there is one.
+    // 10 requests a second, of which 2% are refused, are 9.8 pages.
     let unknown = summary(&Value::Null, &Value::Null);
     assert_eq!(unknown.state, State::Unknown);
     assert_eq!(unknown.pages_per_second, None);
