@@ -2,7 +2,9 @@
 //!
 //! The proxy's tunnels echo what they get and add "bye" at the end, so "pingbye" shows that a
 //! tunnel works in both directions. `forwarder.seen` has the requests that the proxy has received,
-//! and `ACCOUNT` is the login header for the session `account-7`.
+//! and `ACCOUNT` is the login header for the session `account-7`. The forwarder leases from the
+//! pool `eu`. Its port `with_auth` demands a user name, and `without_auth` does not.
+//! `forwarder.stop` also checks that it exits with 0, leaves no lease and has printed no password.
 
 use std::sync::Arc;
 
@@ -106,6 +108,9 @@ async fn a_forwarder_does_not_start_with_an_unusable_selector() {
 
 #[tokio::test]
 async fn plain_http_keeps_order_and_case_of_headers_and_loses_those_of_the_hop() {
+    // The site answers with the header x-SITE, which must stay, and with a forged Px-Exit and
+    // Proxy-Status, which must go. An HTTP proxy gets the whole URL and the leased login, whereas
+    // behind SOCKS5 the site itself gets the request.
     for scheme in SCHEMES {
         let forwarder = Forwarder::start(scheme, &[]).await;
         let request = format!(
@@ -152,6 +157,8 @@ async fn plain_http_keeps_order_and_case_of_headers_and_loses_those_of_the_hop()
 
 #[tokio::test]
 async fn a_websocket_works_also_if_the_proxy_refuses_a_tunnel_to_its_port() {
+    // The HTTP proxy refuses tunnels to port 80, as squid does, so the upgrade has to go through
+    // it as a plain request.
     for scheme in ["http", "socks5"] {
         let forwarder = Forwarder::start(scheme, &[]).await;
         let request = "GET http://shop.example.com/ HTTP/1.1\r\nConnection: keep-alive, Upgrade\r\nUpgrade: websocket\r\n\r\n";
@@ -216,6 +223,8 @@ async fn connections_that_come_together_share_one_create_and_an_idle_lease_is_re
 
 #[tokio::test]
 async fn a_new_password_of_the_proxy_is_fetched_and_its_407_never_reaches_the_client() {
+    // The lease first has a wrong password, which the client sees as a 503. Once the lease API has
+    // the right one, the forwarder must fetch it by itself.
     let get = format!("GET http://a.example/ HTTP/1.1\r\n{ACCOUNT}\r\n");
     let get_from_port = get.replace("a.example", "a.example:8080");
     // Each row has a request, the wrong password that its lease has at first, and the status once
@@ -261,6 +270,8 @@ async fn a_request_that_was_sent_is_not_repeated_and_a_dead_site_moves_no_sessio
         "503 NoResponse",
     );
     assert_eq!(forwarder.seen.lock().len(), 2);
+    // Each of those two was sent once. The site answers /login with 401, and /challenge with a 407
+    // that must not reach the client. The session keeps its one lease through all of this.
     for (path, status) in [
         ("login", "401"),
         ("challenge", "503 NoResponse"),
@@ -274,6 +285,9 @@ async fn a_request_that_was_sent_is_not_repeated_and_a_dead_site_moves_no_sessio
 
 #[tokio::test]
 async fn a_report_names_target_and_binding_also_from_inside_a_tunnel_but_not_from_a_page() {
+    // The first report fails because the session has no exit yet, and the second because its
+    // header Origin shows that a web page has sent it. The third is accepted, and bans the exit
+    // for the site of the session's tunnel.
     let forwarder = Forwarder::start("http", &[]).await;
     // Clients send their reports to the forwarder itself, as the host px.invalid.
     let report =
@@ -355,6 +369,8 @@ async fn a_lease_that_waits_is_deleted_when_its_client_hangs_up() {
 
 #[tokio::test]
 async fn a_report_can_name_its_connection_by_the_local_port() {
+    // The port names the earlier of two tunnels, so the report is about shop.example. A client
+    // without the login of that tunnel's session cannot report on it.
     let forwarder = Forwarder::start("http", &[]).await;
     let (_, shop) = ask(forwarder.with_auth, &connect("shop.example:443", ACCOUNT)).await;
     let (_, _later) = ask(forwarder.with_auth, &connect("cdn.example:443", ACCOUNT)).await;

@@ -1,4 +1,8 @@
 //! A fake lease API, and functions that run the plugins against it.
+//!
+//! A test starts a [`FakeLeaseApi`] with a [`Behaviour`]. Through the field `api` it can then read
+//! what has arrived, switch faults on and off, or edit a stored lease to play the server. The fake
+//! never changes a lease by itself: none expires, and a Pending one waits until the test binds it.
 
 use std::path::PathBuf;
 use std::process::{Output, Stdio};
@@ -36,21 +40,27 @@ pub(crate) struct CreateRequest {
 /// What the fake has stored, and the faults that a test has switched on.
 #[derive(Default)]
 pub(crate) struct Behaviour {
+    /// The leases that exist now.
     pub(crate) leases: Vec<Value>,
+    /// All creates, including repeated and denied ones.
     pub(crate) creates: Vec<CreateRequest>,
+    /// How many renewals have arrived outside an outage, including those that have failed.
     pub(crate) renewals: usize,
     /// The bodies of the renewals that have also reported numbers of requests.
     pub(crate) counts: Vec<Value>,
+    /// The `spec` of each accepted report.
     pub(crate) reports: Vec<Value>,
+    /// The names of the deleted leases.
     pub(crate) deleted: Vec<String>,
     /// Deny every create.
     pub(crate) deny: bool,
-    /// No proxy is free: a lease with `waitSeconds` waits, and others are denied.
+    /// No proxy is free: a lease whose `waitSeconds` is 0 is denied, and any other is Pending.
     pub(crate) is_full: bool,
     /// How many creates succeed but are answered with 503.
     pub(crate) lose_create_answers: usize,
-    /// Answer creates with a Pending lease.
+    /// Answer creates with a Pending lease, whatever their `waitSeconds`.
     pub(crate) pending: bool,
+    /// Answer watches with 403, so that a client has to poll.
     pub(crate) forbid_watch: bool,
     /// If this is not 0, it replaces the TTL of every lease.
     pub(crate) ttl_seconds: u32,
@@ -73,6 +83,8 @@ pub(crate) struct FakeLeaseApi {
     server: String,
 }
 
+/// An error response of Kubernetes. It always names the lease `shop-0`, because clients need only
+/// some name to tell a missing lease from a missing API.
 fn status(code: u16, reason: &str, message: &str) -> Response {
     let body = json!({"kind": "Status", "apiVersion": "v1", "status": "Failure",
         "code": code, "reason": reason, "message": message,
@@ -147,6 +159,8 @@ impl Behaviour {
         self.proxy_url.as_deref().unwrap_or(URL)
     }
 
+    /// Answers with a lease that is already stored, so that a lost answer leaves it behind. Only
+    /// this answer has the password.
     fn answer_create(&mut self, mut lease: Value) -> Response {
         if lease["status"]["phase"] == "Bound" {
             lease["status"]["proxyURL"] = json!(self.url());

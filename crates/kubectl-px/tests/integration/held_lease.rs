@@ -60,6 +60,8 @@ async fn closing_the_client_sends_the_releases_that_have_failed() {
 
 #[tokio::test]
 async fn a_repeated_release_comes_before_a_new_lease_with_the_same_name() {
+    // The release of shop-0 is still due when the name is used again. The client must delete the
+    // old lease first, or the late release could end the new one.
     let fake = FakeLeaseApi::start(Behaviour::default()).await;
     let client = fail_to_release(&fake, 403).await;
     let again = client.hold_as("shop-0".to_owned(), ProxyLeaseSpec::default());
@@ -71,6 +73,9 @@ async fn a_repeated_release_comes_before_a_new_lease_with_the_same_name() {
 
 #[tokio::test]
 async fn hold_releases_a_lease_that_it_believes_expired_while_the_command_goes_on() {
+    // During the outage no renewal succeeds, so after its two seconds the plugin gives the lease
+    // up and tries to delete it. The server still has it, so the delete must be repeated after the
+    // outage, before the command ends.
     let fake = api_with_short_leases().await;
     let started = fake.path("started");
     let stop = fake.path("stop");
@@ -89,6 +94,8 @@ async fn hold_releases_a_lease_that_it_believes_expired_while_the_command_goes_o
 
 #[tokio::test]
 async fn a_replaced_lease_waits_for_as_long_as_the_server_lets_it() {
+    // After a ban the lease waits for another proxy, and the server answers its renewals with
+    // LeasePending. That must not count as a loss, even after the TTL of two seconds.
     let fake = api_with_short_leases().await;
     let lease = fake.client().hold(ProxyLeaseSpec::default()).await.unwrap();
     let first = lease.proxy().await.unwrap();
@@ -111,6 +118,8 @@ async fn a_replaced_lease_waits_for_as_long_as_the_server_lets_it() {
 
 #[tokio::test]
 async fn with_a_server_that_knows_no_pace_a_refusal_for_rate_replaces_the_exit() {
+    // The fake drops `keepsPace` from each lease, as servers before 0.3.0 do. No pace will slow
+    // the client down then, so it asks for another exit.
     let fake = FakeLeaseApi::start(Behaviour::default()).await;
     let spec = ProxyLeaseSpec {
         target: Some("shop.example.com".to_owned()),
@@ -130,6 +139,7 @@ async fn with_a_server_that_knows_no_pace_a_refusal_for_rate_replaces_the_exit()
 
 #[tokio::test]
 async fn a_lease_for_a_command_announces_no_pace() {
+    // The plugin does not see the command's requests, so it cannot promise to throttle them.
     let fake = FakeLeaseApi::start(Behaviour::default()).await;
     let held = finish(fake.hold(&["--target=shop.example.com", "--", "true"])).await;
     assert_eq!(held.code, Some(0), "{held:?}");

@@ -108,6 +108,8 @@ async fn write_status(api: &Api<Proxy>, name: &str, status: &ProxyStatus) -> Pro
         .expect("written")
 }
 
+/// A command that gets an address in place of a name lists the proxies there. `drain` also names the
+/// proxies of other pools that share the address. This step deletes its proxies again.
 async fn proxies_with_one_address_are_named(cluster: &Cluster, api: &Api<Proxy>) {
     // The name, the pool and the port of four proxies on one host.
     let proxies = [
@@ -137,6 +139,7 @@ async fn proxies_with_one_address_are_named(cluster: &Cluster, api: &Api<Proxy>)
     // Only vm-2 is named, because vm-3 has another port, and vm-4 is in the same pool as vm-1.
     let (_, _, stderr) = px(cluster, &["drain", "vm-1"]);
     assert!(stderr.ends_with("address and port: vm-2\n"), "{stderr}");
+    // vm-1 is drained by now, so no proxy at this address and port is left to name.
     let (_, _, stderr) = px(cluster, &["drain", "vm-2", "vm-4"]);
     assert_eq!(stderr, "");
     for (name, ..) in proxies {
@@ -198,6 +201,7 @@ async fn proxies_are_cordoned_drained_resumed_and_examined() {
     autoscalers_are_imported_changed_and_explained(&cluster);
 }
 
+/// Needs eu-1 and us-1 in zone a, and eu-2 in zone b. It leaves none of them cordoned or drained.
 async fn proxies_are_selected_by_name_pool_zone_and_label(cluster: &Cluster, api: &Api<Proxy>) {
     let spec = async |name: &str| api.get(name).await.expect("found").spec;
     let text = succeeds(cluster, &["cordon", "eu-1"]);
@@ -234,6 +238,7 @@ async fn proxies_are_selected_by_name_pool_zone_and_label(cluster: &Cluster, api
     assert!(stderr.contains("\"nobody\" not found"), "{stderr}");
     let (_, stderr) = fails(cluster, &["drain", "--zone", "c"]);
     assert!(stderr.contains("in these zones: a, b."), "{stderr}");
+    // Zone b exists, so selecting nothing in it is no typo and no error.
     succeeds(cluster, &["drain", "-l", "geo=none", "--zone", "b"]);
     let (_, stderr) = fails(cluster, &["cordon"]);
     assert!(stderr.contains("select proxies by name"), "{stderr}");
@@ -251,6 +256,7 @@ async fn a_drain_waits_for_the_status_or_its_timeout(
         .stderr(Stdio::piped())
         .spawn()
         .expect("kubectl runs");
+    // The test plays the operator: once the command has set spec.drain, it writes the condition.
     while !api.get("eu-1").await.expect("found").spec.drain {
         tokio::time::sleep(std::time::Duration::from_millis(50)).await;
     }
@@ -377,6 +383,8 @@ async fn resuming_annotates_pools_and_proxies(
     us
 }
 
+/// No lease-apiserver runs, so the dry run of a lease fails. The pool wants no members, but us-1
+/// has its label, and is listed as one.
 async fn the_doctor_examines_one_pool(cluster: &Cluster, pools: &Api<ProxyPool>, us: ProxyPool) {
     let update = ConditionUpdate::new(
         conditions::WITHHELD,
@@ -426,6 +434,8 @@ fn names_are_completed(cluster: &Cluster) {
     assert_eq!(complete(&["drain", "-n", "kube-system", ""]), ":4\n");
 }
 
+/// Needs the HPA `shop` with the metric `orders`. The import prints its manifests even if Prometheus
+/// fails, and then says what went wrong.
 fn hpas_are_compared_with_autoscalers_on_recorded_load(cluster: &Cluster) {
     // A fake Prometheus returns two hours of a load that rises by 10 each minute.
     let values: Vec<_> = (0..120)
@@ -498,6 +508,8 @@ fn answer_once(status: &'static str, answer: &Value) -> (String, JoinHandle<Stri
     (format!("http://{address}"), server)
 }
 
+/// Turns an HPA with at most 9 replicas into an Autoscaler, and then boosts, pauses and resumes
+/// that. `as` is short for `autoscaler`.
 fn autoscalers_are_imported_changed_and_explained(cluster: &Cluster) {
     let scale = ["autoscale", "deployment", "shop", "--max", "9"];
     cluster
