@@ -1,25 +1,24 @@
-//! The [`LeaseClient`] and its requests to the lease API, with retries where they are safe.
+//! The [`LeaseClient`], its settings, and its single requests to the lease API. [`retry`] limits and repeats requests, and
+//! [`wait`] waits until a lease has a proxy.
 //!
-//! A create whose answer was lost is repeated: the object has a name or a request ID, so the server
-//! returns the same lease again. A refusal is repeated only if it may come from a kube-apiserver that is still starting.
+//! A create whose answer was lost is repeated: the object has a name or a request ID, so the server returns the same lease
+//! again.
+
+mod retry;
+mod wait;
 
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
 use crawl_api::lease::{
-    LEASE_GROUP, LEASE_VERSION, LeasePhase, LeaseRenewal, LeaseRenewalStatus, ProxyLease,
-    SESSION_MOVED,
+    LEASE_GROUP, LEASE_VERSION, LeaseRenewal, LeaseRenewalStatus, ProxyLease, SESSION_MOVED,
 };
 use crawl_api::lease_credentials::{LeaseCredentials, LeaseCredentialsStatus};
 use crawl_api::lease_report::{
-    AfterReport, LeaseReport, LeaseReportSpec, LeaseReportStatus, ReportResult, RequestCounts,
-    Traffic,
+    LeaseReport, LeaseReportSpec, LeaseReportStatus, ReportResult, RequestCounts, Traffic,
 };
-use futures::StreamExt;
-use futures::stream::BoxStream;
-use kube::api::{ApiResource, DynamicObject, PostParams, WatchParams};
-use kube::core::WatchEvent;
+use kube::api::{ApiResource, DynamicObject, PostParams};
 use kube::{Api, Client};
 use parking_lot::Mutex;
 use runtime_kit::backoff::BackoffPolicy;
@@ -37,8 +36,6 @@ use crate::{Error, Lease, Notice, obey_retry_after};
 
 /// How long failed requests are repeated. A restart of lease-apiserver usually takes less.
 pub(crate) const RETRY_FOR: Duration = Duration::from_secs(30);
-/// The number of failed attempts after which the program gets a [`Notice::Retrying`].
-const ATTEMPTS_BEFORE_NOTICE: u32 = 3;
 /// The pause between two attempts.
 pub(crate) const RETRY: BackoffPolicy = BackoffPolicy {
     base: Duration::from_millis(500),
@@ -51,11 +48,6 @@ pub(crate) const WATCH_PAUSE: BackoffPolicy = BackoffPolicy {
 };
 /// The time after which a batch or a shared watch that was refused is tried again, because the server or the role may change.
 pub(crate) const RETRY_REFUSED_AFTER: Duration = Duration::from_mins(5);
-/// The time after an outage in which a request is repeated although it has got a 401, 403 or 404. A
-/// kube-apiserver that has just started may not know its accounts, roles and aggregated APIs yet.
-const STARTUP_TIME: Duration = Duration::from_mins(2);
-/// How long after `waitSeconds` the server may still answer.
-const WAIT_TOLERANCE: Duration = Duration::from_secs(10);
 const DEFAULT_REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// A client for the leases of one namespace. Clones share their connections and held leases, whose reports travel in one
@@ -161,101 +153,8 @@ impl LeaseClient {
         Lease::new(created?)
     }
 
-    /// Waits until a lease that was just created is Bound. If it gets no proxy, deletes it and returns an error. A lease
-    /// that had a proxy before is not deleted, because a crawler may still use it.
-    pub async fn wait_until_bound(&self, lease: Lease, wait: Duration) -> Result<Lease, Error> {
-        let name = lease.name().to_owned();
-        let uid = lease.uid().map(str::to_owned);
-        let status = lease.typed.status.as_ref();
-        let had_proxy = status.is_some_and(|status| status.last_token.is_some());
-        let timeout = self.clock.sleep(wait.saturating_add(WAIT_TOLERANCE));
-        let result = tokio::select! {
-            result = self.wait_while_pending(lease, true) => result,
-            () = timeout => {
-                let reason = format!("the server has not decided within {}s", wait.as_secs());
-                Err(Error::NotBound { name: name.clone(), reason })
-            },
-        };
-        match &result {
-            Ok(lease) => self.tell_if_moved(lease),
-            Err(_) if had_proxy => {},
-            Err(_) => self.try_release(&name, uid.as_deref()).await,
-        }
-        result
-    }
-
-    /// Waits until a lease is Bound, and returns it with its credentials. Only the answer to a create has those, so they
-    /// are fetched unless `has_credentials` is set and the lease is Bound already.
-    async fn wait_while_pending(
-        &self,
-        mut lease: Lease,
-        mut has_credentials: bool,
-    ) -> Result<Lease, Error> {
-        loop {
-            match lease.phase() {
-                LeasePhase::Bound if has_credentials => return Ok(lease),
-                LeasePhase::Bound => {
-                    let credentials = self.credentials(lease.name()).await?;
-                    let status = lease.typed.status.get_or_insert_default();
-                    status.proxy_url = Some(credentials.proxy_url);
-                    return Ok(lease);
-                },
-                LeasePhase::Pending => {},
-                LeasePhase::Expired | LeasePhase::Revoked => {
-                    let name = lease.name().to_owned();
-                    let reason = lease.reason();
-                    return Err(Error::NotBound { name, reason });
-                },
-            }
-            has_credentials = false;
-            let change = self.changes(&lease).await.next().await;
-            match change {
-                // The lease from the event is used without reading it again. In a full pool, others wait for the slot, so
-                // each request saved here counts.
-                Some(Some(newer)) if newer.phase() == LeasePhase::Bound => {
-                    lease = newer;
-                    continue;
-                },
-                Some(_) => {},
-                // Without the permission to watch, this polls.
-                None => self.clock.sleep(Duration::from_secs(1)).await,
-            }
-            match self.get(lease.name()).await {
-                Ok(newer) => lease = newer,
-                Err(error) if error.is_retryable() => {},
-                Err(error) => return Err(error),
-            }
-        }
-    }
-
     pub(crate) async fn get(&self, name: &str) -> Result<Lease, Error> {
         Lease::new(self.once("get", self.api.get(name)).await?)
-    }
-
-    /// The later states of a lease, with `None` if it is deleted. The stream ends at the first error.
-    #[expect(
-        clippy::disallowed_methods,
-        reason = "no other object can stop the watch of one lease, and a watcher would need the permission to list"
-    )]
-    pub(crate) async fn changes(&self, lease: &Lease) -> BoxStream<'static, Option<Lease>> {
-        if let Some(changes) = self.shared_changes(lease) {
-            return changes;
-        }
-        let version = lease.object.metadata.resource_version.as_deref();
-        let params = WatchParams::default()
-            .fields(&format!("metadata.name={}", lease.name()))
-            .disable_bookmarks();
-        let watch = self.api.watch(&params, version.unwrap_or("0"));
-        let events = futures::stream::iter(self.once("get", watch).await).flatten();
-        let change = |event| match event {
-            Ok(WatchEvent::Added(object) | WatchEvent::Modified(object)) => {
-                Lease::new(object).ok().map(Some)
-            },
-            Ok(WatchEvent::Deleted(_)) => Some(None),
-            Ok(WatchEvent::Bookmark(_) | WatchEvent::Error(_)) | Err(_) => None,
-        };
-        let changes = events.scan((), move |(), event| std::future::ready(change(event)));
-        changes.boxed()
     }
 
     /// Lets the time of a lease begin again, and reports the traffic since the last renewal.
@@ -332,25 +231,6 @@ impl LeaseClient {
         self.once("post", call).await
     }
 
-    /// Replaces the exit of a lease without reporting a failure. If no other exit is free within `wait`, this returns an
-    /// error, and the lease stays Pending.
-    pub async fn rotate(&self, name: &str, wait: Duration) -> Result<Lease, Error> {
-        let report = LeaseReportSpec {
-            result: ReportResult::Ok,
-            then: Some(AfterReport::Replace),
-            ..LeaseReportSpec::default()
-        };
-        self.report(name, report).await?;
-        let lease = Lease::new(self.retry("get", || self.api.get(name)).await?)?;
-        tokio::select! {
-            result = self.wait_while_pending(lease, false) => result,
-            () = self.clock.sleep(wait) => Err(Error::NotBound {
-                name: name.to_owned(),
-                reason: format!("no other exit has become free within {}s", wait.as_secs()),
-            }),
-        }
-    }
-
     /// Passes a notice to the program.
     pub(crate) fn tell(&self, notice: Notice) {
         (self.on_notice)(notice);
@@ -362,87 +242,6 @@ impl LeaseClient {
             let message = message.to_owned();
             self.tell(Notice::SessionMoved { message });
         }
-    }
-
-    /// Sends a request, and repeats it for up to [`RETRY_FOR`] while a repeat may help.
-    pub(crate) async fn retry<T, F>(
-        &self,
-        verb: &'static str,
-        call: impl Fn() -> F,
-    ) -> Result<T, Error>
-    where
-        F: Future<Output = Result<T, kube::Error>>,
-    {
-        let deadline = self.clock.elapsed() + RETRY_FOR + self.request_timeout.unwrap_or_default();
-        let mut attempt = 1;
-        let mut earlier_error = None;
-        loop {
-            let is_in_time = |error: &Error| self.clock.elapsed() + error.retry_after() < deadline;
-            match self.once(verb, call()).await {
-                Err(error) if error.is_retryable() && is_in_time(&error) => {
-                    if attempt == ATTEMPTS_BEFORE_NOTICE {
-                        let problem = error.to_string();
-                        self.tell(Notice::Retrying { problem });
-                    }
-                    earlier_error = Some(error);
-                },
-                Err(error) if self.may_be_starting(&error) && is_in_time(&error) => {},
-                // An earlier error is preferred, because it tells the caller that the server may have carried out that attempt.
-                Err(error) if error.status().is_none() => {
-                    return Err(earlier_error.unwrap_or(error));
-                },
-                result => return result,
-            }
-            let asked = earlier_error.as_ref().map(Error::retry_after);
-            let pause = RETRY.delay(attempt).max(asked.unwrap_or_default());
-            self.clock.sleep(pause).await;
-            attempt += 1;
-        }
-    }
-
-    /// Sends a request once, with the client's time limit. The future is boxed, because that of kube is large and a held
-    /// lease has several.
-    pub(crate) fn once<T>(
-        &self,
-        verb: &'static str,
-        call: impl Future<Output = Result<T, kube::Error>>,
-    ) -> impl Future<Output = Result<T, Error>> {
-        let call = Box::pin(call);
-        let failure = move |error| self.note_outage(Error::Request { verb, error });
-        let call = async move { call.await.map_err(failure) };
-        async move {
-            match self.request_timeout {
-                Some(limit) => self.within(limit, call).await,
-                None => call.await,
-            }
-        }
-    }
-
-    /// Runs a call, and fails with a timeout after `limit`.
-    pub(crate) async fn within<T>(
-        &self,
-        limit: Duration,
-        call: impl Future<Output = Result<T, Error>>,
-    ) -> Result<T, Error> {
-        tokio::select! {
-            biased;
-            answer = call => answer,
-            () = self.clock.sleep(limit) => Err(self.note_outage(Error::Timeout(limit))),
-        }
-    }
-
-    /// Remembers the time if the error shows that the API is away, and returns the error.
-    pub(crate) fn note_outage(&self, error: Error) -> Error {
-        if error.is_outage() && error.code() != Some(429) {
-            *self.last_outage.lock() = Some(self.clock.elapsed());
-        }
-        error
-    }
-
-    /// Whether this refusal may come from a kube-apiserver that is still starting.
-    pub(crate) fn may_be_starting(&self, error: &Error) -> bool {
-        let is_recent = |at: Duration| self.clock.elapsed() < at + STARTUP_TIME;
-        error.may_be_from_start() && self.last_outage.lock().is_some_and(is_recent)
     }
 }
 

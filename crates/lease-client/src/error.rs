@@ -1,4 +1,8 @@
 //! Why a request about a lease fails.
+//!
+//! The predicates of [`Error`] overlap. `is_retryable` means that the request may have arrived or may work soon.
+//! `is_outage` also includes all other errors without a status from the server, such as a refused connection. `is_denied`
+//! and `may_be_from_start` sort the refusals that have a status.
 
 use std::io;
 use std::time::Duration;
@@ -133,6 +137,7 @@ impl Error {
         } else {
             io::ErrorKind::Other
         };
+        // The copy is a `kube::Error::Service`, which writes this prefix again.
         let text = self.to_string().replacen("ServiceError: ", "", 1);
         let error = match self.status() {
             Some(status) => kube::Error::Api(Box::new(status.clone())),

@@ -1,33 +1,28 @@
-//! A [`HeldLease`] is a lease that a background task creates, renews and releases. So a future that is dropped leaves no
-//! lease behind.
+//! A [`HeldLease`] is the program's handle of a lease that a background task, the `Keeper`, renews and releases. Through
+//! it, the program gets the proxy for each request, and counts and reports the results. [`acquire`] creates it.
 //!
 //! A `Grant` is the proxy that the lease has now. A *turn* is the moment at which the site's pace allows a request, and the
-//! `Pacer` of a grant hands the turns out.
+//! `Pacer` of a grant hands the turns out. A refusal pauses the exit only if the program asks for a turn before each
+//! request, because no other program would notice the pause.
 
-use std::collections::BTreeMap;
+mod acquire;
+
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use crawl_api::lease::{ProxyLease, ProxyLeaseSpec, mark_random_id};
 use crawl_api::lease_report::{
     AfterReport, LeaseReportSpec, LeaseReportStatus, ReportResult, RequestCounts, Traffic,
 };
-use crawl_api::names::LABEL_CLIENT;
 use crawl_api::target;
-use kube::ResourceExt;
-use kube::api::{ApiResource, DynamicObject, PostParams};
-use serde_json::json;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 use crate::keeper::Keeper;
 use crate::outbox::{Purpose, Report};
-use crate::{Error, Grant, Lease, LeaseClient, Notice, Pacer, RateRefusal};
+use crate::{Error, Grant, Notice, Pacer, RateRefusal};
 
-/// How long to wait for the answer to a create after the caller has dropped its future.
-const ABANDONED_CREATE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The shortest time that the report of a rate limit takes, so that it also slows down a program that does not wait for its
 /// turns.
 const MIN_WAIT_AFTER_REFUSAL: Duration = Duration::from_secs(1);
@@ -63,157 +58,8 @@ pub struct HeldLease {
     stop: CancellationToken,
 }
 
-impl LeaseClient {
-    /// Creates a lease, waits for a proxy for `spec.wait_seconds`, and holds it. If the future is dropped, the lease is
-    /// deleted.
-    ///
-    /// A lease with a target announces that it keeps the pace of its site. If you cannot call [`HeldLease::proxy`] before each
-    /// request, set `spec.keeps_pace` to `Some(false)`.
-    ///
-    /// Denied calls count as demand for the pool, but only once for each session, or else for each pod and site.
-    pub async fn hold(&self, spec: ProxyLeaseSpec) -> Result<HeldLease, Error> {
-        self.hold_annotated(&spec, BTreeMap::new()).await
-    }
-
-    /// A name that no lease has.
-    pub fn new_name() -> String {
-        let id = uuid::Uuid::new_v4().simple().to_string();
-        format!("px-{}", &id[..12])
-    }
-
-    /// Fails as [`Self::hold`] would now, but takes no proxy, and does not count as demand for the pool.
-    pub async fn dry_run(&self, spec: &ProxyLeaseSpec) -> Result<(), Error> {
-        let params = PostParams {
-            dry_run: true,
-            ..PostParams::default()
-        };
-        let mut object = new_object(&Self::new_name(), spec);
-        self.add_label(&mut object);
-        self.create(&object, &params).await.map(drop)
-    }
-
-    /// Like [`Self::hold`], with a name. After a denial, try again with the same one: each name counts as demand for the pool.
-    pub async fn hold_as(&self, name: String, spec: ProxyLeaseSpec) -> Result<HeldLease, Error> {
-        self.hold_object(new_object(&name, &spec), &spec).await
-    }
-
-    /// Like [`Self::hold`], with annotations on the lease.
-    pub async fn hold_annotated(
-        &self,
-        spec: &ProxyLeaseSpec,
-        annotations: BTreeMap<String, String>,
-    ) -> Result<HeldLease, Error> {
-        let mut object = new_object(&Self::new_name(), spec);
-        object.metadata.annotations = Some(annotations);
-        mark_random_id(&mut object.metadata);
-        self.hold_object(object, spec).await
-    }
-
-    /// Adds the label by which the client's shared watch finds its leases.
-    fn add_label(&self, object: &mut DynamicObject) {
-        let label = self.shared_watch.label.clone();
-        object.labels_mut().insert(LABEL_CLIENT.to_owned(), label);
-    }
-
-    /// Acquires a lease in a task of its own, which cleans up if the caller drops this future.
-    async fn hold_object(
-        &self,
-        mut object: DynamicObject,
-        spec: &ProxyLeaseSpec,
-    ) -> Result<HeldLease, Error> {
-        self.add_label(&mut object);
-        let name = object.name_any();
-        if self.closing.is_cancelled() {
-            return Err(closed(name));
-        }
-        let abandoned = self.closing.child_token();
-        // If the caller drops this future, the guard cancels the token.
-        let _guard = abandoned.clone().drop_guard();
-        let wait = Duration::from_secs(spec.wait_seconds.try_into().unwrap_or(0));
-        let task = self.clone().acquire(object, wait, abandoned);
-        self.tasks.spawn(task).await.unwrap_or_else(|error| {
-            let reason = error.to_string();
-            Err(Error::NotBound { name, reason })
-        })
-    }
-
-    /// Creates a lease and waits for its proxy. If that fails or `abandoned` is cancelled, the lease is deleted.
-    async fn acquire(
-        self,
-        object: DynamicObject,
-        wait: Duration,
-        abandoned: CancellationToken,
-    ) -> Result<HeldLease, Error> {
-        let name = object.name_any();
-        let params = PostParams::default();
-        // An abandoned create is still awaited for a while. If our delete arrived before it, the lease would stay.
-        let too_late = async {
-            abandoned.cancelled().await;
-            self.clock.sleep(ABANDONED_CREATE_TIMEOUT).await;
-        };
-        let created = tokio::select! {
-            created = self.create(&object, &params) => created,
-            () = too_late => Err(Error::Timeout(ABANDONED_CREATE_TIMEOUT)),
-        };
-        let failure = match created {
-            // The server has certainly not created the lease, so there is nothing to delete.
-            Err(error) if !error.is_retryable() => return Err(error),
-            Err(error) => error,
-            Ok(lease) => {
-                let bound = Box::pin(self.wait_until_bound(lease, wait));
-                match abandoned.run_until_cancelled(bound).await {
-                    // If the wait fails, it has already deleted the lease where that is right.
-                    Some(waited) => match self.keep(&waited?) {
-                        Ok(held) => return Ok(held),
-                        Err(error) => error,
-                    },
-                    None => closed(name.clone()),
-                }
-            },
-        };
-        self.try_release(&name, None).await;
-        Err(failure)
-    }
-
-    /// Holds a lease that [`Self::wait_until_bound`] has returned.
-    pub fn keep(&self, lease: &Lease) -> Result<HeldLease, Error> {
-        let keeper = Arc::new(Keeper::new(self.clone(), lease)?);
-        self.outbox.add(&keeper);
-        let stop = self.closing.child_token();
-        let task = Arc::clone(&keeper).run(lease.clone(), stop.clone());
-        Ok(HeldLease {
-            keeper,
-            task: self.tasks.spawn(task),
-            stop,
-        })
-    }
-
-    /// Releases all leases that this client and its clones hold, and waits for that, also for those that were dropped. Call
-    /// it before the process ends. The client can hold no lease afterwards.
-    pub async fn close(&self) {
-        self.closing.cancel();
-        self.tasks.close();
-        tokio::join!(self.tasks.wait(), self.outbox.deliver_late_totals());
-    }
-}
-
-fn new_object(name: &str, spec: &ProxyLeaseSpec) -> DynamicObject {
-    let keeps_pace = spec.keeps_pace.unwrap_or_else(|| spec.target.is_some());
-    let spec = ProxyLeaseSpec {
-        keeps_pace: keeps_pace.then_some(true),
-        ..spec.clone()
-    };
-    let resource = ApiResource::erase::<ProxyLease>(&());
-    DynamicObject::new(name, &resource).data(json!({ "spec": spec }))
-}
-
 fn one_refusal() -> RequestCounts {
     RequestCounts::new(Traffic::default(), 1)
-}
-
-fn closed(name: String) -> Error {
-    let reason = "the client was closed".to_owned();
-    Error::NotBound { name, reason }
 }
 
 /// Whether a report is about the site that this pacer is for.
@@ -259,10 +105,12 @@ impl HeldLease {
             let Some(pacer) = self.pacer_of(&grant) else {
                 return Ok(grant);
             };
+            // Few programs count their successes, so asking for a turn counts as the success of the previous request.
             let has_earlier_success = self.keeper.inference.lock().record_turn();
             if has_earlier_success {
                 pacer.record_success(pacer.latest_turn());
             }
+            // There is no turn if the lease leaves this proxy meanwhile. The loop then waits for the next one.
             if let Some(turn) = pacer.wait_for_turn().await {
                 return Ok(grant.with_turn(turn));
             }
@@ -294,6 +142,7 @@ impl HeldLease {
         takes_turns
     }
 
+    /// Waits while the lease is Pending, and fails if it is lost.
     async fn wait_for_grant(&self) -> Result<Arc<Grant>, Error> {
         let mut states = self.watch();
         let settled = states.wait_for(|state| *state != LeaseState::Pending).await;
@@ -373,6 +222,7 @@ impl HeldLease {
             let asks_for_pause =
                 spec.result == ReportResult::RateLimited && spec.then != Some(AfterReport::Release);
             if takes_turns && asks_for_pause && pacer.can_pause() {
+                // The pacer has the refusal reported, so `spec` itself is not sent.
                 let mut refusal = RateRefusal::new(spec.http_status, spec.retry_after_seconds);
                 refusal.keeps_exit = spec.then == Some(AfterReport::Keep);
                 self.count_through(grant, one_refusal());
@@ -403,6 +253,7 @@ impl HeldLease {
                 return Ok(pause(pacer, grant, refusal).await);
             }
         }
+        // The result `Ok` causes no cooldown.
         self.replace(grant, ReportResult::Ok).await
     }
 

@@ -82,6 +82,7 @@ impl Keeper {
         // This lock makes the lease's watch wait. Only the answer to the offer has the new exit's password and the time of
         // its first request.
         let mut left_bindings = self.left_bindings.lock().await;
+        // The lease has left this exit already. The default answer has the outcome `Kept`, because nothing was exchanged.
         if self.grant().is_none_or(|it| it.binding != grant.binding) {
             return Ok(Rotation::default());
         }
@@ -94,6 +95,8 @@ impl Keeper {
             // An earlier attempt has exchanged the exit, but the server has forgotten that. The watch will bring the new exit.
             rotation.outcome = RotationOutcome::Exchanged;
         }
+        // If the answer has the status of the lease with its new exit, the grant is built from that, without a further
+        // request.
         if let Some((new_status, mut lease)) = rotation.lease.take().zip(self.crawl_lease.clone()) {
             lease.typed.status = Some(*new_status);
             let new_grant = Grant::new(&self.client, &lease, lease.proxy_url()?)?;
@@ -101,12 +104,14 @@ impl Keeper {
                 let last_start = grant.pacer().and_then(|it| it.last_start());
                 pacer.continue_from(last_start.unwrap_or(began));
             }
+            // The watch may still show the old binding, and has to ignore it.
             left_bindings.push(grant.binding.clone());
             self.restart_ttl(began);
             self.update(|_| Some(state_of(&lease, new_grant)));
         } else if rotation.outcome == RotationOutcome::GaveWay {
             self.update(|_| Some(LeaseState::Lost("it has given way".to_owned())));
         } else if rotation.outcome != RotationOutcome::Kept {
+            // The exit is gone, but the answer has no new one. The lease is Pending until the watch brings it.
             self.give_up(&grant.binding);
         }
         Ok(rotation)
@@ -126,6 +131,7 @@ impl Keeper {
             () = self.client.clock.sleep(DEPARTURE_TIMEOUT) => {
                 let is_withdrawn = self.withdraw_offer();
                 if is_withdrawn {
+                    // The server has never seen the offer, so the lease keeps its exit.
                     return Ok(LeaseReportStatus::default());
                 }
                 answer.await

@@ -12,7 +12,7 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
-use super::mail::{Parcel, ParcelAnswers};
+use super::parcel::{Parcel, ParcelAnswers};
 use super::report::Purpose;
 use crate::client::{renewal_body, report_body};
 use crate::{Error, LeaseClient, Notice};

@@ -8,11 +8,13 @@
 //! |---|---|
 //! | [`report`] | one report: how urgent it is, and what its answer or its failure means |
 //! | [`mail`] | what one lease has to send |
+//! | [`parcel`] | takes a lease's parcel from its mail, and acts on the answers |
 //! | [`batch`] | sends the parcels of all leases in one request |
 //! | [`single`] | sends them as single requests, if the server or the role allows no batch |
 
 mod batch;
 mod mail;
+mod parcel;
 mod report;
 mod single;
 
@@ -27,7 +29,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 pub(crate) use self::mail::{Mail, Renewed};
-use self::mail::{Parcel, ParcelAnswers};
+use self::parcel::{Parcel, ParcelAnswers};
 pub(crate) use self::report::{Purpose, Report};
 use self::single::Singles;
 use crate::client::{RETRY, RETRY_REFUSED_AFTER};
@@ -53,6 +55,7 @@ pub(crate) struct Outbox {
     keepers: Mutex<Vec<Arc<Keeper>>>,
     /// Tells the task that something may be due earlier.
     pub(crate) wake: Arc<Notify>,
+    /// The task holds this lock while it runs, so a new task waits for the end of the previous one.
     courier: tokio::sync::Mutex<Courier>,
 }
 
@@ -79,9 +82,10 @@ struct Round {
 #[derive(Default)]
 struct Courier {
     gaps: Gaps,
+    /// When the totals were last sent, or found to be unchanged.
     totals_sent_at: Duration,
-    /// If the last batch was full, this is the index of the lease with which the next one goes on. Otherwise it is zero.
-    resume_at: usize,
+    /// If the last batch was full, this is the index of the lease with which the next one goes on.
+    resume_at: Option<usize>,
     /// The length of the present streak of failed batches.
     failures: u32,
     /// When the next batch may leave after a failure.
@@ -94,6 +98,7 @@ struct Courier {
 }
 
 impl Outbox {
+    /// Takes over the mail of a lease, and starts the task if it does not run.
     pub(crate) fn add(self: &Arc<Self>, keeper: &Arc<Keeper>) {
         let mut keepers = self.keepers.lock();
         if keepers.is_empty() {
@@ -146,10 +151,12 @@ impl Courier {
     /// Returns when the next batch has to leave. That is never later than the next check of the totals, because a
     /// lease does not wake the task when it counts a request.
     fn next_departure(&mut self, keepers: &[Arc<Keeper>], now: Duration) -> Duration {
-        if self.resume_at > 0 {
+        if self.resume_at.is_some() {
+            // The rest of a full batch leaves at once, unless that batch has failed.
             return self.retry_at;
         }
         let is_batch = now >= self.refused_until;
+        // If the totals are due but none has changed, their interval begins again without a batch.
         if now >= self.totals_sent_at + TOTALS_INTERVAL
             && !keepers.iter().any(|it| it.has_totals_due(now, is_batch))
         {
@@ -162,8 +169,8 @@ impl Courier {
 
     /// Collects the parcels that are due, sends them, and hands each lease its answers.
     async fn depart(&mut self, client: &LeaseClient, keepers: &[Arc<Keeper>], now: Duration) {
-        let first = std::mem::take(&mut self.resume_at);
-        let continues_full_batch = first > 0;
+        let resume_at = self.resume_at.take();
+        let continues_full_batch = resume_at.is_some();
         let round = Round {
             now,
             is_batch: now >= self.refused_until,
@@ -172,7 +179,7 @@ impl Courier {
         if round.takes_totals && !continues_full_batch {
             self.totals_sent_at = now;
         }
-        let mut parcels = self.collect_parcels(keepers, first, round);
+        let mut parcels = self.collect_parcels(keepers, resume_at.unwrap_or(0), round);
         if parcels.is_empty() {
             return;
         }
@@ -191,6 +198,7 @@ impl Courier {
                 parcel.settle(answers, now, retry_at, self.singles.are_repeats_safe());
             }
         } else {
+            // Batches are refused, since this round or an earlier one.
             let singles = &self.singles;
             let send = |mut parcel: Parcel| async move {
                 let answers = singles.send(&mut parcel).await;
@@ -214,7 +222,7 @@ impl Courier {
         let mut room = MAX_BATCH_ITEMS;
         for (index, keeper) in keepers.iter().enumerate().skip(first) {
             if !parcels.is_empty() && keeper.most_items() > room {
-                self.resume_at = index;
+                self.resume_at = Some(index);
                 break;
             }
             if let Some(parcel) = keeper.take_parcel(round, room) {
@@ -251,6 +259,7 @@ impl Courier {
             },
             Err(error) => error,
         };
+        // These codes mean that the server or the role allows no batch. After any other error, the batch is tried again.
         if let Some(code @ (400 | 403 | 404 | 405 | 422)) = error.code() {
             self.failures = 0;
             self.pause_batches(client, &error);

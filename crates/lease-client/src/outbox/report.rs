@@ -43,6 +43,11 @@ pub(crate) enum Purpose {
     Totals,
 }
 
+/// A report on its way through the outbox.
+///
+/// It waits in the mail until [`Self::due`]. Each attempt calls [`Self::seal`] before it is sent, [`Self::acknowledge`] if
+/// the server accepts it, and at last [`Self::succeed`] or [`Self::fail`]. Those two return the report that goes back into
+/// the mail, if any.
 #[derive(Debug)]
 pub(crate) struct Report {
     pub(super) purpose: Purpose,
@@ -52,7 +57,9 @@ pub(crate) struct Report {
     refusal: Option<RateRefusal>,
     /// The pacer's part of this report. Dropping it wakes the requests that wait for the answer to the refusal.
     pending: Option<PendingReport>,
+    /// Takes the answer to whoever waits for it. It is `None` if nobody does, or once it has been used.
     reply: Option<oneshot::Sender<ReportAnswer>>,
+    /// The number of attempts that have failed.
     failures: u32,
     first_failure: Option<Duration>,
 }
@@ -117,6 +124,7 @@ impl Report {
         Self::about(tally, Purpose::Totals, spec)
     }
 
+    /// Takes the pacer's counts and refusal, and builds the spec from them. The pacer then counts anew.
     fn add_pace(&mut self) {
         let Some(pending) = self.pacer.as_ref().map(Pacer::begin_report) else {
             return;
@@ -250,6 +258,8 @@ impl Report {
         if status.phase == Some(LeasePhase::Pending) {
             keeper.restart_ttl(sent);
         }
+        // Those who wait for a refusal get `pending.status`. A `Leave` has inherited the answer to that refusal, and only
+        // updates its phase.
         match &mut self.pending {
             Some(pending) if self.purpose == Purpose::Leave => pending.status.phase = status.phase,
             Some(pending) => pending.status = status.clone(),
@@ -310,6 +320,7 @@ impl Report {
         error: Error,
         retry: RepeatFacts,
     ) -> Option<Self> {
+        // `should_repeat` looks at the earlier failures, so this one is counted afterwards.
         let is_repeated = !is_final(&error) && self.should_repeat(&error, retry);
         self.failures += 1;
         self.first_failure.get_or_insert(retry.now);
@@ -325,6 +336,8 @@ impl Report {
         if is_final(&error) {
             self.act_on_final_error(keeper, &error);
         }
+        // A caller gets the error after two attempts, although the report may go on. Only that of an offer keeps waiting,
+        // because it has to learn whether it still has its exit.
         let has_waited_enough = self.failures >= AWAITED_ATTEMPTS && self.purpose != Purpose::Offer;
         if !is_repeated || has_waited_enough {
             if let Some(mut pending) = self.pending.take() {

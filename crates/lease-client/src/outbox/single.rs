@@ -14,7 +14,7 @@ use crawl_api::lease_report::{
 use crawl_api::rotation::RotationOutcome;
 use parking_lot::Mutex;
 
-use super::mail::{Parcel, ParcelAnswers};
+use super::parcel::{Parcel, ParcelAnswers};
 use super::report::{Purpose, Report};
 use super::{TIMEOUT, TIMEOUT_AFTER_FAILURE};
 use crate::Error;
@@ -89,6 +89,7 @@ impl Singles {
             answers.reports.push(answer);
         }
         if is_renewed {
+            // This comes after the reports, whose answers may have shown what the server takes.
             let mut tallies = keeper.tallies.lock().clone();
             tallies.retain(|it| !self.takes_totals(it));
             answers.renewal = Some(renew(keeper, &tallies).await);
@@ -98,6 +99,9 @@ impl Singles {
 
     /// Delivers the totals in a report if the server takes them from there, and otherwise in a renewal. `is_renewed` says
     /// that the parcel has a renewal anyway.
+    ///
+    /// A report is tried first if the server may read it. If it is denied, or was not tried, the counts travel as
+    /// increments: in the renewal of the parcel, or for an ended lease in an extra one.
     async fn send_totals(
         &self,
         keeper: &Keeper,
@@ -105,6 +109,7 @@ impl Singles {
         is_renewed: bool,
     ) -> Result<LeaseReportStatus, Error> {
         let tally = Arc::clone(&report.tally);
+        // The answer if no report is sent.
         let status = LeaseReportStatus::default();
         if !is_renewed && !keeper.has_ended() {
             // These totals were meant for a batch, and can wait for the next renewal.
@@ -169,6 +174,7 @@ impl Singles {
             Some(rotation) => rotation.outcome != RotationOutcome::Kept,
             None => !is_offer || report.is_repeat(),
         };
+        // A server that has read the sender has used the totals, and disregarded the increments.
         if let Some(counts) = increments
             && have_counted
             && !has_read_sender
@@ -193,6 +199,7 @@ fn add_increments(spec: &mut LeaseReportSpec, report: &Report) -> Option<Request
     }
     let may_lose_proxy = spec.then.is_some() || spec.result != ReportResult::Ok;
     let needs_counts = may_lose_proxy || report.purpose == Purpose::Totals;
+    // Only servers since 0.4.0, which name the pool, read the counts in a report.
     if report.tally.has_pool && needs_counts {
         spec.traffic = Some(increments);
         return Some(increments);

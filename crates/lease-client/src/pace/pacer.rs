@@ -1,8 +1,14 @@
-//! Lets the requests of one exit wait for their *turn*, which is the moment at which the site's rate allows them to start.
-//! They start in the order in which they came.
+//! A [`Pacer`] throttles the requests of one exit. A request's *turn* is the moment at which the site's rate allows it to
+//! start. This file creates pacers, records the results of requests, and takes over the pace that the server sends.
+//!
+//! - [`queue`] lets requests wait for their turn.
+//! - [`reports`] gives the outbox what it has to tell the server, and passes on the answer to a refusal.
 //!
 //! The `Timekeeper` has the rules for one exit, and pauses it after a refusal. Under a ceiling, a request must also pass
 //! the `Gate`, which spaces the requests of all leases for the site. An *offer* is a report that asks to exchange the exit.
+
+mod queue;
+mod reports;
 
 use std::collections::HashMap;
 use std::fmt;
@@ -11,21 +17,18 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use crawl_api::lease_report::LeaseReportStatus;
-use crawl_api::pace::{MAX_PAUSE, Pace, PaceReport, Rate, RateLimit};
+use crawl_api::pace::{MAX_PAUSE, Pace, Rate, RateLimit};
 use parking_lot::Mutex;
 use runtime_kit::Clock;
 use tokio::sync::{Notify, watch};
 
+pub(crate) use self::reports::PendingReport;
 use super::gate::Gate;
 use super::timekeeper::{Outlook, RateRefusal, Timekeeper, Turn};
 use crate::Notice;
 
 /// The time with the rate 0 after which a client says why it waits.
 const NO_SHARE_TIME: Duration = Duration::from_secs(30);
-/// How long a request waits for the answer to its refusal, if the report cannot leave or the API is slow.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(15);
-/// The `reportAfterMilliseconds` below which the report of a pace does not wait for a routine batch.
-const ROUTINE_MILLISECONDS: u32 = 1000;
 
 /// The sites for which a client and its clones hold leases, by their registrable domain.
 #[derive(Default)]
@@ -105,6 +108,7 @@ pub struct Pacer {
     ordinary_queue: tokio::sync::Mutex<()>,
     /// The same for the urgent requests.
     urgent_queue: tokio::sync::Mutex<()>,
+    /// Wakes the waiting requests, so that they compute their turn again.
     changed: watch::Sender<()>,
     /// Wakes the task that sends the reports.
     outbox: Arc<Notify>,
@@ -121,52 +125,6 @@ struct RefusalAnswer {
     is_expected: bool,
 }
 
-/// When a pacer wants to report next.
-pub(crate) struct NextReport {
-    pub(crate) due: Duration,
-    /// Whether it cannot wait for a routine batch. That is so for a refusal, for a lease that asks for its first pace, and
-    /// for one whose share others wait for.
-    pub(crate) is_pressing: bool,
-}
-
-/// A report on its way. When it is dropped, those who wait for its answer get `status`.
-#[derive(Debug)]
-pub(crate) struct PendingReport {
-    pub(crate) counts: PaceReport,
-    pub(crate) refusal: Option<RateRefusal>,
-    pub(crate) status: LeaseReportStatus,
-    turn: Turn,
-    pacer: Arc<Pacer>,
-}
-
-impl Drop for PendingReport {
-    fn drop(&mut self) {
-        if self.refusal.is_some() {
-            self.pacer.answer.send_replace(RefusalAnswer {
-                status: std::mem::take(&mut self.status),
-                turn: self.turn,
-                is_expected: false,
-            });
-        }
-    }
-}
-
-/// Counts a request as waiting, until it starts or its future is dropped.
-struct Waiting<'a> {
-    pacer: &'a Pacer,
-    is_urgent: bool,
-}
-
-impl Drop for Waiting<'_> {
-    fn drop(&mut self) {
-        self.pacer.timekeeper.lock().end_wait();
-        if self.is_urgent {
-            self.pacer.timekeeper.lock().urgent -= 1;
-            self.pacer.changed.send_replace(());
-        }
-    }
-}
-
 impl Pacer {
     /// The registrable domain whose requests it paces.
     pub fn domain(&self) -> &str {
@@ -176,110 +134,6 @@ impl Pacer {
     /// Whether a refusal for rate pauses this exit. A gateway has no exit that could pause.
     pub fn can_pause(&self) -> bool {
         self.can_pause
-    }
-
-    /// Returns a turn if a request may start now. The request must then start at once.
-    pub fn try_turn(&self) -> Option<Turn> {
-        let mut timekeeper = self.timekeeper.lock();
-        if timekeeper.has_waiters() || self.is_closed() {
-            return None;
-        }
-        self.start(&mut timekeeper)
-    }
-
-    /// Waits until a request may start. Returns `None` if the lease does not have this proxy any more.
-    pub async fn wait_for_turn(&self) -> Option<Turn> {
-        self.wait_in_line(false).await
-    }
-
-    /// Like [`Self::wait_for_turn`], but an urgent request, such as a retry, goes before all that are not.
-    pub async fn wait_in_line(&self, is_urgent: bool) -> Option<Turn> {
-        if let Some(turn) = self.try_turn() {
-            return Some(turn);
-        }
-        let mut changes = self.changed.subscribe();
-        let _waiting = self.begin_wait(is_urgent);
-        let queue = if is_urgent {
-            &self.urgent_queue
-        } else {
-            &self.ordinary_queue
-        };
-        let _first = queue.lock().await;
-        while !self.is_closed() {
-            let next_start = self.timekeeper.lock().next_start();
-            let wait = next_start.saturating_sub(self.clock.elapsed());
-            let yields_to_urgent = !is_urgent && self.timekeeper.lock().urgent > 0;
-            if yields_to_urgent {
-                drop(changes.changed().await);
-            } else if !wait.is_zero() {
-                tokio::select! {
-                    () = self.clock.sleep(wait) => {},
-                    _ = changes.changed() => {},
-                }
-            } else if let Some(turn) = self.pass_gate().await {
-                return Some(turn);
-            }
-        }
-        None
-    }
-
-    /// Counts a request as waiting until the result is dropped. If that makes a report due, it wakes the outbox.
-    fn begin_wait(&self, is_urgent: bool) -> Waiting<'_> {
-        let is_report_due = {
-            let mut timekeeper = self.timekeeper.lock();
-            let before = timekeeper.report_time();
-            timekeeper.begin_wait(self.clock.elapsed());
-            if is_urgent {
-                timekeeper.urgent += 1;
-            }
-            timekeeper.report_time() != before
-        };
-        if is_report_due {
-            self.signal_change();
-        }
-        Waiting {
-            pacer: self,
-            is_urgent,
-        }
-    }
-
-    /// Waits until the gate lets a request start. Returns `None` if the lease has been paused, slowed down or closed
-    /// meanwhile.
-    async fn pass_gate(&self) -> Option<Turn> {
-        let _first = self.site.gate_queue.lock().await;
-        loop {
-            let gate_changed = self.site.gate_changed.notified();
-            {
-                let mut timekeeper = self.timekeeper.lock();
-                if self.is_closed() || timekeeper.next_start() > self.clock.elapsed() {
-                    return None;
-                }
-                if let Some(turn) = self.start(&mut timekeeper) {
-                    return Some(turn);
-                }
-            }
-            let next_start = self.site.gate.lock().next_start();
-            tokio::select! {
-                () = self.clock.sleep(next_start.saturating_sub(self.clock.elapsed())) => {},
-                () = gate_changed => {},
-            }
-        }
-    }
-
-    /// Starts a request if both the exit's own rate and the gate allow it now.
-    fn start(&self, timekeeper: &mut Timekeeper) -> Option<Turn> {
-        let now = self.clock.elapsed();
-        if now < timekeeper.next_start() {
-            return None;
-        }
-        if timekeeper.share_of_ceiling().is_some() {
-            let mut gate = self.site.gate.lock();
-            if now < gate.next_start() {
-                return None;
-            }
-            gate.start(now);
-        }
-        Some(timekeeper.start(now))
     }
 
     /// Records that the request of this turn has got a response that was no refusal.
@@ -341,23 +195,6 @@ impl Pacer {
     /// The turn of the request that has started last.
     pub fn latest_turn(&self) -> Turn {
         self.timekeeper.lock().latest_turn()
-    }
-
-    /// Waits for the server's answer to the latest refusal. If the report fails, the answer says that it was not counted.
-    pub async fn wait_for_answer(&self) -> LeaseReportStatus {
-        let turn = self.timekeeper.lock().present_turn();
-        let mut answers = self.answer.subscribe();
-        let is_final = |answer: &RefusalAnswer| {
-            answer.turn >= turn || (self.is_closed() && !answer.is_expected)
-        };
-        let answer = tokio::select! {
-            answer = answers.wait_for(is_final) => answer.ok(),
-            () = self.clock.sleep(ANSWER_TIMEOUT) => None,
-        };
-        answer
-            .filter(|answer| answer.turn >= turn)
-            .map(|answer| answer.status.clone())
-            .unwrap_or_default()
     }
 
     /// Returns when the next requests can start, or `None` if nothing holds them back.
@@ -476,10 +313,7 @@ impl Pacer {
         self.timekeeper.lock().granted_at = last_start;
     }
 
-    pub(crate) fn has_unreported_refusal(&self) -> bool {
-        self.timekeeper.lock().refusal.is_some()
-    }
-
+    /// Tells the gate this lease's share of the ceiling. A closed pacer has none.
     fn update_gate(&self, timekeeper: &Timekeeper) {
         let share = if self.is_closed() {
             None
@@ -490,66 +324,15 @@ impl Pacer {
         self.site.gate_changed.notify_waiters();
     }
 
+    /// Wakes the waiting requests and the outbox. Both sleep until a time from the timekeeper, so call this after a change
+    /// that may bring such a time forward.
     fn signal_change(&self) {
         self.changed.send_replace(());
         self.outbox.notify_one();
     }
 
-    /// Returns the next report about the pace, if one is planned.
-    pub(crate) fn next_report(&self) -> Option<NextReport> {
-        let timekeeper = self.timekeeper.lock();
-        let is_soon = |pace: &Pace| pace.report_after_milliseconds < ROUTINE_MILLISECONDS;
-        let is_pressing =
-            timekeeper.refusal.is_some() || timekeeper.pace.as_ref().is_none_or(is_soon);
-        let due = timekeeper.report_time()?;
-        Some(NextReport { due, is_pressing })
-    }
-
     pub(crate) fn is_paused(&self) -> bool {
         self.clock.elapsed() < self.timekeeper.lock().paused_until()
-    }
-
-    /// Returns the counts for an offer, if there are any. An offer cannot carry a refusal.
-    pub(crate) fn take_counts_without_refusal(&self) -> Option<PaceReport> {
-        let has_counts = self.has_something_to_report();
-        let now = self.clock.elapsed();
-        let mut timekeeper = self.timekeeper.lock();
-        if !has_counts || timekeeper.refusal.is_some() {
-            return None;
-        }
-        let (counts, _) = timekeeper.take_report(now, Duration::ZERO);
-        Some(counts)
-    }
-
-    /// Whether the server should get a last report before the lease is released.
-    pub(crate) fn has_something_to_report(&self) -> bool {
-        let timekeeper = self.timekeeper.lock();
-        timekeeper.has_pace() || timekeeper.report_time().is_some()
-    }
-
-    /// Takes the counts and the refusal for the next report.
-    pub(crate) fn begin_report(self: &Arc<Self>) -> PendingReport {
-        let mut timekeeper = self.timekeeper.lock();
-        let worked_at = *self.site.worked_at.lock();
-        let (counts, refusal) = timekeeper.take_report(self.clock.elapsed(), worked_at);
-        if refusal.is_some() {
-            self.answer.send_modify(|answer| answer.is_expected = true);
-        }
-        PendingReport {
-            counts,
-            refusal,
-            status: LeaseReportStatus::default(),
-            pacer: Arc::clone(self),
-            turn: timekeeper.present_turn(),
-        }
-    }
-
-    /// Schedules another report after one has failed. `refusal` is the refusal that the server still has to hear of.
-    pub(crate) fn retry_report_after(&self, refusal: Option<RateRefusal>, delay: Duration) {
-        let retry_at = self.clock.elapsed() + delay;
-        self.timekeeper
-            .lock()
-            .record_failed_report(refusal, retry_at);
     }
 
     pub(crate) fn is_closed(&self) -> bool {
@@ -629,6 +412,7 @@ mod tests {
         assert!(first.await.is_some());
     }
 
+    /// The first pace says to wait 700 ms. A later pace that names no wait does not cancel that.
     #[test]
     fn a_new_exit_waits_for_the_rest_of_its_last_holders_interval() {
         let (clock, [pacer]) = pacers(["a.example"]);
@@ -663,6 +447,8 @@ mod tests {
         );
     }
 
+    /// The first request waits at the rate 0 until the limit is lifted. The second waits in the pause after a refusal, and
+    /// gets no turn when the pacer is closed.
     #[tokio::test]
     async fn a_wait_ends_with_a_later_pace_or_with_the_grant() {
         let (_clock, [pacer]) = pacers(["a.example"]);

@@ -4,12 +4,13 @@
 //! A *turn* is the permission to start one request. After a refusal the exit *pauses*, and the first request after the
 //! pause is a *probe*, for whose result the others wait. A request is *held back* if it has to wait for its turn.
 
+mod refusal;
+
 use std::time::Duration;
 
-use crawl_api::lease_report::{LeaseReportSpec, ReportResult};
-use crawl_api::pace::{Evidence, MAX_PAUSE, Pace, PaceReport, Rate, RateLimit, pause_after};
+use crawl_api::pace::{MAX_PAUSE, Pace, PaceReport, Rate, RateLimit, pause_after};
 
-use crate::BlockName;
+pub use self::refusal::RateRefusal;
 
 /// Stands for the interval of a rate of 0. A later pace ends the wait.
 const ENDLESS: Duration = Duration::from_hours(365 * 24);
@@ -21,8 +22,6 @@ const PROBE_TIME: Duration = Duration::from_secs(1);
 const IN_FLIGHT_TIME: Duration = Duration::from_secs(10);
 /// The highest count that the API accepts.
 const MAX_SUCCESSES: u32 = 1_000_000_000;
-/// The longest `Retry-After` that the API accepts.
-const MAX_RETRY_AFTER_SECONDS: u32 = 86_400;
 
 /// The permission to start one request. Two turns of an exit are equal if no pause has begun between them, and
 /// otherwise the later one is greater.
@@ -35,95 +34,6 @@ impl Turn {
     /// Whether the site had refused a request through this exit before.
     pub fn follows_pause(self) -> bool {
         self.earlier_pauses > 0
-    }
-}
-
-/// A site has refused a request, for its rate or perhaps for its address.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct RateRefusal {
-    /// The status code of the response.
-    pub http_status: Option<u16>,
-    /// Its header `Retry-After`.
-    pub retry_after_seconds: Option<u32>,
-    /// The lease keeps its exit even if the refusals outlast the pauses.
-    pub(crate) keeps_exit: bool,
-    /// The lease takes a free exit if it is refused again after a pause.
-    pub(crate) may_move: bool,
-    /// The facts from which the server decides what kind of refusal this is. It is `None` if the program has decided that
-    /// it is a rate limit.
-    evidence: Option<Evidence>,
-    /// Whether the program has compared several exits. The lease may then leave this exit without waiting for a pause.
-    is_compared: bool,
-    block: Option<BlockName>,
-}
-
-impl RateRefusal {
-    /// A rate limit with this status code and `Retry-After`, as far as they are known.
-    pub fn new(http_status: Option<u16>, retry_after_seconds: Option<u32>) -> Self {
-        Self {
-            http_status: http_status.filter(|status| (100..=599).contains(status)),
-            retry_after_seconds: retry_after_seconds
-                .map(|seconds| seconds.min(MAX_RETRY_AFTER_SECONDS)),
-            ..Self::default()
-        }
-    }
-
-    /// A refusal that may be a rate limit, a ban or an outage, such as a 403, a 5xx or a dropped connection. The server
-    /// finds out which by waiting. Use it only if the page is not the cause.
-    pub fn observed(http_status: Option<u16>, retry_after_seconds: Option<u32>) -> Self {
-        let mut evidence = Evidence::default();
-        evidence.unexplained = http_status != Some(429);
-        Self {
-            evidence: Some(evidence),
-            ..Self::new(http_status, retry_after_seconds)
-        }
-    }
-
-    /// Like [`Self::observed`], for a program that has compared its exits. The lease may get another exit for it.
-    #[must_use]
-    pub fn with_evidence(self, evidence: Evidence) -> Self {
-        Self {
-            evidence: Some(evidence),
-            may_move: true,
-            is_compared: true,
-            ..self
-        }
-    }
-
-    /// Sets the name of the block page, if the refusal was one.
-    #[must_use]
-    pub fn with_block(self, block: Option<BlockName>) -> Self {
-        Self { block, ..self }
-    }
-
-    /// Returns a refusal if a response is one: it has the status 429, or 503 with `Retry-After`.
-    pub fn of_response(http_status: u16, retry_after_seconds: Option<u32>) -> Option<Self> {
-        (http_status == 429 || (http_status == 503 && retry_after_seconds.is_some()))
-            .then(|| Self::observed(Some(http_status), retry_after_seconds))
-    }
-
-    /// Whether the site asks for a longer pause than an exit makes without a cooldown.
-    fn needs_cooldown(self) -> bool {
-        self.retry_after() > Some(MAX_PAUSE)
-    }
-
-    /// Returns the pause that the site asks for. For an observed refusal, a pause above `MAX_PAUSE` is left to the server,
-    /// because a single page may give that answer to every exit.
-    fn retry_after(self) -> Option<Duration> {
-        let asked = Duration::from_secs(self.retry_after_seconds?.into());
-        (self.evidence.is_none() || asked <= MAX_PAUSE).then_some(asked)
-    }
-
-    pub(crate) fn to_report(self) -> LeaseReportSpec {
-        LeaseReportSpec {
-            result: ReportResult::RateLimited,
-            in_traffic: Some(true),
-            http_status: self.http_status,
-            retry_after_seconds: self.retry_after_seconds,
-            block: self.block.map(|name| name.to_string()),
-            ..LeaseReportSpec::default()
-        }
     }
 }
 
@@ -158,6 +68,7 @@ pub(super) struct Timekeeper {
     /// When the interval of the exit's last holder ends.
     first_turn: Duration,
     pub(super) last_start: Option<Duration>,
+    /// The turn of the request that has started last. If `present_turn` is greater, none has started since the pause.
     latest_turn: Turn,
     /// The number of requests that wait for their turn.
     waiting: u32,
@@ -181,6 +92,7 @@ pub(super) struct Timekeeper {
     successes: u32,
     has_good_page: bool,
     held_back: bool,
+    /// The refusal that has yet to be reported.
     pub(super) refusal: Option<RateRefusal>,
     /// The number of tunnels. It is set once requests go through this exit that nobody counts. The server must then learn
     /// no rate from our numbers, unless the program still counts all its pages.
@@ -188,6 +100,7 @@ pub(super) struct Timekeeper {
     /// Whether the program records the response of every page.
     pub(super) counts_pages: bool,
 
+    /// When the next report is due. It only moves to earlier times, until that report is taken.
     report_at: Option<Duration>,
     /// `heldBack` of the last report, if there was one.
     reported_held_back: Option<bool>,
@@ -237,6 +150,8 @@ impl Timekeeper {
     /// The earliest time at which the next request may start.
     pub(super) fn next_start(&self) -> Duration {
         let interval = self.interval();
+        // The first request usually starts at once. It waits for one interval under a ceiling, which a new exit must not
+        // exceed, and at the rate 0.
         let waits_at_first = interval == ENDLESS || self.share_of_ceiling().is_some();
         let spaced = match self.last_start {
             Some(last_start) => last_start + interval,
@@ -287,6 +202,7 @@ impl Timekeeper {
     pub(super) fn begin_wait(&mut self, now: Duration) {
         self.waiting += 1;
         self.held_back = true;
+        // The server hears at once that the pace has begun to hold requests back.
         if self.has_pace() && self.reported_held_back != Some(true) {
             self.report_by(now);
         }
@@ -300,6 +216,8 @@ impl Timekeeper {
     pub(super) fn start(&mut self, now: Duration) -> Turn {
         let reports_regularly = self.has_pace() && self.reported_held_back.is_some();
         let was_idle = self.last_start.is_none_or(|last| now > last + IDLE_GAP);
+        // After an idle time the counting begins anew, so that the gap does not lower the measured rate. Regular reports
+        // restart it by themselves.
         if self.since.is_none() || (was_idle && !reports_regularly) {
             self.since = Some(now);
             self.successes = 0;
@@ -359,6 +277,7 @@ impl Timekeeper {
             self.late_successes = (self.late_successes + 1).min(MAX_SUCCESSES);
             return false;
         }
+        // The exit works, so the late successes count now, too.
         self.successes = (self.successes + self.late_successes + 1).min(MAX_SUCCESSES);
         self.late_successes = 0;
         let ends_refusals = self.refusal_streak > 0;
@@ -440,6 +359,7 @@ impl Timekeeper {
         self.has_good_page = false;
         report.tunnels = self.tunnels.as_mut().map(std::mem::take);
         report.held_back = std::mem::replace(&mut self.held_back, self.waiting > 0);
+        // Without `milliseconds`, the server learns no rate from this report.
         let since = self.since.replace(now);
         let are_all_pages_counted = self.tunnels.is_none() || self.counts_pages;
         if let Some(since) = since

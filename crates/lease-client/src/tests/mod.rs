@@ -20,6 +20,8 @@ use crate::{
     HeldLease, LeaseClient, LeaseState, RateRefusal, ReportResult, RequestCounts, Traffic,
 };
 
+/// Holds a lease that keeps pace, because it has a target, and can offer its exit, because it has a crawl. Its first
+/// renewal comes after about two minutes.
 async fn hold(client: &LeaseClient) -> HeldLease {
     let spec = json!({"target": "shop.example", "crawl": {"id": "crawl"}});
     let spec = serde_json::from_value(spec).unwrap();
@@ -67,6 +69,8 @@ async fn many_leases_share_one_watch_and_their_batches() {
     assert!(position("last") < position("delete"));
 }
 
+/// Each of 100 leases asks for its pace, previews an offer and makes it. These 300 reports need only a few batches, because
+/// all leases take each step at the same time.
 #[tokio::test(start_paused = true)]
 async fn paced_leases_report_together_and_offer_together() {
     let server = Server::default();
@@ -87,6 +91,8 @@ async fn paced_leases_report_together_and_offer_together() {
     assert!(server.state().count("batch") <= 6);
 }
 
+/// A lease counts bytes before and after an exchange. However often the offer is repeated, there is one exchange, and each
+/// byte counts once. An old server does not tell a repeated offer its outcome, so that is checked only for a new one.
 #[tokio::test(start_paused = true)]
 async fn bytes_count_once_and_for_their_exit_although_answers_are_slow_or_lost() {
     // The cases are a new server, a role with resourceNames, and a server of 0.4.0.
@@ -125,6 +131,7 @@ async fn bytes_count_once_and_for_their_exit_although_answers_are_slow_or_lost()
     }
 }
 
+/// The last byte is counted while the answer to the renewal is still on its way. The release has to send it afterwards.
 #[tokio::test(start_paused = true)]
 async fn a_release_during_a_slow_renewal_loses_no_bytes() {
     for is_old in [false, true] {
@@ -140,6 +147,7 @@ async fn a_release_during_a_slow_renewal_loses_no_bytes() {
     }
 }
 
+/// The report is repeated with the same sequence number, by which the server recognises it.
 #[tokio::test(start_paused = true)]
 async fn a_refusal_whose_answer_was_lost_acts_once() {
     let server = Server::default();
@@ -151,6 +159,8 @@ async fn a_refusal_whose_answer_was_lost_acts_once() {
     assert_eq!(server.state().refusals, 1);
 }
 
+/// A report that the program awaits has two attempts, so it survives one lost answer but not two. With manual turns, it is
+/// sent as it is, without a pause.
 #[tokio::test(start_paused = true)]
 async fn a_report_is_repeated_only_while_its_program_waits() {
     for (lost_answers, is_ok) in [(1, true), (2, false)] {
@@ -168,6 +178,8 @@ async fn a_report_is_repeated_only_while_its_program_waits() {
     }
 }
 
+/// The first attempt exchanges the exit, but its answer is lost. The answer to the second only names another binding, so
+/// the lease has to fetch the credentials.
 #[tokio::test(start_paused = true)]
 async fn a_lease_follows_an_exchange_that_the_server_has_forgotten() {
     let server = Server::default();
@@ -181,6 +193,8 @@ async fn a_lease_follows_an_exchange_that_the_server_has_forgotten() {
     assert_eq!(server.state().count("credentials"), 1);
 }
 
+/// The first offer gets a 429 with `Retry-After: 32`. The second cannot leave in that time, and is taken back. Neither is
+/// sent later, so the server gives out no second token.
 #[tokio::test(start_paused = true)]
 async fn an_offer_is_not_repeated_once_its_lease_uses_the_old_exit_again() {
     let server = Server::default();
@@ -197,6 +211,8 @@ async fn an_offer_is_not_repeated_once_its_lease_uses_the_old_exit_again() {
     assert_eq!(server.state().tokens, 1);
 }
 
+/// The server is busy for 31 seconds, and asks for a pause of 32. So the batch and the create are each refused once, and an
+/// earlier repeat would show in the counts.
 #[tokio::test(start_paused = true)]
 async fn no_request_is_repeated_before_its_retry_after() {
     let server = Server::default();
@@ -216,6 +232,8 @@ async fn no_request_is_repeated_before_its_retry_after() {
     assert_eq!(state.count("create"), 4);
 }
 
+/// The old server refuses the first batch, and gets 100 bytes in a renewal. When the client tries a batch again, its totals
+/// leave those bytes out.
 #[tokio::test(start_paused = true)]
 async fn an_upgraded_server_does_not_count_again_what_the_old_one_has_counted() {
     let server = Server::default();
@@ -246,6 +264,8 @@ async fn a_role_without_reports_gets_its_counts_through_in_renewals() {
     assert_eq!(counted(&server), [101]);
 }
 
+/// The release gives up waiting while the server is busy. The totals and the delete are then repeated in the background, in
+/// this order.
 #[tokio::test(start_paused = true)]
 async fn after_an_outage_the_last_totals_go_before_the_delete() {
     let server = Server::default();
@@ -260,6 +280,8 @@ async fn after_an_outage_the_last_totals_go_before_the_delete() {
     assert_eq!(counted(&server), [100]);
 }
 
+/// The shared watch needs the label and the right to list. A lease that lacks either opens a watch of its own, and so still
+/// learns of its end before any renewal.
 #[tokio::test(start_paused = true)]
 async fn a_lease_sees_its_changes_without_its_label_and_without_the_right_to_list() {
     for forbidden in ["none", "list"] {
@@ -296,6 +318,7 @@ async fn a_short_lease_is_renewed_although_no_batch_is_answered_in_time() {
     assert!(matches!(*lease.watch().borrow(), LeaseState::Bound(_)));
 }
 
+/// Every report has the field `binding`, so all are denied, and the counts have to travel in renewals.
 #[tokio::test(start_paused = true)]
 async fn counts_arrive_although_a_policy_denies_all_reports() {
     for code in [400, 403, 422] {
@@ -315,6 +338,8 @@ async fn counts_arrive_although_a_policy_denies_all_reports() {
     }
 }
 
+/// The policy denies the reports that have `then`, and with them the totals that they carry. So the totals need a report of
+/// their own, and some arrive before the release.
 #[tokio::test(start_paused = true)]
 async fn counts_arrive_although_each_batch_has_a_denied_replace() {
     for code in [400, 403, 422] {
@@ -348,6 +373,8 @@ async fn hold_until_outage(server: &Server) -> HeldLease {
     lease
 }
 
+/// Soon after an outage, a 403 may come from a kube-apiserver that is still starting. So the client soon tries the batch
+/// and the shared watch again, and needs neither a renewal nor a read.
 #[tokio::test(start_paused = true)]
 async fn the_batch_and_the_watch_outlast_the_refusals_of_a_starting_api() {
     let server = Server::default();
@@ -367,6 +394,7 @@ async fn the_batch_and_the_watch_outlast_the_refusals_of_a_starting_api() {
     assert_eq!(state.count("get"), 0);
 }
 
+/// The lost answer is an outage, after which the client repeats a create despite its 403.
 #[tokio::test(start_paused = true)]
 async fn a_create_outlasts_the_refusals_of_a_starting_api() {
     let server = Server::default();
@@ -391,6 +419,8 @@ async fn a_forbidden_create_is_not_repeated_without_an_outage() {
     assert_eq!(server.state().count("create"), 1);
 }
 
+/// The server has the last byte, but the client does not know that. If it took the 403 for a lasting one, it would send
+/// that byte again in a renewal.
 #[tokio::test(start_paused = true)]
 async fn the_refusals_of_a_starting_api_make_nothing_count_twice() {
     let server = Server::default();
@@ -420,6 +450,8 @@ async fn only_some_single_requests_are_on_their_way_at_a_time() {
     assert_eq!(server.state().most_open_requests, 32);
 }
 
+/// The 300 offers need two batches, and the server becomes busy after the first. Each offer that has succeeded has got one
+/// more token. `unconstrained` lets all offers be posted before a batch leaves.
 #[tokio::test(start_paused = true)]
 async fn the_exchanges_of_a_full_batch_hold_although_the_next_one_is_refused() {
     let server = Server::default();
@@ -464,6 +496,8 @@ async fn one_lease_may_have_more_reports_than_fit_into_a_batch() {
     assert_eq!(state.count("report"), 0);
 }
 
+/// After a failed offer, others may have the share of the ceiling. So the rate is 0, and the interval endless, until the
+/// server answers the next report.
 #[tokio::test(start_paused = true)]
 async fn after_a_failed_offer_a_lease_waits_until_its_share_is_confirmed() {
     let server = Server::default();

@@ -3,6 +3,10 @@
 //! A *batch* is one request with many reports and renewals. Each report has a *sender*, with a sequence number and the
 //! running *totals* of its traffic, so that a repeat counts nothing twice. An *offer* is a report that asks for another
 //! exit. A *token* is the number of one assignment of a proxy to a lease.
+//!
+//! A test sets up faults in the fields of [`State`], and reads the results there. The *kinds* of requests are `create`,
+//! `get`, `list`, `watch`, `delete`, `credentials`, `batch`, `report` and `renew`. The items of a batch do not count as
+//! requests.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -121,7 +125,7 @@ impl State {
         self.log.iter().filter(|it| **it == kind).count()
     }
 
-    /// Changes or deletes a lease.
+    /// Creates, changes or deletes a lease, and tells the watches. A lease that does not exist is `Value::Null`.
     pub(super) fn change(&mut self, name: &str, change: impl FnOnce(&mut Value)) {
         let before = self.leases.remove(name).unwrap_or_default();
         let mut lease = before.clone();
@@ -216,6 +220,8 @@ impl State {
             // Whether the report is about the exit that the lease has now.
             let is_present = self.binding(name) == *binding;
             let remembers_offer = sender_id.is_some() && !self.forgets_offers;
+            // Only a new offer of the present exit exchanges it. A dry run, and a repeat that the server remembers, get the
+            // same answer without an exchange.
             if spec["rotation"].is_object() && (is_present || remembers_offer) {
                 if is_present && is_new {
                     self.bind(name);
@@ -299,6 +305,8 @@ impl State {
         }
         self.watches.push((query.clone(), sender));
         let to_frame = move |mut event: Value| {
+            // As in Kubernetes, a lease that stops matching the query looks deleted. One that has never matched is not
+            // shown.
             let (kind, mut lease) = if is_selected(&query, &event["after"]) {
                 ("MODIFIED", event["after"].take())
             } else {
@@ -381,6 +389,7 @@ impl Server {
                 "watch" => return Ok(state.watch(query.to_owned())),
                 _ => state.answer(kind, name, query, body),
             };
+            // Only successful reports and renewals are delayed or lost.
             if !matches!(kind, "batch" | "report" | "renew") || code >= 300 {
                 return Ok(reply(code, body.to_string()));
             }

@@ -134,6 +134,7 @@ fn another_exit_is_a_witness_only_if_its_request_began_after_the_refusal() {
     }
 }
 
+/// A report that covers 0 milliseconds tells the server to learn no rate from it. That also holds for later reports.
 #[test]
 fn an_exit_with_uncounted_requests_reports_no_measurement() {
     let mut keeper = Timekeeper::new(ms(0));
@@ -156,6 +157,8 @@ fn a_503_is_a_refusal_for_rate_only_with_retry_after() {
     assert_eq!(endless.retry_after_seconds, Some(86_400));
 }
 
+/// The first tunnel after a pause counts as a success. So each refusal is the first of its streak, and pauses the exit for
+/// only one second.
 #[test]
 fn tunnels_count_as_use_and_their_pauses_do_not_grow() {
     let mut keeper = Timekeeper::new(ms(0));
