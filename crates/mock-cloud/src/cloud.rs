@@ -1,11 +1,17 @@
-//! Carries out the calls of the mock cloud's API: it changes the state, writes it to disk, and starts and stops the
-//! proxies of the instances. [`crate::server`] calls this module, and the decisions are in [`crate::state`].
+//! Carries out the calls of the mock cloud's API. [`crate::server`] calls this module, and the decisions are in
+//! [`crate::state`].
 //!
-//! A *binding* is one assignment of a proxy to a lease. An instance with a lease key gets a *list* from the operator,
-//! which says which bindings have ended.
+//! A call changes the state in memory, writes it to disk, has [`proxies`] start and stop the proxies of the instances, and
+//! only then answers. So an answered change survives a crash. If the write fails, the change stays in memory, and the next
+//! write stores it.
+//!
+//! A *binding* is one assignment of a proxy to a lease. An instance with a lease key gets a *list* from the operator, which
+//! says which bindings have ended.
+
+mod proxies;
 
 use std::{
-    collections::{BTreeMap, BTreeSet, HashMap},
+    collections::BTreeMap,
     fmt,
     net::{Ipv4Addr, SocketAddr, TcpListener},
     path::PathBuf,
@@ -16,24 +22,21 @@ use std::{
 use parking_lot::Mutex;
 use runtime_kit::{Clock, chain};
 use tokio::sync::{Mutex as AsyncMutex, Notify};
-use tokio_util::sync::CancellationToken;
 
+use self::proxies::Proxies;
 use crate::{
     addresses,
     disk::{self, Disk},
-    faults::{Behaviour, Fault, FaultRule, Op},
-    logins::{Key, List},
+    faults::{Fault, FaultRule, Op},
+    logins::List,
     model::{
         Console, CreateInstance, Created, Deleting, ErrorBody, ErrorCode, Instance, InstanceList,
-        InstanceState, Labels, ListInstances, Operation,
+        Labels, ListInstances, Operation,
     },
-    proxy::{self, Gate, Proxy},
     records::{Call, CreatedInstance},
     state::{State, contains, refusal},
 };
 
-/// The time until the next attempt if the port of a proxy is in use.
-const RETRY_BIND: Duration = Duration::from_millis(500);
 /// The default of [`Config::close_tunnels_after`].
 const CLOSE_TUNNELS_AFTER: Duration = Duration::from_mins(15);
 
@@ -79,6 +82,7 @@ pub struct Cloud {
     shared_address: Option<Ipv4Addr>,
     connect_to: Arc<[(String, SocketAddr)]>,
     close_tunnels_after: Duration,
+    /// Lock this after `durable` or `proxies`, never before them.
     inner: Mutex<VersionedState>,
     /// The state's directory, which is locked during a write. It is `None` if the state is only in memory.
     durable: Option<Arc<AsyncMutex<StoredState>>>,
@@ -101,15 +105,6 @@ struct StoredState {
     disk: Disk,
     /// The version of the state on disk.
     version: u64,
-}
-
-#[derive(Default)]
-struct Proxies {
-    /// The proxies that listen, by the ID of their instance.
-    running: HashMap<u64, Proxy>,
-    /// The instances whose proxy may have to start or stop. An instance stays here until that is
-    /// done, because a port can be in use, and a caller can be dropped.
-    to_update: BTreeSet<u64>,
 }
 
 impl fmt::Debug for Cloud {
@@ -178,41 +173,6 @@ impl Cloud {
             call_counts: Mutex::default(),
             changed: Notify::new(),
         }))
-    }
-
-    /// Starts and stops proxies when instances change, until `stop`. Then stops all of them.
-    pub async fn run(&self, stop: CancellationToken) {
-        loop {
-            let all_listen = self.update_proxies().await;
-            let until_retry = if all_listen { None } else { Some(RETRY_BIND) };
-            let until_change = self.time_to_next_proxy_change();
-            let earliest = [until_change, until_retry].into_iter().flatten().min();
-            tokio::select! {
-                () = stop.cancelled() => break,
-                () = self.changed.notified() => {},
-                () = self.sleep_or_hang(earliest) => {},
-            }
-        }
-        let mut proxies = self.proxies.lock().await;
-        for (id, proxy) in std::mem::take(&mut proxies.running) {
-            proxies.to_update.insert(id);
-            proxy.stop().await;
-        }
-    }
-
-    /// The time until a proxy may have to start or stop, or `None` if nothing is planned.
-    fn time_to_next_proxy_change(&self) -> Option<Duration> {
-        let now = self.clock.now();
-        let change_at = self.inner.lock().state.instances.next_proxy_change()?;
-        Some(Duration::try_from(now.duration_until(change_at)).unwrap_or_default())
-    }
-
-    /// Sleeps for this time. With `None`, it never returns.
-    async fn sleep_or_hang(&self, duration: Option<Duration>) {
-        match duration {
-            Some(duration) => self.clock.sleep(duration).await,
-            None => std::future::pending().await,
-        }
     }
 
     pub(crate) async fn create(&self, zone: &str, request: CreateInstance) -> CallOutcome<Created> {
@@ -457,74 +417,6 @@ impl Cloud {
             path: PathBuf::from("the state"),
             source: std::io::Error::other(error),
         })?
-    }
-
-    /// Starts and stops proxies to match the instances. Returns false if a port was in use.
-    async fn update_proxies(&self) -> bool {
-        let mut proxies = self.proxies.lock().await;
-        let Proxies { running, to_update } = &mut *proxies;
-        let wanted = self.take_wanted_specs(to_update);
-        // All stops come before the starts, because a new proxy may need the port of an old one.
-        for (id, spec) in &wanted {
-            if running.get(id).map(Proxy::spec) == spec.as_ref() {
-                continue;
-            }
-            if let Some(proxy) = running.remove(id) {
-                proxy.stop().await;
-            }
-        }
-        for (id, spec) in wanted {
-            if let Some(spec) = spec
-                && !running.contains_key(&id)
-            {
-                let Some(proxy) = self.start_proxy(id, spec) else {
-                    // The instance stays in `to_update`, so it is tried again.
-                    continue;
-                };
-                running.insert(id, proxy);
-            }
-            to_update.remove(&id);
-        }
-        to_update.is_empty()
-    }
-
-    /// Adds the instances whose change is due to `to_update`. Returns each instance of that set with
-    /// the settings that its proxy should have, or with `None` if the proxy should not run.
-    fn take_wanted_specs(&self, to_update: &mut BTreeSet<u64>) -> Vec<(u64, Option<proxy::Spec>)> {
-        let now = self.clock.now();
-        let mut inner = self.inner.lock();
-        let instances = &mut inner.state.instances;
-        while let Some(id) = instances.take_proxy_change(now) {
-            to_update.insert(id);
-        }
-        let wanted_spec = |id: u64| {
-            let record = instances.get(id)?;
-            let listens = self.has_sockets
-                && record.state(now) == Some(InstanceState::Running)
-                && record.behaviour != Behaviour::Dead;
-            listens.then(|| proxy::Spec::of(record, &self.connect_to))
-        };
-        to_update.iter().map(|&id| (id, wanted_spec(id))).collect()
-    }
-
-    /// Starts the proxy of an instance. If it cannot listen, logs that and returns `None`.
-    fn start_proxy(&self, instance: u64, spec: proxy::Spec) -> Option<Proxy> {
-        let address = spec.listen;
-        let gate = spec.lease_key.as_ref().map(|key| Gate {
-            key: Key::new(key),
-            cloud: Weak::clone(&self.this),
-            instance,
-            clock: Arc::clone(&self.clock),
-            close_tunnels_after: self.close_tunnels_after,
-            list_changed: Notify::new(),
-        });
-        match Proxy::start(spec, gate.map(Arc::new)) {
-            Ok(proxy) => Some(proxy),
-            Err(error) => {
-                tracing::warn!(%address, %error, "cannot listen; trying again");
-                None
-            },
-        }
     }
 }
 

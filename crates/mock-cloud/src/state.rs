@@ -166,6 +166,10 @@ pub(crate) enum Change {
 
 /// Everything that the cloud stores: its instances, operations and injected faults, and the history
 /// that tests read.
+///
+/// Usually only the changes are written to disk. So change `instances`, `operations` and `records` only through
+/// [`State::apply_and_note`], or a restart loses the change. The other stored fields may be set directly, because each
+/// write has them as [`Change::Fields`].
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub(crate) struct State {
@@ -327,6 +331,7 @@ impl State {
         };
         let failed = error.is_some();
         let operation = self.add_operation(OperationKind::Insert, &record, running_at, error);
+        // If the operation fails, the caller still gets the instance in its answer, but it is never stored.
         if !failed {
             self.apply_and_note(Change::Created(CreatedInstance {
                 id: instance.id.clone(),
