@@ -22,6 +22,8 @@ use crate::trace_file::{self, Metric, Recording};
 
 /// The size of the largest file that is read. JSON needs up to 40 times its size in memory.
 const MAX_FILE_MIB: u64 = 32;
+/// The revision of the policy. Any number would do, because the policy never changes during a replay.
+const POLICY_REVISION: u64 = 1;
 
 /// An AutoScaler and its recorded load, ready to be simulated.
 pub(crate) struct Input {
@@ -33,7 +35,7 @@ pub(crate) struct Input {
     /// The names of the metrics, in the order of the policy.
     pub(crate) metrics: Vec<String>,
     /// The names and units of the metrics, as text for the legend of the plot.
-    pub(crate) load: String,
+    pub(crate) legend: String,
     /// What was read, and warnings about it. Each line ends with a line break.
     pub(crate) summary: String,
     /// When the first value was recorded, if the file has dates.
@@ -110,10 +112,11 @@ impl Input {
                  the replay"
             );
         }
-        let policy = build_policy(&autoscaler.spec, 1)
+        let policy = build_policy(&autoscaler.spec, POLICY_REVISION)
             .with_context(|| format!("the AutoScaler {name} is invalid"))?;
+        // The MetricProfile of each metric gives its safe window, its unit, and what an empty value means.
         let mut metrics = Vec::new();
-        let mut load = Vec::new();
+        let mut legend = Vec::new();
         let mut shortest_window = Duration::ZERO;
         for metric in &autoscaler.spec.metrics {
             let profile = find_profile(metric, profiles)?;
@@ -121,7 +124,7 @@ impl Input {
                 shortest_window = shortest_window.max(shortest_safe_window(&profile.spec));
             }
             let unit = profile.and_then(|profile| profile.spec.unit.as_ref());
-            load.push(match unit {
+            legend.push(match unit {
                 Some(unit) => format!("{} in {unit}", metric.name),
                 None => metric.name.clone(),
             });
@@ -146,7 +149,7 @@ impl Input {
             forecast: autoscaler.spec.effective_forecast().map(Into::into),
             trace: recorded.trace,
             metrics: names,
-            load: load.join(", "),
+            legend: legend.join(", "),
             summary: recorded.summary,
             start: recorded.start,
             step: recorded.step,

@@ -2,7 +2,8 @@
 //! `kubectl px autoscaler import`.
 //!
 //! `input` reads the files, `scaling::simulation` replays it, `table` and `plot` show the results, `tuning` searches
-//! for better settings, and `recommendation` writes them as YAML.
+//! for better settings, and `recommendation` writes them as YAML. Without `--tune`, this file itself compares the
+//! AutoScaler with a HorizontalPodAutoscaler (HPA).
 
 mod args;
 mod input;
@@ -54,7 +55,7 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
     stdout.write_all(text.as_bytes())?;
     match &args.plot {
         Some(path) => {
-            let plot = plot::draw(&input.name, &input.load, input.start, &panels);
+            let plot = plot::draw(&input.name, &input.legend, input.start, &panels);
             write_file(path, &plot)
         },
         None => Ok(()),
@@ -129,6 +130,7 @@ impl Input {
         let first = policy.metrics.iter().find(|metric| !metric.advisory);
         let behavior = first.map(|metric| metric.behavior).unwrap_or_default();
         let behavior = HpaBehavior::like(&behavior, policy.poll_interval);
+        // More replicas always miss less, so the targets of this HPA are scaled by `factor` until it costs the same.
         let same_cost = scenario.at_cost(autoscaler.score.replica_hours, |factor| {
             Hpa::with_behavior(HpaSettings::of(policy, factor), behavior.clone())
         });

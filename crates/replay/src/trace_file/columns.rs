@@ -1,7 +1,11 @@
-//! Finds out what the columns of an exported table mean, and reads its series.
+//! Reads the series of an exported table.
 //!
 //! A column holds the time, values, or *labels*, which are names such as `metric` or `pod` that
 //! tell series apart. There is one series for each column of values and each combination of labels.
+//! `roles` finds out what each column holds, and `order` checks the times of each series.
+
+mod order;
+mod roles;
 
 use std::borrow::Cow;
 use std::collections::HashMap;
@@ -10,49 +14,8 @@ use std::collections::hash_map::Entry;
 use anyhow::{Context as _, bail};
 use csv::StringRecord;
 
-use super::{Cell, Export, Position, Sample, Series, list, numbers, quoted, times};
-
-/// The names of columns that hold the time, as [`simplify`] writes them.
-const TIME_NAMES: [&str; 13] = [
-    "t",
-    "ts",
-    "time",
-    "timestamp",
-    "time stamp",
-    "timebucket",
-    "date",
-    "datetime",
-    "date time",
-    "date/time",
-    "epoch",
-    "datum",
-    "zeit",
-];
-
-/// The names of columns that hold labels.
-const LABEL_NAMES: [&str; 18] = [
-    "metric",
-    "metric name",
-    "metricname",
-    "name",
-    "series",
-    "query",
-    "group",
-    "label",
-    "field",
-    "pod",
-    "instance",
-    "host",
-    "node",
-    "job",
-    "container",
-    "service",
-    "deployment",
-    "namespace",
-];
-
-/// The number of cells that are looked at to find out what a column holds.
-const PROBED_CELLS: usize = 100;
+pub(super) use self::roles::is_time_name;
+use super::{Cell, Export, Position, Sample, Series, list, numbers, times};
 
 pub(super) struct Row {
     pub(super) position: Position,
@@ -79,26 +42,15 @@ fn clean(cell: &str) -> &str {
     unquoted.unwrap_or(cell)
 }
 
-/// Reduces the name of a column to its plain words, so that `_time`, `@Time` and `Time (UTC)` all
-/// become `time`.
-fn simplify(name: &str) -> String {
-    let without_unit = name.split(['(', '[']).next().unwrap_or_default();
-    without_unit
-        .trim_matches(|c: char| !c.is_alphanumeric())
-        .to_lowercase()
-        .replace('_', " ")
-}
-
-pub(super) fn is_time_name(name: &str) -> bool {
-    TIME_NAMES.contains(&simplify(name).as_str())
-}
-
 /// The rows of data, with the names of their columns.
 struct Table<'a> {
     /// Empty without a header.
     names: Vec<&'a str>,
+    /// There is at least one, and none is shorter than `width`.
     rows: &'a [&'a Row],
+    /// The number of columns: up to the last name of the header, or those of the first row if there is no header.
     width: usize,
+    /// Whether 1.234 has a decimal point, unless another number shows otherwise.
     uses_points: bool,
 }
 
@@ -181,13 +133,8 @@ impl Table<'_> {
             let series = self.read_series(*column, &value_columns, &naming_columns, &times)?;
             export.series.extend(series);
         }
-        export.series.iter().try_for_each(check_order)?;
+        export.series.iter().try_for_each(order::check)?;
         Ok(export)
-    }
-
-    /// Whether a column only numbers the rows. pandas writes such a first column, without a name.
-    fn is_row_number(&self, column: usize) -> bool {
-        column == 0 && self.names.first() == Some(&"")
     }
 
     /// The warning about those of `other_columns` that are not read although their cells vary.
@@ -226,6 +173,7 @@ impl Table<'_> {
         let cells: Vec<_> = self.cells(column).collect();
         let (values, unit) = numbers::parse_values(&cells, self.uses_points)?;
         let title = self.unique_name(column, value_columns);
+        // A series is named by its labels. The column's name is added if they alone would not tell it from the others.
         let is_title_needed = naming_columns.is_empty() || value_columns.len() > 1;
 
         let mut series: Vec<Series> = Vec::new();
@@ -288,108 +236,7 @@ impl Table<'_> {
             .any(|(_, cell)| cell != self.rows[0].get(column))
     }
 
-    /// Whether at least half of the first cells that are not empty pass a test. A mistake in one is reported later.
-    fn mostly(&self, column: usize, test: fn(&str) -> bool) -> bool {
-        let cells: Vec<_> = self
-            .cells(column)
-            .map(|(_, cell)| cell)
-            .filter(|cell| !cell.is_empty())
-            .take(PROBED_CELLS)
-            .collect();
-        !cells.is_empty() && cells.iter().filter(|cell| test(cell)).count() * 2 >= cells.len()
-    }
-
-    /// Finds the time by the names and the cells of the columns. None if no column looks like it.
-    fn find_time(&self) -> Option<TimeColumns> {
-        let columns = || 0..self.width;
-        let time_of_day = columns().find(|column| self.mostly(*column, times::is_time_of_day));
-        if let Some(day) = columns().find(|column| self.mostly(*column, times::is_day))
-            && time_of_day.is_some()
-        {
-            return Some(TimeColumns {
-                main: day,
-                time_of_day,
-            });
-        }
-        // Among columns with the name of a time, one that has more than the day comes first.
-        let named = columns()
-            .filter(|column| is_time_name(&self.name(*column)))
-            .min_by_key(|column| self.mostly(*column, times::is_day));
-        let dated = || columns().find(|column| self.mostly(*column, times::is_date));
-        let similar =
-            || columns().find(|column| simplify(&self.name(*column)).contains("timestamp"));
-        named
-            .or_else(dated)
-            .or_else(similar)
-            .map(TimeColumns::single)
-    }
-
-    /// Takes the first column for the time, because nothing says which one has it. That is an error
-    /// if a later column looks like Unix times.
-    fn assume_time(&self, warnings: &mut Vec<String>) -> anyhow::Result<usize> {
-        let has_unix_times = |column: &usize| self.mostly(*column, times::is_unix_time);
-        if let Some(column) = (0..self.width).find(has_unix_times)
-            && column > 0
-            && !self.is_label(1)
-        {
-            bail!(
-                "{}: {} in column {} looks like a Unix time, but the first column has other numbers: name the column \
-                 with the time t",
-                self.rows[0].position,
-                quoted(self.rows[0].get(column)),
-                column + 1
-            );
-        }
-        if let Some(name) = self.names.first() {
-            warnings.push(format!(
-                "the times are read from the first column, {}. Name the right one t",
-                quoted(name)
-            ));
-        }
-        Ok(0)
-    }
-
-    /// Whether a column tells series apart. One with numbers does so only if its name says so, and
-    /// another column is called `value`.
-    fn is_label(&self, column: usize) -> bool {
-        // Our own format, t,metric,value, needs no header.
-        let is_metric_of_own_format =
-            self.width == 3 && column == 1 && self.names.first().is_none_or(|name| *name == "t");
-        let is_named = LABEL_NAMES.contains(&simplify(&self.name(column)).as_str());
-        let has_value = || (0..self.width).any(|column| simplify(&self.name(column)) == "value");
-        if self.mostly(column, numbers::is_plain_number) {
-            is_named && has_value()
-        } else {
-            is_named || is_metric_of_own_format
-        }
-    }
-
-    /// Chooses the columns of values among the `others`: those called `value`, or else those with
-    /// numbers.
-    fn find_values(&self, others: &[usize]) -> anyhow::Result<Vec<usize>> {
-        let columns = || others.iter().copied();
-        let mut values: Vec<_> = columns()
-            .filter(|column| {
-                self.name(*column)
-                    .trim_start_matches('_')
-                    .eq_ignore_ascii_case("value")
-            })
-            .collect();
-        if values.is_empty() {
-            values.extend(columns().filter(|column| self.mostly(*column, numbers::is_value)));
-        }
-        if values.is_empty() {
-            // Reading it gives the error with the line.
-            values.extend(others.last());
-        }
-        if values.is_empty() {
-            bail!(
-                "it has no column with values: export a column with the time, and one with the load"
-            );
-        }
-        Ok(values)
-    }
-
+    /// The time of each row, in seconds.
     fn read_times(&self, columns: TimeColumns) -> anyhow::Result<Vec<f64>> {
         let join = |row: &&Row| match columns.time_of_day {
             Some(time_of_day) => format!("{} {}", row.get(columns.main), row.get(time_of_day)),
@@ -404,36 +251,4 @@ impl Table<'_> {
             .collect();
         times::parse(&cells, &self.name(columns.main), self.uses_points)
     }
-}
-
-/// Refuses a series that has a time twice, even with equal values, because the rows may be of
-/// several pods and have to be added up. It also refuses plain seconds that go back, which suggest a
-/// second recording or the wrong column, unless the whole series is newest first. Dates may have any
-/// order.
-fn check_order(series: &Series) -> anyhow::Result<()> {
-    let mut samples: Vec<_> = series.samples.iter().collect();
-    samples.sort_by(|a, b| a.time.total_cmp(&b.time));
-    if let Some(pair) = samples.windows(2).find(|pair| pair[0].time >= pair[1].time) {
-        bail!(
-            "{} repeats the time of {} for {}. If the rows are of several pods or series, add the series up, for \
-             example with sum(). If the times have lost their seconds, or the clocks were set back, export them with \
-             seconds and in UTC",
-            pair[1].position,
-            pair[0].position,
-            quoted(&series.name)
-        );
-    }
-    let mut pairs = series.samples.windows(2);
-    let is_newest_first = pairs.clone().all(|pair| pair[0].time > pair[1].time);
-    if let Some(pair) = pairs.find(|pair| pair[0].time > pair[1].time)
-        && !is_newest_first
-        && times::to_date(pair[0].time).is_none()
-    {
-        bail!(
-            "{}: the time {} is lower than the one before: sort the rows by time, and name its column t",
-            pair[1].position,
-            pair[1].time
-        );
-    }
-    Ok(())
 }

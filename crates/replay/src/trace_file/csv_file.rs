@@ -1,5 +1,8 @@
 //! Reads recorded load from a CSV file. It guesses the delimiter, and finds the header and the data
 //! between titles, comments and totals.
+//!
+//! A file has, from the top: titles, a header, a row of units, the data, and totals. All but the data are optional. The first
+//! rows of data may have gaps or mistakes, so the parts are found from the first *complete* row, which has a time and a value.
 
 use anyhow::{Context as _, bail};
 
@@ -18,7 +21,7 @@ const PROBED_ROWS: usize = 200;
 pub(super) fn parse(text: &str) -> anyhow::Result<Export> {
     let delimiter = find_delimiter(text);
     let rows: Vec<_> = split(text, delimiter).collect::<Result<_, _>>()?;
-    let first_complete = find_first_data(&rows)?;
+    let first_complete = find_first_complete(&rows)?;
     let header_index = find_header(&rows[..first_complete]);
     let data_start = match header_index {
         Some(index) => index + 1,
@@ -35,6 +38,7 @@ pub(super) fn parse(text: &str) -> anyhow::Result<Export> {
         let title = quoted(row.get(0));
         warnings.push(format!("{position} ({title}) is left out"));
     }
+    // A quote that is not closed swallows the rows after it, which would otherwise be lost unnoticed.
     if let Some(row) = data
         .iter()
         .find(|row| row.cells().any(|cell| cell.contains('\n')))
@@ -44,19 +48,21 @@ pub(super) fn parse(text: &str) -> anyhow::Result<Export> {
             row.position
         );
     }
+    // Programs that write a decimal comma put something else between the columns.
     let uses_points = delimiter == b',';
     let mut export = columns::read(header, &data, uses_points)?;
     export.warnings.extend(warnings);
     Ok(export)
 }
 
-/// The index of the first row with a time and a value. If no row has both, one with a time is enough.
-fn find_first_data(rows: &[Row]) -> anyhow::Result<usize> {
+/// The index of the first row with a time and a value. If no row has both, one with a time is enough, so that reading it
+/// gives an error that names its line.
+fn find_first_complete(rows: &[Row]) -> anyhow::Result<usize> {
     let has_time =
         |row: &Row| filled_cells(row) > 1 && !names_time(row) && row.cells().any(times::is_time);
     let index = rows
         .iter()
-        .position(is_data)
+        .position(is_complete)
         .or_else(|| rows.iter().position(has_time));
     index.context(
         "no line has a time and a value: write lines such as 2026-09-21 14:14:00,420, with commas, semicolons or \
@@ -95,15 +101,15 @@ fn find_delimiter(text: &str) -> u8 {
     if let Some([delimiter, ..]) = first.strip_prefix("sep=").map(str::as_bytes) {
         return *delimiter;
     }
-    // The best delimiter gives most rows of data, and among those most rows with several cells.
+    // The best delimiter gives most complete rows, and among those most rows with several cells.
     let fit = |delimiter: &u8| {
         let rows: Vec<_> = split(text, *delimiter)
             .take(PROBED_ROWS)
             .flatten()
             .collect();
-        let data = rows.iter().filter(|row| is_data(row)).count();
+        let complete = rows.iter().filter(|row| is_complete(row)).count();
         let with_several_cells = rows.iter().filter(|row| filled_cells(row) > 1).count();
-        (data, with_several_cells)
+        (complete, with_several_cells)
     };
     DELIMITERS.into_iter().max_by_key(fit).unwrap_or(b',')
 }
@@ -139,6 +145,7 @@ fn line_number(text: &str, record: &csv::StringRecord) -> usize {
     start_line + empty_lines
 }
 
+/// Whether a row is a comment, or the line `sep=;`. A header that begins with `#`, such as `#time,value`, is neither.
 fn is_comment(row: &Row) -> bool {
     let first = row.get(0);
     let is_marked = ["#", "sep="].iter().any(|mark| first.starts_with(mark));
@@ -157,7 +164,7 @@ fn names_time(row: &Row) -> bool {
 }
 
 /// Whether a row has a time, and a value in another cell.
-fn is_data(row: &Row) -> bool {
+fn is_complete(row: &Row) -> bool {
     let Some(time) = row.cells().position(times::is_time) else {
         return false;
     };
@@ -169,7 +176,8 @@ fn is_data(row: &Row) -> bool {
 }
 
 /// Returns the index of the header among the rows above the first complete row of data. Any rows between the two count as
-/// data with a gap or a mistake. A row that names a column of times is preferred.
+/// data with a gap or a mistake. It takes the last row that names a column of times and has no time or number in
+/// it. Failing that, the first of these conditions is enough, and then the second.
 fn find_header(above: &[Row]) -> Option<usize> {
     let has_only_names = |row: &Row| row.record.len() > 1 && !row.cells().any(times::is_time);
     let named = above

@@ -1,15 +1,20 @@
 //! Reads recorded load as people export it. docs/scale/replay.md#input lists the formats.
 //!
 //! `csv_file` and `json_file` find the series of a file, with the help of `columns`, `times` and `numbers`. `recording`
-//! joins the files into a trace, and `summary` says what was read. Ambiguous input is an error, because
+//! joins the files into a trace, with `joined`, `spacing` and `load_checks`, and `summary` says what was read.
+//!
+//! Ambiguous input is an error, because
 //! a wrong guess about `1,234` or `3/4/2026` would give a plausible result that nobody doubts. There are no flags for
 //! formats, because most files need none, and no reader for `.xlsx`, because that is a large dependency.
 
 mod columns;
 mod csv_file;
+mod joined;
 mod json_file;
+mod load_checks;
 mod numbers;
 mod recording;
+mod spacing;
 mod summary;
 mod times;
 

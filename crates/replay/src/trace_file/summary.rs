@@ -3,7 +3,7 @@
 //!
 //! A [`Joined`] has the values of one metric from all files, and its *step* is their usual distance in seconds.
 
-use super::recording::Joined;
+use super::joined::Joined;
 use super::times;
 use crate::table::duration;
 use runtime_kit::plural::count;

@@ -1,11 +1,15 @@
 //! Tests that a replay accepts the manifests that kubectl and the API server accept, and refuses
 //! those that they refuse.
+//!
+//! [`AUTOSCALER`] ends with the fields of its only metric. So the indentation of an appended line decides where it belongs: two
+//! spaces put it into `spec`, and four into the metric. [`reference()`] returns the decisions of the unchanged manifest.
 
 use crawl_api::autoscale::policy::build_scaling_behavior;
 use scaling::{Amount, Behavior};
 
 use crate::{AUTOSCALER, assert_refused, reference, replay, sample, utf16};
 
+/// Replays a manifest on the reference load. Returns its decisions as CSV, or the error.
 fn replay_with(manifest: impl AsRef<[u8]>) -> Result<String, String> {
     replay(manifest.as_ref(), &[&sample("reference.csv")])
 }
@@ -24,8 +28,11 @@ fn documents_and_lists_are_read_as_kubectl_reads_them() {
         format!("---\n# nothing\n---\n{AUTOSCALER}...\n---\n"),
         format!("\u{feff}{AUTOSCALER}"),
         format!("apiVersion: v1\nkind: List\nitems:\n- {item}\n"),
+        // Only the first AutoScaler is replayed.
         format!("{AUTOSCALER}---\n{other}"),
+        // Fields without a value count as left out.
         format!("{AUTOSCALER}  behavior:\n  floors:\n"),
+        // What `kubectl get` prints.
         format!("{AUTOSCALER}status:\n  desiredReplicas: 3\n").replace("metadata:\n", stored),
         json.to_string(),
     ] {
@@ -34,6 +41,7 @@ fn documents_and_lists_are_read_as_kubectl_reads_them() {
     assert_eq!(replay_with(utf16(AUTOSCALER)), reference());
 }
 
+/// The preset stands for `behavior` below, and for a forecast that looks 30 s further ahead than a replica needs to be ready.
 #[test]
 fn a_preset_is_replayed_like_the_fields_that_it_stands_for() {
     // The load rises and falls every hour, for long enough that a forecast can learn.
@@ -57,6 +65,7 @@ fn a_preset_is_replayed_like_the_fields_that_it_stands_for() {
     );
 }
 
+/// Writes each behavior as `--tune` does, and replays it. Decisions that differ from the reference show that it was applied.
 #[test]
 fn percentages_as_tuning_prints_them_are_replayed() {
     let changes: [fn(&mut Behavior); 4] = [

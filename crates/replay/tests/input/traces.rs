@@ -1,5 +1,8 @@
 //! Tests how a replay reads recorded load. The same load must give the same decisions in each
 //! format, and what could mean two things is refused.
+//!
+//! [`AUTOSCALER`] has one metric, `r`, of which a replica serves 100. [`reference()`] returns its decisions for [`LOAD`]. A replay
+//! calls its files `load1`, `load2` and so on.
 
 use std::time::Duration;
 
@@ -11,6 +14,7 @@ use crate::{AUTOSCALER, assert_refused, reference, replay, sample, utf16};
 const LOAD: [i64; 6] = [200, 400, 1200, 900, 300, 200];
 const START: i64 = 1_790_000_040;
 
+/// A line that adds the metric `q` if it is appended to [`AUTOSCALER`].
 const SECOND_METRIC: &str =
     "  - {name: q, type: Prometheus, metricProfileRef: p, targetPerReplica: 10}\n";
 
@@ -30,7 +34,7 @@ fn table(header: &str, line: &str) -> String {
     std::iter::once(header.to_owned()).chain(lines).collect()
 }
 
-/// What a replay prints before its results.
+/// What a replay prints, which begins with a summary of the load. `empty_means` is the MetricProfile's `emptyMeans`.
 fn summary(trace: &str, empty_means: &str) -> String {
     let profile = json!({
         "metadata": {"name": "p"},
@@ -79,23 +83,34 @@ fn exports_of_grafana_cloudwatch_datadog_prometheus_and_excel_are_read() {
 fn tables_may_have_titles_other_delimiters_and_more_columns() {
     let reference = reference();
     for (header, line) in [
+        // No header.
         ("", "{t},r,{v}"),
         ("", "{t}\t{v}"),
+        // Grafana's export for Excel.
         (
             "sep=;\r\nSeries;Time;Value\r\n",
             "\"all\";2026-09-21T14:{m}:00.000Z;{v}\r",
         ),
+        // Titles above the header.
         (
             "Requests of the shop\nExported,2026-09-22\nPeriod,60\n\nTime,requests\n",
             "{t},{v}",
         ),
+        // A comment, and a column whose name is a number.
         ("# a comment\nTime|200\n", "{t}|{v}"),
+        // A row of units, an empty last column, and a space before the quotes.
         ("Time,requests,\nUTC,req/s,\n", "{t}, \"{v}\","),
+        // Another order, in other letters.
         ("VALUE,Metric,T\n", "{v},r,{t}"),
+        // German, with the day and the time of day in two columns.
         ("Datum;Uhrzeit;Anfragen\n", "21.09.2026;14:{m};{v},00"),
+        // pandas: row numbers without a name, and nanoseconds.
         (",timestamp,value\n", "{m},{t}000000000,{v}.0"),
+        // Of two series, the one with the name of the metric counts.
         ("Time,errors,r\n", "{t},1,{v}"),
+        // No column has the name of a time, so the first is taken. Its name gives the unit.
         ("minute,load,note\n", "{m},{v},no. {m}"),
+        // InfluxDB: the time is `_time`, although `_start` has dates too.
         (
             "#group,false\n,result,table,_start,_time,_value\n",
             ",_result,0,2026-09-21T00:00:00Z,2026-09-21T14:{m}:00Z,{v}",
@@ -105,8 +120,10 @@ fn tables_may_have_titles_other_delimiters_and_more_columns() {
         assert_eq!(replay_load(&text), reference, "{text}");
     }
     let text = table("Time\trequests\n", "2026-09-21 14:{m}:00\t{v}");
+    // The same table in UTF-16, and with a row of totals.
     assert_eq!(replay_load(utf16(&text)), reference);
     assert_eq!(replay_load(format!("{text}\t\nTotal\t3200\n")), reference);
+    // Newest first, with carriage returns as line ends.
     let mut lines: Vec<_> = text.lines().collect();
     lines[1..].reverse();
     assert_eq!(replay_load(lines.join("\r")), reference);
@@ -162,9 +179,11 @@ fn values_may_have_units_and_thousands_separators() {
             .replace(&format!(";1200{unit}"), &format!(";{peak}"));
         assert_eq!(replay_load(&text), reference, "{text}");
     }
+    // A file in Windows-1252, with a non-breaking space between the thousands.
     let text = table("Zeit;Größe\n", "{t};{v}").replace(";1200", ";1\u{a0}200");
     let windows_1252: Vec<_> = text.chars().map(|c| u8::try_from(c).unwrap()).collect();
     assert_eq!(replay_load(windows_1252), reference);
+    // With commas between the columns, a point is a decimal point.
     assert!(summary("0,r,1.234\n60,r,1.100\n", "Failure").contains("peak 1.234,"));
 }
 
@@ -181,20 +200,27 @@ fn other_responses_and_lists_of_rows_are_read() {
     let pairs = rows(|time, value| json!([time, value.to_string()]));
     let mut datapoints =
         rows(|time, value| json!({"Timestamp": time, "Sum": value, "Unit": "Count"}));
+    // CloudWatch does not sort its data points.
     datapoints.swap(1, 4);
     let page = |range: std::ops::Range<usize>, status| json!({"Id": "m1", "Label": "x", "Timestamps": times[range.clone()], "Values": LOAD[range], "StatusCode": status});
     let fields = json!([{"name": "Time", "type": "time"}, {"name": "Value", "type": "number"}]);
     let frame = json!({"schema": {"fields": fields}, "data": {"values": [times, LOAD]}});
     let reference = reference();
     for text in [
+        // Two responses of Prometheus that overlap, and then only the list of results.
         format!("{}\n{}", prometheus(&json!(pairs[..4])), prometheus(&json!(pairs[2..]))),
         json!([{"metric": {"job": "shop"}, "values": pairs}]).to_string(),
+        // CloudWatch: statistics, and then two pages of one query.
         json!({"Label": "RequestCount", "Datapoints": datapoints}).to_string(),
         json!({"MetricDataResults": [page(3..6, "PartialData"), page(0..3, "Complete")]}).to_string(),
+        // Datadog.
         json!({"data": {"attributes": {"series": [{"query_index": 0}], "times": times, "values": [LOAD]}}}).to_string(),
+        // Grafana: a response, and then only its data frames.
         json!({"results": {"A": {"status": 200, "frames": [frame]}}}).to_string(),
         json!([frame]).to_string(),
+        // A response that was copied from a chat.
         format!("```json\n// load\n{}\n```\n", prometheus(&json!(pairs))),
+        // Plain rows: a list of pairs, and then one object on each line.
         json!(pairs).to_string(),
         table("", r#"{"time": "2026-09-21T14:{m}:00Z", "value": {v}}"#),
     ] {
@@ -202,6 +228,8 @@ fn other_responses_and_lists_of_rows_are_read() {
     }
 }
 
+/// `part1.csv` and `part2.csv` together have the reference load, and `grafana.csv` has all of it once more. The parts may come
+/// in any order, repeat each other, or be concatenated in one file.
 #[test]
 fn parts_of_a_recording_are_joined_unless_they_disagree() {
     let first = sample("part1.csv");
@@ -225,8 +253,10 @@ fn parts_of_a_recording_are_joined_unless_they_disagree() {
 fn several_metrics_are_found_by_their_names() {
     let both = format!("{AUTOSCALER}{SECOND_METRIC}");
     let run = |trace: &str| replay(both.as_bytes(), &[trace.as_bytes()]);
+    // The load of `q` is 140 to 190, which needs 14 to 19 replicas. That is more than `r` needs, so the decisions change.
     let long = run(&table("t,metric,value\n", "{t},r,{v}\n{t},q,{m}0")).unwrap();
     assert_ne!(Ok(&long), reference().as_ref());
+    // The same load with a column for each metric. Upper and lower case do not matter.
     assert_eq!(run(&table("Time,Q,r\n", "{t},{m}0,{v}")), Ok(long));
     assert_refused(
         run("0,load,1\n90,load,1"),
@@ -241,6 +271,14 @@ fn several_metrics_are_found_by_their_names() {
 
 #[test]
 fn gaps_failures_and_partial_responses_are_reported() {
+    assert_failures_are_counted();
+    assert_guessed_columns_are_named();
+    assert_a_gap_is_reported_in_csv_and_json();
+    assert_warnings_of_the_server_are_shown();
+}
+
+/// Only the first and the last of the eight values are usable.
+fn assert_failures_are_counted() {
     let text = summary(
         "0,5\n60,empty\n120,error:timeout\n180,error:503\n240,\n300,NaN\n360,-1\n420,7\n",
         "Failure",
@@ -249,14 +287,20 @@ fn gaps_failures_and_partial_responses_are_reported() {
         text.starts_with("Read 8 values of r over 7 min: step 60 s, peak 7, 6 failures.\n"),
         "{text}"
     );
+}
 
+/// No column has the name of a time, so the first is taken, and the one that was probably meant is left out.
+fn assert_guessed_columns_are_named() {
     let text = summary("id,elapsed,value\n1,0,5\n20,60,7\n", "Failure");
     assert!(
         text.contains("read from the first column, \"id\""),
         "{text}"
     );
     assert!(text.contains("left out: \"elapsed\""), "{text}");
+}
 
+/// The load has a value each minute, but none between second 120 and the same time on the next day.
+fn assert_a_gap_is_reported_in_csv_and_json() {
     let gap = String::from_utf8(sample("gap-one-day.csv")).unwrap();
     let text = summary(&gap, "Failure");
     assert!(
@@ -268,8 +312,16 @@ fn gaps_failures_and_partial_responses_are_reported() {
         .lines()
         .find(|line| line.starts_with("43200,"))
         .unwrap();
+    // In the gap the metric fails, and the true load stays at its last value, which needs 2 replicas.
     assert!(noon.starts_with("43200,2.00,"), "{noon}");
     assert!(noon.contains("AllMetricsFailed"), "{noon}");
+    let response = response_with_gap();
+    assert_eq!(replay_load(response.to_string()), Ok(decisions));
+    assert!(summary(&gap, "Zero").contains("A gap counts as no load"));
+}
+
+/// The load of `gap-one-day.csv` as a response of Prometheus.
+fn response_with_gap() -> Value {
     let points = json!([
         [0, "200"],
         [60, "200"],
@@ -277,10 +329,11 @@ fn gaps_failures_and_partial_responses_are_reported() {
         [86520, "2000"],
         [86580, "2000"]
     ]);
-    let mut response = prometheus(&points);
-    assert_eq!(replay_load(response.to_string()), Ok(decisions));
-    assert!(summary(&gap, "Zero").contains("A gap counts as no load"));
+    prometheus(&points)
+}
 
+fn assert_warnings_of_the_server_are_shown() {
+    let mut response = response_with_gap();
     response["warnings"] = json!(["store 2 is down"]);
     response["isPartial"] = json!(true);
     let text = summary(&response.to_string(), "Failure");
@@ -303,10 +356,12 @@ fn what_cannot_be_read_for_sure_is_refused_with_line_and_remedy() {
         assert_refused(replay_load(sample(name)), message);
     }
     for (text, message) in [
+        // Files that are no table. A ZIP file begins with `PK`.
         ("", "it is empty"),
         ("PK\u{3}\u{4}", "a spreadsheet or an archive"),
         ("<html>Log in</html>", "HTML"),
         ("t,value\n", "no line has a time and a value"),
+        // Cells and rows that cannot be read.
         ("0,r,many", "line 1: \"many\" is neither a number"),
         (
             "t,value\nsoon,1\n60,1\n120,1",
@@ -319,6 +374,7 @@ fn what_cannot_be_read_for_sure_is_refused_with_line_and_remedy() {
             "t,value,note\n0,1,\n60,2,\"open\n120,3,\n",
             "line 3: a cell goes on",
         ),
+        // Columns, numbers and dates that could mean something else.
         ("200,1790000040\n400,1790000100", "looks like a Unix time"),
         ("0,1\n120,1\n60,1", "line 3: the time 60 is lower"),
         (
@@ -350,6 +406,7 @@ fn what_cannot_be_read_for_sure_is_refused_with_line_and_remedy() {
             "46286.0,1\n46286.5,1\n46287.0,1\n46387.0,1",
             "seems to count days",
         ),
+        // Several series for one metric.
         (
             "Time,a,b\n0,1,2\n60,1,2",
             "2 series instead of one (\"a\", \"b\")",
@@ -359,6 +416,7 @@ fn what_cannot_be_read_for_sure_is_refused_with_line_and_remedy() {
             "time,pod,value\n0,a,1\n7,b,1\n60,a,1\n67,b,1",
             "2 series instead of one",
         ),
+        // Responses that report an error, or have no usable series.
         (
             "Id,m1\nStatusCode,Forbidden\nLabel,x\n0,1\n60,1",
             "the status \"Forbidden\"",
@@ -387,8 +445,10 @@ fn what_cannot_be_read_for_sure_is_refused_with_line_and_remedy() {
 #[test]
 fn input_beyond_the_limits_is_refused() {
     let years = || replay_load(sample("span-56-years.csv"));
+    // One wrong time makes the load too long, so the error also names the lines around the jump.
     assert_refused(years(), "spans 20718 days");
     assert_refused(years(), "line 2 to load1, line 3");
+    // A poll every 5 s for 30 million seconds makes 6 million polls, and 2.5 million are allowed.
     let often = format!("{AUTOSCALER}  pollIntervalSeconds: 5\n");
     assert_refused(
         replay(often.as_bytes(), &[b"0,1\n30000000,1"]),
