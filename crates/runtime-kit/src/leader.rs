@@ -7,16 +7,23 @@
 //! Clocks of different machines are never compared. The lease of another process has expired if
 //! this process has seen it unchanged for its duration, measured with its own monotonic clock.
 //! client-go does the same.
+//!
+//! A leader stops before another takes over: it gives up `renew_deadline` after it has *sent* its last successful write. A
+//! candidate waits for the longer `lease_duration` after it has *seen* that write. Of two candidates that write at the same
+//! time, the API server accepts only one. `record` has those writes, and this file decides when to send them.
+
+mod record;
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use k8s_openapi::api::coordination::v1::{Lease, LeaseSpec};
+use k8s_openapi::api::coordination::v1::LeaseSpec;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
-use kube::api::{ObjectMeta, PostParams};
+use kube::api::PostParams;
 use kube::{Api, Client};
 use tokio_util::sync::CancellationToken;
 
+use self::record::{Claim, LeaseRecord, RequestFailure, WrittenLease};
 use crate::clock::Clock;
 use crate::error_class::{Classify, ErrorClass};
 use crate::error_text::chain;
@@ -111,30 +118,6 @@ pub struct Leadership {
     last_write: WrittenLease,
 }
 
-/// The lease as this process has written it last.
-#[derive(Debug)]
-struct WrittenLease {
-    lease: Lease,
-    /// The monotonic time at which the write was sent. Deadlines count from it, because no other candidate can have seen
-    /// the write earlier.
-    sent_at: Duration,
-}
-
-/// Reads and writes the Lease object on the API server.
-struct LeaseRecord {
-    api: Api<Lease>,
-    config: LeaderConfig,
-    clock: Arc<dyn Clock>,
-}
-
-impl std::fmt::Debug for LeaseRecord {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("LeaseRecord")
-            .field("config", &self.config)
-            .finish_non_exhaustive()
-    }
-}
-
 impl Candidate {
     /// The client must not retry requests, because attempts have their own schedule.
     pub fn new(client: Client, config: LeaderConfig, clock: Arc<dyn Clock>) -> Self {
@@ -157,7 +140,7 @@ impl Candidate {
         let mut seen: Option<SeenSpec> = None;
         let mut log = CampaignLog::default();
         loop {
-            let attempt = record.try_acquire(&mut seen);
+            let attempt = try_acquire(&record, &mut seen);
             let outcome = record
                 .with_timeout(record.config.renew_deadline, attempt)
                 .await;
@@ -174,6 +157,7 @@ impl Candidate {
                         .as_ref()
                         .and_then(|seen| seen.spec.holder_identity.clone());
                     log.standing_by(holder);
+                    // The holder may release the lease before it expires, so it is read again after the usual wait at the latest.
                     remaining.min(record.retry_wait())
                 },
                 Err(failure) => {
@@ -217,22 +201,6 @@ impl CampaignLog {
     }
 }
 
-/// Why a request with a time limit has failed.
-enum RequestFailure {
-    NoResponse,
-    Error(kube::Error),
-}
-
-impl RequestFailure {
-    /// The text for the log.
-    fn describe(&self) -> String {
-        match self {
-            Self::NoResponse => "no response".to_owned(),
-            Self::Error(error) => chain(error).to_string(),
-        }
-    }
-}
-
 /// The spec of the lease as a candidate has read it last.
 struct SeenSpec {
     spec: LeaseSpec,
@@ -254,109 +222,44 @@ fn note_spec(seen: &mut Option<SeenSpec>, spec: Option<&LeaseSpec>, now: Duratio
 /// The result of one attempt to become the leader.
 enum Attempt {
     Acquired(Box<WrittenLease>),
-    /// Another process has the lease, at least for this time.
+    /// Another process has the lease. Try again after this time at the latest.
     Busy(Duration),
 }
 
-/// Why this process writes the lease.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Claim {
-    Acquire,
-    Renew,
-}
-
-impl LeaseRecord {
-    /// Runs a request for at most `limit`.
-    async fn with_timeout<T>(
-        &self,
-        limit: Duration,
-        call: impl Future<Output = Result<T, kube::Error>>,
-    ) -> Result<T, RequestFailure> {
-        tokio::select! {
-            response = call => response.map_err(RequestFailure::Error),
-            () = self.clock.sleep(limit) => Err(RequestFailure::NoResponse),
-        }
-    }
-
-    fn retry_wait(&self) -> Duration {
-        self.config
-            .retry_period
-            .mul_f64(1.0 + 0.5 * rand::random::<f64>())
-    }
-
-    /// Reads the lease, and takes it if that is allowed. Updates `seen` if the spec has changed.
-    async fn try_acquire(&self, seen: &mut Option<SeenSpec>) -> Result<Attempt, kube::Error> {
-        let found = self.api.get_opt(&self.config.name).await?;
-        let spec = found
-            .as_ref()
-            .map(|lease| lease.spec.clone().unwrap_or_default());
-        let unchanged_for = note_spec(seen, spec.as_ref(), self.clock.elapsed());
-        let identity = &self.config.identity;
-        let step = plan_step(
-            spec.as_ref(),
-            unchanged_for,
-            identity,
-            self.config.lease_duration,
-        );
-        let written = match (step, found) {
-            (Step::Wait(remaining), _) => return Ok(Attempt::Busy(remaining)),
-            (Step::Take, Some(found)) => self.write(found, Claim::Acquire).await,
-            (Step::Take | Step::Create, _) => self.create().await,
-        };
-        match written {
-            Ok(written) => Ok(Attempt::Acquired(Box::new(written))),
-            // Another candidate was faster. The next attempt reads its lease.
-            Err(error)
-                if matches!(
-                    error.class(),
-                    ErrorClass::Conflict | ErrorClass::AlreadyExists
-                ) =>
-            {
-                Ok(Attempt::Busy(self.config.retry_period))
-            },
-            Err(error) => Err(error),
-        }
-    }
-
-    async fn create(&self) -> Result<WrittenLease, kube::Error> {
-        let sent_at = self.clock.elapsed();
-        let metadata = ObjectMeta {
-            name: Some(self.config.name.clone()),
-            namespace: Some(self.config.namespace.clone()),
-            ..ObjectMeta::default()
-        };
-        let spec = Some(self.build_spec(&LeaseSpec::default(), Claim::Acquire));
-        let lease = Lease { metadata, spec };
-        let lease = self.api.create(&PostParams::default(), &lease).await?;
-        Ok(WrittenLease { lease, sent_at })
-    }
-
-    /// Replaces the lease, unless it has changed since it was read.
-    async fn write(&self, mut read: Lease, claim: Claim) -> Result<WrittenLease, kube::Error> {
-        let sent_at = self.clock.elapsed();
-        let previous = read.spec.take().unwrap_or_default();
-        read.spec = Some(self.build_spec(&previous, claim));
-        let params = PostParams::default();
-        let lease = self.api.replace(&self.config.name, &params, &read).await?;
-        Ok(WrittenLease { lease, sent_at })
-    }
-
-    fn build_spec(&self, previous: &LeaseSpec, claim: Claim) -> LeaseSpec {
-        let now = Some(MicroTime(self.clock.now()));
-        let mut acquire_time = previous.acquire_time.clone();
-        let mut transitions = previous.lease_transitions.unwrap_or(0);
-        if claim == Claim::Acquire {
-            acquire_time.clone_from(&now);
-            transitions = transitions.saturating_add(1);
-        }
-        LeaseSpec {
-            holder_identity: Some(self.config.identity.clone()),
-            lease_duration_seconds: i32::try_from(self.config.lease_duration.as_secs()).ok(),
-            acquire_time,
-            lease_transitions: Some(transitions),
-            renew_time: now,
-            ..previous.clone()
-        }
+/// Reads the lease, and takes it if that is allowed. Updates `seen` if the spec has changed.
+async fn try_acquire(
+    record: &LeaseRecord,
+    seen: &mut Option<SeenSpec>,
+) -> Result<Attempt, kube::Error> {
+    let found = record.api.get_opt(&record.config.name).await?;
+    let spec = found
+        .as_ref()
+        .map(|lease| lease.spec.clone().unwrap_or_default());
+    let unchanged_for = note_spec(seen, spec.as_ref(), record.clock.elapsed());
+    let identity = &record.config.identity;
+    let step = plan_step(
+        spec.as_ref(),
+        unchanged_for,
+        identity,
+        record.config.lease_duration,
+    );
+    let written = match (step, found) {
+        (Step::Wait(remaining), _) => return Ok(Attempt::Busy(remaining)),
+        (Step::Take, Some(found)) => record.write(found, Claim::Acquire).await,
+        (Step::Take | Step::Create, _) => record.create().await,
+    };
+    match written {
+        Ok(written) => Ok(Attempt::Acquired(Box::new(written))),
+        // Another candidate was faster. The next attempt reads its lease.
+        Err(error)
+            if matches!(
+                error.class(),
+                ErrorClass::Conflict | ErrorClass::AlreadyExists
+            ) =>
+        {
+            Ok(Attempt::Busy(record.config.retry_period))
+        },
+        Err(error) => Err(error),
     }
 }
 
@@ -404,6 +307,7 @@ impl Leadership {
                     return Ok(());
                 },
                 Ok(Renewal::TakenOver(holder)) => return Err(Lost::TakenOver { holder }),
+                // The request has used up the remaining time, so the next round gives up.
                 Err(RequestFailure::NoResponse) => {},
                 Err(RequestFailure::Error(error)) => {
                     let text = chain(&error).to_string();
@@ -461,6 +365,7 @@ impl Leadership {
         let mut released = last_write.lease;
         let spec = released.spec.get_or_insert_default();
         spec.holder_identity = None;
+        // client-go also leaves one second, because the API server requires a duration above 0.
         spec.lease_duration_seconds = Some(1);
         spec.renew_time = Some(MicroTime(record.clock.now()));
         let params = PostParams::default();

@@ -2,10 +2,12 @@
 //!
 //! kube-runtime's `watcher` covers one namespace or all, and a single object that it cannot decode stops it for good. So
 //! all watches use [`decoded_events`], directly or through [`watch_decoded`], and `clippy.toml` forbids the other ways.
+//! A caller that caches the objects can use [`Lists`] to learn which of them were deleted while a watch was down.
 
-use std::collections::{BTreeSet, HashMap, HashSet};
+mod lists;
+
+use std::collections::BTreeSet;
 use std::fmt::Debug;
-use std::hash::Hash;
 
 use futures::{Stream, StreamExt};
 use k8s_openapi::NamespaceResourceScope;
@@ -15,6 +17,7 @@ use kube::runtime::watcher::{self, DefaultBackoff, Event, watcher};
 use kube::{Api, Client, Resource};
 use serde::de::DeserializeOwned;
 
+pub use self::lists::{CompleteList, Lists};
 use crate::decode::{Decoded, RawObject};
 
 /// What one watch covers.
@@ -126,73 +129,10 @@ where
     decoded_events::<K, DefaultBackoff>(watches, config, unneeded).map(|(_, event)| event)
 }
 
-/// Collects the lists of several watches. A watch lists all objects when it starts or restarts. An object that the caller has
-/// cached, but that is missing from such a list, was deleted while it was not watched.
-pub struct Lists<Key> {
-    /// Scopes whose list is not complete.
-    unlisted: HashSet<Scope>,
-    /// Whether the first [`CompleteList`] has been returned.
-    has_first_list: bool,
-    /// The objects that the next [`CompleteList`] contains.
-    listed: HashMap<Scope, HashSet<Key>>,
-}
-
-/// All objects that exist in a scope.
-#[derive(Debug, PartialEq, Eq)]
-pub struct CompleteList<Key: Eq + Hash> {
-    pub scope: Scope,
-    pub objects: HashSet<Key>,
-    /// Whether this is the first complete list. The first covers all watches, and each later one covers a single watch.
-    pub is_first: bool,
-}
-
-impl<Key: Eq + Hash> Lists<Key> {
-    pub fn new(scopes: impl IntoIterator<Item = Scope>) -> Self {
-        Self {
-            unlisted: scopes.into_iter().collect(),
-            has_first_list: false,
-            listed: HashMap::new(),
-        }
-    }
-
-    /// Records that a watch begins a new list.
-    pub fn start(&mut self, scope: &Scope) {
-        self.unlisted.insert(scope.clone());
-        self.listed.insert(scope.clone(), HashSet::new());
-    }
-
-    /// Records that an object was listed, created or changed.
-    pub fn add(&mut self, scope: &Scope, object: Key) {
-        if let Some(listed) = self.listed.get_mut(scope) {
-            listed.insert(object);
-        }
-    }
-
-    /// Records that the list of a watch is complete, and returns the objects that exist. Returns `None` until every watch
-    /// has had a complete list.
-    pub fn finish(&mut self, scope: &Scope) -> Option<CompleteList<Key>> {
-        self.unlisted.remove(scope);
-        if self.has_first_list {
-            return Some(CompleteList {
-                scope: scope.clone(),
-                objects: self.listed.remove(scope).unwrap_or_default(),
-                is_first: false,
-            });
-        }
-        self.has_first_list = self.unlisted.is_empty();
-        if !self.has_first_list {
-            return None;
-        }
-        Some(CompleteList {
-            scope: Scope::AllNamespaces,
-            objects: self.listed.drain().flat_map(|(_, listed)| listed).collect(),
-            is_first: true,
-        })
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use std::collections::HashSet;
+
     use super::*;
 
     fn scope(name: &str) -> Scope {

@@ -5,6 +5,7 @@ use std::convert::Infallible;
 use http::{Method, Request, Response};
 use http_body_util::BodyExt;
 use jiff::SignedDuration;
+use k8s_openapi::api::coordination::v1::Lease;
 use kube::client::Body;
 use parking_lot::Mutex;
 use serde_json::json;
