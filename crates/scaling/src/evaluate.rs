@@ -43,27 +43,34 @@ pub fn evaluate_with_forecasts(
 ) -> Decision {
     let current = target.replicas;
     memory.prepare(policy, target.uid, now);
+    // A target without replicas was switched off by hand, unless this autoscaler has removed the last ones itself.
     let is_switched_off = current == 0 && !memory.ended_at_zero();
     if is_switched_off && policy.min_replicas > 0 && !policy.wake_from_zero {
         return switched_off(memory);
     }
+
+    // The samples are recorded before any stage runs, because the windows of the stages must include this evaluation.
     let for_forecasts = stages::recommend_ahead(policy, samples, forecasts, current);
-    let metrics = recommend(policy, samples, &for_forecasts, current, memory, now);
+    let metrics = recommend_and_record(policy, samples, &for_forecasts, current, memory, now);
     let failed = metrics
         .iter()
         .any(|metric| !metric.advisory && metric.sample.is_err());
     let failing_for = memory.record_failure(failed, now);
 
-    // The first stages combine the metrics and their forecasts into one number. The later ones limit that number.
+    // The first stages combine the metrics and their forecasts into one number.
     let largest = stages::choose_largest(&metrics, current);
     let forecast = stages::raise_to_forecast(largest.replicas, &for_forecasts);
     let wanted = stages::with_forecasts(&metrics, &for_forecasts);
     let stabilized = stages::stabilize_increase(forecast.replicas, current, &wanted, memory);
     let after_failures = stages::limit_to_valid_metrics(stabilized.replicas, &metrics, current);
+    // That stage gives a reason whenever a metric is missing or incomplete, even if it leaves the number as it is.
     let degraded = after_failures.reason.is_some();
 
+    // Floors come after the window for scaling up, so they do not wait for it, and before the bounds, which limit them too.
     let floored = stages::raise_to_floor(after_failures.replicas, policy, failing_for);
     let bounded = stages::limit_to_bounds(floored.replicas, policy, current, degraded);
+
+    // These stages slow the change down, which may leave the replicas outside of the bounds.
     let after_window =
         stages::stabilize_decrease(bounded.replicas, policy, current, &metrics, memory, now);
     let after_interval =
@@ -76,6 +83,8 @@ pub fn evaluate_with_forecasts(
         memory,
         now,
     );
+
+    // So the bounds are applied once more. A paused direction comes after that, because it holds even against the bounds.
     let enforced = stages::enforce_bounds(stepped.replicas, policy, bounded.replicas);
     let after_pause = stages::keep_paused_direction(enforced.replicas, policy, current);
     let capped = stages::never_raise_above_maximum(after_pause.replicas, policy, current);
@@ -110,7 +119,7 @@ pub fn evaluate_with_forecasts(
 /// Returns the replicas that each metric recommends, and records them for the stabilization windows
 /// of later evaluations. If the metric's forecast needs more (`for_forecasts`), that number is
 /// recorded instead.
-fn recommend(
+fn recommend_and_record(
     policy: &Policy,
     samples: &[Sample],
     for_forecasts: &[u32],

@@ -1,6 +1,14 @@
 //! Remembers for one metric the highest and the lowest number of replicas that it has recommended
 //! within its stabilization windows. It also tracks for how long the metric has had complete
 //! values, because nothing shrinks before a full window has been observed.
+//!
+//! Each evaluation records one of three things, and calls `begin` before either of the first two:
+//!
+//! - `record` for a *complete* value, which covers the whole load. Only these count as observing the metric.
+//! - `record_incomplete` for a value that may be too low.
+//! - `record_missing` if the metric has failed.
+//!
+//! All times are monotonic. `current` is the number of replicas that the workload has.
 
 use jiff::SignedDuration;
 use serde::{Deserialize, Serialize};
@@ -8,8 +16,7 @@ use serde::{Deserialize, Serialize};
 use crate::policy::{MetricPolicy, Policy};
 use crate::window::Window;
 
-/// A gap between two complete values up to this length never restarts the observation of a window, however often the metrics
-/// are polled. If an eighth of the window is less, that applies instead.
+/// A gap between two complete values that is tolerated even if the metrics are polled very often. See `tolerated_gap`.
 const TOLERATED_GAP: SignedDuration = SignedDuration::from_secs(35);
 
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
@@ -40,7 +47,7 @@ impl MetricMemory {
         let up = metric.behavior.up;
         let down = metric.behavior.down;
         if up.stabilization.is_positive() {
-            self.lowest.record(now, up.stabilization, current, u32::min);
+            self.record_lowest(current, metric, now);
         }
         // A decrease waits until a normal metric has been observed for a full window. It does not wait
         // for an advisory metric, which can only add replicas, so that window must begin filled.
@@ -57,11 +64,7 @@ impl MetricMemory {
         policy: &Policy,
         now: SignedDuration,
     ) {
-        // The tolerated gap is 2.5 poll intervals, because a poll may be a little late. After one
-        // failed poll it is 3.5, because that may delay the next until its query times out.
-        let half_polls = if self.missed == 1 { 7 } else { 5 };
-        let always_tolerated = TOLERATED_GAP.min(metric.behavior.down.stabilization / 8);
-        let tolerated = always_tolerated.max(policy.poll_interval * half_polls / 2);
+        let tolerated = self.tolerated_gap(metric, policy);
         let is_interrupted = now - self.observed_last > tolerated;
         if self.observed_since.is_none() || is_interrupted {
             self.observed_since = Some(now);
@@ -73,6 +76,17 @@ impl MetricMemory {
         self.record_highest(recommended, metric, now);
     }
 
+    /// The longest time since the last complete value after which the observation goes on, instead of beginning again. It
+    /// depends on `missed`, so call it before that is reset.
+    fn tolerated_gap(&self, metric: &MetricPolicy, policy: &Policy) -> SignedDuration {
+        // 2.5 poll intervals are tolerated, because a poll may be a little late. After exactly one failed poll it is 3.5,
+        // because that may delay the next until its query times out.
+        let half_polls = if self.missed == 1 { 7 } else { 5 };
+        // With frequent polls that is very short, so this is tolerated too. It is at most an eighth of the window.
+        let always_tolerated = TOLERATED_GAP.min(metric.behavior.down.stabilization / 8);
+        always_tolerated.max(policy.poll_interval * half_polls / 2)
+    }
+
     /// Records the recommendation of a value that may be too low. It says only that the load needs `at_least` replicas.
     pub(crate) fn record_incomplete(
         &mut self,
@@ -81,16 +95,18 @@ impl MetricMemory {
         metric: &MetricPolicy,
         now: SignedDuration,
     ) {
+        // This comes first, because it may repeat `last`, which must still be the previous recommendation.
         self.record_missing(metric, now);
         self.last = Some(at_least);
         self.record_highest(at_least, metric, now);
+        // A low value may be wrong, so it must not delay an increase. One that asks for an increase counts.
         if at_least > current {
             self.record_lowest(at_least, metric, now);
         }
     }
 
-    /// Records an evaluation without a value. The load may have stayed as it was, so the first such evaluation
-    /// repeats the last recommendation.
+    /// Records an evaluation without a complete value. The load may have stayed as it was, so the first such evaluation
+    /// repeats the last recommendation. Further ones only let old recommendations leave the window for scaling down.
     pub(crate) fn record_missing(&mut self, metric: &MetricPolicy, now: SignedDuration) {
         match self.last {
             Some(last) if self.missed == 0 => self.record_highest(last, metric, now),

@@ -34,6 +34,8 @@ const NOTABLE_ERROR: f64 = 0.1;
 const MUCH_WORSE: f64 = 1.5;
 /// The factor by which a forecast must exceed the load. Otherwise load that exactly fills its replicas would get one more.
 const LEAST_RISE: f64 = 1.005;
+/// The largest ratio of the expected load to the recent one for which the margin for errors still grows.
+const LARGEST_GROWTH: f64 = 2.0;
 
 /// How an autoscaler looks ahead.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -111,6 +113,14 @@ pub struct Forecaster {
     accuracy: Accuracy,
 }
 
+/// The combined prediction of all methods, before it is judged.
+struct Outlook {
+    expected: f64,
+    basis: Basis,
+    /// The load of which errors are taken as a fraction.
+    magnitude: f64,
+}
+
 impl Forecaster {
     /// Learns from a sample, and looks ahead. A failed or incomplete sample teaches nothing.
     pub fn observe(
@@ -123,21 +133,39 @@ impl Forecaster {
             Ok(reading) if reading.may_decrease && reading.load <= HIGHEST_LOAD => reading.load,
             Ok(_) | Err(_) => return Forecast::NoValue,
         };
-        // Learns from the load, and checks the earlier predictions against it.
+        // Learning comes first, so that the prediction uses this load, and weighs the methods by their latest errors.
+        let seconds = self.learn(load, now);
+        let outlook = self.predict(settings.look_ahead, load, seconds, now);
+        self.judge(&outlook, settings.error_margin)
+    }
+
+    /// Adds a load to the history, and checks the earlier predictions against it. Returns the seconds for which the load
+    /// counts: those since the previous value, or 0 for the first value, after a long gap, and if the clock was set back.
+    fn learn(&mut self, load: f64, now: Timestamp) -> f64 {
         let previous = self.observed;
         self.observed = Some(now);
         let passed = previous
             .map(|previous| now.duration_since(previous))
             .filter(|passed| passed.abs() <= LONGEST_GAP);
         if passed.is_none() {
+            // The smoothed loads are too old to be continued.
             self.methods = Methods::default();
         }
         let seconds = passed.map_or(0.0, |passed| passed.as_secs_f64().max(0.0));
         self.history.record(now, load, seconds);
         self.accuracy.check(now, load);
+        seconds
+    }
 
-        // Predicts, and keeps the prediction for a later check.
-        let look_ahead = settings.look_ahead;
+    /// Predicts from a load that has lasted for `seconds`. It keeps the prediction for a later check even while the forecast
+    /// is off, because only those checks can switch it on.
+    fn predict(
+        &mut self,
+        look_ahead: SignedDuration,
+        load: f64,
+        seconds: f64,
+        now: Timestamp,
+    ) -> Outlook {
         let MethodResults {
             predictions,
             magnitude,
@@ -152,12 +180,25 @@ impl Forecaster {
             forecast: expected,
             of_methods: predictions,
         });
+        Outlook {
+            expected,
+            basis,
+            magnitude,
+        }
+    }
 
-        // The prediction is used only if the recent ones were accurate enough.
+    /// Turns a prediction into a forecast, which is on only if the recent predictions were accurate enough.
+    fn judge(&self, outlook: &Outlook, error_margin: f64) -> Forecast {
+        let Outlook {
+            expected,
+            basis,
+            magnitude,
+        } = *outlook;
         let accuracy = &self.accuracy;
         if accuracy.checked < LEARNING_SECONDS {
             return Forecast::Learning;
         }
+        // The error as a fraction of the load. The first arm avoids 0 / 0 while there is no load.
         let error = match accuracy.error {
             0.0 => 0.0,
             error => error / magnitude,
@@ -168,10 +209,11 @@ impl Forecaster {
         }
         // The error was measured at the recent load. The noise of a rate grows with its square
         // root, so the error is scaled to the expected load.
-        let expected_error = accuracy.error * ratio(expected, accuracy.load).min(2.0).sqrt();
+        let expected_error =
+            accuracy.error * ratio(expected, accuracy.load).min(LARGEST_GROWTH).sqrt();
         Forecast::On {
             expected,
-            with_margin: expected + settings.error_margin * expected_error,
+            with_margin: expected + error_margin * expected_error,
             error,
             basis,
         }

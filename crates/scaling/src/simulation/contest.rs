@@ -4,6 +4,8 @@
 //! The load is divided into quarters. A *split* searches on the first one, two or three of them,
 //! and measures the result on the next. Autoscalers are compared by the capacity that they *miss*,
 //! at the same cost. To reach that cost, each gets a *margin* of additional replicas.
+//!
+//! The AutoScaler and the HPA are the two *sides*. Quarters are counted from 0, except in [`Verdict::Loses`], which users read.
 
 use std::ops::Range;
 
@@ -13,7 +15,7 @@ use super::autoscaler::ForecastingEngine;
 use super::forecasts::Forecasts;
 use super::hpa::Hpa;
 use super::scenario::Scenario;
-use super::search::{Contender, PARTS, Search};
+use super::search::{Contender, NO_MARGIN, QUARTERS, Search};
 use super::settings::{Choice, Margin};
 
 /// The fraction by which missing capacity may differ and still count as the same.
@@ -95,20 +97,20 @@ impl Contest {
         let forecasts = look_ahead.map(|look_ahead| Forecasts::new(&scenario.answers, look_ahead));
         let mut search = Search::new(present, scenario, Contender::Present, change_cost);
         search.forecasts = look_ahead.zip(forecasts.as_ref());
-        // Each split replaces the winners, so that those of the last split remain. The first values are never used.
-        let [start, _] = Choice::starts(scenario.shortest_window);
-        let mut autoscaler = Winner {
-            choice: start,
-            margin: 0,
-        };
-        let mut hpa = autoscaler;
         let mut splits = Vec::new();
-        for unseen_part in 1..PARTS {
-            let seen = 0..unseen_part;
-            autoscaler = Winner::find(&mut search, Contender::AutoScaler, &seen);
-            hpa = Winner::find(&mut search, Contender::Hpa, &seen);
-            splits.push(measure(&mut search, autoscaler, hpa, &only(unseen_part)));
+        let mut run_split = |unseen_quarter: usize| {
+            let seen = 0..unseen_quarter;
+            let autoscaler = Winner::find(&mut search, Contender::AutoScaler, &seen);
+            let hpa = Winner::find(&mut search, Contender::Hpa, &seen);
+            splits.push(measure(&mut search, autoscaler, hpa, &only(unseen_quarter)));
+            (autoscaler, hpa)
+        };
+        // The earlier splits only show whether tuning holds on unseen load. The winners of the last one are the result.
+        let last_quarter = QUARTERS - 1;
+        for unseen_quarter in 1..last_quarter {
+            run_split(unseen_quarter);
         }
+        let (autoscaler, hpa) = run_split(last_quarter);
         let verdict = validate(&mut search, autoscaler, &splits);
         Self {
             verdict,
@@ -134,8 +136,12 @@ struct Winner {
 }
 
 impl Winner {
-    fn find(search: &mut Search<'_>, side: fn(Choice) -> Contender, parts: &Range<usize>) -> Self {
-        let (choice, fit) = search.best(side, parts);
+    fn find(
+        search: &mut Search<'_>,
+        side: fn(Choice) -> Contender,
+        quarters: &Range<usize>,
+    ) -> Self {
+        let (choice, fit) = search.best(side, quarters);
         Self {
             choice,
             margin: fit.closest_margin,
@@ -150,10 +156,11 @@ fn measure(
     hpa: Winner,
     quarter: &Range<usize>,
 ) -> Missing {
-    let present = search.score(Contender::Present, 0, quarter);
+    let present = search.score(Contender::Present, NO_MARGIN, quarter);
+    // Each of the others is fitted anew to what the present one costs in this quarter. Its margin is only the first guess.
     let mut missing = |contender, guess| search.fit(contender, quarter, guess).missing;
     Missing {
-        default_hpa: missing(Contender::DefaultHpa, 0),
+        default_hpa: missing(Contender::DefaultHpa, NO_MARGIN),
         tuned_hpa: missing(Contender::Hpa(hpa.choice), hpa.margin),
         present: present.missing_replica_hours,
         tuned: missing(Contender::AutoScaler(autoscaler.choice), autoscaler.margin),
@@ -164,16 +171,16 @@ fn measure(
 fn validate(search: &mut Search<'_>, last: Winner, splits: &[Missing]) -> Verdict {
     let tuned = Contender::AutoScaler(last.choice);
     // It is measured in the quarters of the earlier splits too, which had other winners.
-    let missed_by_last: Vec<_> = (1..PARTS)
-        .map(|part| search.fit(tuned, &only(part), last.margin).missing)
+    let missed_by_last: Vec<_> = (1..QUARTERS)
+        .map(|quarter| search.fit(tuned, &only(quarter), last.margin).missing)
         .collect();
     let verdict = judge(splits, &missed_by_last);
 
     // Those comparisons interpolate between margins, but the recommended settings have a whole percentage. With that margin,
     // they must still miss less than the present ones over the whole load.
-    let whole_load = 0..PARTS;
+    let whole_load = 0..QUARTERS;
     let tuned_score = search.score(tuned, last.margin, &whole_load);
-    let present_score = search.score(Contender::Present, 0, &whole_load);
+    let present_score = search.score(Contender::Present, NO_MARGIN, &whole_load);
     let gains_nothing = tuned_score.missing_replica_hours >= present_score.missing_replica_hours;
     if verdict == Verdict::Better && gains_nothing {
         Verdict::NoGain
@@ -183,20 +190,21 @@ fn validate(search: &mut Search<'_>, last: Winner, splits: &[Missing]) -> Verdic
 }
 
 /// The range with just this quarter.
-fn only(part: usize) -> Range<usize> {
-    part..part + 1
+fn only(quarter: usize) -> Range<usize> {
+    quarter..quarter + 1
 }
 
 /// Decides whether the tuned settings should replace the present ones. `missed_by_last` has what
 /// the settings of the last split miss in each split's quarter.
 fn judge(splits: &[Missing], missed_by_last: &[f64]) -> Verdict {
     let loses = |(split, missed_by_last): (&Missing, &f64)| {
-        let baseline = split.present.min(split.default_hpa);
-        Missing::is_more(split.tuned.max(*missed_by_last), baseline)
+        // The worse of the two tuned AutoScalers must keep up with the better of the two untuned autoscalers.
+        let best_untuned = split.present.min(split.default_hpa);
+        Missing::is_more(split.tuned.max(*missed_by_last), best_untuned)
     };
     let total = Missing::sum(splits);
     match splits.iter().zip(missed_by_last).position(loses) {
-        // The first split is measured in the second quarter.
+        // The split with the index 0 is measured in what users call quarter 2.
         Some(split) => Verdict::Loses(split + 2),
         None if Missing::is_clearly_less(total.tuned, total.present) => Verdict::Better,
         None => Verdict::NoGain,
@@ -241,6 +249,7 @@ mod tests {
         )
     }
 
+    /// The saw repeats every hour, so what a search learns on some quarters also holds in the next.
     #[test]
     fn tuning_helps_an_hpa_too() {
         let contest = contest(&trace(saw), MINUTE);
@@ -250,6 +259,8 @@ mod tests {
         assert!(total.tuned_hpa < total.default_hpa / 2.0, "{total:?}");
     }
 
+    /// The two loads differ only after minute 360, in the last quarter. So both searches find the same settings, and only the
+    /// last split and the verdict can differ.
     #[test]
     fn the_search_does_not_see_the_last_quarter() {
         let changed = trace(|minute| match minute {
@@ -270,6 +281,7 @@ mod tests {
         assert_eq!(contest(&trace(|_| 450), MINUTE).verdict, Verdict::NoGain);
     }
 
+    /// The saw has noise. Following it pays if changes are free, but not if each costs as much as a replica for an hour.
     #[test]
     fn expensive_changes_lead_to_fewer_of_them() {
         let trace = trace(|minute| saw(minute) + minute * minute % 7 * 15);
@@ -296,9 +308,13 @@ mod tests {
         // The first split is always good. `second` is the second split, which is measured in quarter 3.
         for (second, missed_by_last, verdict) in [
             (good, 2.0, Verdict::Better),
+            // The winner of the second split misses more than the present settings.
             (split(10.0, 8.0, 9.0), 2.0, Verdict::Loses(3)),
+            // It misses more than the default HPA.
             (split(5.0, 8.0, 6.0), 2.0, Verdict::Loses(3)),
+            // The winner of the last split misses more than the present settings.
             (good, 9.0, Verdict::Loses(3)),
+            // Nothing loses, but 802 instead of 808 in all is too small a gain.
             (split(900.0, 800.0, 800.0), 2.0, Verdict::NoGain),
         ] {
             assert_eq!(judge(&[good, second], &[2.0, missed_by_last]), verdict);

@@ -56,9 +56,10 @@ pub struct Simulation<'a, A> {
     samples: Vec<Sample>,
     now: SignedDuration,
     end: SignedDuration,
+    /// The replicas that the autoscaler wants. Between steps, they are `ready` plus those in `starting`.
     replicas: u32,
     ready: u32,
-    /// When replicas become ready, and how many.
+    /// When replicas become ready, and how many. The earliest come first.
     starting: VecDeque<(SignedDuration, u32)>,
     last_direction: Option<Direction>,
 }
@@ -106,6 +107,7 @@ impl<'a, A: Autoscaler> Simulation<'a, A> {
             last_direction: None,
         };
         let (least, most) = workload.bounds;
+        // A new cursor already has the first valid load of its metric.
         let needed = simulation.needed();
         let start = (least..most).find(|replicas| f64::from(*replicas) >= needed);
         simulation.replicas = start.unwrap_or(most);
@@ -119,7 +121,7 @@ impl<'a, A: Autoscaler> Simulation<'a, A> {
         self.score
     }
 
-    /// Runs until the first decision at or after `time`, and takes the sums so far.
+    /// Runs until the first decision at or after `time`, and takes the sums so far. They then begin at 0 again.
     pub(super) fn take_score_at(&mut self, time: SignedDuration) -> Score {
         while self.now < time {
             if self.step().is_none() {
@@ -134,6 +136,7 @@ impl<'a, A: Autoscaler> Simulation<'a, A> {
         if self.now >= self.end {
             return None;
         }
+        // Only the first step needs this, to read the values of time 0. Each step ends with the same call.
         self.advance_to(self.now);
         self.samples.clear();
         for answer in &mut self.answers {
@@ -150,27 +153,34 @@ impl<'a, A: Autoscaler> Simulation<'a, A> {
             replicas: self.replicas,
             ready: self.ready,
         };
-        // The score is added piece by piece, up to each change of the load or of the ready replicas.
-        let next = (self.now + self.workload.poll_interval).min(self.end);
-        while self.now < next {
-            let changes = self.metrics.iter().filter_map(Cursor::next_change);
-            let ready = self.starting.front().map(|(ready, _)| *ready);
-            let until = changes.chain(ready).fold(next, SignedDuration::min);
+        let next_decision = (self.now + self.workload.poll_interval).min(self.end);
+        self.score_until(next_decision);
+        Some(interval)
+    }
+
+    /// Runs until `time`. The score is added piece by piece, up to each change of the load or of the ready replicas.
+    fn score_until(&mut self, time: SignedDuration) {
+        while self.now < time {
+            let load_changes = self.metrics.iter().filter_map(Cursor::next_change);
+            let next_ready_at = self.starting.front().map(|(ready_at, _)| *ready_at);
+            let until = load_changes
+                .chain(next_ready_at)
+                .fold(time, SignedDuration::min);
             let seconds = (until - self.now).as_secs_f64();
             self.score
                 .add(seconds, self.needed(), self.replicas, self.ready);
             self.advance_to(until);
         }
-        Some(interval)
     }
 
+    /// Sets the time, and applies the changes of the load and of the ready replicas that are due. It adds nothing to the score.
     fn advance_to(&mut self, now: SignedDuration) {
         self.now = now;
         for metric in &mut self.metrics {
             metric.advance(now);
         }
-        while let Some((ready, count)) = self.starting.front()
-            && *ready <= now
+        while let Some((ready_at, count)) = self.starting.front()
+            && *ready_at <= now
         {
             self.ready += count;
             self.starting.pop_front();
@@ -202,8 +212,9 @@ impl<'a, A: Autoscaler> Simulation<'a, A> {
         }
         self.last_direction = Some(direction);
         if direction == Direction::Up {
-            let ready = self.now + self.workload.ready_after;
-            self.starting.push_back((ready, desired - self.replicas));
+            let ready_at = self.now + self.workload.ready_after;
+            self.starting.push_back((ready_at, desired - self.replicas));
+            // If `ready_after` is 0, the new replicas are ready at once.
             self.advance_to(self.now);
         } else {
             self.remove(self.replicas - desired);

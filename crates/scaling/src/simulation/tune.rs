@@ -9,7 +9,7 @@ use super::autoscaler::ForecastingEngine;
 use super::delay::MetricDelay;
 use super::scenario::Scenario;
 use super::score::Score;
-use super::search::{Contender, PARTS, Search};
+use super::search::{Contender, NO_MARGIN, QUARTERS, Search};
 use super::simulate::Workload;
 use super::trace::Trace;
 use crate::policy::{Behavior, Policy};
@@ -48,12 +48,12 @@ pub fn tune(policy: &Policy, trace: &Trace, workload: &Workload) -> Tuning {
     let mut search = Search::new(&present, &scenario, baseline, SignedDuration::ZERO);
     // A negative margin would change the targets.
     search.least_margin = 0;
-    let all_parts = 0..PARTS;
-    let (best, fit) = search.best(Contender::AutoScaler, &all_parts);
-    let tried: Vec<_> = search.replays.keys().copied().collect();
-    let hpa = search.score(baseline, 0, &all_parts);
+    let all_quarters = 0..QUARTERS;
+    let (best, fit) = search.best(Contender::AutoScaler, &all_quarters);
+    let tried = search.tried();
+    let hpa = search.score(baseline, NO_MARGIN, &all_quarters);
     let mut candidate = |choice, margin| Candidate {
-        score: search.score(Contender::AutoScaler(choice), margin, &all_parts),
+        score: search.score(Contender::AutoScaler(choice), margin, &all_quarters),
         behavior: choice.behavior(policy, margin),
     };
     let best = candidate(best, fit.margin);

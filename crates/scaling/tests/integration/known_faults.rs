@@ -2,6 +2,9 @@
 //!
 //! Unless a test changes the policy, the workload has 2 to 20 replicas that serve a load of 100 each. It may grow by 4 replicas
 //! or 100 % in a poll, and shrinks only after a window of five minutes. An *advisory* metric can only add replicas.
+//!
+//! A decrease removes one replica or 10 % per minute. A value may stay in a window for up to a twelfth longer than the window
+//! lasts. Raising `policy.revision` stands for an edit of the AutoScaler, which clears its windows.
 
 use jiff::{SignedDuration, Timestamp};
 use scaling::{
@@ -17,7 +20,7 @@ fn load(value: f64) -> Sample {
     Measurement::Total(value).reading()
 }
 
-/// A target with two metrics, that is evaluated every 15 s.
+/// A workload with two metrics that is evaluated every 15 s. The tests call it the `target`, as the engine does.
 struct Workload {
     policy: Policy,
     memory: Memory,
@@ -37,7 +40,7 @@ impl Workload {
         }
     }
 
-    /// Sets the least number of replicas after a metric has failed for five minutes.
+    /// Sets the *floor*: the least number of replicas after a metric has failed for five minutes.
     fn with_floor(mut self, replicas: u32) -> Self {
         self.policy.on_failure = Some(FailureFloor {
             replicas,
@@ -46,6 +49,7 @@ impl Workload {
         self
     }
 
+    /// Makes one decision, applies it to the replicas, and moves on to the next poll.
     fn evaluate(&mut self, samples: [Sample; 2]) -> Decision {
         let monotonic = SignedDuration::from_secs(self.second);
         let now = Now {
@@ -84,6 +88,8 @@ fn nothing_shrinks_while_one_of_two_metrics_is_missing() {
 }
 
 /// <https://github.com/kubernetes/kubernetes/issues/61007>
+///
+/// The load needs 19 replicas. The first step doubles the 5, and the next one reaches 19.
 #[test]
 fn one_metric_can_add_replicas_in_steps_while_the_other_is_missing() {
     let mut target = Workload::new(5);
@@ -103,6 +109,9 @@ fn a_source_that_is_down_for_an_hour_changes_nothing() {
 }
 
 /// <https://github.com/kedacore/keda/issues/6053>
+///
+/// A metric fails twice for just under five minutes, with one good poll between. The floor applies only when the second
+/// failure has lasted for five minutes by itself.
 #[test]
 fn the_floor_needs_a_failure_without_interruption() {
     let mut target = Workload::new(3).with_floor(8);
@@ -113,6 +122,8 @@ fn the_floor_needs_a_failure_without_interruption() {
 }
 
 /// <https://github.com/kedacore/keda/issues/5371>, <https://github.com/kedacore/keda/issues/6450>
+///
+/// Two failed metrics give a floor of 6, not 12. A target that already has more keeps them.
 #[test]
 fn the_floor_applies_once_for_all_metrics_and_never_shrinks() {
     for (replicas, result) in [(3, 6), (15, 15)] {
@@ -137,6 +148,8 @@ fn a_huge_value_gives_the_maximum() {
 }
 
 /// <https://github.com/kubernetes/kubernetes/issues/110278>
+///
+/// Somebody has set the replicas to 0, so even load adds none. With `wake_from_zero`, the minimum of 2 applies again.
 #[test]
 fn a_target_without_replicas_is_switched_off_unless_it_may_wake() {
     let mut target = Workload::new(0);
@@ -150,6 +163,7 @@ fn a_target_without_replicas_is_switched_off_unless_it_may_wake() {
     assert_eq!(target.run(60, [load(0.0); 2]), 2);
 }
 
+/// The autoscaler remembers that the change to 0 replicas was its own, so it follows a minimum that is raised later.
 #[test]
 fn a_pool_that_the_autoscaler_has_emptied_is_not_switched_off() {
     let mut target = Workload::new(3);
@@ -170,6 +184,9 @@ fn a_target_that_was_switched_off_is_observed_for_a_full_window() {
 }
 
 /// <https://github.com/kubernetes/kubernetes/issues/96671>
+///
+/// An empty window is filled with the present replicas. So after the start, and again after the edit, the increase comes only
+/// when those have left the window, shortly after 300 s.
 #[test]
 fn the_window_for_increases_holds_for_a_new_and_for_an_edited_autoscaler() {
     let mut target = Workload::new(2);
@@ -187,6 +204,8 @@ fn the_window_for_increases_holds_for_a_new_and_for_an_edited_autoscaler() {
     assert_eq!(target.run(15, [load(2000.0); 2]), 12);
 }
 
+/// The load needs 6 replicas for the whole window of 60 s. Then one incomplete value asks for only 1. If that counted, the
+/// increase would have to wait for another window.
 #[test]
 fn an_incomplete_value_does_not_delay_an_increase() {
     let mut target = Workload::new(2);
@@ -200,6 +219,8 @@ fn an_incomplete_value_does_not_delay_an_increase() {
     assert_eq!(target.run(15, [load(600.0), load(0.0)]), 6);
 }
 
+/// Each `run` is a single poll. It is enough to go down to the maximum although no window has passed, and up to the minimum
+/// although a step is one replica and the metrics fail.
 #[test]
 fn bounds_apply_at_once_whatever_windows_and_steps_say() {
     let mut target = Workload::new(40);
@@ -213,6 +234,7 @@ fn bounds_apply_at_once_whatever_windows_and_steps_say() {
     assert_eq!(target.run(15, [TIMEOUT; 2]), 15);
 }
 
+/// The target has 40 replicas, and the maximum is 20. It keeps them while a metric fails, and drops to 20 at the first good poll.
 #[test]
 fn a_lowered_maximum_waits_only_while_metrics_fail() {
     let mut target = Workload::new(40);
@@ -224,6 +246,8 @@ fn a_lowered_maximum_waits_only_while_metrics_fail() {
 }
 
 /// <https://github.com/kubernetes/kubernetes/issues/110034>
+///
+/// The target stays above its maximum of 20, because decreases are paused.
 #[test]
 fn a_paused_direction_also_holds_against_the_bounds() {
     let mut target = Workload::new(30);
@@ -231,6 +255,8 @@ fn a_paused_direction_also_holds_against_the_bounds() {
     assert_eq!(target.run(3600, [load(0.0); 2]), 30);
 }
 
+/// The advisory metric needs 18 replicas, and then fails. Its last value keeps them for the window of five minutes. After that
+/// its failure prevents nothing, and the 2 replicas of the other metric remain.
 #[test]
 fn the_values_of_an_advisory_metric_count_until_they_expire() {
     let mut target = Workload::new(18);
