@@ -100,25 +100,23 @@ impl ProbeLoops {
         let uid = machine.proxy.uid.clone();
         // The first list has no bindings. It is sent at once, because the machine may still follow an earlier Proxy.
         let mut bindings = Err("it has not been asked yet".to_owned());
-        let mut up_to_date_at = self.clock.elapsed();
+        // The last time at which there was no problem to show.
+        let mut without_problem_at = self.clock.elapsed();
         loop {
             let result = self.bring_up_to_date(machine, bindings).await;
             let now = self.clock.elapsed();
-            match result {
-                Err(problem) if self.proxies.is_healthy(&uid) => {
-                    if now >= up_to_date_at + OUTDATED_AFTER {
-                        self.show_outdated_logins(&uid, Some(problem), now);
-                    }
-                },
-                // A problem is shown only for a healthy machine. If it boots or is down, the condition Healthy says so.
-                Ok(()) | Err(_) => {
-                    up_to_date_at = now;
-                    self.show_outdated_logins(&uid, None, now);
-                },
+            // A problem is shown only for a healthy machine. If it boots or is down, the condition Healthy says so.
+            let problem = result.err().filter(|_| self.proxies.is_healthy(&uid));
+            if problem.is_none() {
+                without_problem_at = now;
+                self.show_outdated_logins(&uid, None, now);
+            } else if now >= without_problem_at + OUTDATED_AFTER {
+                self.show_outdated_logins(&uid, problem, now);
             }
             // The bindings are read before the wait, and so are sent one round late. `ROUND` says why.
             bindings = self.read_bindings(&machine.proxy).await;
             self.wait_for_next_round().await;
+            // The key or the targets may have changed meanwhile.
             if let Some(proxy) = self.proxies.with_same_machine(&machine.proxy)
                 && let Some(settings) = proxy.logins.clone()
             {
@@ -135,7 +133,10 @@ impl ProbeLoops {
         let _is_published = self.proxies.publish(uid, now);
     }
 
-    /// Sends the list unless the machine has it. Without bindings the list still has the targets, but is not up to date.
+    /// Sends the list unless the machine has it. If `bindings` is the reason why they are unknown, the list is
+    /// still sent for its allowed and denied targets.
+    ///
+    /// An error says why the machine is not up to date: it has not accepted the list, or the list has no bindings.
     async fn bring_up_to_date(
         &self,
         machine: &mut Machine,
@@ -143,6 +144,7 @@ impl ProbeLoops {
     ) -> Result<(), OutdatedLogins> {
         let list = machine.list(bindings.as_ref().ok().cloned());
         if !machine.has_recently_accepted(&list, self.clock.elapsed()) {
+            // If sending fails, it is unknown which list the machine has, so the next round has to send one in any case.
             machine.accepted = None;
             let serial = self.next_serial(machine);
             let sent = self.send(machine, &list, serial).await;

@@ -22,9 +22,11 @@ impl ProbeLoops {
     /// Returns whether the proxy is open to everybody, or `None` if no test is due or the test has shown nothing. Call it
     /// after a probe of `url` has succeeded.
     pub(super) async fn is_open(&self, proxy: &MonitoredProxy, url: &Url) -> Option<bool> {
+        // Something else, such as a firewall, keeps strangers out.
         if !proxy.must_need_password {
             return Some(false);
         }
+        // The probe that has just succeeded had no password itself.
         if proxy.credentials.is_none() && proxy.logins.is_none() {
             return Some(true);
         }
@@ -35,11 +37,17 @@ impl ProbeLoops {
         // Publish the result of the probe first, so that leases need not wait for this test. If that is not possible now,
         // the probe loop does it later.
         let _is_published = self.proxies.publish(&proxy.uid, now);
+        self.test_without_password(proxy, url).await
+    }
+
+    /// Requests `url` without a login. Returns whether the proxy is open, or `None` if the result shows neither.
+    async fn test_without_password(&self, proxy: &MonitoredProxy, url: &Url) -> Option<bool> {
         let anonymous = MonitoredProxy {
             credentials: None,
             logins: None,
             ..proxy.clone()
         };
+        // Its probe has just succeeded, so it need not queue with the proxies that may hang.
         let is_healthy = true;
         let _slot = self.slots.acquire(is_healthy).await;
         match self.prober.probe(&anonymous, url, Traffic::default()).await {

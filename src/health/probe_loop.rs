@@ -2,6 +2,9 @@
 //!
 //! Each proxy has a task of its own. So a proxy that hangs delays no other, and two probes of one proxy
 //! never overlap. The results add up to the proxy's verdict, which says whether it is healthy, and why.
+//!
+//! This file also interprets each result before it is recorded: `interpret_failure` decides whether a failure counts against the
+//! proxy. And `try_credentials` sends a single probe outside the loop, for a pool that tries a new password.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -59,7 +62,8 @@ impl ProbeLoops {
     /// Publishes the verdict, waits, and probes, again and again. `changed` says that the proxy has new settings.
     async fn probe_repeatedly(&self, uid: &str, changed: &Notify) {
         // After a restart the verdict from the status is good enough for up to one interval.
-        let mut due = self.due_within(Duration::MAX, uid);
+        let no_further_limit = Duration::MAX;
+        let mut due = self.due_within(no_further_limit, uid);
         loop {
             let published = self.proxies.publish(uid, self.clock.elapsed());
             let until_due = due.saturating_sub(self.clock.elapsed());
@@ -72,6 +76,7 @@ impl ProbeLoops {
                 biased;
                 () = changed.notified() => due = self.due_within(MAX_DELAY_AFTER_CHANGE, uid),
                 () = self.clock.sleep(wait) => {
+                    // The wait may have ended early, only to publish again.
                     if self.clock.elapsed() >= due {
                         // Boxed, so that a task that waits does not have the memory of a probe.
                         let Some(next) = Box::pin(self.probe_once(uid, due)).await else {
@@ -143,6 +148,7 @@ impl ProbeLoops {
             None
         };
         self.proxies.record(uid, revision, probe);
+        // The next time depends on the recorded verdict. It is computed before the test, so that a slow test does not move it.
         let next = self.proxies.next_due(uid, &outcome, self.now());
         if let Some(url) = working_url
             && let Some(is_open) = Box::pin(self.is_open(&proxy, &url)).await
@@ -229,6 +235,7 @@ impl ProbeLoops {
             FailureOrigin::Unknown => Some(direct_probe_failed(&url)),
             FailureOrigin::Proxy | FailureOrigin::Target => None,
         };
+        // The first explanation that applies decides. The later ones may ask the lease API, so they are tried only if needed.
         let outcome = if origin == FailureOrigin::Target {
             ProbeOutcome::TargetFailed(failure)
         } else if self.is_at_connection_limit(proxy, &failure).await {

@@ -1,4 +1,9 @@
 //! Tests when the successful traffic that clients report keeps a proxy healthy although its probes fail.
+//!
+//! Probes come every 30 seconds, and one failure makes a proxy unhealthy, unless a test sets another threshold. A report counts
+//! for 45 seconds. The engine reads the reports only when a failure would make a healthy proxy unhealthy, and they can prevent that.
+//!
+//! This file also has [`FakeReports`], which the other tests of the engine use too.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -45,6 +50,7 @@ impl ClientReports for FakeReports {
 }
 
 impl Harness {
+    /// Lets a client report successful traffic at the present time.
     fn report_success(&self) {
         *self.reports.last_success.lock() = Some(self.clock.now());
     }
@@ -63,7 +69,8 @@ impl Harness {
         self.engine.verdict("one").unwrap()
     }
 
-    /// Waits until the next probe has failed and the one after it is scheduled.
+    /// Lets one interval pass, and waits until its probe has ended and the next is scheduled. The test must have
+    /// broken the proxy before.
     async fn fail_next_probe(&mut self) {
         self.probe_again().await;
         let Self { clock, .. } = self;
@@ -79,6 +86,8 @@ impl Harness {
     }
 }
 
+/// From the third failure on, each probe reads the reports once, and they keep the proxy healthy. The verdict says
+/// so until a probe succeeds again.
 #[tokio::test]
 async fn recent_reports_keep_a_proxy_healthy_whose_probes_fail() {
     let mut harness = Harness::new().await;
@@ -136,7 +145,7 @@ async fn without_recent_reports_the_proxy_becomes_unhealthy() {
     harness.fail_next_probe().await;
     harness.next_change().await;
     assert_eq!(harness.verdict().reason, "TrafficReported");
-    // The report is now too old by a whole interval.
+    // At the next probe, the report is 60 seconds old.
     harness.fail_next_probe().await;
     harness.next_change().await;
     let verdict = harness.verdict();
@@ -185,6 +194,8 @@ async fn reports_outweigh_failed_probes_for_a_limited_time() {
     assert_eq!(verdict.reason, "ConnectionRefused");
 }
 
+/// The two URLs take turns, and both fail. So the cause is not a single URL, and the engine does not even read the
+/// reports.
 #[tokio::test]
 async fn reports_do_not_outweigh_failures_of_two_urls() {
     let mut harness = Harness::new().await;
@@ -240,6 +251,8 @@ async fn reports_do_not_outweigh_failures_that_clients_may_not_notice() {
     }
 }
 
+/// A healthy proxy begins to get 403 from the probed URL. Clients still have traffic through it, so it stays
+/// healthy.
 #[tokio::test]
 async fn reports_outweigh_a_target_that_blocks_the_exit_ip() {
     let mut harness = Harness::new().await;
@@ -251,6 +264,7 @@ async fn reports_outweigh_a_target_that_blocks_the_exit_ip() {
         .first_verdict(proxy_with_url("one", endpoint, &url))
         .await;
     let banned = super::fake_proxies::responding("HTTP/1.1 403 Forbidden\r\n\r\n").await;
+    // A changed endpoint would drop the verdict, so the proxy is added anew with its healthy verdict, as after a restart.
     let healthy = harness.verdict();
     harness.remove("one").await;
     let mut failing = proxy_with_url("one", super::http_endpoint(banned), &url);

@@ -2,6 +2,7 @@
 //!
 //! The engine's clock moves only when a test advances it. `sleepers` counts the tasks that wait on it: one for each proxy that
 //! waits for its next probe, or for the timeout of a running one. Probes come every 30 seconds, and time out after 5.
+//! A new proxy is probed within one second, and one failed probe makes it unhealthy, unless a test sets another threshold.
 
 use std::time::Duration;
 
@@ -25,6 +26,8 @@ async fn a_proxy_is_undecided_before_its_first_probe() {
     assert_eq!(harness.engine.verdict("another"), None);
 }
 
+/// All 201 proxies are probed in the same second. The clock then stands still, so no probe times out, and only the
+/// good proxy can get a verdict.
 #[tokio::test]
 async fn proxies_that_hang_do_not_delay_others() {
     let mut harness = Harness::new().await;
@@ -34,6 +37,7 @@ async fn proxies_that_hang_do_not_delay_others() {
             .engine
             .upsert(proxy(&format!("hanging-{index}"), http_endpoint(address)));
     }
+    // This lets `add` wait for the probe loops of these proxies too.
     harness.proxy_count = 200;
     let good = harness
         .create_instance("good", None, Behaviour::Normal)
@@ -50,6 +54,8 @@ async fn proxies_that_hang_do_not_delay_others() {
     assert!(!message.contains(&default_url), "{message}");
 }
 
+/// The credentials change while a probe hangs. Its timeout would make the proxy unhealthy, but does not count. Only
+/// the timeout of the next probe changes the verdict.
 #[tokio::test]
 async fn after_a_change_the_result_of_a_running_probe_is_dropped() {
     let mut harness = Harness::new().await;
@@ -64,6 +70,7 @@ async fn after_a_change_the_result_of_a_running_probe_is_dropped() {
     tokio::task::yield_now().await;
     assert!(connections.try_recv().is_err(), "two probes at once");
     until(async || harness.clock.sleepers() == 1).await;
+    // The first probe times out.
     harness.clock.advance(Duration::from_secs(5));
     harness.start_next_probe().await;
     connections.recv().await.expect("probed again");
@@ -72,6 +79,7 @@ async fn after_a_change_the_result_of_a_running_probe_is_dropped() {
         "the first probe had the old credentials"
     );
     until(async || harness.clock.sleepers() == 1).await;
+    // The second probe times out.
     harness.clock.advance(Duration::from_secs(5));
     harness.next_change().await;
 }
@@ -84,6 +92,7 @@ async fn only_another_endpoint_drops_the_verdict() {
         .await;
     let good = proxy("one", endpoint);
     let verdict = harness.first_verdict(good.clone()).await;
+    // An initial verdict counts only for a proxy that the engine does not know yet.
     let mut with_other_verdict = good.clone();
     with_other_verdict.initial_verdict = Some(HealthVerdict {
         healthy: Some(false),
@@ -178,6 +187,8 @@ async fn after_a_change_of_a_shared_secret_probes_are_spread_over_the_interval()
     }
 }
 
+/// All first probes start in the same second. From then on, each proxy has its own offset within the 30 seconds, so
+/// about three start in a second, and never twenty.
 #[tokio::test]
 async fn probes_of_proxies_that_were_created_together_are_spread_over_the_interval() {
     const PROXIES: usize = 100;
@@ -222,6 +233,8 @@ async fn after_a_restart_the_verdict_stays_until_the_failure_threshold() {
     );
 }
 
+/// Three proxies become unhealthy at once, and the channel has room for one change. The others are tried again as
+/// the clock advances, so each arrives once.
 #[tokio::test]
 async fn a_change_that_finds_the_channel_full_is_published_later() {
     let mut harness = Harness::with_capacity(1).await;
@@ -291,6 +304,7 @@ async fn an_unchanged_verdict_is_published_once() {
     assert!(harness.changes.try_recv().is_err());
 }
 
+/// The proxy fails and works in turn, so each of 30 probes changes its verdict.
 #[tokio::test]
 async fn a_flapping_verdict_is_published_once_a_minute() {
     let mut harness = Harness::new().await;
@@ -374,6 +388,8 @@ async fn proxies_that_hang_leave_half_of_the_probe_slots_to_healthy_ones() {
     }
 }
 
+/// Four fifths of the proxies hang until their timeout. In 100 seconds, each proxy is still due at least three
+/// times, and 99 % of the probes start at most 30 seconds late.
 #[tokio::test]
 #[ignore = "group: slow"]
 async fn probes_of_a_thousand_proxies_start_in_time_while_most_hang() {

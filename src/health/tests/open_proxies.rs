@@ -51,6 +51,8 @@ fn is_open(harness: &Harness) -> bool {
     harness.engine.verdict("p").unwrap().is_open
 }
 
+/// An open proxy is tested again after each probe. A 502 does not show that it needs a password now, but a 407
+/// does.
 #[tokio::test]
 async fn a_proxy_that_ignores_its_password_is_healthy_and_open_until_it_is_mended() {
     let mut harness = Harness::new().await;
@@ -91,6 +93,8 @@ async fn a_proxy_that_needs_its_password_is_tested_once_an_hour() {
     until(async || is_open(&harness)).await;
 }
 
+/// `must_need_password` is false for a proxy that admits only some networks. In both cases the probe itself is the
+/// one request without a password, so no further test is sent.
 #[tokio::test]
 async fn a_proxy_without_a_password_is_open_unless_it_admits_only_some_networks() {
     for must_need_password in [true, false] {

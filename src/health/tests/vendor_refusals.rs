@@ -1,7 +1,10 @@
 //! Tests with a vendor that refuses probes, because an account is used up or has reached its limit on connections.
 //!
 //! A *line* is one proxy of the vendor's list. A *round* is one probe interval of 30 seconds, and three failed probes in a row
-//! make a line unhealthy.
+//! make a line unhealthy. The three lines are alike, except that crawlers report successful traffic only through `busy`.
+//!
+//! Vendors have no common answer for "too many connections". The engine concludes that an answer means this if one line gets it
+//! while crawlers have traffic through that line. The same answer then counts against no line of the pool.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -31,6 +34,7 @@ struct Vendor {
 }
 
 impl Vendor {
+    /// Starts the three lines, and lets one round pass, which makes them healthy.
     async fn new() -> Self {
         let harness = Harness::with_capacity(1000).await;
         let url = harness.http_target().await;
@@ -68,6 +72,7 @@ impl Vendor {
         vendor
     }
 
+    /// Gives the engine the present settings of all lines.
     async fn upsert(&self) {
         for line in &self.lines {
             self.harness
@@ -151,12 +156,16 @@ impl Vendor {
         self.harness.engine.verdict(uid).unwrap()
     }
 
+    /// The UIDs of the healthy lines.
     fn healthy(&self) -> Vec<&'static str> {
         let is_healthy = |uid: &&str| self.verdict(uid).healthy == Some(true);
         LINES.into_iter().filter(is_healthy).collect()
     }
 }
 
+/// The account is used up, so the traffic ends and all lines become unhealthy. The message quotes the answer
+/// without the password, and later request IDs do not change it. The login has worked before, so probes go on in
+/// every round, even after a restart.
 #[tokio::test]
 async fn a_refusal_is_quoted_once_and_ends_one_interval_after_a_top_up() {
     for (status, reason) in [
@@ -193,6 +202,8 @@ async fn the_message_follows_an_answer_that_has_changed_for_good() {
     }
 }
 
+/// The new password has never worked, so traffic does not excuse its refusals, and it is tried only every five
+/// minutes. After a restart, one probe is sent and the backoff begins again.
 #[tokio::test]
 async fn a_new_password_that_is_refused_backs_off_even_after_a_restart() {
     let mut vendor = Vendor::new().await;
@@ -213,6 +224,8 @@ async fn a_new_password_that_is_refused_backs_off_even_after_a_restart() {
     }
 }
 
+/// All lines refuse probes while `busy` has traffic, so even `idle` stays healthy. Once the traffic ends, the
+/// earlier refusals count as failures too, so it takes less than three rounds to become unhealthy.
 #[tokio::test]
 async fn a_limit_on_connections_makes_no_proxy_unhealthy_while_pages_arrive() {
     for status in [TOO_MANY, "429 Too Many Requests"] {
@@ -236,6 +249,7 @@ async fn a_limit_on_connections_makes_no_proxy_unhealthy_while_pages_arrive() {
     }
 }
 
+/// In each row, `other` gets an answer that `busy` does not get. So the traffic through `busy` does not explain it.
 #[tokio::test]
 async fn a_line_that_is_really_refused_becomes_unhealthy_while_others_carry_traffic() {
     for (of_all, of_other) in [
@@ -251,6 +265,8 @@ async fn a_line_that_is_really_refused_becomes_unhealthy_while_others_carry_traf
     }
 }
 
+/// `healthyIntervalSeconds` is 290, so nine rounds have no probe, and the tenth has one for each line. Any new
+/// number of errors, except 0, causes one probe of that line.
 #[tokio::test]
 async fn healthy_lines_are_probed_rarely_and_once_after_each_change_of_their_errors() {
     let vendor = Vendor::with_rare_probes().await;
@@ -263,6 +279,8 @@ async fn healthy_lines_are_probed_rarely_and_once_after_each_change_of_their_err
     }
 }
 
+/// The reported errors cause a probe of `busy`. It fails, so that line alone is probed in each of three rounds.
+/// After the top-up, one successful probe makes it healthy, and it skips probes again.
 #[tokio::test]
 async fn a_rarely_probed_line_fails_and_recovers_at_the_usual_interval() {
     let vendor = Vendor::with_rare_probes().await;
@@ -275,6 +293,8 @@ async fn a_rarely_probed_line_fails_and_recovers_at_the_usual_interval() {
     assert_eq!(vendor.healthy(), LINES);
 }
 
+/// A fourth line has no reported errors, so it would skip its probes for ten rounds. But the other three fail,
+/// which suggests an outage of the vendor, and then no line skips probes.
 #[tokio::test]
 async fn an_outage_is_found_in_lines_that_no_crawler_has_tried() {
     let mut vendor = Vendor::with_rare_probes().await;
