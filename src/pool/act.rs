@@ -1,36 +1,39 @@
 //! Carries out the [`Action`] that was planned for a pool: it creates, changes or deletes members,
-//! and publishes an event about that. This module also builds the Proxy of a new member.
+//! and publishes an event about that. `new_member` builds the Proxy of a new member.
 //!
 //! A member is *surplus* if the pool has shrunk and keeps it only until its leases have ended. A
 //! pool can also take its members from a list of proxies, with one member for each *line*. Writes
 //! are first recorded as *expectations*, so that the next pass (one reconciliation of the pool)
 //! does not repeat a write that the cache does not show yet.
 
-use std::collections::{BTreeMap, BTreeSet};
+mod new_member;
+
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use crawl_api::conditions as c;
 use crawl_api::names;
-use crawl_api::pool::{PoolPlacement, ProxyPool, ProxyTemplate, TemplateMetadata};
-use crawl_api::proxy::{Proxy, SecretRef};
-use crawl_api::replace_request;
+use crawl_api::pool::{PoolPlacement, ProxyPool};
+use crawl_api::proxy::Proxy;
 use futures::future::join_all;
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
-use kube::api::{DeleteParams, ObjectMeta, Patch, Preconditions};
+use kube::api::{DeleteParams, Patch, Preconditions};
 use kube::runtime::reflector::ObjectRef;
 use kube::{Api, Resource, ResourceExt};
 use proxy_dial::list::ListedEndpoint;
 use runtime_kit::{Classify, ErrorClass, plural};
 use serde_json::{Value, json};
 
+use self::new_member::random_name;
+pub(super) use self::new_member::{build_listed_member, build_member};
 use super::context::Context;
 use super::error::Error;
-use super::member::{self, Member};
+use super::list_secrets;
+use super::member::Member;
 use super::plan::{Action, DeletionReason};
-use super::template::{Template, owner_reference};
+use super::template::owner_reference;
 use super::writes::{create_all, write_all};
-use super::{list_secrets, placement};
 use crate::{patch_params, post_params};
 
 /// The longest wait for the probe that tries a new password. It is short, because the pass occupies
@@ -67,6 +70,7 @@ pub(super) async fn act(ctx: &Context, pool: &ProxyPool, action: Action) -> Resu
         Action::TryPasswords(members) => {
             let accepted = try_passwords(ctx, members).await;
             if accepted.is_empty() {
+                // Otherwise every pass would try the same passwords again.
                 ctx.downloads
                     .record_failed_passwords(&pool.uid().unwrap_or_default());
             }
@@ -76,9 +80,11 @@ pub(super) async fn act(ctx: &Context, pool: &ProxyPool, action: Action) -> Resu
         Action::Unlist(members) => unlist(ctx, pool, &api, &members).await,
         Action::MarkSurplus(members) => {
             let since = c::api_time(ctx.clock.now()).0;
-            set_surplus(ctx, pool, &api, &members, Some(since)).await
+            set_surplus(ctx, pool, &api, &members, SurplusMark::Since(since)).await
         },
-        Action::Reuse(members) => set_surplus(ctx, pool, &api, &members, None).await,
+        Action::Reuse(members) => {
+            set_surplus(ctx, pool, &api, &members, SurplusMark::Removed).await
+        },
         Action::SetDeadlines(members) => set_deadlines(ctx, pool, &api, &members).await,
         Action::Delete(reason, members) => delete_all(ctx, pool, &api, reason, &members).await,
         Action::Patch(members) => patch_all(ctx, pool, &api, &members).await,
@@ -199,14 +205,28 @@ async fn adopt(
     writes.result
 }
 
-/// Marks members as surplus since this time. With `None`, it removes their marks.
+/// What happens to the annotation that marks a member as surplus.
+#[derive(Clone, Copy)]
+enum SurplusMark {
+    /// The member is surplus since this time.
+    Since(Timestamp),
+    /// The pool uses the member again.
+    Removed,
+}
+
+/// Marks members as surplus, or removes their marks. Both remove an earlier deadline for their leases.
 async fn set_surplus(
     ctx: &Context,
     pool: &ProxyPool,
     api: &Api<Proxy>,
     members: &[Member],
-    since: Option<Timestamp>,
+    mark: SurplusMark,
 ) -> Result<(), Error> {
+    // In a merge patch, null removes an annotation.
+    let since = match mark {
+        SurplusMark::Since(time) => Some(time),
+        SurplusMark::Removed => None,
+    };
     let change = json!({"metadata": {"annotations": {
         names::ANNOTATION_SURPLUS_SINCE: since.map(|time| time.to_string()),
         names::ANNOTATION_SURPLUS_DEADLINE: null,
@@ -228,12 +248,12 @@ async fn set_surplus(
         } else {
             "its leases have"
         };
-        let (reason, note) = match since {
-            Some(_) => (
+        let (reason, note) = match mark {
+            SurplusMark::Since(_) => (
                 c::REASON_MEMBERS_SURPLUS,
                 format!("the pool no longer needs {names}, and deletes each when {ending} ended"),
             ),
-            None => (
+            SurplusMark::Removed => (
                 c::REASON_MEMBERS_REUSED,
                 format!("the pool uses {names} again"),
             ),
@@ -310,10 +330,6 @@ fn choose_names(ctx: &Context, pool: &ProxyPool, count: usize) -> Vec<String> {
         }
     }
     names.into_iter().collect()
-}
-
-fn random_name(pool: &ProxyPool) -> String {
-    member::build_name(pool, &runtime_kit::random::random::<[u8; 5]>())
 }
 
 async fn create_named(
@@ -476,62 +492,5 @@ async fn delete(
                 source,
             })
         },
-    }
-}
-
-/// Builds a new member for a line of the list.
-pub(super) fn build_listed_member(pool: &ProxyPool, name: &str, line: &ListedEndpoint) -> Proxy {
-    let mut member = build_member(pool, None);
-    member.metadata.name = Some(name.to_owned());
-    member.spec.endpoint = Some(line.endpoint.clone());
-    if line.credentials.is_some() {
-        let name = crawl_api::proxy::generated_secret_name(name);
-        member.spec.auth.get_or_insert_default().secret_ref = Some(SecretRef { name });
-    }
-    member
-}
-
-/// Builds a new member with a random name.
-pub(super) fn build_member(pool: &ProxyPool, placement: Option<&PoolPlacement>) -> Proxy {
-    let ProxyTemplate {
-        metadata: TemplateMetadata {
-            labels,
-            annotations,
-        },
-        mut spec,
-    } = pool.spec.template.clone();
-    if let Some(chosen) = placement {
-        let (provider, placement) = placement::merge(&spec, chosen);
-        spec.provider = provider;
-        spec.placement = Some(placement);
-    }
-    let pool_label = (names::LABEL_POOL.to_owned(), pool.name_any());
-    let labels: BTreeMap<_, _> = labels.into_iter().chain([pool_label]).collect();
-    let template = Template::of(pool).annotations();
-    let tokens = replace_request::tokens_annotation(&pool.spec.replace_requests);
-    let price = placement
-        .and_then(|it| it.price_per_hour.clone())
-        .map(|price| (names::ANNOTATION_PRICE_PER_HOUR.to_owned(), price));
-    let machine_type = placement
-        .and_then(|it| it.machine_type.clone())
-        .map(|name| (names::ANNOTATION_PLACEMENT_MACHINE_TYPE.to_owned(), name));
-    let annotations: BTreeMap<_, _> = annotations
-        .into_iter()
-        .chain(template)
-        .chain(tokens)
-        .chain(machine_type)
-        .chain(price)
-        .collect();
-    Proxy {
-        metadata: ObjectMeta {
-            name: Some(random_name(pool)),
-            namespace: pool.namespace(),
-            labels: Some(labels),
-            annotations: Some(annotations),
-            owner_references: owner_reference(pool).map(|owner| vec![owner]),
-            ..ObjectMeta::default()
-        },
-        spec,
-        status: None,
     }
 }

@@ -2,6 +2,9 @@
 //!
 //! They play a pool, its members and the lease API in memory. A *pass* is one reconciliation of the
 //! pool. The operator keeps nothing between passes, as if it restarted after each.
+//!
+//! Members are named m0, m1 and so on, in the order of their creation, and are ready at once. So in
+//! a pool of one member, the name m3 means that there were three replacements.
 
 use std::collections::BTreeMap;
 
@@ -41,6 +44,8 @@ struct World {
 }
 
 impl World {
+    /// A settled pool with the defaults of `replaceBanned`: it replaces a member whose cooldown lasts longer than
+    /// 300 seconds.
     fn new(replicas: i32) -> Self {
         let mut pool = pool(replicas);
         pool.spec.replace_banned = Some(ReplaceBanned::default());
@@ -59,7 +64,8 @@ impl World {
         world
     }
 
-    /// Adds a first ban, which lasts ten minutes.
+    /// Adds a ban with ten minutes of cooldown left, which is enough for a replacement. It runs no pass, and the
+    /// cooldown does not run down.
     fn ban(&mut self, member: &str, site: &str) -> &mut MemberBan {
         let mut ban = MemberBan::default();
         ban.member = member.into();
@@ -69,8 +75,13 @@ impl World {
         self.bans.last_mut().unwrap()
     }
 
-    /// Bans the newest member for [`SHOP`], lets `change` edit the ban, and lets the pool react.
-    fn ban_newest(&mut self, change: fn(&mut MemberBan)) {
+    /// Bans the newest member for [`SHOP`] after it has worked for a while, and lets the pool react.
+    fn ban_newest(&mut self) {
+        self.ban_newest_with(|_| {});
+    }
+
+    /// Like [`Self::ban_newest`], but `change` edits the ban before the pool sees it.
+    fn ban_newest_with(&mut self, change: fn(&mut MemberBan)) {
         change(self.ban(&format!("m{}", self.created - 1), SHOP));
         self.settle();
     }
@@ -175,6 +186,7 @@ impl World {
     }
 }
 
+/// A first ban would last 120 seconds, and `minCooldownSeconds` is 300. So no first ban could replace a member.
 #[test]
 fn a_pool_says_when_the_first_cooldown_is_too_short_for_a_replacement() {
     let mut world = World::new(2);
@@ -201,6 +213,8 @@ fn a_pool_says_how_many_bans_it_ignores_and_replaces_nothing_for_them() {
     assert_eq!(world.names(), ["m0", "m1"]);
 }
 
+/// An older lease API does not report `ignored`. That is mentioned only once the pool sets `trustedNamespaces`, and
+/// a ban from its own namespace still replaces m0.
 #[test]
 fn with_an_older_lease_api_own_bans_count_and_trusted_namespaces_get_a_warning() {
     let mut world = World::new(1);
@@ -210,11 +224,13 @@ fn with_an_older_lease_api_own_bans_count_and_trusted_namespaces_get_a_warning()
     assert!(!condition.message.contains("trusted"), "{condition:?}");
     let settings = world.pool.spec.replace_banned.as_mut().unwrap();
     settings.trusted_namespaces = vec!["shop-team".into()];
-    world.ban_newest(|_| {});
+    world.ban_newest();
     assert_eq!(world.names(), ["m1"]);
     world.assert_says(c::REASON_NO_BANNED_MEMBERS, "upgrade lease-apiserver");
 }
 
+/// The first pass only stores the choice of m0, and a later one creates m2. A replacement that has begun goes on,
+/// even though the cooldown is then almost over.
 #[test]
 fn a_banned_member_goes_after_its_successor_has_come() {
     let mut world = World::new(2);
@@ -234,9 +250,9 @@ fn a_banned_member_goes_after_its_successor_has_come() {
 fn nothing_is_replaced_for_a_short_cooldown_or_without_the_field() {
     let mut world = World::new(1);
     // A cooldown has to last longer than `minCooldownSeconds`, which is 300 by default.
-    world.ban_newest(|ban| ban.seconds_left = 300);
+    world.ban_newest_with(|ban| ban.seconds_left = 300);
     world.pool.spec.replace_banned = None;
-    world.ban_newest(|_| {});
+    world.ban_newest();
     assert_eq!(world.created, 1);
     assert_eq!(world.pool.condition(c::BAN_REPLACEMENT), None);
     assert_eq!(world.pool.status.unwrap().ban_replacement, None);
@@ -260,6 +276,8 @@ fn a_member_stays_while_it_is_needed_or_its_site_is_blocked() {
     }
 }
 
+/// A session needs m0 after its successor m2 was created, so the pool keeps both. When m1 is banned too, m2
+/// replaces that one, and no fourth machine is bought.
 #[test]
 fn a_member_that_is_needed_again_waits_and_its_successor_is_bought_once() {
     let mut world = World::new(2);
@@ -274,6 +292,9 @@ fn a_member_that_is_needed_again_waits_and_its_successor_is_bought_once() {
     assert_eq!(world.created, 3);
 }
 
+/// The successor m1 exists, but m0 stays while the bans cannot be read. The lease API then says that the namespace
+/// has blocked the site itself, which cancels the replacement. The pool has one member too many, and shrinks
+/// without buying another.
 #[test]
 fn no_banned_member_is_deleted_during_an_outage_or_after_a_block() {
     let mut world = World::new(1);
@@ -311,6 +332,8 @@ fn replacements_keep_the_strategy_and_the_limits() {
     }
 }
 
+/// After three refused new members, bans of the shop replace no more members. Neither a year nor an annotation that
+/// is no time ends that stop, but any new valid time does.
 #[test]
 fn it_stops_for_a_site_that_refuses_three_new_addresses_until_somebody_resumes() {
     let mut world = World::new(1);
@@ -318,7 +341,7 @@ fn it_stops_for_a_site_that_refuses_three_new_addresses_until_somebody_resumes()
     world.resume("2999-01-01T00:00:00Z");
     // The ban of m0 starts the replacements. The site then refuses the new members m1, m2 and m3.
     for _ in 0..4 {
-        world.ban_newest(|ban| ban.refused_at_once = true);
+        world.ban_newest_with(|ban| ban.refused_at_once = true);
     }
     assert_eq!(world.names(), ["m3"]);
     world.second += 365 * 86_400;
@@ -335,19 +358,22 @@ fn it_stops_for_a_site_that_refuses_three_new_addresses_until_somebody_resumes()
     world.ban("m3", "news.example");
     world.settle();
     assert_eq!(world.names(), ["m4"], "other sites are not affected");
-    world.ban_newest(|_| {});
+    world.ban_newest();
     assert_eq!(world.names(), ["m4"]);
     world.resume("1970-01-01T00:00:00Z");
     assert_eq!(world.names(), ["m5"]);
     world.assert_says(c::REASON_NO_BANNED_MEMBERS, "");
 }
 
+/// The ban of m0 starts the replacements, and m1 to m3 get addresses that are banned already. The stop outlasts an
+/// outage of the lease API, and ends by itself with those bans. The hour that passes also renews the pool's hourly
+/// limit.
 #[test]
 fn it_stops_if_the_provider_keeps_handing_out_banned_addresses() {
     let mut world = World::new(1);
-    world.ban_newest(|_| {});
+    world.ban_newest();
     for _ in 0..3 {
-        world.ban_newest(|ban| ban.inherited = true);
+        world.ban_newest_with(|ban| ban.inherited = true);
     }
     assert_eq!(world.names(), ["m3"]);
     world.assert_says(c::REASON_BANNED_ADDRESSES_REISSUED, "3 new members");
@@ -360,10 +386,12 @@ fn it_stops_if_the_provider_keeps_handing_out_banned_addresses() {
     world.bans.clear();
     world.settle();
     world.assert_says(c::REASON_NO_BANNED_MEMBERS, "");
-    world.ban_newest(|_| {});
+    world.ban_newest();
     assert_eq!(world.names(), ["m4"]);
 }
 
+/// All members are banned five times within 50 minutes, but only `limit` of them are replaced. Twenty minutes
+/// later, the first replacements are over an hour old, and the same happens again.
 #[test]
 fn by_default_a_pool_replaces_its_own_size_in_an_hour() {
     // Even a smaller pool may replace three members in an hour.
@@ -385,6 +413,8 @@ fn by_default_a_pool_replaces_its_own_size_in_an_hour() {
     }
 }
 
+/// Each new member that works before its ban cancels one that was refused at once, so the count never reaches
+/// three. `createsPerHour` lifts the default limit, and all twenty bans cause a replacement.
 #[test]
 fn it_goes_on_while_every_second_address_works() {
     let mut world = World::new(1);
@@ -395,12 +425,14 @@ fn it_goes_on_while_every_second_address_works() {
         .get_or_insert_default()
         .creates_per_hour = Some(100);
     for _ in 0..10 {
-        world.ban_newest(|ban| ban.refused_at_once = true);
-        world.ban_newest(|_| {});
+        world.ban_newest_with(|ban| ban.refused_at_once = true);
+        world.ban_newest();
     }
     assert_eq!(world.names(), ["m20"]);
 }
 
+/// The site refuses all 40 members and every new one. The pool tries one surge of 25 %, which is ten machines, and
+/// then stops.
 #[test]
 fn a_large_pool_on_a_blocked_network_buys_few_machines() {
     let mut world = World::new(40);

@@ -80,8 +80,11 @@ pub fn error_policy(pool: Arc<ProxyPool>, error: &Error, ctx: Arc<Context>) -> N
     Next::requeue(ctx.states.next_backoff(&*pool))
 }
 
-/// Runs the steps of a pass. It sets `pause` to the time for which the next pass has to wait, which
-/// also applies if this one fails.
+/// Runs the steps of a pass, and returns when the next one is due if no event starts it earlier.
+///
+/// `pause` is an output too: the time for which [`reconcile`] sleeps afterwards, so that not even an event starts
+/// the next pass. It is not part of the result, because it also applies if this pass fails. See
+/// [`PAUSE_PER_HUNDRED_MEMBERS`].
 async fn run_pass(ctx: &Context, pool: &ProxyPool, pause: &mut Duration) -> Result<Next, Error> {
     if ctx.states.is_outdated(pool) {
         return Ok(Next::requeue(CACHE_RETRY));
@@ -91,6 +94,9 @@ async fn run_pass(ctx: &Context, pool: &ProxyPool, pause: &mut Duration) -> Resu
     }
     let now = ctx.clock.now();
     let elapsed = ctx.clock.elapsed();
+
+    // Read. What needs a request comes before the members, so that those are as fresh as possible.
+    // The list is pending during its first download.
     let Poll::Ready(list) = Box::pin(read::read_list(ctx, pool)).await else {
         return Ok(Next::requeue(list_downloads::POLL));
     };
@@ -107,6 +113,7 @@ async fn run_pass(ctx: &Context, pool: &ProxyPool, pause: &mut Duration) -> Resu
     }
     report_exhausted_placements(ctx, pool, &observed.newly_exhausted).await;
 
+    // Plan. The banned members are marked as outdated first, so that the plan replaces them.
     let mut state = PoolState::new(pool, &observed, now);
     record_download_history(ctx, pool, &state);
     let ban_plan = ban_view.and_then(|view| banned::plan_bans(pool, &state.members, &view, now));
@@ -114,6 +121,7 @@ async fn run_pass(ctx: &Context, pool: &ProxyPool, pause: &mut Duration) -> Resu
         ban_plan.mark(&mut state.members);
     }
     let mut action = plan::plan(&state);
+    // Counting leases costs a request, so it is done only if the plan asks for it.
     if action == Action::CountLeases {
         state.lease_counts = ctx.leases.count(pool, &*ctx.clock).await;
         action = plan::plan(&state);
@@ -121,11 +129,12 @@ async fn run_pass(ctx: &Context, pool: &ProxyPool, pause: &mut Duration) -> Resu
     tracing::debug!(?action, "decided");
     let list_wait = until_next_read_of_list(&observed, &action);
 
-    // `observed` would keep the old states of all members in memory while the writes go on.
+    // Act. `observed` would keep the old states of all members in memory while the writes go on.
     drop(observed);
     let has_many_writes = action.size() >= plan::MIN_BATCH;
     let failure = Box::pin(act::act(ctx, pool, action)).await.err();
 
+    // Write the status, even if the action has failed, so that it shows the failure.
     let shown_failure = failure.as_ref().filter(|error| !error.is_outdated_cache());
     let mut status = status::compute_status(pool, &state, shown_failure, now);
     let newly_chosen = ban_plan.as_ref().map_or(0, |it| it.newly_chosen);
@@ -134,12 +143,14 @@ async fn run_pass(ctx: &Context, pool: &ProxyPool, pause: &mut Duration) -> Resu
         fallback::set_condition(&mut status, pool, pools, now);
     }
     write_status(ctx, pool, status).await?;
+    // The choice of banned members counts only once the status has stored it.
     ctx.replacements.count_banned(pool, newly_chosen);
     if let Some(failure) = failure {
         return Err(failure);
     }
     ctx.states.reset_backoff(pool);
     if has_many_writes {
+        // The pause is for collecting small changes. After a whole batch, more work is probably waiting.
         *pause = Duration::ZERO;
     }
     Ok(schedule_next_pass(ctx, pool, &state, list_wait))

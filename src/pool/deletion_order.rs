@@ -50,7 +50,8 @@ pub(super) struct Choice<'a> {
 }
 
 /// The criteria that count before a member's leases (rules 1 to 3 of [`choose`]). The member with
-/// the lowest rank goes first, and the fields are compared in their order.
+/// the lowest rank goes first, and the fields are compared in their order. So `true` in a
+/// `Reverse<bool>` goes first, and `true` in a plain `bool` goes last.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Rank {
     is_drained: Reverse<bool>,
@@ -81,8 +82,9 @@ struct SortKey<'a> {
 ///
 /// 1. Drained members go first, and then those that are not ready.
 /// 2. In a rolling update, the member that has waited longest for its replacement goes first.
-/// 3. In an update or a spread, an outdated member goes first if its own placement has reached a
-///    quota. When a spread is updated and lacks money, dearer members go first.
+/// 3. If a quota has to be freed, members at other providers go last. In an update or a spread,
+///    an outdated member goes first if its own placement has reached a quota.
+///    When a spread is updated and lacks money, dearer members go first.
 /// 4. Idle members go first, then those in the fullest placement of a spread, and then those with fewer leases.
 /// 5. Outdated members go first, and then those in the least preferred placement.
 /// 6. Members whose paid time ends soonest go first, and then older ones.
@@ -90,63 +92,108 @@ struct SortKey<'a> {
 /// An update that has to free a quota stops before the first member whose deletion would free none.
 /// So the choice can have fewer members than `count`.
 pub(super) fn choose(state: &PoolState, purpose: Purpose, count: usize) -> Choice<'_> {
-    let leases = &state.lease_counts;
     let mut members: Vec<_> = state
         .members
         .iter()
         .filter(|it| purpose.admits(it))
         .collect();
-    let ready = members.iter().filter(|it| it.readiness == Readiness::Ready);
-    let first_due = ready.filter_map(|it| it.due_since).min();
-    let equally_urgent_until = first_due.and_then(|at| at.checked_add(EQUALLY_URGENT_WITHIN).ok());
-    let is_spread = state.spread.is_some();
-    // The price limit rules out at least one placement that could otherwise get new members.
-    let lacks_money =
-        state.headroom.placements.len() < placement::candidates(&state.placements).len();
-    let is_update = purpose != Purpose::Shrink;
-    let quota_counts = is_spread || is_update;
-    let money_counts = is_spread && is_update && lacks_money;
-    let frees_nothing =
-        |member: &Member| purpose == Purpose::FreeQuota && !state.may_free_quota(member);
-    let rank = |member: &Member| {
+    let rules = Rules::new(state, purpose, &members);
+    members.sort_by_cached_key(|&member| rules.sort_key(member));
+    members = rules.apply_spread(members);
+
+    let useful = members
+        .iter()
+        .take_while(|it| !rules.frees_nothing(it))
+        .count();
+    let kept = members.split_off(count.min(useful));
+    // Only ready members can be leased, and they sort after those that are not.
+    let is_last_ready = members
+        .last()
+        .is_some_and(|last| last.readiness == Readiness::Ready);
+    Choice {
+        depends_on_leases: !kept.is_empty() && is_last_ready,
+        members,
+    }
+}
+
+/// The rules of [`choose`], as they apply to one pool and one purpose.
+struct Rules<'a> {
+    state: &'a PoolState,
+    purpose: Purpose,
+    /// All members that fall due until this time are equally urgent. `None` if no ready member is due.
+    equally_urgent_until: Option<Timestamp>,
+    /// The price limit rules out at least one placement that could otherwise get new members.
+    lacks_money: bool,
+}
+
+impl<'a> Rules<'a> {
+    /// `candidates` are the members that may be chosen.
+    fn new(state: &'a PoolState, purpose: Purpose, candidates: &[&Member]) -> Self {
+        let ready = candidates
+            .iter()
+            .filter(|it| it.readiness == Readiness::Ready);
+        let first_due = ready.filter_map(|it| it.due_since).min();
+        let affordable_placements = state.headroom.placements.len();
+        Self {
+            state,
+            purpose,
+            equally_urgent_until: first_due
+                .and_then(|at| at.checked_add(EQUALLY_URGENT_WITHIN).ok()),
+            lacks_money: affordable_placements < placement::candidates(&state.placements).len(),
+        }
+    }
+
+    /// Whether a quota has to be freed, and deleting this member would not do that.
+    fn frees_nothing(&self, member: &Member) -> bool {
+        self.purpose == Purpose::FreeQuota && !self.state.may_free_quota(member)
+    }
+
+    fn rank(&self, member: &Member) -> Rank {
+        let is_spread = self.state.spread.is_some();
+        let is_update = self.purpose != Purpose::Shrink;
+        let quota_counts = is_spread || is_update;
+        let money_counts = is_spread && is_update && self.lacks_money;
         let due = member.due_since.filter(|_| is_update);
-        let placement = member.placement.map(|index| &state.placements[index]);
+        let placement = member.placement.map(|index| &self.state.placements[index]);
         let is_at_quota = placement.is_some_and(|it| it.has_reached_quota);
         Rank {
             is_drained: Reverse(member.is_drained),
             readiness: member.readiness,
             // All members that fall due until `equally_urgent_until` get that same time.
-            due: due.and_then(|at| Some(at).max(equally_urgent_until)),
-            frees_nothing: frees_nothing(member),
+            due: due.and_then(|at| Some(at).max(self.equally_urgent_until)),
+            frees_nothing: self.frees_nothing(member),
             frees_quota: Reverse(quota_counts && member.outdated.is_some() && is_at_quota),
             freed_money: Reverse(if money_counts { member.price } else { 0 }),
         }
-    };
-    members.sort_by_cached_key(|&member| SortKey {
-        rank: rank(member),
-        leases: leases.of(member),
-        is_up_to_date: member.outdated.is_none(),
-        placement_position: Reverse(state.preference(member)),
-        paid_until: member.paid_until,
-        created: member.created,
-        name: member.name.as_str(),
-    });
-    if let Some(spread) = &state.spread {
-        let loads = spread.loads_before_leaving(&state.members, &members);
-        let mut ranked: Vec<_> = members.into_iter().zip(loads).collect();
-        // The sort is stable, so the order from above still decides among equals.
-        ranked.sort_by_cached_key(|(member, load)| {
-            let is_leased = leases.of(member) > 0;
-            (rank(member), is_leased, Reverse(*load))
-        });
-        members = ranked.into_iter().map(|(member, _)| member).collect();
     }
-    let useful = members.iter().take_while(|it| !frees_nothing(it)).count();
-    let kept = members.split_off(count.min(useful));
-    let last = members.last();
-    Choice {
-        depends_on_leases: !kept.is_empty()
-            && last.is_some_and(|last| last.readiness == Readiness::Ready),
-        members,
+
+    fn sort_key(&self, member: &'a Member) -> SortKey<'a> {
+        SortKey {
+            rank: self.rank(member),
+            leases: self.state.lease_counts.of(member),
+            is_up_to_date: member.outdated.is_none(),
+            placement_position: Reverse(self.state.preference(member)),
+            paid_until: member.paid_until,
+            created: member.created,
+            name: member.name.as_str(),
+        }
+    }
+
+    /// If the pool has a spread, moves the members of its fullest placements forward (rule 4).
+    ///
+    /// `members` must be sorted by [`Self::sort_key`] already. How full a member's placement is when
+    /// it leaves depends on the members that leave before it, so this needs a second sort.
+    fn apply_spread(&self, members: Vec<&'a Member>) -> Vec<&'a Member> {
+        let Some(spread) = &self.state.spread else {
+            return members;
+        };
+        let loads = spread.loads_before_leaving(&self.state.members, &members);
+        let mut ranked: Vec<_> = members.into_iter().zip(loads).collect();
+        // The sort is stable, so the earlier order still decides among equals.
+        ranked.sort_by_cached_key(|(member, load)| {
+            let is_leased = self.state.lease_counts.of(member) > 0;
+            (self.rank(member), is_leased, Reverse(*load))
+        });
+        ranked.into_iter().map(|(member, _)| member).collect()
     }
 }

@@ -5,254 +5,25 @@
 //! placements by weight. A *pass* is one reconciliation of the pool. A *roll* is a rolling update,
 //! and its *canary* is the first new member, which has to work before more are replaced. A member
 //! is *surplus* if the pool has shrunk and no longer needs it.
+//!
+//! Members are named m000, m001 and so on, in the order of their creation. `Fleet::spread(12, &[1, 1, 1])`
+//! is a pool of twelve ready members, four in each of the zones a, b and c, and `counts` returns
+//! these three numbers. `edit` only changes the spec, and `settle` lets the pool react.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use crawl_api::conditions::{self as c, ConditionUpdate};
-use crawl_api::names::ANNOTATION_SURPLUS_SINCE;
-use crawl_api::pool::{PoolPlacement, ProxyPool};
-use crawl_api::proxy::{Phase, Proxy, ProxyStatus};
-use crawl_api::stock::OutOfStock;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
-use kube::ResourceExt;
+use crawl_api::proxy::Phase;
 use serde_json::{Value, json};
 
-use super::expectations::Expectations;
+use self::fleet::{Fleet, fail, zones};
 use super::member::Outdated;
-use super::placement::ExhaustedPlacements;
 use super::plan::{Action, plan};
 use super::state::PoolState;
-use super::tests::{at, cache, known_leases, pool, provisioned};
-use super::{act, read, status};
+use super::tests::{at, provisioned};
 
+mod fleet;
 mod quotas;
-
-/// A pool and its members. Only the exhausted placements and `status.deleteFirst` last from one pass to the next.
-struct Fleet {
-    pool: ProxyPool,
-    proxies: BTreeMap<String, Proxy>,
-    leased: BTreeSet<String>,
-    /// How many instances a zone can have.
-    quotas: BTreeMap<&'static str, usize>,
-    /// The zones that sell no instance, although the quota has room.
-    sold_out: BTreeSet<&'static str>,
-    exhausted: ExhaustedPlacements,
-    /// How many members the pool has ever created. It is also the clock for their creation times:
-    /// the member with the number n is created at second n.
-    created: i64,
-    /// How many more instances the Proxy controller may create within `limits.createsPerHour`.
-    creates_left: usize,
-    /// The lowest number of ready members during the last call of [`Fleet::settle`].
-    fewest_ready: usize,
-    /// The highest number of members during the last call of [`Fleet::settle`].
-    most_members: usize,
-}
-
-/// Placements in the zones a, b and c, as many as there are weights.
-fn zones(weights: &[i32]) -> Value {
-    let zones = ["a", "b", "c"].iter().zip(weights);
-    zones
-        .map(|(zone, weight)| json!({"zone": zone, "weight": weight}))
-        .collect()
-}
-
-/// Makes a member unhealthy.
-fn fail(proxy: &mut Proxy) {
-    *proxy = provisioned(proxy.clone(), Phase::Unhealthy);
-    let refused = ConditionUpdate::new(c::HEALTHY, false, "ConnectionRefused", "");
-    c::set(
-        &mut proxy.status.as_mut().unwrap().conditions,
-        refused,
-        None,
-        at(0),
-    );
-}
-
-/// Lets the cloud refuse the instance of a member. Only the message tells a lack of stock from a quota.
-fn refuse(proxy: &mut Proxy, message: String) {
-    let mut status = ProxyStatus::default();
-    let refused = ConditionUpdate::new(c::PROVISIONED, false, c::REASON_QUOTA_EXCEEDED, message);
-    c::set(&mut status.conditions, refused, None, at(0));
-    proxy.status = Some(status);
-}
-
-impl Fleet {
-    fn new(spec: Value) -> Self {
-        let mut fleet = Self {
-            pool: pool(0),
-            proxies: BTreeMap::new(),
-            leased: BTreeSet::new(),
-            quotas: BTreeMap::new(),
-            sold_out: BTreeSet::new(),
-            exhausted: ExhaustedPlacements::default(),
-            created: 0,
-            creates_left: usize::MAX,
-            fewest_ready: 0,
-            most_members: 0,
-        };
-        fleet.edit_and_settle(spec);
-        fleet
-    }
-
-    fn spread(replicas: i32, weights: &[i32]) -> Self {
-        let placements = zones(weights);
-        Self::new(
-            json!({"replicas": replicas, "placementPolicy": "Spread", "placements": placements}),
-        )
-    }
-
-    /// Replaces fields of the pool's spec, without running a pass.
-    fn edit(&mut self, fields: Value) {
-        let mut spec = json!(self.pool.spec);
-        let Value::Object(fields) = fields else {
-            panic!("{fields}");
-        };
-        spec.as_object_mut().unwrap().extend(fields);
-        self.pool.spec = serde_json::from_value(spec).unwrap();
-    }
-
-    fn edit_and_settle(&mut self, fields: Value) {
-        self.edit(fields);
-        self.settle();
-    }
-
-    /// Runs passes, and lets the cloud answer, until nothing is left to do.
-    fn settle(&mut self) {
-        self.fewest_ready = usize::MAX;
-        self.most_members = 0;
-        for _ in 0..500 {
-            let ready = self
-                .proxies
-                .values()
-                .filter(|it| it.phase() == Phase::Ready);
-            self.fewest_ready = self.fewest_ready.min(ready.count());
-            self.most_members = self.most_members.max(self.proxies.len());
-            let state = self.state();
-            let action = plan(&state);
-            let status = status::compute_status(&self.pool, &state, None, at(1000));
-            self.pool.status.get_or_insert_default().delete_first = status.delete_first;
-            if action == Action::Nothing {
-                let has_answered = self.answer_one_create();
-                if !has_answered {
-                    return;
-                }
-            }
-            self.apply(action);
-        }
-        panic!("the passes do not end");
-    }
-
-    fn state(&self) -> PoolState {
-        let proxies: Vec<_> = self.proxies.values().cloned().collect();
-        let none = Expectations::default();
-        let now = at(1000);
-        let elapsed = std::time::Duration::ZERO;
-        let observed = read::read(
-            &self.pool,
-            &cache(&proxies),
-            &none,
-            &self.exhausted,
-            now,
-            elapsed,
-        );
-        let mut state = PoolState::new(&self.pool, &observed, now);
-        state.lease_counts = known_leases(self.leased.iter().map(|name| (name.clone(), 1)));
-        state
-    }
-
-    fn apply(&mut self, action: Action) {
-        if let Action::Create(count, placement) = action {
-            (0..count).for_each(|_| self.create(placement.as_ref()));
-        } else if let Action::Delete(_, members) = action {
-            self.proxies
-                .retain(|name, _| members.iter().all(|it| it.name != *name));
-        } else if let Action::MarkSurplus(members) = action {
-            for member in members {
-                // Without an address, a surplus member is idle at once.
-                let annotations = self
-                    .proxies
-                    .get_mut(&member.name)
-                    .unwrap()
-                    .annotations_mut();
-                annotations.insert(ANNOTATION_SURPLUS_SINCE.into(), at(0).to_string());
-            }
-        } else {
-            assert_eq!(action, Action::Nothing);
-        }
-    }
-
-    fn create(&mut self, placement: Option<&PoolPlacement>) {
-        let mut proxy = act::build_member(&self.pool, placement);
-        let name = format!("m{:03}", self.created);
-        proxy.metadata.name = Some(name.clone());
-        proxy.metadata.uid = Some(name.clone());
-        proxy.metadata.creation_timestamp = Some(Time(at(self.created)));
-        self.proxies.insert(name, proxy);
-        self.created += 1;
-    }
-
-    /// Lets the cloud start or refuse the instance of one new member. Returns whether it has done
-    /// so.
-    fn answer_one_create(&mut self) -> bool {
-        let running = self
-            .proxies
-            .values()
-            .filter(|it| it.phase() == Phase::Ready);
-        let mut zones_at_quota = self.quotas.clone();
-        zones_at_quota.retain(|zone, quota| {
-            running
-                .clone()
-                .filter(|it| it.zone() == Some(*zone))
-                .count()
-                >= *quota
-        });
-        let Some(proxy) = self.proxies.values_mut().find(|it| it.status.is_none()) else {
-            return false;
-        };
-        let zone = proxy.zone().unwrap_or_default().to_owned();
-        if self.sold_out.contains(zone.as_str()) {
-            let stock = OutOfStock::new(&zone, Some("small"));
-            refuse(proxy, format!("cannot create it: {stock}: request 17"));
-        } else if zones_at_quota.contains_key(zone.as_str()) {
-            refuse(proxy, "the quota is used up".into());
-        } else if self.creates_left == 0 {
-            return false;
-        } else {
-            self.creates_left -= 1;
-            *proxy = provisioned(proxy.clone(), Phase::Ready);
-        }
-        true
-    }
-
-    /// Asks the pool to replace all members.
-    fn request_all(&mut self) {
-        self.edit(json!({"replaceRequests": [{"token": "1"}]}));
-    }
-
-    /// Lets all members report that a Secret of their instance has changed.
-    fn change_secret(&mut self) {
-        for proxy in self.proxies.values_mut() {
-            let conditions = &mut proxy.status.as_mut().unwrap().conditions;
-            let drifted = ConditionUpdate::new(c::DRIFTED, true, c::REASON_SECRET_CHANGED, "");
-            c::set(conditions, drifted, None, at(self.created));
-        }
-    }
-
-    fn names_in(&self, zone: &str) -> BTreeSet<String> {
-        let members = self.proxies.values().filter(|it| it.zone() == Some(zone));
-        members.map(Proxy::name_any).collect()
-    }
-
-    /// The numbers of members in the zones a, b and c.
-    fn counts(&self) -> [usize; 3] {
-        ["a", "b", "c"].map(|zone| self.names_in(zone).len())
-    }
-
-    fn condition(&self, type_: &str) -> Option<Condition> {
-        let status = status::compute_status(&self.pool, &self.state(), None, at(1000));
-        c::find(&status.conditions, type_).cloned()
-    }
-}
 
 #[test]
 fn without_a_policy_the_placements_are_an_order_of_preference() {
@@ -279,6 +50,8 @@ fn a_pool_keeps_its_shares_when_it_grows_and_shrinks() {
     }
 }
 
+/// The four members in zone a have leases, so all six that leave come from b and c. When the pool grows again, the
+/// new members restore the spread.
 #[test]
 fn a_pool_shrinks_by_its_idle_members_and_says_that_it_is_uneven() {
     let mut fleet = Fleet::spread(12, &[1, 1, 1]);
@@ -296,6 +69,8 @@ fn a_pool_shrinks_by_its_idle_members_and_says_that_it_is_uneven() {
     assert_eq!(fleet.counts(), [4, 4, 4]);
 }
 
+/// One pass marks nine members as surplus. Before they are deleted, the pool needs three more again, and takes one
+/// from each zone.
 #[test]
 fn a_pool_that_grows_again_takes_its_surplus_members_back_evenly() {
     let mut fleet = Fleet::spread(12, &[1, 1, 1]);
@@ -348,6 +123,8 @@ fn the_others_take_the_share_of_a_placement_that_is_full_paused_or_too_expensive
     assert_eq!(twice.counts(), [8, 4, 0]);
 }
 
+/// Four members were created that the cache does not show yet. Their zones are unknown, so the pool cannot tell
+/// where the next ones belong.
 #[test]
 fn a_spread_waits_until_the_cache_shows_its_last_members() {
     let mut fleet = Fleet::spread(0, &[1, 1, 1]);
@@ -359,6 +136,8 @@ fn a_spread_waits_until_the_cache_shows_its_last_members() {
     assert_eq!(plan(&lagging), Action::Nothing);
 }
 
+/// Neither the annotation of `kubectl rollout restart` nor the removal of zone c replaces a member. Only a request
+/// moves the four members of zone c to the other zones.
 #[test]
 fn members_of_a_removed_placement_are_shown_and_move_only_on_request() {
     let mut fleet = Fleet::spread(12, &[1, 1, 1]);
@@ -385,6 +164,8 @@ fn members_of_a_removed_placement_are_shown_and_move_only_on_request() {
     assert_eq!(fleet.condition(c::PLACEMENTS_MET), None);
 }
 
+/// Two members were created without placements, and the cloud put them into zone a. They fill the share of that
+/// zone, so the four new members go to b and c.
 #[test]
 fn members_in_the_default_zone_count_for_the_placement_that_names_it() {
     let mut fleet = Fleet::new(json!({"replicas": 2}));
@@ -398,6 +179,8 @@ fn members_in_the_default_zone_count_for_the_placement_that_names_it() {
     assert_eq!(fleet.condition(c::PLACEMENTS_MET), None);
 }
 
+/// Six members are outdated, and the other six look up to date but are just as old. They prove nothing about the
+/// new Secret, so the roll creates one canary instead of a surge of three.
 #[test]
 fn a_member_that_has_not_noticed_a_changed_secret_yet_is_no_canary() {
     let mut fleet = Fleet::spread(12, &[1, 1, 1]);
@@ -409,6 +192,8 @@ fn a_member_that_has_not_noticed_a_changed_secret_yet_is_no_canary() {
     assert!(matches!(plan(&state), Action::Create(1, _)));
 }
 
+/// m001 is drained, so only eleven members are ready from the start. The request still replaces m000, and leaves
+/// m001 alone.
 #[test]
 fn a_request_for_one_member_is_not_held_up_by_another_that_is_drained() {
     let mut fleet = Fleet::spread(12, &[1, 1, 1]);
@@ -422,6 +207,8 @@ fn a_request_for_one_member_is_not_held_up_by_another_that_is_drained() {
     assert_eq!(fleet.fewest_ready, 11);
 }
 
+/// The old member m001 is unhealthy, which does not halt the replacement of m000. One pass then creates the
+/// successor, and its failure does.
 #[test]
 fn only_the_successors_of_a_request_halt_it() {
     for replicas in [5, 12] {
@@ -456,6 +243,8 @@ fn a_password_that_is_due_counts_like_old_age() {
     assert_eq!(fleet.state().members[0].outdated, Some(Outdated::Age));
 }
 
+/// One zone has no room for a fifth machine, and its members have leases, which would usually make them go last.
+/// They are still replaced within their zone, and twelve members stay ready.
 #[test]
 fn a_roll_keeps_the_share_of_a_placement_that_is_at_its_quota() {
     for (zone, surge) in [("a", 1), ("a", 3), ("b", 3), ("c", 1), ("c", 3)] {
@@ -472,6 +261,8 @@ fn a_roll_keeps_the_share_of_a_placement_that_is_at_its_quota() {
     }
 }
 
+/// m011 is unhealthy, and no request names it. The requests add one successor, or four for zone a, to the twelve
+/// members that were created at first.
 #[test]
 fn a_request_is_not_held_up_by_an_unhealthy_member_that_it_leaves_out() {
     for (request, created) in [
@@ -489,6 +280,8 @@ fn a_request_is_not_held_up_by_an_unhealthy_member_that_it_leaves_out() {
     }
 }
 
+/// The canary m012 runs in zone a and fails, which halts the roll. Without zone a, the pool gives that canary up,
+/// and replaces all members in b and c. The two later parts show where a failing member is not given up.
 #[test]
 fn removing_or_pausing_the_placement_of_a_failing_canary_ends_the_halt() {
     for placements in [
@@ -528,7 +321,7 @@ fn removing_or_pausing_the_placement_of_a_failing_canary_ends_the_halt() {
 fn old_members_serve_while_their_successors_wait_for_creates_per_hour() {
     // Each round may start six instances. After the first round, the pool has created its twelve
     // original members, six successors that run, and a surge of three that wait for an instance.
-    for start in [Fleet::request_all, Fleet::change_secret] {
+    for start in [Fleet::request_all, Fleet::outdate_all_by_secret] {
         let mut fleet = Fleet::spread(12, &[1, 1, 1]);
         start(&mut fleet);
         for (created, reason) in [
@@ -597,6 +390,7 @@ fn with_members_in_a_later_placement() -> Fleet {
     fleet
 }
 
+/// The members in zone a are older, but their zone comes first in `placements`, so those in zone b leave.
 #[test]
 fn a_pool_that_shrinks_keeps_its_preferred_placement() {
     let mut fleet = with_members_in_a_later_placement();
@@ -604,6 +398,7 @@ fn a_pool_that_shrinks_keeps_its_preferred_placement() {
     assert_eq!(fleet.counts(), [2, 0, 0]);
 }
 
+/// One pass marks all four members as surplus. The pool then needs two again, and now prefers zone b.
 #[test]
 fn a_pool_takes_back_the_members_of_its_preferred_placement_first() {
     let mut fleet = with_members_in_a_later_placement();
@@ -617,6 +412,8 @@ fn a_pool_takes_back_the_members_of_its_preferred_placement_first() {
     assert_eq!(names, fleet.names_in("b"));
 }
 
+/// The pool remembers that zone a has refused a machine, and would avoid it for a while. A new request makes it
+/// forget that, so the successors go to zone a, whose quota was raised.
 #[test]
 fn a_request_tries_a_placement_again_that_has_just_refused_a_machine() {
     let mut fleet = with_members_in_a_later_placement();
@@ -625,6 +422,8 @@ fn a_request_tries_a_placement_again_that_has_just_refused_a_machine() {
     assert_eq!(fleet.counts(), [4, 0, 0]);
 }
 
+/// Three members work, and three more are expected, which is two more than `replicas`. The pool waits until it sees
+/// them, instead of deleting members that work.
 #[test]
 fn no_working_member_makes_way_for_one_that_the_cache_does_not_show_yet() {
     let mut fleet = Fleet::new(json!({"replicas": 3}));

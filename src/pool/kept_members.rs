@@ -87,8 +87,9 @@ pub(super) enum Doubt {
 }
 
 impl Download {
-    /// Whether no member with a line works, or half of those that worked since this download have failed. The vendor has
-    /// then probably changed addresses or passwords, and has a newer list.
+    /// Whether no member with a line works, or half of those that worked since this download have failed. The
+    /// vendor has then probably changed addresses or passwords, and has a newer list. Call [`Self::record_working`]
+    /// first, or the peak may be that of an earlier download.
     pub(super) fn has_stopped_working(&self, working: usize) -> bool {
         working * 2 <= self.history.peak_working
     }
@@ -103,8 +104,11 @@ impl Download {
         history.peak_working = history.peak_working.max(working);
     }
 
-    /// Adds this download to the history. Returns how many working members stay although they have
-    /// lost their line, and why they stay.
+    /// Adds this download to the history. Returns how many working members stay although they have lost their line,
+    /// and why they stay.
+    ///
+    /// Every reconciliation of the pool calls this with the latest download, so it sees the same one many times.
+    /// Each download is still at most one confirmation.
     pub(super) fn record_and_decide(&mut self, counts: Counts) -> Kept {
         let Counts {
             lines,
@@ -119,6 +123,7 @@ impl Download {
         }
         let earlier_size = self.history.size.unwrap_or(working + dropped_working);
         if working == 0 {
+            // The answer may be no list at all. It confirms nothing, and every working member stays.
             self.history.size = Some(earlier_size.max(dropped_working));
             return Kept {
                 members: dropped_working,
@@ -126,6 +131,7 @@ impl Download {
             };
         }
 
+        // The pool keeps its size until enough downloads have confirmed a shorter list.
         if lines >= earlier_size {
             self.history.shorter.clear();
         } else if self.is_further_confirmation() {
@@ -135,6 +141,7 @@ impl Download {
         let size = self.history.take_confirmed_size().unwrap_or(earlier_size);
         self.history.size = Some(size);
 
+        // Members without a line fill the gap between those that work with a line, and that size.
         let lacking = size.saturating_sub(working);
         let doubt = if lines < size {
             Doubt::Shorter

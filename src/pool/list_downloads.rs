@@ -1,7 +1,13 @@
 //! Downloads the lists of proxies that pools get from a vendor's URL, and repeats that regularly.
 //!
 //! Downloads run in the background, so that a slow vendor does not delay other pools. Each *pass*,
-//! which is one reconciliation of a pool, collects the latest result.
+//! which is one reconciliation of a pool, collects the latest result. It calls, in this order:
+//!
+//! 1. `latest`, which returns a copy of the last result, and starts the next download if it is due.
+//! 2. `record`, which stores what the pass has learned from comparing that copy with the members.
+//! 3. `take_next_check`, which says when the next pass has to run. It depends on both earlier calls.
+//!
+//! This file also checks that a response is a list at all, see [`parse_download`].
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -153,6 +159,7 @@ impl ListDownloads {
         let mut pools = self.pools.lock();
         let state = pools.get_mut(uid)?;
         let now = state.asked_at.take()?;
+        // While a download runs, its due time has passed, so the pool polls for its end.
         Some(state.due().saturating_sub(now).max(POLL))
     }
 
