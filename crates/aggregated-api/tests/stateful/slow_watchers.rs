@@ -34,9 +34,10 @@ const MAX_GROWTH_BYTES: usize = 192 * 1024 * 1024;
 const INITIAL_EVENTS: &str =
     "sendInitialEvents=true&resourceVersionMatch=NotOlderThan&allowWatchBookmarks=true";
 
+/// The stream of a watch. It is compared as bytes, so that the events need not be parsed for each of the many watchers.
 struct Watch {
     data: BoxStream<'static, Result<Bytes, axum::Error>>,
-    /// The last chunk, as far as it is not compared yet.
+    /// The part of the last chunk that is not used yet. `read_chunk` overwrites it, so it must be empty before that call.
     chunk: Bytes,
 }
 
@@ -179,7 +180,7 @@ fn resident_bytes() -> usize {
     resident.parse::<usize>().unwrap() * 4096
 }
 
-/// Changes every object and returns the new states.
+/// Changes every object and returns the new states. Each call needs another `number`, or else it would change nothing.
 async fn patch_all(server: &Server, number: usize) -> Vec<Value> {
     let mut objects = Vec::new();
     for n in 0..OBJECTS {
@@ -253,7 +254,8 @@ async fn slow_watchers_expire_and_others_receive_all_events() {
         "{growth} bytes for {WATCHERS} watchers"
     );
 
-    // When the slow watchers read on, they get events without a gap, and then the error.
+    // A slow watcher could catch up from the store's history, so remove that too. When it reads on, it gets what the server has
+    // already prepared for it, and then the error.
     store.compact(store.revision()).await.unwrap();
     for watcher in slow {
         assert_expires_without_gap(watcher, &initial, &all_changes).await;

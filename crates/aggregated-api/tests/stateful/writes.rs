@@ -83,7 +83,7 @@ impl Op {
     pub(crate) fn random(rng: &mut StdRng, model: &Model, number: u64) -> Self {
         let key = Key::new(pick(rng, &NAMESPACES), pick(rng, &NAMES));
         let exists = model.now().contains_key(&key);
-        // The ranges are shares in percent.
+        // The ranges are shares in percent. For a missing object, the second arm takes 70 % of all later shares.
         let write = match rng.random_range(0..100) {
             0..20 => Write::Create {
                 color: color(rng),
@@ -180,23 +180,26 @@ fn check_start_of_deletion(before: &Value, object: &Value) -> Result<(), String>
 /// The changes that must follow from the responses to the writes of one step.
 ///
 /// The step first adds each response. [`Self::explain`] then crosses one entry off for each event of the journal, and
-/// [`Self::all_seen`] checks that none is left.
+/// [`Self::all_seen`] checks that none is left, except for unanswered writes.
+///
+/// All responses must be added before the first event is explained, because they are compared with the model from before the step.
 #[derive(Default)]
 pub(crate) struct Effects {
     /// Created and updated objects by their revision.
     written: BTreeMap<Revision, Value>,
-    /// Deleted objects by name and uid, with the last revision if the response shows it. It does if the write
-    /// removed the last finalizer.
+    /// Deleted objects by key and uid. If a write has removed the last finalizer, the value is the revision in its response,
+    /// which must be the object's last one in the model. It is `None` if a delete has removed the object at once.
     deleted: BTreeMap<(Key, String), Option<Revision>>,
-    /// Objects that got a deletion timestamp, which the response does not show.
+    /// Objects with finalizers whose collection was deleted. They got a deletion timestamp, which that response does not show.
     terminating: BTreeSet<Key>,
-    /// Writes without a response.
+    /// Writes without a response, because their server was killed. Each may explain one event, but needs none.
     unanswered: Vec<Op>,
 }
 
 impl Effects {
     /// Notes the change that the journal must show after this response.
     pub(crate) fn add_response(&mut self, op: &Op, model: &Model, status: u16, response: &Value) {
+        // A refused write changes nothing. Its object was missing, existed already, or had another version.
         if status >= 400 {
             assert!(matches!(status, 404 | 409), "{op:?}: {response}");
             return;
@@ -216,9 +219,11 @@ impl Effects {
             let uid = metadata["uid"].as_str().expect("a uid").to_owned();
             self.deleted.insert((op.key.clone(), uid), Some(revision));
         } else if revision <= model.latest() {
+            // The write had no effect, so it has returned the object from before the step, and causes no event.
             let now = model.now().get(&op.key).map(|object| &**object);
             assert_eq!(now, Some(response), "{op:?} changed nothing");
         } else {
+            // Two responses can have the same revision: a write without an effect returns what a concurrent one has stored.
             let earlier = self.written.insert(revision, response.clone());
             if let Some(earlier) = earlier {
                 assert_eq!(earlier, *response, "two states at one revision");
@@ -227,12 +232,12 @@ impl Effects {
     }
 
     /// Adds a write without a response.
-    pub(crate) fn add_lost(&mut self, op: Op) {
+    pub(crate) fn add_unanswered(&mut self, op: Op) {
         self.unanswered.push(op);
     }
 
     /// Adds the response to the deletion of a collection.
-    pub(crate) fn collection_deleted(&mut self, model: &Model, response: &Value) {
+    pub(crate) fn add_deleted_collection(&mut self, model: &Model, response: &Value) {
         for item in response["items"].as_array().expect("items") {
             let key = Key::of(item).expect("a name");
             let now = model.now().get(&key).expect("a deleted object exists");
@@ -264,7 +269,7 @@ impl Effects {
             let before = before.as_deref().ok_or("it does not exist")?;
             check_start_of_deletion(before, object)?;
         } else {
-            self.take_lost_cause_of_change(&key, before.as_deref(), object)?;
+            self.take_unanswered_cause_of_change(&key, before.as_deref(), object)?;
         }
         model.record(revision, key, Some(object.clone()))
     }
@@ -277,23 +282,23 @@ impl Effects {
         object: &Value,
     ) -> Result<(), String> {
         let uid = object["metadata"]["uid"].as_str().ok_or("no uid")?;
-        let Some(in_response) = self.deleted.remove(&(key.clone(), uid.to_owned())) else {
-            // No response has shown this deletion, so its write must be one whose response was lost.
+        let Some(revision_in_response) = self.deleted.remove(&(key.clone(), uid.to_owned())) else {
+            // No response has shown this deletion, so its write must be an unanswered one.
             return self.take_unanswered(key, |write| {
                 matches!(write, Write::Delete | Write::RemoveFinalizers)
             });
         };
         let last = before.and_then(version);
-        if in_response.is_some() && in_response != last {
+        if revision_in_response.is_some() && revision_in_response != last {
             return Err(format!(
-                "the response has {in_response:?}, expected {last:?}"
+                "the response has {revision_in_response:?}, expected {last:?}"
             ));
         }
         Ok(())
     }
 
     /// Crosses off the write without a response that has created `object`, or has changed `before` into it.
-    fn take_lost_cause_of_change(
+    fn take_unanswered_cause_of_change(
         &mut self,
         key: &Key,
         before: Option<&Value>,

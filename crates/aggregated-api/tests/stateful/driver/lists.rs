@@ -16,9 +16,9 @@ const MAX_LISTS: usize = 4;
 pub(super) struct Paging {
     view: View,
     limit: usize,
-    /// The revision of its first page, or 0 before that.
-    revision: Revision,
-    /// The token for the next page.
+    /// The revision of its first page, once that is read.
+    revision: Option<Revision>,
+    /// The token for the next page. As in the API, an empty token asks for the first page.
     token: String,
     /// The items of all pages so far.
     items: Vec<Value>,
@@ -37,6 +37,7 @@ impl Paging {
 }
 
 impl Driver {
+    /// Reads a whole list in one request, with a random demand on its revision.
     pub(super) async fn list(&mut self) {
         let view = self.random_view();
         let latest = self.model.latest();
@@ -78,26 +79,32 @@ impl Driver {
         let path = paging.next_path();
         let (status, page) = self.any_client().call("GET", &path, None).await.unwrap();
         if status == 410 {
-            assert!(paging.revision < self.compacted, "{path}: {page}");
+            // A list may expire only if its revision is compacted.
+            assert!(
+                paging.revision.unwrap_or_default() < self.compacted,
+                "{path}: {page}"
+            );
             self.count("lists expired");
             return;
         }
         assert_eq!(status, 200, "{path}: {page}");
         let revision = version(&page).unwrap();
-        if paging.revision == 0 {
+        if paging.revision.is_none() {
             assert!(revision >= self.model.latest(), "{path}");
-            paging.revision = revision;
+            paging.revision = Some(revision);
         }
         assert_eq!(
-            revision, paging.revision,
+            Some(revision),
+            paging.revision,
             "all pages have the same revision"
         );
         let items = page["items"].as_array().expect("items");
         assert!(items.len() <= paging.limit);
         paging.items.extend(items.iter().cloned());
-        let expected = self.model.list(&paging.view, paging.revision);
+        let expected = self.model.list(&paging.view, revision);
         assert_eq!(paging.items, expected[..paging.items.len()], "{path}");
         let token = page["metadata"]["continue"].as_str().unwrap_or_default();
+        // The server counts the remaining items only for a list without a selector.
         if !paging.view.has_selector() {
             let rest = page["metadata"]["remainingItemCount"].as_u64();
             let expected_rest = u64::try_from(expected.len() - paging.items.len()).unwrap();
@@ -123,12 +130,14 @@ impl Driver {
         Paging {
             view,
             limit: self.rng.random_range(1..4),
-            revision: 0,
+            revision: None,
             token: String::new(),
             items: Vec::new(),
         }
     }
 
+    /// Whether to begin another list instead of continuing an unfinished one. Before the first write of a run, there is only
+    /// one list at a time.
     fn draw_whether_to_begin_list(&mut self) -> bool {
         if self.lists.is_empty() {
             return true;

@@ -15,18 +15,35 @@ use crate::writes::collection;
 
 const MAX_WATCHERS: usize = 12;
 
+/// How many of its pending events a watcher reads.
+#[derive(Clone, Copy)]
+pub(super) enum ReadLimit {
+    All,
+    AtMost(usize),
+}
+
+impl ReadLimit {
+    fn allows_more_than(self, events_read: usize) -> bool {
+        match self {
+            Self::All => true,
+            Self::AtMost(limit) => events_read < limit,
+        }
+    }
+}
+
 /// A client that watches, and resumes when its stream ends.
 pub(super) struct Watcher {
     pub(super) view: View,
     pub(super) checker: Checker,
-    /// Its query parameters without the selectors, for error messages.
+    /// The query parameters that say where its present stream starts. Error messages show them.
     pub(super) query: String,
+    /// `None` while it is not connected.
     pub(super) stream: Option<Stream>,
     /// Whether it asks for bookmarks.
     pub(super) bookmarks: bool,
     /// When its present stream was opened, by the servers' clock.
     pub(super) opened: Duration,
-    /// Whether the server may end its stream.
+    /// Whether the server may end its present stream, because of a restart or a step of the clock since it was opened.
     pub(super) may_end: bool,
 }
 
@@ -36,7 +53,7 @@ impl Driver {
     pub(super) async fn open_watch(&mut self) {
         if self.watchers.len() == MAX_WATCHERS {
             let index = self.rng.random_range(0..MAX_WATCHERS);
-            self.read_events(index, usize::MAX).await;
+            self.read_events(index, ReadLimit::All).await;
             self.watchers.swap_remove(index);
         }
         let view = self.random_view();
@@ -93,19 +110,20 @@ impl Driver {
         if !self.watchers.is_empty() {
             let index = self.rng.random_range(0..self.watchers.len());
             let limit = if self.rng.random_bool(0.4) {
-                self.rng.random_range(1..4)
+                ReadLimit::AtMost(self.rng.random_range(1..4))
             } else {
-                usize::MAX
+                ReadLimit::All
             };
             self.read_events(index, limit).await;
         }
     }
 
-    /// Reads the events that the watcher at `index` should get, but at most `limit`.
-    pub(super) async fn read_events(&mut self, index: usize, limit: usize) {
+    /// Reads the events that the watcher at `index` should get, up to `limit`. It reconnects whenever it has no stream.
+    pub(super) async fn read_events(&mut self, index: usize, limit: ReadLimit) {
+        // The watcher leaves the list meanwhile, because the calls below borrow the whole driver.
         let mut watcher = self.watchers.remove(index);
         let mut read = 0;
-        while read < limit && watcher.checker.expects_event(&self.model) {
+        while limit.allows_more_than(read) && watcher.checker.expects_event(&self.model) {
             let Some(stream) = &mut watcher.stream else {
                 self.reconnect(&mut watcher).await;
                 continue;
@@ -122,8 +140,9 @@ impl Driver {
                 Ok(Observed::Bookmark) => self.count("bookmarks"),
                 Ok(Observed::Error(410)) => {
                     self.check_expiry(&watcher, &event);
+                    // The new checker has no revision to resume from, so `reconnect` starts over.
                     watcher.stream = None;
-                    watcher.checker = self.new_checker(&watcher);
+                    watcher.checker = self.checker_for_new_start(&watcher);
                 },
                 Ok(Observed::Error(code)) => panic!("{}: {code}: {event}", watcher.query),
                 Err(fault) => panic!("{:?} {}: {fault}", watcher.view, watcher.query),
@@ -147,7 +166,7 @@ impl Driver {
     }
 
     /// A checker for a watch that starts over with the present objects.
-    fn new_checker(&self, watcher: &Watcher) -> Checker {
+    fn checker_for_new_start(&self, watcher: &Watcher) -> Checker {
         let start = Start::State {
             not_older_than: self.model.latest(),
             not_newer_than: self.model.latest(),
@@ -166,7 +185,7 @@ impl Driver {
             "sendInitialEvents=true&resourceVersionMatch=NotOlderThan"
                 .clone_into(&mut watcher.query);
             watcher.bookmarks = true;
-            watcher.checker = self.new_checker(watcher);
+            watcher.checker = self.checker_for_new_start(watcher);
             self.count("watches restarted");
         }
         let stream = self
