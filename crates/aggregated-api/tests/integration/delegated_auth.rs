@@ -54,6 +54,7 @@ async fn whoami(State(guard): State<Arc<Guard>>, request: Request) -> Response {
         Err(err) => return (StatusCode::INTERNAL_SERVER_ERROR, err.to_string()).into_response(),
     };
     guard.authenticator.strip_credentials(&mut parts.headers);
+    // The headers in which kube-apiserver names the user must not reach a handler.
     assert!(
         !parts
             .headers
@@ -183,7 +184,7 @@ async fn clients_are_authenticated_through_the_aggregator_and_directly() {
         async move { namespaces.run(stop).await }
     });
 
-    // Without its RoleBinding, the server may not read the ConfigMap.
+    // Without its RoleBinding, the server may not read the ConfigMap with the cluster's CAs.
     wait_until("forbidden", async || {
         config.state() == ConfigState::Forbidden
     })
@@ -229,6 +230,7 @@ async fn clients_are_authenticated_through_the_aggregator_and_directly() {
         .await
         .unwrap();
 
+    // The first check creates the pod whose token the second one uses.
     check_pod_through_aggregator(&cluster, &admin, &account).await;
     check_direct_clients(&cluster, port).await;
     check_namespaces(&admin, &namespaces).await;
@@ -238,6 +240,7 @@ async fn clients_are_authenticated_through_the_aggregator_and_directly() {
         .await
         .unwrap()
         .unwrap();
+    // The shutdown has closed no connection that still had an open request.
     assert_eq!(aborted, 0);
 }
 
@@ -333,6 +336,7 @@ async fn direct_config(kubeconfig: &Path, port: u16) -> kube::Config {
         .await
         .unwrap();
     config.cluster_url = format!("https://localhost:{port}").parse().unwrap();
+    // The server's certificate is issued for the name of its Service.
     config.tls_server_name = Some("whoami-example-com.aggregated-apis.svc".to_owned());
     config.default_retry = false;
     config
@@ -369,6 +373,8 @@ async fn check_direct_clients(cluster: &Cluster, port: u16) {
     let nobody = direct_config(&cluster.user_kubeconfig("nobody", &[]).unwrap(), port).await;
     assert_eq!(ask_with(nobody).await, Err(403));
 
+    // Only the front proxy, which has a certificate, may name the user in headers. This client has no credentials, so it counts as
+    // anonymous, and is forbidden.
     let mut spoofing = by_token.clone();
     spoofing.auth_info = kube::config::AuthInfo::default();
     spoofing.headers = vec![
@@ -380,6 +386,7 @@ async fn check_direct_clients(cluster: &Cluster, port: u16) {
     ];
     assert_eq!(ask_with(spoofing).await, Err(403));
 
+    // An invalid token does not count as anonymous: the authentication fails.
     let mut bad = by_token;
     bad.auth_info = kube::config::AuthInfo {
         token: Some("nonsense".to_owned().into()),
@@ -398,6 +405,7 @@ async fn check_namespaces(admin: &Client, namespaces: &KubeNamespaces) {
     )
     .await;
     assert_eq!(namespaces.check_create("going").await, Ok(()));
+    // Nobody removes the finalizer of this ConfigMap, so the deleted namespace stays terminating.
     create(
         Api::<k8s_openapi::api::core::v1::ConfigMap>::namespaced(admin.clone(), "going"),
         json!({"metadata": {"name": "holds", "finalizers": ["example.com/held"]}}),

@@ -4,7 +4,11 @@
 //!
 //! The server runs in this process, and serves *flunders*, a made-up kind. In a create, it refuses
 //! the reference `bad`, warns of `warn`, and answers `secret` with a status that it does not store.
-//! `Server::call` returns the status code and the body.
+//! `spec.count` is at most 9, and 3 by default. The subresource `poke` writes its `word` into the
+//! flunder's status. The namespaces `ns` and `other` exist, and `going` is being deleted.
+//!
+//! `Server::call` returns the status code and the body, and its PATCH is a merge patch.
+//! `Server::create` creates a flunder in `ns` with the reference `r`, and returns it.
 
 use std::io::Read;
 use std::sync::Arc;
@@ -497,6 +501,7 @@ async fn a_deleted_object_exists_until_its_last_finalizer_is_removed() {
     assert_eq!(pending["metadata"]["generation"], 2);
     let (_, again) = server.call("DELETE", &item("a"), None).await;
     assert_eq!(again, pending, "repeating it changes nothing");
+    // An object that is being deleted may lose finalizers, but get no new one.
     let more = json!({"metadata": {"finalizers": ["x.y/z", "a.b/c"]}});
     assert_eq!(server.call("PATCH", &item("a"), Some(more)).await.0, 422);
     let none = json!({"metadata": {"finalizers": null}});
@@ -595,6 +600,8 @@ async fn a_page_reads_only_its_own_objects_from_the_store() {
     }
 }
 
+/// The revision of the first page is compacted, so the list cannot continue as one snapshot. The error has a token that continues
+/// after `a` at the present revision, and so also shows `bb`, which was created meanwhile.
 #[tokio::test]
 async fn an_expired_continue_token_gets_410_with_a_new_token() {
     let server = Server::start().await;
@@ -805,6 +812,7 @@ async fn watches_end_after_their_timeout_and_too_old_ones_with_410() {
     }
     let revision = server.store.revision();
     server.store.compact(revision - 1).await.unwrap();
+    // The first server still has the history in memory. A new one can only read it from the store, where it is compacted.
     let again = Server::on(Arc::clone(&server.store)).await;
     let mut old = again
         .watch(
@@ -894,6 +902,7 @@ async fn a_subresource_changes_its_parent_and_returns_its_own_kind() {
         "apiVersion": "wardle.example.com/v1alpha1", "kind": "FlunderPoke",
         "metadata": {"name": "a"}, "word": "ho",
     });
+    // A body with the right version, kind and name is accepted. It is a dry run, so the word stays as it is.
     let dry = format!("{path}?dryRun=All");
     assert_eq!(server.call("POST", &dry, Some(same)).await.0, 201);
     let (_, stored) = server.call("GET", &item("a"), None).await;
@@ -937,6 +946,7 @@ async fn the_body_of_a_subresource_is_validated_by_its_schema() {
             "{message}"
         );
     }
+    // A null counts as a missing field, and the missing `count` gets its default.
     let (status, answer) = server
         .call("POST", &path, Some(json!({"spec": {"volume": null}})))
         .await;
@@ -1036,6 +1046,8 @@ async fn openapi_declares_exactly_the_supported_patch_types() {
     }
 }
 
+/// For the reference `secret`, the server adds a status to its response, but does not store it. It also treats a repeated create
+/// of such a flunder as a retry, and gives the same response instead of 409.
 #[tokio::test]
 async fn a_create_can_return_more_than_is_stored() {
     let server = Server::start().await;

@@ -32,10 +32,12 @@ async fn write_forever(path: &Path) {
         tokio::spawn(async move {
             for number in 0.. {
                 let key = format!("/registry/{first_revision}/{writer}/{number}");
-                let count = Arc::<str>::from(format!("/count/{writer}"));
+                // Each transaction creates one key under `/registry/`, which the parent checks. It also overwrites this one, so that
+                // compactions have old values to remove.
+                let overwritten = Arc::<str>::from(format!("/count/{writer}"));
                 let ops = vec![
                     Op::Put(Arc::from(&*key), Bytes::from(vec![7; 500])),
-                    Op::Put(count, Bytes::from(key.clone())),
+                    Op::Put(overwritten, Bytes::from(key.clone())),
                 ];
                 let compare = Compare::Version(Arc::from(&*key), 0);
                 let outcome = store.txn(vec![compare], ops).await.unwrap();
@@ -43,6 +45,7 @@ async fn write_forever(path: &Path) {
                     panic!("conflict on {key}")
                 };
                 acknowledged.fetch_max(revision, Ordering::Relaxed);
+                // The first line break ends whatever the test harness has printed.
                 let line = format!("\nack {key} {revision}\n");
                 std::io::stdout().lock().write_all(line.as_bytes()).unwrap();
             }
@@ -58,6 +61,7 @@ async fn write_forever(path: &Path) {
     }
 }
 
+/// This is the child's entry point and checks nothing. In an ordinary run, [`PATH_VARIABLE`] is not set, and it returns at once.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_child_of_the_crash_test_writes_until_it_is_killed() {
     if let Some(path) = std::env::var_os(PATH_VARIABLE) {
@@ -67,6 +71,7 @@ async fn a_child_of_the_crash_test_writes_until_it_is_killed() {
 
 /// Runs a child, and kills it after `acknowledgements` writes. Returns all writes that it has acknowledged.
 fn run_and_kill(path: &Path, acknowledgements: usize) -> BTreeMap<String, Revision> {
+    // The name of a test has its module path without the crate.
     let (_, module) = module_path!().split_once("::").unwrap();
     let mut child = Command::new(std::env::current_exe().unwrap())
         .arg(format!(
@@ -132,7 +137,8 @@ async fn acknowledged_writes_survive_kill_9_with_their_revisions() {
         let last = *keys_by_revision.keys().next_back().unwrap();
         assert!(store.revision() >= last);
 
-        // The kept history has every revision once.
+        // The kept history has every revision once, because each transaction has created one key under `/registry/`. A watch
+        // from revision 0 shows where that history begins.
         let oldest = match store.watch("", 0).next().await {
             Some(Err(aggregated_api::store::Error::Compacted { oldest, .. })) => oldest,
             _ => 0,

@@ -1,6 +1,7 @@
 //! Tests requests that a server has to refuse: too many from one user, bodies that never end, objects that take too
-//! much space, and requests while the store is down. The objects are flunders, a made-up kind. `Server::call`
-//! returns the status code and the body.
+//! much space, requests while the store is down, a path with an empty namespace, and a format that the response cannot have.
+//!
+//! The objects are flunders, a made-up kind. `Server::call` returns the status code and the body.
 
 use std::sync::Arc;
 use std::task::Poll;
@@ -77,6 +78,8 @@ fn slow_body() -> (mpsc::Sender<BodyChunk>, Body) {
     (sender, Body::from_stream(ReceiverStream::new(receiver)))
 }
 
+/// Bob begins 400 creates whose bodies never end, which is more than the 200 writes that may be under way. They do not count as
+/// writes while their bodies are incomplete, so other creates succeed, even his own. In the end, they time out.
 #[tokio::test]
 async fn unfinished_request_bodies_do_not_block_other_writes() {
     let clock = SteppedClock::default();
@@ -193,6 +196,7 @@ async fn a_namespace_cannot_use_more_space_than_is_left_for_others() {
     let (status, refused) = create(COLLECTION, "c").await;
     assert_eq!((status, &refused["reason"]), (403, &json!("Forbidden")));
     let message = refused["message"].as_str().unwrap();
+    // The message has the bytes that the namespace uses. That is a little more than 16,384, so only the first digit is checked.
     assert!(message.contains("\"ns\" take 1"), "{message}");
     let repeated = create(COLLECTION, "a").await.0;
     assert_eq!(repeated, 409, "a refused object needs no space");
@@ -203,6 +207,7 @@ async fn a_namespace_cannot_use_more_space_than_is_left_for_others() {
     let shrunk = json!({"metadata": {"annotations": {"a": "x"}}});
     assert_eq!(server.call("PATCH", &one, Some(shrunk)).await.0, 200);
 
+    // Another namespace still has room, and so has `ns` after a delete.
     let other = COLLECTION.replace("/ns/", "/other/");
     assert_eq!(create(&other, "a").await.0, 201);
     assert_eq!(server.call("DELETE", &one, None).await.0, 200);
@@ -248,6 +253,8 @@ async fn an_unavailable_store_is_reported_as_server_timeout() {
 }
 
 // Responds like k8s.io/apiserver/pkg/registry/rest/table.go.
+/// The response of the subresource `poke` has no metadata, so it cannot be shown as a table. The server must refuse the request
+/// before it carries it out, which would write the word into the flunder's status.
 #[tokio::test]
 async fn a_body_without_metadata_has_no_table() {
     let server = Server::start().await;

@@ -53,6 +53,8 @@ struct GangStatus {
 
 const GANGS: &str = "/apis/wardle.example.com/v1alpha1/namespaces/ns/gangs";
 const SCALE: &str = "/apis/wardle.example.com/v1alpha1/namespaces/ns/gangs/a/scale";
+/// Sends an empty content type, which the server must read as JSON.
+const IMPLICIT_JSON: &str = "";
 const MERGE: &str = "application/merge-patch+json";
 
 struct Server {
@@ -77,7 +79,7 @@ impl Server {
         .unwrap();
         let server = Self { service };
         let gang = json!({"metadata": {"name": "a"}, "spec": {"replicas": 3, "task": "dig"}});
-        server.ok("POST", GANGS, "", gang).await;
+        server.ok("POST", GANGS, IMPLICIT_JSON, gang).await;
         let status = json!({"status": {"replicas": 2, "selector": "app=a"}});
         server
             .ok("PATCH", &format!("{GANGS}/a/status"), MERGE, status)
@@ -85,8 +87,7 @@ impl Server {
         server
     }
 
-    /// Sends a request with the content type `media`, which may be empty for JSON. Returns the
-    /// status code and the body.
+    /// Sends a request with the content type `media`. Returns the status code and the body.
     async fn send(&self, method: &str, path: &str, media: &str, body: Value) -> (u16, Value) {
         let request = Request::builder()
             .method(method)
@@ -107,6 +108,7 @@ impl Server {
         (head.status.as_u16(), body)
     }
 
+    /// Sends a request that must succeed, and returns the body of the response.
     async fn ok(&self, method: &str, path: &str, media: &str, body: Value) -> Value {
         let (status, answer) = self.send(method, path, media, body).await;
         assert!(status < 300, "{method} {path}: {answer}");
@@ -114,7 +116,7 @@ impl Server {
     }
 
     async fn get(&self, path: &str) -> Value {
-        self.ok("GET", path, "", Value::Null).await
+        self.ok("GET", path, IMPLICIT_JSON, Value::Null).await
     }
 }
 
@@ -138,9 +140,10 @@ async fn a_scale_shows_and_sets_the_number_of_replicas() {
             "spec": {"replicas": 3}, "status": {"replicas": 2, "selector": "app=a"},
         })
     );
+    // A PUT changes the desired replicas, and ignores the status.
     scale["spec"]["replicas"] = json!(5);
     scale["status"]["replicas"] = json!(9);
-    let scaled = server.ok("PUT", SCALE, "", scale.clone()).await;
+    let scaled = server.ok("PUT", SCALE, IMPLICIT_JSON, scale.clone()).await;
     let object = server.get(&format!("{GANGS}/a")).await;
     assert_eq!(scaled["metadata"], metadata(&object));
     assert_eq!(scaled["spec"], json!({"replicas": 5}));
@@ -156,17 +159,19 @@ async fn a_scale_shows_and_sets_the_number_of_replicas() {
     let without_version =
         json!({"metadata": {"name": "a", "namespace": "ns"}, "spec": {"replicas": 1}});
     assert_eq!(
-        server.ok("PUT", SCALE, "", without_version).await["spec"]["replicas"],
+        server
+            .ok("PUT", SCALE, IMPLICIT_JSON, without_version)
+            .await["spec"]["replicas"],
         1
     );
     // Each entry has a request that is refused, and its status code. `scale` has an outdated
     // resource version by now.
     for (method, media, body, code) in [
-        ("PUT", "", scale, 409),
-        ("PUT", "", json!({"kind": "Gang"}), 400),
+        ("PUT", IMPLICIT_JSON, scale, 409),
+        ("PUT", IMPLICIT_JSON, json!({"kind": "Gang"}), 400),
         ("PATCH", MERGE, json!({"spec": {"replicas": "x"}}), 400),
         ("PATCH", MERGE, json!({"spec": {"replicas": -1}}), 422),
-        ("POST", "", json!({}), 405),
+        ("POST", IMPLICIT_JSON, json!({}), 405),
     ] {
         let (status, answer) = server.send(method, SCALE, media, body).await;
         assert_eq!(status, code, "{method}: {answer}");

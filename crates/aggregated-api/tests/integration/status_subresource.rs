@@ -16,6 +16,8 @@ use runtime_kit::clock::SystemClock;
 use serde_json::{Value, json};
 use tower::ServiceExt as _;
 
+/// Sends an empty content type, which the server must read as JSON.
+const IMPLICIT_JSON: &str = "";
 const MERGE: &str = "application/merge-patch+json";
 
 struct Server {
@@ -44,14 +46,15 @@ impl Server {
             "spec": {"reference": "r"},
             "status": {"word": "dropped"},
         });
-        let (status, created) = server.send("POST", COLLECTION, "", Some(body)).await;
+        let (status, created) = server
+            .send("POST", COLLECTION, IMPLICIT_JSON, Some(body))
+            .await;
         assert_eq!(status, 201, "{created}");
         assert_eq!(created["status"], Value::Null);
         (server, created)
     }
 
-    /// Sends a request with the content type `media`, which may be empty for JSON. Returns the
-    /// status code and the body.
+    /// Sends a request with the content type `media`. Returns the status code and the body.
     async fn send(
         &self,
         method: &str,
@@ -79,7 +82,7 @@ impl Server {
     }
 
     async fn get(&self, path: &str) -> Value {
-        let (status, body) = self.send("GET", path, "", None).await;
+        let (status, body) = self.send("GET", path, IMPLICIT_JSON, None).await;
         assert_eq!(status, 200, "{body}");
         body
     }
@@ -105,7 +108,9 @@ async fn replacing_the_status_changes_nothing_else() {
     sent["metadata"]["labels"] = json!({"app": "y"});
     sent["metadata"]["finalizers"] = json!(["example.com/f"]);
     sent["status"] = json!({"word": "up"});
-    let (status, changed) = server.send("PUT", &status_path("a"), "", Some(sent)).await;
+    let (status, changed) = server
+        .send("PUT", &status_path("a"), IMPLICIT_JSON, Some(sent))
+        .await;
     assert_eq!(status, 200, "{changed}");
     assert_eq!(changed["status"], json!({"word": "up"}));
     assert_eq!(changed, with_status_of(&created, &changed));
@@ -170,7 +175,7 @@ async fn a_status_update_checks_the_resource_version_and_the_schema() {
         (
             "PUT",
             status_path("a"),
-            "",
+            IMPLICIT_JSON,
             object(json!({"resourceVersion": "1000"}), up.clone()),
             409,
             "Conflict",
@@ -178,7 +183,7 @@ async fn a_status_update_checks_the_resource_version_and_the_schema() {
         (
             "PUT",
             status_path("a"),
-            "",
+            IMPLICIT_JSON,
             object(json!({"resourceVersion": null}), up.clone()),
             422,
             "Invalid",
@@ -186,7 +191,7 @@ async fn a_status_update_checks_the_resource_version_and_the_schema() {
         (
             "PUT",
             status_path("a"),
-            "",
+            IMPLICIT_JSON,
             object(json!({"name": "b"}), up.clone()),
             400,
             "BadRequest",
@@ -194,7 +199,7 @@ async fn a_status_update_checks_the_resource_version_and_the_schema() {
         (
             "PUT",
             status_path("a"),
-            "",
+            IMPLICIT_JSON,
             object(json!({}), json!({"word": 1})),
             422,
             "Invalid",
@@ -218,7 +223,7 @@ async fn a_status_update_checks_the_resource_version_and_the_schema() {
         (
             "POST",
             status_path("a"),
-            "",
+            IMPLICIT_JSON,
             object(json!({}), up.clone()),
             405,
             "MethodNotAllowed",
@@ -226,7 +231,7 @@ async fn a_status_update_checks_the_resource_version_and_the_schema() {
         (
             "DELETE",
             status_path("a"),
-            "",
+            IMPLICIT_JSON,
             None,
             405,
             "MethodNotAllowed",
@@ -239,6 +244,7 @@ async fn a_status_update_checks_the_resource_version_and_the_schema() {
             "{method} {path}: {answer}"
         );
     }
+    // Neither the refused requests nor a dry run change the flunder.
     let (status, tried) = server
         .send("PATCH", &dry, MERGE, Some(json!({"status": up})))
         .await;

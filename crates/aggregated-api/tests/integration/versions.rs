@@ -93,9 +93,9 @@ async fn objects_stored_in_an_old_version_are_read_and_converted_on_update() {
 
     let replaced = flunders.replace(read, TxnExtras::default()).await.unwrap();
     assert!(matches!(replaced, Written::Committed(_)));
-    let bytes = stored(&store).await;
-    assert_eq!(bytes["apiVersion"], "wardle.example.com/v1beta1");
-    assert_eq!(bytes["spec"], expected);
+    let in_store = stored(&store).await;
+    assert_eq!(in_store["apiVersion"], "wardle.example.com/v1beta1");
+    assert_eq!(in_store["spec"], expected);
 }
 
 #[tokio::test]
@@ -129,6 +129,7 @@ async fn another_kind_or_a_repeated_version_cannot_be_added() {
         twice.err(),
         Some(InvalidResource::NotAVersion { .. })
     ));
+    // Another kind gets a collection of its own, on the same cache.
     let other = Collection::<Fischer>::new(&cache, SystemClock::shared()).unwrap();
     assert_eq!(other.resource().resource, "fischers");
 }

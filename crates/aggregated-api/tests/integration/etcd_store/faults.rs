@@ -14,6 +14,7 @@ const WRITERS: usize = 8;
 /// Creates a key, and tries again until the outcome is known. Returns the revision of the key.
 async fn create(store: &EtcdStore, key: &str) -> u64 {
     loop {
+        // The version 0 means that the key must not exist.
         let compare = Compare::Version(Arc::from(key), 0);
         match store.txn(vec![compare], vec![put(key, "x")]).await {
             Ok(Outcome::Committed(revision)) => return revision,
@@ -29,6 +30,8 @@ async fn create(store: &EtcdStore, key: &str) -> u64 {
     }
 }
 
+/// Writers keep creating keys while etcd is killed three times. Each key is created exactly once, so a watch that is open all
+/// along must get exactly the acknowledged keys, in the order of their revisions.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_was_acknowledged_survives_kill_9_of_etcd_and_watches_miss_nothing() {
     let mut etcd = Etcd::start(&[]).await;
@@ -81,6 +84,7 @@ async fn what_was_acknowledged_survives_kill_9_of_etcd_and_watches_miss_nothing(
             );
         }
     }
+    // Read the watch up to the last write, and compare.
     let last = *written.keys().next_back().unwrap();
     while reached < last {
         let batch = live.next().await.unwrap().unwrap();
@@ -104,6 +108,7 @@ async fn calls_fail_while_etcd_is_down_and_recover_afterwards() {
     let store = EtcdStore::connect(options).await.unwrap();
     let before = commit(&store, put("a", "one")).await;
     let mut watch = store.watch("", before);
+    // The first batch of a watch comes at once, and is empty if nothing has changed.
     assert!(watch.next().await.unwrap().unwrap().events.is_empty());
     etcd.kill(0);
     let down = [
@@ -132,6 +137,8 @@ async fn calls_fail_while_etcd_is_down_and_recover_afterwards() {
     assert_eq!(&store.get("a").await.unwrap().unwrap().value[..], b"one");
 }
 
+/// etcd is paused, so it takes requests but does not answer. Two writes of one key run into their timeout: the first was sent,
+/// and the second is queued behind it. A write with a longer timeout succeeds when etcd continues.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_hanging_etcd_gives_an_unknown_outcome_within_the_timeout() {
     let etcd = Etcd::start(&[]).await;
@@ -210,10 +217,10 @@ async fn an_etcd_without_space_refuses_only_puts() {
     );
     // A delete is still accepted, unless its transaction also has a put.
     let before = store.revision();
-    let gone = &kept[0];
-    let compare = Compare::Version(Arc::clone(gone), 1);
+    let deleted_key = &kept[0];
+    let compare = Compare::Version(Arc::clone(deleted_key), 1);
     let deleted = store
-        .txn(vec![compare], vec![Op::Delete(Arc::clone(gone))])
+        .txn(vec![compare], vec![Op::Delete(Arc::clone(deleted_key))])
         .await;
     let Ok(Outcome::Committed(revision)) = deleted else {
         panic!("{deleted:?}")

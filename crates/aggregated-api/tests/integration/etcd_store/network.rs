@@ -1,7 +1,7 @@
 //! Tests the etcd store on a network that is slow or interrupted, and with members of etcd that lag
 //! behind. A TCP proxy between the store and etcd plays the network.
 
-use aggregated_api::store::Record;
+use aggregated_api::store::{Event, Record};
 
 use super::proxy::{Network, Proxy};
 use super::{
@@ -46,14 +46,8 @@ async fn on_a_slow_network_everything_happens_once_and_in_order() {
     tokio::pin!(live);
     while received.last() != Some(&last) {
         let batch = tokio::time::timeout(TIMEOUT, live.next()).await.unwrap();
-        received.extend(
-            batch
-                .unwrap()
-                .unwrap()
-                .events
-                .iter()
-                .map(|event| event.revision),
-        );
+        let batch = batch.unwrap().unwrap();
+        received.extend(batch.events.iter().map(|event| event.revision));
     }
     assert_eq!(received, revisions);
 }
@@ -71,10 +65,10 @@ async fn on_a_network_slower_than_the_timeout_outcomes_are_unknown_until_it_reco
     let read = store.get("a").await;
     assert!(matches!(read, Err(Error::Unavailable { .. })), "{read:?}");
     proxy.set(Network::Open);
-    // The write may be committed late, but all replicas see the same changes of others.
+    // The write that timed out may still be committed. Either way, both stores must see the same events.
     let was_committed = read_until_answered(&store, "a").await.is_some();
     let last = commit(&other, put("b", "1")).await;
-    let summary = |events: Vec<aggregated_api::store::Event>| -> Vec<_> {
+    let summary = |events: Vec<Event>| -> Vec<_> {
         events
             .into_iter()
             .map(|event| (event.revision, event.key, event.current))
@@ -100,6 +94,8 @@ async fn read_until_answered(store: &EtcdStore, key: &str) -> Option<Record> {
     tokio::time::timeout(TIMEOUT, reading).await.unwrap()
 }
 
+/// Three times, one store is cut off from etcd while another one writes. Its reads must fail instead of returning what it has
+/// seen before. Once the network is back, it reads the new value, and its watch gets every write that was made meanwhile.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "group: slow"]
 async fn a_disconnected_store_never_reads_old_data_and_misses_no_event() {
@@ -109,6 +105,7 @@ async fn a_disconnected_store_never_reads_old_data_and_misses_no_event() {
     let other = etcd.connect("/test").await;
     let before = commit(&disconnected, put("/k/a", "old")).await;
     let mut watch = disconnected.watch("/k/", before);
+    // The first batch of a watch comes at once, and is empty if nothing has changed.
     assert!(watch.next().await.unwrap().unwrap().events.is_empty());
     let mut received = Vec::new();
     let mut written = Vec::new();
@@ -137,19 +134,16 @@ async fn a_disconnected_store_never_reads_old_data_and_misses_no_event() {
         assert!(disconnected.current_revision().await.unwrap() >= *written.last().unwrap());
         while received.last() != written.last() {
             let batch = tokio::time::timeout(TIMEOUT, watch.next()).await.unwrap();
-            received.extend(
-                batch
-                    .unwrap()
-                    .unwrap()
-                    .events
-                    .iter()
-                    .map(|event| event.revision),
-            );
+            let batch = batch.unwrap().unwrap();
+            received.extend(batch.events.iter().map(|event| event.revision));
         }
     }
     assert_eq!(received, written);
 }
 
+/// A store reads from only one of etcd's three members. First that member is paused during writes, so that it lags behind. Then
+/// the other two are paused, so that it has no quorum. The store's reads are linearizable, so each either has the last
+/// acknowledged write or fails.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "group: slow"]
 async fn a_lagging_or_separated_member_never_returns_old_data() {

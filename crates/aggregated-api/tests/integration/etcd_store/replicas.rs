@@ -82,6 +82,8 @@ async fn one_of_two_concurrent_transactions_on_a_key_conflicts() {
     }
 }
 
+/// One store writes under `/b/`, while the other watches `/a/` and so gets no event. Asking for the current revision makes a
+/// store's watches report their progress, which arrives as an empty batch with that revision.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_current_revision_includes_writes_of_other_processes_and_idle_watches_reach_it() {
     let etcd = Etcd::start(&["--unsafe-no-fsync"]).await;
@@ -106,6 +108,8 @@ async fn the_current_revision_includes_writes_of_other_processes_and_idle_watche
     }
 }
 
+/// Two stores compact at the same time, up to different revisions, and all calls succeed. The higher revision counts for every
+/// store, also for one that connects later: a read from before it fails, and the error names it as the oldest one.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_store_compacts_for_all_and_late_watches_get_the_oldest_revision() {
     let etcd = Etcd::start(&["--unsafe-no-fsync"]).await;
@@ -206,20 +210,23 @@ async fn the_age_of_the_history_survives_every_process() {
     let two = etcd.connect("/test").await;
     assert_eq!(one.revision_times().await.unwrap(), times);
     one.compact(times[1].revision).await.unwrap();
+    // A compaction also removes the times of the revisions up to its own.
     assert_eq!(two.revision_times().await.unwrap(), times[2..]);
     let stranger = etcd.connect("/other").await;
     assert_eq!(stranger.revision_times().await.unwrap(), []);
 }
 
+/// A compactor keeps at least five minutes of history, even if it is given zero. No process here lives that long, so each has to
+/// learn the age of the revisions from the times that earlier ones have stored.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn processes_that_restart_often_still_compact() {
     let etcd = Etcd::start(&["--unsafe-no-fsync"]).await;
     let clock = Arc::new(SteppedClock::new(jiff::Timestamp::UNIX_EPOCH));
-    let mut reached = Vec::new();
+    let mut revision_by_minute = Vec::new();
     // Each minute, a new store writes once and runs its compactor until that has recorded the time.
     for minute in 0..8 {
         let store = Arc::new(etcd.connect("/test").await);
-        reached.push(commit(&store, put("a", &minute.to_string())).await);
+        revision_by_minute.push(commit(&store, put("a", &minute.to_string())).await);
         let shared: Arc<dyn Clock> = Arc::<SteppedClock>::clone(&clock);
         let task = tokio::spawn(Compactor::new(Arc::clone(&store), Duration::ZERO, shared).run());
         let now = clock.now();
@@ -241,10 +248,11 @@ async fn processes_that_restart_often_still_compact() {
     }
     let store = etcd.connect("/test").await;
     let read = async |revision| store.list("", Some(revision), None, None).await;
-    // The history of the last five minutes is kept.
-    let gone = read(reached[1]).await;
+    // The last compactor ran in minute 7. So the revision of minute 1 is more than five minutes old, and that of minute 3 is not.
+    let gone = read(revision_by_minute[1]).await;
     assert!(matches!(gone, Err(Error::Compacted { .. })), "{gone:?}");
-    let kept = read(reached[3]).await.unwrap();
+    let kept = read(revision_by_minute[3]).await.unwrap();
     assert_eq!(&kept.records[0].value[..], b"3");
+    // Stored times do not pile up: at most those of the minutes 2 to 7 are left.
     assert!(store.revision_times().await.unwrap().len() <= 6);
 }

@@ -22,6 +22,8 @@ fn copy(from: &Path, to: &Path) {
     }
 }
 
+/// etcd goes back to an older revision. The running store notices that, writes the highest revision that it has seen into etcd,
+/// and stops. The next store finds this note, raises etcd's revision above it, and compacts the history.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn after_a_restore_of_etcd_running_processes_stop_and_no_revision_is_used_twice() {
     let mut etcd = Etcd::start(&[]).await;
@@ -38,6 +40,7 @@ async fn after_a_restore_of_etcd_running_processes_stop_and_no_revision_is_used_
         last_before_restore = commit(&store, put("lost", &n.to_string())).await;
     }
     let mut watch = store.watch("", last_before_restore);
+    // The first batch of a watch comes at once, and is empty if nothing has changed.
     assert!(watch.next().await.unwrap().unwrap().events.is_empty());
     etcd.kill(0);
     std::fs::remove_dir_all(&data).unwrap();
@@ -67,6 +70,8 @@ async fn after_a_restore_of_etcd_running_processes_stop_and_no_revision_is_used_
     assert!(again.get("more").await.unwrap().is_some());
 }
 
+/// Here the restore itself raises the revision above all that were used, and marks the history as compacted. So a new store
+/// works at once, but nobody can resume from a revision before the restore.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn after_a_restore_with_bumped_revisions_every_watch_must_start_again() {
     // The number that `etcdutl snapshot restore` adds to the revision of the backup.
@@ -83,6 +88,7 @@ async fn after_a_restore_with_bumped_revisions_every_watch_must_start_again() {
         last_before_restore = commit(&store, put("lost", &n.to_string())).await;
     }
     let mut watch = store.watch("", last_before_restore);
+    // The first batch of a watch comes at once, and is empty if nothing has changed.
     assert!(watch.next().await.unwrap().unwrap().events.is_empty());
     etcd.kill(0);
     std::fs::remove_dir_all(etcd.data(0)).unwrap();
