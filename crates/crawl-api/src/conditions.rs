@@ -8,11 +8,16 @@
 //!
 //! A comment that begins with "Of a pool" describes a condition of a ProxyPool. One that begins with "Event" describes the
 //! reason of a Kubernetes event.
+//!
+//! The condition types come first, some of them with the few reasons that only they have. The other reasons follow by topic, and
+//! the functions are at the end.
 
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 
 use crate::text::single_line;
+
+// Condition types of a Proxy.
 
 /// The instance (Managed) or the endpoint (External) exists and has an address.
 pub const PROVISIONED: &str = "Provisioned";
@@ -48,6 +53,8 @@ pub const DRIFTED: &str = "Drifted";
 pub const REASON_SECRET_CHANGED: &str = "SecretChanged";
 /// The generated credentials are older than `auth.rotateSeconds`.
 pub const REASON_ROTATION_DUE: &str = "RotationDue";
+
+// Condition types of a ProxyPool.
 
 /// Of a pool. As in a Deployment, it is False when a rollout cannot continue by itself, otherwise True.
 pub const PROGRESSING: &str = "Progressing";
@@ -107,6 +114,8 @@ pub const SIZE_SUPPORTED: &str = "SizeSupported";
 /// Of a pool with `replaceBanned`: True while it replaces the members that get banned, and False if it has stopped for a site
 /// or has reached its limit.
 pub const BAN_REPLACEMENT: &str = "BanReplacement";
+
+// Reasons about a proxy's instance or endpoint, mostly of the condition Provisioned.
 
 /// A reference in the spec is not a valid name, so it can never be found. The message has the field.
 pub const REASON_INVALID_REFERENCE: &str = "InvalidReference";
@@ -229,6 +238,8 @@ pub const REASON_DIRECT_PROBE_FAILED: &str = "DirectProbeFailed";
 /// Most proxies that use the same Secret fail, probably because of the vendor or the account.
 pub const REASON_VENDOR_FAILING: &str = "VendorFailing";
 
+// Reasons about drains, and about objects that the operator cannot read.
+
 /// The proxy gets no new leases, and its existing leases have not ended.
 pub const REASON_DRAINING: &str = "Draining";
 /// The lease API does not answer. A drain then ends after drainTimeoutSeconds.
@@ -247,7 +258,7 @@ pub const REASON_NO_LEASE_API: &str = "NoLeaseAPI";
 /// Event: a drain was cancelled.
 pub const REASON_DRAIN_ENDED: &str = "DrainEnded";
 
-// The condition Withheld also has the reason Paused.
+// Reasons of the condition Withheld, which can also have the reason Paused.
 
 /// The replacement of a working instance waits until enough other proxies are available.
 pub const REASON_DISRUPTION_BUDGET: &str = "DisruptionBudget";
@@ -268,6 +279,8 @@ pub const REASON_DRY_RUN: &str = "DryRun";
 /// Several creates failed. The next attempt waits.
 pub const REASON_CREATES_FAILING: &str = "CreatesFailing";
 
+// Events about a proxy's instance.
+
 /// Event: a Proxy with `deletionPolicy: Abandon` was deleted, and its instance was not.
 pub const REASON_ABANDONED: &str = "Abandoned";
 /// Event: the cloud has accepted an instance that will probably not work.
@@ -275,7 +288,8 @@ pub const REASON_PROVIDER_WARNING: &str = "ProviderWarning";
 /// Event: a Proxy comes from a backup, and gets a new instance.
 pub const REASON_RESTORED: &str = "Restored";
 
-// A proxy that is not ready has the reason of the condition that causes it: Provisioned, Drained or Healthy.
+// Reasons of the condition Ready. A proxy that is not ready has the reason of the condition that causes it:
+// Provisioned, Drained or Healthy.
 
 /// The proxy can be leased.
 pub const REASON_READY: &str = "Ready";
@@ -292,6 +306,8 @@ pub const REASON_SCALED_TO_ZERO: &str = "ScaledToZero";
 /// A member could not be created or deleted.
 pub const REASON_MEMBER_WRITE_FAILED: &str = "MemberWriteFailed";
 
+// Reasons about a pool's rollout.
+
 /// Members of the pool are being replaced.
 pub const REASON_ROLLING_OUT: &str = "RollingOut";
 /// Members are deleted before their replacements are created, because there is no capacity for both.
@@ -304,6 +320,8 @@ pub const REASON_ROLLOUT_COMPLETE: &str = "RolloutComplete";
 /// Of the condition Reconciling: members are being added, removed or changed, or are not available yet.
 pub const REASON_MEMBERS_CHANGING: &str = "MembersChanging";
 
+// Reasons about a pool that shrinks.
+
 /// Surplus members stay until their leases have ended.
 pub const REASON_WAITING_FOR_LEASES: &str = "WaitingForLeases";
 /// Surplus members have no leases, and stay because their present hour is paid for.
@@ -312,6 +330,8 @@ pub const REASON_USING_PAID_TIME: &str = "UsingPaidTime";
 pub const REASON_MEMBERS_SURPLUS: &str = "MembersSurplus";
 /// Event: the pool needs surplus members again, and they get new leases.
 pub const REASON_MEMBERS_REUSED: &str = "MembersReused";
+
+// Reasons of the condition BanReplacement.
 
 /// No member has a ban that calls for its replacement.
 pub const REASON_NO_BANNED_MEMBERS: &str = "NoBannedMembers";
@@ -327,6 +347,8 @@ pub const REASON_BANNED_ADDRESSES_REISSUED: &str = "BannedAddressesReissued";
 /// A pool without limits.createsPerHour has replaced as many banned members as it may within an hour.
 pub const REASON_REPLACEMENT_LIMIT: &str = "ReplacementLimit";
 
+// Reasons about a pool's paused members, limits, size and fallback pools.
+
 /// The pool has to replace or delete members that have `spec.paused`.
 pub const REASON_MEMBERS_PAUSED: &str = "MembersPaused";
 /// The pool's limits.replicas is reached.
@@ -339,6 +361,8 @@ pub const REASON_POOL_TOO_LARGE: &str = "PoolTooLarge";
 
 /// `fallbackPools` names a pool that the namespace does not have. Leases skip it.
 pub const REASON_POOL_NOT_FOUND: &str = "PoolNotFound";
+
+// Reasons of the condition ListValid.
 
 /// Every line of the list is used.
 pub const REASON_LIST_READ: &str = "ListRead";
@@ -357,6 +381,8 @@ pub const REASON_LIST_UNCONFIRMED: &str = "ListUnconfirmed";
 /// The list is a table or JSON without a known column for the login, and none of its proxies works. The message names
 /// the columns that were ignored.
 pub const REASON_LOGIN_NOT_FOUND: &str = "LoginNotFound";
+
+// Events about a pool's members and placements.
 
 /// Event: lines were removed from the list: their members get no new leases, and are deleted when the
 /// present ones have ended.

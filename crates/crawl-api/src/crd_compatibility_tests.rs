@@ -3,7 +3,8 @@
 //! become wider. CONTRIBUTING.md says what to do when this fails.
 //!
 //! Nobody can compare two CEL rules in general. So a new or changed rule is accepted only in a few
-//! forms that cannot refuse an old object.
+//! forms that cannot refuse an old object. `accepts_old_objects` lists them. A `rule` is an entry of
+//! `x-kubernetes-validations`, which has its CEL text under the key `rule`.
 
 use std::path::Path;
 
@@ -33,6 +34,7 @@ fn find_breaks(path: &str, old: &Map<String, Value>, new: &Map<String, Value>) -
             ));
         }
     }
+    // Only the keywords of the new schema are checked. A keyword that is gone counts as a restriction that was lifted.
     for (keyword, value) in new {
         if !accepts_old_values(keyword, old, new) {
             let before = old.get(keyword).unwrap_or(&Value::Null);
@@ -63,6 +65,7 @@ fn accepts_old_values(keyword: &str, old: &Map<String, Value>, new: &Map<String,
         "x-kubernetes-validations" => elements(Some(after))
             .iter()
             .all(|rule| accepts_old_objects(old, rule)),
+        // A limit may only become wider, and a new limit is a break.
         _ if keyword.starts_with("min") => {
             before.is_some_and(|limit| limit.as_f64() >= after.as_f64())
         },
@@ -149,7 +152,8 @@ fn restricts_only_new_field_of_item(old: &Map<String, Value>, rule: &Value) -> b
         })
 }
 
-/// Whether a rule of an object is `A || …`, where `A` was a rule of one of its required fields.
+/// Whether a rule of an object is `A || …`, where `A` was a rule of one of its required fields. In the object's rule,
+/// that field is `self.FIELD` instead of `self`.
 fn relaxes_rule_of_field(old: &Map<String, Value>, rule: &Value) -> bool {
     let text = |rule: &Value| rule["rule"].as_str().unwrap().to_owned();
     elements(old.get("required")).iter().any(|name| {
@@ -222,20 +226,20 @@ fn only_changes_that_break_objects_are_found() {
     for (new, breaking_keyword) in [
         (
             json!({"type": "string", "enum": ["a", "b", "c"], "minLength": 0, "maxLength": 10}),
-            "",
+            None,
         ),
         (
             json!({"type": "string", "description": "New.", "default": "b"}),
-            "",
+            None,
         ),
-        (json!({"type": "integer"}), "type"),
-        (json!({"type": "string", "enum": ["a"]}), "enum"),
-        (json!({"type": "string", "minLength": 2}), "minLength"),
-        (json!({"type": "string", "maxLength": 8}), "maxLength"),
-        (json!({"type": "string", "pattern": "^a"}), "pattern"),
+        (json!({"type": "integer"}), Some("type")),
+        (json!({"type": "string", "enum": ["a"]}), Some("enum")),
+        (json!({"type": "string", "minLength": 2}), Some("minLength")),
+        (json!({"type": "string", "maxLength": 8}), Some("maxLength")),
+        (json!({"type": "string", "pattern": "^a"}), Some("pattern")),
         (
             json!({"type": "string", "x-kubernetes-validations": [{"rule": "self != 'a'"}]}),
-            "validations",
+            Some("validations"),
         ),
     ] {
         let breaks = find_breaks(
@@ -245,11 +249,11 @@ fn only_changes_that_break_objects_are_found() {
         );
         assert_eq!(
             breaks.len(),
-            usize::from(!breaking_keyword.is_empty()),
+            usize::from(breaking_keyword.is_some()),
             "{new}: {breaks:?}"
         );
         assert!(
-            breaks.iter().all(|text| text.contains(breaking_keyword)),
+            breaking_keyword.is_none_or(|keyword| breaks[0].contains(keyword)),
             "{new}: {breaks:?}"
         );
     }

@@ -1,6 +1,9 @@
 //! Converts the spec of an AutoScaler into the [`Policy`] with which the crate `scaling` decides,
 //! and fills in the defaults. It also converts tuned settings back into a `behavior` for a
 //! manifest.
+//!
+//! Each field of a metric's behavior comes from the first of these that has it: the metric's own
+//! `behavior`, `spec.behavior`, `spec.preset`, and the defaults of the crate `scaling`.
 
 use jiff::SignedDuration;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
@@ -45,8 +48,8 @@ pub fn build_policy(spec: &AutoScalerSpec, revision: u64) -> Result<Policy, Inva
     let build = |metric: &ScalingMetric| {
         let preset_behavior = spec.preset.map(|_| ScalingPreset::behavior(metric.type_));
         let spec_behavior = spec.behavior.clone().unwrap_or_default();
-        let defaults = merge(spec_behavior, &preset_behavior.unwrap_or_default());
-        build_metric(metric, &defaults)
+        let inherited = merge(spec_behavior, &preset_behavior.unwrap_or_default());
+        build_metric(metric, &inherited)
     };
     Ok(Policy {
         revision,
@@ -65,6 +68,7 @@ pub fn build_policy(spec: &AutoScalerSpec, revision: u64) -> Result<Policy, Inva
             }
         }),
         floor: None,
+        // The spec has no field for this, so a workload above `maxReplicas` is not reduced while its metrics fail.
         converge: false,
         paused_direction: spec.paused_direction.map(|direction| match direction {
             ScaleDirection::Up => Direction::Up,
@@ -74,11 +78,11 @@ pub fn build_policy(spec: &AutoScalerSpec, revision: u64) -> Result<Policy, Inva
     })
 }
 
-/// Builds the policy of one metric. What its own `behavior` leaves out comes from `defaults`, and
+/// Builds the policy of one metric. What its own `behavior` leaves out comes from `inherited`, and
 /// then from the defaults of the crate `scaling`.
 fn build_metric(
     metric: &ScalingMetric,
-    defaults: &ScalingBehavior,
+    inherited: &ScalingBehavior,
 ) -> Result<MetricPolicy, InvalidValue> {
     let invalid = |field: &str, value: &IntOrString, expected| InvalidValue {
         field: format!("{field} of the metric {}", metric.name),
@@ -105,7 +109,7 @@ fn build_metric(
         scale_down_min_interval_seconds,
         tolerance,
         headroom,
-    } = merge(metric.behavior.clone().unwrap_or_default(), defaults);
+    } = merge(metric.behavior.clone().unwrap_or_default(), inherited);
     let amount = |field: &str, value: Option<IntOrString>, default: Amount| match value {
         None => Ok(default),
         Some(value) => parse_amount(&value).ok_or_else(|| {
@@ -153,47 +157,47 @@ fn build_metric(
     })
 }
 
-/// Fills the fields that a behavior leaves out with those of the defaults.
-fn merge(own: ScalingBehavior, defaults: &ScalingBehavior) -> ScalingBehavior {
-    let defaults = defaults.clone();
+/// Fills the fields that a behavior leaves out with those of `fallback`.
+fn merge(own: ScalingBehavior, fallback: &ScalingBehavior) -> ScalingBehavior {
+    let fallback = fallback.clone();
     let own_tolerance = own.tolerance.unwrap_or_default();
-    let default_tolerance = defaults.tolerance.unwrap_or_default();
+    let fallback_tolerance = fallback.tolerance.unwrap_or_default();
     // A limit and its window belong together, so both come from the same behavior.
     let (up_max, up_window) = match own.scale_up_max_per_window {
         Some(max) => (Some(max), own.scale_up_window_seconds),
         None => (
-            defaults.scale_up_max_per_window,
-            defaults.scale_up_window_seconds,
+            fallback.scale_up_max_per_window,
+            fallback.scale_up_window_seconds,
         ),
     };
     let (down_max, down_window) = match own.scale_down_max_per_window {
         Some(max) => (Some(max), own.scale_down_window_seconds),
         None => (
-            defaults.scale_down_max_per_window,
-            defaults.scale_down_window_seconds,
+            fallback.scale_down_max_per_window,
+            fallback.scale_down_window_seconds,
         ),
     };
     ScalingBehavior {
-        scale_up_max_step: own.scale_up_max_step.or(defaults.scale_up_max_step),
-        scale_down_max_step: own.scale_down_max_step.or(defaults.scale_down_max_step),
+        scale_up_max_step: own.scale_up_max_step.or(fallback.scale_up_max_step),
+        scale_down_max_step: own.scale_down_max_step.or(fallback.scale_down_max_step),
         scale_up_max_per_window: up_max,
         scale_up_window_seconds: up_window,
         scale_down_max_per_window: down_max,
         scale_down_window_seconds: down_window,
         scale_up_stabilization_seconds: own
             .scale_up_stabilization_seconds
-            .or(defaults.scale_up_stabilization_seconds),
+            .or(fallback.scale_up_stabilization_seconds),
         scale_down_stabilization_seconds: own
             .scale_down_stabilization_seconds
-            .or(defaults.scale_down_stabilization_seconds),
+            .or(fallback.scale_down_stabilization_seconds),
         scale_down_min_interval_seconds: own
             .scale_down_min_interval_seconds
-            .or(defaults.scale_down_min_interval_seconds),
+            .or(fallback.scale_down_min_interval_seconds),
         tolerance: Some(Tolerance {
-            up: own_tolerance.up.or(default_tolerance.up),
-            down: own_tolerance.down.or(default_tolerance.down),
+            up: own_tolerance.up.or(fallback_tolerance.up),
+            down: own_tolerance.down.or(fallback_tolerance.down),
         }),
-        headroom: own.headroom.or(defaults.headroom),
+        headroom: own.headroom.or(fallback.headroom),
     }
 }
 
@@ -258,7 +262,8 @@ fn changed_window(rate: Option<Rate>) -> Option<u32> {
     changed_seconds(rate?.window, seconds(DEFAULT_RATE_WINDOW_SECONDS))
 }
 
-/// The number or the percentage to write for an amount. None if it equals the default.
+/// The number or the percentage to write for an amount. None if it equals the default. A manifest cannot have both, so the
+/// percentage wins unless it is 0.
 fn changed_amount(value: Amount, default: Amount) -> Option<IntOrString> {
     if value == default {
         None

@@ -38,6 +38,7 @@ pub fn argument_of<'a>(function: &str, query: &'a str) -> Option<&'a str> {
             // A parenthesis that closes the call too early means that more follows the call.
             ')' => depth = depth.checked_sub(1)?,
             '"' | '\'' | '`' => rest = skip_string(rest, first),
+            // A comment could hide the last parenthesis.
             '#' => return None,
             _ => {},
         }
@@ -57,14 +58,20 @@ enum Offsets {
     Ignored,
 }
 
-/// How many seconds the ranges of a query cover, and optionally its offsets. A subquery or an offset adds to all that stands
-/// before it within the same parentheses, so the result may be too high.
+/// How many seconds the ranges of a query cover, and optionally its offsets.
+///
+/// The query is read from left to right. Of several ranges, the longest counts. A subquery or an offset adds to all that stands
+/// before it within the same parentheses, so the result may be too high. For example, `max_over_time(rate(a[5m])[30m:1m])`
+/// covers 35 minutes.
+///
+/// Returns `None` if the query has `@`, an unclosed `[`, or a range or a counted offset that is not a plain duration.
 fn seconds_covered(query: &str, offsets: Offsets) -> Option<f64> {
-    // The seconds that were found so far in each enclosing pair of parentheses.
+    // `seconds` is the result so far within the innermost open parentheses. `outer` has that of each enclosing level.
     let mut outer = Vec::new();
     let mut seconds = 0.0_f64;
     let mut rest = query;
     while let Some(first) = rest.chars().next() {
+        // Each round consumes at least `first`. The arms for strings, comments, ranges and words consume more.
         let (word, after_word) = split_word(rest);
         rest = &rest[first.len_utf8()..];
         match first {
@@ -88,14 +95,11 @@ fn seconds_covered(query: &str, offsets: Offsets) -> Option<f64> {
                     None => seconds.max(parse_duration(range)?),
                 };
             },
+            // Operators, white space and other signs do not matter.
             _ if word.is_empty() => {},
             _ => {
                 rest = after_word;
-                // `offset` is the keyword only before a duration. Otherwise it is the name of a
-                // label or of a metric, or an offset into the future.
-                let is_number = |next: char| next.is_ascii_digit() || next == '(';
-                let is_offset = offsets == Offsets::Counted && word.eq_ignore_ascii_case("offset");
-                if is_offset && rest.trim_start().starts_with(is_number) {
+                if offsets == Offsets::Counted && is_offset_into_past(word, rest) {
                     let (offset, after_offset) = split_word(rest.trim_start());
                     rest = after_offset;
                     seconds += parse_duration(offset)?;
@@ -104,6 +108,13 @@ fn seconds_covered(query: &str, offsets: Offsets) -> Option<f64> {
         }
     }
     Some(seconds)
+}
+
+/// Whether `word` is the keyword `offset` before a duration or an expression. Otherwise, that word is the name of a label or of a
+/// metric, or it begins a negative offset, which reads into the future.
+fn is_offset_into_past(word: &str, after_word: &str) -> bool {
+    let begins_amount = |next: char| next.is_ascii_digit() || next == '(';
+    word.eq_ignore_ascii_case("offset") && after_word.trim_start().starts_with(begins_amount)
 }
 
 /// Splits a text after its leading name or duration. The first part is empty if the text begins with something else.
@@ -125,7 +136,7 @@ fn skip_string(text: &str, quote: char) -> &str {
     characters.as_str()
 }
 
-/// The seconds of a duration such as `1h30m`, or of a number.
+/// The seconds of a duration such as `1h30m`, or of a number. `None` for any other text, also for an empty one.
 fn parse_duration(text: &str) -> Option<f64> {
     let is_number = |c: char| c.is_ascii_digit() || c == '.';
     let mut rest = text.trim();
