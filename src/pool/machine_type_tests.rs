@@ -1,6 +1,13 @@
 //! Tests of pools whose `placements` name machine types, so that a pool can use another type when
 //! the cloud has sold out the one that it prefers. `cx23`, `cx33` and `cpx12` are types, and `fsn1`
 //! is a zone.
+//!
+//! A cloud refuses a member with the reason `QuotaExceeded` in two cases, which only the message
+//! tells apart. If the account is at its *quota*, deleting an old member makes room for a new one.
+//! If the type is *out of stock*, that does not help, and the pool could not buy the machine again.
+//!
+//! `state_with_placements` lets `exhausted` remember the placements whose members were refused. Its
+//! last argument is the time in minutes.
 
 use crawl_api::conditions as c;
 use crawl_api::names::ANNOTATION_SURPLUS_SINCE;
@@ -94,6 +101,9 @@ fn a_sold_out_type_is_followed_by_the_next_one_in_the_same_zone() {
     assert_eq!(member_at(&pool, "next", 1).machine_type(), Some("cpx12"));
 }
 
+/// With a single placement, the refused member has nowhere to go, so it stays and the status says
+/// what to do. Once the placement names another type, the member no longer belongs to it and is
+/// moved.
 #[test]
 fn a_pool_without_an_alternative_has_the_remedy_and_moves_once_its_placement_names_another_type() {
     let mut pool = default_or_dearer(1);
@@ -111,6 +121,8 @@ fn a_pool_without_an_alternative_has_the_remedy_and_moves_once_its_placement_nam
     assert!(is_moved(&pool, &refused));
 }
 
+/// The two placements differ only in their type, and a spread gives each of them one member. The
+/// pool then costs 0.01 + 0.02 an hour.
 #[test]
 fn types_in_one_zone_have_their_own_shares_and_prices() {
     let mut pool = default_or_dearer(2);
@@ -128,6 +140,8 @@ fn types_in_one_zone_have_their_own_shares_and_prices() {
     assert_eq!(message(&pool, &members, c::PLACEMENTS_MET), None);
 }
 
+/// The member has recorded the price of its placement, so that still counts when the placement is
+/// gone.
 #[test]
 fn a_member_of_a_removed_type_keeps_its_price_and_is_outside() {
     let mut pool = default_or_dearer(1);
@@ -138,6 +152,9 @@ fn a_member_of_a_removed_type_keeps_its_price_and_is_outside() {
     assert!(outside.contains("(cpx12, on demand)"), "{outside}");
 }
 
+/// Both members have asked for the provider's default type, and the owner then names types in all
+/// placements. The member that reports `cx23` belongs to the placement with that type. The one that
+/// reports no type fits any placement in its zone, and gets the first.
 #[test]
 fn naming_the_type_that_a_member_has_keeps_it_in_its_placement() {
     let mut pool = default_or_dearer(1);
@@ -158,6 +175,9 @@ fn naming_the_type_that_a_member_has_keeps_it_in_its_placement() {
     assert_eq!(index_of(&pool, &member), None);
 }
 
+/// The first placement names no type, so its members get the template's, which changes from `cx23`
+/// to `cx33`. Both members belong to that placement. The second placement's own type overrides the
+/// template's.
 #[test]
 fn a_member_with_the_type_of_an_earlier_template_stays_in_its_placement() {
     let mut pool = default_or_dearer(1);
@@ -175,6 +195,8 @@ fn a_member_with_the_type_of_an_earlier_template_stays_in_its_placement() {
     assert_eq!(member_at(&pool, "other", 1).machine_type(), Some("cpx12"));
 }
 
+/// The successor gets no machine because its type is out of stock, so the old member stays. When
+/// the refusal loses its message about stock, it means a quota, and the update deletes first.
 #[test]
 fn an_update_gives_up_no_machine_of_a_type_that_is_out_of_stock() {
     let mut pool = default_or_dearer(1);
@@ -190,6 +212,9 @@ fn an_update_gives_up_no_machine_of_a_type_that_is_out_of_stock() {
     assert!(Rollout::of(&state(&pool, &members)).delete_first);
 }
 
+/// The successor is first refused by a quota in the old member's placement, and then finds the
+/// other placement sold out. The pool still remembers the quota, so it deletes the old member to
+/// make room there.
 #[test]
 fn an_update_frees_the_quota_of_one_placement_while_its_new_member_waits_in_a_sold_out_one() {
     let mut pool = default_or_dearer(1);
@@ -203,6 +228,8 @@ fn an_update_frees_the_quota_of_one_placement_while_its_new_member_waits_in_a_so
     assert!(Rollout::of(&later).delete_first);
 }
 
+/// Placement 0 is at its quota, and placement 1 is out of stock. Each has one old member, and only
+/// deleting that of placement 0 makes room for a successor.
 #[test]
 fn an_update_that_deletes_first_begins_with_the_machine_that_it_can_buy_again() {
     let mut pool = default_or_dearer(2);

@@ -3,31 +3,35 @@
 //!
 //! A *placement* is an entry of the pool's `placements`, such as a zone. A member is *outdated* if
 //! it has to be replaced for any reason, and not only after a change of the template.
+//!
+//! This file has the reasons to replace a member. [`health`] finds out whether it works, and
+//! [`naming`] builds and parses its name.
+
+mod health;
+mod naming;
 
 use std::cmp::Reverse;
 use std::sync::Arc;
 use std::time::Duration;
 
 use crawl_api::pool::ProxyPool;
-use crawl_api::proxy::{Phase, Proxy};
+use crawl_api::proxy::Proxy;
 use crawl_api::{conditions as c, names};
 use jiff::{SignedDuration, Timestamp};
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::ResourceExt;
 use sha2::{Digest, Sha256};
 
+use self::health::{age, failure, obstacle, readiness, until_available, until_late};
+pub(super) use self::naming::build_name;
+pub(crate) use self::naming::pool_in_name;
 use super::limits::{self, Price};
 use super::template::{Difference, MemberPatch, Template};
 use super::{paid_time, placement, requests};
-use crate::proxy::{has_lost_finalizer, recent_failures};
+use crate::proxy::has_lost_finalizer;
 
 /// How often a pool looks again at a member that fails or has an old password. After an hour, the
 /// failure of an instance is forgotten and a password becomes overdue, and no event reports that.
 const RECHECK: Duration = Duration::from_mins(10);
-
-/// The time for which a member that is not Ready counts as simply starting. Some clouds accept a create before they
-/// refuse it, so a refused member would otherwise seem to start again with each attempt.
-const USUAL_START: Duration = Duration::from_mins(4);
 
 /// How useful a member is. The least useful are deleted first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -85,15 +89,16 @@ pub(super) struct Member {
     pub readiness: Readiness,
     /// It has been Ready for `minReadySeconds`.
     pub available: bool,
-    /// Why it is unlikely to become Ready.
+    /// Why it is unlikely to become Ready. Failures can halt a rolling update.
     pub failure: Option<String>,
-    /// Why it has to be replaced.
+    /// Why it has to be replaced. [`Member::new`] knows no bans, which [`super::banned`] adds later.
     pub outdated: Option<Outdated>,
     /// When the first reason to replace it arose. A banned member has no such time, and goes first.
     pub due_since: Option<Timestamp>,
     /// Its password is older than `auth.rotateSeconds`.
     pub has_old_password: bool,
-    /// What keeps it from becoming Ready, unless it is simply starting.
+    /// What keeps it from becoming Ready, unless it is simply starting. Unlike `failure`, this
+    /// includes temporary causes, such as a quota.
     pub obstacle: Option<String>,
     pub price: Price,
     /// The end of the hour that is paid for its machine, if the pool has `usePaidTime`.
@@ -163,6 +168,7 @@ impl Member {
                 failure(proxy, now)
             },
         };
+        // Each `until_…` is `None` if it does not apply, and zero once its time has come.
         let until_rotation = until_rotation(proxy, now);
         let has_old_password = reasons.is_rotation_due || until_rotation == Some(Duration::ZERO);
         let needs_recheck = failure.is_some() || has_old_password;
@@ -301,8 +307,9 @@ fn shortest_wait(waits: &[Option<Duration>]) -> Option<Duration> {
 
 /// Estimates for each member when the pool's template changed away from the one that the member
 /// has. Nothing records that time, so this takes the creation of the first younger member with
-/// another template, or else now. That is exact enough to order the members, because a change
-/// outdates all existing members at once.
+/// another template, or else now. The result is in the order of `members`.
+///
+/// That is exact enough to order the members, because a change outdates all existing members at once.
 pub(super) fn template_changes(members: &[Arc<Proxy>], now: Timestamp) -> Vec<Timestamp> {
     let created = |index: usize| {
         members[index]
@@ -330,49 +337,6 @@ pub(super) fn template_changes(members: &[Arc<Proxy>], now: Timestamp) -> Vec<Ti
     changes
 }
 
-/// Builds a member's name from the pool's name and five characters that are derived from `seed`.
-pub(super) fn build_name(pool: &ProxyPool, seed: &[u8]) -> String {
-    let suffix: String = seed
-        .iter()
-        .take(SUFFIX_LENGTH)
-        .map(|byte| char::from(ALPHABET[usize::from(*byte) % ALPHABET.len()]))
-        .collect();
-    format!("{}-{suffix}", pool.name_any())
-}
-
-/// The characters of the suffix of a member's name. There are no vowels, so it spells no words.
-const ALPHABET: &[u8] = b"bcdfghjklmnpqrstvwxz2456789";
-const SUFFIX_LENGTH: usize = 5;
-
-/// Extracts the pool's name from a member's name. Returns `None` for a name of another form.
-pub(crate) fn pool_in_name(member: &str) -> Option<&str> {
-    let (pool, suffix) = member.rsplit_once('-')?;
-    let fits = suffix.len() == SUFFIX_LENGTH && suffix.bytes().all(|byte| ALPHABET.contains(&byte));
-    fits.then_some(pool)
-}
-
-fn readiness(proxy: &Proxy) -> Readiness {
-    let status = proxy.status.as_ref();
-    let provisioned =
-        status.is_some_and(|status| status.provider_id.is_some() || status.endpoint.is_some());
-    if status.is_some_and(|status| c::is_true(&status.conditions, c::READY)) {
-        Readiness::Ready
-    } else if !provisioned {
-        Readiness::NeverProvisioned
-    } else if proxy.phase() == Phase::Failed {
-        Readiness::Failed
-    } else {
-        Readiness::NotReady
-    }
-}
-
-/// How long until the member has been Ready for `minReadySeconds`; `None` if it is not Ready.
-fn until_available(pool: &ProxyPool, proxy: &Proxy, now: Timestamp) -> Option<Duration> {
-    let ready = proxy.condition(c::READY)?;
-    let min_ready = Duration::from_secs(u64::from(pool.spec.strategy.min_ready_seconds));
-    (ready.status == "True").then(|| min_ready.saturating_sub(age(ready, now)))
-}
-
 /// `maxAgeSeconds`, reduced by up to a tenth, so that members of the same age are not replaced
 /// together. The reduction depends only on the UID, so it is the same in each pass.
 fn max_age(seconds: u32, uid: &str) -> SignedDuration {
@@ -382,12 +346,6 @@ fn max_age(seconds: u32, uid: &str) -> SignedDuration {
     let early = u64::from(seconds) * u64::from(share) / (10 * 256);
     let early = i64::try_from(early).unwrap_or_default();
     SignedDuration::from_secs(i64::from(seconds) - early)
-}
-
-/// How long until a member that is not Ready has taken longer than [`USUAL_START`].
-fn until_late(proxy: &Proxy, now: Timestamp) -> Option<Duration> {
-    let ready = proxy.condition(c::READY).filter(|it| it.status != "True")?;
-    Some(USUAL_START.saturating_sub(age(ready, now)))
 }
 
 /// How long until the machine, and so its password, is older than `auth.rotateSeconds`. The condition Drifted says that too, but
@@ -403,68 +361,4 @@ fn until_rotation(proxy: &Proxy, now: Timestamp) -> Option<Duration> {
         .condition(c::PROVISIONED)
         .filter(|it| it.status == "True")?;
     Some(rotation.saturating_sub(age(running, now)))
-}
-
-/// For how long a condition has had its status.
-fn age(condition: &Condition, now: Timestamp) -> Duration {
-    let age = now.duration_since(condition.last_transition_time.0);
-    age.try_into().unwrap_or_default()
-}
-
-/// Says where a member is and what keeps it from becoming Ready. Returns `None` if it is Ready or simply starting.
-fn obstacle(proxy: &Proxy, is_failing: bool, now: Timestamp) -> Option<String> {
-    const STARTING: [&str; 4] = [
-        c::REASON_PENDING,
-        c::REASON_PROVISIONING,
-        c::REASON_NO_ENDPOINT,
-        c::REASON_PROBE_PENDING,
-    ];
-    let ready = proxy.condition(c::READY).filter(|it| it.status != "True")?;
-    let cause = proxy.condition(c::WITHHELD).unwrap_or(ready);
-    let is_new = until_late(proxy, now) != Some(Duration::ZERO);
-    let is_starting = is_new && !is_failing && STARTING.contains(&cause.reason.as_str());
-    if is_starting {
-        return None;
-    }
-    let zone = proxy
-        .zone()
-        .map(|zone| format!(" in zone {zone}"))
-        .unwrap_or_default();
-    Some(format!("{}{zone} ({})", proxy.name_any(), cause.reason))
-}
-
-/// Why a member that is not Ready is unlikely to become Ready: the reason of a False condition,
-/// unless it is temporary.
-fn failure(proxy: &Proxy, now: Timestamp) -> Option<String> {
-    const TEMPORARY: [&str; 11] = [
-        c::REASON_PENDING,
-        c::REASON_PROVISIONING,
-        c::REASON_REPLACING,
-        c::REASON_PREEMPTED,
-        c::REASON_INSTANCE_LOST,
-        c::REASON_DELETING,
-        c::REASON_PAUSED,
-        c::REASON_QUOTA_EXCEEDED,
-        c::REASON_RATE_LIMITED,
-        c::REASON_PROVIDER_ERROR,
-        c::REASON_SECRET_UNREADABLE,
-    ];
-    let failed = |type_| {
-        proxy
-            .condition(type_)
-            .filter(|condition| condition.status == "False")
-            .filter(|condition| !TEMPORARY.contains(&condition.reason.as_str()))
-            .map(|condition| format!("{}: {}", condition.reason, condition.message))
-    };
-    // While the next instance boots, no condition shows why the last one was replaced.
-    let last_instance = || {
-        let failures = &proxy.status.as_ref()?.instance_failures;
-        let last = recent_failures(failures, now)
-            .filter(|failure| failure.reason != c::REASON_PREEMPTED)
-            .last()?;
-        Some(format!("{}: its instance was replaced", last.reason))
-    };
-    failed(c::PROVISIONED)
-        .or_else(|| failed(c::HEALTHY))
-        .or_else(last_instance)
 }

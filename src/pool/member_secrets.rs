@@ -4,6 +4,10 @@
 //!
 //! The pool's own writes go straight into this cache. The watch of the Secrets' metadata reports
 //! the changes of others, and the next pass reads only those Secrets.
+//!
+//! So a pass calls [`MemberSecrets::read`] at its start and [`MemberSecrets::record_write`] after
+//! each write, while the watch calls [`MemberSecrets::record_change`] at any time. The passes of one
+//! pool never overlap.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -27,7 +31,8 @@ pub(super) const RESYNC: Duration = Duration::from_mins(5);
 /// How many Secrets one response has. A decoded Secret is many times larger than what is kept of it.
 const PAGE_SIZE: u32 = 250;
 
-/// Stands for an unknown resourceVersion, which may be newer than any other.
+/// Stands for an unknown resourceVersion, which may be newer than any other. The cache never has
+/// this version, so the next pass reads a Secret that is reported with it.
 const UNKNOWN_VERSION: u64 = u64::MAX;
 
 /// The credentials of a pool's members, by the name of their Secret.
@@ -55,7 +60,8 @@ struct PoolSecrets {
     stored: Arc<CredentialsBySecret>,
     /// The newest resourceVersion that the watch has reported since the last pass, by the name of the Secret.
     reported: HashMap<String, u64>,
-    /// When all Secrets were listed, in monotonic time. `None` if `stored` may be incomplete.
+    /// When all Secrets were listed, in monotonic time. `None` if `stored` may be incomplete:
+    /// before the first read, during a read, and after one that has failed.
     listed_at: Option<Duration>,
 }
 
@@ -110,6 +116,7 @@ impl MemberSecrets {
                 now
             },
         };
+        // Only a read that has succeeded puts back the `listed_at` that `begin_read` has taken.
         let stored = self.edit(pool, |secrets| {
             secrets.listed_at = Some(listed_at);
             Arc::clone(&secrets.stored)
@@ -142,6 +149,7 @@ impl MemberSecrets {
             .filter(|(name, version)| secrets.lacks(name, *version))
             .map(|(name, _)| name)
             .collect();
+        // Each changed Secret costs a request, so many of them are read with a list instead.
         let are_few = changed.len() <= batch_size(secrets.stored.len());
         if are_few && now < listed_at + RESYNC {
             NeededRead::Changed {

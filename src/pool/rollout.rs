@@ -11,6 +11,10 @@
 //! *deletes first*. `status.deleteFirst` remembers this, because trying again for each member would
 //! cost a refused create and a wait. The rollout surges again when the next old member is at
 //! another provider than the quota, because its deletion would make no room.
+//!
+//! Begin with [`Rollout::of`]. It runs for every pool, even if no member is old. The file also says
+//! which members move to another placement ([`moves_elsewhere`] and [`failing_successors`]), because
+//! a member that can still move does not halt the rollout.
 
 use std::collections::BTreeSet;
 
@@ -66,96 +70,112 @@ pub(super) struct Rollout {
     pub delete_first: bool,
     /// Why old members are deleted, which decides which of them may go.
     pub purpose: Purpose,
-    /// Why new members fail. It is empty unless more than a tenth of them fail, which halts the rollout.
+    /// Why successors fail. It is empty unless more than a tenth of them fail, which halts the rollout.
     pub failures: Vec<String>,
     pub step: Step,
+}
+
+/// The members of a pool, as the rollout sees them.
+struct Groups<'a> {
+    old: Vec<&'a Member>,
+    new: Vec<&'a Member>,
+    /// A subset of `new`.
+    successors: Vec<&'a Member>,
+}
+
+impl<'a> Groups<'a> {
+    fn of(state: &'a PoolState) -> Self {
+        let (old, new): (Vec<_>, Vec<_>) = state.members.iter().partition(|it| it.is_leaving());
+        let successors = successors(&old, &new);
+        Self {
+            old,
+            new,
+            successors,
+        }
+    }
+}
+
+/// Which comes first: the creation of a successor, or the deletion of the old member.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Order {
+    /// The pool surges, as far as `maxSurge` allows.
+    CreateFirst,
+    /// The pool's own limits allow no further member. Deleting any old member makes room.
+    DeleteForLimit,
+    /// A cloud's quota allows no further member. Only a deletion at that provider makes room.
+    DeleteForQuota,
+}
+
+impl Order {
+    /// Chooses the order of a rollout that is in progress.
+    fn choose(state: &PoolState, new: &[&Member], desired: usize, obtainable: usize) -> Self {
+        let has_surged = count_with_terminating(state) > desired;
+        if obtainable == 0 && !has_surged && !are_all_placements_paused(state) {
+            return Self::DeleteForLimit;
+        }
+        if awaits_successor(state, desired) {
+            return Self::DeleteForQuota;
+        }
+        let lacks_quota = state.delete_first || is_surge_refused(state, new);
+        if lacks_quota && next_deletion_may_free_quota(state) {
+            return Self::DeleteForQuota;
+        }
+        Self::CreateFirst
+    }
 }
 
 impl Rollout {
     /// Computes the state of the rollout, and its next step.
     pub(super) fn of(state: &PoolState) -> Self {
-        let PoolState {
-            replicas,
-            members,
-            expected,
-            terminating,
-            headroom,
-            strategy,
-            ..
-        } = state;
-        let instances = members.len() + expected + terminating;
-        let reusable = state
-            .surplus
-            .iter()
-            .filter(|it| it.member.is_reusable())
-            .count();
-        let desired = (*replicas).min((instances + reusable).saturating_add(headroom.members));
-        let (old, new): (Vec<_>, Vec<_>) = members.iter().partition(|member| member.is_leaving());
-        // A rollout that deletes first ends only when the last deleted member is replaced.
-        let missing = members.len() + expected < desired;
-        let awaits_successor = state.delete_first && missing;
-        let in_progress = !old.is_empty() || awaits_successor;
-        // How many more members the pool can get, by creating them or by reusing surplus ones.
-        let room = if in_progress {
-            let spares = state.surplus.iter().filter(|it| it.is_spare());
-            room_for_successors(state).saturating_add(spares.count())
+        let groups = Groups::of(state);
+        let desired = count_desired(state);
+        let in_progress = !groups.old.is_empty() || awaits_successor(state, desired);
+        let obtainable = if in_progress {
+            count_obtainable(state)
         } else {
-            headroom.members
+            state.headroom.members
         };
-        // The rollout deletes first if a limit forbids a surge, if it still has to replace a member
-        // that it deleted first, or if quota is lacking and deleting an old member may free some.
-        let are_all_placements_paused = headroom.limited_by == Some(LimitedBy::PausedPlacements);
-        let has_surged = instances > desired;
-        let is_limited = room == 0 && !has_surged && !are_all_placements_paused;
-        let lacks_quota = state.delete_first || is_surge_refused(state, &new);
-        let frees_quota = lacks_quota && next_deletion_may_free_quota(state);
-        let delete_first = in_progress && (is_limited || awaits_successor || frees_quota);
-        let purpose = if delete_first && !is_limited {
-            Purpose::FreeQuota
+        let order = if in_progress {
+            Order::choose(state, &groups.new, desired, obtainable)
         } else {
-            Purpose::Replace
+            Order::CreateFirst
         };
-        let surge = if delete_first || old.is_empty() {
+        let delete_first = order != Order::CreateFirst;
+        let surge = if delete_first || groups.old.is_empty() {
             0
         } else {
-            resolve(&strategy.max_surge, desired, Rounding::Up)
+            resolve(&state.strategy.max_surge, desired, Rounding::Up)
         };
-        let max_unavailable = resolve(&strategy.max_unavailable, desired, Rounding::Down);
-        // Without a surge, one member must be allowed to be unavailable, or nothing could move.
-        let unavailable = if surge == 0 {
-            max_unavailable.max(1)
-        } else {
-            max_unavailable
-        };
-        let successors = successors(&old, &new);
         let mut rollout = Self {
             desired,
             surge,
-            min_available: desired.saturating_sub(unavailable),
-            outdated: old.len(),
+            min_available: min_available(state, desired, surge),
+            outdated: groups.old.len(),
             delete_first,
-            purpose,
-            failures: halting_failures(state, &successors),
+            purpose: match order {
+                Order::CreateFirst | Order::DeleteForLimit => Purpose::Replace,
+                Order::DeleteForQuota => Purpose::FreeQuota,
+            },
+            failures: halting_failures(state, &groups.successors),
             step: Step::Wait,
         };
-        rollout.step = rollout.next_step(state, room, &old, &new, &successors);
+        // The step is computed last, because it depends on the other fields.
+        rollout.step = rollout.next_step(state, &groups, obtainable);
         rollout
     }
 
-    /// Decides what the rollout does next. `room` is the number of further members that the limits
-    /// allow.
-    fn next_step(
-        &self,
-        state: &PoolState,
-        room: usize,
-        old: &[&Member],
-        new: &[&Member],
-        successors: &[&Member],
-    ) -> Step {
+    /// Decides what the rollout does next. `obtainable` is the number of further members that the
+    /// pool can get.
+    fn next_step(&self, state: &PoolState, groups: &Groups<'_>, obtainable: usize) -> Step {
+        let Groups {
+            old,
+            new,
+            successors,
+        } = groups;
         if old.is_empty() {
             return Step::Complete;
         }
-        if state.headroom.limited_by == Some(LimitedBy::PausedPlacements) {
+        if are_all_placements_paused(state) {
             return Step::Wait;
         }
         if !self.failures.is_empty() {
@@ -164,11 +184,8 @@ impl Rollout {
         if self.is_blocked_by_limit(state) {
             return Step::Wait;
         }
-        let started = new.len() + state.expected;
-        let creatable = self
-            .creatable(state)
-            .min(room)
-            .min(self.desired.saturating_sub(started));
+        let still_needed = self.desired.saturating_sub(new.len() + state.expected);
+        let creatable = self.creatable(state).min(obtainable).min(still_needed);
         let deletable = self.deletable(state, old, new);
         if successors.iter().any(|member| member.available) {
             Step::create_or_delete(creatable, deletable)
@@ -182,21 +199,23 @@ impl Rollout {
     fn first_step(
         &self,
         state: &PoolState,
-        new: &[&Member],
+        successors: &[&Member],
         creatable: usize,
         deletable: usize,
     ) -> Step {
-        let present = state.members.len() + state.expected;
-        let has_canary = !new.is_empty() || state.expected > 0;
+        let present = count_present(state);
+        let has_canary = !successors.is_empty() || state.expected > 0;
         // A canary without capacity waits for the instance of an old member.
-        let lacks_capacity = state.expected == 0 && new.iter().all(|member| member.lacks_capacity);
+        let lacks_capacity = state.expected == 0 && successors.iter().all(|it| it.lacks_capacity);
         let canary_needs_room = self.delete_first && lacks_capacity;
         if has_canary && !canary_needs_room {
             Step::Wait
         } else if self.surge > 0 {
+            // If the surge is full already, only members beyond `desired` go to make room.
             let excess = present.saturating_sub(self.desired);
             Step::create_or_delete(creatable.min(1), deletable.min(excess))
         } else if present >= self.desired && deletable > 0 {
+            // One member goes. The pool then lacks a member, and `plan` creates that as the canary.
             Step::Delete(1)
         } else {
             Step::Wait
@@ -211,12 +230,16 @@ impl Rollout {
 
     /// How many members may be created. Terminating ones count, because they still have instances.
     pub(super) fn creatable(&self, state: &PoolState) -> usize {
-        let instances = state.members.len() + state.expected + state.terminating;
-        (self.desired + self.surge).saturating_sub(instances)
+        (self.desired + self.surge).saturating_sub(count_with_terminating(state))
     }
 
-    /// How many outdated members may be deleted. Those that are not Ready go first, as far as
-    /// [`Self::min_available`] leaves room beside the new members that are starting.
+    /// How many old members may be deleted. Two rules bound that number:
+    ///
+    /// 1. Apart from the new members that are still starting, [`Self::min_available`] members stay.
+    /// 2. A Ready member goes only while more than [`Self::min_available`] members are available.
+    ///    New members that [stay unavailable](stays_unavailable) count as available here.
+    ///
+    /// Old members that are not Ready go first, and only the first rule applies to them.
     fn deletable(&self, state: &PoolState, old: &[&Member], new: &[&Member]) -> usize {
         let members = &state.members;
         let unavailable = new.iter().filter(|member| !member.available);
@@ -225,16 +248,68 @@ impl Rollout {
             .filter(|it| stays_unavailable(it, old))
             .count();
         let starting = unavailable.count() - never_available;
+        let max_deleted = members.len().saturating_sub(self.min_available + starting);
+
         let available = members.iter().filter(|member| member.available).count();
-        let room = members.len().saturating_sub(self.min_available + starting);
-        let ready = old
+        let max_ready_deleted = (available + never_available).saturating_sub(self.min_available);
+
+        let old_ready = old
             .iter()
             .filter(|member| member.readiness == Readiness::Ready)
             .count();
-        let not_ready = (old.len() - ready).min(room);
-        let above_minimum = (available + never_available).saturating_sub(self.min_available);
-        not_ready + ready.min(room - not_ready).min(above_minimum)
+        let not_ready_deleted = (old.len() - old_ready).min(max_deleted);
+        let ready_deleted = old_ready
+            .min(max_deleted - not_ready_deleted)
+            .min(max_ready_deleted);
+        not_ready_deleted + ready_deleted
     }
+}
+
+/// Counts the members, including those that were just created and are not in the cache yet.
+fn count_present(state: &PoolState) -> usize {
+    state.members.len() + state.expected
+}
+
+/// Counts the present members and the terminating ones, whose instances may still exist.
+fn count_with_terminating(state: &PoolState) -> usize {
+    count_present(state) + state.terminating
+}
+
+/// Computes [`Rollout::desired`]. The limits already count terminating and surplus members, so the
+/// places of the terminating and the reusable ones are added to what the limits still allow.
+fn count_desired(state: &PoolState) -> usize {
+    let reusable = state.surplus.iter().filter(|it| it.member.is_reusable());
+    let existing = count_with_terminating(state) + reusable.count();
+    let allowed = existing.saturating_add(state.headroom.members);
+    state.replicas.min(allowed)
+}
+
+/// How many more members the pool can get, by creating them or by reusing surplus ones.
+fn count_obtainable(state: &PoolState) -> usize {
+    let spares = state.surplus.iter().filter(|it| it.is_spare());
+    room_for_successors(state).saturating_add(spares.count())
+}
+
+/// Computes [`Rollout::min_available`].
+fn min_available(state: &PoolState, desired: usize, surge: usize) -> usize {
+    let max_unavailable = resolve(&state.strategy.max_unavailable, desired, Rounding::Down);
+    // Without a surge, one member must be allowed to be unavailable, or nothing could move.
+    let unavailable = if surge == 0 {
+        max_unavailable.max(1)
+    } else {
+        max_unavailable
+    };
+    desired.saturating_sub(unavailable)
+}
+
+/// Whether a member that was deleted first has no successor yet. The rollout is then still in
+/// progress, even if no old member is left.
+fn awaits_successor(state: &PoolState, desired: usize) -> bool {
+    state.delete_first && count_present(state) < desired
+}
+
+fn are_all_placements_paused(state: &PoolState) -> bool {
+    state.headroom.limited_by == Some(LimitedBy::PausedPlacements)
 }
 
 /// Whether the rollout must not wait for a new member that is unavailable, because it would wait
@@ -280,12 +355,15 @@ fn successors<'a>(old: &[&Member], new: &[&'a Member]) -> Vec<&'a Member> {
 /// pool may move them to another placement. For any other rollout the result is empty, because an
 /// older release may have begun it, and an upgrade of the operator must delete no machine.
 pub(super) fn failing_successors(state: &PoolState) -> Vec<&Member> {
-    let (old, new): (Vec<_>, Vec<_>) = state.members.iter().partition(|it| it.is_leaving());
+    let Groups {
+        old,
+        mut successors,
+        ..
+    } = Groups::of(state);
     let may_relocate = old
         .iter()
         .filter_map(|it| it.outdated)
         .any(|it| matches!(it, Outdated::Drifted(_) | Outdated::Requested(_)));
-    let mut successors = successors(&old, &new);
     successors.retain(|it| may_relocate && it.failure.is_some());
     successors
 }
@@ -346,14 +424,14 @@ pub(super) fn moves_elsewhere(state: &PoolState, member: &Member) -> bool {
     is_stuck && !member.is_paused && state.placements.iter().any(PlacementState::is_usable)
 }
 
-/// The failures of new members if more than a tenth of them fail. A member that can still try another placement has not failed.
-fn halting_failures(state: &PoolState, new: &[&Member]) -> Vec<String> {
-    let failures: Vec<_> = new
+/// The failures of successors if more than a tenth of them fail. A member that can still try another placement has not failed.
+fn halting_failures(state: &PoolState, successors: &[&Member]) -> Vec<String> {
+    let failures: Vec<_> = successors
         .iter()
         .filter(|member| !moves_elsewhere(state, member))
         .filter_map(|member| Some(format!("{}: {}", member.name, member.failure.as_ref()?)))
         .collect();
-    if failures.len() * 10 > new.len() {
+    if failures.len() * 10 > successors.len() {
         failures
     } else {
         Vec::new()

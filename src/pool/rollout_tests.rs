@@ -4,6 +4,8 @@
 //! A *pass* is one reconciliation of the pool. `settle` runs passes while the cloud stands still,
 //! and `tick` lets the cloud start and delete instances. A *surge* is the members that a rollout
 //! may create beyond `replicas`.
+//!
+//! Every pass also runs `check`, which asserts the rules that hold for all rollouts.
 
 use std::collections::BTreeMap;
 
@@ -65,6 +67,7 @@ struct Simulation {
     members: Vec<SimulatedMember>,
     /// The IDs of the deleted members whose instances still exist.
     terminating: Vec<usize>,
+    /// `status.deleteFirst`, which one pass leaves for the next.
     delete_first: bool,
     /// How many members the pool has ever created.
     created: usize,
@@ -387,11 +390,13 @@ impl Simulation {
         pool
     }
 
+    /// Outdates all members, with a template number that none of them has.
     fn change_to_working_template(&mut self) {
         self.template = self.created + 1;
         self.works = true;
     }
 
+    /// Outdates all members, with a template whose members get an instance and then fail.
     fn change_to_broken_template(&mut self) {
         self.template = self.created + 1;
         self.works = false;
@@ -408,6 +413,7 @@ impl Simulation {
     }
 }
 
+/// Although the surge allows three new members, the rollout first tries the template with one.
 #[test]
 fn the_rollout_waits_until_the_first_new_member_is_available() {
     let mut pool = Simulation::settled_with(10, MaxSurge(3), MaxUnavailable(2));
@@ -452,6 +458,9 @@ fn a_rollout_halts_when_the_new_member_fails_and_continues_with_a_corrected_temp
     assert_eq!(pool.members.len(), 5);
 }
 
+/// The quota has no room for a fourth instance. The pool gives up the refused member, and then
+/// deletes each old member before it creates the successor. The two terminating members are the
+/// refused one and the first old one.
 #[test]
 fn without_capacity_for_a_surge_members_are_deleted_first() {
     let mut pool = Simulation::settled(3);
@@ -485,6 +494,8 @@ fn without_capacity_for_a_surge_members_are_deleted_first() {
     assert!(!pool.delete_first, "reset after the rollout");
 }
 
+/// A pool above its limit could not replace a deleted member, so all five stay. Exactly at the
+/// limit it can, so one member goes, and its broken successor halts the rollout.
 #[test]
 fn a_rollout_in_a_pool_above_its_limit_deletes_nothing() {
     for limit in [0, 2] {
@@ -510,6 +521,9 @@ fn a_rollout_in_a_pool_above_its_limit_deletes_nothing() {
     assert_eq!(pool.step(), Step::Halt);
 }
 
+/// The pool wants ten members, and its quota allows nine instances. The first new member gets none
+/// until a working old one is deleted, so the rollout must not wait for it. In the end all ten are
+/// updated, and one still lacks an instance.
 #[test]
 fn an_old_member_is_deleted_if_the_first_new_one_has_no_capacity() {
     let mut pool = Simulation::settled_with(10, MaxSurge(1), MaxUnavailable(2));
@@ -543,6 +557,8 @@ fn idle_members_are_deleted_before_leased_ones() {
     assert_eq!(gone, [2, 1, 0]);
 }
 
+/// After the first replacement, three members and a terminating one fill `replicas + maxSurge`. So
+/// the second successor is created only when `tick` has removed the old instance.
 #[test]
 fn terminating_members_count_against_the_surge() {
     let mut pool = Simulation::settled(3);
@@ -563,6 +579,8 @@ fn terminating_members_count_against_the_surge() {
     assert_eq!(pool.updated(), 2);
 }
 
+/// The first successor is made available by hand. One old member may then go, and it is the failing
+/// one with the ID 2, although others are older.
 #[test]
 fn outdated_members_that_do_not_work_are_deleted_first() {
     let mut pool = Simulation::settled(4);

@@ -33,6 +33,8 @@ use crate::events::Events;
 use crate::health::File;
 use crate::lease_api_client::LeaseApi;
 
+/// Each pass looks at all members, and adds a tenth to them. The sizes form a geometric series,
+/// whose sum is at most eleven times the final size.
 #[test]
 fn a_growing_pool_looks_at_each_member_about_ten_times() {
     for size in [1_000, 10_000, 100_000] {
@@ -105,6 +107,9 @@ fn a_list_may_have_10_000_proxies_and_no_more() {
     assert_eq!(lines.reason, "ListTooLong");
 }
 
+/// The pool has three members, and its list has four lines. With a limit of 2, the pool is too
+/// large already, so the list is accepted. With a limit of 3, this list would take it over the
+/// limit, so it is refused.
 #[test]
 fn a_pool_that_is_above_the_limit_already_keeps_following_its_list() {
     let members = ["a", "b", "c"].map(|name| Arc::new(member(name, 0)));
@@ -186,6 +191,9 @@ fn serve() -> (Client, Arc<Mutex<Server>>) {
     (Client::new(router.into_service(), "fleet"), server)
 }
 
+/// The cache of Secrets is read once for each pass. `record_change` plays the watch, and
+/// `record_write` plays a write of the pool itself. The number after the name of a Secret is its
+/// resourceVersion.
 #[tokio::test]
 async fn a_pass_reads_only_the_secrets_that_others_have_changed() {
     let (client, server) = serve();
@@ -228,6 +236,7 @@ async fn a_pass_reads_only_the_secrets_that_others_have_changed() {
     server.lock().is_down = false;
     assert_eq!(read(Duration::ZERO).await.unwrap()["s3"].version, Some(5));
 
+    // A change that the watch has missed is found when all Secrets are listed again.
     server.lock().write("unreported", 6);
     assert!(read(RESYNC).await.unwrap().contains_key("unreported"));
 }

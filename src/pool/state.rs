@@ -47,7 +47,8 @@ pub(super) struct PoolState {
     pub ownerless: Vec<(Member, Option<String>)>,
     /// How many members were created that the cache does not show yet.
     pub expected: usize,
-    /// How many members are being deleted. Their instances may still exist.
+    /// How many members are being deleted. Their instances may still exist. This also counts the
+    /// members that are on their way out because their lines were removed from the list.
     pub terminating: usize,
     /// The names of the terminating members that are paused, so that their deletion waits.
     pub paused_terminating: Vec<String>,
@@ -72,6 +73,7 @@ pub(super) struct PoolState {
     /// The rollout has found no capacity for a surge, so it deletes members before it creates
     /// others.
     pub delete_first: bool,
+    /// The leases of the members. They begin as `NotRead`, and are read only if `plan` asks for them.
     pub lease_counts: LeaseCounts,
     /// The list compared with the members, or `None` without `external.listFrom`.
     pub list: Option<ListState>,
@@ -92,6 +94,7 @@ impl PoolState {
         } = observed;
         let template = Template::of(pool);
         let mut undeleted = undeleted_members(pool, &template, observed, now);
+        // Surplus members are adopted too, so this comes before they are taken out.
         let ownerless = ownerless_members(&undeleted);
         let surplus = take_surplus(pool, &mut undeleted, expected, now);
 
@@ -120,7 +123,9 @@ impl PoolState {
             ownerless,
             terminating: proxies.len() - members.len() - surplus.len(),
             paused_terminating: paused_terminating(proxies),
-            outdated_paused_terminating: count_outdated_and_held(pool, &template, proxies, now),
+            outdated_paused_terminating: count_outdated_paused_terminating(
+                pool, &template, proxies, now,
+            ),
             requests: requests::count_members(pool, proxies, now),
             max_replicas_for_cooldowns: *max_replicas_for_cooldowns,
             expected: expected_creates,
@@ -267,7 +272,7 @@ fn next_change(
 }
 
 /// Counts the outdated members whose deletion waits because they are paused.
-fn count_outdated_and_held(
+fn count_outdated_paused_terminating(
     pool: &ProxyPool,
     template: &Template,
     members: &[Arc<Proxy>],
@@ -277,7 +282,7 @@ fn count_outdated_and_held(
     let template_changed = now;
     members
         .iter()
-        .filter(|proxy| is_held_by_pause(proxy))
+        .filter(|proxy| is_paused_terminating(proxy))
         .map(|proxy| Member::new(pool, template, proxy, template_changed, now))
         .filter(|member| member.outdated.is_some())
         .count()
@@ -285,11 +290,11 @@ fn count_outdated_and_held(
 
 /// The names of the members whose deletion waits because they are paused.
 fn paused_terminating(members: &[Arc<Proxy>]) -> Vec<String> {
-    let held = members.iter().filter(|it| is_held_by_pause(it));
-    held.map(|it| it.name_any()).collect()
+    let paused = members.iter().filter(|it| is_paused_terminating(it));
+    paused.map(|it| it.name_any()).collect()
 }
 
 /// Whether the deletion of a member waits, because it is paused.
-fn is_held_by_pause(member: &Proxy) -> bool {
+fn is_paused_terminating(member: &Proxy) -> bool {
     member.spec.paused && member.is_managed() && member.metadata.deletion_timestamp.is_some()
 }

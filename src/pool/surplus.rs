@@ -6,20 +6,21 @@
 //! idle one also stays while it is paid for.
 //!
 //! A *rollout* is a rolling update, which replaces *outdated* members. Each comment `row:` names a
-//! row of the action table in docs/contributing/architecture.md.
+//! row of the action table in docs/contributing/architecture.md. Begin with [`plan_surplus`].
+//! [`shrinking`] describes the surplus members in the pool's status.
+
+mod shrinking;
 
 use std::cmp::Reverse;
 use std::time::Duration;
 
-use crawl_api::conditions::{self as c, ConditionUpdate};
 use crawl_api::pool::ProxyPool;
 use crawl_api::proxy::Proxy;
 use jiff::{SignedDuration, Timestamp};
-use runtime_kit::plural::count;
 
+pub(super) use self::shrinking::compute_shrinking;
 use super::lease_counts::LeaseCounts;
 use super::member::{Member, Outdated, Readiness};
-use super::obstacles;
 use super::paid_time::MARGIN_FOR_DELETION;
 use super::plan::{Action, DeletionReason};
 use super::rollout::{Rollout, Step};
@@ -114,7 +115,9 @@ impl SurplusMember {
             LeaseCounts::NoLeaseApi => true,
             LeaseCounts::NotRead | LeaseCounts::Awaited(_) | LeaseCounts::Unavailable => false,
         };
-        self.age.is_some() && (is_confirmed || !self.has_address)
+        let is_mark_in_cache = self.age.is_some();
+        // Nobody can use a member without an address, so that needs no confirmation.
+        is_mark_in_cache && (is_confirmed || !self.has_address)
     }
 }
 
@@ -138,6 +141,9 @@ fn is_wanted_back(pool: &ProxyPool, proxy: &Proxy, member: &Member) -> bool {
 }
 
 /// The next step for the surplus members, if there is one.
+///
+/// Reuse comes first, so that the pool deletes no member that it needs again. A deadline is
+/// announced before an overdue member is deleted, so that the holders of its leases learn of it.
 pub(super) fn plan_surplus(state: &PoolState, rollout: &Rollout) -> Option<Action> {
     if state.surplus.is_empty() {
         return None;
@@ -282,59 +288,4 @@ fn announce_deadlines(state: &PoolState) -> Option<Action> {
         .map(|surplus| (surplus.member.clone(), surplus.deadline_to_announce))
         .collect();
     (!changed.is_empty()).then(|| Action::SetDeadlines(state.first_batch(&changed)))
-}
-
-/// The condition that says what the surplus members wait for, or `None` if their leases were not read.
-pub(super) fn compute_shrinking(state: &PoolState) -> Option<ConditionUpdate> {
-    let (reason, cause) = match &state.lease_counts {
-        LeaseCounts::NotRead => return None,
-        LeaseCounts::NoLeaseApi => return compute_using_paid_time(state),
-        LeaseCounts::Awaited(_) | LeaseCounts::Unavailable => (
-            c::REASON_LEASE_API_UNAVAILABLE,
-            "the lease API does not answer, so their leases are unknown".to_owned(),
-        ),
-        leases @ LeaseCounts::Known(_) => {
-            let busy = state.surplus.iter().filter(|it| !it.is_idle(leases));
-            let Some(cause) = describe_leases(busy.map(|it| &it.member).collect(), leases) else {
-                return compute_using_paid_time(state);
-            };
-            (c::REASON_WAITING_FOR_LEASES, cause)
-        },
-    };
-    let end = match state.surplus.iter().filter_map(|it| it.deadline).min() {
-        Some(deadline) => format!("surplusTimeoutSeconds ends the first leases at {deadline}"),
-        None => "No lease is revoked unless you set surplusTimeoutSeconds".to_owned(),
-    };
-    let message = format!("surplus members are deleted when they are idle: {cause}. {end}");
-    Some(ConditionUpdate::new(c::SHRINKING, true, reason, message))
-}
-
-/// The condition `Shrinking` of a pool whose surplus members are all idle, if some of them stay.
-fn compute_using_paid_time(state: &PoolState) -> Option<ConditionUpdate> {
-    let mut kept: Vec<_> = state
-        .surplus
-        .iter()
-        .filter(|surplus| surplus.is_kept_for_paid_time(state))
-        .filter_map(|surplus| Some((surplus.paid_hour_ends?, &surplus.member.name)))
-        .collect();
-    kept.sort_unstable();
-    let ends = kept
-        .iter()
-        .map(|(end, name)| format!("{name} is paid until {end}"));
-    let message = format!(
-        "surplus members stay for the next crawl until shortly before their paid hour ends: {}",
-        obstacles::first_few(ends)?
-    );
-    let reason = c::REASON_USING_PAID_TIME;
-    Some(ConditionUpdate::new(c::SHRINKING, true, reason, message))
-}
-
-/// Names the first few of these members with their leases. Returns `None` if there are no members.
-fn describe_leases(mut busy: Vec<&Member>, leases: &LeaseCounts) -> Option<String> {
-    busy.sort_by_key(|member| &member.name);
-    let describe = |member: &&Member| match leases.of(member) {
-        0 => format!("the lease API has not confirmed that for {}", member.name),
-        active => format!("{} has {}", member.name, count(active, "lease")),
-    };
-    obstacles::first_few(busy.iter().map(describe))
 }

@@ -4,6 +4,10 @@
 //! Such a pool marks members as *surplus*. They get no new leases, and are deleted when they are
 //! idle, unless the pool grows again first. `World::members` shows them in brackets, as in `m0
 //! (m1)`. A *pass* is one reconciliation of the pool.
+//!
+//! `World::new(&[2, 1, 0])` has the members m0, m1 and m2 with two, one and no leases. Those with
+//! fewer leases become surplus first. `scale` and `wait` let the pool react, and any other change
+//! needs a `settle`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -286,6 +290,8 @@ fn a_pool_that_grows_again_uses_its_surplus_members_even_at_its_limit() {
     assert_eq!(world.members(), "m0 m1 m2 m3");
 }
 
+/// The member has no lease, but the lease API has not seen the mark and could still grant one. So
+/// the pool waits, and the lease that arrives in this time is not revoked.
 #[test]
 fn a_lease_that_is_granted_before_the_lease_api_has_seen_the_mark_keeps_its_member() {
     let mut world = World::new(&[0]);
@@ -299,6 +305,9 @@ fn a_lease_that_is_granted_before_the_lease_api_has_seen_the_mark_keeps_its_memb
     assert_eq!(world.members(), "(m0)");
 }
 
+/// Neither member has a lease, but the pool cannot know that while the lease API is down. That
+/// shows in `Shrinking`, and not in `Withheld`. Only in a cluster without any lease API would both
+/// go at once.
 #[test]
 fn without_an_answer_of_the_lease_api_surplus_members_stay_and_can_be_used_again() {
     let mut world = World::new(&[0, 0]);
@@ -342,6 +351,7 @@ fn a_deadline_is_announced_five_minutes_ahead_and_can_be_taken_back() {
     assert_eq!(world.revoked, [DeletionReason::Overdue]);
 }
 
+/// m0 has fewer leases, so it becomes surplus. When m1 fails, the two swap their roles.
 #[test]
 fn a_surplus_member_takes_the_place_of_one_that_fails() {
     let mut world = World::new(&[1, 2]);
@@ -361,6 +371,9 @@ fn a_surplus_member_that_has_lost_its_instance_goes_without_the_lease_api() {
     assert_eq!(world.members(), "");
 }
 
+/// The pool shrinks to m2, and a new template gives it the successor m3, which fails. While the
+/// rollout is halted, no lease is revoked, and growing to three reuses m0. When m3 recovers, all
+/// three old members are deleted despite their leases, including the surplus m1.
 #[test]
 fn surplus_members_do_not_hold_up_a_rollout_and_are_drained_at_its_end() {
     let mut world = World::new(&[1, 1, 2]);
@@ -407,6 +420,9 @@ fn a_pass_over_an_outdated_cache_marks_no_second_member_and_deletes_no_reused_on
     assert_eq!(plan_after(&world, false), Action::Nothing);
 }
 
+/// The pool has two members, and its `AutoScaler` allows three and counts exits in cooldown. So
+/// `status.growsForCooldowns` is true. Each change in the loop, and then a limit of the pool, keeps
+/// a third member from being added.
 #[test]
 fn a_pool_grows_for_cooldowns_only_while_an_autoscaler_can_add_members_for_them() {
     let grows = |world: &World, change: Value| {
@@ -555,6 +571,8 @@ fn paid_time_keeps_no_member_that_the_pool_could_not_use_again() {
     }
 }
 
+/// m0 is billed by the hour, and m1, which is created later, by the second. Only m0 is worth
+/// keeping.
 #[test]
 fn a_machine_that_is_billed_by_the_second_goes_at_once() {
     let mut world = World::with_paid_time(1);
@@ -564,6 +582,8 @@ fn a_machine_that_is_billed_by_the_second_goes_at_once() {
     assert_eq!(world.members(), "(m0)");
 }
 
+/// At the deadline the member is not deleted, because its hour is paid for. The announced deadline
+/// ends its leases, and is removed when the pool uses the member again.
 #[test]
 fn a_timeout_ends_the_leases_of_a_paid_member_and_keeps_its_machine() {
     let mut world = World::with_paid_time(1);
@@ -577,6 +597,9 @@ fn a_timeout_ends_the_leases_of_a_paid_member_and_keeps_its_machine() {
     assert_eq!(world.proxies["m0"].surplus_deadline(), None);
 }
 
+/// A deletion is early if the machine has run for less than half of its paid hour, so 7 minutes
+/// count and 45 do not. `deleted_after` returns a pool without `usePaidTime`, whose status has seen
+/// the deletion and whose member is gone.
 #[test]
 fn an_early_deletion_is_shown_for_a_day_or_until_the_pool_uses_paid_time() {
     let shown = |world: &World| c::find(&world.status().conditions, c::PAID_TIME_USED).cloned();
@@ -606,6 +629,8 @@ fn an_early_deletion_is_shown_for_a_day_or_until_the_pool_uses_paid_time() {
     assert_eq!(shown(&world), None);
 }
 
+/// The owner asks to replace m1, and the limit allows no third machine. The surplus m0 can take its
+/// place, so nothing has to be deleted first.
 #[test]
 fn a_pool_at_its_limit_takes_a_paid_member_back_before_it_deletes_an_old_one() {
     let mut world = World::with_paid_time(2);

@@ -3,6 +3,9 @@
 //! The pool has one member for each line of the list, and here the lines differ only in their port.
 //! While the pool does not trust a download, its condition `ListValid` has the reason
 //! `ListUnconfirmed`. Otherwise the reason is `ListRead`.
+//!
+//! A member passes its probes if its line is in `Cluster::working`. `run` lets the pool act on a list
+//! until nothing is left to do, and `download` does that with a new download.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -60,6 +63,8 @@ impl Cluster {
     }
 }
 
+/// Twenty times, the vendor's list has a single proxy that does not work. Each gets a member that
+/// replaces the previous wrong one, and the four working members stay throughout.
 #[test]
 fn errors_remove_nothing_however_long_they_last() {
     let mut cluster = working_pool();
@@ -73,6 +78,7 @@ fn errors_remove_nothing_however_long_they_last() {
     cluster.download(&[29]);
     cluster.working.push(line(1));
     cluster.download(&[29]);
+    // This list works, but it is shorter than the pool, and one download does not confirm that.
     assert_eq!(cluster.download(&[1]), "ListUnconfirmed");
     assert_eq!(cluster.ports(), [1, 2, 3, 4]);
     assert_eq!(cluster.download(&[1, 2, 3, 4]), "ListRead");
@@ -93,6 +99,7 @@ fn each_successor_that_works_replaces_one_member() {
     assert_eq!(cluster.ports(), [5, 6, 7, 8]);
 }
 
+/// No member works any more, so the pool has nothing to protect and follows the first new list.
 #[test]
 fn members_that_fail_make_room_for_new_ones_at_once() {
     let mut cluster = working_pool();
@@ -113,6 +120,8 @@ fn a_shorter_list_is_followed_after_three_downloads() {
     assert_eq!(cluster.ports(), [1, 2]);
 }
 
+/// A shorter list needs three confirmations. Responses that may be cut off count only once a
+/// minute, so these are the downloads at the seconds 0, 60 and 120.
 #[test]
 fn responses_that_may_be_cut_off_confirm_a_list_after_two_minutes() {
     let mut cluster = working_pool();
@@ -165,6 +174,8 @@ fn the_list_is_downloaded_early_when_half_of_its_members_have_failed() {
     assert!(!cluster.run(&list).list.unwrap().needs_download);
 }
 
+/// `state` shows the pool before it has tried the wrong passwords, and `run` after they have
+/// failed. The condition is the same, so the status does not change with each attempt.
 #[test]
 fn the_condition_stays_the_same_while_new_passwords_are_tried_again() {
     let mut cluster = working_pool();
