@@ -3,6 +3,15 @@
 //!
 //! The longer the list is, the longer it is kept. Otherwise the cost of a growing pool would rise with the square of
 //! its size. Instances that are not in the list, or that were deleted since, are read one by one.
+//!
+//! The cache answers three questions, and each has its own rule for reading an outdated list again:
+//!
+//! - [`ListCache::get`] polls a running instance. It reads the list once several instances need it.
+//! - [`ListCache::get_starting`] polls a starting instance. It reads the list unless the instance
+//!   was just created.
+//! - [`ListCache::lacks_proxy`] saves the search before a create. It always reads the list.
+//!
+//! Each takes the future `read_list`, which calls the cloud only if it is awaited.
 
 use std::collections::{HashMap, HashSet};
 use std::future::Future;
@@ -38,7 +47,8 @@ pub(super) struct ListCache {
     clock: Arc<dyn Clock>,
     rate_limiter: RateLimiter,
     consistency_delay: Duration,
-    /// Locked while the list is read, so that concurrent callers share it.
+    /// Locked while the list is read, so that concurrent callers share it. `state` has no list
+    /// during that time, so each question takes this lock before it looks at the list.
     reading: tokio::sync::Mutex<()>,
     state: Mutex<State>,
 }
@@ -53,7 +63,7 @@ struct State {
     deleted: HashMap<String, Duration>,
     /// The instances that were created and are in no list yet, by id.
     created: HashMap<String, NewInstance>,
-    /// The last miss since the list was read.
+    /// The last miss since the list was read. It shows whether a second instance needs the list.
     last_miss: Option<Miss>,
 }
 
@@ -128,14 +138,7 @@ impl ListCache {
     ) -> Option<Instance> {
         let _reading = self.reading.lock().await;
         if !self.is_current(max_age) {
-            let now = self.clock.elapsed();
-            let miss = Miss {
-                id: id.to_owned(),
-                at: now,
-            };
-            let previous_miss = self.state.lock().last_miss.replace(miss);
-            let is_other_needed = previous_miss
-                .is_some_and(|previous| previous.id != id && now <= previous.at + max_age);
+            let is_other_needed = self.record_miss(id, max_age);
             let is_worth_a_list = is_other_needed || self.rate_limiter.is_short_of_calls();
             if !is_worth_a_list {
                 return None;
@@ -143,6 +146,18 @@ impl ListCache {
             self.refresh(read_list).await;
         }
         self.state.lock().listed(id)
+    }
+
+    /// Records that the list was out of date for this instance. Returns whether the previous miss
+    /// was for another instance, and at most `max_age` ago.
+    fn record_miss(&self, id: &str, max_age: Duration) -> bool {
+        let now = self.clock.elapsed();
+        let miss = Miss {
+            id: id.to_owned(),
+            at: now,
+        };
+        let previous_miss = self.state.lock().last_miss.replace(miss);
+        previous_miss.is_some_and(|previous| previous.id != id && now <= previous.at + max_age)
     }
 
     /// Returns an instance that is probably starting. Such an instance is polled often, so even a
@@ -154,6 +169,7 @@ impl ListCache {
         read_list: impl Future<Output = Result<Listing, Error>>,
     ) -> Option<Instance> {
         let created_at = self.state.lock().created.get(id).map(|new| new.created_at);
+        // The response to a create that is younger than `max_age` is as good as a list.
         let is_new = created_at.is_some_and(|at| self.clock.elapsed() < at + max_age);
         let _reading = self.reading.lock().await;
         if !is_new && !self.is_current(max_age) {
@@ -184,6 +200,8 @@ impl ListCache {
         let (Some(list), Some(first_requested_at)) = (&state.list, state.first_requested_at) else {
             return false;
         };
+        // The earlier leader has sent its creates before `first_requested_at`, and the cloud may
+        // hide their instances for `consistency_delay`.
         if is_inherited && list.requested_at < first_requested_at + self.consistency_delay {
             return false;
         }
@@ -215,7 +233,7 @@ impl ListCache {
     }
 
     /// Reads the list again. One that fails counts as empty and incomplete, so that it is not
-    /// repeated immediately.
+    /// repeated immediately. The caller must hold the lock `reading`.
     async fn refresh(&self, read_list: impl Future<Output = Result<Listing, Error>>) {
         let requested_at = self.clock.elapsed();
         // Dropped first, so that two long lists are never in memory together.
@@ -266,6 +284,7 @@ impl State {
 }
 
 impl List {
+    /// Indexes the instances. [`ListCache::refresh`] sets the two times.
     fn of(listing: Listing) -> Self {
         let Listing {
             instances,

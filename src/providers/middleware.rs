@@ -1,6 +1,10 @@
 //! Wraps every provider, and adds rate limits, time limits and metrics to its calls. The
 //! controllers reach a cloud only through this [`Middleware`]. It also keeps the *shared list*, a
 //! cached list of the cluster's instances that saves a call for each of them.
+//!
+//! Each call takes two steps. It is first taken from the account's [`RateLimiter`], which may refuse
+//! it without contacting the cloud. `Middleware::call` then makes it, and records the result: in the
+//! metric, in the rate limiter, and in the count of quota errors that [`Middleware::account`] shows.
 
 use std::collections::HashMap;
 use std::future::Future;
@@ -190,6 +194,7 @@ impl Middleware {
         let proxy = tags.get(names::TAG_PROXY_UID).map(String::as_str);
         self.rate_limiter.take(priority, proxy)?;
         let listing = self.call("list", self.inner.list_all_zones(tags)).await?;
+        // `take` has counted the first call. The others were for further pages and zones.
         self.rate_limiter
             .add(proxy, listing.calls.saturating_sub(1));
         for zone in &listing.unreadable_zones {
@@ -233,7 +238,7 @@ impl Middleware {
         }
     }
 
-    /// Counts a call in the metric, and pauses the account if the cloud has asked for that.
+    /// Counts a call in the metric, notes a quota error, and pauses the account if the cloud has asked for that.
     fn record(&self, op: &'static str, error: Option<&Error>) {
         if let Some(error) = error {
             if error.class() == ErrorClass::RateLimited {
@@ -266,6 +271,7 @@ impl Middleware {
         proxy_uid.unwrap_or_else(|| id.to_owned())
     }
 
+    /// Remembers the Proxy of an instance for [`Self::proxy_of`], or forgets it if the instance is gone.
     fn remember_proxy(&self, id: &str, found: Option<&Instance>) {
         let mut proxies = self.proxies.lock();
         let found = found.filter(|found| !matches!(found.state, InstanceState::Gone(_)));
@@ -314,13 +320,15 @@ impl Provider for Middleware {
         let proxy = self.proxy_of(id);
         self.rate_limiter.take_delete(&proxy)?;
         // The delete is recorded before the call too, because it may take effect even if the
-        // response is lost.
+        // response is lost. It is recorded again afterwards, because a list that was requested
+        // during the call may still have the instance, and has cleared the first record.
         self.list_cache.record_deleted(id);
         self.call("delete", self.inner.delete(id)).await?;
         self.list_cache.record_deleted(id);
         Ok(())
     }
 
+    /// Lists with low priority, unlike `list`, on which creates and deletes depend.
     async fn list_all_zones(&self, tags: &Tags) -> Result<Listing, Error> {
         self.read_list(tags, Priority::Low).await
     }
@@ -453,6 +461,7 @@ mod tests {
         RateLimiter::new("test", Limits::default(), clock)
     }
 
+    /// The middleware around a [`RateLimitedOnce`], and the registry with its metric.
     fn wrapped(clock: &SteppedClock) -> (Middleware, Registry) {
         let registry = Registry::new();
         let requests = RequestMetrics::register(&registry).unwrap();
@@ -475,6 +484,8 @@ mod tests {
             .unwrap()
     }
 
+    /// The first read asks for a pause of 7 s. The list after 6 s never reaches the cloud, so the
+    /// metric does not count it.
     #[tokio::test]
     async fn an_account_is_not_called_before_retry_after() {
         let clock = SteppedClock::default();
@@ -572,6 +583,8 @@ mod tests {
             assert_eq!(refused.class(), ErrorClass::RateLimited);
             assert_eq!(refused.retry_after(), Some(CALL_TIMEOUT));
         }
+        // When that attempt has had its time, the next call may try. It is answered, so the call
+        // after it need not wait.
         clock.advance(CALL_TIMEOUT);
         provider.check().await.unwrap();
         provider.check().await.unwrap();

@@ -206,13 +206,16 @@ fn build_filter(tags: &Tags) -> Option<String> {
 
 #[async_trait]
 impl Provider for Gcp {
+    /// Usually this sends one insert. The loop repeats only if an identical request has already
+    /// finished without leaving an instance. Each new request ID is derived from the operation before
+    /// it, so a repeated create follows the same chain of IDs and starts no second instance.
     async fn create(&self, request: &InstanceRequest) -> Result<Created, Error> {
         let insert = request::build(&self.config, request)?;
         let clients = self.client_factory.clients().await?;
         let project = &self.config.project;
-        let mut after_operation = String::new();
+        let mut after_operation: Option<String> = None;
         for _ in 0..MAX_EARLIER_OPERATIONS {
-            let request_id = insert.request_id(&after_operation)?;
+            let request_id = insert.request_id(after_operation.as_deref())?;
             let operation = match self.send_insert(&clients, &insert, request_id).await {
                 Ok(operation) => operation,
                 Err(error) if error.class() == ErrorClass::AlreadyExists => {
@@ -239,7 +242,7 @@ impl Provider for Gcp {
             if let Some(found) = found {
                 return Ok(created(found));
             }
-            after_operation = operation_name;
+            after_operation = Some(operation_name);
         }
         let message = format!(
             "{MAX_EARLIER_OPERATIONS} earlier operations for {} are done, and none of them has \

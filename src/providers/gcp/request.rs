@@ -180,9 +180,9 @@ fn complete_path(name_or_path: &str, folder: &str) -> String {
 
 impl InsertRequest {
     /// The request id. Identical requests have the same, so that Compute Engine recognises a
-    /// repetition. `after_operation` is the finished operation of an earlier, identical request, or
-    /// empty.
-    pub(super) fn request_id(&self, after_operation: &str) -> Result<String, Error> {
+    /// repetition. `after_operation` is the finished operation of an earlier, identical request, if
+    /// there is one.
+    pub(super) fn request_id(&self, after_operation: Option<&str>) -> Result<String, Error> {
         let Self {
             zone,
             instance,
@@ -201,6 +201,7 @@ impl InsertRequest {
                 "the request cannot be encoded",
             ));
         };
+        let after_operation = after_operation.unwrap_or_default();
         let mut hash = Sha256::new();
         for part in [project, zone, &instance_json, &labels_json, after_operation] {
             hash.update(part);

@@ -181,13 +181,13 @@ fn labels_of_the_config_do_not_override_the_tags_of_an_instance() {
 #[test]
 fn a_request_id_is_a_uuid_that_depends_on_the_request_only() {
     let config = config("{project: p-1, zones: [europe-west1-b]}");
-    let id = |request: &InstanceRequest, after: &str| {
+    let id = |request: &InstanceRequest, after: Option<&str>| {
         let insert = build(&config, request).unwrap();
         insert.request_id(after).unwrap()
     };
-    let first = id(&request(), "");
+    let first = id(&request(), None);
     // This is tried many times, because the library keeps labels in a random order.
-    assert!((0..50).all(|_| id(&request(), "") == first));
+    assert!((0..50).all(|_| id(&request(), None) == first));
     let groups: Vec<_> = first.split('-').map(str::len).collect();
     assert_eq!(groups, [8, 4, 4, 4, 12], "{first}");
     assert!(
@@ -197,11 +197,12 @@ fn a_request_id_is_a_uuid_that_depends_on_the_request_only() {
     assert_eq!(first.as_bytes()[14], b'8', "version: {first}");
     assert!(b"89ab".contains(&first.as_bytes()[19]), "variant: {first}");
 
-    let mut others = vec![id(&request(), "operation-1")];
+    // An earlier operation, and each change of the request, lead to an ID that no other has.
+    let mut others = vec![id(&request(), Some("operation-1"))];
     let mut change = |edit: &dyn Fn(&mut InstanceRequest)| {
         let mut request = request();
         edit(&mut request);
-        others.push(id(&request, ""));
+        others.push(id(&request, None));
     };
     change(&|request| request.name.push('a'));
     change(&|request| request.cloud_init = Some("x".into()));
