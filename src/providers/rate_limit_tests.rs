@@ -8,6 +8,7 @@ use std::error::Error as _;
 use proptest::prelude::*;
 use runtime_kit::{Classify, SteppedClock};
 
+use super::turns::MAX_WAIT_FOR_TURN;
 use super::*;
 
 const HOUR: Duration = Duration::from_hours(1);
@@ -307,6 +308,8 @@ fn a_proxy_does_not_keep_its_low_priority_retry_time_for_a_call_of_high_priority
     );
 }
 
+/// The account regains its calls slowly, and a read takes each one. The create and the delete after
+/// that read must still be allowed, or no Proxy would ever get to write.
 #[test]
 fn a_proxy_that_could_read_can_also_write() {
     let (limiter, clock) = account(limits(100));
@@ -327,6 +330,9 @@ fn a_proxy_that_could_read_can_also_write() {
     assert!(written > 0);
 }
 
+/// 5,000 Proxies queue for creates. Each gets a later turn than the one before, keeps it if it asks
+/// again, and waits at most `MAX_WAIT_FOR_TURN`. Once the account is idle, the queue starts anew, so a
+/// later Proxy does not wait behind turns that nobody uses.
 #[test]
 fn each_proxy_has_its_own_turn_to_create_and_unused_turns_are_given_out_again() {
     let (limiter, clock) = account(Limits {
