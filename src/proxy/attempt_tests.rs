@@ -240,6 +240,8 @@ fn start(
     start_on(client, &cloud.clock, provider, cache.as_reader(), pools)
 }
 
+/// The cloud creates the instance, but the operator does not learn or store its ID. The stored
+/// attempt makes it wait until the instance appears, even after a restart, so it sends one create.
 #[tokio::test]
 async fn a_create_whose_result_is_unknown_makes_no_second_instance() {
     for fault in [Fault::LostResponse, Fault::NotStored] {
@@ -256,6 +258,8 @@ async fn a_create_whose_result_is_unknown_makes_no_second_instance() {
     }
 }
 
+/// The first create makes no instance, so it is repeated after the delay, as the same attempt. The
+/// response to the repeat is lost. The operator waits anew and finds the instance, so no third follows.
 #[tokio::test]
 async fn a_create_that_never_arrived_is_repeated_with_its_number_and_waited_for_again() {
     let faults = [Fault::Fails(ErrorClass::Transient), Fault::LostResponse];
@@ -264,6 +268,7 @@ async fn a_create_that_never_arrived_is_repeated_with_its_number_and_waited_for_
     assert_eq!(test.attempts(), [1, 1]);
 }
 
+/// A refusal proves that there is no instance to wait for.
 #[tokio::test]
 async fn after_a_refusal_the_next_attempt_follows_without_the_delay() {
     let mut test = Test::new(&["p"], &[Fault::Fails(ErrorClass::AlreadyExists)]).await;
@@ -294,6 +299,8 @@ async fn a_create_that_waits_for_the_rate_limit_stores_no_attempt() {
     assert_eq!(test.attempts(), [1; 11]);
 }
 
+/// The first instance ends, and the response to the create of the second is lost. A list then shows
+/// the first one again. It has the number 1, so attempt 2 stays pending, and no third create is sent.
 #[tokio::test]
 async fn an_old_instance_in_a_stale_list_does_not_end_a_pending_attempt() {
     let mut test = Test::new(&["p"], &[]).await;
@@ -327,6 +334,8 @@ async fn a_proxy_that_is_deleted_before_its_instance_shows_leaves_nothing() {
     }
 }
 
+/// The cloud takes back all four instances. Unlike deletions by somebody else, that does not stop
+/// creates, so each Proxy sends its second attempt in the next pass.
 #[tokio::test]
 async fn reclaimed_instances_are_replaced_at_once_and_are_no_mass_deletion() {
     let mut test = Test::new(&["a", "b", "c", "d"], &[]).await;
@@ -340,6 +349,7 @@ async fn reclaimed_instances_are_replaced_at_once_and_are_no_mass_deletion() {
     assert_eq!(test.attempts(), [1, 1, 1, 1, 2, 2, 2, 2]);
 }
 
+/// All four instances vanish. The first step notices that, and the second withholds the new creates.
 #[tokio::test]
 async fn instances_that_somebody_deleted_are_a_mass_deletion() {
     let mut test = Test::new(&["a", "b", "c", "d"], &[]).await;
@@ -376,6 +386,8 @@ async fn an_accepted_delete_is_repeated_only_after_a_minute() {
     assert_eq!(deletes[1], deletes[0] + Duration::from_mins(1));
 }
 
+/// The cloud has accepted the delete, but shows the instance as stopped or running. The operator
+/// remembers its delete, so the replacement goes on although the spec matches the instance again.
 #[tokio::test]
 async fn an_instance_that_is_being_deleted_is_neither_preempted_nor_used_again() {
     for shown in [InstanceState::Stopped, InstanceState::Running] {

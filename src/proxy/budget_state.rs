@@ -5,6 +5,20 @@
 //! This module reserves budgets, and records the recent creates, replacements and losses that the
 //! objects do not show. The records are only in memory. After a restart, one more replacement per
 //! fleet may begin, and `createsPerHour` counts from zero.
+//!
+//! A create counts against `createsPerHour` while it is in `BudgetState::creating` or `created`:
+//!
+//! | event | method | effect |
+//! |---|---|---|
+//! | it is about to be sent | `try_reserve` | enters `creating` |
+//! | its instance is known | `record_created` | moves to `created` |
+//! | it has certainly made no instance | `record_create_failure` | leaves `creating`, or else `created` |
+//! | its Proxy is deleted without an instance | `cancel_create` | leaves `creating` |
+//!
+//! A replacement is in `BudgetState::replacing` from `try_reserve` until `confirm_replacement`.
+//! [`waking`] chooses the members that ask again after their pool has changed.
+
+mod waking;
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -19,6 +33,8 @@ use kube::runtime::reflector::{ObjectRef, Store};
 use parking_lot::Mutex;
 use runtime_kit::Clock;
 
+use self::waking::PoolSettings;
+pub use self::waking::withheld_members;
 use super::budget::{self, Budget, Fleet, FleetMember, Withheld};
 use super::failed_creates::{CreateFailure, FailedCreates, Place};
 
@@ -62,6 +78,7 @@ struct BudgetState {
     lost: BTreeMap<String, Loss>,
     /// Reserved creates whose instance is not known yet.
     creating: BTreeMap<String, Duration>,
+    /// The creates whose instance is known.
     created: Vec<SuccessfulCreate>,
     /// The recent failed creates, by the place where they failed.
     failed: HashMap<Place, FailedCreates>,
@@ -83,14 +100,6 @@ struct Loss {
 struct SuccessfulCreate {
     reserved_at: Duration,
     proxy_uid: String,
-}
-
-/// What shows that a user has changed a pool, as opposed to its status.
-#[derive(Debug, PartialEq, Eq)]
-struct PoolSettings {
-    generation: Option<i64>,
-    /// The annotation of the last `kubectl px resume`.
-    resume: Option<String>,
 }
 
 /// A budget that was denied because of the other members of a large fleet.
@@ -130,6 +139,7 @@ impl Budgets {
         let uid = proxy.uid().unwrap_or_default();
         let elapsed = clock.elapsed();
 
+        // The lock is held from the checks to the reservation.
         let mut states = self.states.lock();
         let state = states.entry(key.clone()).or_default();
         state.remove_expired(elapsed);
@@ -210,47 +220,6 @@ impl Budgets {
         result
     }
 
-    /// The withheld members that should be reconciled after a change of their pool.
-    ///
-    /// A new spec or `kubectl px resume` wakes all withheld members. A new status of the pool only
-    /// helps members that wait for other members, and only a few can then proceed. So a large pool
-    /// wakes at most [`SMALL_FLEET`] of these, and the rest try again at their next poll.
-    pub(super) fn members_to_wake(&self, pool: &ProxyPool) -> Vec<ObjectRef<Proxy>> {
-        let has_new_settings = self.record_settings(pool);
-        let mut members = withheld_members(&self.proxies, pool);
-        if !has_new_settings && members.len() > SMALL_FLEET {
-            members.retain(|member| self.waits_for_others(member));
-            members.truncate(SMALL_FLEET);
-        }
-        members
-    }
-
-    /// Remembers the settings of a pool, and returns whether they differ from those of the last call.
-    fn record_settings(&self, pool: &ProxyPool) -> bool {
-        let key = FleetKey {
-            namespace: pool.namespace(),
-            pool: pool.uid(),
-        };
-        let settings = PoolSettings {
-            generation: pool.metadata.generation,
-            resume: pool.annotations().get(names::ANNOTATION_RESUME).cloned(),
-        };
-        let mut states = self.states.lock();
-        let state = states.entry(key).or_default();
-        let are_new = state.woken_for.as_ref() != Some(&settings);
-        state.woken_for = Some(settings);
-        are_new
-    }
-
-    /// Whether the action of a member is withheld because of the state of the other members.
-    fn waits_for_others(&self, member: &ObjectRef<Proxy>) -> bool {
-        let Some(proxy) = self.proxies.get(member) else {
-            return false;
-        };
-        let withheld = proxy.condition(c::WITHHELD);
-        withheld.is_some_and(|withheld| BECAUSE_OF_OTHERS.contains(&withheld.reason.as_str()))
-    }
-
     /// Ends the reservation of a replacement. The status of the Proxy shows the replacement by now,
     /// so it counts without a reservation.
     pub(super) fn confirm_replacement(&self, proxy: &Proxy) {
@@ -293,10 +262,12 @@ impl Budgets {
     ) {
         self.edit(proxy, |state, uid| {
             let failed = state.failed.entry(Place::of(proxy)).or_default();
-            // An earlier create without a response may have made an instance.
-            let may_exist = failed.is_unanswered(&uid);
+            let has_earlier_unanswered = failed.is_unanswered(&uid);
             failed.record(&uid, failure, elapsed);
-            if may_exist || matches!(failure, CreateFailure::NoResponse | CreateFailure::NeverRan) {
+            let may_have_made_instance = has_earlier_unanswered
+                || matches!(failure, CreateFailure::NoResponse | CreateFailure::NeverRan);
+            if may_have_made_instance {
+                // The create keeps counting against `createsPerHour`.
                 return;
             }
             let was_reserved = state.creating.remove(&uid).is_some();
@@ -440,19 +411,6 @@ fn last_resume(proxy: &Proxy, pool: Option<&ProxyPool>) -> Option<Timestamp> {
     };
     let of_pool = pool.and_then(|pool| read(pool.annotations()));
     read(proxy.annotations()).max(of_pool)
-}
-
-/// The members of a pool whose action is withheld.
-pub fn withheld_members(proxies: &Store<Proxy>, pool: &ProxyPool) -> Vec<ObjectRef<Proxy>> {
-    let uid = pool.uid();
-    let is_withheld = |proxy: &Proxy| {
-        proxy.condition(c::WITHHELD).is_some() && proxy.pool().map(|pool| &pool.uid) == uid.as_ref()
-    };
-    let all = proxies.state();
-    let members = all.iter().filter(|proxy| is_withheld(proxy));
-    members
-        .map(|proxy| ObjectRef::from_obj(proxy.as_ref()))
-        .collect()
 }
 
 #[cfg(test)]

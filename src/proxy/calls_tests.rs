@@ -258,6 +258,8 @@ fn with_generated_credentials() -> ProxySpec {
     spec
 }
 
+/// The limit allows a burst of ten, and then one call every ten seconds, so the last of 20 members
+/// waits 100 seconds. While members wait or boot, the shared list answers all their reads.
 #[tokio::test]
 async fn a_member_that_waits_for_a_rate_limit_and_boots_slowly_costs_only_its_create() {
     let rate = Rate::new(40, Duration::from_mins(5), u32::MAX);
@@ -309,6 +311,8 @@ async fn a_member_that_does_not_wait_is_written_three_times_and_has_no_events() 
     }
 }
 
+/// The status of a new member is held back until its first probe has a result. So the first passes
+/// write nothing, and one write then has both the address and the health.
 #[tokio::test]
 async fn an_external_member_is_written_once_with_the_result_of_its_first_probe() {
     let mut test = Test::new(UNIQUE_NAMES, Limits::default(), pool(None)).await;
@@ -349,7 +353,9 @@ async fn an_external_member_is_written_once_with_the_result_of_its_first_probe()
     assert_eq!(test.server.counts().events, 0);
 }
 
-/// The shared list is from before the instance became visible, and lacks it.
+/// A create makes an instance, but its ID is not stored. The shared list is then read before the
+/// instance is visible, and lacks it. The Proxy must find the instance by a search and create no
+/// second one, also after a restart and if it is being deleted.
 #[tokio::test]
 async fn after_a_create_whose_result_is_unknown_the_shared_list_is_not_believed() {
     for has_unique_names in [true, false] {
@@ -357,6 +363,7 @@ async fn after_a_create_whose_result_is_unknown_the_shared_list_is_not_believed(
             let mut test = Test::new(has_unique_names, Limits::default(), pool(None)).await;
             test.add_members(1, &without_credentials());
             let mut ctx = test.start();
+            // The first pass adds the finalizer, and the second one sends the create.
             test.pass(&ctx).await;
             // The id is not stored. Where names repeat, a conflict would hit the attempt instead.
             if has_unique_names {
@@ -404,6 +411,8 @@ async fn a_proxy_that_looks_new_finds_its_instance_in_the_shared_list() {
     assert_eq!(test.cloud.calls.lock().creates, 1);
 }
 
+/// `createsPerHour` is 1, so four of five members wait. The first leader only adds their finalizers.
+/// The second cannot know that, but ten passes must still cost each member only one search.
 #[tokio::test]
 async fn members_that_wait_across_a_change_of_leader_stop_searching() {
     let mut test = Test::new(UNIQUE_NAMES, Limits::default(), pool(Some(1))).await;

@@ -1,13 +1,15 @@
 //! The entry point of the Proxy controller. A *pass* is one reconciliation of a Proxy: it reads the
 //! instance and its Secrets, plans one action, carries it out, writes the status, and schedules the
 //! next pass. After a failed call, a *backoff* keeps passes from calling the provider for a while.
+//! [`schedule`] has the backoff and the times between passes.
+
+mod schedule;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use crawl_api::conditions;
 use crawl_api::proxy::{Proxy, ProxyStatus};
-use jiff::Timestamp;
 use kube::runtime::controller::Action as Next;
 use kube::{Api, ResourceExt};
 use runtime_kit::{Classify, ErrorClass};
@@ -15,16 +17,13 @@ use tracing::Instrument;
 
 use super::act::{self, ActionResult, Effect};
 use super::context::Context;
-use super::drain::Drain;
-use super::failure::{Error, ProvisioningFailure, Source};
-use super::observed::{Observed, ReconcileMode};
+use super::failure::Error;
 use super::plan::{self, Action};
 use super::probes::update_probes;
 use super::state::ProxyState;
 use super::status::{self, Pass};
-use super::{first_probe, instance, object, own_metadata, read};
+use super::{first_probe, object, own_metadata, read};
 use crate::post_params;
-use crate::providers::Middleware;
 use crate::watch::exists;
 
 /// Runs one pass over a Proxy.
@@ -71,12 +70,12 @@ const CACHE_RETRY: Duration = Duration::from_secs(1);
 /// The number of failed passes in a row at which the log gets a warning.
 const FAILURES_UNTIL_WARNING: u32 = 3;
 
-/// The time until the next pass after an action whose write normally starts one by itself. It
-/// matters only if that write has changed nothing.
-const AFTER_WRITE: Duration = Duration::from_millis(100);
+/// The target of log lines. The submodules use it too, so that one filter selects all their lines.
+const LOG_TARGET: &str = module_path!();
 
 /// Runs the steps of a pass, and returns when the next one is due.
 async fn run_pass(ctx: &Context, proxy: &Proxy) -> Result<Next, Error> {
+    // A pass plans only from a Proxy that has all writes of the operator. Otherwise it waits for the cache.
     if ctx.states.is_outdated(proxy) {
         return Ok(Next::requeue(CACHE_RETRY));
     }
@@ -97,7 +96,8 @@ async fn run_pass(ctx: &Context, proxy: &Proxy) -> Result<Next, Error> {
     observed.is_monitored = ctx.health.verdict(&uid).is_some();
     tracing::debug!(action = ?outcome.action, "decided");
 
-    let next = update_backoff_and_schedule(ctx, proxy, &observed, &outcome, now);
+    // The backoff starts before the status is written, because that write starts another pass.
+    let next = schedule::update_backoff_and_schedule(ctx, proxy, &observed, &outcome, now);
     if matches!(outcome.effect, Effect::FinalizerRemoved) {
         ctx.health.remove(&uid);
         return Ok(Next::await_change());
@@ -128,6 +128,7 @@ async fn run_pass(ctx: &Context, proxy: &Proxy) -> Result<Next, Error> {
         now,
     };
     let mut status = status::compute_status(&pass);
+    // The first status with the address of a new member is held back until its probes have a result.
     let wait_for_probes = first_probe::hold_back_or_add_verdict(ctx, &pass, &mut status);
     let has_new_status = proxy.status.as_ref() != Some(&status);
     if has_new_status && wait_for_probes.is_none() {
@@ -135,7 +136,8 @@ async fn run_pass(ctx: &Context, proxy: &Proxy) -> Result<Next, Error> {
         ctx.in_memory.forget_unpublished(proxy);
     }
 
-    // Update the state in memory, which has to wait until the status is written.
+    // Update the state in memory. This comes last, because a refused write repeats the pass, which
+    // would count a failed create twice.
     if let Some(failure) = outcome.create_failure {
         let elapsed = ctx.clock.elapsed();
         ctx.budgets.record_create_failure(proxy, failure, elapsed);
@@ -201,159 +203,5 @@ async fn publish_events(ctx: &Context, proxy: &Proxy, status: &ProxyStatus) {
             .await;
     } else {
         events.publish_transitions(proxy, before, after).await;
-    }
-}
-
-/// Starts or ends the backoff, and decides when the next pass is due.
-fn update_backoff_and_schedule(
-    ctx: &Context,
-    proxy: &Proxy,
-    observed: &Observed,
-    outcome: &ActionResult,
-    now: Timestamp,
-) -> Next {
-    let is_backing_off = observed.mode == ReconcileMode::BackingOff;
-    if !is_backing_off {
-        // This pass could read the Secrets, so a backoff because of them ends.
-        let _ended = ctx
-            .in_memory
-            .end_backoff_if(proxy, |failure| failure.source == Source::Secret);
-    }
-    if let Some(failure) = &outcome.failure {
-        let delay = back_off(ctx, proxy, failure);
-        if is_draining(proxy, observed) {
-            return Next::requeue(delay.min(ctx.settings.polls.deletion));
-        }
-        return Next::requeue(delay);
-    }
-    // A pass during a backoff makes no calls, so it does not show a recovery.
-    if !is_backing_off {
-        ctx.states.reset_backoff(proxy);
-    }
-    schedule_after_action(ctx, proxy, observed, outcome, now)
-}
-
-/// Whether the Proxy waits for its leases to end.
-fn is_draining(proxy: &Proxy, observed: &Observed) -> bool {
-    proxy.is_marked_for_drain() && !matches!(observed.drain, Drain::Done(..))
-}
-
-/// Decides when the next pass is due after an action that has not failed.
-fn schedule_after_action(
-    ctx: &Context,
-    proxy: &Proxy,
-    observed: &Observed,
-    outcome: &ActionResult,
-    now: Timestamp,
-) -> Next {
-    let polls = &ctx.settings.polls;
-    let next_poll = next_shared_poll(ctx.clock.elapsed(), polls.drift);
-    if ctx.settings.dry_run && outcome.withheld.is_some() {
-        return Next::requeue(next_poll);
-    }
-    let delay = match outcome.action {
-        Action::Create | Action::AwaitInstance | Action::StoreId => polls.provisioning,
-        Action::AwaitRunning => {
-            // Before the provider's instances are listed again, a pass would see nothing new.
-            let next_list = ctx.provider_of(proxy).map(Middleware::time_to_next_list);
-            polls.provisioning.max(next_list.unwrap_or_default())
-        },
-        Action::Drain(_) | Action::Delete(_) | Action::AwaitDeletion => polls.deletion,
-        Action::PublishEndpoint | Action::Wait if is_draining(proxy, observed) => polls.deletion,
-        Action::PublishEndpoint if !proxy.is_managed() => return Next::await_change(),
-        Action::PublishEndpoint | Action::AwaitBudget => {
-            let mut soonest = next_poll;
-            if let Some(withheld) = &outcome.withheld
-                && let Some(retry_after) = withheld.retry_after
-            {
-                soonest = soonest.min(retry_after);
-            }
-            // No watch event marks the end of `unhealthyTimeoutSeconds`, so a pass must be due then.
-            if let Some(left) = instance::time_to_recover(proxy, observed, now)
-                && !left.is_zero()
-            {
-                soonest = soonest.min(left);
-            }
-            soonest
-        },
-        Action::AddFinalizer
-        | Action::GenerateCredentials
-        | Action::StoreHash
-        | Action::ClearId
-        | Action::RemoveFinalizer => AFTER_WRITE,
-        Action::Wait if observed.mode == ReconcileMode::BackingOff => {
-            let backoff = ctx.in_memory.backoff(proxy, ctx.clock.elapsed());
-            backoff.map_or(polls.provisioning, |(left, _)| left)
-        },
-        // No event reports that the password of a paused member has become too old.
-        Action::Wait if proxy.spec.paused && proxy.pool().is_some() => next_poll,
-        Action::Wait => return Next::await_change(),
-    };
-    Next::requeue(delay)
-}
-
-/// Logs a failure, and starts a backoff. Returns its duration.
-fn back_off(ctx: &Context, proxy: &Proxy, failure: &ProvisioningFailure) -> Duration {
-    let ProvisioningFailure {
-        source: _,
-        class,
-        reason,
-        message,
-        retry_after,
-    } = failure;
-    let provisioned = proxy.condition(conditions::PROVISIONED);
-    let is_new = provisioned.is_none_or(|condition| condition.reason != *reason);
-    let backoff = || retry_after.unwrap_or_else(|| ctx.states.next_backoff(proxy));
-    let delay = match class {
-        ErrorClass::Quota => {
-            if is_new {
-                tracing::info!(reason, error = message, "the provider has no capacity");
-            }
-            ctx.settings.polls.quota
-        },
-        ErrorClass::RateLimited => {
-            if is_new {
-                tracing::info!(reason, error = message, "calls to the provider are paused");
-            }
-            backoff()
-        },
-        ErrorClass::Unauthenticated | ErrorClass::Forbidden | ErrorClass::Conflict => {
-            if is_new {
-                tracing::warn!(reason, error = message, "access refused");
-            }
-            ctx.settings.polls.quota
-        },
-        ErrorClass::Invalid => {
-            if is_new {
-                tracing::warn!(reason, error = message, "the provider rejects the request");
-            }
-            // The cause may be a Secret or a setting of the provider, which can change without the spec.
-            ctx.settings.polls.quota
-        },
-        ErrorClass::NotFound | ErrorClass::AlreadyExists | ErrorClass::Transient => {
-            let delay = backoff();
-            if ctx.states.failures(proxy) == FAILURES_UNTIL_WARNING {
-                tracing::warn!(reason, error = message, "the provider keeps failing");
-            } else {
-                tracing::debug!(reason, error = message, "the provider failed");
-            }
-            delay
-        },
-    };
-    let until = ctx.clock.elapsed() + delay;
-    ctx.in_memory.start_backoff(proxy, until, failure.clone());
-    delay
-}
-
-/// The time until the next poll: at least half an interval, and less than one and a half. All
-/// proxies are polled at the same times, so that they share a cached list.
-fn next_shared_poll(elapsed: Duration, interval: Duration) -> Duration {
-    let since_last = elapsed.as_nanos() % interval.as_nanos().max(1);
-    let since_last = Duration::from_nanos(u64::try_from(since_last).unwrap_or_default());
-    let left = interval.saturating_sub(since_last);
-    if left < interval / 2 {
-        left + interval
-    } else {
-        left
     }
 }

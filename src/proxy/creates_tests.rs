@@ -189,6 +189,8 @@ async fn running_after_two_minutes(scenario: Scenario) -> usize {
     names.iter().filter(|name| runs(&server.read(name))).count()
 }
 
+/// The rate limit allows a burst of ten, so ten members are refused again and again. If these
+/// refusals counted, they would use up the 60 creates of the hour before all members run.
 #[tokio::test]
 async fn creates_that_the_rate_limit_refused_do_not_count_for_creates_per_hour() {
     let limits = Limits {
@@ -206,6 +208,8 @@ async fn creates_that_the_rate_limit_refused_do_not_count_for_creates_per_hour()
     assert_eq!(running, 20);
 }
 
+/// More than three failed creates would slow the pool down to one create in five minutes. The
+/// seven instances whose responses were lost are found in the list, so they do not count as failures.
 #[tokio::test]
 async fn a_create_whose_response_was_lost_does_not_count_as_failed() {
     let running = running_after_two_minutes(Scenario {
@@ -219,6 +223,8 @@ async fn a_create_whose_response_was_lost_does_not_count_as_failed() {
     assert_eq!(running, 29);
 }
 
+/// The lists are empty, so three members repeat their creates. The limit has room for exactly five,
+/// so all members run only if a repeat does not count again.
 #[tokio::test]
 async fn a_create_that_is_repeated_after_a_lost_response_counts_once() {
     let running = running_after_two_minutes(Scenario {

@@ -44,6 +44,10 @@ pub(super) fn needs_lease_view(proxy: &Proxy) -> bool {
 }
 
 /// Computes the progress of a drain. `leases` is what the lease API reports, if it was asked.
+///
+/// The order of the checks matters. A drain that has ended stays ended. A Proxy without an address
+/// counts as drained even without a request, so that its instance can be deleted at once. The
+/// deadline comes last, so that a drain whose leases have ended is not reported as timed out.
 pub(super) fn compute_drain(proxy: &Proxy, leases: Option<&LeaseView>, now: Timestamp) -> Drain {
     let drained = proxy.condition(conditions::DRAINED);
     if let Some(condition) = drained
@@ -99,6 +103,8 @@ const DONE_REASONS: [&str; 3] = [
     conditions::REASON_NO_LEASE_API,
 ];
 
+/// Whether `drainTimeoutSeconds` have passed since the condition Drained was set, or else since the
+/// deletion. Without either, the drain begins now.
 fn deadline_passed(proxy: &Proxy, now: Timestamp) -> bool {
     let began = proxy
         .condition(conditions::DRAINED)

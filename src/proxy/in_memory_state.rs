@@ -1,6 +1,19 @@
 //! What the operator remembers about each Proxy from one *pass* (one reconciliation) to the next.
 //! All of it is lost at a restart, which only makes the operator repeat a call or a read.
 //!
+//! The facts are independent of each other, and each has its own methods:
+//!
+//! | fact | purpose | written by | read by |
+//! |---|---|---|---|
+//! | backoff | no calls after a failure | `start_backoff`, `end_backoff_if` | `backoff` |
+//! | credentials | they outlive a change of their Secret | `record_credentials` | `credentials` |
+//! | console | it is read once for each instance | `record_console` | `console` |
+//! | not found | a new instance may appear late | `record_not_found`, `forget_not_found` | `record_not_found` |
+//! | delete | it is not repeated in each pass | `record_delete` | `awaits_deletion` |
+//! | creates | whether to search for an instance | `set_creates`, `creates` | `creates` |
+//! | unpublished | the first address waits for probes | `record_unpublished`, `forget_unpublished` | `record_unpublished` |
+//! | unpaused | a pause restarts the unhealthy timeout | `unpaused_for` | `unpaused_for` |
+//!
 //! In this file, times are monotonic, and `elapsed` is the present time.
 
 use std::collections::HashMap;
@@ -72,7 +85,8 @@ struct AcceptedDelete {
 /// What this process knows about the creates for a Proxy.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Creates {
-    /// This process has not created an instance for the Proxy, but an earlier leader may have.
+    /// This process has not created an instance for the Proxy, but an earlier leader may have. It
+    /// is also the state after an accepted create has turned out to lack quota.
     #[default]
     Inherited,
     /// There is no instance: this process saw the Proxy before it had a finalizer, and the cloud has refused every create since.
@@ -225,11 +239,17 @@ impl InMemoryStates {
     }
 
     /// Whether the provider has recently accepted a delete of the instance, so that another one would add nothing.
-    pub(super) fn awaits_deletion(&self, proxy: &Proxy, is_visible: bool, now: Duration) -> bool {
+    /// `is_visible` says whether the provider shows the instance now.
+    pub(super) fn awaits_deletion(
+        &self,
+        proxy: &Proxy,
+        is_visible: bool,
+        elapsed: Duration,
+    ) -> bool {
         self.edit(proxy, |state| {
             state.delete.as_ref().is_some_and(|delete| {
                 let is_same_instance = object::provider_id(proxy) == Some(&delete.id);
-                let is_recent = now < delete.at + DELETE_PAUSE;
+                let is_recent = elapsed < delete.at + DELETE_PAUSE;
                 let has_appeared_since = is_visible && !delete.was_visible;
                 is_same_instance && is_recent && !has_appeared_since
             })

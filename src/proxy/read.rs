@@ -1,31 +1,35 @@
 //! The first step of a *pass*, which is one reconciliation of a Proxy. It reads Secrets, leases,
 //! the instance and its health, and changes only the state in memory.
 //!
+//! This file has the order of the reads, and finds the instance. [`request`] reads the Secrets and
+//! builds the create request, and [`console`] looks for an error of cloud-init.
+//!
 //! To save calls, an instance is looked up in the *shared list* where possible. That is a cached
-//! list of all instances of this cluster at one provider.
+//! list of all instances of this cluster at one provider. A *search* is a call for one Proxy alone.
+
+mod console;
+mod request;
 
 use std::time::Duration;
 
-use crawl_api::logins::LoginKind;
-use crawl_api::proxy::{DeletionPolicy, ManagedFields, Proxy};
-use crawl_api::proxy_credentials::Credentials;
-use crawl_api::{conditions, names};
+use crawl_api::names;
+use crawl_api::proxy::{DeletionPolicy, Proxy};
 use jiff::Timestamp;
 use kube::ResourceExt;
-use runtime_kit::{Classify, ErrorClass};
 
+use self::console::read_cloud_init_error;
+use self::request::{Secrets, build_request, is_member_with_instance, read_secrets};
 use super::context::Context;
 use super::drain::{self, Drain};
 use super::failure::{ProvisioningFailure, Source};
-use super::in_memory_state::{ConsoleResult, Creates};
-use super::naming::{identity_tags, instance_name, tag_value};
+use super::in_memory_state::Creates;
+use super::naming::identity_tags;
 use super::observed::{self, Observed, ReconcileMode};
-use super::secrets::{self, ProxyAuth};
-use super::{attempt, cloud_init_errors, instance, instance_credentials, object};
-use crate::providers::{
-    Instance, InstanceRequest, InstanceState, Lookup, Middleware, Provider, Tags,
-};
-use crate::spec_hash;
+use super::{attempt, instance, instance_credentials, object};
+use crate::providers::{Instance, InstanceState, Lookup, Middleware, Provider, Tags};
+
+/// The target of log lines. The submodules use it, so that their lines have the name of this step.
+const LOG_TARGET: &str = module_path!();
 
 /// Asks the lease API for the progress of a drain, if there is one.
 async fn read_drain(ctx: &Context, proxy: &Proxy, now: Timestamp) -> Drain {
@@ -50,10 +54,15 @@ pub(super) async fn read(ctx: &Context, proxy: &Proxy, now: Timestamp) -> Observ
     }
 }
 
-/// Reads everything except the drain.
+/// Reads everything except the drain. Each step needs the results of those before it:
+/// 1. the Secrets, and from them the create request;
+/// 2. the instance, whose entry in the shared list is checked against that request;
+/// 3. the credentials of the instance, which the request shows to be current or outdated;
+/// 4. its console, in which these credentials are masked.
 ///
 /// # Errors
-/// A Secret that this pass needs cannot be used.
+/// A Secret that this pass needs cannot be used. A failed call to the provider is no error here, but
+/// goes into [`Observed::read_failure`], so that the rest of what was read is kept.
 async fn read_except_drain(
     ctx: &Context,
     proxy: &Proxy,
@@ -105,51 +114,6 @@ async fn read_except_drain(
             read_cloud_init_error(ctx, proxy, provider, &observed, now).await;
     }
     Ok(observed)
-}
-
-/// What the Secrets of a Proxy contain, as far as they could be read.
-struct Secrets {
-    auth: ProxyAuth,
-    /// The cloud-init with its placeholders filled in.
-    cloud_init: Option<String>,
-    /// Why one of the Secrets cannot be used.
-    failure: Option<ProvisioningFailure>,
-}
-
-/// Reads the credentials, and then the cloud-init.
-///
-/// # Errors
-/// A Secret cannot be used, and the Proxy has no instance. An existing instance stays in use without its Secrets.
-async fn read_secrets(
-    ctx: &Context,
-    proxy: &Proxy,
-    now: Timestamp,
-) -> Result<Secrets, ProvisioningFailure> {
-    let (auth, failure) = match read_auth(ctx, proxy, now).await {
-        Ok(auth) => {
-            let rendered = read_cloud_init(ctx, proxy, &auth).await;
-            match rendered {
-                Ok(cloud_init) => {
-                    return Ok(Secrets {
-                        auth,
-                        cloud_init,
-                        failure: None,
-                    });
-                },
-                Err(failure) => (auth, failure),
-            }
-        },
-        Err(failure) => (ProxyAuth::NoCredentials, failure),
-    };
-    let has_instance = proxy.is_managed() && proxy.has_instance();
-    if !has_instance {
-        return Err(failure);
-    }
-    Ok(Secrets {
-        auth,
-        cloud_init: None,
-        failure: Some(failure),
-    })
 }
 
 /// Adds what the provider says of the instance to `observed`.
@@ -205,76 +169,6 @@ fn record_missing_instance(
     // The wait counts from the first "not found" to the start of this call, so a slow call cannot shorten it.
     let since = ctx.in_memory.record_not_found(proxy, ctx.clock.elapsed());
     asked_at.saturating_sub(since) < delay
-}
-
-/// Whether a Proxy belongs to a pool and has an instance. Such a Proxy compares its instance with
-/// its Secrets even while it is paused or its provider fails, because its pool must know whether it
-/// is outdated.
-fn is_member_with_instance(proxy: &Proxy) -> bool {
-    proxy.pool().is_some() && proxy.has_instance()
-}
-
-/// Reads the credentials that the spec asks for. A Proxy that is being deleted usually needs none.
-async fn read_auth(
-    ctx: &Context,
-    proxy: &Proxy,
-    now: Timestamp,
-) -> Result<ProxyAuth, ProvisioningFailure> {
-    // An external VM with a login for each lease must be told that its logins end, and that
-    // message is signed with its key.
-    let needs_key = !proxy.is_managed() && proxy.present_login_kind() == LoginKind::PerLease;
-    if object::is_deleting(proxy) && !needs_key {
-        return Ok(ProxyAuth::NoCredentials);
-    }
-    secrets::read_auth(&ctx.client, proxy, now).await
-}
-
-/// Reads the cloud-init and fills in its placeholders. Returns `None` if the spec has none, or if
-/// no instance may be created.
-async fn read_cloud_init(
-    ctx: &Context,
-    proxy: &Proxy,
-    auth: &ProxyAuth,
-) -> Result<Option<String>, ProvisioningFailure> {
-    let Some(provider) = ctx.provider_of(proxy) else {
-        return Ok(None);
-    };
-    if object::is_deleting(proxy) || (proxy.spec.paused && !is_member_with_instance(proxy)) {
-        return Ok(None);
-    }
-    secrets::check_key_delivery(proxy, provider)?;
-    secrets::read_cloud_init(&ctx.client, proxy, auth).await
-}
-
-/// Builds the create request that the spec asks for, or `None` for an external Proxy.
-fn build_request(
-    ctx: &Context,
-    proxy: &Proxy,
-    cloud_init: Option<String>,
-    auth: &ProxyAuth,
-) -> Option<InstanceRequest> {
-    // Without `..`, so that a new field cannot be forgotten here.
-    let ManagedFields {
-        placement,
-        port,
-        cloud_init: _, // the parameter has it with its values
-        auth: _,       // the parameter has the credentials
-    } = proxy.spec.instance_fields().managed?;
-    let mut tags = identity_tags(&ctx.settings.cluster_id, proxy);
-    let namespace = proxy.namespace().unwrap_or_default();
-    tags.insert(names::TAG_NAMESPACE.into(), tag_value(&namespace));
-    tags.insert(names::TAG_NAME.into(), tag_value(&proxy.name_any()));
-    let mut request = InstanceRequest {
-        name: instance_name(&ctx.settings.name_prefix, &proxy.uid().unwrap_or_default()),
-        placement,
-        cloud_init,
-        port,
-        auth: auth.credentials().map(InstanceRequest::auth_for),
-        tags,
-    };
-    let hash = spec_hash::to_tag(&spec_hash::of_request(&request));
-    request.tags.insert(names::TAG_SPEC_HASH.into(), hash);
-    Some(request)
 }
 
 /// The tags of the instances in the shared list.
@@ -370,69 +264,4 @@ fn max_cache_age(ctx: &Context, proxy: &Proxy) -> Duration {
         polls.provisioning
     };
     (poll / 2).min(MAX_CACHE_AGE)
-}
-
-/// Looks for an error of cloud-init on the console of an instance that was never healthy. Reads the
-/// console only once for each instance.
-async fn read_cloud_init_error(
-    ctx: &Context,
-    proxy: &Proxy,
-    provider: &Middleware,
-    observed: &Observed,
-    now: Timestamp,
-) -> Option<String> {
-    let id = &observed.instance.as_ref()?.id;
-    let verdict = observed.verdict.as_ref()?;
-    // The first successful probe sets the latency.
-    let never_healthy = verdict.healthy == Some(false) && verdict.latency.is_none();
-    let waited_long_enough = verdict.reason == conditions::REASON_PROBE_NEVER_SUCCEEDED
-        || object::is_unhealthy_too_long(proxy, now);
-    if !never_healthy || !waited_long_enough {
-        return None;
-    }
-    let result = if let Some(result) = ctx.in_memory.console(proxy, id) {
-        result
-    } else {
-        let credentials = observed
-            .instance_credentials
-            .as_ref()
-            .map(|kept| &kept.credentials)
-            .or_else(|| observed.auth.credentials())
-            .map(InstanceRequest::auth_for);
-        let result = read_console(provider, id, credentials.as_ref()).await?;
-        ctx.in_memory.record_console(proxy, id, result.clone());
-        result
-    };
-    match result {
-        ConsoleResult::Error(line) => Some(line),
-        ConsoleResult::NoError => None,
-    }
-}
-
-/// Reads the console of an instance. Returns `None` if the next pass has to try again.
-async fn read_console(
-    provider: &Middleware,
-    id: &str,
-    credentials: Option<&Credentials>,
-) -> Option<ConsoleResult> {
-    match provider.console(id).await {
-        Ok(console) => {
-            let console = console.unwrap_or_default();
-            let line = cloud_init_errors::find_error(&console, credentials);
-            Some(line.map_or(ConsoleResult::NoError, ConsoleResult::Error))
-        },
-        Err(error) => {
-            let text = runtime_kit::chain(&error).to_string();
-            tracing::warn!(id, error = text, "cannot read the console of an instance");
-            let is_temporary = matches!(
-                error.class(),
-                ErrorClass::Transient | ErrorClass::RateLimited
-            );
-            if is_temporary {
-                None
-            } else {
-                Some(ConsoleResult::NoError)
-            }
-        },
-    }
 }

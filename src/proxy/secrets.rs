@@ -3,6 +3,11 @@
 //! The *marks* of such a Secret are the metadata that tie it to its Proxy, such as an
 //! ownerReference. They can get lost in a restore from a backup, and the operator then writes them
 //! again.
+//!
+//! [`read_auth`] comes first, and the [`ProxyAuth`] that it returns steers the rest: whether
+//! [`read_cloud_init`] can fill in the placeholders, whether [`write_generated`] creates or
+//! overwrites the Secret, and what [`write_missing_marks`] writes. Every problem with a Secret
+//! becomes a [`ProvisioningFailure`], which the status shows.
 
 use crawl_api::logins::{LoginKind, SigningKey};
 use crawl_api::proxy::{CloudInit, Proxy, SecretVersion};
@@ -85,6 +90,7 @@ pub(super) async fn read_auth(
     };
     let generate = proxy.spec.auth.as_ref().is_some_and(|auth| auth.generate);
     let kind = proxy.spec.login_kind();
+    // The name of a generated Secret is derived from the name of the Proxy.
     let field_of_name = if generate {
         "metadata.name"
     } else {
@@ -152,7 +158,9 @@ fn is_rotation_due(proxy: &Proxy, secret: &Secret, now: Timestamp) -> bool {
     })
 }
 
-/// Reads the cloud-init of a proxy and fills in its placeholders.
+/// Reads the cloud-init of a proxy and fills in its placeholders. Returns `None` if the spec has
+/// none. While the credentials do not exist yet, it returns the template unchanged, and no
+/// instance is created from that, because [`ProxyAuth::must_be_generated`] is true.
 pub(super) async fn read_cloud_init(
     client: &Client,
     proxy: &Proxy,
@@ -279,6 +287,7 @@ pub(super) async fn write_generated(
     };
     match written {
         Ok(_) => Ok(()),
+        // The Secret has appeared since it was read. The next reconciliation checks whose it is.
         Err(error) if error.class() == ErrorClass::AlreadyExists => Ok(()),
         Err(error) => Err(error),
     }

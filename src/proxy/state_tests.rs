@@ -168,6 +168,9 @@ fn created(hash: Option<&str>) -> Proxy {
     proxy
 }
 
+/// A create, the replacement of a failing instance, and that of a healthy one each need their own
+/// budget. Once the status shows a termination, the replacement has begun and needs none again. At
+/// second 9,999, all timeouts have passed.
 #[test]
 fn a_budget_is_needed_once_for_each_create_and_replacement() {
     let running = observed(InstanceState::Running, Some("127.1.1.1"));
@@ -410,6 +413,8 @@ fn a_due_rotation_of_credentials_needs_another_instance() {
     assert_eq!(compute_drift(&proxy, &seen), InstanceDrift::Changed);
 }
 
+/// The annotation marks a member that its pool no longer needs. It has an effect only while a pool
+/// owns the Proxy, so the Proxy first creates an instance, and with an owner it waits.
 #[test]
 fn a_surplus_member_gets_no_new_instance_unless_it_was_taken_out_of_its_pool() {
     let action = |proxy: &Proxy| {

@@ -47,7 +47,14 @@ pub(super) struct Pass<'a> {
     pub now: Timestamp,
 }
 
-/// Computes the status. The order matters: later steps read the conditions that earlier ones set.
+/// Computes the status. `pass.proxy` keeps the old one. The order of the steps matters:
+/// - `set_instance` sets the instance's ID, which `set_machine_type` and `set_drifted` read.
+/// - `set_provisioned` sets the address and the termination, and `set_failure` may then overwrite
+///   its condition and clear the address. The instance failures, the drain and the health follow
+///   from the result.
+/// - `set_missing_key` reads the login from `set_credentials_secret`, and sets a condition that
+///   `set_findings_of_probes` would remove.
+/// - Ready, the phase and the progress sum up the other conditions, so they come last.
 pub(super) fn compute_status(pass: &Pass<'_>) -> ProxyStatus {
     let mut builder = Builder {
         pass,
@@ -283,6 +290,7 @@ impl Builder<'_> {
     fn drains_for_replacement(&self) -> bool {
         match self.pass.action {
             Action::Drain(_) | Action::Delete(TerminationCause::SpecChanged) => true,
+            // The condition stays if a drain came first. A preempted instance is deleted without one.
             Action::Delete(_) | Action::AwaitDeletion => self.has(c::DRAINED),
             // A replacement that has begun continues later.
             Action::Wait => self.status.termination.is_some() && self.has(c::DRAINED),

@@ -526,6 +526,8 @@ async fn a_thousand_proxies_cost_one_list_a_minute() {
     assert!((polls..=allowed).contains(&made), "{made}");
 }
 
+/// Reading one instance has low priority, and would be refused. The shared list may use the reserved
+/// calls, so the Proxy learns from it that its instance runs, and keeps or gets its address.
 #[tokio::test]
 async fn the_shared_list_serves_all_instances_while_only_reserved_calls_are_left() {
     for is_starting in [false, true] {

@@ -1,9 +1,12 @@
 //! The cloud of the simulation. It stands between the operator and the mock cloud, makes creates
 //! fail as the present quotas and faults demand, and remembers every machine for the checks.
 //!
-//! The operator sees two providers, which share one mock cloud. In this file, `zone` may also be a
+//! The operator sees two providers, which share one mock cloud. Quotas and failures apply to a
 //! [`place`], which is a zone together with a machine type. A machine *serves* while it answers as
 //! a proxy.
+//!
+//! [`Cloud`] has the rules and the [`Machine`]s. [`WatchedProvider`] is what the operator calls: for
+//! a create, it asks the cloud for a fault, hands that to the mock cloud, and records the result.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::Ipv4Addr;
@@ -49,7 +52,9 @@ pub(super) struct Machine {
     address: Option<String>,
     pub created: Duration,
     serves_from: Duration,
+    /// When it was preempted or has broken down.
     pub serves_until: Duration,
+    /// When the operator has deleted it. It still exists for [`DELETE_TIME`] after that.
     pub deleted: Duration,
 }
 
@@ -98,7 +103,7 @@ impl Machine {
 /// How one place answers creates, and when it has last refused one.
 #[derive(Debug, Default)]
 pub(super) struct Zone {
-    /// The most machines that the zone takes. With 0, it is sold out.
+    /// The most machines that the place takes. With 0, it is sold out.
     pub quota: Option<usize>,
     /// The error with which every create fails, if there is one.
     pub failure: Option<FailWith>,
@@ -173,18 +178,18 @@ impl Cloud {
         self.existing().find(|it| it.proxy_uid() == proxy_uid)
     }
 
-    pub(super) fn count_in(&self, zone: &str) -> usize {
+    pub(super) fn count_in(&self, place: &str) -> usize {
         self.existing()
-            .filter(|it| place_of(&it.request) == zone)
+            .filter(|it| place_of(&it.request) == place)
             .count()
     }
 
-    pub(super) fn zone_mut(&mut self, zone: &str) -> &mut Zone {
-        self.zones.entry(zone.to_owned()).or_default()
+    pub(super) fn zone_mut(&mut self, place: &str) -> &mut Zone {
+        self.zones.entry(place.to_owned()).or_default()
     }
 
-    pub(super) fn last_refusal(&self, zone: &str) -> Option<Duration> {
-        self.zones.get(zone)?.last_refusal
+    pub(super) fn last_refusal(&self, place: &str) -> Option<Duration> {
+        self.zones.get(place)?.last_refusal
     }
 
     fn is_down(&self, provider: &str) -> bool {
@@ -192,17 +197,17 @@ impl Cloud {
         provider == SECOND_CLOUD && self.outage_ends.is_some_and(|end| now < end)
     }
 
-    /// Why the cloud would refuse one more machine in this zone.
-    pub(super) fn refusal(&self, zone: &str) -> Option<FailWith> {
-        let rules = self.zones.get(zone);
+    /// Why the cloud would refuse one more machine in this place.
+    pub(super) fn refusal(&self, place: &str) -> Option<FailWith> {
+        let rules = self.zones.get(place);
         let quota = rules.and_then(|it| it.quota);
-        if self.is_down(provider_of(zone)) {
+        if self.is_down(provider_of(place)) {
             Some(FailWith::Transient)
         } else if let Some(failure) = rules.and_then(|it| it.failure) {
             Some(failure)
         } else if quota == Some(0) {
             Some(FailWith::Stockout)
-        } else if quota.is_some_and(|quota| self.count_in(zone) >= quota) {
+        } else if quota.is_some_and(|quota| self.count_in(place) >= quota) {
             Some(FailWith::Quota)
         } else {
             let is_full = self
@@ -245,17 +250,17 @@ impl Cloud {
     }
 
     /// Decides how a create fails, if it does, and records a refusal. A repeated create never
-    /// fails.
+    /// fails. A refusal and a broken cloud-init come first, and leave `create_faults` to later creates.
     fn choose_fault(&mut self, request: &InstanceRequest) -> Option<Fault> {
-        let zone = place_of(request);
+        let place = place_of(request);
         if self.existing().any(|it| it.request.name == request.name) {
             return None;
         }
-        if let Some(with) = self.refusal(zone) {
+        if let Some(with) = self.refusal(place) {
             let now = self.clock.elapsed();
-            self.zone_mut(zone).last_refusal = Some(now);
+            self.zone_mut(place).last_refusal = Some(now);
             if matches!(with, FailWith::Quota) {
-                self.zone_mut(zone).last_refusal_for_quota = Some(now);
+                self.zone_mut(place).last_refusal_for_quota = Some(now);
             }
             let is_late = self.refuses_late && matches!(with, FailWith::Stockout | FailWith::Quota);
             return Some(if is_late {
@@ -371,6 +376,7 @@ impl WatchedProvider {
         if !cloud.is_down(self.name) {
             return Ok(());
         }
+        // Only the second cloud has outages. A failed call of any kind counts as a refusal there.
         cloud.zone_mut(ZONE_OF_SECOND_CLOUD).last_refusal = Some(cloud.clock.elapsed());
         Err(Error::new(ErrorClass::Transient, "the API is down"))
     }
@@ -437,6 +443,7 @@ impl Provider for WatchedProvider {
             if let Some(index) = index {
                 let name = world.cloud.machines[index].proxy_name().to_owned();
                 world.add_to_story(format!("The operator deletes the machine of {name}."));
+                // The check has to see the machine as it was before the delete.
                 promises::check_machine_deletion(&mut world, index);
                 world.cloud.machines[index].deleted = world.now();
                 world.process.count_write();

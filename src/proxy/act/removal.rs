@@ -1,0 +1,149 @@
+//! The actions at the end of an instance: deleting it, forgetting one that is gone, and removing
+//! the finalizer of its Proxy. Each takes a *pass* of its own, which is one reconciliation.
+//!
+//! The *budgets* limit creates and replacements, and are told about lost instances and failed creates.
+
+use crawl_api::proxy::{DeletionPolicy, Proxy, TerminationCause};
+use crawl_api::{conditions, names};
+use kube::ResourceExt;
+use runtime_kit::{Classify, ErrorClass};
+use serde_json::json;
+
+use super::{Effect, Executor, LOG_TARGET};
+use crate::providers::{GoneCause, Provider};
+use crate::proxy::context::Context;
+use crate::proxy::failed_creates::CreateFailure;
+use crate::proxy::failure::{Error, ProvisioningFailure};
+use crate::proxy::in_memory_state::Creates;
+use crate::proxy::{naming, object};
+
+impl Executor<'_> {
+    /// Deletes the instance, unless the provider has just accepted such a request.
+    pub(super) async fn delete(&mut self) -> Effect {
+        let in_memory = &self.ctx.in_memory;
+        let clock = &self.ctx.clock;
+        let is_visible = self.observed.instance.is_some();
+        let is_sent = in_memory.awaits_deletion(self.proxy, is_visible, clock.elapsed());
+        if is_sent || self.ctx.settings.dry_run {
+            return Effect::Nothing;
+        }
+        // The id comes from the status, because the provider may not show the instance yet.
+        let id = object::provider_id(self.proxy);
+        if let (Some(id), Some(provider)) = (id, self.ctx.provider_of(self.proxy)) {
+            match provider.delete(id).await {
+                Ok(()) => in_memory.record_delete(self.proxy, id, is_visible, clock.elapsed()),
+                Err(error) => self.failure = Some(error.into()),
+            }
+        }
+        Effect::Nothing
+    }
+
+    /// Handles an instance that is gone. It finds out whether somebody else has deleted it or its
+    /// create has failed, because the budgets count both.
+    pub(super) async fn clear_id(&mut self) -> Effect {
+        let cause = object::termination_cause(self.proxy);
+        // The operator sets Provisioned to False when it deletes an instance. If the condition is
+        // still True, the cloud has reclaimed the instance, or somebody else has deleted it.
+        let provisioned = self.proxy.condition(conditions::PROVISIONED);
+        let has_run = provisioned.is_some_and(|condition| condition.status == "True");
+        let reclaimed = self.observed.gone == Some(GoneCause::Reclaimed);
+        let has_just_vanished = has_run && !reclaimed;
+        if has_just_vanished || cause == Some(TerminationCause::InstanceLost) {
+            self.ctx.budgets.record_lost(self.proxy, &*self.ctx.clock);
+        }
+        self.failure = self.read_operation_error().await;
+        // Only a lack of quota proves that the create has made no instance. Otherwise the instance
+        // may just have been missing from an answer, so later passes must search for it.
+        // With `Inherited` they may rely on the list of all instances, as a new leader does.
+        let class = self.failure.as_ref().map(|failure| failure.class);
+        let creates = if class == Some(ErrorClass::Quota) {
+            Creates::Inherited
+        } else {
+            Creates::Sent
+        };
+        self.ctx.in_memory.set_creates(self.proxy, creates);
+        self.create_failure = if self.failure.is_some() {
+            Some(CreateFailure::Refused)
+        } else if cause == Some(TerminationCause::ProvisioningTimedOut) {
+            Some(CreateFailure::NeverRan)
+        } else {
+            None
+        };
+        Effect::InstanceGone
+    }
+
+    /// Reads why the create has failed after all. Some providers accept a create, and report a lack
+    /// of quota or stock only in its operation.
+    async fn read_operation_error(&self) -> Option<ProvisioningFailure> {
+        let operation = self.proxy.status.as_ref()?.operation.as_deref()?;
+        let provider = self.ctx.provider_of(self.proxy)?;
+        match provider.operation_error(operation).await {
+            Ok(create_error) => create_error.map(ProvisioningFailure::from),
+            Err(error) => {
+                let error = runtime_kit::chain(&error).to_string();
+                tracing::debug!(target: LOG_TARGET, operation, error, "cannot read an operation");
+                None
+            },
+        }
+    }
+
+    /// Lets the deletion of the Proxy finish. With `deletionPolicy: Abandon`, it first records the
+    /// instance that stays at the provider.
+    pub(super) async fn remove_finalizer(&mut self) -> Result<Effect, Error> {
+        let abandoned = self.proxy.spec.deletion_policy == DeletionPolicy::Abandon;
+        if !abandoned {
+            self.ctx.budgets.cancel_create(self.proxy);
+        }
+        if !object::has_finalizer(self.proxy) {
+            return Ok(Effect::FinalizerRemoved);
+        }
+        // The record comes first, because without the finalizer no pass could repeat it.
+        if abandoned {
+            self.record_abandoned_instance().await?;
+        }
+        let others: Vec<_> = self
+            .proxy
+            .finalizers()
+            .iter()
+            .filter(|finalizer| *finalizer != names::FINALIZER_INSTANCE)
+            .collect();
+        match self.patch_metadata(json!({"finalizers": others})).await {
+            Err(Error::Write(error)) if error.class() == ErrorClass::NotFound => {},
+            result => result?,
+        }
+        Ok(Effect::FinalizerRemoved)
+    }
+
+    /// Reports the instance that stays at the provider in the log, in the record of abandoned
+    /// instances, and in an event.
+    async fn record_abandoned_instance(&self) -> Result<(), Error> {
+        let left = describe_abandoned(self.ctx, self.proxy);
+        tracing::warn!(target: LOG_TARGET, left, "the instance stays at the provider");
+        let uid = self.proxy.uid().unwrap_or_default();
+        let recorded = self.ctx.abandoned.add(&uid, &left).await;
+        recorded.map_err(Error::Write)?;
+        self.ctx
+            .events
+            .publish_warning(self.proxy, "Delete", conditions::REASON_ABANDONED, left)
+            .await;
+        Ok(())
+    }
+}
+
+/// Describes what stays at the provider when a Proxy is deleted without its instance.
+fn describe_abandoned(ctx: &Context, proxy: &Proxy) -> String {
+    let provider = proxy.spec.provider.as_deref().unwrap_or_default();
+    let uid = proxy.uid().unwrap_or_default();
+    let name = naming::instance_name(&ctx.settings.name_prefix, &uid);
+    match object::provider_id(proxy) {
+        Some(id) => format!(
+            "deletionPolicy is Abandon: instance {id} (name {name}) is left at provider {provider} \
+             and costs money until you delete it there"
+        ),
+        None => format!(
+            "deletionPolicy is Abandon: if an instance named {name} (tag {}={uid}) exists at \
+             provider {provider}, it is left there",
+            names::TAG_PROXY_UID
+        ),
+    }
+}

@@ -1,0 +1,64 @@
+//! Decides whether the action that was planned for a Proxy may run now, or is *withheld*. Creating
+//! or replacing an instance needs a *budget*, a limit that the Proxy shares with others.
+
+use crawl_api::conditions;
+use crawl_api::proxy::{Proxy, TerminationCause};
+
+use crate::proxy::budget::Withheld;
+use crate::proxy::context::Context;
+use crate::proxy::observed::Observed;
+use crate::proxy::plan::{self, Action};
+use crate::proxy::state::ProxyState;
+use crate::proxy::{dry_run, object};
+
+/// Reserves the budget that an action needs, if it needs one.
+///
+/// # Errors
+/// The action is withheld, because a Secret cannot be used, this is a dry run, or the budget is
+/// used up. The budget comes last, so that a withheld action reserves nothing.
+pub(super) fn reserve_budget(
+    ctx: &Context,
+    proxy: &Proxy,
+    observed: &Observed,
+    state: ProxyState,
+    planned: Action,
+) -> Result<(), Withheld> {
+    // Once the status shows a replacement, the budgets count it without its reservation.
+    let replacing = object::termination_cause(proxy).is_some();
+    if replacing {
+        ctx.budgets.confirm_replacement(proxy);
+    }
+    if let Some(failure) = &observed.secrets_failure {
+        return Err(Withheld {
+            reason: failure.reason,
+            message: failure.message.clone(),
+            retry_after: failure.retry_after,
+        });
+    }
+    let budget = plan::required_budget(state, planned, replacing, probably_works(proxy));
+    let removes_instance = matches!(planned, Action::Delete(_))
+        || matches!(planned, Action::Drain(cause) if cause != TerminationCause::ObjectDeleted);
+    if ctx.settings.dry_run && (removes_instance || budget.is_some()) {
+        return Err(dry_run::withhold(proxy, observed, planned));
+    }
+    let Some(budget) = budget else { return Ok(()) };
+    let cloud_init_failed = observed.cloud_init_error.is_some();
+    ctx.budgets
+        .try_reserve(proxy, budget, cloud_init_failed, &*ctx.clock)
+}
+
+/// Whether the proxy is healthy, or has worked before and is unhealthy only because the target of
+/// the probes is down. All proxies are unhealthy at once then.
+fn probably_works(proxy: &Proxy) -> bool {
+    if proxy.is_healthy() {
+        return true;
+    }
+    let correlated = proxy.condition(conditions::CORRELATED);
+    let is_probe_target_down = correlated.is_some_and(|condition| {
+        condition.status == "True" && condition.reason == conditions::REASON_DIRECT_PROBE_FAILED
+    });
+    // Only a successful probe sets the latency.
+    let status = proxy.status.as_ref();
+    let has_worked = status.is_some_and(|status| status.latency_milliseconds.is_some());
+    is_probe_target_down && has_worked
+}
