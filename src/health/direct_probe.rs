@@ -3,6 +3,9 @@
 //! answers with the address that the request came from.
 //!
 //! A response is cached for a short time and serves all proxies. A URL is never requested twice at once.
+//!
+//! A direct probe of an echo target also tells the operator its own address, by which it notices a request
+//! that has bypassed the proxy.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -30,7 +33,9 @@ const MAX_CACHED_URLS: usize = 256;
 /// What caused the failure of a probe through a proxy.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum FailureOrigin {
+    /// Nothing suggests that the target has failed, so the failure counts against the proxy.
     Proxy,
+    /// The target fails without the proxy too, so the failure does not count.
     Target,
     /// All targets fail without the proxy too, so nothing is known about the proxy.
     Unknown,
@@ -80,7 +85,8 @@ impl DirectProber {
         if failure.is_same_wrong_response(&direct_failure) {
             return FailureOrigin::Target;
         }
-        // If another target works, its probes decide about the proxy.
+        // If another target may work, its probes decide about the proxy. A target is probed directly only after it
+        // has failed through a proxy, so one without a recent direct failure is taken to work.
         let urls = self.prober.urls(check).unwrap_or_default();
         // The URLs take turns, so two full cycles are enough for each to have been probed.
         let url_count = u32::try_from(urls.len()).unwrap_or(u32::MAX);
@@ -149,6 +155,7 @@ impl DirectProber {
         let mut cache = self.cache.lock();
         if cache.len() >= MAX_CACHED_URLS && !cache.contains_key(url) {
             let now = self.clock.elapsed();
+            // `OWN_IP_MAX_AGE` is the longest time for which a response is reused in place of a request.
             let is_fresh = |entry: &CacheEntry| match entry.try_lock() {
                 Ok(cached) => cached
                     .as_ref()

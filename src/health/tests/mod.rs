@@ -2,7 +2,8 @@
 //! break rules, and to the echo server, which tells a probe its exit IP. This file has their harness.
 //!
 //! The engine's clock advances only when a test advances it. Each proxy's probe loop sleeps on that clock, so the tests
-//! count the clock's sleepers to know that the loops are waiting.
+//! count the clock's sleepers to know that the loops are waiting. A running probe is a sleeper too, because it waits for its
+//! timeout. A test has to wait for the sleepers before it advances the clock, or a loop would begin its wait too late.
 
 mod allowed_addresses;
 mod client_reports;
@@ -60,7 +61,8 @@ struct Harness {
     engine: Engine,
     changes: VerdictChanges,
     reports: Arc<FakeReports>,
-    /// The number of probe loops that [`Self::add`] waits for.
+    /// The number of probe loops that [`Self::add`] waits for. A test that also adds proxies with `engine.upsert` has to count
+    /// those here itself.
     proxy_count: usize,
     _stop: DropGuard,
     files: tempfile::TempDir,
@@ -79,6 +81,9 @@ impl Harness {
         Self::with_echo_at(Ipv4Addr::LOCALHOST.into(), capacity, args).await
     }
 
+    /// Starts the echo server on the address `listen`, the mock cloud, and the engine. `capacity` is the room in
+    /// the channel of changed verdicts. The flags for the echo server and the certificate authorities are added to
+    /// `args`.
     async fn with_echo_at(listen: IpAddr, capacity: usize, args: Args) -> Self {
         runtime_kit::tls::install_default_provider();
         let files = tempfile::tempdir().unwrap();
@@ -240,6 +245,7 @@ impl Harness {
         format!("http://{address}/")
     }
 
+    /// How many probes have started, including those of removed proxies.
     fn started_probes(&self) -> u64 {
         let (total, _) = self.started_probes_within(f64::INFINITY);
         total
