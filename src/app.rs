@@ -1,13 +1,18 @@
 //! Starts the parts of the operator, and runs them until a signal or the first failure.
+//!
+//! The start has this order:
+//!
+//! 1. The admin server listens, so that `/healthz` answers even while the API server does not.
+//! 2. The operator connects, builds its parts, and waits until their caches are filled. The parts are
+//!    the *fleet*, which manages Proxies and ProxyPools, and the autoscaler.
+//! 3. It reports that it is ready. That comes before the election, so that a standby is ready too.
+//! 4. It waits until it is the leader, and only then starts the controllers.
+
+mod fleet;
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use crawl_api::autoscale::auto_scaler::AutoScaler;
-use crawl_api::pool::ProxyPool;
-use crawl_api::proxy::Proxy;
-use futures::StreamExt;
-use futures::stream::select_all;
 use k8s_openapi::api::core::v1::Namespace;
 use kube::{Api, Client, ResourceExt};
 use prometheus::{IntGauge, Registry};
@@ -20,22 +25,16 @@ use runtime_kit::metrics_server::MetricsServer;
 use runtime_kit::tasks::{Outcome, Spawner};
 use runtime_kit::{Clock, Supervisor, SystemClock};
 use tokio::sync::mpsc;
-use tokio_stream::wrappers::{ReceiverStream, UnboundedReceiverStream};
 
-use crate::abandoned_instances::AbandonedInstances;
+use self::fleet::Fleet;
 use crate::admin_api::{AdminApi, Cluster};
 use crate::args::{Args, Command, Controller, EchoCommand, OperatorArgs};
 use crate::autoscale::Autoscaling;
 use crate::controllers::Controllers;
 use crate::events::Events;
-use crate::gc::{self, Collector};
-use crate::health::{Engine, VerdictChanges};
-use crate::lease_api_client::LeaseApi;
 use crate::providers::{Providers, ProvidersFile, RequestMetrics};
 use crate::proxy::{PollIntervals, Settings};
-use crate::secret_watch::{objects_with_changed_secrets, objects_with_changed_secrets_and};
-use crate::watch::SharedWatch;
-use crate::{echo, metrics, pool, provider_credentials_watch, proxy};
+use crate::{echo, metrics};
 
 /// The name of the Lease for leader election.
 const LEASE_NAME: &str = "proxy-operator";
@@ -117,8 +116,11 @@ struct Startup {
     clock: Arc<dyn Clock>,
     registry: Registry,
     providers: Providers,
+    /// Shared with the admin server, and set when the fleet is built.
     cluster: Arc<OnceLock<Cluster>>,
+    /// Tells `/readyz` that the API server has answered.
     connected: ReadyFlag,
+    /// Tells `/readyz` that the caches are filled.
     listed: ReadyFlag,
     tasks: Spawner,
     /// A message on this channel ends the process.
@@ -207,98 +209,6 @@ impl Startup {
         Ok(())
     }
 
-    /// Builds the parts for Proxies and ProxyPools, and starts their watches, but not their
-    /// controllers.
-    fn build_fleet(
-        &self,
-        client: &Client,
-        namespace: &str,
-        events: Events,
-        cluster_id: String,
-    ) -> anyhow::Result<Fleet> {
-        let Self {
-            args,
-            clock,
-            registry,
-            providers,
-            tasks,
-            ..
-        } = self;
-        let proxies = SharedWatch::<Proxy>::start(client, &args.namespaces, tasks);
-        let pools = SharedWatch::<ProxyPool>::start(client, &args.namespaces, tasks);
-        let leases = LeaseApi::new(client.clone());
-        let (health_engine, verdicts) = Engine::new(
-            Arc::clone(clock),
-            registry,
-            args.health.clone(),
-            Arc::new(leases.clone()),
-        )?;
-        let abandoned = AbandonedInstances::new(client.clone(), namespace);
-        let garbage_collector = Collector::new(
-            client.clone(),
-            abandoned.clone(),
-            providers.clone(),
-            args.namespaces.clone(),
-            cluster_id.clone(),
-            Arc::clone(clock),
-            gc::Args {
-                dry_run: args.gc.dry_run || args.dry_run,
-                ..args.gc.clone()
-            },
-            registry,
-        )?;
-        let garbage_collector = Arc::new(garbage_collector);
-        let proxy_context = proxy::Context::new(
-            client.clone(),
-            abandoned,
-            proxies.store(),
-            pools.store(),
-            providers.clone(),
-            health_engine.clone(),
-            leases.clone(),
-            events.clone(),
-            Arc::clone(clock),
-            settings(args, cluster_id.clone()),
-        );
-        let mut pool_context = pool::Context::new(
-            client.clone(),
-            proxies.store(),
-            leases,
-            events.clone(),
-            Arc::clone(clock),
-        )
-        .with_health_engine(health_engine.clone())
-        .with_interruptions(pools.store(), tasks.shutdown())
-        .with_max_list_proxies(args.max_list_proxies)
-        .with_unreadable(proxies.unreadable());
-        metrics::register_proxy_count(registry, proxies.store())?;
-        metrics::register_proxy_warnings(registry, proxies.store())?;
-        metrics::register_pool_conditions(registry, pools.store())?;
-        metrics::register_placements(registry, pools.store(), proxies.store())?;
-        let replacements = &proxy_context.replacements;
-        pool_context.replacements = replacements.clone();
-        replacements.register(registry, proxies.store())?;
-        self.cluster.get_or_init(|| Cluster {
-            id: cluster_id,
-            proxies: proxies.store(),
-            health: health_engine.clone(),
-            collector: Arc::clone(&garbage_collector),
-        });
-        Ok(Fleet {
-            client: client.clone(),
-            events,
-            clock: Arc::clone(clock),
-            providers: providers.clone(),
-            health_engine,
-            verdicts,
-            garbage_collector,
-            proxy_context: Arc::new(proxy_context),
-            pool_context: Arc::new(pool_context),
-            proxies,
-            pools,
-        })
-    }
-
     /// Waits until this replica is the leader, and keeps it so. Returns `false` if the process stops before that.
     async fn lead(&self, client: Client, namespace: String) -> bool {
         let Self { args, tasks, .. } = self;
@@ -323,84 +233,6 @@ impl Startup {
             }
         });
         true
-    }
-}
-
-/// The controllers' state, watches and services for Proxies and ProxyPools. Every replica runs the
-/// watches, and only the leader starts the rest.
-struct Fleet {
-    client: Client,
-    events: Events,
-    clock: Arc<dyn Clock>,
-    providers: Providers,
-    health_engine: Engine,
-    verdicts: VerdictChanges,
-    garbage_collector: Arc<Collector>,
-    proxy_context: Arc<proxy::Context>,
-    pool_context: Arc<pool::Context>,
-    proxies: SharedWatch<Proxy>,
-    pools: SharedWatch<ProxyPool>,
-}
-
-impl Fleet {
-    /// Waits until both caches are filled. Returns `false` if a watch ends before that.
-    async fn wait_until_listed(&self) -> bool {
-        self.proxies.wait_until_listed().await && self.pools.wait_until_listed().await
-    }
-
-    fn start(
-        self,
-        controllers: &Controllers,
-        scalers: Option<&SharedWatch<AutoScaler>>,
-        tasks: &Spawner,
-    ) {
-        let Self {
-            client,
-            events,
-            clock,
-            providers,
-            health_engine,
-            verdicts,
-            garbage_collector,
-            proxy_context,
-            pool_context,
-            proxies,
-            pools,
-        } = self;
-        let (retry, proxies_to_retry) = mpsc::unbounded_channel();
-        let credentials_watch =
-            provider_credentials_watch::run(Arc::clone(&proxy_context), providers, clock, retry);
-        let proxy_triggers = select_all([
-            objects_with_changed_secrets(client.clone(), &proxies).boxed(),
-            UnboundedReceiverStream::new(proxies_to_retry).boxed(),
-            ReceiverStream::new(verdicts).boxed(),
-        ]);
-        let proxy_controller =
-            controllers.run_proxies(&proxies, &pools, proxy_context, proxy_triggers);
-        let context = Arc::clone(&pool_context);
-        let pools_with_changed_secrets =
-            objects_with_changed_secrets_and(client, &pools, move |secret| {
-                context.record_secret_change(secret)
-            });
-        let mut pool_triggers = select_all([pools_with_changed_secrets.boxed()]);
-        if let Some(scalers) = scalers {
-            pool_context.set_scalers(scalers.store());
-            let pool_of =
-                |scaler: Arc<AutoScaler>| std::future::ready(pool::pool_of_scaler(&scaler));
-            pool_triggers.push(scalers.touched_objects().filter_map(pool_of).boxed());
-        }
-        let pool_controller = controllers.run_pools(&proxies, &pools, pool_context, pool_triggers);
-        let shutdown = tasks.shutdown();
-
-        let warnings = proxies.unreadable().publish_events(events.clone());
-        spawn_until_shutdown(tasks, "events of unreadable proxies", warnings);
-        let warnings = pools.unreadable().publish_events(events);
-        spawn_until_shutdown(tasks, "events of unreadable pools", warnings);
-        tasks.spawn("proxy controller", proxy_controller);
-        tasks.spawn("pool controller", pool_controller);
-        tasks.spawn("health engine", health_engine.run(shutdown.clone()));
-        tasks.spawn_job("garbage collector", garbage_collector.run(shutdown));
-        spawn_until_shutdown(tasks, "watch of provider credentials", credentials_watch);
     }
 }
 

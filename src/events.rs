@@ -1,10 +1,15 @@
 //! Publishes Kubernetes events for actions, and for conditions whose status or reason changes.
+//!
+//! This file writes the events, and counts a repeated one instead of creating it again. The child module `transitions` decides
+//! which changes of conditions get one. The *note* of an event is its text.
+
+mod transitions;
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
+use crawl_api::conditions as c;
 use crawl_api::text::single_line;
-use crawl_api::{conditions as c, progress};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::ObjectReference;
 use k8s_openapi::api::events::v1::{Event as Record, EventSeries};
@@ -16,6 +21,7 @@ use parking_lot::Mutex;
 use runtime_kit::{Classify, Clock, ErrorClass};
 use serde_json::json;
 
+use self::transitions::{build_transitions, is_step_of_start};
 use crate::{patch_params, post_params};
 
 /// Publishes events. Failures are only logged.
@@ -27,8 +33,9 @@ pub struct Events {
     reporting_instance: String,
     clock: Arc<dyn Clock>,
     published: Arc<Mutex<HashMap<Key, Published>>>,
-    /// When old events were last removed from `published`.
+    /// When old events were last removed from `published`. It is locked only while `published` is.
     pruned: Arc<Mutex<Timestamp>>,
+    /// What `annotated` adds to each new event.
     annotations: Option<BTreeMap<String, String>>,
 }
 
@@ -50,6 +57,9 @@ struct Published {
 
 /// The time within which a repeated event is counted, and not published again.
 const COUNT_WITHIN: SignedDuration = SignedDuration::from_mins(6);
+
+/// The length of the longest note that the API server accepts.
+const MAX_NOTE_BYTES: usize = 1_024;
 
 impl Events {
     /// Builds a publisher. `reporting_instance` is the name of this replica.
@@ -76,7 +86,7 @@ impl Events {
         }
     }
 
-    /// Publishes an event for each condition of a Proxy that changed. The condition Ready gets no
+    /// Publishes an event for each changed condition of a Proxy or an AutoScaler. The condition Ready gets no
     /// event, because it follows from the other conditions.
     pub async fn publish_transitions(
         &self,
@@ -245,127 +255,6 @@ fn build_event(type_: EventType, action: &str, reason: &str, note: Option<String
         action: action.into(),
         secondary: None,
     }
-}
-
-/// The length of the longest note that the API server accepts.
-const MAX_NOTE_BYTES: usize = 1_024;
-
-/// Reasons of normal stages, which have no event.
-const WITHOUT_EVENT: [&str; 4] = [
-    c::REASON_PENDING,
-    c::REASON_NO_ENDPOINT,
-    c::REASON_PROBE_PENDING,
-    c::REASON_DELETING,
-];
-
-/// Reasons that are never a warning.
-const ALWAYS_NORMAL: [&str; 7] = [
-    c::REASON_LATER_PLACEMENT,
-    c::REASON_PAUSED,
-    c::REASON_MEMBERS_NOT_READY,
-    c::REASON_PROVISIONING,
-    c::REASON_REPLACING,
-    c::REASON_DRAINING,
-    c::REASON_SCALED_TO_ZERO,
-];
-
-/// Reasons that are a warning although the condition is True.
-const WARNING_IF_TRUE: [&str; 8] = [
-    c::REASON_ADDRESS_REISSUED,
-    c::REASON_NO_PASSWORD_NEEDED,
-    c::REASON_BOOTSTRAP_FAILING,
-    c::REASON_DRAIN_TIMED_OUT,
-    c::REASON_REMEDIATION_PAUSED,
-    c::REASON_REMEDIATION_BACKOFF,
-    c::REASON_MASS_EXTERNAL_DELETION,
-    c::REASON_CREATES_FAILING,
-];
-
-/// Whether a condition has moved forward through the usual stages of a start, without any problem.
-fn is_step_of_start(before: &[Condition], condition: &Condition) -> bool {
-    const STEPS: [&str; 7] = [
-        c::REASON_PENDING,
-        c::REASON_PROVISIONING,
-        c::REASON_CREATED,
-        c::REASON_EXTERNAL_ENDPOINT,
-        c::REASON_NO_ENDPOINT,
-        c::REASON_PROBE_PENDING,
-        c::REASON_PROBE_SUCCEEDED,
-    ];
-    let step = |condition: &Condition| STEPS.iter().position(|step| *step == condition.reason);
-    let earlier_step = match c::find(before, &condition.type_) {
-        Some(earlier) => step(earlier),
-        // A condition that is new begins at the first step.
-        None => Some(0),
-    };
-    match (earlier_step, step(condition)) {
-        (Some(earlier), Some(later)) => earlier <= later,
-        _ => false,
-    }
-}
-
-/// Builds an event for each condition with a new status or reason, and one for the end of a drain.
-fn build_transitions(
-    before: &[Condition],
-    after: &[Condition],
-    has_events: impl Fn(&Condition) -> bool,
-) -> Vec<Event> {
-    let mut events = Vec::new();
-    for condition in after {
-        if has_events(condition) && is_worth_an_event(before, condition) {
-            events.push(build_condition_event(condition));
-        }
-    }
-    // The end of a drain removes its condition, so the loop above does not see it.
-    let was_drained = c::find(before, c::DRAINED).is_some_and(has_events);
-    if was_drained && c::find(after, c::DRAINED).is_none() {
-        let note = "the drain has ended; leases are granted again when the proxy is ready";
-        let reason = c::REASON_DRAIN_ENDED;
-        events.push(build_event(
-            EventType::Normal,
-            c::DRAINED,
-            reason,
-            Some(note.into()),
-        ));
-    }
-    events
-}
-
-/// Whether a condition has a new status or reason, which is neither a normal stage nor a summary of
-/// other conditions.
-fn is_worth_an_event(before: &[Condition], condition: &Condition) -> bool {
-    if progress::is_summary(condition) || WITHOUT_EVENT.contains(&condition.reason.as_str()) {
-        return false;
-    }
-    match c::find(before, &condition.type_) {
-        Some(old) => old.status != condition.status || old.reason != condition.reason,
-        None => true,
-    }
-}
-
-/// Builds the event for a condition that has changed.
-fn build_condition_event(condition: &Condition) -> Event {
-    let type_ = if is_warning(condition) {
-        EventType::Warning
-    } else {
-        EventType::Normal
-    };
-    let note = if condition.message.is_empty() {
-        None
-    } else {
-        Some(condition.message.clone())
-    };
-    build_event(type_, &condition.type_, &condition.reason, note)
-}
-
-/// Whether a condition reports a problem. Most do that by not being True.
-fn is_warning(condition: &Condition) -> bool {
-    let reason = condition.reason.as_str();
-    if ALWAYS_NORMAL.contains(&reason) {
-        return false;
-    }
-    let warns_if_true = WARNING_IF_TRUE.contains(&reason) || condition.type_ == c::LOGINS_OUTDATED;
-    warns_if_true || condition.status != "True"
 }
 
 #[cfg(test)]

@@ -3,6 +3,8 @@
 //!
 //! A change of the replicas is noted in the status before it is made. That write fails if someone has just paused the AutoScaler,
 //! and after a crash it keeps the operator's next leader from repeating the change.
+//!
+//! When the process stops, [`hand_over`] stores what the next leader continues from.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -74,6 +76,8 @@ pub fn error_policy(scaler: Arc<AutoScaler>, error: &Error, ctx: Arc<Context>) -
 }
 
 /// The steps of one pass. Returns when the next pass should run.
+///
+/// If reading the workload or the action fails, the pass goes on, so that the status shows the error. It is returned at the end.
 async fn run_pass(ctx: &Context, scaler: &AutoScaler) -> Result<Next, Error> {
     if scaler.metadata.deletion_timestamp.is_some() {
         return Ok(Next::await_change());
@@ -86,7 +90,7 @@ async fn run_pass(ctx: &Context, scaler: &AutoScaler) -> Result<Next, Error> {
     let mut memory = shared.lock().await;
     memory.observe_spec(scaler);
 
-    // Reads the workload, and records what has changed since the last pass.
+    // Reads the workload, and records what has changed since the last pass. `build_state` relies on that record.
     let read_result = ctx
         .targets
         .read(scaler, &mut memory.cached_target)
@@ -104,8 +108,8 @@ async fn run_pass(ctx: &Context, scaler: &AutoScaler) -> Result<Next, Error> {
     tracing::debug!(?action, "decided");
     if !matches!(action, Action::Evaluate(..)) {
         memory.evaluation = None;
-        // Otherwise the status would lack a decision until the next poll.
-        memory.next_poll = None;
+        // Otherwise, once the AutoScaler may evaluate again, its status would lack a decision until the next regular poll.
+        memory.schedule.poll_at_once();
     }
     let mut status = StatusWriter::new(ctx, scaler);
     let acted = Box::pin(act::act(ctx, &state, &mut memory, &mut status, &action)).await;
@@ -130,7 +134,6 @@ async fn run_pass(ctx: &Context, scaler: &AutoScaler) -> Result<Next, Error> {
         // It was deleted during this pass, which may have stored state for it again.
         ctx.forget(scaler);
     }
-    // Errors are returned only now, so that the status shows them.
     status_written?;
     read_result?;
     if let Some(error) = action_error {
@@ -151,7 +154,7 @@ fn record_changes(ctx: &Context, scaler: &AutoScaler, lookup: &Lookup, memory: &
     }
     let has_new_waiting_lease = ctx.waiting_leases.take(scaler);
     if has_new_waiting_lease {
-        memory.evaluate_early(elapsed);
+        memory.schedule.evaluate_early(elapsed);
     }
 }
 
@@ -190,7 +193,7 @@ fn compute_delay(
 ) -> Duration {
     match action {
         Action::Bind | Action::Unbind(_) | Action::DeleteOrphan(_) => CACHE_RETRY,
-        Action::Evaluate(..) => match memory.next_due() {
+        Action::Evaluate(..) => match memory.schedule.next_due() {
             Some(next) => next.saturating_sub(now),
             None => CACHE_RETRY,
         },

@@ -7,12 +7,17 @@
 //!
 //! A MetricProfile can have two queries for this: `coverage` gives the fraction of the scrapes that work, and `replicaCoverage`
 //! counts the pods in the value. For a profile without the second, `older_profiles` may *derive* one.
+//!
+//! This file judges the size of a gap, and the child module `correction` computes the estimate.
+
+mod correction;
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
 use crawl_api::autoscale::metric_profile::MetricKind;
 
+use self::correction::would_shrink_while_overloaded;
 use super::metrics::{Metric, MetricValue};
 
 /// The amount by which averages and quotients of floats may miss a limit such as 0.9.
@@ -25,8 +30,8 @@ const FEWEST_TO_CONFIRM: f64 = 3.0;
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) struct Coverage {
     pub(super) kind: MetricKind,
-    /// The fraction of the scrape targets that are in the value, from `coverage`.
-    pub(super) targets: Option<Covered>,
+    /// The fraction of the scrapes that work, from `coverage`.
+    pub(super) scrapes: Option<Covered>,
     /// The number of pods that are in the value, from `replicaCoverage`.
     pub(super) pods: Option<Covered>,
     /// Whether the operator has derived the query of `pods`, so that it may count something other than the workload's pods.
@@ -45,7 +50,8 @@ pub(super) struct Covered {
 pub(super) struct CoverageHistory {
     polls: VecDeque<Poll>,
     /// The last result of a derived query that was equal to the ready replicas. No more pods than this are expected from it.
-    confirmed: f64,
+    /// It is 0 until then, so that a query that counts something else never shows a gap.
+    confirmed_pods: f64,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -97,25 +103,32 @@ fn measured_period(value: &MetricValue) -> Duration {
     value.range.saturating_add(age.min(value.max_age))
 }
 
-/// Whether the ready replicas cannot serve the measured load, and the corrected load would remove a replica nevertheless.
-fn would_shrink_while_overloaded(
-    measured: f64,
-    corrected: f64,
-    ready: u32,
-    metric: Metric<'_>,
-) -> bool {
-    let replicas = metric.subject.target.replicas;
-    if ready >= replicas {
+/// Whether a count of pods shows a large gap. `expected` pods should be in the value, and up to `most_ready` have shared the load
+/// while it was measured.
+fn lacks_too_many_pods(pods: Covered, expected: f64, most_ready: f64) -> bool {
+    let Covered { found, minimum } = pods;
+    // One missing pod is a large share of a small workload. If it keeps failing, it must not stop every scale-down, unless the
+    // profile asks for all pods.
+    let lacks_at_most_one = found >= 2.0 && found + 1.0 >= expected;
+    if minimum < 1.0 && lacks_at_most_one {
         return false;
     }
-    let is_overloaded = measured > metric.policy.capacity(ready);
-    let would_shrink = corrected <= metric.policy.capacity(replicas - 1);
-    is_overloaded && would_shrink
+    // Removed pods stay in the count for a while, which makes a gap look smaller. So a gap of three or more pods is measured
+    // against the most replicas that were ready.
+    let lacks_three_or_more = found + 2.0 < expected;
+    let reference = if lacks_three_or_more {
+        most_ready
+    } else {
+        expected
+    };
+    found + ROUNDING_ERROR < minimum * reference
 }
 
 impl CoverageHistory {
     /// Records a poll. Marks its value as incomplete if the gap is large, and corrects the load if it is small.
     pub(super) fn observe(&mut self, value: &mut MetricValue, metric: Metric<'_>, now: Duration) {
+        // The poll is recorded first, because the checks below count it among the recent ones. A value that has failed or
+        // already has a problem needs no checks, because it removes no replicas anyway.
         let ready = self.record_poll(value, metric, now);
         let (Some(coverage), Ok(reading), None) = (value.coverage, value.sample, &value.problem)
         else {
@@ -124,7 +137,7 @@ impl CoverageHistory {
         self.confirm_pod_count(&coverage, ready);
 
         let gaps = [
-            self.judge_targets(&coverage),
+            self.judge_scrapes(&coverage),
             self.judge_pods(&coverage, measured_period(value), now),
         ];
         let mut largest_factor = 1.0_f64;
@@ -186,7 +199,7 @@ impl CoverageHistory {
         };
         let equals_ready = (pods.found - f64::from(ready)).abs() < ROUNDING_ERROR;
         if equals_ready && pods.found >= FEWEST_TO_CONFIRM {
-            self.confirmed = ready.into();
+            self.confirmed_pods = ready.into();
         }
     }
 
@@ -207,9 +220,9 @@ impl CoverageHistory {
     }
 
     /// Checks the fraction of the scrapes that work.
-    fn judge_targets(&self, coverage: &Coverage) -> Gap {
-        let Covered { found, minimum } = match coverage.targets {
-            Some(targets) if targets.minimum > 0.0 => targets,
+    fn judge_scrapes(&self, coverage: &Coverage) -> Gap {
+        let Covered { found, minimum } = match coverage.scrapes {
+            Some(scrapes) if scrapes.minimum > 0.0 => scrapes,
             Some(_) | None => return Gap::Unchecked,
         };
         // Scrapes of pods that are starting or leaving fail, so only the share of pods that were there in all recent polls is
@@ -238,10 +251,11 @@ impl CoverageHistory {
             return Gap::Unchecked;
         };
         let most_expected = if coverage.is_derived {
-            self.confirmed
+            self.confirmed_pods
         } else {
             f64::INFINITY
         };
+        // A new replica is not in the value at once, so only as many are expected as were ready in all recent polls.
         let fewest_ready = self.extremes(|poll| poll.ready).fewest;
         let expected = fewest_ready.min(most_expected);
         let counts = format!("only {found} of {expected} replicas are in the value");
@@ -250,18 +264,7 @@ impl CoverageHistory {
             .most_ready_within(measured_period, now)
             .min(most_expected);
 
-        // Removed pods stay in the count for a while, which makes a gap look smaller. So a gap of three or more pods is measured
-        // against the most replicas that were ready.
-        let lacks_three_or_more = found + 2.0 < expected;
-        let reference = if lacks_three_or_more {
-            most_ready
-        } else {
-            expected
-        };
-        // One missing pod is a large share of a small workload. If it keeps failing, it must not stop every scale-down.
-        let lacks_at_most_one = found >= 2.0 && found + 1.0 >= expected;
-        let is_excused = minimum < 1.0 && lacks_at_most_one;
-        if !is_excused && found + ROUNDING_ERROR < minimum * reference {
+        if lacks_too_many_pods(Covered { found, minimum }, expected, most_ready) {
             let problem =
                 format!("{counts}: Prometheus does not scrape the others, or they lack the metric");
             return Gap::Large { problem };
@@ -278,41 +281,6 @@ impl CoverageHistory {
             None
         };
         Gap::Small { factor, note }
-    }
-
-    /// Returns the load to decide on. The true load may be higher than `load` by `factor`, or lower by the share of removed
-    /// replicas. Within that range, this takes the load that is closest to what the present replicas can serve.
-    fn correct(&self, load: f64, factor: f64, coverage: &Coverage, metric: Metric<'_>) -> f64 {
-        if coverage.kind == MetricKind::PerReplicaAverage {
-            // Missing replicas do not lower an average.
-            return load;
-        }
-        let replicas = metric.subject.target.replicas;
-        let capacity = metric.policy.capacity(replicas);
-        let highest = if factor <= 1.0 + ROUNDING_ERROR {
-            load
-        } else if factor.is_infinite() {
-            f64::INFINITY
-        } else if metric.subject.policy.min_replicas == 0 {
-            // No factor raises a load of 0, which would remove the last replica although the missing ones may have work.
-            (load * factor).max(metric.policy.capacity(1))
-        } else {
-            load * factor
-        };
-        let lowest = load - capacity * self.share_of_removed(coverage, replicas.into());
-        capacity.min(highest).max(lowest)
-    }
-
-    /// The share of the load that comes from replicas which were removed, but are still in the value. That load counts twice once
-    /// the others have taken it over, and would bring the removed replicas back.
-    fn share_of_removed(&self, coverage: &Coverage, replicas: f64) -> f64 {
-        let most = self.extremes(|poll| poll.replicas).most;
-        match (coverage.kind, coverage.pods) {
-            (MetricKind::Total, Some(pods)) if most > replicas => {
-                (pods.found.min(most) - replicas).max(0.0) / most
-            },
-            (MetricKind::Total | MetricKind::PerReplicaAverage | MetricKind::Backlog, _) => 0.0,
-        }
     }
 }
 

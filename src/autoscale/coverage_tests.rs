@@ -24,7 +24,8 @@ fn polled_metric(profile: &Value, scaler: &Value) -> PolledMetric {
     PolledMetric::new(crate::autoscale::testing::scaler(&scaler), profile)
 }
 
-/// A metric whose profile counts the pods in its value.
+/// A metric whose profile counts the pods in its value. By default, a gap is large if under 80 % of them are there, and more
+/// than one is missing or fewer than two are left.
 fn counting(kind: &str) -> PolledMetric {
     let profile = json!({"kind": kind, "replicaCoverage": {"query": "count(a)"}});
     polled_metric(&profile, &json!({}))
@@ -133,6 +134,7 @@ fn no_replica_is_removed_while_the_ready_ones_are_overloaded() {
     }
 }
 
+/// An average of 50 on 10 replicas is a load of 500, although 2 pods are missing. With 5 missing, the gap is large.
 #[test]
 fn an_average_needs_no_correction_but_enough_replicas() {
     let average = || counting("PerReplicaAverage");
@@ -175,6 +177,7 @@ fn a_removed_replica_that_is_still_in_the_value_does_not_come_back() {
 fn a_gap_never_removes_the_last_replica() {
     let profile = json!({"replicaCoverage": {"query": "count(a)"}});
     let metric = || polled_metric(&profile, &json!({"minReplicas": 0}));
+    // The measured load is 0. The missing pod of the first row may have work, so the load becomes the 100 of one replica.
     for (replicas, pods, expected) in [(3, 2.0, 100.0), (3, 3.0, 0.0), (0, 0.0, 0.0)] {
         let corrected = first_load(metric(), replicas, from_pods(pods, 0.0));
         assert_eq!(corrected, Some(expected), "{pods} of {replicas}");
@@ -207,6 +210,8 @@ fn a_fraction_above_the_minimum_keeps_its_share() {
     assert_eq!(first_load(metric(), 20, from_fraction(0.85, 170.0)), None);
 }
 
+/// The profile has no `replicaCoverage`, so the operator derives a count of pods. It trusts that count only after it has
+/// equalled three or more ready replicas, which the 9 pods do and the 2 exporters do not.
 #[test]
 fn an_older_profile_notices_missing_pods_once_its_series_have_matched_the_replicas() {
     let metric = || with_fraction("Total", r#"avg(up{app="{{name}}"})"#, 1.0);

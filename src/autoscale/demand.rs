@@ -1,19 +1,19 @@
-//! Computes how many proxies a pool needs for its leases, and explains why crawlers wait.
+//! Computes how many proxies a pool needs for its leases. The child module `leases_served` explains why crawlers wait.
 //!
 //! The lease API counts the active, waiting and denied leases of each pool in a LeaseDemand object. An AutoScaler's metric of that
 //! type turns these counts into a load, of which each proxy serves `targetPerReplica`.
-//! In the names of the counts, a *target* is a site.
+//! In the names of the counts, a *target* is a site. `status.scaling()` has the counts without the leases that more proxies
+//! would not help.
 //!
 //! The pool also grows to make up for a proxy that is out of service, but only if that one has worked before. A new instance fails
 //! its probes until cloud-init has finished, so counting it would add a machine for each machine that was added.
 
-use crawl_api::autoscale::conditions as c;
-use crawl_api::conditions::ConditionUpdate;
-use crawl_api::lease::denial::{EndedBy, Reason, SURPLUS};
-use crawl_api::lease_demand::{DELETING, LeaseDemandStatus, STARTING};
-use runtime_kit::plural::{count, count_with};
-use runtime_kit::shell;
+mod leases_served;
 
+use crawl_api::lease::denial::{EndedBy, Reason, SURPLUS};
+use crawl_api::lease_demand::LeaseDemandStatus;
+
+pub(super) use self::leases_served::Growth;
 use super::metrics::Metric;
 
 /// The names of those reasons for a proxy not being leasable that end with this event, such as a repair.
@@ -34,17 +34,6 @@ pub(super) struct Demand {
     target_per_replica: f64,
     /// How many leases a new member would accept. None if the AutoScaler scales another workload than this pool.
     leases_per_member: Option<u32>,
-}
-
-/// What the AutoScaler does about the demand.
-#[derive(Clone, Copy, Debug)]
-pub(super) enum Growth<'a> {
-    /// It raises the replicas.
-    Adding,
-    /// It needs more replicas than it sets, with this reason and message.
-    Blocked(&'a str, &'a str),
-    /// These replicas are enough.
-    Reached(u32),
 }
 
 impl Demand {
@@ -71,6 +60,7 @@ impl Demand {
     /// The value of the metric: the number of proxies that the pool needs, times `targetPerReplica`.
     pub(super) fn load(&self) -> f64 {
         let usable = self.usable_proxies_needed();
+        // A pool that no lease needs gets no substitutes, so that it can shrink to zero.
         let substitutes = if usable > 0.0 {
             self.members_to_make_up_for()
         } else {
@@ -133,7 +123,7 @@ impl Demand {
         let all_wait_at_site_limit = self.status.at_site_limit.is_some() && self.unserved() == 0;
         match self.leases_per_member {
             // The leases that wait at the limit of their site would take the spare slots of each new proxy. They would then
-            // count as active, and the pool would grow again.
+            // count as active, and the pool would grow again. So spare slots may keep the present proxies, but add none.
             Some(slots) if slots > 0 && all_wait_at_site_limit => {
                 let without_spare_slots = leases / f64::from(slots);
                 with_spare_slots.min(without_spare_slots.max(self.status.leasable.into()))
@@ -187,130 +177,6 @@ impl Demand {
     /// The number of members that accept no leases for this reason.
     fn count_not_leasable(&self, reason: &str) -> i32 {
         self.status.not_leasable.get(reason).copied().unwrap_or(0)
-    }
-
-    /// Builds the condition `LeasesServed`, which says whether crawlers wait, and why.
-    pub(super) fn leases_served(&self, growth: Growth<'_>) -> ConditionUpdate {
-        let cause = self.find_cause(growth);
-        let mut parts: Vec<_> = cause.iter().map(|(_, message)| message.clone()).collect();
-        if self.members_to_make_up_for() > 0 {
-            parts.push(format!(
-                "the value includes {} for those that are cordoned, drained or unhealthy",
-                count(self.members_to_make_up_for(), "proxy")
-            ));
-        }
-        if self.leases_per_proxy() < self.target_per_replica {
-            parts.push(format!(
-                "maxLeases of the pool ({}) counts instead of the higher targetPerReplica",
-                self.leases_per_proxy()
-            ));
-        }
-        let reason = cause
-            .as_ref()
-            .map_or(c::REASON_NO_LEASE_WAITS, |(reason, _)| reason);
-        ConditionUpdate::new(c::LEASES_SERVED, cause.is_none(), reason, parts.join("; "))
-    }
-
-    /// The reason and the message for the leases that have no proxy, or None if all have one.
-    fn find_cause<'a>(&self, growth: Growth<'a>) -> Option<(&'a str, String)> {
-        let status = &self.status;
-        let in_cooldown = status.scaling().denied_in_cooldown;
-        let (leases, reason, cause) = if self.unserved() > 0 {
-            let (reason, cause) = self.explain_unserved(growth);
-            (self.unserved(), reason, cause)
-        } else if in_cooldown > 0 {
-            let (reason, cause) = self.explain_cooldown();
-            (in_cooldown, reason, cause)
-        } else if let Some(leases) = status.at_site_limit {
-            let cause = "the site has reached its ceiling, or its limit for all addresses together, so more proxies would not help: see kubectl get proxysites";
-            (leases, c::REASON_AT_SITE_LIMIT, cause.to_owned())
-        } else if let Some(leases) = status.need_own_exit {
-            let cause = "with sessionPolicy Required or sessionWaits a lease accepts only the exit of its session, so more proxies would not help";
-            (leases, c::REASON_NEED_OWN_EXIT, cause.to_owned())
-        } else if let Some(leases) = status.fit_no_proxy {
-            let cause = "the site is blocked, the budget is spent, or the target, the schemes or the session fit no proxy, so more proxies would not help: see kubectl px why";
-            (leases, c::REASON_FIT_NO_PROXY, cause.to_owned())
-        } else {
-            return None;
-        };
-        let leases_have = count_with(leases, "lease has", "leases have");
-        Some((reason, format!("{leases_have} no proxy: {cause}")))
-    }
-
-    /// The number of members that are neither surplus nor being deleted.
-    fn staying_members(&self) -> i32 {
-        let all = self.status.leasable + self.status.not_leasable.values().sum::<i32>();
-        let leaving = self.count_not_leasable(DELETING) + self.count_not_leasable(SURPLUS);
-        all - leaving
-    }
-
-    /// The reason and the message for leases that more proxies would serve: why the pool does not have those yet.
-    fn explain_unserved<'a>(&self, growth: Growth<'a>) -> (&'a str, String) {
-        if self.leases_per_member == Some(0) {
-            let cause = "the template of the pool has cordoned, drain or maxLeases 0, so new proxies accept no leases";
-            return (c::REASON_PROXIES_UNUSABLE, cause.to_owned());
-        }
-        let lacks_members = match growth {
-            Growth::Blocked(reason, message) => return (reason, message.to_owned()),
-            Growth::Adding => true,
-            Growth::Reached(replicas) => {
-                self.can_grow() && i64::from(self.staying_members()) < i64::from(replicas)
-            },
-        };
-
-        let status = &self.status;
-        let proxies_are = |number| count_with(number, "proxy is", "proxies are");
-        let starting = self.count_not_leasable(STARTING);
-        let deleting = self.count_not_leasable(DELETING);
-        let doctor = format!("kubectl px doctor --pool {}", shell::word(&self.pool));
-        let unusable =
-            reasons_ended_by(EndedBy::Repair).find(|reason| self.count_not_leasable(reason) > 0);
-        if starting > 0 {
-            let cause = format!(
-                "{} starting. If this lasts, see {doctor}",
-                proxies_are(starting)
-            );
-            (c::REASON_PROXIES_STARTING, cause)
-        } else if lacks_members && deleting > 0 {
-            let cause = format!(
-                "{} being deleted, and the pool counts them until their leases have ended",
-                proxies_are(deleting)
-            );
-            (c::REASON_PROXIES_DRAINING, cause)
-        } else if lacks_members {
-            let cause =
-                format!("the pool has not created all proxies yet. If this lasts, see {doctor}");
-            (c::REASON_PROXIES_STARTING, cause)
-        } else if let Some(reason) = unusable {
-            let cause = format!(
-                "{} not leasable ({reason}): see {doctor}",
-                proxies_are(self.count_not_leasable(reason))
-            );
-            (c::REASON_PROXIES_UNUSABLE, cause)
-        } else if let Some(duplicates) = status.duplicate_exits {
-            let cause = format!(
-                "{} behind the exit IP of another, and maxLeasesPerTarget counts for each IP",
-                proxies_are(duplicates)
-            );
-            (c::REASON_DUPLICATE_EXITS, cause)
-        } else if status.proxies_wanted_with_cooldown.is_some()
-            || status.scaling().denied_in_cooldown > 0
-        {
-            self.explain_cooldown()
-        } else {
-            let cause = "the pool is large enough within tolerance.up, and a denied lease counts until its client tries again";
-            (c::REASON_ENOUGH_PROXIES, cause.to_owned())
-        }
-    }
-
-    fn explain_cooldown(&self) -> (&'static str, String) {
-        let remedy = if self.count_cooldown {
-            "see kubectl get proxycooldowns"
-        } else {
-            "new proxies would probably be banned too, so they are added only with countCooldown: true"
-        };
-        let cause = format!("exits are in cooldown for the site, or it is paced; {remedy}");
-        (c::REASON_IN_COOLDOWN, cause)
     }
 }
 

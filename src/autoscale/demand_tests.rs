@@ -2,6 +2,7 @@
 //!
 //! The JSON objects are fields of a LeaseDemand's status, which counts the leases of a pool. In their names, a *target* is a site.
 
+use crawl_api::autoscale::conditions as c;
 use serde_json::{Value, json};
 
 use super::*;
@@ -57,6 +58,7 @@ fn a_pool_has_enough_usable_proxies_for_all_leases_and_for_the_busiest_site() {
         ),
         // Extra leases, which crawlers took beyond their need, do not count.
         (json!({"active": 40, "extra": 24, "leasable": 40}), "8"),
+        // One is also added for a spare lease, whose crawl has other exits and would only get faster.
         (
             json!({"active": 2, "waiting": 1, "spare": 1, "leasable": 2}),
             "3",
@@ -68,6 +70,8 @@ fn a_pool_has_enough_usable_proxies_for_all_leases_and_for_the_busiest_site() {
     }
 }
 
+/// Ten leases of one site wait, and `forScaling` says that cooldowns are the only cause. The pool grows for them only with
+/// `countCooldown`, and then needs a proxy for each, because a site may have one lease on each proxy.
 #[test]
 fn leases_that_wait_for_a_cooldown_add_no_proxies() {
     let for_scaling = json!({
@@ -109,7 +113,9 @@ fn leases_at_the_limit_of_their_site_add_no_proxies() {
 
 #[test]
 fn the_limit_of_one_site_does_not_keep_the_pool_from_growing_for_another() {
+    // A lease of another site waits although the sums fit, so the pool needs one proxy more than its four.
     assert_eq!(proxies(&at_site_limit(4, 1)), "5");
+    // 12 active leases and 4 of other sites need 8 proxies, at two for each.
     let demand = at_site_limit(12, 4);
     assert_eq!(proxies(&demand), "8");
     let condition = demand.leases_served(Growth::Adding);
@@ -122,14 +128,16 @@ fn a_proxy_counts_for_no_more_leases_than_it_accepts() {
     let mut demand = demand(&json!({"active": 5, "waiting": 15, "notLeasable": {"Cordoned": 1}}));
     demand.target_per_replica = 10.0;
     assert_eq!(proxies(&demand), "5");
-    // New members would be cordoned too, or the replicas are those of another workload.
+    // New members would be cordoned too, or the replicas are those of another workload. Then nothing is made up for,
+    // and the 20 leases count at 10 for each proxy.
     for leases_per_member in [Some(0), None] {
         demand.leases_per_member = leases_per_member;
         assert_eq!(proxies(&demand), "2");
     }
 }
 
-/// The rules of docs/scale/demand.md.
+/// The rules of docs/scale/demand.md. With `countCooldown`, the pool needs the `proxiesWantedWithCooldown` of the status.
+/// Without it, only `largestTargetWanted` counts here, which is 10 in the first case and 0 in the second.
 #[test]
 fn proxies_in_cooldown_are_made_up_for_only_with_count_cooldown() {
     let some_in_cooldown = json!({

@@ -1,7 +1,8 @@
 //! What the controller remembers about each AutoScaler from one reconcile, or *pass*, to the next.
 //!
-//! In an *evaluation*, the *engine* in `crates/scaling` decides about the replicas. A *poll* is the regular evaluation, which reads
-//! all metrics. An *early* one comes between two polls, when a lease begins to wait. Times are those of the monotonic clock.
+//! A pass locks the state and uses it in this order: it records the spec with `observe_spec`, records the workload with
+//! `observe_target`, may *evaluate* the metrics, and writes the status. In an evaluation, the *engine* in `crates/scaling` decides
+//! about the replicas. Times are those of the monotonic clock.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -15,6 +16,7 @@ use scaling::forecast::Forecast;
 use scaling::{Decision, Memory};
 
 use super::error::Obstacle;
+use super::evaluation_schedule::EvaluationSchedule;
 use super::forecasts::Forecasters;
 use super::instrumentation::{ALL_READY, FIRST_READY, Metrics};
 use super::metrics::MetricValue;
@@ -27,34 +29,40 @@ use crate::FIELD_MANAGER;
 /// The state of one AutoScaler.
 #[derive(Debug, Default)]
 pub(super) struct InMemoryState {
+    // From the spec.
     /// The generation of the spec in the last pass.
     generation: Option<i64>,
-    pub(super) cached_target: Option<CachedTarget>,
-    /// What the engine remembers.
-    pub(super) engine: Memory,
-    pub(super) forecasters: Forecasters,
-    /// Whether `status.memory` still has the observations that the operator's previous leader has stored. They are removed
-    /// after the first evaluation of this process, which makes them outdated.
-    pub(super) has_predecessor: bool,
-    pub(super) evaluation: Option<Evaluation>,
-    /// When the next poll is due. None: now.
-    pub(super) next_poll: Option<Duration>,
-    /// When an early evaluation is due, if one was asked for. It reads only the demand for leases.
-    pub(super) early_evaluation: Option<Duration>,
-    /// No early evaluation begins before this.
-    pub(super) quiet_until: Duration,
     /// How long a new replica is assumed to need until it is ready.
     start_up: Duration,
+
+    // About the workload.
+    /// Spares a read of the whole workload while that stays the same.
+    pub(super) cached_target: Option<CachedTarget>,
     replica_history: ReplicaHistory,
     pub(super) other_writers: OtherWriters,
+
+    // For evaluations.
+    pub(super) schedule: EvaluationSchedule,
     pub(super) histories: MetricHistories,
+    pub(super) forecasters: Forecasters,
+    /// What the engine remembers.
+    pub(super) engine: Memory,
+    /// The last evaluation. None before the first, and while the AutoScaler may not evaluate, as when it is paused.
+    pub(super) evaluation: Option<Evaluation>,
+
+    // The results of changing the replicas, which `act` records.
     pub(super) failed_write: Option<FailedWrite>,
     /// How many writes in a row were given up because the workload had changed.
     pub(super) conflicts: u32,
+    /// The last increase, until all replicas are ready. It is only timed for the operator's own metrics.
+    pub(super) increase: Option<Increase>,
+
+    // For `status_writer`.
     /// When the status was written last.
     pub(super) status_written: Option<Duration>,
-    /// The last increase, until all replicas are ready.
-    pub(super) increase: Option<Increase>,
+    /// Whether `status.memory` still has the observations that the operator's previous leader has stored. They are removed
+    /// after the first evaluation of this process, which makes them outdated.
+    pub(super) has_predecessor: bool,
 }
 
 /// The last change of the replicas, if it has failed.
@@ -109,18 +117,21 @@ impl InMemoryState {
         }
     }
 
-    /// Records the present spec. If it has changed, an evaluation is due at once, and earlier conflicts are forgotten.
+    /// Records the present spec. If it has changed, a poll of the metrics is due at once, and the other writers and a failed
+    /// write are forgotten.
     pub(super) fn observe_spec(&mut self, scaler: &AutoScaler) {
         self.start_up = assumed_start_up(scaler);
         if self.generation != scaler.metadata.generation {
             self.generation = scaler.metadata.generation;
-            self.next_poll = None;
+            self.schedule.poll_at_once();
             self.other_writers = OtherWriters::default();
             self.failed_write = None;
         }
     }
 
     /// Compares the workload with what the operator has written. Returns whether somebody else has changed the replicas since.
+    ///
+    /// Call `observe_spec` first, because it sets `start_up`.
     pub(super) fn observe_target(
         &mut self,
         target: &Target,
@@ -157,39 +168,12 @@ impl InMemoryState {
         }
     }
 
-    /// What is known about the ready replicas of the workload that was observed last.
+    /// What is known about the ready replicas of `target`, which must be the workload that `observe_target` got last.
     pub(super) fn readiness(&self, target: &Target, now: Timestamp) -> Readiness {
         let since = now.checked_sub(self.start_up).unwrap_or(now);
         let before_changes = self.engine.fewest_replicas_since(&target.uid, since);
         self.replica_history
             .judge(target, self.start_up, before_changes)
-    }
-
-    /// Asks for an evaluation before the next poll.
-    pub(super) fn evaluate_early(&mut self, wanted: Duration) {
-        let due = wanted.max(self.quiet_until);
-        self.early_evaluation = Some(self.early_evaluation.map_or(due, |other| other.min(due)));
-    }
-
-    /// When the next evaluation begins. None: now.
-    pub(super) fn next_due(&self) -> Option<Duration> {
-        let next = self.next_poll?;
-        Some(self.early_evaluation.map_or(next, |early| early.min(next)))
-    }
-
-    /// Whether all metrics have to be read now.
-    pub(super) fn is_due(&self, now: Duration) -> bool {
-        self.next_poll.is_none_or(|next| now >= next)
-    }
-
-    /// Schedules the next poll. The first interval has a random length, so that AutoScalers that were listed
-    /// together are not evaluated together for ever.
-    pub(super) fn schedule(&mut self, now: Duration, interval: Duration) {
-        let interval = match self.next_poll {
-            Some(_) => interval,
-            None => interval.mul_f64(rand::random()),
-        };
-        self.next_poll = Some(now + interval);
     }
 }
 
@@ -222,25 +206,28 @@ mod tests {
     use super::*;
     use crate::autoscale::testing::{scaler, target};
 
+    /// A new status leaves the next poll where it is, in 15 s. Only a new generation of the spec makes it due at once.
     #[test]
     fn a_change_of_the_status_starts_no_evaluation() {
         let mut scaler = scaler(&json!({}));
         let now = Duration::from_secs(100);
         let mut memory = InMemoryState::default();
         memory.observe_spec(&scaler);
-        assert!(memory.is_due(now));
+        assert!(memory.schedule.is_poll_due(now));
 
-        memory.next_poll = Some(now + Duration::from_secs(15));
+        memory.schedule.next_poll = Some(now + Duration::from_secs(15));
         scaler.status = Some(AutoScalerStatus::default());
         memory.observe_spec(&scaler);
-        assert!(!memory.is_due(now));
-        assert!(memory.is_due(now + Duration::from_secs(15)));
+        assert!(!memory.schedule.is_poll_due(now));
+        assert!(memory.schedule.is_poll_due(now + Duration::from_secs(15)));
 
         scaler.metadata.generation = Some(2);
         memory.observe_spec(&scaler);
-        assert!(memory.is_due(now));
+        assert!(memory.schedule.is_poll_due(now));
     }
 
+    /// The operator has written 9 replicas, and finds 4. It blames somebody else, unless the workload names the operator as
+    /// the last writer.
     #[test]
     fn changed_replicas_count_as_overwritten_although_the_kind_names_no_writer() {
         let metrics = Metrics::register(&Registry::new()).unwrap();

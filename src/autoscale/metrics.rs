@@ -2,7 +2,7 @@
 //!
 //! Each metric gives a *load*, which is the work of all replicas together. A *poll* reads all of them once.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,7 +14,6 @@ use k8s_openapi::api::core::v1::Namespace;
 use kube::core::PartialObjectMeta;
 use kube::runtime::reflector::{ObjectRef, Store};
 use kube::{Api, Client, ResourceExt};
-use parking_lot::Mutex;
 use runtime_kit::Clock;
 use scaling::{Measurement, MetricFailure, MetricPolicy, Policy, Reading, Sample};
 use tokio::time::timeout;
@@ -22,12 +21,13 @@ use tokio::time::timeout;
 use super::coverage::Coverage;
 use super::demand::Demand;
 use super::instrumentation::Metrics;
-use super::profile::{
-    MissingCheck, Queries, Responses, check_window, checked_range, find_missing_check, max_age,
-};
+use super::profile::Responses;
 use super::prometheus::Prometheus;
+use super::queries::Queries;
+use super::query_budgets::QueryBudgets;
 use super::readiness::Readiness;
 use super::response::QueryError;
+use super::safeguards::{MissingCheck, check_window, checked_range, find_missing_check, max_age};
 use super::target::Target;
 use crate::unreadable::UnreadableObjects;
 
@@ -35,6 +35,9 @@ use crate::unreadable::UnreadableObjects;
 const LEASE_DEMAND_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The value of a metric, and what is wrong with it.
+///
+/// [`MetricReader`] builds it from one poll. `coverage` and then `recovery` compare it with earlier polls, and may change its
+/// `sample`, `problem` and `note`. The other fields stay as they were read.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct MetricValue {
     /// The load that the decision is made for, or why there is none.
@@ -53,9 +56,9 @@ pub(super) struct MetricValue {
     pub(super) age: Option<f64>,
     /// Whether its MetricProfile notices wrong values. None without a profile.
     pub(super) checks: Option<Result<(), MissingCheck>>,
-    /// How far back its queries read, if its profile can tell that data are missing.
+    /// How far back its queries read, if its profile can tell that data are missing. Otherwise it is zero.
     pub(super) range: Duration,
-    /// How old its data may be.
+    /// How old its data may be. Zero without a profile.
     pub(super) max_age: Duration,
     /// What the value of a metric of the type LeaseDemand was computed from.
     pub(super) demand: Option<Demand>,
@@ -205,7 +208,7 @@ impl MetricReader {
         let scaler = metric.subject.scaler;
         let spec = &profile.spec;
         let Some(source) = self.sources.get(&spec.source) else {
-            return Err(unavailable(format!(
+            return Err(QueryError::unavailable(format!(
                 "the operator has no metric source {}: add it to the file of --metric-sources",
                 spec.source
             )));
@@ -263,10 +266,10 @@ impl MetricReader {
         let name = metric.metric_profile_ref.as_deref().unwrap_or_default();
         let profile = self.profiles.get(&ObjectRef::new(name));
         if let Some(unreadable) = self.unreadable_profiles.get(&ObjectRef::new(name)) {
-            return Err(unavailable(unreadable.to_string()));
+            return Err(QueryError::unavailable(unreadable.to_string()));
         }
         let profile = profile.ok_or_else(|| {
-            unavailable(format!(
+            QueryError::unavailable(format!(
                 "there is no MetricProfile {name}: create it, or correct metricProfileRef"
             ))
         })?;
@@ -279,7 +282,7 @@ impl MetricReader {
             Some(allowed) => allowed
                 .contains(&namespace, &labels.unwrap_or_default())
                 .map_err(|error| {
-                    unavailable(format!(
+                    QueryError::unavailable(format!(
                         "allowedNamespaces of the MetricProfile {name}: {error}"
                     ))
                 })?,
@@ -288,7 +291,7 @@ impl MetricReader {
         if allowed {
             Ok(profile)
         } else {
-            Err(unavailable(format!(
+            Err(QueryError::unavailable(format!(
                 "the MetricProfile {name} does not allow the namespace {namespace}: an administrator can add it to \
                  allowedNamespaces"
             )))
@@ -301,7 +304,11 @@ impl MetricReader {
         let demands: Api<LeaseDemand> = Api::namespaced(self.client.clone(), &namespace);
         let demand = match timeout(LEASE_DEMAND_TIMEOUT, demands.get(pool)).await {
             Ok(Ok(demand)) => demand.status.unwrap_or_default(),
-            Ok(Err(error)) => return Err(unavailable(runtime_kit::chain(&error).to_string())),
+            Ok(Err(error)) => {
+                return Err(QueryError::unavailable(
+                    runtime_kit::chain(&error).to_string(),
+                ));
+            },
             Err(_) => {
                 let message = "the lease API did not answer in time";
                 return Err(QueryError::new(MetricFailure::TimedOut, message));
@@ -313,51 +320,6 @@ impl MetricReader {
             demand: Some(demand),
             ..MetricValue::new(sample, None)
         })
-    }
-}
-
-fn unavailable(message: String) -> QueryError {
-    QueryError::new(MetricFailure::Unavailable, message)
-}
-
-/// Counts the queries of the current minute, to enforce `maxQueriesPerMinute`. The key is the profile's UID and the namespace.
-#[derive(Default)]
-pub(super) struct QueryBudgets(Mutex<HashMap<(String, String), Budget>>);
-
-struct Budget {
-    minute: u64,
-    queries: u32,
-}
-
-impl QueryBudgets {
-    /// Counts queries, or refuses them if the profile allows no more in this minute.
-    fn take(
-        &self,
-        profile: &MetricProfile,
-        namespace: String,
-        count: u32,
-        elapsed: Duration,
-    ) -> Result<(), QueryError> {
-        let Some(maximum) = profile.spec.max_queries_per_minute else {
-            return Ok(());
-        };
-        let minute = elapsed.as_secs() / 60;
-        let mut budgets = self.0.lock();
-        let budget = budgets
-            .entry((profile.uid().unwrap_or_default(), namespace))
-            .or_insert(Budget { minute, queries: 0 });
-        if budget.minute != minute {
-            *budget = Budget { minute, queries: 0 };
-        }
-        if budget.queries + count > maximum {
-            let name = profile.name_any();
-            return Err(unavailable(format!(
-                "the MetricProfile {name} allows a namespace {maximum} queries per minute: raise maxQueriesPerMinute, or \
-                 poll less often"
-            )));
-        }
-        budget.queries += count;
-        Ok(())
     }
 }
 

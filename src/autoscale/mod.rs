@@ -34,12 +34,16 @@ mod demand;
 mod older_profiles;
 mod profile;
 mod prometheus;
+mod queries;
+mod query_budgets;
 mod response;
+mod safeguards;
 mod sources_file;
 mod waiting_leases;
 
 // State in memory between passes.
 mod coverage;
+mod evaluation_schedule;
 mod forecasts;
 mod in_memory_state;
 mod other_writers;

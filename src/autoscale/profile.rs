@@ -1,196 +1,27 @@
-//! Builds the Prometheus queries of a MetricProfile, and turns their responses into a *load*: the work of all replicas together.
+//! Turns the responses to the Prometheus queries of a MetricProfile into a *load*: the work of all replicas together.
 //!
 //! Beside the query for the value, a profile can have checks. `freshness` asks for the time of the last scrape, and `coverage` and
 //! `replicaCoverage` ask whether all replicas are in the value. A value that fails a check removes no replicas.
 
-use std::time::Duration;
-
-use crawl_api::autoscale::auto_scaler::AutoScaler;
-use crawl_api::autoscale::conditions as c;
 use crawl_api::autoscale::metric_profile::{EmptyMeaning, MetricKind, MetricProfile};
-use crawl_api::autoscale::promql::{load_queries, seconds_read, shortest_safe_window};
-use kube::ResourceExt;
+use crawl_api::autoscale::promql::shortest_safe_window;
 use scaling::{Measurement, MetricFailure, Reading};
 
 use super::backlog::{Backlog, check_in_flight};
 use super::coverage::{Coverage, Covered};
 use super::metrics::{Metric, MetricValue};
-use super::older_profiles::{derive_replica_coverage, leave_out_ended_series};
+use super::older_profiles::derive_replica_coverage;
 use super::readiness::Readiness;
 use super::response::{QueryError, Value};
+use super::safeguards::max_age;
 
 /// The earliest time of a response that counts as a real date, in seconds since 1970. Servers that only imitate the API of
 /// Prometheus write times such as 0.
 const FIRST_DATE: f64 = 1e9;
 
-/// The longest time for which missing data keep replicas from being removed. In a query with a longer range, a gap has little
-/// effect, and a query with an offset of days must not keep replicas for days.
-const LONGEST_CHECKED_RANGE: Duration = Duration::from_mins(10);
-
-/// The queries of a profile for one workload.
-pub(super) struct Queries {
-    pub(super) value: String,
-    pub(super) arrival: Option<String>,
-    pub(super) in_flight: Option<String>,
-    pub(super) freshness: Option<String>,
-    pub(super) coverage: Option<String>,
-    /// The query of `replicaCoverage`, which counts the pods that are in the value.
-    pub(super) pods: Option<String>,
-}
-
-impl Queries {
-    /// Fills in the workload's name and namespace. Fails if a query reads further back than the profile allows.
-    pub(super) fn build(profile: &MetricProfile, scaler: &AutoScaler) -> Result<Self, QueryError> {
-        let namespace = scaler.namespace().unwrap_or_default();
-        let name = &scaler.spec.target_ref.name;
-        let fill = |query: &String| {
-            query
-                .replace("{{namespace}}", &escape(&namespace))
-                .replace("{{name}}", &escape(name))
-        };
-        let spec = &profile.spec;
-        let derived = derive_replica_coverage(spec);
-        let pods = spec.replica_coverage.as_ref().or(derived.as_ref());
-        let queries = Self {
-            value: fill(&spec.query),
-            arrival: spec.arrival_query.as_ref().map(fill),
-            in_flight: spec.in_flight_query.as_ref().map(fill),
-            freshness: spec
-                .freshness
-                .as_ref()
-                .map(|freshness| fill(&leave_out_ended_series(&freshness.query))),
-            coverage: spec.coverage.as_ref().map(|coverage| fill(&coverage.query)),
-            pods: pods.map(|pods| fill(&pods.query)),
-        };
-        if let Some(limit) = spec.max_range_seconds {
-            for query in queries.all() {
-                check_range(query, limit).map_err(|problem| {
-                    let message = format!(
-                        "a query of the MetricProfile {} {problem}",
-                        profile.name_any()
-                    );
-                    QueryError::new(MetricFailure::Unavailable, message)
-                })?;
-            }
-        }
-        Ok(queries)
-    }
-
-    fn all(&self) -> impl Iterator<Item = &String> {
-        let optional = [
-            &self.arrival,
-            &self.in_flight,
-            &self.freshness,
-            &self.coverage,
-            &self.pods,
-        ];
-        std::iter::once(&self.value).chain(optional.into_iter().flatten())
-    }
-
-    pub(super) fn len(&self) -> u32 {
-        self.all().map(|_| 1).sum()
-    }
-}
-
-/// Returns what is wrong with a query that may read further back than `limit` seconds.
-fn check_range(query: &str, limit: u32) -> Result<(), String> {
-    match seconds_read(query) {
-        Some(seconds) if seconds <= f64::from(limit) => Ok(()),
-        Some(seconds) => Err(format!(
-            "reads {seconds} s into the past, and maxRangeSeconds is {limit}: shorten its ranges, or raise the limit"
-        )),
-        None => Err(
-            "has a time that maxRangeSeconds cannot limit: write ranges and offsets as durations such as 5m, and use no @"
-                .to_owned(),
-        ),
-    }
-}
-
-/// Escapes a value for a label in double quotes.
-fn escape(value: &str) -> String {
-    value
-        .replace('\\', r"\\")
-        .replace('"', r#"\""#)
-        .replace('\n', r"\n")
-}
-
-/// A safeguard against wrong values that a metric lacks, as the reason and the message of the condition `MetricsChecked`.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct MissingCheck {
-    pub(super) reason: &'static str,
-    pub(super) message: String,
-}
-
-/// Says which check the profile lacks, unless it has both freshness and coverage.
-pub(super) fn find_missing_check(profile: &MetricProfile) -> Option<MissingCheck> {
-    let spec = &profile.spec;
-    let has_coverage = spec
-        .coverage
-        .as_ref()
-        .is_some_and(|coverage| coverage.minimum > 0.0)
-        || spec.replica_coverage.is_some();
-    let (reason, problem) = match (spec.freshness.is_some(), has_coverage) {
-        (true, true) => return None,
-        (false, false) => (
-            c::REASON_NO_FRESHNESS_QUERY,
-            "cannot notice stale data or failed scrapes, so these can remove replicas whatever maxAgeSeconds says: add freshness, and replicaCoverage or coverage",
-        ),
-        (false, true) => (
-            c::REASON_NO_FRESHNESS_QUERY,
-            "cannot notice stale data, so these can remove replicas whatever maxAgeSeconds says: add freshness",
-        ),
-        (true, false) => (
-            c::REASON_NO_COVERAGE_QUERY,
-            "cannot notice failed scrapes, so these can remove replicas: add replicaCoverage, or coverage with a minimum above 0",
-        ),
-    };
-    let message = format!("the MetricProfile {} {problem}", profile.name_any());
-    Some(MissingCheck { reason, message })
-}
-
-/// Warns if the stabilization window for removals is shorter than the range of the queries.
-///
-/// When data stop arriving, `rate()` falls before any check notices it. Only a window that is at least as long as the range still has
-/// the real load by then.
-pub(super) fn check_window(profile: &MetricProfile, metric: Metric<'_>) -> Option<MissingCheck> {
-    let window = metric.policy.behavior.down.stabilization.unsigned_abs();
-    let range = shortest_safe_window(&profile.spec);
-    (window < range && !metric.policy.advisory).then(|| MissingCheck {
-        reason: c::REASON_WINDOW_TOO_SHORT,
-        message: format!(
-            "the queries of the metric {} have a range of {range} s, so a gap in the data can remove replicas: raise \
-             scaleDownStabilizationSeconds from {} to {range} or more",
-            metric.spec.name,
-            window.as_secs(),
-            range = range.as_secs()
-        ),
-    })
-}
-
-/// For how long a gap in the data lowers the load. Zero for a profile that cannot tell when data are missing.
-pub(super) fn checked_range(profile: &MetricProfile) -> Duration {
-    let spec = &profile.spec;
-    if spec.freshness.is_none() && spec.coverage.is_none() && spec.replica_coverage.is_none() {
-        return Duration::ZERO;
-    }
-    let seconds = load_queries(spec)
-        .filter_map(|query| seconds_read(query))
-        .fold(0.0, f64::max);
-    Duration::try_from_secs_f64(seconds)
-        .unwrap_or(Duration::MAX)
-        .min(LONGEST_CHECKED_RANGE)
-}
-
-/// How old a value may be, in seconds. The lower limit of the profile and the metric counts.
-pub(super) fn max_age(profile: &MetricProfile, metric: Metric<'_>) -> u32 {
-    let freshness = profile.spec.freshness.as_ref();
-    let of_profile = freshness.map_or(u32::MAX, |freshness| freshness.max_age_seconds);
-    of_profile.min(metric.spec.max_age_seconds)
-}
-
 pub(super) type QueryResult = Result<Value, QueryError>;
 
-/// The responses to [`Queries`].
+/// The responses to [`Queries`](super::queries::Queries). A response is None if the profile does not have its query.
 pub(super) struct Responses {
     /// When the queries were sent, in seconds since the Unix epoch.
     pub(super) asked: f64,
@@ -332,6 +163,7 @@ impl Responses {
         }
         match self.age() {
             Some(age) if age > limit => Some(format!("the last scrape is older than {limit} s{hint}")),
+            // A time that is slightly in the future comes from clocks that differ.
             Some(age) if age >= -limit => None,
             Some(_) | None => Some(
                 "the freshness query has no time in the past: it must return seconds since 1970, as timestamp() does".to_owned(),
@@ -339,17 +171,18 @@ impl Responses {
         }
     }
 
-    /// Reads the answers to the coverage queries. An error says why the coverage is unknown.
+    /// Reads the answers to the coverage queries. An error says why the coverage is unknown. The module `coverage` judges them
+    /// later, because that needs the earlier polls.
     fn read_coverage(&self, profile: &MetricProfile) -> Result<Coverage, String> {
         let spec = &profile.spec;
         let pods = self.read_pods(profile)?;
-        let targets = match (&spec.coverage, &self.coverage) {
+        let scrapes = match (&spec.coverage, &self.coverage) {
             (Some(coverage), Some(result)) => Some(read_covered(result, coverage.minimum)?),
             (None, _) | (_, None) => None,
         };
         Ok(Coverage {
             kind: spec.kind,
-            targets,
+            scrapes,
             pods,
             is_derived: spec.replica_coverage.is_none(),
         })

@@ -56,6 +56,7 @@ impl MetricHistories {
         for (metric, value) in subject.metrics().zip(values) {
             let name = &metric.spec.name;
             let (mut coverage, mut recovery) = before.remove(name).unwrap_or_default();
+            // The coverage comes first, because a large gap is a problem that `recovery` must count as a failure.
             coverage.observe(value, metric, now);
             recovery.observe(value, capacity(metric), now);
             self.0.insert(name.clone(), (coverage, recovery));
@@ -143,6 +144,8 @@ mod tests {
         results
     }
 
+    /// Failures that span 10 s are an outage, after which a minute of good polls removes nothing. In the third row they span
+    /// only 5 s.
     #[test]
     fn values_remove_nothing_until_an_outage_has_left_their_range() {
         for (interval, polls, expected) in [
@@ -166,6 +169,8 @@ mod tests {
         }
     }
 
+    /// The load before the failure stays for a minute, which is four polls. In the second row, 9 is cut to the capacity of 8.
+    /// In the third, each failure keeps the load that was measured before it, so the 7 does not last.
     #[test]
     fn a_short_failure_keeps_the_last_load_for_the_range_and_no_longer() {
         for (polls, expected) in [

@@ -1,8 +1,12 @@
 //! Tests the AutoScaler of `config/samples/autoscaler.yaml` against simulated pods that come, go and lack the metric.
 //!
 //! Time advances in ticks. In each tick the ready pods share the load, and some have their request counter scraped. Each poll
-//! computes what the server would answer, and lets the real code decide about the replicas. The answers follow `extrapolatedRate`
-//! of Prometheus 2.42 and `rollupDerivFast` of VictoriaMetrics 1.79. All times are in seconds.
+//! computes what the server would answer, and lets the real code decide about the replicas. All times are in seconds.
+//!
+//! A replica serves a load of 100. Beside the assertions of each test, every poll asserts that a removal leaves enough replicas
+//! for the true load.
+
+mod pod;
 
 use std::collections::VecDeque;
 
@@ -11,6 +15,7 @@ use jiff::{SignedDuration, Timestamp};
 use proptest::prelude::*;
 use scaling::{Memory, Now};
 
+use self::pod::{Pod, Scrape};
 use super::forecasts::Forecasters;
 use super::profile::Responses;
 use super::testing::{PolledMetric, answer, empty_answer};
@@ -55,76 +60,6 @@ enum Fault {
     EmptyRestart,
     /// The seconds between two replacements of a pod that is at least ten minutes old.
     Rollout(u32),
-}
-
-struct Pod {
-    ready_at: u32,
-    /// The offset of its scrapes, so that pods are not all scraped in the same tick.
-    phase: u32,
-    is_removed: bool,
-    requests: f64,
-    samples: VecDeque<Scrape>,
-}
-
-/// The value of a pod's request counter at one time.
-#[derive(Clone, Copy)]
-struct Scrape {
-    time: f64,
-    requests: f64,
-}
-
-impl Pod {
-    /// What the server's `rate()` gives for this pod, for the range that ends at `end`.
-    fn rate(&self, setup: Setup, end: f64) -> Option<f64> {
-        let start = end - f64::from(RANGE);
-        match setup.server {
-            Server::Prometheus => self.prometheus_rate(start, end),
-            Server::VictoriaMetrics => self.victoria_rate(start, end, setup.scrape_interval),
-        }
-    }
-
-    /// The samples after `from`, up to and including `to`.
-    fn samples_within(&self, from: f64, to: f64) -> impl DoubleEndedIterator<Item = Scrape> {
-        self.samples
-            .iter()
-            .copied()
-            .filter(move |scrape| from < scrape.time && scrape.time <= to)
-    }
-
-    fn victoria_rate(&self, start: f64, end: f64, scrape_interval: u32) -> Option<f64> {
-        // VictoriaMetrics also uses the last sample before the range, if that is at most about one scrape interval older.
-        let earliest = start - f64::from(scrape_interval) * 1.125;
-        let previous = self.samples_within(earliest, start).next_back();
-        let first = previous.or_else(|| self.samples_within(start, end).next())?;
-        let Some(last) = self.samples_within(start, end).next_back() else {
-            return Some(0.0);
-        };
-        let sampled = last.time - first.time;
-        if sampled <= 0.0 {
-            return None;
-        }
-        Some((last.requests - first.requests) / sampled)
-    }
-
-    fn prometheus_rate(&self, start: f64, end: f64) -> Option<f64> {
-        let first = self.samples_within(start, end).next()?;
-        let last = self.samples_within(start, end).next_back()?;
-        let steps: f64 = self.samples_within(start, end).skip(1).map(|_| 1.0).sum();
-        if steps <= 0.0 {
-            // A rate needs two samples.
-            return None;
-        }
-        let sampled = last.time - first.time;
-        let increase = last.requests - first.requests;
-        let step = sampled / steps;
-        // Prometheus extrapolates to an end of the range if that is about one step away, and else by half a step.
-        let extend = |time: f64| if time < step * 1.1 { time } else { step / 2.0 };
-        // The extrapolation stops where the counter would have been zero. Without an increase, the quotient is infinite or NaN,
-        // and `min` ignores it.
-        let to_start = (first.time - start).min(sampled * first.requests / increase);
-        let extrapolated = sampled + extend(to_start) + extend(end - last.time);
-        Some(increase * extrapolated / sampled / f64::from(RANGE))
-    }
 }
 
 /// A workload, the server that scrapes it, and its AutoScaler.
@@ -408,6 +343,8 @@ fn twenty_replicas_become_two_in_the_documented_time() {
     }
 }
 
+/// The load rises from 150 to 880, which needs 9 replicas. The new pods are missing in the metric at first, and no poll takes
+/// that for a gap in the data.
 #[test]
 fn a_rise_is_no_outage_and_adds_no_replicas_for_pods_that_are_not_scraped_yet() {
     for setup in setups() {
@@ -433,6 +370,7 @@ fn the_forecast_of_the_preset_does_not_follow_replicas_that_never_start() {
         };
         let mut simulation = Simulation::new(setup, 4, 390.0);
         simulation.run(40 * MINUTE, 390.0, Fault::None);
+        // The forecast has learned by now. From here on, new pods need a day to become ready.
         simulation.setup.start_up = 24 * 60 * MINUTE;
         simulation.run(30 * MINUTE, 590.0, Fault::None);
         // The load needs 6, and the forecast expects the rise to go on for a while.
@@ -444,6 +382,7 @@ fn the_forecast_of_the_preset_does_not_follow_replicas_that_never_start() {
     }
 }
 
+/// The load always needs all 9 replicas, so they must never change: neither during a fault of 15 minutes, nor after it.
 #[test]
 fn nothing_is_removed_when_pods_are_missing_or_the_server_loses_its_data() {
     let faults = (1..=9).map(Fault::Missing).chain([Fault::EmptyRestart]);
@@ -474,6 +413,7 @@ fn a_descent_with_missing_pods_stops_where_the_true_load_needs_it() {
             simulation.run(20 * MINUTE, load, Fault::Missing(missing));
             let replicas = f64::from(simulation.replicas);
             assert!(replicas * LOAD_PER_REPLICA >= load, "{setup:?}: {replicas}");
+            // Up to 4 of 20 pods are a small gap, which still lets the workload shrink.
             if missing <= 4 {
                 assert!(replicas < 20.0, "{setup:?}: {replicas}");
             }

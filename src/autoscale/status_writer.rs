@@ -3,6 +3,9 @@
 //! The status also stores the memory of the *engine* in `crates/scaling`: its recent changes of the replicas, and its observations
 //! of the load. That is one opaque string, so that it can change without changing the API. It is written only with a change of the
 //! replicas and when the operator's leader changes, so an idle AutoScaler costs no writes.
+//!
+//! There are three kinds of writes: `write_changes` just before the replicas are changed, `write` at the end of each reconcile, and
+//! `hand_over` when the process stops. Only the last includes the observations.
 
 use std::borrow::Cow;
 use std::time::Duration;
@@ -41,9 +44,9 @@ impl<'a> StatusWriter<'a> {
     }
 
     /// Stores the engine's record of its changes of the replicas in `status.memory`. Fails if the AutoScaler has changed since it was read.
-    pub(super) async fn write_changes(&mut self, memory: &Memory) -> Result<(), Error> {
+    pub(super) async fn write_changes(&mut self, engine: &Memory) -> Result<(), Error> {
         let mut status = self.stored.status.clone().unwrap_or_default();
-        status.memory = serialize_changes(memory);
+        status.memory = serialize_changes(engine);
         self.replace(status).await
     }
 
@@ -59,6 +62,8 @@ impl<'a> StatusWriter<'a> {
         let now = ctx.clock.now();
         let elapsed = ctx.clock.elapsed();
         let before = self.stored.status.clone().unwrap_or_default();
+
+        // Builds the new status, with what the engine and the forecasts have to store.
         let mut status = compute_status(&before, state, memory.evaluation.as_ref(), written, now);
         // The observations that the previous leader has stored are outdated after our first evaluation.
         let replaces_predecessor = memory.has_predecessor && memory.evaluation.is_some();
@@ -70,18 +75,22 @@ impl<'a> StatusWriter<'a> {
         if stores_forecasts {
             status.forecast_history = memory.forecasters.serialize();
         }
+        // The metrics follow the new status even if its write waits.
         ctx.metrics.set_status(state.scaler, &status);
+
         let was_written_recently = memory
             .status_written
-            .is_some_and(|written| elapsed.saturating_sub(written) < DETAILS_INTERVAL);
+            .is_some_and(|last| elapsed.saturating_sub(last) < DETAILS_INTERVAL);
         let can_wait = was_written_recently
             && !replaces_predecessor
             && differs_only_in_details(&before, &status);
         if can_wait || before == status {
             return Ok(());
         }
+
         let after = status.conditions.clone();
         self.replace(status).await?;
+        // These are noted only after the write has succeeded, so that the next reconcile repeats a failed one.
         memory.status_written = Some(elapsed);
         if stores_forecasts {
             memory.forecasters.mark_stored(elapsed);
@@ -92,13 +101,14 @@ impl<'a> StatusWriter<'a> {
         ctx.events
             .publish_transitions(
                 state.scaler,
-                &with_events(&before.conditions, &before.conditions),
-                &with_events(&after, &before.conditions),
+                &select_for_events(&before.conditions, &before.conditions),
+                &select_for_events(&after, &before.conditions),
             )
             .await;
         Ok(())
     }
 
+    /// Writes a whole status, and keeps the response, whose resourceVersion a second write in this reconcile needs.
     async fn replace(&mut self, status: AutoScalerStatus) -> Result<(), Error> {
         let namespace = self.stored.namespace().unwrap_or_default();
         let api: Api<AutoScaler> = Api::namespaced(self.ctx.client.clone(), &namespace);
@@ -133,10 +143,10 @@ pub(super) async fn hand_over(
 }
 
 /// The text for `status.memory`. It leaves out the observations, which would be incomplete after the next evaluation.
-fn serialize_changes(memory: &Memory) -> Option<String> {
-    let mut memory = memory.clone();
-    memory.forget_observations();
-    serde_json::to_string(&memory).ok()
+fn serialize_changes(engine: &Memory) -> Option<String> {
+    let mut changes = engine.clone();
+    changes.forget_observations();
+    serde_json::to_string(&changes).ok()
 }
 
 /// Whether two statuses differ only in details, whose write may wait for [`DETAILS_INTERVAL`].
@@ -156,7 +166,7 @@ fn differs_only_in_details(before: &AutoScalerStatus, after: &AutoScalerStatus) 
 
 /// Selects the conditions whose changes are published as events. A condition that is not in `before` is selected only if it is
 /// False, so that a new AutoScaler that works publishes none.
-fn with_events(conditions: &[Condition], before: &[Condition]) -> Vec<Condition> {
+fn select_for_events(conditions: &[Condition], before: &[Condition]) -> Vec<Condition> {
     let types = [
         c::TARGET_AVAILABLE,
         c::METRICS_AVAILABLE,

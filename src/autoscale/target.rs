@@ -108,7 +108,8 @@ pub(super) enum Lookup {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Written {
     Applied,
-    /// The workload is not what the decision was made for: another object, or other replicas.
+    /// Nothing was written, because the workload is no longer what the decision was made for: it is gone, is another object,
+    /// or has other replicas.
     Changed,
     /// The replicas are as they were.
     Refused(Obstacle),
@@ -194,7 +195,8 @@ impl Targets {
             // The permission for the subresource is enough to scale.
             Err(error) if error.class() == ErrorClass::Forbidden => {},
             Err(error) if is_known(target_ref) => return Err(error),
-            // The API of another kind need not serve more than the subresource.
+            // The API of another kind need not serve more than the subresource. The error may also pass, so this result
+            // is not cached.
             Err(error) => {
                 tracing::debug!(
                     error = describe(&error),
@@ -220,6 +222,7 @@ impl Targets {
     ) -> Written {
         let api = match self.api(namespace, target_ref).await {
             Ok(api) => api,
+            // The kind could be scaled when the workload was read. The next read reports the obstacle.
             Err(NoApi::Obstacle(_)) => return Written::Changed,
             Err(NoApi::Request(error)) => return classify_write_error(&error),
         };

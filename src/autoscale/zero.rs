@@ -10,8 +10,8 @@ use crawl_api::autoscale::metric_profile::{MetricKind, MetricProfile};
 use kube::ResourceExt;
 
 use super::error::Obstacle;
-use super::profile::find_missing_check;
 use super::response::QueryError;
+use super::safeguards::find_missing_check;
 
 /// Returns why the workload keeps one replica although `minReplicas` is 0.
 ///

@@ -4,6 +4,10 @@
 //! a Proxy has a second instance. Only the leader runs the collector. It lists instances first and
 //! Proxies second, so that it sees the Proxy of each instance. If the Proxies cannot be listed,
 //! nothing is deleted.
+//!
+//! This file has the flags, and does the listing and deleting. `plan` decides what is an orphan, and
+//! `tags` deletes the tags that instances leave behind in some clouds. The admin server gets a report
+//! from the same search, which deletes nothing.
 
 mod metrics;
 mod plan;
@@ -162,6 +166,8 @@ impl Collector {
         }
         let (unused_tags, all_tags_listed) = self.list_unused_tags().await;
         let all_listed = errors.is_empty() && all_tags_listed;
+        // The owners must be listed last. Otherwise the instance or tag of a Proxy that is created
+        // in between would seem to have none.
         let owned = match self.list_owners().await {
             Ok(owned) => owned,
             Err(error) => {
@@ -338,7 +344,8 @@ impl Collector {
     }
 }
 
-/// Lists the pools, and notes when each was created.
+/// Lists the pools, and notes when each was created. A pool that is younger than its instances was
+/// probably restored from a backup, which explains many orphans at once.
 async fn add_pools(
     api: &Api<RawObject<ProxyPool>>,
     owned: &mut OwnedInstances,

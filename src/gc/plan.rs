@@ -24,8 +24,10 @@ pub(super) struct ProviderInstance {
 /// The instances that Proxies own.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct OwnedInstances {
-    /// The id of each Proxy's instance, if it has one, by the Proxy's UID. It includes Proxies that
-    /// are being deleted, and those that were deleted without their instance.
+    /// The id of each Proxy's instance, by the Proxy's UID. It includes Proxies that are being deleted.
+    ///
+    /// With `None`, all instances that have this UID are kept. That is the entry of a Proxy that has
+    /// recorded no id yet, that cannot be decoded, or that was deleted and has abandoned its instance.
     pub by_proxy: BTreeMap<String, Option<String>>,
     /// The namespaces whose Proxies were listed, or `None` for all.
     pub namespaces: Option<BTreeSet<String>>,
@@ -92,6 +94,7 @@ pub(super) fn find_orphans(
         }
     }
 
+    // Orphans that a restore explains are left out on both sides of the safety limit.
     let explained = orphans
         .iter()
         .filter(|orphan| is_explained_by_restore(&orphan.instance, owned, cluster_id))
@@ -124,7 +127,7 @@ fn lacks_owner(instance: &Instance, owned: &OwnedInstances, existing_ids: &BTree
     match recorded_id {
         // If the recorded instance does not exist, the Proxy will find this one instead.
         Some(id) => existing_ids.contains(id.as_str()),
-        // The Proxy will store the id of an instance soon.
+        // No id is known, so any instance with this UID may be the right one.
         None => false,
     }
 }
@@ -326,6 +329,9 @@ mod tests {
             !find_orphans(&all, &owned, "here", MIN_AGE, at(9_999)).too_many
         };
         let members = ["eu-b2c4d", "eu-xz789"];
+        // Two orphans of two instances are too many, unless their pool explains them. It does if it
+        // is younger than they are, is in their namespace, deletes its instances, and has members
+        // with such names. Each assertion after the first breaks one of these conditions.
         assert!(are_deleted("fleet", 200, "Delete", members));
         assert!(!are_deleted("fleet", 50, "Delete", members));
         assert!(!are_deleted("other", 200, "Delete", members));

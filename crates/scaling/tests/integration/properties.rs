@@ -1,5 +1,8 @@
 //! Property tests for what holds for every policy and every load. The checks use only the log of
 //! samples and of changes of the replicas, never what the autoscaler remembers.
+//!
+//! A *poll* takes one sample of each metric, which is a load or a failure, and evaluates them. A
+//! replica serves a load of 10 and loads stay below 600, so no load needs more than 60 replicas.
 
 use jiff::{SignedDuration, Timestamp};
 use proptest::prelude::*;
@@ -128,7 +131,7 @@ fn decide(
 
 /// Evaluates once for each poll, beginning with `start` replicas. `samples` has one for each metric
 /// and poll.
-fn log(policy: &Policy, samples: &[Sample], start: u32) -> Vec<Entry> {
+fn run_polls(policy: &Policy, samples: &[Sample], start: u32) -> Vec<Entry> {
     let mut memory = Memory::default();
     let mut replicas = start;
     let mut log = Vec::new();
@@ -190,7 +193,7 @@ proptest! {
 
     #[test]
     fn the_replicas_are_within_the_bounds_unless_a_metric_fails((policy, samples, start) in case()) {
-        for entry in log(&policy, &samples, start) {
+        for entry in run_polls(&policy, &samples, start) {
             prop_assert!(entry.after >= policy.min_replicas, "{entry:?}");
             prop_assert!(entry.after <= policy.max_replicas || has_failure(&entry), "{entry:?}");
         }
@@ -198,7 +201,7 @@ proptest! {
 
     #[test]
     fn nothing_is_raised_above_the_maximum((policy, samples, start) in case()) {
-        for entry in log(&policy, &samples, start) {
+        for entry in run_polls(&policy, &samples, start) {
             let is_raised = entry.after > entry.before;
             prop_assert!(!is_raised || entry.after <= policy.max_replicas, "{entry:?}");
         }
@@ -206,7 +209,7 @@ proptest! {
 
     #[test]
     fn nothing_shrinks_while_a_metric_fails((policy, samples, start) in case()) {
-        for entry in log(&policy, &samples, start) {
+        for entry in run_polls(&policy, &samples, start) {
             prop_assert!(entry.after >= entry.before || !has_failure(&entry), "{entry:?}");
         }
     }
@@ -215,11 +218,12 @@ proptest! {
     fn a_decrease_follows_a_full_window_of_lower_recommendations(
         (policy, samples, start) in case()
     ) {
-        let log = without_returns_to_bounds(log(&policy, &samples, start), &policy);
+        let log = without_returns_to_bounds(run_polls(&policy, &samples, start), &policy);
         // The shortest window of the metrics holds for all of them.
         let windows = policy.metrics.iter().map(|metric| metric.behavior.down.stabilization.as_secs());
         let shortest = windows.min().unwrap();
         for entry in log.iter().filter(|entry| entry.after < entry.before) {
+            // The log begins at second 0, so an earlier decrease would lack a full window.
             prop_assert!(entry.second >= shortest, "{entry:?}");
             // Within the window, no two polls in a row have failed, and no complete poll has needed more replicas.
             let mut failures = 0;
@@ -234,7 +238,7 @@ proptest! {
 
     #[test]
     fn changes_keep_their_rates_and_intervals((policy, samples, start) in case()) {
-        let log = without_returns_to_bounds(log(&policy, &samples, start), &policy);
+        let log = without_returns_to_bounds(run_polls(&policy, &samples, start), &policy);
         for entry in &log {
             for metric in &policy.metrics {
                 if let Some(rate) = metric.behavior.down.max_rate {
@@ -243,6 +247,7 @@ proptest! {
                     prop_assert!(removed <= rate.replicas, "{entry:?}: {removed}");
                 }
                 if entry.after < entry.before {
+                    // The interval before a decrease has no other decrease.
                     let interval = metric.behavior.scale_down_min_interval.as_secs();
                     let decreases = window(&log, entry, interval).filter(|e| e.after < e.before);
                     prop_assert!(decreases.count() <= 1, "{entry:?}");
