@@ -59,6 +59,7 @@ class Extract:
         self.schemas: Node = {}
 
     def copy(self, node: Any, file: Path) -> Any:
+        """Copies a node without its prose. `file` is the one that has the node, and its references begin there."""
         if isinstance(node, list):
             return [self.copy(each, file) for each in node]
         if not isinstance(node, dict):
@@ -68,13 +69,15 @@ class Extract:
         kept: Node = {}
         for key, value in node.items():
             if key == "properties":
+                # These keys are names of fields, so one that is called `tags` or `description` must stay.
                 kept[key] = {name: self.copy(each, file) for name, each in value.items()}
             elif key == "responses":
                 # OpenAPI requires a description of each response.
                 kept[key] = {code: {"description": "", **self.copy(each, file)} for code, each in value.items()}
             elif key == "example":
                 is_prose = isinstance(value, str) and len(value) > MAX_EXAMPLE_LENGTH
-                if not is_prose and '"next"' not in json.dumps(value):
+                links_to_next_page = '"next"' in json.dumps(value)
+                if not is_prose and not links_to_next_page:
                     kept[key] = value
             elif key not in PROSE:
                 kept[key] = self.copy(value, file)
@@ -91,7 +94,9 @@ class Extract:
         for key in filter(None, pointer.split("/")):
             node = node[key]
         copied = self.copy(node, target)
-        if pointer or target.parent.name != "models":
+        # A model is a whole file in a folder named `models`.
+        is_model = not pointer and target.parent.name == "models"
+        if not is_model:
             return copied
         stored = self.schemas.setdefault(target.stem, copied)
         if stored != copied:

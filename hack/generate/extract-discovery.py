@@ -3,6 +3,7 @@
 
 Usage: extract-discovery.py METHOD... > testing/fake-clouds/data/compute-v1.json
 
+A METHOD is a resource and a verb, such as instances.insert.
 The document is in the Go module google.golang.org/api. Descriptions are left out.
 """
 
@@ -21,21 +22,21 @@ PARAMETER_KEYS = ("location", "required", "type", "format", "pattern", "enum", "
                   "maximum", "repeated")
 
 
-def document():
+def download_document():
     command = ["go", "mod", "download", "-json", f"{MODULE}@{VERSION}"]
     folder = json.loads(subprocess.run(command, check=True, capture_output=True).stdout)["Dir"]
     with open(f"{folder}/{DOCUMENT}", encoding="utf-8") as file:
         return json.load(file)
 
 
-def schema(node):
+def trim_schema(node):
     """Returns the parts of a schema that the fakes need. Its `requiredBy` lists the methods that need a property."""
     kept = {key: node[key] for key in SCHEMA_KEYS if key in node}
     if "properties" in kept:
-        kept["properties"] = {name: schema(each) for name, each in kept["properties"].items()}
+        kept["properties"] = {name: trim_schema(each) for name, each in kept["properties"].items()}
     for key in ("items", "additionalProperties"):
         if key in kept:
-            kept[key] = schema(kept[key])
+            kept[key] = trim_schema(kept[key])
     required = node.get("annotations", {}).get("required")
     if required:
         kept["requiredBy"] = required
@@ -53,19 +54,20 @@ def references(node):
             yield from references(node[key])
 
 
-def reached(schemas, roots):
+def reachable_schemas(schemas, roots):
     """Returns the schemas in `roots`, and all that they refer to."""
     found = {}
     waiting = list(roots)
     while waiting:
         name = waiting.pop()
         if name not in found:
-            found[name] = schema(schemas[name])
+            found[name] = trim_schema(schemas[name])
             waiting.extend(references(found[name]))
     return dict(sorted(found.items()))
 
 
-def method(node):
+def trim_method(node):
+    """Returns the parts of a method that the fakes need. Its request and response are names of schemas."""
     def parameter(each):
         return {key: each[key] for key in PARAMETER_KEYS if key in each}
 
@@ -78,20 +80,21 @@ def method(node):
 
 
 def main():
-    source = document()
+    source = download_document()
     methods = []
     for name in sys.argv[1:]:
         resource, verb = name.split(".")
-        methods.append(method(source["resources"][resource]["methods"][verb]))
+        methods.append(trim_method(source["resources"][resource]["methods"][verb]))
     roots = [each[key] for each in methods for key in ("request", "response") if key in each]
     head = {"source": f"{MODULE} {VERSION} {DOCUMENT}", "revision": source["revision"],
             "servicePath": source["servicePath"],
             "systemParameters": SYSTEM_PARAMETERS}
+    # The JSON is joined by hand, so that each method and each schema has one line.
     lines = [f"  {json.dumps(key)}: {json.dumps(value)}" for key, value in head.items()]
     parts = [json.dumps(each) for each in methods]
     lines.append('  "methods": [\n    ' + ",\n    ".join(parts) + "\n  ]")
     parts = [f"{json.dumps(name)}: {json.dumps(each)}"
-             for name, each in reached(source["schemas"], roots).items()]
+             for name, each in reachable_schemas(source["schemas"], roots).items()]
     lines.append('  "schemas": {\n    ' + ",\n    ".join(parts) + "\n  }")
     print("{\n" + ",\n".join(lines) + "\n}")
 

@@ -148,9 +148,14 @@ def used_paths(module: RustPath, code: str) -> Iterator[RustPath]:
 
 
 def expand_braces(code: str) -> Iterator[RustPath]:
-    """Reads the path at the start of the code. For `a::{b, c::d}`, this yields `a::b` and `a::c::d`."""
+    """Reads the path at the start of the code. For `a::{b, c::d}`, this yields `a::b` and `a::c::d`.
+
+    It stops at the first token outside of braces that does not continue the path. Inside braces, it skips `as NAME`.
+    """
     path: RustPath = ()
+    # For each open brace, the path before it, with which every entry in the braces begins.
     open_braces: list[RustPath] = []
+    # Whether a name would continue the path, as it does after `::`, `{` and a comma.
     expects_name = True
     for match in re.finditer(r"\w+|::|\S", code):
         token = match[0]

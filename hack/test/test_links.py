@@ -1,4 +1,7 @@
-"""Checks that every link into the repository leads to a file that exists, and to a heading that this file has."""
+"""Checks that every link into the repository leads to a file that exists, and to a heading that this file has.
+
+It also checks that the links of earlier releases still work, and that the contents of the manual list every page.
+"""
 
 import re
 import runpy

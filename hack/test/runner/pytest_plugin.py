@@ -79,6 +79,10 @@ class EventWriter:
             self._write(event_for(Path(report.nodeid).stem, report, 0.0))
 
     def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
+        """Writes an event for the first report that settles a test's result.
+
+        A test gets a second event only if it was skipped and its teardown then fails.
+        """
         # The report on a worker that has crashed has no properties.
         name = str(dict(report.user_properties).get(NAME_PROPERTY, report.nodeid))
         self._seconds[report.nodeid] += report.duration

@@ -31,6 +31,8 @@ def supervise(work: Callable[[], None], grace_seconds: float = GRACE_SECONDS) ->
     stop_signals = {number for number in STOP_SIGNALS if signal.getsignal(number) != signal.SIG_IGN}
     for number in stop_signals:
         signal.signal(number, signal.SIG_DFL)
+    # The signals are blocked before the fork, so that none is lost: each stays pending until `sigwait` takes it, even
+    # if the worker ends at once. The worker unblocks them again.
     awaited = stop_signals | {signal.SIGCHLD}
     original_mask = signal.pthread_sigmask(signal.SIG_BLOCK, awaited)
     worker = os.fork()
@@ -43,10 +45,12 @@ def supervise(work: Callable[[], None], grace_seconds: float = GRACE_SECONDS) ->
         received = signal.sigwait(awaited)
         if received in stop_signals:
             _end_descendants(grace_seconds)
+            # The supervisor dies by the same signal, so that its caller sees why the run has ended.
             signal.pthread_sigmask(signal.SIG_SETMASK, original_mask)
             signal.raise_signal(received)
             # Only the first process of a container gets here, because it is immune to its own signals.
             sys.exit(128 + received)
+        # The signal was SIGCHLD, from the worker or from an adopted process.
         status = _reap_children().get(worker)
         if status is not None:
             _end_descendants(grace_seconds)

@@ -62,6 +62,7 @@ def test_the_summary_says_why_a_rust_test_has_failed() -> None:
 def test_skips_of_pytest_are_named_and_fail_in_ci(tmp_path: Path) -> None:
     (tmp_path / "test_a.py").write_text(MODULE)
     (tmp_path / "test_b.py").write_text("import pytest\npytest.skip('no driver', allow_module_level=True)")
+    # `test_bad` fails in its body and in its teardown, and counts once. `test_untidy` fails only in its teardown.
     tests = [f"python::test_a::test_{name}" for name in ["good", "bad", "untidy", "page"]]
     # The second run also shows that the results come from a worker of pytest-xdist, and only once.
     # Two tests fail. One test and one module are skipped, which CI counts as two more failures.
