@@ -48,6 +48,7 @@ pub(super) fn join<'a>(metric: &'a Metric, parts: &'a [Part]) -> anyhow::Result<
             shell::word(name)
         )
     })?;
+    check_units(parts)?;
     let mut joined = Joined {
         metric,
         unit: &first.series.unit,
@@ -58,14 +59,6 @@ pub(super) fn join<'a>(metric: &'a Metric, parts: &'a [Part]) -> anyhow::Result<
     };
     let mut previous_spacing = Spacing::default();
     for Part { file, series } in parts {
-        if !series.unit.is_empty() && !joined.unit.is_empty() && series.unit != joined.unit {
-            bail!(
-                "{file} has values in {}, and {} in {}: export both in the same unit",
-                series.unit,
-                first.file,
-                joined.unit
-            );
-        }
         let spacing = Spacing::of(series);
         joined.append(file, series, spacing, previous_spacing)?;
         previous_spacing = spacing;
@@ -78,6 +71,23 @@ pub(super) fn join<'a>(metric: &'a Metric, parts: &'a [Part]) -> anyhow::Result<
         );
     }
     Ok(joined)
+}
+
+/// Fails if two parts name different units. A part without a unit fits any other.
+fn check_units(parts: &[Part]) -> anyhow::Result<()> {
+    let mut with_unit = parts.iter().filter(|part| !part.series.unit.is_empty());
+    if let Some(first) = with_unit.next()
+        && let Some(other) = with_unit.find(|part| part.series.unit != first.series.unit)
+    {
+        bail!(
+            "{} has values in {}, and {} in {}: export both in the same unit",
+            other.file,
+            other.series.unit,
+            first.file,
+            first.series.unit
+        );
+    }
+    Ok(())
 }
 
 impl<'a> Joined<'a> {

@@ -159,6 +159,14 @@ fn dates_are_read_in_the_forms_and_zones_that_programs_write() {
 }
 
 #[test]
+fn files_in_different_units_are_refused_although_the_first_names_none() {
+    let files = ["", " req/s", " B/s"].map(|unit| table("Time;r\n", &format!("{{t}};{{v}}{unit}")));
+    let traces = files.each_ref().map(String::as_bytes);
+    let error = replay(AUTOSCALER.as_bytes(), &traces).unwrap_err();
+    assert!(error.contains("export both in the same unit"), "{error}");
+}
+
+#[test]
 fn values_may_have_units_and_thousands_separators() {
     let reference = reference();
     // Each value is followed by `unit`, except that the highest one, 1200, is written as `peak`.
