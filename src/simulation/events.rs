@@ -2,12 +2,16 @@
 //! cloud. The *owner* is the person who runs the pool.
 //!
 //! Each event returns a sentence for the *story*, which is the log that a failing test prints. It
-//! returns `None` instead if it cannot happen at this moment.
+//! returns `None` instead if it cannot happen at this moment, because its pool, member or placement
+//! does not exist, or because it would be unfair to the operator. It has then changed nothing.
+//!
+//! A *place* is a zone with a machine type. The simulated cloud and the story call it a zone too.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use crawl_api::names;
+use crawl_api::pool::ProxyPool;
 use crawl_api::proxy::{DeletionPolicy, Proxy};
 use kube::ResourceExt;
 use kube::api::Preconditions;
@@ -15,11 +19,14 @@ use serde_json::{Value, json};
 
 use super::cloud::{BROKEN, StopCause};
 use super::history::{
-    CLOUD_INIT, Edit, Event, LOGIN, Pick, Selection, place, placement, price_text,
+    self, CLOUD_INIT, Edit, Event, LOGIN, Pick, Selection, placement, price_text,
 };
 use super::kubernetes::{Author, Kind, Object, Part, Propagation};
 use super::promises;
 use super::world::{FIRST_CLOUD_INIT, Lease, POOL, World, cloud_init_data, login_data};
+
+/// The price per hour of a placement that the owner adds.
+const ADDED_PLACEMENT_CENTS: u64 = 2;
 
 /// Lets an event happen, unless it cannot, and shows its effects to the operator and the checks.
 pub(super) fn apply(world: &mut World, event: Event) {
@@ -86,23 +93,23 @@ fn carry_out(world: &mut World, event: Event) -> Option<String> {
             delete(world, Kind::Pool, POOL, propagation);
             format!("The owner deletes the pool ({propagation:?}).")
         },
-        Event::ZoneQuota(zone, more) => {
-            let quota = world.cloud.count_in(zone) + more;
-            world.cloud.zone_mut(zone).quota = Some(quota);
-            format!("Zone {zone} gets a quota of {quota} machines.")
+        Event::ZoneQuota(place, more) => {
+            let quota = world.cloud.count_in(place) + more;
+            world.cloud.zone_mut(place).quota = Some(quota);
+            format!("Zone {place} gets a quota of {quota} machines.")
         },
         Event::AccountQuota(more) => {
             let quota = world.cloud.existing().count() + more;
             world.cloud.quota = Some(quota);
             format!("The account gets a quota of {quota} machines.")
         },
-        Event::SellOut(zone) => {
-            world.cloud.zone_mut(zone).quota = Some(0);
-            format!("Zone {zone} sells out.")
+        Event::SellOut(place) => {
+            world.cloud.zone_mut(place).quota = Some(0);
+            format!("Zone {place} sells out.")
         },
-        Event::Fail(zone, with) => {
-            world.cloud.zone_mut(zone).failure = Some(with);
-            format!("Every create in zone {zone} fails from now on ({with:?}).")
+        Event::Fail(place, with) => {
+            world.cloud.zone_mut(place).failure = Some(with);
+            format!("Every create in zone {place} fails from now on ({with:?}).")
         },
         Event::Restock => {
             world.cloud.quota = None;
@@ -155,15 +162,16 @@ fn lease_proxy(world: &mut World, pick: Pick, time: Duration) -> Option<String> 
     ))
 }
 
-/// Changes the pool's spec, and returns what the owner does, in words.
+/// Changes the pool's spec, and returns what the owner does, in words. Every edit is a merge patch,
+/// except `CancelRequests`, which is a PUT.
 fn edit_pool(world: &mut World, edit: Edit) -> Option<String> {
     let pool = world.live_pool()?;
     let spec = &pool.spec;
     let mut placements = spec.placements.clone();
-    let index_of = |zone| {
-        spec.placements
-            .iter()
-            .position(|it| place(it.zone.as_deref().unwrap(), it.machine_type.as_deref()) == zone)
+    let index_of = |place| {
+        spec.placements.iter().position(|it| {
+            history::place(it.zone.as_deref().unwrap(), it.machine_type.as_deref()) == place
+        })
     };
     let change = match edit {
         Edit::Scale(replicas) => json!({"replicas": replicas}),
@@ -171,23 +179,25 @@ fn edit_pool(world: &mut World, edit: Edit) -> Option<String> {
         Edit::Relabel => {
             json!({"template": {"metadata": {"labels": {"changed": world.now().as_secs().to_string()}}}})
         },
-        Edit::TogglePlacement(zone) => {
-            match index_of(zone) {
+        Edit::TogglePlacement(place) => {
+            match index_of(place) {
                 Some(index) => drop(placements.remove(index)),
-                None => placements.push(serde_json::from_value(placement(zone, 2)).unwrap()),
+                None => placements
+                    .push(serde_json::from_value(placement(place, ADDED_PLACEMENT_CENTS)).unwrap()),
             }
+            // The pool keeps its last placement.
             if placements.is_empty() {
                 return None;
             }
             json!({"placements": placements})
         },
-        Edit::TogglePause(zone) => {
-            let toggled = &mut placements[index_of(zone)?];
+        Edit::TogglePause(place) => {
+            let toggled = &mut placements[index_of(place)?];
             toggled.paused = !toggled.paused;
             json!({"placements": placements})
         },
-        Edit::Price(zone, cents) => {
-            placements[index_of(zone)?].price_per_hour = Some(price_text(cents));
+        Edit::Price(place, cents) => {
+            placements[index_of(place)?].price_per_hour = Some(price_text(cents));
             json!({"placements": placements})
         },
         Edit::LimitReplicas(more) => json!({"limits": {"replicas": (spec.replicas + more).max(0)}}),
@@ -198,15 +208,8 @@ fn edit_pool(world: &mut World, edit: Edit) -> Option<String> {
         Edit::LimitCreates(creates) => json!({"limits": {"createsPerHour": creates}}),
         Edit::RemoveLimits => json!({"limits": null}),
         Edit::Request(selection) => {
-            let mut request = match selection {
-                Selection::All => json!({}),
-                Selection::Zone(zone) => json!({"zone": zone}),
-                Selection::Member(pick) => {
-                    json!({"proxies": [pick_member(world, pick)?.name_any()]})
-                },
-                Selection::Mistyped(pick) => json!({"proxy": pick_member(world, pick)?.name_any()}),
-            };
-            request["token"] = format!("request-{}", pool.metadata.generation?).into();
+            let request = replace_request(world, &pool, selection)?;
+            // The checks keep the request as it was written, with any mistyped field.
             world.judge.requests.push(request.clone());
             let mut requests = json!(spec.replace_requests);
             requests.as_array_mut()?.push(request);
@@ -221,6 +224,18 @@ fn edit_pool(world: &mut World, edit: Edit) -> Option<String> {
     };
     patch(world, Kind::Pool, POOL, &json!({"spec": change}));
     Some(format!("sets {change}"))
+}
+
+/// A new entry for `replaceRequests`. The pool's generation makes its token unique.
+fn replace_request(world: &World, pool: &ProxyPool, selection: Selection) -> Option<Value> {
+    let mut request = match selection {
+        Selection::All => json!({}),
+        Selection::Zone(zone) => json!({"zone": zone}),
+        Selection::Member(pick) => json!({"proxies": [pick_member(world, pick)?.name_any()]}),
+        Selection::Mistyped(pick) => json!({"proxy": pick_member(world, pick)?.name_any()}),
+    };
+    request["token"] = format!("request-{}", pool.metadata.generation?).into();
+    Some(request)
 }
 
 /// Sets `spec.drain` of a member, and returns its name.

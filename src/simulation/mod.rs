@@ -14,7 +14,8 @@
 //! | [`world`] | everything around the operator, on one clock |
 //! | [`kubernetes`], [`api_server`] | the objects with their garbage collector, and the requests for them |
 //! | [`cloud`] | the machines, and the faults of the cloud |
-//! | [`operator`] | the watches and queues that start reconciliations, and kills of the process |
+//! | [`operator`] | the real controllers, and the queue that starts their reconciliations |
+//! | [`process`] | the lag of the operator's watches, and its kills |
 //! | [`promises`] | the checks. They read the specs and the machines, and do not trust the pool's status. |
 
 #![expect(
@@ -28,6 +29,7 @@ mod events;
 mod history;
 mod kubernetes;
 mod operator;
+mod process;
 mod promises;
 mod world;
 

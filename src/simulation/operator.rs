@@ -2,9 +2,10 @@
 //!
 //! The `Controller` of kube-runtime starts *passes*, which are reconciliations of one object, in
 //! the order of a hash map. No seed can repeat that. So this module has its own queue, with the
-//! triggers of [`crate::controllers`].
+//! triggers of [`crate::controllers`]. [`super::process`] says which changes have arrived, and
+//! when the operator is killed.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,14 +20,13 @@ use kube::runtime::reflector::store::Writer;
 use kube::runtime::watcher::Event;
 use prometheus::Registry;
 use runtime_kit::Clock;
-use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use super::cloud::WatchedProvider;
 use super::history::{FIRST_CLOUD, SECOND_CLOUD};
 use super::kubernetes::{Kind, NAMESPACE, Object, Write};
-use super::world::{POOL, SharedWorld};
+use super::world::{POOL, SharedWorld, World};
 use super::{api_server, promises};
 use crate::abandoned_instances::AbandonedInstances;
 use crate::args::Args;
@@ -39,94 +39,6 @@ use crate::secret_watch::RefersToSecrets;
 use crate::{app, pool, proxy};
 
 const CLUSTER_ID: &str = "cluster";
-/// The time for which a watch keeps delivering its changes late.
-const LAG_LASTS: Duration = Duration::from_mins(3);
-
-/// What the world knows of the operator's process.
-#[derive(Default)]
-pub(super) struct Process {
-    /// When the operator last started.
-    pub started: Duration,
-    /// How long the operator stays down. It is set from a kill until the next start.
-    down_for: Option<Duration>,
-    planned_kill: Option<PlannedKill>,
-    /// For each kind, the changes that its watch has not delivered yet, each with the time of its arrival.
-    watches: BTreeMap<Kind, VecDeque<(Duration, Write)>>,
-    lags: BTreeMap<Kind, Lag>,
-    /// Tells the operator of a new change or a kill.
-    wake: Arc<Notify>,
-}
-
-/// A kill that happens after some further writes of the operator.
-struct PlannedKill {
-    writes_left: u32,
-    down_for: Duration,
-}
-
-/// A time in which the watch of one kind delivers its changes late.
-struct Lag {
-    delay: Duration,
-    until: Duration,
-}
-
-impl Process {
-    /// Plans a kill after this number of further writes. With 0, it happens at once.
-    pub(super) fn plan_kill(&mut self, after_writes: u32, down_for: Duration) {
-        self.planned_kill = Some(PlannedKill {
-            writes_left: after_writes,
-            down_for,
-        });
-        self.kill_if_due();
-    }
-
-    /// Counts a write to Kubernetes or to the cloud. If the process is killed now, it does not get the answer.
-    pub(super) fn count_write(&mut self) {
-        if let Some(kill) = &mut self.planned_kill {
-            kill.writes_left -= 1;
-        }
-        self.kill_if_due();
-    }
-
-    fn kill_if_due(&mut self) {
-        if let Some(kill) = self.planned_kill.take_if(|kill| kill.writes_left == 0) {
-            self.down_for = Some(kill.down_for);
-            self.wake.notify_one();
-        }
-    }
-
-    pub(super) fn start_lag(&mut self, kind: Kind, delay: Duration, now: Duration) {
-        let until = now + LAG_LASTS;
-        self.lags.insert(kind, Lag { delay, until });
-    }
-
-    /// Whether the operator is down, or may see old states.
-    pub(super) fn is_hindered(&self, now: Duration) -> bool {
-        self.down_for.is_some() || self.lags.values().any(|lag| now < lag.until + lag.delay)
-    }
-
-    pub(super) fn send_to_watch(&mut self, write: Write, now: Duration) {
-        let kind = write.object().kind();
-        let lag = self.lags.get(&kind).filter(|lag| now < lag.until);
-        let arrival = now + lag.map_or(Duration::ZERO, |lag| lag.delay);
-        self.watches
-            .entry(kind)
-            .or_default()
-            .push_back((arrival, write));
-        self.wake.notify_one();
-    }
-
-    fn take_arrived(&mut self, now: Duration) -> Option<Write> {
-        let mut watches = self.watches.values_mut();
-        let (_, write) =
-            watches.find_map(|watch| watch.pop_front_if(|(arrival, _)| *arrival <= now))?;
-        Some(write)
-    }
-
-    fn next_arrival(&self) -> Option<Duration> {
-        let firsts = self.watches.values().filter_map(VecDeque::front);
-        firsts.map(|(arrival, _)| *arrival).min()
-    }
-}
 
 /// Runs the operator for ever, and starts it again after each kill.
 pub(super) async fn keep_running(world: &SharedWorld) {
@@ -136,19 +48,21 @@ pub(super) async fn keep_running(world: &SharedWorld) {
         tokio::time::sleep(down_for).await;
         let mut world = world.lock();
         world.add_to_story("The operator starts again.");
-        world.process.down_for = None;
-        world.process.started = world.now();
+        let now = world.now();
+        world.process.record_restart(now);
     }
 }
 
-/// The kind and the name of an object that has a controller.
+/// The kind and the name of an object. Only pools and proxies get a pass when their key is due.
 type Key = (Kind, String);
 
 /// One process. Dropping it ends all its tasks at once.
 struct Operator {
     world: SharedWorld,
     clock: Arc<dyn Clock>,
+    /// The cache of pools.
     pools: Writer<ProxyPool>,
+    /// The cache of proxies.
     proxies: Writer<Proxy>,
     pool_context: Arc<pool::Context>,
     proxy_context: Arc<proxy::Context>,
@@ -156,10 +70,11 @@ struct Operator {
     verdicts: VerdictChanges,
     /// When the next pass over each object is due.
     queue: BTreeMap<Key, Duration>,
-    /// The objects whose pass is running.
+    /// The objects whose pass is running. An object has one pass at a time, so its next one stays
+    /// in `queue` until it has left this set.
     running: BTreeSet<Key>,
     passes: JoinSet<(Key, Action)>,
-    /// The garbage collector and the health engine.
+    /// The orphan collector and the health engine.
     services: JoinSet<()>,
 }
 
@@ -172,17 +87,7 @@ impl Operator {
         let client = api_server::client(world);
         let pools = Writer::default();
         let proxies = Writer::default();
-        let metrics = RequestMetrics::register(&registry).unwrap();
-        let providers = Providers::from_iter([FIRST_CLOUD, SECOND_CLOUD].map(|name| {
-            let provider = Middleware::new(
-                name.into(),
-                Arc::new(WatchedProvider::new(name, world)),
-                metrics.clone(),
-                Arc::clone(&clock),
-                RateLimiter::new(name, Limits::default(), Arc::clone(&clock)),
-            );
-            (name.to_owned(), Arc::new(provider))
-        }));
+        let providers = providers(world, &clock, &registry);
         let leases = LeaseApi::new(client.clone());
         let events = Events::new(client.clone(), "operator".into(), Arc::clone(&clock));
         let abandoned = AbandonedInstances::new(client.clone(), NAMESPACE);
@@ -237,13 +142,18 @@ impl Operator {
             passes: JoinSet::new(),
             services,
         };
-        let mut world = world.lock();
-        world.process.watches.clear();
+        operator.list_objects(&mut world.lock());
+        operator
+    }
+
+    /// Fills the caches, as the first list of each watch does. The list already has the changes
+    /// that were still on their way to an earlier process, so these are dropped.
+    fn list_objects(&mut self, world: &mut World) {
+        world.process.clear_watches();
         for object in world.kubernetes.all() {
             let exists = true;
-            operator.receive_change(object, exists);
+            self.receive_change(object, exists);
         }
-        operator
     }
 
     /// Delivers changes and runs passes until the process is killed. Returns how long it stays
@@ -251,7 +161,7 @@ impl Operator {
     async fn run_until_killed(mut self) -> Duration {
         let wake = Arc::clone(&self.world.lock().process.wake);
         loop {
-            if let Some(down_for) = self.world.lock().process.down_for {
+            if let Some(down_for) = self.world.lock().process.down_for() {
                 return down_for;
             }
             let now = self.clock.elapsed();
@@ -260,6 +170,7 @@ impl Operator {
             }
             self.start_due_passes(now);
             let pause = self.until_next_work(now);
+            // The branches have a fixed order, so that a seed repeats its run exactly.
             tokio::select! {
                 biased;
                 Some(done) = self.passes.join_next() => {
@@ -390,6 +301,21 @@ impl Operator {
             )
         });
     }
+}
+
+/// The providers of the two simulated clouds, behind the real rate limiter and metrics.
+fn providers(world: &SharedWorld, clock: &Arc<dyn Clock>, registry: &Registry) -> Providers {
+    let metrics = RequestMetrics::register(registry).unwrap();
+    Providers::from_iter([FIRST_CLOUD, SECOND_CLOUD].map(|name| {
+        let provider = Middleware::new(
+            name.into(),
+            Arc::new(WatchedProvider::new(name, world)),
+            metrics.clone(),
+            Arc::clone(clock),
+            RateLimiter::new(name, Limits::default(), Arc::clone(clock)),
+        );
+        (name.to_owned(), Arc::new(provider))
+    }))
 }
 
 fn event<K: Clone>(object: &K, exists: bool) -> Event<K> {

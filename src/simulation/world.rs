@@ -21,7 +21,7 @@ use tokio::time::Instant;
 use super::cloud::{Cloud, Machine};
 use super::history::{self, CLOUD_INIT, LOGIN, Setup};
 use super::kubernetes::{Author, Kind, Kubernetes, Object, Write};
-use super::operator::Process;
+use super::process::Process;
 use super::promises::{self, Judge};
 
 pub(super) const POOL: &str = "eu";

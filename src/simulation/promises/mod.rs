@@ -1,16 +1,25 @@
 //! The promises of a pool that the simulation checks, and what the checks remember.
 //!
-//! [`actions`] judges each write of the operator, [`progress`] judges what it leaves undone, and
-//! [`spec`] works out what the pool's owner has asked for. [`paid_time`] has the checks of
-//! `usePaidTime`. None of them calls the pool's controller, because they would then share its
-//! mistakes.
+//! | module | job |
+//! |---|---|
+//! | [`actions`] | judges each write to Kubernetes |
+//! | [`machines`] | judges each create and delete at the cloud |
+//! | [`progress`] | judges at regular intervals what the operator leaves undone |
+//! | [`paid_time`] | has the checks of `usePaidTime` |
+//! | [`spec`] | works out what the pool's owner has asked for |
+//! | [`records`] | notes from that since when each member may or must be replaced |
+//!
+//! None of them calls the pool's controller, because they would then share its mistakes. All times
+//! count from the start of the simulation.
 //!
 //! A *request* is an entry of the pool's `replaceRequests`. A member is *surplus* if the pool has
 //! shrunk and no longer needs it. The operator is *hindered* while it is down or its watches lag.
 
 mod actions;
+mod machines;
 mod paid_time;
 mod progress;
+mod records;
 mod spec;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -25,7 +34,8 @@ use crawl_api::proxy::Proxy;
 use kube::ResourceExt;
 use serde_json::Value;
 
-pub(super) use self::actions::{check_machine_deletion, check_new_machine, check_write};
+pub(super) use self::actions::check_write;
+pub(super) use self::machines::{check_machine_deletion, check_new_machine};
 pub(super) use self::progress::{Verdict, check_progress};
 pub(super) use self::spec::cost;
 use super::world::World;
@@ -99,6 +109,7 @@ struct Record {
     paused_since: Option<Duration>,
     /// For how long the operator has run unhindered since a PUT removed the finalizer.
     time_since_put: Option<Duration>,
+    /// It is gone, and had the `deletionPolicy` Abandon. So its machine has to keep running.
     is_abandoned: bool,
     /// Since when it has been surplus and without leases, while the operator was free to delete it.
     idle_since: Option<Duration>,
@@ -117,6 +128,7 @@ struct Record {
 pub(super) struct Judge {
     /// The first promise that was broken.
     pub breach: Option<Breach>,
+    /// All events have happened. The run goes on until the pool has settled.
     pub is_history_over: bool,
     /// The requests as the owner has written them.
     pub requests: Vec<Value>,
@@ -129,6 +141,7 @@ pub(super) struct Judge {
     /// members.
     may_be_uneven: bool,
     last_event: Duration,
+    /// When the operator last wrote to Kubernetes.
     last_write: Duration,
     /// When the owner last changed a Secret.
     last_new_secret: Option<Duration>,
@@ -138,6 +151,7 @@ pub(super) struct Judge {
 }
 
 impl Judge {
+    /// The record of a Proxy. Each Proxy has one since the check of its first write.
     fn of(&self, proxy: &Proxy) -> &Record {
         &self.records[proxy.metadata.uid.as_deref().unwrap()]
     }
@@ -171,11 +185,16 @@ pub(super) fn record_view(world: &mut World, pool: Arc<ProxyPool>, mut members: 
     world.judge.view = Some(View { pool, members });
 }
 
+/// What the cache showed when the pool's latest reconciliation began.
+fn view(world: &World) -> &View {
+    world.judge.view.as_ref().unwrap()
+}
+
 /// Records that an event has happened. All deadlines count from the last one.
 pub(super) fn record_event(world: &mut World) {
     world.judge.last_event = world.now();
     world.judge.clocks.restart(world.clock.elapsed());
-    spec::update_records(world);
+    records::update(world);
 }
 
 /// Records the first breach, and writes it into the log of the run.

@@ -12,8 +12,7 @@ use crawl_api::pool::ProxyPool;
 use crawl_api::proxy::Proxy;
 use kube::ResourceExt;
 
-use super::actions::view;
-use super::{Breach, NOTICE_TIME, Promise, is_deleted, is_ready, require, spec};
+use super::{Breach, NOTICE_TIME, Promise, is_deleted, is_ready, require, spec, view};
 use crate::simulation::cloud::Machine;
 use crate::simulation::world::World;
 
