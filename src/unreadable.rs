@@ -52,7 +52,10 @@ impl<K: Resource<DynamicType = ()>> UnreadableObjects<K> {
     pub(crate) async fn publish_events(self, events: Events) {
         let mut changes = self.0.subscribe();
         let mut repeat = tokio::time::interval(REPEAT_EVENTS);
+        // Otherwise the first tick would come at once.
         repeat.reset();
+        // The UID and the problem of each warning that is out. Each round builds the set anew, so an
+        // object that was corrected is forgotten. A tick empties it, so that all warnings are repeated.
         let mut published = HashSet::new();
         loop {
             let earlier = std::mem::take(&mut published);

@@ -3,6 +3,11 @@
 //! kube-runtime has two alternatives, and neither is enough. `Controller::owns` and
 //! `Controller::watches` open one more watch for each use, and cover one namespace or all. Its
 //! shared streams do not report deletions, and one slow subscriber delays the others.
+//!
+//! This file has the side that readers use, and the task that runs the watch and logs its outages.
+//! The module `cache` applies the events.
+
+mod cache;
 
 use std::collections::HashMap;
 use std::fmt::Debug;
@@ -12,20 +17,20 @@ use std::time::Duration;
 
 use futures::{Stream, StreamExt};
 use k8s_openapi::{ClusterResourceScope, NamespaceResourceScope};
-use kube::api::ObjectMeta;
-use kube::runtime::reflector::{ObjectRef, Store, store};
+use kube::runtime::reflector::{ObjectRef, Store};
 use kube::runtime::watcher::{self, DefaultBackoff, Event};
 use kube::{Api, Client, Resource, ResourceExt};
 use parking_lot::Mutex;
-use runtime_kit::decode::{Decoded, RawObject, identity};
+use runtime_kit::decode::RawObject;
 use runtime_kit::tasks::Spawner;
-use runtime_kit::watch::{self, Lists, Scope};
+use runtime_kit::watch::{self, Scope};
 use serde::de::DeserializeOwned;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tokio_util::sync::CancellationToken;
 
+use self::cache::Cache;
 use crate::unreadable::UnreadableObjects;
 
 /// How many objects one response of a list has. Until they are decoded, they take several times the memory of the cache.
@@ -189,6 +194,8 @@ where
     }
 }
 
+/// Feeds the events of all watches into the cache until the shutdown. A watch that fails tries
+/// again by itself, so its errors are only logged.
 async fn run<K>(
     watches: Vec<(Scope, Api<RawObject<K>>)>,
     config: watcher::Config,
@@ -214,144 +221,8 @@ async fn run<K>(
     }
 }
 
-/// How much of an object could be decoded.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Decoding {
-    Whole,
-    Partial,
-}
-
-/// The writing side of a [`SharedWatch`]. It merges the watches of several namespaces.
-///
-/// kube's `Writer` replaces its whole content when a list is complete, which would drop the objects
-/// of other namespaces. So each list is applied as single changes, deletions included.
-struct Cache<K: Resource<DynamicType = ()> + Clone + 'static> {
-    shared: SharedWatch<K>,
-    writer: store::Writer<K>,
-    lists: Lists<ObjectRef<K>>,
-}
-
-impl<K: Resource<DynamicType = ()> + Clone + 'static> Cache<K> {
-    fn new(scopes: impl Iterator<Item = Scope>) -> Self {
-        let (store, writer) = store();
-        Self {
-            shared: SharedWatch {
-                store,
-                subscribers: Arc::default(),
-                unreadable: UnreadableObjects::new(),
-            },
-            writer,
-            lists: Lists::new(scopes),
-        }
-    }
-
-    fn apply(&mut self, scope: &Scope, event: Event<Decoded<K>>) {
-        match event {
-            Event::Init => self.lists.start(scope),
-            Event::InitApply(object) | Event::Apply(object) => self.insert(scope, object),
-            Event::InitDone => self.finish_list(scope),
-            Event::Delete(Ok(object)) => self.write(Event::Delete(object), Decoding::Whole),
-            Event::Delete(Err(object)) => self.remove(&reference(&object.identity)),
-        }
-    }
-
-    fn insert(&mut self, scope: &Scope, object: Decoded<K>) {
-        let identity = identity(&object);
-        let reference = reference(identity);
-        // While the watch was down, an object may have been replaced by one of the same name.
-        let cached = self.shared.store.get(&reference);
-        if cached.is_some_and(|cached| cached.meta().uid != identity.uid) {
-            self.remove(&reference);
-        }
-        self.lists.add(scope, reference.clone());
-        match object {
-            Ok(object) => self.write(Event::Apply(object), Decoding::Whole),
-            Err(object) => {
-                let part = object.readable_part.clone();
-                // The object is marked as unreadable before its readable part enters the cache, so
-                // that no reader takes the part for the whole object.
-                self.shared.unreadable.insert(reference, object.into());
-                if let Some(part) = part {
-                    self.write(Event::Apply(part), Decoding::Partial);
-                }
-            },
-        }
-    }
-
-    fn remove(&mut self, reference: &ObjectRef<K>) {
-        match self.shared.store.get(reference) {
-            Some(cached) => self.write(Event::Delete(K::clone(&cached)), Decoding::Whole),
-            None => self.shared.unreadable.remove(reference),
-        }
-    }
-
-    /// Ends the list of one scope, and removes the objects that the list did not have.
-    fn finish_list(&mut self, scope: &Scope) {
-        let Some(list) = self.lists.finish(scope) else {
-            return;
-        };
-        let cached = self.shared.store.state();
-        let unreadable = self.shared.unreadable.all();
-        let known = cached
-            .iter()
-            .map(|object| object.meta())
-            .chain(unreadable.iter().map(|object| &object.identity));
-        for known in known.map(reference) {
-            let namespace = known.namespace.as_deref().unwrap_or_default();
-            if list.scope.contains(namespace) && !list.objects.contains(&known) {
-                self.remove(&known);
-            }
-        }
-        if list.is_first {
-            self.set_ready();
-        }
-    }
-
-    /// Applies a single change and sends it to the subscribers.
-    fn write(&mut self, event: Event<K>, decoding: Decoding) {
-        let mut subscribers = self.shared.subscribers.lock();
-        self.writer.apply_watcher_event(&event);
-        if decoding == Decoding::Whole
-            && let Event::Apply(object) | Event::Delete(object) = &event
-        {
-            self.shared.unreadable.remove(&reference(object.meta()));
-        }
-        let change = match event {
-            Event::Apply(object) => {
-                // The queues share the cache's copy, instead of keeping a second one.
-                let cached = self.shared.store.get(&reference(object.meta()));
-                Change::Applied(cached.unwrap_or_else(|| Arc::new(object)))
-            },
-            Event::Delete(object) => Change::Deleted(Arc::new(object)),
-            Event::Init | Event::InitApply(_) | Event::InitDone => return,
-        };
-        subscribers.retain(|subscriber| subscriber.send(change.clone()).is_ok());
-    }
-
-    /// Marks the cache as ready. kube's `Writer` does that only after a complete list, so this
-    /// replays the cached objects as one. It moves them one by one, because a copy of all would
-    /// double the memory at each start.
-    fn set_ready(&mut self) {
-        // A new subscriber would miss the objects that are being moved.
-        let _subscribers = self.shared.subscribers.lock();
-        self.writer.apply_watcher_event(&Event::Init);
-        for object in self.shared.store.state() {
-            let listed = Event::InitApply(K::clone(&object));
-            self.writer.apply_watcher_event(&listed);
-            self.writer
-                .apply_watcher_event(&Event::Delete(K::clone(&object)));
-        }
-        self.writer.apply_watcher_event(&Event::InitDone);
-    }
-}
-
-fn reference<K: Resource<DynamicType = ()>>(metadata: &ObjectMeta) -> ObjectRef<K> {
-    let mut reference = ObjectRef::new(metadata.name.as_deref().unwrap_or_default());
-    reference.namespace.clone_from(&metadata.namespace);
-    reference
-}
-
-/// Logs failures of watches: the first of an outage as a warning, further ones at debug.
+/// Logs failures of watches: the first of an outage as a warning, further ones at debug. It has
+/// the time of the last failure of each scope whose watch has delivered nothing since.
 #[derive(Default)]
 struct Outages(HashMap<Scope, Instant>);
 
@@ -398,6 +269,7 @@ mod tests {
         Scope::Namespace(name.to_owned())
     }
 
+    /// A cache for the namespaces `a` and `b`.
     fn cache() -> Cache<ConfigMap> {
         Cache::new(["a", "b"].map(scope).into_iter())
     }
@@ -417,7 +289,7 @@ mod tests {
         store.wait_until_ready().now_or_never().is_some()
     }
 
-    /// The changes that are in the queue.
+    /// Takes the changes that are in the queue, and so empties it.
     fn received(changes: &mut (impl Stream<Item = Change<ConfigMap>> + Unpin)) -> Vec<String> {
         let next = || changes.next().now_or_never().flatten();
         let changes = std::iter::from_fn(next).map(|change| match change {
@@ -465,6 +337,9 @@ mod tests {
         list(&mut cache, "b", &[]);
         let mut changes = cache.shared.changes();
         received(&mut changes);
+
+        // A second list has only objects that cannot be decoded. They still exist, so none is
+        // reported as deleted, and they have no readable part that could be reported as a change.
         cache.apply(&scope("a"), Event::Init);
         for name in ["x", "y", "never read"] {
             cache.apply(&scope("a"), Event::InitApply(unreadable(name)));
@@ -473,6 +348,8 @@ mod tests {
         assert!(received(&mut changes).is_empty());
         assert!(!cache.shared.is_readable(&object("a", "x")));
 
+        // Then y is deleted, and a third list has only x, which is readable again. "never read" is
+        // gone too, but is not reported, because no subscriber has ever seen it.
         cache.apply(&scope("a"), Event::Delete(unreadable("y")));
         list(&mut cache, "a", &["x"]);
         assert_eq!(received(&mut changes), ["delete y", "apply x"]);
