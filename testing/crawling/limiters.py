@@ -22,7 +22,11 @@ HAPROXY = shutil.which("haproxy") or shutil.which("haproxy", path="/usr/sbin")
 
 
 class Limiter(Limit):
-    """A real rate limiter in a process. It prints a line per request: when it ended, its seconds, path and status."""
+    """A real rate limiter in a process. A subclass configures it in `prepare`.
+
+    The process appends a line for each request to hits.log, which is also its standard output. `hits` reads that
+    file, so use it only inside the block of `guarding`.
+    """
 
     scheme = "https"
 
@@ -31,6 +35,7 @@ class Limiter(Limit):
         raise NotImplementedError
 
     def read(self, line: str) -> Hit:
+        """Parses a line of the log. By default it has the request's end, its seconds, its path and its status."""
         end, seconds, path, status = line.split()
         return Hit(float(end) - float(seconds), path, status != "200")
 
@@ -45,6 +50,9 @@ class Limiter(Limit):
 
     @contextmanager
     def guarding(self, site: Site) -> Iterator[str]:
+        """Runs the limiter, and yields its URL. nginx and HAProxy pass requests on to the site, and the others serve
+        pages themselves.
+        """
         port = reserve_port(site.host)
         self._unread = ""
 
@@ -160,6 +168,7 @@ class FlaskLimiter(Limiter):
         self._limit = limit
 
     def prepare(self, folder: Path, site: Site, port: int) -> list[str]:
+        # With `if True`, the program may keep this indentation.
         (folder / "pages.py").write_text(f"""if True:
             import logging, time
             from flask import Flask, request

@@ -2,6 +2,12 @@
 
 Each exit connects from a loopback address of its own, so a site can tell exits apart, and ban or limit them. A test
 gives a response as a tuple of its status code, headers and body.
+
+A test enters a `Web`, which starts the proxies. It asks that for a `Site`, and sets the site's fields to make it
+misbehave. All servers run in one background thread, which also calls the functions in those fields.
+
+The end of the file has a minimal HTTP/1.1 (`_read`, `_write` and `_copy`) and a certificate. The other fake servers of
+this package use them too, and `Web._listen` as well.
 """
 
 import asyncio
@@ -153,6 +159,7 @@ class Web:
         self._loop = asyncio.new_event_loop()
         threading.Thread(target=self._loop.run_forever, daemon=True).start()
         self._servers = []
+        #: The task of each open connection, because the event loop keeps only weak references to tasks.
         self._tasks = set()
         #: The site at each pair of an address and a port.
         self._sites = {}
@@ -161,6 +168,7 @@ class Web:
         self._names = {}
         #: The certificate of all sites, in PEM. It is valid for shop.example.com.
         self._tls, self.certificate, _ = self_signed()
+        # The two gateways take their exits from one endless series.
         addresses = (str(ip_address(f"127.{2 + WORKER}.0.1") + number) for number in itertools.count())
         sessions = defaultdict(lambda: next(addresses))
         #: The URLs of six proxies with fixed exits, and of gateways with an exit for each connection or user name.
@@ -287,6 +295,7 @@ class _ProxyConnection:
                 _respond(self._to_client, 502, {}, "Unknown host")
                 continue
             if not ip_address(url.hostname).is_loopback:
+                # No test may reach another machine.
                 return
             site = self._web._sites.get((url.hostname, url.port))
 
@@ -354,7 +363,10 @@ def _parse_target(method, target):
 
 
 async def _read(reader):
-    """Reads a request or a response. Returns the first two words of its first line, its headers and its body."""
+    """Reads a request or a response. Returns the first two words of its first line, its headers and its body.
+
+    The names of the headers are in lower case. Those that give the body's length are removed, and `_write` adds one.
+    """
     first, *lines = (await reader.readuntil(b"\r\n\r\n")).decode("latin-1").strip().split("\r\n")
     headers = {name.lower(): value.strip() for name, _, value in (line.partition(":") for line in lines)}
     body = await reader.readexactly(int(headers.pop("content-length", 0)))

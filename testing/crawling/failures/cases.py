@@ -3,6 +3,10 @@
 A case describes one crawl: its client, its pool, and the failures of its site and its proxies. A behaviour is a
 function that adds one such failure, and a theme lists the behaviours to draw from. The seed's remainder chooses the
 theme, so that a few seeds in a row cover all themes. A broad crawl fetches one page from each of many hosts.
+
+The order of the draws, and that of the entries in each list, decide which case a seed gets. A case gets its behaviours
+in a fixed order: that of the proxies, then the site's first, then its second. A later one may look at the earlier ones
+in `proxy_trait` and `site_traits`, where a trait is the description of a behaviour.
 """
 
 from collections.abc import Callable, Sequence
@@ -148,7 +152,8 @@ class Case:
         return outages + (300 if is_slow else 180)
 
 
-#: Adds one failure to a case, and returns its description. It returns None if the failure does not suit the case.
+#: Adds one failure to a case, and returns its description. If the failure does not suit the case, it changes nothing
+#: and returns None, and another behaviour is drawn.
 Behaviour = Callable[[Case, Random], str | None]
 
 
@@ -166,6 +171,7 @@ def _vendor_answer(case: Case, chance: Random, choices: list[Answer]) -> Answer:
 
 
 def nothing(case: Case, chance: Random) -> str:
+    """Suits every case, and adds no failure. So its description is empty, and does not become a trait."""
     return ""
 
 
@@ -206,6 +212,7 @@ def banned_exits(case: Case, chance: Random) -> str | None:
 
 
 def block_page(case: Case, chance: Random) -> str | None:
+    """Redirects some exits to a page with 429. Unlike in `blocked_exits`, clients do not know that page."""
     if case.pool == "1" or case.banned:
         return None
     case.banned = Share(chance.uniform(0.25, 0.6), answers.REDIRECT)
@@ -220,12 +227,14 @@ def _challenge(chance: Random, statuses: Sequence[int]) -> Answer:
 
 
 def blocked_exits(case: Case, chance: Random) -> str:
+    """Answers some exits with a known block page, which is one of config/known-blocks.json."""
     case.block = chance.choice(answers.block_pages())
     case.banned = Share(0.3, case.block)
     return f"{case.banned} of the exits"
 
 
 def challenged_exits(case: Case, chance: Random) -> str:
+    """Answers all exits with a known challenge."""
     case.block = _challenge(chance, [200, 403, 429])
     case.closed = case.block
     return f"closed with {case.closed}"
@@ -238,6 +247,7 @@ def challenge_after_ten(case: Case, chance: Random) -> str:
 
 
 def forbidden_pages(case: Case, chance: Random) -> str:
+    # The share is drawn only if the site already has another failure.
     case.forbidden_share = chance.uniform(0.05, 0.3) if case.site_traits else 0.3
     return f"{case.forbidden_share:.0%} of the pages forbidden"
 
@@ -270,6 +280,7 @@ def many_hosts(case: Case, chance: Random) -> str:
 
 
 def flaky(case: Case, chance: Random) -> str:
+    """Makes either a quarter of the proxies very unreliable, or all of them a little."""
     if case.exits >= 4 and chance.random() < 0.3:
         case.flakiness = Flakiness(
             share_of_proxies=0.25, failed_connects=chance.uniform(0.2, 0.5), cuts=chance.uniform(0, 0.2)

@@ -16,6 +16,7 @@ from . import answers
 from .answers import Answer
 from .cases import BROAD_HOSTS, Case, Outage
 
+#: The page to which answers.REDIRECT leads.
 BLOCK_PAGE = "/sorry/index"
 KEEP_ALIVE_SECONDS = 30
 REFUSAL_SECONDS = 0.05
@@ -51,6 +52,12 @@ def send(writer: asyncio.StreamWriter, answer: Answer, text: str = "", **headers
 
 
 class Site:
+    """All hosts of a case. `answer` decides what a request gets, and `serve` speaks HTTP on a connection.
+
+    A proxy asks `connect_error` before it connects, because some failures keep a request from arriving at all. The
+    owner of the site sets `started` when the crawl begins. No outage begins before that.
+    """
+
     def __init__(self, case: Case, is_banned: Callable[[str], bool], name: str) -> None:
         self._case = case
         self._is_banned = is_banned
@@ -65,11 +72,13 @@ class Site:
         alive = {url for url in self.urls if url.split("/")[2] not in self._dead}
         #: The pages that a crawl can get.
         self.good = set() if case.closed else alive - self.forbidden
-        #: When each good page was first served.
+        #: When each good page was first served. `end_of` relies on the entries being in that order.
         self.served: dict[str, float] = {}
         self.log: list[Entry] = []
+        #: The value of time.monotonic() at the start of the crawl. Until then it is infinite, so `now` is negative.
         self.started = math.inf
         self._limit = self._make_limit()
+        #: When an overloaded server will have made all pages in its queue.
         self._busy_until = 0.0
 
     def _make_limit(self) -> Limit:
@@ -110,6 +119,7 @@ class Site:
         return failure
 
     def _refusal(self, exit: str, host: str, path: str, url: str) -> Answer | None:
+        """The first reason to refuse a request. One that is refused before the rate limit does not count there."""
         case = self._case
         failure = self._failure_for_all(host)
         if failure:
@@ -149,6 +159,7 @@ class Site:
             answer = await self._make_page()
         self.log.append(Entry(arrived, exit, url, answer))
         if answer == answers.HANG:
+            # Only an outage has this answer, and its requests hang until it ends.
             await asyncio.sleep(self.end_of(self._case.outage) - self.now)
         if answer == answers.OK:
             self.served.setdefault(url, self.now)

@@ -1,4 +1,8 @@
-//! Starts and stops a control plane.
+//! [`Cluster`] starts and stops a control plane, and gives tests its files, ports and processes.
+//!
+//! The start has three steps: create the folder and the CAs, write the certificates and kubeconfigs,
+//! and start etcd, kube-apiserver and kube-controller-manager in this order. `access.rs` adds the
+//! methods for clients and tokens, and `aggregation.rs` those for aggregated APIs.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -37,7 +41,7 @@ pub struct Cluster {
     /// Whether `dir` is a temporary folder, which is normally deleted at the end.
     temporary: bool,
     /// Whether the start has failed, so that the logs must stay.
-    keep: bool,
+    has_failed_to_start: bool,
     group: ProcessGroup,
     binaries: Binaries,
     ca: Authority,
@@ -47,7 +51,8 @@ pub struct Cluster {
     etcd_url: String,
     kubeconfig: PathBuf,
     processes: Vec<Process>,
-    /// The ports that stay reserved while the cluster lives. The first is that of kube-apiserver.
+    apiserver_port: u16,
+    /// The ports that stay reserved while the cluster lives.
     ports: Mutex<Vec<ReservedPort>>,
 }
 
@@ -65,7 +70,7 @@ impl Cluster {
         let mut cluster = Self::prepare(&options).await?;
         let started = cluster.start_control_plane(&options).await;
         // The error may refer to a log, so keep it.
-        cluster.keep = started.is_err();
+        cluster.has_failed_to_start = started.is_err();
         started.map(|()| cluster)
     }
 
@@ -78,11 +83,12 @@ impl Cluster {
             Some(dir) => dir.clone(),
             None => temporary_folder()?,
         };
-        let pki_dir = dir.join("pki");
+        let pki_dir = dir.join(PKI_FOLDER);
         create_private_folder(&pki_dir)?;
         let ca = Authority::load_or_create(&pki_dir, CA)?;
         let front_proxy_ca = Authority::load_or_create(&pki_dir, "front-proxy-ca")?;
         let front_proxy_client = front_proxy_ca.client(crate::FRONT_PROXY_NAME, &[])?;
+        // If this process is killed, `drop` does not run, and the group deletes the folder instead.
         let remove = (temporary && !settings::keep_data()).then_some(dir.as_path());
         let group = ProcessGroup::start(&dir.join("logs"), remove)?;
         let port = ReservedPort::reserve_again(&dir.join("port"))?;
@@ -93,13 +99,14 @@ impl Cluster {
             kubeconfig: dir.join(KUBECONFIG),
             dir,
             temporary,
-            keep: false,
+            has_failed_to_start: false,
             group,
             binaries,
             ca,
             front_proxy_ca,
             front_proxy_client,
             processes: Vec::new(),
+            apiserver_port: port.number(),
             ports: Mutex::new(vec![port, etcd]),
         })
     }
@@ -110,6 +117,7 @@ impl Cluster {
         self.processes.push(self.spawn("etcd", commands.etcd)?);
         self.processes
             .push(self.spawn("kube-apiserver", commands.apiserver)?);
+        // This reads the administrator's kubeconfig, which `configure_components` has written.
         let client = self.client().await?;
         let starting = self.start_controller_manager(&client, commands.controller_manager);
         let Ok(started) = tokio::time::timeout(DEADLINE, starting).await else {
@@ -152,7 +160,7 @@ impl Cluster {
         let service_account = pki::service_account_key(&pki_dir)?;
         let admin = self.ca.client("kubernetes-admin", &["system:masters"])?;
         self.write_kubeconfig(
-            "kubeconfig",
+            KUBECONFIG,
             "kubernetes-admin",
             &Credential::Certificate(&admin),
             "default",
@@ -261,9 +269,9 @@ impl Cluster {
         &self.etcd_url
     }
 
-    /// The port of kube-apiserver, which was reserved first.
+    /// The port of kube-apiserver.
     pub(crate) fn port(&self) -> u16 {
-        self.ports.lock().first().map_or(0, ReservedPort::number)
+        self.apiserver_port
     }
 
     /// Kubeconfig of an administrator (group `system:masters`).
@@ -350,7 +358,7 @@ impl Drop for Cluster {
         if !self.temporary {
             return;
         }
-        if self.keep || std::thread::panicking() || settings::keep_data() {
+        if self.has_failed_to_start || std::thread::panicking() || settings::keep_data() {
             report_kept(&self.dir);
         } else if let Err(error) = std::fs::remove_dir_all(&self.dir) {
             tracing::warn!(%error, dir = %self.dir.display(), "cannot remove the data of a cluster");

@@ -1,8 +1,9 @@
-//! Starts processes that end with their owner, even if that is killed.
+//! Starts processes that end with their *owner*, the program that has started them, even if that is
+//! killed. A [`Process`] lets a test signal one of them, wait for it, and read its log.
 //!
 //! All processes of a cluster are in one process group. Its leader, the *reaper*, is a shell that
 //! reads from a pipe. When the owner ends, the kernel closes the pipe, and the reaper kills the
-//! group.
+//! group. The pipe also closes when the last clone of a [`ProcessGroup`] is dropped.
 
 use std::fs;
 use std::io::Write as _;
@@ -22,7 +23,7 @@ use crate::wait::{DEADLINE, wait_for};
 
 /// The script of the reaper. `$1` is a folder to delete at the end, or empty. If the shell reads a line, it
 /// keeps the folder. It ignores SIGTERM, so that it also deletes the folder if all processes get that signal at
-/// once.
+/// once. The process ID 0 stands for the whole group, so the last line also ends the reaper.
 const REAPER: &str = r#"
 trap '' TERM
 while read -r line; do keep=$line; done
@@ -113,7 +114,7 @@ impl ProcessGroup {
         &self.shared.log_folder
     }
 
-    /// Kills all processes of the group.
+    /// Kills all processes of the group. That includes the reaper, so no folder is deleted.
     pub fn end(&self) {
         let Some(mut reaper) = self.shared.reaper.lock().take() else {
             return;

@@ -1,4 +1,9 @@
 //! Starts, restarts and stops the containers of a pod, and computes its status.
+//!
+//! The node polls its pods. It calls [`RunningPod::prepare`] once, then [`RunningPod::update`] in
+//! each round, and after the pod's deletion [`RunningPod::stop`] until that returns `true`. No call
+//! waits for a process. Unlike with a kubelet, a failed liveness probe restarts nothing, and only
+//! makes the container unready.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -27,8 +32,8 @@ pub(super) struct RunningPod {
     /// Its containers in the order of their start, so the sidecars come first.
     containers: Vec<RunningContainer>,
     /// When its processes are killed. This is set once the pod is being stopped.
-    deadline: Option<Instant>,
-    /// The status that was written last.
+    kill_at: Option<Instant>,
+    /// The status that the node has written last. The node sets it, and skips writes that change nothing.
     pub(super) reported: Option<Value>,
 }
 
@@ -92,7 +97,7 @@ impl RunningPod {
             volumes,
             folder,
             containers,
-            deadline: None,
+            kill_at: None,
             reported: None,
         })
     }
@@ -142,18 +147,18 @@ impl RunningPod {
     pub(super) fn stop(&mut self) -> Result<bool> {
         const GRACE: Duration = Duration::from_secs(30);
         let processes = || self.containers.iter().filter_map(|c| c.process.as_ref());
-        let Some(deadline) = self.deadline else {
+        let Some(kill_at) = self.kill_at else {
             for process in processes() {
                 process.signal(Signal::SIGTERM)?;
             }
-            self.deadline = Some(Instant::now() + GRACE);
+            self.kill_at = Some(Instant::now() + GRACE);
             return Ok(false);
         };
         let mut all_ended = true;
         for process in processes() {
             if process.exit_status()?.is_none() {
                 all_ended = false;
-                if Instant::now() > deadline {
+                if Instant::now() > kill_at {
                     process.signal(Signal::SIGKILL)?;
                 }
             }

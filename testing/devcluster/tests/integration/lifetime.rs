@@ -55,6 +55,8 @@ async fn two_clusters_run_at_the_same_time_and_end_when_dropped() {
     let of_second = namespaces(second.client().await.unwrap());
     assert!(of_second.get_opt("only-here").await.unwrap().is_none());
 
+    // Dropping the first cluster ends its components, a program that was added to it, and the leader
+    // of its process group, whose ID is that of the group. The second cluster keeps running.
     let own = first.spawn("own-program", sleeper()).unwrap();
     let mut pids: Vec<i32> = first
         .processes()
@@ -165,6 +167,8 @@ async fn a_group_whose_owner_is_gone_is_killed_and_its_data_deleted() {
     let data = folder.path().join("data");
     let group = ProcessGroup::start(&data.join("logs"), Some(&data)).unwrap();
     let sleeper = group.spawn("sleeper", sleeper()).unwrap();
+    // This closes the pipe to the leader of the group, just as the death of the owner would. The
+    // leader then stops all processes, and deletes `data`.
     drop(group);
     sleeper.wait(TIMEOUT).await.unwrap();
     wait_for("the data to be removed", TIMEOUT, async || {
@@ -192,11 +196,13 @@ async fn processes_can_be_stopped_and_errors_show_their_logs() {
         .unwrap();
     graceful.wait_for_log("up", TIMEOUT).await.unwrap();
     assert_eq!(graceful.terminate().await.unwrap().code(), Some(7));
+    // A process that has exited gets no second signal, and keeps its status.
     assert_eq!(graceful.terminate().await.unwrap().code(), Some(7));
 
     let stubborn = group.spawn("stubborn", sleeper()).unwrap();
     assert!(!stubborn.kill9().unwrap().success());
 
+    // The process exits without printing "never", so the wait fails, and quotes its log.
     let broken = group
         .spawn("broken", shell("echo no disk; exit 3"))
         .unwrap();
@@ -228,6 +234,8 @@ async fn the_error_of_a_failed_component_has_its_log() {
 #[ignore = "group: own-control-plane"]
 async fn a_panic_shows_the_logs_and_keeps_the_data_of_the_cluster() {
     let folder = tempfile::tempdir().unwrap();
+    // The test below panics in a process of its own. TMPDIR puts its cluster into `folder`, where
+    // the files must still be afterwards.
     let test = std::env::current_exe().unwrap();
     let output = Command::new(test)
         .args([

@@ -14,6 +14,9 @@
 //! A *violation* is a request or a response that does not match the extract of the public API
 //! description in `data/`. A *droplet* is a machine, and an *action* is the background task that
 //! creates it.
+//!
+//! A request to the API passes the rate limit, then the checks of its token and its form, and then
+//! any *fault* that the script has planned for it. Only then is it carried out.
 
 mod answers;
 mod catalog;
@@ -98,6 +101,8 @@ impl DigitalOcean {
         checked
     }
 
+    /// Uses up the fault that the script has for this call, if any. A fault may apply to one region,
+    /// which is that of the droplet in the path, or else the one in the body.
     fn take_fault(&self, call: &Call<'_>, body: &Value) -> Option<Fault> {
         let op = match call.method.id.as_str() {
             "droplets_create" => Op::Create,
@@ -116,17 +121,17 @@ impl DigitalOcean {
         state.setup.take_fault(op, &region)
     }
 
-    /// Does what the call asks for. With `fails`, a create is accepted, but its action fails later.
+    /// Does what the call asks for. With `action_fails`, a create is accepted, but its action fails later.
     async fn carry_out(
         &self,
         call: &Call<'_>,
         body: &Value,
-        fails: bool,
+        action_fails: bool,
     ) -> Result<Success, ApiError> {
         let now = self.now();
         self.state.lock().update(now);
         match call.method.id.as_str() {
-            "droplets_create" => self.create(body, fails, now).await,
+            "droplets_create" => self.create(body, action_fails, now).await,
             "droplets_destroy" => {
                 self.delete(numeric_parameter(call, "droplet_id"), now)
                     .await
@@ -151,10 +156,17 @@ impl DigitalOcean {
         }
     }
 
-    async fn create(&self, body: &Value, fails: bool, now: Now) -> Result<Success, ApiError> {
+    /// Creates a droplet. If the fake runs real proxies, it also starts one, and gives the droplet
+    /// its address. The state is locked anew for each step, because that start has to be awaited.
+    async fn create(
+        &self,
+        body: &Value,
+        action_fails: bool,
+        now: Now,
+    ) -> Result<Success, ApiError> {
         catalog::check_create(body, &self.state.lock().setup)?;
-        let droplet = self.state.lock().create(body.clone(), fails, now)?;
-        if !fails && let Some(proxies) = &self.proxies {
+        let droplet = self.state.lock().create(body.clone(), action_fails, now)?;
+        if !action_fails && let Some(proxies) = &self.proxies {
             let name = format!("droplet-{}", droplet.id);
             let delay = self.state.lock().setup.settings.take_time_to_listen();
             let user_data = text(body, "user_data");
@@ -184,6 +196,7 @@ impl DigitalOcean {
         Ok(NO_CONTENT)
     }
 
+    /// Answers the calls that change nothing.
     fn read(&self, call: &Call<'_>, now: Now) -> Result<Value, ApiError> {
         let state = self.state.lock();
         let show = |droplet| {
@@ -269,6 +282,7 @@ impl DigitalOcean {
         FakeResponse::json(status, &body)
     }
 
+    /// Answers the requests below `/fake/`, with which a test sets up or inspects the fake.
     fn handle_test_request(&self, request: &Request) -> FakeResponse {
         let mut state = self.state.lock();
         let done = match (&request.verb, request.path.as_str()) {
