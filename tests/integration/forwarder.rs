@@ -2,6 +2,9 @@
 //!
 //! A client chooses its lease with the proxy user name. A name such as `account-7` is a sticky session, and `site=…` names the
 //! site that the lease is for.
+//!
+//! Unless a test changes it, the pool has three proxies with five slots each, and an exit takes only one lease for the same
+//! site. A lease is *busy* while it has an open tunnel, and otherwise *idle*.
 
 mod bans;
 mod failures;
@@ -26,6 +29,7 @@ use self::setup::{ANONYMOUS, Fleet, site};
 use crate::docs::Commands;
 use crate::support::{echo, program, wait_for};
 
+/// The page is docs/crawlers/forwarder.md.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_commands_of_the_page_work() {
     let fleet = Fleet::start("forwarder-page", |_| {}).await;
@@ -112,6 +116,8 @@ async fn run_commands_of_page(fleet: &Fleet) {
     fleet.wait_for_leases(0).await;
 }
 
+/// A client that names a session or a site has one lease for all hosts, so 50 domains get the same exit. An anonymous
+/// client wants a lease for each domain, but the pool has only six slots, so its domains have to share leases.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "group: slow"]
 async fn a_page_with_50_domains_has_one_exit_and_a_crawl_of_them_fits_into_a_small_pool() {
@@ -134,51 +140,57 @@ async fn a_page_with_50_domains_has_one_exit_and_a_crawl_of_them_fits_into_a_sma
         assert!(fleet.leases().await.is_empty());
     }
 
-    // The tunnels stay open, as with keep-alive.
+    // The anonymous client holds all 50 tunnels at once, as with keep-alive.
     let forwarder = fleet.forwarder(&["--release-after=1h"]).await;
     let tunnels = join_all(sites.iter().map(|site| forwarder.open(ANONYMOUS, *site))).await;
     drop(tunnels);
-    // There are six slots, so idle leases have to make room.
+    // Seven sessions do not fit into six slots, and no lease is released for its age within the hour. So the forwarder has to
+    // give up idle leases to make room.
     for number in 0..7 {
         forwarder.open(&format!("account-{number}"), sites[0]).await;
     }
 }
 
+/// A lease serves hosts that it does not name, so the forwarder has to check each host against the proxy's `deniedTargets`
+/// and `allowedTargets`. It refuses only that connection, and keeps the lease.
 #[tokio::test(flavor = "multi_thread")]
 async fn no_host_escapes_the_target_lists_of_the_proxy() {
     let shop = site(1).await;
-    let denied = site(2).await;
+    let listed = site(2).await;
     let fleet = Fleet::start("forwarder-lists", |pool| {
-        pool.template.spec.denied_targets = vec![denied.ip().to_string()];
+        pool.template.spec.denied_targets = vec![listed.ip().to_string()];
     })
     .await;
     let forwarder = fleet.forwarder(&["--ttl=30s"]).await;
     let excluded = "NoProxyAvailable TargetNotAllowed";
     for user in ["site=shop.example.com", "account-7", ANONYMOUS] {
         let mut open = forwarder.open(user, shop).await;
-        forwarder.assert_refuses(user, denied, excluded).await;
+        forwarder.assert_refuses(user, listed, excluded).await;
         assert!(open.works().await);
         assert_eq!(forwarder.open(user, shop).await.exit, open.exit);
     }
 
-    // The lists change while a lease is held.
+    // While a lease is held, `listed` changes from the only denied site to the only allowed one.
     let user = "site=other.example";
     let open = forwarder.open(user, shop).await;
-    let lists = json!({"spec": {"template": {"spec": {"deniedTargets": [], "allowedTargets": [denied.ip().to_string()]}}}});
+    let lists = json!({"spec": {"template": {"spec": {"deniedTargets": [], "allowedTargets": [listed.ip().to_string()]}}}});
     crate::support::patch(&fleet.env.pools(), "eu", lists).await;
     wait_for("the new lists", async || {
-        forwarder.try_open(user, denied).await.ok()
+        forwarder.try_open(user, listed).await.ok()
     })
     .await;
     forwarder.assert_refuses(user, shop, excluded).await;
-    assert_eq!(forwarder.open(user, denied).await.exit, open.exit);
-    // No proxy takes a lease without a target now.
+    assert_eq!(forwarder.open(user, listed).await.exit, open.exit);
+    // A session's lease usually names no site, and a proxy with `allowedTargets` takes no such lease. A new session must get
+    // through all the same.
     wait_for("a new session", async || {
-        forwarder.try_open("account-8", denied).await.ok()
+        forwarder.try_open("account-8", listed).await.ok()
     })
     .await;
 }
 
+/// The status line of a refusal says why there is no lease: first because the only slot is busy, and then because the
+/// forwarder's ServiceAccount may not lease.
 #[tokio::test(flavor = "multi_thread")]
 async fn permissions_and_a_full_pool_are_refusals_with_their_reasons() {
     let fleet = Fleet::start("forwarder-refusals", |pool| {
@@ -194,7 +206,8 @@ async fn permissions_and_a_full_pool_are_refusals_with_their_reasons() {
         .await;
     fleet.wait_for_leases(1).await;
 
-    // A connection that waits gets the proxy when it is free.
+    // A connection that waits gets the proxy when it is free. The second lease is the waiting one, and the first forwarder
+    // releases its own when it ends.
     let patient = fleet.forwarder(&["--wait=1m"]).await;
     let release = async {
         fleet.wait_for_leases(2).await;
@@ -203,6 +216,7 @@ async fn permissions_and_a_full_pool_are_refusals_with_their_reasons() {
     let (waited, ()) = tokio::join!(patient.open("account-3", shop), release);
     assert_eq!(waited.exit, open.exit);
 
+    // This account has no role.
     fleet.kubectl(&["create", "serviceaccount", "stranger"]);
     let Fleet { env, .. } = &fleet;
     let kubeconfig = env
@@ -220,6 +234,8 @@ async fn permissions_and_a_full_pool_are_refusals_with_their_reasons() {
     assert!(head.contains("cannot create"), "{head}");
 }
 
+/// The namespace may have only one lease. Anonymous tunnels to two sites share it, but a session needs its own, so it is
+/// refused until those tunnels have closed and the forwarder can release the idle lease.
 #[tokio::test(flavor = "multi_thread")]
 async fn at_the_quota_idle_leases_make_room_and_busy_ones_are_shared_only_without_a_session() {
     let fleet = Fleet::start("forwarder-quota", |pool| pool.replicas = 1).await;
@@ -250,6 +266,8 @@ async fn at_the_quota_idle_leases_make_room_and_busy_ones_are_shared_only_withou
     );
 }
 
+/// The server counts denied leases in the pool's `LeaseDemand`, for which an AutoScaler adds proxies. A session that was
+/// denied and then served needs no further proxy, so it must not stay in that count.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_session_that_got_its_proxy_after_a_denial_is_no_longer_demand() {
     let fleet = Fleet::start("forwarder-demand", |pool| {

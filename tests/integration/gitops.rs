@@ -113,6 +113,8 @@ fn without_defaults(live: &Value, manifest: &Value) -> Value {
     }
 }
 
+/// Each kind is applied while no operator runs, and must have the verdict in its row: only kinds that need no operator are
+/// `Current` at once. With an operator all become `Current`, and keep the spec of their manifest.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "group: conformance; needs: go"]
 async fn no_kind_is_current_before_it_works_and_argo_cd_has_nothing_to_prune() {
@@ -171,6 +173,8 @@ async fn no_kind_is_current_before_it_works_and_argo_cd_has_nothing_to_prune() {
     ];
     assert_eq!(tracked, applied);
 
+    // Three objects that cannot work are `Failed`: a lease that gives up because `first` has the only matching slot, an
+    // AutoScaler with an unknown time zone, and a Proxy with an unknown provider.
     let mut impatient = lease;
     impatient["waitSeconds"] = json!(1);
     app.apply("ProxyLease", "second", &impatient);
@@ -206,6 +210,8 @@ async fn a_pool_is_in_progress_during_a_rollout_and_failed_when_that_halts() {
         }
     }
 
+    // Another machine type starts a rollout, as generation 2. Each state of the pool must be `InProgress` until all members
+    // are replaced, although the pool stays Ready.
     spec.template
         .spec
         .placement
@@ -233,6 +239,7 @@ async fn a_pool_is_in_progress_during_a_rollout_and_failed_when_that_halts() {
     }
     assert!(was_ready_meanwhile, "Ready does not depend on a rollout");
 
+    // A rollout to an unknown provider halts, and the old spec repairs it.
     let mut broken = spec.clone();
     broken.template.spec.provider = Some("nowhere".into());
     app.apply("ProxyPool", "eu", &json!(broken));

@@ -23,6 +23,7 @@ use crate::support::{program, repository, wait_for};
 
 const OPERATOR_NAMESPACE: &str = "proxy-operator";
 
+/// Starts this test program again in new network and mount namespaces, where it runs only the next test.
 #[tokio::test]
 #[ignore = "group: install; needs: namespaces"]
 async fn the_installation_works_as_the_docs_say() {
@@ -40,6 +41,8 @@ async fn the_installation_works_as_the_docs_say() {
     assert!(text.contains("1 passed"), "{text}");
 }
 
+/// All steps share one cluster, and each needs the state that the earlier ones have left. `docs.take` removes the block of
+/// commands with this text from the two pages, and in the end no block may be left.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 #[ignore = "the_installation_works_as_the_docs_say runs it in network and mount namespaces of its own"]
 async fn in_namespaces_of_its_own() {
@@ -53,6 +56,9 @@ async fn in_namespaces_of_its_own() {
         &docs.take("kubectl apply -f manifests/install.yaml"),
     );
     run(&cluster, &docs.take("kubectl apply -f config/crd\nkubectl"));
+
+    // The quick start installs `manifests/demo.yaml`. It creates the namespace `crawlers` with the pool `eu` and the lease
+    // `shop-0`, which the later steps use.
     the_quick_start_ends_with_a_usable_lease(&cluster, &mut docs);
     the_first_pods_have_ended(&cluster).await;
     run(&cluster, &docs.take("kubectl create rolebinding crawlers"));
@@ -60,12 +66,17 @@ async fn in_namespaces_of_its_own() {
     all_metrics_are_documented(&cluster);
     the_commands_for_cooldowns_work(&cluster);
     the_commands_for_lists_of_vendors_work(&cluster);
+
+    // No lease request may fail during these two steps.
     let load = Load::start(&cluster).await;
     applying_the_manifest_again_changes_no_pod(&cluster).await;
     a_deleted_certificate_is_replaced(&cluster).await;
     load.finish().await;
     no_container_has_been_restarted(&cluster).await;
     the_audit_log_has_leases_but_no_routine_requests(&cluster, audit.path());
+
+    // The manifest is uninstalled, but the pool stays. The chart takes its place. The lease `restricted` of that step
+    // must survive the outage. Purging comes last, because it removes everything.
     uninstalling_keeps_proxies(&cluster, &mut docs);
     the_chart_can_restrict_the_servers_to_a_namespace(&cluster, &mut docs);
     the_doctor_shows_how_to_delete_a_namespace_in_an_outage(&cluster);
@@ -96,7 +107,8 @@ fn programs() -> &'static Path {
 
 /// Runs a script as the administrator, in the folder of the repository. Returns its standard output.
 ///
-/// The docs use some files that are not in the repository. They are in the folder of the cluster.
+/// The docs' placeholder `NAMESPACE` becomes `crawlers`. They also use some files that are not in the repository, which a
+/// step has to write into the folder of the cluster first.
 fn run(cluster: &Cluster, script: &str) -> String {
     let path = |name: &str| cluster.dir().join(name).to_str().unwrap().to_owned();
     let mut script = script.replace("NAMESPACE", "crawlers");
@@ -194,6 +206,8 @@ fn all_metrics_are_documented(cluster: &Cluster) {
     ]);
 }
 
+/// Runs the commands of docs/sites/bans.md. They name no namespace, so `crawlers` becomes the default, also for all later
+/// steps.
 fn the_commands_for_cooldowns_work(cluster: &Cluster) {
     let context = "kubectl config set-context --current --namespace=crawlers";
     run(cluster, context);
@@ -208,6 +222,8 @@ fn the_commands_for_cooldowns_work(cluster: &Cluster) {
     );
 }
 
+/// Runs the commands of three pages with the example list of vendors.md. In the end, the Secret must have the list's URL in
+/// place of the list.
 fn the_commands_for_lists_of_vendors_work(cluster: &Cluster) {
     let mut blocks = code_blocks("docs/fleet/vendors.md").into_iter();
     let (_, list) = blocks.find(|(language, _)| language.is_empty()).unwrap();
@@ -392,6 +408,7 @@ fn the_audit_log_has_leases_but_no_routine_requests(cluster: &Cluster, folder: &
     }
 }
 
+/// Proxies still exist after the uninstallation, and the documented patch lets one of them be deleted without an operator.
 fn uninstalling_keeps_proxies(cluster: &Cluster, docs: &mut Commands) {
     run(cluster, &docs.take("hack/uninstall.sh\n"));
     let first = "kubectl get proxies -n crawlers -o jsonpath='{.items[0].metadata.name}'";

@@ -1,5 +1,8 @@
 //! Tests what the operator does with a Proxy's instance after its creation: when it replaces it, when it holds back, and which
 //! instances without a Proxy it deletes. The condition Withheld says why the operator does not act.
+//!
+//! `env.cloud.client.calls()` lists the creates and deletes that the cloud has received, so one call means that the first
+//! instance was left alone.
 
 use crawl_api::admin_api::{ProvidersView, ProxyView};
 use crawl_api::conditions as c;
@@ -54,6 +57,8 @@ fn failure_reasons(proxy: &Proxy) -> Vec<&str> {
         .collect()
 }
 
+/// The first broken instance is replaced at once. The second breaks soon afterwards, so the operator keeps it for a
+/// backoff.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "group: slow"]
 async fn an_unhealthy_instance_is_replaced_with_a_longer_wait_each_time() {
@@ -148,7 +153,8 @@ async fn a_reissued_address_is_replaced_once_and_then_used() {
     env.wait_for_event("AddressReissued", "").await;
 }
 
-/// Instances are identified by ID and tags, never by address.
+/// The cloud gives `b` the address that `a` still has in its status. Instances are identified by ID and tags, never by
+/// address, so `a` gets a new instance and leaves that of `b` alone.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_proxy_with_the_address_of_another_one_keeps_its_own_instance() {
     let env = Environment::new("reuse").await;
@@ -159,6 +165,7 @@ async fn a_proxy_with_the_address_of_another_one_keeps_its_own_instance() {
         .await;
     let (zone, id) = zone_and_id(&first);
     let client = &env.cloud.client;
+    // The pause keeps the operator from replacing the lost instance before `b` has its address.
     env.patch("a", json!({"spec": {"paused": true}})).await;
     wait_until(&proxies, "a", "the pause", withheld("Paused")).await;
     client.delete(&zone, &id).await.unwrap();
@@ -210,6 +217,9 @@ async fn a_proxy_can_be_deleted_if_the_cloud_never_accepted_the_credentials() {
     assert_eq!(env.cloud.client.calls().await.unwrap().len(), 0);
 }
 
+/// All three proxies need a new instance for their new port, but the namespace's disruption budget allows one replacement
+/// at a time. A replacement lasts from the deletion of the old instance to the creation of the new one, and no two may
+/// overlap.
 #[tokio::test(flavor = "multi_thread")]
 async fn changed_proxies_of_a_namespace_are_replaced_one_after_the_other() {
     let env = Environment::new("budget").await;
@@ -251,6 +261,7 @@ async fn changed_proxies_of_a_namespace_are_replaced_one_after_the_other() {
     }
 }
 
+/// Somebody deletes all five instances in the cloud. That may be on purpose, so the operator asks before it buys new ones.
 #[tokio::test(flavor = "multi_thread")]
 async fn after_a_mass_deletion_nothing_is_created_until_the_pool_is_resumed() {
     let env = Environment::new("massloss").await;
@@ -319,6 +330,8 @@ async fn a_proxy_with_policy_abandon_can_be_deleted_while_the_cloud_is_down() {
     env.wait_for_event("Abandoned", &provider_id(&first)).await;
 }
 
+/// Neither a changed port nor the deletion of a paused Proxy reaches the cloud. When the pause ends, the instance is
+/// deleted without having been replaced first.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_paused_proxy_keeps_its_instance() {
     let env = Environment::new("paused").await;
@@ -344,6 +357,9 @@ async fn a_paused_proxy_keeps_its_instance() {
     assert!(instances[0].deleted_at.is_some());
 }
 
+/// An *orphan* is an instance with our cluster's tag whose Proxy does not exist. Of four instances only `ours` is one:
+/// `foreign` belongs to another cluster, `live` has its Proxy, and `abandoned` was left running on purpose. A dry run only
+/// counts the orphan, and a real run deletes it.
 #[tokio::test(flavor = "multi_thread")]
 async fn only_orphaned_instances_are_deleted() {
     let env = Environment::new("orphans").await;
@@ -412,6 +428,8 @@ async fn only_orphaned_instances_are_deleted() {
     assert!(operator.metric(deleted).await >= 1.0);
 }
 
+/// Operators with and without `--dry-run` take turns. Each dry one only says in the condition Withheld what it would do,
+/// and the next real one does it.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_dry_run_changes_nothing_and_the_next_run_continues() {
     let env = Environment::new("dryrun").await;
@@ -455,6 +473,8 @@ async fn a_dry_run_changes_nothing_and_the_next_run_continues() {
     assert_eq!(env.instances_of(&first).await.len(), 1);
 }
 
+/// The operator's admin endpoint and `kubectl px doctor` ask the cloud itself. So they show that an instance is gone, or
+/// that the cloud is down, while the Proxy's status does not.
 #[tokio::test(flavor = "multi_thread")]
 async fn doctor_shows_the_instance_in_the_cloud() {
     let env = Environment::new("views").await;

@@ -32,6 +32,7 @@ fn secrets(env: &Environment) -> Api<Secret> {
     Api::namespaced(env.client.clone(), env.namespace)
 }
 
+/// The spec of a managed proxy with a generated password, which is probed every second.
 fn with_password() -> ProxySpec {
     let mut spec = proxy("", ProxySpec::managed("local")).spec;
     spec.auth.get_or_insert_default().generate = true;
@@ -183,12 +184,16 @@ async fn wait_for_instances(env: &Environment, count: usize) {
     .await;
 }
 
+/// The fleet is restored into another cluster that uses the same cloud, with the Proxies before their pools, so that the
+/// pools adopt them. They get new instances and passwords. The old instances stay until `--gc-previous-clusters` names
+/// their cluster.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_new_cluster_gets_the_same_members_and_deletes_old_instances_only_when_told() {
     let old = Environment::new("restore-new").await;
     start_fleet_and_kill_operator(&old).await;
     let backup = Backup::take(&old);
     let mut new = Environment::on(cluster_with_lease_apiserver().await, "restore-new").await;
+    // `Environment::new` has written this file, which leads the new operator to the old cluster's cloud.
     let providers = old.cluster.dir().join("restore-new-providers.yaml");
     new.set_flag("--providers-config", providers.to_str().unwrap());
     new.allow_secrets();
@@ -229,12 +234,15 @@ async fn a_new_cluster_gets_the_same_members_and_deletes_old_instances_only_when
     }
 }
 
+/// The pools are restored first, and start members of their own before their former ones return. The fleet must still end
+/// with its old size, and with one instance for each of its three managed proxies.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "group: slow"]
 async fn a_restore_in_reverse_order_ends_with_as_many_proxies_and_instances_as_before() {
     let env = Environment::new("restore-reverse").await;
     start_fleet_and_kill_operator(&env).await;
     let backup = Backup::take(&env);
+    // Lose all objects while their instances keep running. No operator is there to remove the finalizers.
     for name in backup.names("Proxy") {
         env.patch(&name, json!({"metadata": {"finalizers": null}}))
             .await;
@@ -258,6 +266,8 @@ async fn a_restore_in_reverse_order_ends_with_as_many_proxies_and_instances_as_b
     wait_for_instances(&env, 3).await;
 }
 
+/// The operator restores the annotation and the owner of a Secret that it has generated, and keeps the password and the
+/// instance. It never touches a foreign Secret, even if that has the name which it would give its own.
 #[tokio::test(flavor = "multi_thread")]
 async fn only_generated_secrets_are_marked_and_their_instances_stay() {
     let env = Environment::new("restore-marks").await;
@@ -269,6 +279,7 @@ async fn only_generated_secrets_are_marked_and_their_instances_stay() {
         "stringData": {"username": "u", "password": "p"},
     });
     let foreign = create(&secrets, &serde_json::from_value(foreign).unwrap()).await;
+    // The generated Secret of this Proxy would be named `oauth2-proxy-auth`, too.
     create(&env.proxies(), &proxy("oauth2", with_password())).await;
     let refused = |proxy: Option<&Proxy>| {
         (reason(proxy?, c::PROVISIONED) == c::REASON_SECRET_REF_NOT_PERMITTED).then_some(())

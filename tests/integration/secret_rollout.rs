@@ -1,4 +1,8 @@
 //! Tests that a changed Secret replaces the members of a pool by its strategy, and that leases work meanwhile.
+//!
+//! The pool has three members with one slot each, so three leases at once use every member. Its cloud-init is in the Secret
+//! `squid`, and its shared password, if it has one, in the Secret `login`. A rollout adds one new member at a time, and
+//! *halts* if that one fails. `fewest` is the lowest number of members that have accepted leases, which must stay at three.
 
 use std::collections::BTreeSet;
 
@@ -186,6 +190,8 @@ async fn shared_env(namespace: &'static str) -> Environment {
     env
 }
 
+/// A broken cloud-init halts the rollout at its first new member, while the old ones keep serving. Both ways out work: the
+/// old content keeps the old members, and a new working one replaces them.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "group: slow"]
 async fn a_broken_cloud_init_halts_the_rollout_and_a_working_one_completes_it() {
@@ -215,6 +221,8 @@ async fn a_broken_cloud_init_halts_the_rollout_and_a_working_one_completes_it() 
     check_instances(&env).await;
 }
 
+/// A member whose own spec is edited replaces its instance in place. It still belongs to the pool's rollout, so a new
+/// password replaces it by a new member, like the others.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "group: slow"]
 async fn an_edited_member_replaces_its_own_instance_and_later_rolls_with_the_others() {
@@ -233,6 +241,8 @@ async fn an_edited_member_replaces_its_own_instance_and_later_rolls_with_the_oth
 
 const CLOUD_INIT_WITH_KEY: &str = "#cloud-config\n# {{proxy.leaseKeyBase64}}\n";
 
+/// A login for each lease needs a cloud-init that takes the lease key. Until the Secret has one, the operator creates no
+/// instance, and names the template to use.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "group: slow"]
 async fn turning_on_a_login_for_each_lease_is_a_rolling_update_that_needs_a_fitting_template() {
@@ -287,6 +297,9 @@ async fn a_single_proxy_gets_other_credentials_when_its_kind_of_login_changes() 
     }
 }
 
+/// The shared password changes, but the rollout halts, so the old instances still accept only the first password. A
+/// restarted operator must probe them with that one, and a restarted lease-apiserver must never hand out the new one for
+/// them.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "group: own-control-plane"]
 async fn after_restarts_leases_and_probes_use_the_password_that_each_instance_accepts() {
@@ -307,7 +320,7 @@ async fn after_restarts_leases_and_probes_use_the_password_that_each_instance_ac
     use_leases(&env, REPLICAS).await;
     let fewest = record_fewest_serving(env.proxies()).await;
 
-    // The halt keeps the old members for as long as the test needs them.
+    // The password changes while no operator runs. The halt keeps the old members for as long as the test needs them.
     break_new_instances(&env).await;
     operator.process.kill9().unwrap();
     change_secret(&env, "login", "password", "second").await;
@@ -316,6 +329,7 @@ async fn after_restarts_leases_and_probes_use_the_password_that_each_instance_ac
     wait_for_good_probes(&operator, &old).await;
     use_leases(&env, REPLICAS).await;
 
+    // A restarted server can get the old password only from the copies, so it refuses leases until it may read those.
     server.kill9().unwrap();
     let _server = start_lease_apiserver_with(cluster, "second", "memory").await;
     let leases: Api<ProxyLease> = Api::namespaced(env.client.clone(), env.namespace);
@@ -332,6 +346,7 @@ async fn after_restarts_leases_and_probes_use_the_password_that_each_instance_ac
     env.allow_secrets_for_leases();
     use_leases(&env, REPLICAS).await;
 
+    // With working instances, a third password completes the rollout.
     env.cloud.client.clear_faults().await.unwrap();
     change_secret(&env, "login", "password", "third").await;
     let new = crawl_until_replaced(&env, &old).await;

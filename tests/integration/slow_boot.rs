@@ -26,10 +26,25 @@ use crate::support::{
     fake_ec2, patch,
 };
 
-/// The seconds after which each of the pool's three proxies listens, as in a real cloud.
-const REAL_DELAYS: [u64; 3] = [45, 200, 450];
-/// The same for the tests that have to be quick.
-const SHORT_DELAYS: [u64; 3] = [2, 4, 8];
+/// How fast the cloud and the operator of a test are.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Timing {
+    /// Instances boot as slowly as in a real cloud, and the operator keeps its default intervals.
+    Real,
+    /// Instances boot within seconds, and the operator polls quickly.
+    Short,
+}
+
+impl Timing {
+    /// The seconds after which each of the pool's three proxies listens.
+    fn delays(self) -> [u64; 3] {
+        match self {
+            Self::Real => [45, 200, 450],
+            Self::Short => [2, 4, 8],
+        }
+    }
+}
+
 /// The seconds after which the proxies listen that a rolling update creates.
 const REPLACEMENT_DELAY: u64 = 2;
 
@@ -57,9 +72,9 @@ struct Boot {
 }
 
 impl Boot {
-    /// Starts an operator and creates the pool. With the real delays, both keep their default intervals.
-    async fn start(mut env: Environment, mut account: Value, delays: [u64; 3]) -> Self {
-        let health_check = if delays == REAL_DELAYS {
+    /// Starts an operator and creates the pool. `account` is the provider's entry in the providers file.
+    async fn start(mut env: Environment, mut account: Value, timing: Timing) -> Self {
+        let health_check = if timing == Timing::Real {
             use_default_intervals(&mut env);
             json!({})
         } else {
@@ -199,7 +214,8 @@ async fn slow_down(fake: &FakeCloud, delays: [u64; 3]) {
     fake.apply(json!({"settings": settings})).await;
 }
 
-/// Returns the entry of the providers file for the fake at `url`, and writes its credentials into `dir`.
+/// Returns the entry of the providers file for the fake at `url`, and writes its credentials into `dir`. Whichever fake it
+/// is, the provider has the name `cloud`, which the pool's template uses.
 fn account_of(cloud: &str, url: &str, dir: &Path) -> Value {
     let key = dir.join("key");
     match cloud {
@@ -231,14 +247,15 @@ fn delete_call_of(cloud: &str) -> &'static str {
 }
 
 /// Starts a pool of three on a slow fake cloud, leases its members, and replaces them in a rolling update.
-async fn boot_on_fake(cloud: &'static str, delays: [u64; 3]) {
+async fn boot_on_fake(cloud: &'static str, timing: Timing) {
+    let delays = timing.delays();
     let namespace = format!("boot-{cloud}-{}", delays[0]).leak();
     let env = Environment::on(cluster_with_lease_apiserver().await, namespace).await;
     let fake = FakeCloud::start(cloud, &["--proxy-port", "3128"]).await;
     slow_down(&fake, delays).await;
     let dir = tempfile::tempdir().unwrap();
     let account = account_of(cloud, &fake.url, dir.path());
-    let mut boot = Boot::start(env, account, delays).await;
+    let mut boot = Boot::start(env, account, timing).await;
     let grant_times = boot.lease_all(delays).await;
     boot.check_and_release().await;
     let instances = fake.instances().await;
@@ -269,13 +286,13 @@ macro_rules! on_fakes {
             #[tokio::test(flavor = "multi_thread")]
             #[ignore = "group: slow"]
             async fn a_pool_starts_and_is_updated_without_an_alarm() {
-                super::boot_on_fake(stringify!($cloud), super::SHORT_DELAYS).await;
+                super::boot_on_fake(stringify!($cloud), super::Timing::Short).await;
             }
 
             #[tokio::test(flavor = "multi_thread")]
             #[ignore = "it takes ten minutes; `make test-slow-boot` runs it"]
             async fn with_the_real_times() {
-                super::boot_on_fake(stringify!($cloud), super::REAL_DELAYS).await;
+                super::boot_on_fake(stringify!($cloud), super::Timing::Real).await;
             }
         }
     )+};
@@ -283,6 +300,7 @@ macro_rules! on_fakes {
 
 on_fakes!(ec2, digitalocean, gce, hetzner);
 
+/// Boots the pool on moto, an independent imitation of AWS. Each member must become ready with its first instance.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "it takes ten minutes; `make test-slow-boot` runs it"]
 async fn moto_with_the_real_times() {
@@ -302,9 +320,10 @@ async fn moto_with_the_real_times() {
     };
     cloud.set_settings(&at_once).await.unwrap();
     let proxies = Proxies { cloud, port: 3128 };
+    let delays = Timing::Real.delays();
     let mut addresses = Vec::new();
     let created = SystemClock::new().now();
-    for delay in REAL_DELAYS {
+    for delay in delays {
         let name = format!("p{delay}");
         let delay = Duration::from_secs(delay);
         addresses.push(
@@ -314,14 +333,15 @@ async fn moto_with_the_real_times() {
                 .unwrap(),
         );
     }
+    // moto reads this file whenever it gives an instance an address.
     std::fs::write(dir.path().join("addresses"), addresses.join(" ")).unwrap();
 
     let block = json!({"credentialsFile": file, "endpoint": url, "regions": user["regions"]});
     let account = json!({"name": "cloud", "type": "ec2", "ec2": block});
-    let mut boot = Boot::start(env, account, REAL_DELAYS).await;
-    let grant_times = boot.lease_all(REAL_DELAYS).await;
+    let mut boot = Boot::start(env, account, Timing::Real).await;
+    let grant_times = boot.lease_all(delays).await;
     boot.check_and_release().await;
-    for (leased, delay) in grant_times.into_iter().zip(REAL_DELAYS) {
+    for (leased, delay) in grant_times.into_iter().zip(delays) {
         print_wait("moto", created, delay, leased);
     }
     for member in boot.members().await {

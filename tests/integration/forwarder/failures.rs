@@ -1,5 +1,8 @@
 //! Tests that the forwarder keeps serving through drains, dead proxies, outages of the lease API, and the replacement of a whole
 //! pool. User names such as `account-7` are sticky sessions.
+//!
+//! Unless a test changes it, the pool has three proxies with five slots each, and an exit takes only one lease for the same
+//! site. The operator needs 100 failed probes to find a proxy unhealthy.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -38,6 +41,8 @@ impl Fleet {
     }
 }
 
+/// When a session's proxy is drained, the forwarder takes a second lease for new tunnels. It keeps the first lease until
+/// its last tunnel has closed, and only then can the drain end.
 #[tokio::test(flavor = "multi_thread")]
 async fn in_a_drain_new_connections_move_and_open_ones_finish() {
     let fleet = Fleet::start("forwarder-drain", |pool| pool.replicas = 2).await;
@@ -69,6 +74,8 @@ async fn in_a_drain_new_connections_move_and_open_ones_finish() {
     moved.wait_until_closed().await;
 }
 
+/// The proxy of a lease breaks in one of three ways, and still counts as healthy. The forwarder has to notice that by
+/// itself, and move ten parallel connections to one other exit without failing any.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_dead_proxy_fails_no_connection_although_the_fleet_does_not_know_of_it() {
     let fleet = Fleet::start("forwarder-dead", |_| {}).await;
@@ -88,6 +95,7 @@ async fn a_dead_proxy_fails_no_connection_although_the_fleet_does_not_know_of_it
         fleet.set_behaviour(&dead, Behaviour::Normal).await;
         forwarder.process.terminate().await.unwrap();
         if user == "account-7" {
+            // The detour has not moved the sticky session for good, so a new forwarder gets its repaired exit again.
             let later = fleet.forwarder(&[]).await;
             assert_eq!(
                 later.open(user, shop).await.exit,
@@ -98,7 +106,7 @@ async fn a_dead_proxy_fails_no_connection_although_the_fleet_does_not_know_of_it
         }
     }
 
-    // The site is on loopback, and yet it is not reached without a proxy.
+    // With all proxies dead, the forwarder refuses. It could reach the site directly on loopback, but must never do so.
     for proxy in fleet.proxies().await {
         fleet
             .set_behaviour(proxy.exit_ip().unwrap(), Behaviour::Dead)
@@ -111,6 +119,8 @@ async fn a_dead_proxy_fails_no_connection_although_the_fleet_does_not_know_of_it
         .await;
 }
 
+/// The proxy hangs, and the forwarder would wait an hour for it. So the second tunnel can only succeed because the
+/// operator's probes fail, which makes the session move.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "group: slow"]
 async fn a_session_leaves_a_proxy_that_its_probes_find_unhealthy() {
@@ -126,6 +136,8 @@ async fn a_session_leaves_a_proxy_that_its_probes_find_unhealthy() {
     assert_ne!(forwarder.open("account-7", shop).await.exit, hanging);
 }
 
+/// While lease-apiserver is down, no lease can be renewed or created. A forwarder serves through the lease that it has
+/// until that expires, then refuses, and leases again when the server is back.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "group: own-control-plane"]
 async fn without_the_api_it_serves_until_the_lease_expires_and_then_recovers() {
@@ -208,7 +220,7 @@ async fn crawl_with_keep_alive(
     exits
 }
 
-/// Changes the pool's template, and waits until none of the `old` proxies is left.
+/// Changes the port in the pool's template, which needs new instances, and waits until none of the `old` proxies is left.
 async fn replace_all_proxies(fleet: &Fleet, old: &BTreeSet<String>) {
     let other_port = json!({"spec": {"template": {"spec": {"port": 3131}}}});
     patch(&fleet.env.pools(), "eu", other_port).await;
@@ -222,6 +234,8 @@ async fn replace_all_proxies(fleet: &Fleet, old: &BTreeSet<String>) {
     }
 }
 
+/// Clients of every kind send requests while the operator replaces all three proxies. Each old proxy is drained before it
+/// is deleted, so every request succeeds, and every client ends up on a new exit.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "group: slow"]
 async fn a_rolling_replacement_of_the_whole_pool_under_load_fails_no_request() {

@@ -1,6 +1,10 @@
 //! Tests that a blocked site, and a site's ceiling, also apply to the forwarder's clients whose user name does not name that site.
 //!
 //! The user name `account-7` is a sticky session. A ProxySite object sets the block or the ceiling.
+//!
+//! A session, or a client that names another site, sends its requests through a lease that is not for the limited site. The
+//! server cannot apply the limit to that lease, so the forwarder has to. It cannot throttle the requests inside a tunnel,
+//! and the ProxySite's status counts the leases with such tunnels in `unpacedLeases`.
 
 use k8s_openapi::api::rbac::v1::Role;
 use kube::Api;
@@ -9,14 +13,13 @@ use serde_json::json;
 use super::setup::{ANONYMOUS, Fleet, site};
 use crate::support::{create, kubectl, wait_for};
 
+/// The reason with which the forwarder refuses a tunnel to a blocked site.
 const BLOCKED: &str = "NoProxyAvailable SiteBlocked";
 
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "group: slow"]
-async fn a_block_of_the_owner_binds_the_sessions_and_pages_of_a_tenant() {
-    let mut fleet = Fleet::start("forwarder-limits-owner", |_| {}).await;
+/// Creates the namespace `tenant` with a crawler that may lease from the fleet's pool. Forwarders that are started later have
+/// the identity of that crawler.
+async fn lease_as_tenant(fleet: &mut Fleet, tenant: &str) {
     let cluster = fleet.env.cluster;
-    let tenant = "forwarder-limits-tenant";
     let account = format!("--serviceaccount={tenant}:crawler");
     for command in [
         format!("create namespace {tenant}"),
@@ -38,9 +41,20 @@ async fn a_block_of_the_owner_binds_the_sessions_and_pages_of_a_tenant() {
         .service_account_kubeconfig(tenant, "crawler")
         .await
         .unwrap();
+}
+
+/// The pool's owner blocks a site that a crawler of another namespace visits, through a lease that does not name it. The
+/// forwarder closes the tunnels to that site and refuses new ones, leaves other sites alone, and serves the site again when
+/// the block ends.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: slow"]
+async fn a_block_of_the_owner_binds_the_sessions_and_pages_of_a_tenant() {
+    let mut fleet = Fleet::start("forwarder-limits-owner", |_| {}).await;
+    lease_as_tenant(&mut fleet, "forwarder-limits-tenant").await;
     let flags = ["--pool=forwarder-limits-owner/eu"];
     let forwarder = fleet.forwarder(&flags).await;
     let other = site(9).await;
+    // The second client is like a browser whose page at `other`, which is `127.0.9.9`, also loads from the shop.
     for (number, user) in [(1, "session=a"), (2, "site=127.0.9.9")] {
         let shop = site(number).await;
         let mut to_other = forwarder.open(user, other).await;
@@ -50,6 +64,7 @@ async fn a_block_of_the_owner_binds_the_sessions_and_pages_of_a_tenant() {
         to_shop.wait_until_closed().await;
         forwarder.assert_refuses(user, shop, BLOCKED).await;
         assert!(to_other.works().await);
+        // A forwarder that starts after the block refuses too.
         fleet
             .forwarder(&flags)
             .await
@@ -65,6 +80,8 @@ async fn a_block_of_the_owner_binds_the_sessions_and_pages_of_a_tenant() {
     }
 }
 
+/// A session visits a site with a ceiling and one without. Its proxy has no slot for a second lease, so both sites have to
+/// share the session's lease and exit, also after a rotation.
 #[tokio::test(flavor = "multi_thread")]
 async fn under_a_ceiling_a_session_keeps_its_exit_with_one_slot_and_its_tunnels_show() {
     let fleet = Fleet::start("forwarder-limits-session", |pool| {
@@ -96,6 +113,9 @@ async fn under_a_ceiling_a_session_keeps_its_exit_with_one_slot_and_its_tunnels_
     assert_eq!(forwarder.open(user, other).await.exit, next);
 }
 
+/// The only slot is taken by the lease for `first`. A site without a limit may *borrow* that lease, which means that its
+/// tunnels go through it. The shop may not, because that lease would not keep its ceiling, so it is refused until the slot
+/// is free.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "group: slow"]
 async fn in_a_full_pool_only_a_site_without_a_limit_borrows_a_lease() {
@@ -127,6 +147,8 @@ async fn in_a_full_pool_only_a_site_without_a_limit_borrows_a_lease() {
     );
 }
 
+/// A site gets a ceiling while a tunnel to it is open. The lease lasts 20 minutes, so no renewal is due during the test. If
+/// the ProxySite counts the lease as unpaced, the forwarder has learned of the ceiling without one.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "group: slow"]
 async fn a_new_ceiling_reaches_a_running_crawl_before_its_renewal() {

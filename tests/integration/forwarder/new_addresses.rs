@@ -1,4 +1,7 @@
 //! Tests pools that replace their banned members to get new addresses, and pools that count an IPv6 /64 as one exit.
+//!
+//! The pool's condition `BanReplacement` says whether it replaces members, and why not. Setting `fleet.operator` to `None`
+//! stops the operator.
 
 use std::net::SocketAddr;
 
@@ -14,7 +17,7 @@ use serde_json::json;
 use super::setup::{ANONYMOUS, Fleet, Forwarder, site};
 use crate::support::{ban_member, create, deleted, namespace, patch, wait_for, wait_until};
 
-/// Starts a fleet whose pool replaces banned members.
+/// Starts a fleet whose pool replaces banned members, and may create enough machines for that.
 async fn start_replacing(namespace: &'static str, replicas: i32) -> Fleet {
     Fleet::start(namespace, |pool| {
         pool.replicas = replicas;
@@ -71,6 +74,8 @@ impl Fleet {
     }
 }
 
+/// The site bans every new member at once, so replacing only costs money, and the pool stops. That stop survives a restart
+/// of the operator, and ends with `kubectl px resume`.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "group: slow"]
 async fn banned_members_are_replaced_until_the_site_refuses_new_addresses_and_after_resume() {
@@ -93,6 +98,7 @@ async fn banned_members_are_replaced_until_the_site_refuses_new_addresses_and_af
         message.contains("kubectl px resume replace-banned/eu"),
         "{message}"
     );
+    // The pool must not give up before it has tried three new addresses.
     assert!(banned.len() >= 4, "{banned:?}");
 
     // The spec changes while no operator runs. Its observedGeneration then shows when the new operator has reconciled the pool.
@@ -121,11 +127,14 @@ async fn banned_members_are_replaced_until_the_site_refuses_new_addresses_and_af
             .is_empty()
     );
 
+    // The member that was banned last has been kept, and is replaced now.
     fleet.px(&["resume", "replace-banned/eu"]).await;
     fleet.wait_until_gone(banned.last().unwrap()).await;
     fleet.wait_for_reason(c::REASON_NO_BANNED_MEMBERS).await;
 }
 
+/// A sticky session reports a ban of its exit. That it has used the member must not delay the replacement, which the
+/// operator counts once.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_session_that_reports_a_ban_does_not_keep_its_member() {
     let fleet = start_replacing("replace-session", 2).await;
@@ -138,6 +147,8 @@ async fn a_session_that_reports_a_ban_does_not_keep_its_member() {
     assert!((count - 1.0).abs() < 0.1, "{count}");
 }
 
+/// Whoever reports a ban can make the pool's owner buy a machine, so the ban of another namespace is ignored until that is
+/// in `trustedNamespaces`. The condition counts the ignored ban, but names neither the namespace, the site nor the member.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "group: slow"]
 async fn the_ban_of_another_namespace_replaces_a_member_once_the_owner_trusts_it() {
@@ -172,6 +183,8 @@ async fn the_ban_of_another_namespace_replaces_a_member_once_the_owner_trusts_it
     fleet.wait_until_gone(&member).await;
 }
 
+/// A banned member stays as long as a lease for another site uses it. Later the cloud hands out its banned address again,
+/// and the pool replaces the member that gets it without a new report.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "group: slow"]
 async fn a_needed_member_stays_and_one_that_gets_a_banned_address_is_replaced_too() {
@@ -210,6 +223,8 @@ async fn a_needed_member_stays_and_one_that_gets_a_banned_address_is_replaced_to
     assert_eq!(sites[0].reissued.len(), 1, "{sites:?}");
 }
 
+/// The exits of both members are in the same /64, so they count as one exit. That takes only one lease for a site, a
+/// cooldown of one member applies to both, and forgiving the other member ends it.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "group: slow"]
 async fn the_addresses_of_one_network_share_their_limit_and_their_cooldowns() {

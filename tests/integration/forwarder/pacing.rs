@@ -1,6 +1,9 @@
 //! Tests how the forwarder throttles: for sites that limit the rate of their clients, under a ceiling, and for a blocked site.
 //!
 //! In a user name, `session=a` or a plain name such as `account-7` is a sticky session, and `site=…` names the lease's site.
+//!
+//! After a report of a rate limit, an exit either *pauses*, which is a short wait in the forwarder, or gets a cooldown,
+//! which makes its lease move to another exit.
 
 use std::collections::{HashMap, HashSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -129,6 +132,8 @@ async fn crawl_until_it_fits(
     assert_eq!(exits.lock().len(), wanted_exits);
 }
 
+/// The forwarder sees the 429s of plain HTTP by itself. It must slow down until the site accepts the requests, learn a rate
+/// near the true one, and start no cooldown.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "group: slow"]
 async fn plain_http_settles_at_the_rate_of_the_site_on_all_exits_and_a_session_stays() {
@@ -147,6 +152,8 @@ async fn plain_http_settles_at_the_rate_of_the_site_on_all_exits_and_a_session_s
     assert!(learned < 2.0 * ALLOWED_RATE, "{learned}");
 }
 
+/// A rate limit that a client reports only pauses the exit, so the session stays there. No rate is learned, because the
+/// forwarder cannot count the requests inside a tunnel.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_report_about_a_tunnel_pauses_its_exit_and_teaches_no_rate() {
     let fleet = Fleet::start("forwarder-pace-report", |_| {}).await;
@@ -168,6 +175,7 @@ async fn a_report_about_a_tunnel_pauses_its_exit_and_teaches_no_rate() {
     assert_eq!(fleet.cooldowns(), "");
     assert_eq!(fleet.learned_rate(shop), None);
 
+    // An hour is too long for a pause, so this report starts a cooldown, and the session moves.
     forwarder.open(&user, shop).await;
     let for_an_hour = format!("{report}&retryAfterSeconds=3600");
     forwarder.post(&user, &for_an_hour).await.unwrap();
@@ -175,6 +183,8 @@ async fn a_report_about_a_tunnel_pauses_its_exit_and_teaches_no_rate() {
     assert_eq!(fleet.cooldowns(), format!("{};", to_other.exit));
 }
 
+/// Only a lease that keeps the pace of a site can pause. With `--no-pace`, or if the lease names no site, a reported rate
+/// limit starts a cooldown instead, and the next tunnel has another exit.
 #[tokio::test(flavor = "multi_thread")]
 async fn without_pace_or_without_a_site_a_report_starts_a_cooldown() {
     let fleet = Fleet::start("forwarder-no-pace", |_| {}).await;
@@ -183,7 +193,7 @@ async fn without_pace_or_without_a_site_a_report_starts_a_cooldown() {
         (1, &["--no-pace"][..], "site=127.0.9.1"),
         (2, &[], "account-7"),
     ];
-    for (number, flags, user) in cases {
+    for (earlier_cases, (number, flags, user)) in cases.into_iter().enumerate() {
         let forwarder = fleet.forwarder(flags).await;
         let shop = site(number).await;
         let first = forwarder.open(user, shop).await.exit;
@@ -191,10 +201,12 @@ async fn without_pace_or_without_a_site_a_report_starts_a_cooldown() {
         report.await.unwrap();
         assert_ne!(forwarder.open(user, shop).await.exit, first);
         // Each case has added one cooldown.
-        assert_eq!(fleet.cooldowns().matches(';').count(), usize::from(number));
+        assert_eq!(fleet.cooldowns().matches(';').count(), earlier_cases + 1);
     }
 }
 
+/// The ceiling allows one request in 100 seconds, and the connection may not wait. It gets a lease but no turn, so the
+/// refusal names the pace, and the command that shows the ceiling.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "group: slow"]
 async fn a_connection_that_gets_no_turn_under_a_ceiling_is_told_so() {

@@ -1,5 +1,7 @@
 //! Tests how the forwarder moves a *crawl*, which is the traffic to one site without a sticky session. Its leases change their
 //! exits over time, let a waiting crawler have a turn, and leave a *surplus* proxy, which a shrinking pool wants to delete.
+//!
+//! In a test's pool, an exit takes only one lease for the same site.
 
 use std::collections::BTreeSet;
 
@@ -12,6 +14,8 @@ use tokio::time::timeout;
 use super::setup::{ANONYMOUS, Fleet, site};
 use crate::support::{TIMEOUT, wait_for};
 
+/// A crawl has two leases. An open tunnel holds one of them on its exit, so the other has to keep exchanging its exit for
+/// the crawl to reach four. Meanwhile a session, and a forwarder with `--keep-exits`, stay where they are.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "group: more-crawls"]
 async fn a_crawl_visits_the_pool_while_a_tunnel_and_a_session_stay_and_a_late_report_finds_its_exit()
@@ -23,34 +27,33 @@ async fn a_crawl_visits_the_pool_while_a_tunnel_and_a_session_stay_and_a_late_re
     let keeping = fleet
         .forwarder(&["--leases-per-site=2", "--keep-exits"])
         .await;
-    let session = forwarder.open("account-7", other).await.exit;
+    let session_exit = forwarder.open("account-7", other).await.exit;
     let mut open = forwarder.open(ANONYMOUS, shop).await;
     let second_exit = forwarder
         .wait_for_other_exit(ANONYMOUS, shop, &open.exit)
         .await
         .exit;
-    let mut exits = BTreeSet::from([open.exit.clone(), second_exit.clone()]);
-    // `exits` are those that the rotating crawl has visited, and `kept` those of the forwarder with
-    // --keep-exits.
-    let mut kept = BTreeSet::new();
+    let mut visited_exits = BTreeSet::from([open.exit.clone(), second_exit.clone()]);
+    let mut exits_of_keeping = BTreeSet::new();
     let crawl = async {
-        while exits.len() < 4 {
-            exits.insert(forwarder.open(ANONYMOUS, shop).await.exit);
-            kept.insert(keeping.open(ANONYMOUS, other).await.exit);
-            assert_eq!(forwarder.open("account-7", other).await.exit, session);
+        while visited_exits.len() < 4 {
+            visited_exits.insert(forwarder.open(ANONYMOUS, shop).await.exit);
+            exits_of_keeping.insert(keeping.open(ANONYMOUS, other).await.exit);
+            assert_eq!(forwarder.open("account-7", other).await.exit, session_exit);
+            // Only the leases that rotate have `spec.crawl`.
             let leases = fleet.leases().await;
-            let exits_of_crawl: Vec<_> = leases
+            let held_exits: Vec<_> = leases
                 .iter()
                 .filter(|lease| lease.spec.crawl.is_some())
                 .map(|lease| lease.status.as_ref().unwrap().exit_ip.as_ref())
                 .collect();
-            assert_eq!(exits_of_crawl.len(), 2);
+            assert_eq!(held_exits.len(), 2);
             // The open tunnel keeps its exit.
-            assert!(exits_of_crawl.contains(&Some(&open.exit)));
+            assert!(held_exits.contains(&Some(&open.exit)));
         }
     };
     timeout(2 * TIMEOUT, crawl).await.unwrap();
-    assert_eq!(kept.len(), 2);
+    assert_eq!(exits_of_keeping.len(), 2);
 
     // Report the exit that the crawl has left in the meantime: first a rate limit, and then a ban.
     let report = format!("/report?target={}&exit={second_exit}", shop.ip());
@@ -62,6 +65,8 @@ async fn a_crawl_visits_the_pool_while_a_tunnel_and_a_session_stay_and_a_late_re
     assert!(open.works().await);
 }
 
+/// The only exit takes one lease for the shop, and the first forwarder never stops using it. The others still get it within
+/// their wait, because a crawl offers its exit to a lease that waits.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "group: more-crawls"]
 async fn two_busy_forwarders_and_another_crawler_share_one_exit() {
@@ -74,7 +79,7 @@ async fn two_busy_forwarders_and_another_crawler_share_one_exit() {
     let spec = json!({"target": shop.ip(), "waitSeconds": 55, "crawl": {"id": "other"}});
     let spec: ProxyLeaseSpec = serde_json::from_value(spec).unwrap();
     first.open(ANONYMOUS, shop).await;
-    // This keeps the first forwarder busy, and ends only by running out of time.
+    // This keeps the first forwarder busy. It never returns, and fails the test if `others` has not finished in time.
     let crawl = wait_for("the others", async || {
         assert!(first.open(ANONYMOUS, shop).await.works().await);
         None::<()>
@@ -91,6 +96,8 @@ async fn two_busy_forwarders_and_another_crawler_share_one_exit() {
     }
 }
 
+/// Two crawls are on different proxies when the pool shrinks to one. Neither lease is ever idle for long enough to be
+/// released, so the surplus proxy can only be deleted if its crawl moves to the other.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "group: more-crawls"]
 async fn busy_crawls_leave_a_surplus_proxy() {
@@ -104,6 +111,7 @@ async fn busy_crawls_leave_a_surplus_proxy() {
     let open_both_and_compare = async || {
         forwarder.open(ANONYMOUS, shop).await.exit == forwarder.open(ANONYMOUS, other).await.exit
     };
+    // Put the crawls on different proxies, so that one of them is on the surplus proxy, whichever the pool chooses.
     let have_same_exit = open_both_and_compare().await;
     if have_same_exit {
         let rotate = format!("/rotate?target={}", shop.ip());
@@ -119,6 +127,8 @@ async fn busy_crawls_leave_a_surplus_proxy() {
     .await;
 }
 
+/// Each exit may send one request in five seconds, so eight workers always wait for a turn. The forwarder then takes more
+/// leases than usual, as long as exits are free.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "group: more-crawls"]
 async fn a_crawl_that_waits_for_a_rate_takes_extra_leases() {

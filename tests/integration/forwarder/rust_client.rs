@@ -1,5 +1,8 @@
 //! Tests the crate lease-client as a Rust crawler uses it. The `released_…` modules are crawlers that were written for earlier
 //! releases, and must keep working unchanged.
+//!
+//! `lease.proxy()` waits until the lease is bound and it is the next request's *turn*, so each call stands for one request.
+//! `lease.replace()` reports a result and asks for another exit. The pool has three proxies unless a test changes it.
 
 #[rustfmt::skip]
 #[allow(clippy::all, clippy::pedantic, clippy::nursery, clippy::restriction, reason = "it is never edited")]
@@ -81,6 +84,8 @@ async fn released_crawlers_select_by_label_and_count_error_pages() {
     assert!(fleet.leases().await.is_empty());
 }
 
+/// Follows one lease in a pool of two: a ban moves it to the other exit, a drain shows in its state, and its deletion makes
+/// it lost. No other lease of the client may be left behind.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_held_lease_follows_bans_drains_and_its_end_and_nothing_is_left_behind() {
     let fleet = Fleet::start("rust-client", |pool| pool.replicas = 2).await;
@@ -99,6 +104,7 @@ async fn a_held_lease_follows_bans_drains_and_its_end_and_nothing_is_left_behind
     let password = &second.credentials.as_ref().unwrap().password;
     assert!(second.url().contains(password));
     assert!(!format!("{lease:?}").contains(password));
+    // A second report about the old exit neither counts nor moves the lease again.
     let repeated_report = lease.replace(&first, ReportResult::Banned).await.unwrap();
     assert!(!repeated_report.counted);
     assert_eq!(lease.proxy().await.unwrap(), second);
@@ -120,6 +126,7 @@ async fn a_held_lease_follows_bans_drains_and_its_end_and_nothing_is_left_behind
     timeout(TIMEOUT, lease.lost()).await.unwrap();
     assert!(matches!(lease.proxy().await, Err(Error::Lost { .. })));
 
+    // Closing the client releases a lease that is still held.
     let _other = client
         .hold(ProxyLeaseSpec {
             wait_seconds: 60,
@@ -139,6 +146,8 @@ fn spec_for(target: &str) -> ProxyLeaseSpec {
     }
 }
 
+/// A lease that takes turns answers a rate limit with a pause on the same exit, and after enough of them it is throttled.
+/// Only a `Retry-After` that is too long for a pause starts a cooldown, whose end is the `rest_until` of the answer.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "group: slow"]
 async fn a_refusal_for_rate_pauses_the_exit_and_brings_a_pace_unless_it_asks_for_too_long() {
@@ -147,13 +156,14 @@ async fn a_refusal_for_rate_pauses_the_exit_and_brings_a_pace_unless_it_asks_for
     let lease = client.hold(spec_for("shop.example.com")).await.unwrap();
     let first = lease.proxy().await.unwrap();
     let mut latest = Arc::clone(&first);
-    // Whether the lease is throttled. `rest_until` below is the end of a cooldown, if the report has started one.
+    // Whether the lease is throttled.
     let has_rate = || {
         let outlook = first.pacer().unwrap().outlook();
         outlook.is_some_and(|outlook| !outlook.interval.is_zero())
     };
     let crawl = async {
         while !has_rate() {
+            // Play a site that refuses two parallel requests in every ten.
             for _ in 0..10 {
                 latest = lease.proxy().await.unwrap();
             }
@@ -180,6 +190,8 @@ async fn a_refusal_for_rate_pauses_the_exit_and_brings_a_pace_unless_it_asks_for
     client.close().await;
 }
 
+/// A pause only slows down a program that waits for its turns. For any other, a rate limit starts a cooldown, and the lease
+/// moves.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_program_that_keeps_no_time_gets_a_cooldown_and_another_exit() {
     let fleet = Fleet::start("rust-client-no-pace", |_| {}).await;

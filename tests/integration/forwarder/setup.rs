@@ -1,7 +1,8 @@
 //! What the forwarder's tests share: a pool, a forwarder with the identity of a crawler, and sites that tell which exit they see.
 //!
 //! The `user` of a request is its proxy user name, with which a client chooses its lease. A name such as `account-7` is a sticky
-//! session, and `site=…` names the site that the lease is for.
+//! session, and `site=…` names the site that the lease is for. Such a client has one lease for all hosts that it visits. An
+//! [`ANONYMOUS`] client gets separate leases for each site.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
@@ -48,6 +49,7 @@ impl Fleet {
         Self::on(cluster_with_lease_apiserver().await, namespace, change).await
     }
 
+    /// Starts a fleet on a control plane that the test has chosen.
     pub(super) async fn on(
         cluster: &'static Cluster,
         namespace: &'static str,
@@ -56,9 +58,11 @@ impl Fleet {
         Self::in_environment(Environment::on(cluster, namespace).await, change).await
     }
 
-    /// Creates the pool `eu` and the ServiceAccount `crawler`, and waits until the proxies accept
-    /// leases. Unless `change` says otherwise, the pool has three proxies with passwords, and it
-    /// takes 100 failed probes to make one unhealthy.
+    /// Creates the pool `eu` and the ServiceAccount `crawler`, and waits until the proxies accept leases.
+    ///
+    /// Unless `change` says otherwise, the pool has three proxies with passwords and five slots each, and an exit takes
+    /// only one lease for the same site. It takes 100 failed probes to make a proxy unhealthy, so the operator does not
+    /// notice a dead one.
     pub(super) async fn in_environment(
         env: Environment,
         change: impl FnOnce(&mut ProxyPoolSpec),
@@ -116,7 +120,7 @@ impl Fleet {
         }
     }
 
-    /// Starts `kubectl px connect` with these flags on a free port.
+    /// Starts `kubectl px connect` with these flags on a free port. It leases from `eu`, unless the flags have `--pool=`.
     pub(super) async fn forwarder(&self, flags: &[&str]) -> Forwarder {
         let cluster = self.env.cluster;
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, cluster.free_port().unwrap()));
@@ -206,7 +210,8 @@ impl Fleet {
     }
 }
 
-/// Starts a site that sends the address of its client in a line, and then echoes. Each number is another domain.
+/// Starts a site at `127.0.9.NUMBER` that sends the address of its client in a line, and then echoes. The forwarder takes
+/// each such address for another domain.
 pub(super) async fn site(number: u8) -> SocketAddr {
     let listener = TcpListener::bind((Ipv4Addr::new(127, 0, 9, number), 0))
         .await
@@ -277,7 +282,8 @@ pub(super) struct Forwarder {
 }
 
 impl Forwarder {
-    /// Returns the head of a response, and the connection if the status is 200.
+    /// Sends a request with this method and target. With status 200, returns the head of the response and the connection.
+    /// With any other status, the head is the error.
     async fn send(
         &self,
         user: &str,
@@ -302,6 +308,10 @@ impl Forwarder {
         }
     }
 
+    /// Opens a tunnel, and reads from the site which exit it sees.
+    ///
+    /// If the forwarder refuses, the error is the head of its response, which begins with `HTTP/`. Any other error means
+    /// that the tunnel was granted, but closed before the site had answered.
     pub(super) async fn try_open(&self, user: &str, site: SocketAddr) -> Result<Tunnel, String> {
         let (head, mut stream) = self.send(user, &format!("CONNECT {site}")).await?;
         let mut line = String::new();
@@ -322,6 +332,7 @@ impl Forwarder {
         })
     }
 
+    /// Opens a tunnel, which must succeed. Its lease is busy until the tunnel is dropped.
     pub(super) async fn open(&self, user: &str, site: SocketAddr) -> Tunnel {
         self.try_open(user, site).await.unwrap()
     }

@@ -1,5 +1,7 @@
 //! Tests that the forwarder spreads connections without a sticky session over all exits, and gives exits back when others
 //! need them.
+//!
+//! The pool has three exits, and each takes only one lease for the same site.
 
 use std::collections::BTreeSet;
 
@@ -13,6 +15,8 @@ fn count_exits(tunnels: &[Tunnel]) -> usize {
     exits.len()
 }
 
+/// Parallel tunnels make the first forwarder lease all three exits. It gives one up when a second forwarder waits, sends no
+/// new tunnel through that one, and cuts none that is open.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_crawl_spreads_over_all_exits_and_gives_one_to_a_second_forwarder() {
     let fleet = Fleet::start("forwarder-spreading", |_| {}).await;
@@ -33,6 +37,7 @@ async fn a_crawl_spreads_over_all_exits_and_gives_one_to_a_second_forwarder() {
     let later = first.open(ANONYMOUS, shop).await;
     assert_ne!(later.exit, taken.exit);
 
+    // The client has several exits, and names the banned one by the local port of its tunnel.
     first
         .post(ANONYMOUS, &format!("/report?port={}", later.local_port()))
         .await
@@ -41,6 +46,8 @@ async fn a_crawl_spreads_over_all_exits_and_gives_one_to_a_second_forwarder() {
     assert_eq!(banned, later.exit);
 }
 
+/// With `--rotate`, even a client that names a site takes the exits in turn. Once the forwarder has leased all three, any
+/// three tunnels in a row have different exits.
 #[tokio::test(flavor = "multi_thread")]
 async fn with_rotation_each_connection_gets_the_next_exit() {
     let fleet = Fleet::start("forwarder-each-connection", |_| {}).await;

@@ -3,6 +3,9 @@
 //! Such a client asks `/turn` before it sends a request, and reports the response there. The answer names an exit and an action:
 //! `Fetch` or `Retry` the page, `Stop`, or `Control`, which is a request for another page that shows whether the exit works at all.
 //! The user name `account-7` is a sticky session, and a *crawl* is the traffic to one site without a session.
+//!
+//! Unless a test changes it, the pool has three proxies with five slots each, and an exit takes only one lease for the same
+//! site.
 
 use std::collections::{HashMap, HashSet};
 use std::net::SocketAddr;
@@ -72,6 +75,8 @@ async fn fetch(
             response,
         });
         let id = text(&turn, "id");
+        // `control=true` says that this client can carry out `Control`. The report names no next page, so the answer is
+        // `Stop` when this page has succeeded or failed for good.
         let report = format!("id={id}&{}&control=true", response.report_fields());
         turn = forwarder.turn(user, &report).await;
     }
@@ -84,6 +89,8 @@ async fn exit_of_one_page(forwarder: &Forwarder, site: SocketAddr) -> String {
     requests.remove(0).exit
 }
 
+/// A 403 counts against an exit only if the page then loads through another one. So the shop, which forbids its pages on
+/// all exits, gets no refusal in its status, and the site that forbids one exit does.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_forbidden_page_blames_no_exit_and_a_page_that_comes_elsewhere_does() {
     let fleet = Fleet::start("forwarder-turns-page", |_| {}).await;
@@ -194,6 +201,8 @@ async fn crawl_until_rate_is_learned(
     }
 }
 
+/// The forwarder cannot see into tunnels, but these clients report every response. From that the server learns the rate of
+/// each site, whether it refuses with 429 or 503, and retries bring every page in the end.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "group: slow"]
 async fn reports_about_tunnels_teach_a_rate_and_no_page_is_lost() {
@@ -211,6 +220,8 @@ async fn reports_about_tunnels_teach_a_rate_and_no_page_is_lost() {
     assert_eq!(fleet.cooldowns(), "");
 }
 
+/// A session reports a ban and moves while a turn on its old exit is still open. The 403 of that turn arrives late, and
+/// must only lead to a retry on the new exit, without blaming it.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_late_or_repeated_report_leaves_the_next_exit_of_a_session_alone() {
     let fleet = Fleet::start("forwarder-turns-late", |_| {}).await;
@@ -224,18 +235,23 @@ async fn a_late_or_repeated_report_leaves_the_next_exit_of_a_session_alone() {
     let retry = forwarder.turn(user, &report).await;
     assert_eq!(text(&retry, "action"), "Retry");
     assert_eq!(text(&retry, "exitIP"), tunnel.exit);
+    // A turn can be reported only once.
     let repeated = forwarder.post(user, &format!("/turn?{report}")).await;
     assert!(repeated.unwrap_err().contains("404 UnknownTurn"));
+    // The retry succeeds. The session is still on its new exit, and only the old one is in cooldown.
     let success = format!("id={}&result=OK&target={shop}", text(&retry, "id"));
     let next = forwarder.turn(user, &success).await;
     assert_eq!(text(&next, "action"), "Fetch");
     assert_eq!(next["exit"], retry["exit"]);
     assert!(tunnel.works().await);
     assert_eq!(fleet.cooldowns(), format!("{};", text(&late, "exitIP")));
+    // A turn's user name has the form `exit=…`. One that no turn has given out is refused.
     let unknown = forwarder.try_open("exit=px-0.1", shop).await.unwrap_err();
     assert!(unknown.starts_with("HTTP/1.1 404 UnknownExit"), "{unknown}");
 }
 
+/// A client that takes turns says when each request has ended, so its open tunnels do not hold the lease on an exit. One
+/// lease therefore visits all three exits.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "group: slow"]
 async fn a_crawl_rotates_although_its_tunnels_stay_open() {
@@ -289,6 +305,7 @@ async fn wait_for_shares(fleet: &Fleet, wanted: &[usize]) {
     .await;
 }
 
+/// Under the ceiling, each crawl wants all four exits. The first has them, and must give up two when the second begins.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "group: slow"]
 async fn a_second_crawl_gets_half_of_the_exits() {
@@ -311,6 +328,8 @@ async fn a_second_crawl_gets_half_of_the_exits() {
     }
 }
 
+/// The session `known` has loaded a page through its exit, so it may have a login there, and one 403 does not move it. The
+/// session `new` has nothing to lose, so its retry gets another exit.
 #[tokio::test(flavor = "multi_thread")]
 async fn only_a_session_that_has_had_no_page_leaves_its_exit_after_one_403() {
     let fleet = Fleet::start("forwarder-turns-session", |_| {}).await;
@@ -326,6 +345,8 @@ async fn only_a_session_that_has_had_no_page_leaves_its_exit_after_one_403() {
     }
 }
 
+/// Under this ceiling, no turn comes during the test. The client hangs up as soon as its lease exists, because `select!`
+/// drops the request. The lease is released only if the forwarder then stops waiting for that turn.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_client_that_hangs_up_waits_for_no_turn() {
     let fleet = Fleet::start("forwarder-turns-hang-up", |_| {}).await;

@@ -74,6 +74,8 @@ fn patch_as_owner(env: &Environment, pool: &str, change: &Value) -> Result<Strin
     )
 }
 
+/// The operator reads a list with its own permissions, so a pool could reveal a Secret to an author who may not read it.
+/// The policy refuses such a pool, unless its annotation restricts it to Secrets that have the label.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "group: own-control-plane"]
 async fn a_list_is_used_only_if_the_author_of_the_pool_may_read_it_or_it_has_the_label() {
@@ -95,6 +97,7 @@ async fn a_list_is_used_only_if_the_author_of_the_pool_may_read_it_or_it_has_the
     let unrelated = json!({"metadata": {"name": "search"}, "stringData": {"url": server.line()}});
     create(&secrets, &serde_json::from_value(unrelated).unwrap()).await;
 
+    // The fleet owner may not read Secrets. The policy takes a moment to apply, so dry runs wait for it.
     let refusal = wait_for("the refusal of the pool", async || {
         let created = create_as_owner(&env, &json!({}), &["--dry-run=server"]);
         created.err().filter(|text| text.contains(POLICY))
@@ -110,6 +113,7 @@ async fn a_list_is_used_only_if_the_author_of_the_pool_may_read_it_or_it_has_the
     // The pool has no member, so the only Proxy is the server itself.
     let proxies = run(&env, &["get", "proxies", "-o=name"]).unwrap();
     assert_eq!(proxies.lines().count(), 1);
+    // Once the pool exists, its author can neither remove the annotation nor turn it off.
     for value in [json!(null), json!("false")] {
         let change = json!({"metadata": {"annotations": {ANNOTATION: value}}});
         let refusal = patch_as_owner(&env, "search", &change).unwrap_err();
@@ -131,7 +135,8 @@ async fn a_list_is_used_only_if_the_author_of_the_pool_may_read_it_or_it_has_the
         assert!(refusal.contains(POLICY));
     }
 
-    // Without the policy, as before an upgrade, nobody has checked the author.
+    // Without the policy, as before an upgrade, nobody has checked the author. So the operator demands the label, ignores the
+    // changed list, and keeps the member that it has.
     let member = member_at(&env, &server.endpoint).await.unwrap();
     run(&env, &["delete", "validatingadmissionpolicy", POLICY]).unwrap();
     write_list(&secrets, "http://127.0.0.1:9").await;
@@ -142,6 +147,8 @@ async fn a_list_is_used_only_if_the_author_of_the_pool_may_read_it_or_it_has_the
     assert_eq!(kept.accepts_leases(), Ok(()));
 }
 
+/// Somebody who may edit Proxies points a member at a listener of their own, to catch its password from a probe. The
+/// member's Secret names the endpoint that it was issued for, so the operator sends no probe until that endpoint is back.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_password_of_a_line_goes_to_no_other_endpoint() {
     let env = Environment::new("listed-endpoint").await;
@@ -157,7 +164,7 @@ async fn the_password_of_a_line_goes_to_no_other_endpoint() {
     let detach = json!({"ownerReferences": null, "labels": null});
     env.patch(&name, json!({"metadata": detach})).await;
 
-    // Version 0.2.0 wrote the Secret without this annotation.
+    // Version 0.2.0 wrote the Secret without this annotation, so the operator has to add it.
     let secret = format!("{name}-proxy-auth");
     let issued_for = "crawl.example.com/issued-for";
     let earlier = json!({"metadata": {"annotations": {issued_for: null}}});
@@ -167,6 +174,7 @@ async fn the_password_of_a_line_goes_to_no_other_endpoint() {
     })
     .await;
 
+    // Neither another host nor another port of the same host may get the password.
     for ip in ["127.0.0.2", &member.endpoint().unwrap().host] {
         let listener = TcpListener::bind((ip, 0)).await.unwrap();
         let port = listener.local_addr().unwrap().port();

@@ -58,6 +58,11 @@ impl Ec2Fixture {
         self.fake.call(Method::PUT, "denied", actions).await;
     }
 
+    /// Lifts the last [`Self::deny`], by forbidding an action that does not exist.
+    async fn allow_all(&self) {
+        self.deny("Nothing").await;
+    }
+
     async fn last_request(&self) -> Value {
         self.fake.created().await.pop().unwrap()["request"].take()
     }
@@ -69,10 +74,15 @@ fn one_region(group: &str, subnet: &str) -> Value {
     json!({"regions": [{"name": "eu-west-1", "securityGroups": [group], "zones": zones}]})
 }
 
-/// A script with which the next create fails: at once if `kind` is `refuse`, and in its operation if it is `failOperation`.
-fn fail_create(kind: &str, status: u16, code: &str) -> Value {
-    let field = if kind == "refuse" { "reason" } else { "code" };
-    let fault = json!({"type": kind, "status": status, field: code, "message": "no"});
+/// A script with which the next create is refused at once.
+fn refuse_create(status: u16, code: &str) -> Value {
+    let fault = json!({"type": "refuse", "status": status, "reason": code, "message": "no"});
+    json!({"faults": [{"op": "create", "times": 1, "fault": fault}]})
+}
+
+/// A script with which the next create is accepted, and then fails in its operation.
+fn fail_operation(code: &str) -> Value {
+    let fault = json!({"type": "failOperation", "status": 200, "code": code, "message": "no"});
     json!({"faults": [{"op": "create", "times": 1, "fault": fault}]})
 }
 
@@ -113,12 +123,13 @@ impl Fixture for Ec2Fixture {
     }
 
     async fn inject(&self, fault: InjectedFault) {
-        let fail_later = |code| fail_create("failOperation", 200, code);
         let script = match fault {
             InjectedFault::LostReply => return self.fake.run_script("lost-reply").await,
-            InjectedFault::QuotaInOperation => fail_later("Client.VolumeLimitExceeded"),
-            InjectedFault::StockoutInOperation => fail_later("Server.InsufficientInstanceCapacity"),
-            InjectedFault::QuotaAtOnce => fail_create("refuse", 400, "VcpuLimitExceeded"),
+            InjectedFault::QuotaInOperation => fail_operation("Client.VolumeLimitExceeded"),
+            InjectedFault::StockoutInOperation => {
+                fail_operation("Server.InsufficientInstanceCapacity")
+            },
+            InjectedFault::QuotaAtOnce => refuse_create(400, "VcpuLimitExceeded"),
             InjectedFault::CreateHangs => hang_create(),
             InjectedFault::Read(refusal) => match refusal {
                 RefusedCall::Invalid => refuse_read(400, "InvalidParameterValue"),
@@ -181,7 +192,7 @@ async fn every_error_of_a_create_has_its_class() {
         (503, "RequestLimitExceeded", RateLimited, false, ""),
     ];
     for (status, code, class, names_zone, remedy) in errors {
-        let script = fail_create("refuse", status, code);
+        let script = refuse_create(status, code);
         fixture.fake.apply(script).await;
         let error = fixture.provider.create(&request("a")).await.unwrap_err();
         assert_eq!(error.class(), class, "{code}");
@@ -259,6 +270,8 @@ async fn an_account_on_the_free_plan_is_told_which_type_to_set() {
     fixture.finish().await;
 }
 
+/// Without an image in the placement, the provider chooses one for the type's architecture. Only the burstable `t` types
+/// have CPU credits, so the setting must not be sent for another type.
 #[tokio::test]
 async fn the_image_and_the_credits_fit_the_instance_type() {
     let fixture = Ec2Fixture::start().await;
@@ -286,6 +299,8 @@ async fn the_image_and_the_credits_fit_the_instance_type() {
 #[tokio::test]
 async fn a_wrong_placement_is_refused_before_the_create() {
     let fixture = Ec2Fixture::start().await;
+    // `bytes` is the length of the cloud-init, of which EC2 takes 16 KiB. The image with the number 4 is for amd64, and the
+    // default type is not.
     for (placement, bytes, wanted) in [
         (json!({"zone": "eu-west-1c"}), 1, "ec2.regions"),
         (json!({"network": "vpc-1"}), 1, "placement.network"),
@@ -322,6 +337,9 @@ async fn the_check_names_the_remedy_for_each_mistake() {
         assert_eq!(error.class(), ErrorClass::Invalid, "{error}");
         assert!(error.to_string().contains(wanted), "{error}");
     }
+
+    // The check must miss each action of the documented policy. It needs an instance to try the permission to delete, and
+    // must leave that instance running.
     let instance = fixture.create("a").await;
     for action in super::ec2_moto::documented_actions() {
         // Tags are a part of `RunInstances`.
@@ -332,7 +350,7 @@ async fn the_check_names_the_remedy_for_each_mistake() {
         let remedy = format!("allow {action}");
         assert!(error.to_string().contains(&remedy), "{error}");
     }
-    fixture.deny("Nothing").await;
+    fixture.allow_all().await;
     fixture.provider.check().await.unwrap();
     wait_until_running(fixture.provider(), &instance.id).await;
     assert_eq!(fixture.count_created().await, 1);
@@ -367,6 +385,8 @@ async fn a_closed_port_and_an_open_relay_get_a_warning() {
     fixture.finish().await;
 }
 
+/// EC2 recognises a repeated create by its client token, which is the same for one attempt of a Proxy. So a repeat returns
+/// the first instance even while reads do not show it, and fails once that instance is deleted.
 #[tokio::test]
 async fn an_attempt_has_one_instance_even_while_reads_lag_or_after_it_is_gone() {
     let fixture = Ec2Fixture::start().await;
@@ -403,7 +423,7 @@ async fn a_delete_is_forbidden_only_if_the_instance_exists() {
     fixture.deny("TerminateInstances").await;
     let error = provider.delete(&instance.id).await.unwrap_err();
     assert_eq!(error.class(), ErrorClass::Forbidden);
-    fixture.deny("Nothing").await;
+    fixture.allow_all().await;
     provider.delete(&instance.id).await.unwrap();
     wait_until_deleted(provider, &instance.id).await;
     assert_eq!(state().await, Some(InstanceState::Gone(GoneCause::Other)));
@@ -415,6 +435,8 @@ async fn a_delete_is_forbidden_only_if_the_instance_exists() {
     fixture.finish().await;
 }
 
+/// One of the two regions answers with a page that is not from EC2. A listing of all zones reports that region, and a
+/// search that finds nothing in the other fails, because the instance might be in the unreadable one.
 #[tokio::test]
 async fn a_region_that_cannot_be_read_is_not_taken_for_empty() {
     let fixture = Ec2Fixture::start().await;

@@ -3,6 +3,9 @@
 //!
 //! An *operation* is the work that a cloud does after it has accepted a create, and which may still fail. A *script* tells a
 //! fake cloud which faults and delays it has.
+//!
+//! provider_contract.rs calls each test with a new fixture. Clouds differ, so a test takes what it expects from the
+//! constants of [`Fixture`].
 
 use std::error::Error as _;
 use std::sync::Arc;
@@ -147,6 +150,7 @@ pub(crate) fn cluster_tag() -> Tags {
     Tags::from([(names::TAG_CLUSTER.into(), "cluster-1".into())])
 }
 
+/// The request for the Proxy with the UID `uid-NAME` in the cluster `cluster-1`. Equal names give equal requests.
 pub(crate) fn request(name: &str) -> InstanceRequest {
     InstanceRequest {
         name: name.into(),
@@ -278,6 +282,8 @@ pub(crate) async fn a_repeat_after_a_timeout_creates_no_second_instance<F: Fixtu
     assert_eq!(fixture.count_created().await, 1);
 }
 
+/// Another Proxy, and a Proxy of another cluster, ask for a name that is in use. A cloud with unique names refuses both,
+/// and any other cloud gives each an instance of its own.
 pub(crate) async fn a_foreign_instance_with_the_same_name_is_never_adopted<F: Fixture>(
     fixture: &F,
 ) {
@@ -319,6 +325,8 @@ pub(crate) async fn deleting_an_instance_twice_succeeds<F: Fixture>(fixture: &F)
     assert_eq!(provider.list(&request("a").tags).await.unwrap(), []);
 }
 
+/// One Proxy gets three instances of the same name, one after the other. Their IDs must differ, so that a late call about
+/// an old instance cannot reach the present one.
 pub(crate) async fn a_replacement_has_another_id<F: Fixture>(fixture: &F) {
     let provider = fixture.provider();
     let mut ids = Vec::new();
@@ -484,6 +492,8 @@ pub(crate) async fn every_error_has_its_class_and_source<F: Fixture>(fixture: &F
     }
 }
 
+/// After a read was refused for the rate limit, the whole account pauses. The provider must refuse the next call itself,
+/// unless the pause is already over.
 pub(crate) async fn retry_after_is_respected<F: Fixture>(fixture: &F) {
     let provider = fixture.provider();
     fixture
@@ -580,6 +590,8 @@ pub(crate) async fn a_404_page_does_not_mean_that_an_instance_is_deleted<F: Fake
     assert_eq!(deleted.class(), ErrorClass::Transient);
 }
 
+/// The cloud is slow, and the caller gives up on a create and repeats it. The cloud receives both, and must make one
+/// instance.
 pub(crate) async fn a_request_that_arrives_late_creates_no_second_instance<F: FakeFixture>(
     fixture: &F,
 ) {
@@ -626,6 +638,7 @@ pub(crate) async fn the_instance_of_a_lost_reply_is_found_although_reads_lag<F: 
             assert_eq!(error.class(), ErrorClass::Transient);
         }
     }
+    // Without settings, reads no longer lag.
     fixture.fake().apply(json!({"settings": {}})).await;
     let found = restarted.list(&request.tags).await.unwrap();
     let attempts: Vec<_> = found.iter().map(Instance::attempt).collect();
@@ -675,6 +688,8 @@ pub(crate) async fn an_instance_survives_a_restart_of_the_operator<F: FakeFixtur
     assert_eq!(fixture.count_created().await, 1);
 }
 
+/// With `--proxy-port`, the fake runs a proxy for each instance. The given fixture lacks that flag, so the test starts its
+/// own.
 pub(crate) async fn an_instance_can_be_a_real_proxy<F: FakeFixture>(_: &F) {
     let fixture = F::with_flags(&["--proxy-port", "3128"]).await;
     let id = fixture.create("a").await.id;
@@ -690,6 +705,8 @@ pub(crate) async fn an_instance_can_be_a_real_proxy<F: FakeFixture>(_: &F) {
     fixture.finish().await;
 }
 
+/// Checks two delays that a fake can imitate, here of an hour each: a running instance does not listen yet, and a deleted
+/// one is still visible. The given fixture runs no proxies, so the test starts its own.
 pub(crate) async fn an_instance_runs_before_it_listens_and_stays_after_its_delete<
     F: FakeFixture,
 >(
