@@ -1,5 +1,9 @@
 //! The droplets and tags of the fake DigitalOcean. The status of a droplet is computed from stored times when it is
-//! read.
+//! read. The state also holds the team and its rate limit.
+//!
+//! A droplet ends in two steps. A delete, or a create that fails, sets its `disappears_at`. Once that
+//! moment has passed, `update` sets `is_gone`. The other methods look only at this flag, so each call
+//! of the API begins with `update`. A droplet that is gone stays stored, for its action and for tests.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -30,6 +34,7 @@ pub(super) struct Droplet {
     pub(super) request: Value,
     pub(super) created: Now,
     pub(super) address: String,
+    /// The tags of its request, without those that were deleted since.
     tags: Vec<String>,
     /// Whether a test has asked that its creation fails. The droplet then disappears instead of
     /// starting.
@@ -39,6 +44,7 @@ pub(super) struct Droplet {
     deleted: Option<Timestamp>,
     /// The moment on the monotonic clock from which it no longer exists.
     disappears_at: Option<Duration>,
+    /// Whether `update` has seen that moment pass, and has given its address back.
     is_gone: bool,
 }
 
@@ -100,6 +106,8 @@ impl State {
         }
     }
 
+    /// Counts a request against the rate limit. For a team without a limit, the count starts anew
+    /// each time, so the limit is never reached.
     pub(super) fn count_request(&mut self, now: Now) -> Usage {
         if !self.team.rate_limited {
             self.limit = Limit::default();
@@ -107,7 +115,7 @@ impl State {
         self.limit.take(now)
     }
 
-    /// Removes deleted droplets, and makes their addresses available.
+    /// Marks the droplets that have disappeared as gone, and makes their addresses available.
     pub(super) fn update(&mut self, now: Now) {
         for droplet in self.droplets.values_mut() {
             if !droplet.is_gone && droplet.disappears_at.is_some_and(|at| at <= now.elapsed) {
@@ -159,6 +167,7 @@ impl State {
             .droplets
             .values()
             .find(|droplet| droplet.action() == id)?;
+        // Only a droplet whose creation fails can be gone while it is still new.
         let status = match (self.status(droplet, now), droplet.is_gone) {
             ("new", false) => "in-progress",
             ("new", true) => "errored",

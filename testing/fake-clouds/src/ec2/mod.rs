@@ -20,6 +20,8 @@
 //! | `GET /fake/violations` | requests and responses that violate the model |
 
 mod catalog;
+mod credentials;
+mod filters;
 mod state;
 mod wire;
 
@@ -32,8 +34,9 @@ use parking_lot::Mutex;
 use runtime_kit::Clock;
 use serde_json::{Value, json};
 
+use self::catalog::select;
 pub use self::catalog::{CLOSED_GROUP, FOREIGN_GROUP, GROUP, OPEN_GROUP, subnet};
-use self::catalog::{filter, select};
+use self::filters::filter;
 use self::state::{Instance, Launched, State};
 use self::wire::{items, text};
 use crate::faults::{self, InjectedError, Op, OperationError, Script};
@@ -56,6 +59,7 @@ pub struct Ec2 {
     proxies: Option<Proxies>,
 }
 
+/// A request to the API that is authenticated, and matches the model.
 struct Call {
     action: String,
     region: String,
@@ -101,6 +105,8 @@ impl ApiError {
     }
 }
 
+/// Builds a response whose root element has this name and content. `attributes` is empty, or starts
+/// with a space.
 fn xml(status: u16, root: &str, attributes: &str, content: &Value) -> FakeResponse {
     let content = wire::to_xml(content);
     let head = r#"<?xml version="1.0" encoding="UTF-8"?>"#;
@@ -137,50 +143,6 @@ impl Ec2 {
 
     fn now(&self) -> Now {
         Now::of(&*self.clock)
-    }
-
-    /// Answers a request to STS or to the Pod Identity agent. Returns `None` for other requests.
-    fn issue_credentials(&self, request: &Request) -> Option<FakeResponse> {
-        let form = wire::parse_form(&request.text).ok()?;
-        let is_sts = form["Action"] == "AssumeRoleWithWebIdentity";
-        let (token, token_field) = match request.path.as_str() {
-            "/" if is_sts => (text(&form["WebIdentityToken"]), "SessionToken"),
-            "/v1/credentials" => (header(request, "authorization"), "Token"),
-            _ => return None,
-        };
-        let session = self.state.lock().open_session(token, self.now());
-        let Some((number, expires)) = session else {
-            let error = json!({"Error": {"Code": "AccessDenied", "Message": "Not authorized"}});
-            return Some(xml(403, "ErrorResponse", "", &error));
-        };
-        let issued = json!({
-            "AccessKeyId": format!("temporary-{number}"), "SecretAccessKey": "secret",
-            token_field: number.to_string(), "Expiration": expires,
-        });
-        if !is_sts {
-            return Some(FakeResponse::json(200, &issued));
-        }
-        let result = json!({"AssumeRoleWithWebIdentityResult": {"Credentials": issued}});
-        Some(xml(200, "AssumeRoleWithWebIdentityResponse", "", &result))
-    }
-
-    /// Returns the region for which the request is signed.
-    fn authenticate(&self, request: &Request) -> Option<String> {
-        let scope =
-            header(request, "authorization").strip_prefix("AWS4-HMAC-SHA256 Credential=")?;
-        let parts: Vec<_> = scope.split('/').collect();
-        let [key, _date, region, "ec2", _] = parts[..] else {
-            return None;
-        };
-        // The security token of temporary credentials is their number. The permanent key has none.
-        let is_valid = match header(request, "x-amz-security-token").parse::<usize>() {
-            Ok(number) => {
-                let expires = *self.state.lock().sessions.get(number)?;
-                key == format!("temporary-{number}") && self.clock.now() < expires
-            },
-            Err(_) => key == ACCESS_KEY,
-        };
-        is_valid.then(|| region.into())
     }
 
     /// Authenticates a request, checks it against the model and the denied actions, and returns its
@@ -266,6 +228,7 @@ impl Ec2 {
         found.ok_or_else(ApiError::unauthorized)
     }
 
+    /// Carries out `RunInstances`. A repeated request gets its earlier instance, and no second proxy.
     async fn launch(
         &self,
         call: &Call,
@@ -355,6 +318,7 @@ impl Ec2 {
         }
     }
 
+    /// Carries out `DescribeInstances`. It returns several pages only if the call has `MaxResults`.
     fn describe(&self, call: &Call) -> Result<Value, ApiError> {
         let request = &call.parameters;
         let ids = items(&request["InstanceId"]);
@@ -387,6 +351,7 @@ impl Ec2 {
         Ok(json!({"reservationSet": reservations, "nextToken": next}))
     }
 
+    /// Builds the response to an action. A body that violates the model is recorded, but still sent.
     fn answer(&self, action: &str, result: Result<Value, ApiError>) -> FakeResponse {
         let root = format!("{action}Response");
         match result {
@@ -405,7 +370,8 @@ impl Ec2 {
         }
     }
 
-    /// The kind and the zone of a call, for the faults of a script.
+    /// Returns the kind and the zone of a call, by which a script selects its faults. A call that
+    /// names neither a zone nor a known instance has its region in place of a zone.
     fn classify(&self, call: &Call) -> (Op, String) {
         let id = text(&call.parameters["InstanceId"][0]);
         let zone = self.state.lock().instance(id).map(|each| each.zone.clone());
@@ -415,14 +381,17 @@ impl Ec2 {
                 return (Op::Create, zone.into());
             },
             "TerminateInstances" => Op::Delete,
+            // The ID is empty if the call names no instance.
             "DescribeInstances" if id.is_empty() => Op::List,
             "DescribeInstances" => Op::Get,
             "GetConsoleOutput" => Op::Console,
+            // EC2 has no operations, so this kind stands for the reads of the catalog.
             _ => Op::Operation,
         };
         (op, zone.unwrap_or_else(|| call.region.clone()))
     }
 
+    /// Serves the paths below `/fake/`, which the table at the top of this file lists.
     async fn handle_test_request(&self, request: &Request) -> Result<FakeResponse, String> {
         let id = request
             .query
@@ -476,6 +445,7 @@ impl Fake for Ec2 {
             let wrong = |what| FakeResponse::json(400, &json!({"error": what}));
             return CallEnd::Respond(answer.unwrap_or_else(wrong));
         }
+        // This comes before `parse`, because a client that asks for credentials cannot sign yet.
         if let Some(answer) = self.issue_credentials(&request) {
             return CallEnd::Respond(answer);
         }
@@ -483,6 +453,7 @@ impl Fake for Ec2 {
             Ok(call) => call,
             Err(error) => return CallEnd::Respond(error.answer()),
         };
+        // A dry run ends here, so it neither counts as a call nor uses up a fault.
         if call.parameters["DryRun"] == "true" {
             return CallEnd::Respond(dry_run(&call).answer());
         }
@@ -515,11 +486,4 @@ fn take_parameter(form: &mut Value, name: &str) -> String {
         .as_object_mut()
         .and_then(|fields| fields.shift_remove(name));
     text(&removed.unwrap_or_default()).to_owned()
-}
-
-fn header<'a>(request: &'a Request, name: &str) -> &'a str {
-    let value = request.headers.get(name);
-    value
-        .and_then(|value| value.to_str().ok())
-        .unwrap_or_default()
 }

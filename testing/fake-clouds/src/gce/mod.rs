@@ -23,15 +23,14 @@ mod disks;
 mod filter;
 mod images;
 mod state;
+mod test_requests;
+mod tokens;
 
 use std::sync::Arc;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use http::{HeaderMap, Method as Verb};
 use parking_lot::Mutex;
 use runtime_kit::Clock;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use self::answers::ApiError;
 use self::filter::Filter;
@@ -45,13 +44,6 @@ use crate::serve::{CallEnd, Fake, FakeResponse, Request};
 
 /// Upper limit of the page size.
 const MAX_RESULTS: u32 = 500;
-/// The scopes that `gcloud auth application-default login` grants.
-const LOGIN_SCOPES: [&str; 4] = [
-    "openid",
-    "https://www.googleapis.com/auth/userinfo.email",
-    "https://www.googleapis.com/auth/cloud-platform",
-    "https://www.googleapis.com/auth/sqlservice.login",
-];
 
 #[derive(Debug)]
 pub struct Gce {
@@ -111,27 +103,7 @@ impl Gce {
         Ok(call)
     }
 
-    /// Checks for a bearer token that an accepted key has signed.
-    fn is_authentic(&self, headers: &HeaderMap) -> bool {
-        let token = headers
-            .get(http::header::AUTHORIZATION)
-            .and_then(|value| value.to_str().ok())
-            .and_then(|value| value.strip_prefix("Bearer "));
-        let Some(token) = token else {
-            return false;
-        };
-        // A token is a JWT, whose header names the signing key in the field `kid`.
-        let key = || {
-            let (head, _) = token.split_once('.')?;
-            let head: Value = serde_json::from_slice(&URL_SAFE_NO_PAD.decode(head).ok()?).ok()?;
-            head.get("kid")?.as_str().map(str::to_owned)
-        };
-        match &self.state.lock().keys {
-            None => !token.is_empty(),
-            Some(keys) => key().is_some_and(|key| keys.contains(&key)),
-        }
-    }
-
+    /// Does what the call asks for. With a `failure`, an insert is accepted, but its operation fails.
     async fn carry_out(
         &self,
         call: &Call<'_>,
@@ -139,6 +111,7 @@ impl Gce {
         failure: Option<OperationError>,
     ) -> Result<Value, ApiError> {
         let now = self.now();
+        // This comes first, so that an insert can take the address of an instance that has stopped.
         self.state.lock().update(now);
         match op(call) {
             Op::Create => {
@@ -195,6 +168,8 @@ impl Gce {
         // The block ends the lock before the proxy is awaited.
         let operation = {
             let mut state = self.state.lock();
+            // A repeated request is looked for first, or it would be refused for the name of its
+            // own instance.
             let earlier = request_id
                 .as_deref()
                 .and_then(|id| state.operation_of_request(project, id));
@@ -266,6 +241,8 @@ impl Gce {
         Ok(answers::instance(instance, status))
     }
 
+    /// Returns one page of the instances that match the filter, in the order of their IDs. The token
+    /// of the next page has the last ID on this one.
     fn list(&self, call: &Call<'_>, now: Now) -> Result<Value, ApiError> {
         let requested = |name| call.parameters.get(name).map(String::as_str);
         let text = requested("filter").unwrap_or_default();
@@ -297,6 +274,7 @@ impl Gce {
                 continue;
             }
             if items.len() >= usize::try_from(size).unwrap_or(usize::MAX) {
+                // This instance matches but does not fit, so there is another page.
                 next_page_after = Some(last_id);
                 break;
             }
@@ -325,114 +303,17 @@ impl Gce {
         Ok(answers::console(instance, start.unwrap_or_default()))
     }
 
-    fn answer(&self, call: Option<&Call<'_>>, result: Result<Value, ApiError>) -> FakeResponse {
-        match result {
-            Ok(body) => {
-                let checked = call.map(|call| self.api.check_response(call.method, &body));
-                if let Some(Err(what)) = checked {
-                    self.journal.record_violation(format!("response: {what}"));
-                }
-                FakeResponse::json(200, &body)
-            },
-            Err(refused) => {
-                let answer = FakeResponse::json(refused.status, &refused.body());
-                match refused.retry_after {
-                    Some(after) => answer.with("retry-after", after),
-                    None => answer,
-                }
-            },
-        }
-    }
-
-    /// Answers a request for an OAuth token (RFC 6749, sections 5.1 and 5.2). By section 6, a refresh cannot
-    /// add a scope to those of the login.
-    fn token(&self, request: &Request) -> FakeResponse {
-        self.journal.record_call("token");
-        let scopes = request
-            .body
-            .as_ref()
-            .and_then(|body| body["scope"].as_str());
-        let adds_scope = scopes
-            .unwrap_or_default()
-            .split_whitespace()
-            .any(|scope| !LOGIN_SCOPES.contains(&scope));
-        if adds_scope {
-            return FakeResponse::json(400, &json!({"error": "invalid_scope"}));
-        }
-        let status = self.state.lock().token_status;
-        let body = match status {
-            200 => json!({"access_token": "token", "token_type": "Bearer", "expires_in": 3600}),
-            _ => json!({"error": "invalid_grant"}),
+    /// Builds the response to a call. A body that violates the API's description is recorded, but
+    /// still sent.
+    fn answer(&self, call: &Call<'_>, result: Result<Value, ApiError>) -> FakeResponse {
+        let body = match result {
+            Ok(body) => body,
+            Err(error) => return error_response(error),
         };
-        FakeResponse::json(status, &body)
-    }
-
-    fn handle_test_request(&self, request: &Request) -> FakeResponse {
-        let changed = match (&request.verb, request.path.as_str()) {
-            (&Verb::PUT, "/fake/script") => Script::read(&request.text)
-                .map(|script| self.state.lock().setup.apply(script))
-                .map_err(|error| error.to_string()),
-            (&Verb::PUT, "/fake/keys") => serde_json::from_str(&request.text)
-                .map(|keys| self.state.lock().keys = keys)
-                .map_err(|error| error.to_string()),
-            (&Verb::PUT, "/fake/token-status") => serde_json::from_str(&request.text)
-                .map(|status| self.state.lock().token_status = status)
-                .map_err(|error| error.to_string()),
-            (&Verb::POST, "/fake/preempt") => self.preempt(request),
-            (&Verb::PUT, "/fake/console") => self.set_console(request),
-            (&Verb::POST, "/fake/token") => return self.token(request),
-            (&Verb::GET, "/fake/created") => {
-                let mut state = self.state.lock();
-                state.update(self.now());
-                return FakeResponse::json(200, &json!(state.created_instances()));
-            },
-            (_, _) => {
-                let no_such_path = || FakeResponse::json(404, &json!({"error": "no such path"}));
-                return self.journal.answer(request).unwrap_or_else(no_such_path);
-            },
-        };
-        match changed {
-            Ok(()) => FakeResponse::json(200, &json!({})),
-            Err(what) => FakeResponse::json(400, &json!({"error": what})),
+        if let Err(what) = self.api.check_response(call.method, &body) {
+            self.journal.record_violation(format!("response: {what}"));
         }
-    }
-
-    /// Preempts the spot instance that a test names.
-    fn preempt(&self, request: &Request) -> Result<(), String> {
-        let FullName {
-            project,
-            zone,
-            name,
-        } = instance_in_query(request);
-        let not_spot = || format!("{name:?} is not a spot instance");
-        let mut state = self.state.lock();
-        let now = self.now();
-        let id = state
-            .find_existing(project, zone, name, now)
-            .ok_or_else(not_spot)?
-            .id;
-        let was_preempted = state.preempt(id, now);
-        if was_preempted {
-            Ok(())
-        } else {
-            Err(not_spot())
-        }
-    }
-
-    /// Writes the body of a test's request to the console of the instance that it names.
-    fn set_console(&self, request: &Request) -> Result<(), String> {
-        let FullName {
-            project,
-            zone,
-            name,
-        } = instance_in_query(request);
-        let mut state = self.state.lock();
-        let Some(instance) = state.find_existing(project, zone, name, self.now()) else {
-            return Err(format!("there is no instance {name:?}"));
-        };
-        let id = instance.id;
-        state.set_console(id, request.text.clone());
-        Ok(())
+        FakeResponse::json(200, &body)
     }
 }
 
@@ -443,7 +324,7 @@ impl Fake for Gce {
         }
         let call = match self.check(&request) {
             Ok(call) => call,
-            Err(refused) => return CallEnd::Respond(self.answer(None, Err(refused))),
+            Err(refused) => return CallEnd::Respond(error_response(refused)),
         };
         self.journal.record_call(&call.method.id);
         let op = op(&call);
@@ -451,13 +332,23 @@ impl Fake for Gce {
         let fault = self.state.lock().setup.take_fault(op, &zone);
         let carry_out = async |failure| {
             let result = self.carry_out(&call, request.body, failure).await;
-            self.answer(Some(&call), result)
+            self.answer(&call, result)
         };
-        let refuse = |refusal| self.answer(Some(&call), Err(ApiError::from(refusal)));
+        let refuse = |refusal| error_response(ApiError::from(refusal));
         faults::run_with_fault(fault, &*self.clock, carry_out, refuse).await
     }
 }
 
+/// Builds the response for an error of the API.
+fn error_response(error: ApiError) -> FakeResponse {
+    let response = FakeResponse::json(error.status, &error.body());
+    match error.retry_after {
+        Some(after) => response.with("retry-after", after),
+        None => response,
+    }
+}
+
+/// Returns the kind of a call, by which a script selects its faults.
 fn op(call: &Call<'_>) -> Op {
     match call.method.id.as_str() {
         "compute.instances.insert" => Op::Create,
@@ -469,6 +360,7 @@ fn op(call: &Call<'_>) -> Op {
     }
 }
 
+/// Returns a parameter of the path or the query, which is empty if it is missing.
 fn parameter<'a>(call: &'a Call<'_>, name: &str) -> &'a str {
     call.parameters
         .get(name)
@@ -493,19 +385,6 @@ fn find_instance<'a>(
     instance.ok_or_else(|| not_found(call))
 }
 
-/// The instance that the query of a test's request names.
-fn instance_in_query(request: &Request) -> FullName<'_> {
-    let value_of = |wanted: &str| {
-        let pair = request.query.iter().find(|(key, _)| key == wanted);
-        pair.map(|(_, value)| value.as_str()).unwrap_or_default()
-    };
-    FullName {
-        project: value_of("project"),
-        zone: value_of("zone"),
-        name: value_of("instance"),
-    }
-}
-
 /// Checks that a request ID is a UUID, and not the one that has only zeros.
 fn check_request_id(id: &str) -> Result<(), ApiError> {
     let is_nil = id.bytes().all(|b| b == b'0' || b == b'-');
@@ -526,7 +405,9 @@ fn is_uuid(text: &str) -> bool {
 mod tests {
     use std::time::Duration;
 
+    use http::Method as Verb;
     use runtime_kit::SteppedClock;
+    use serde_json::json;
 
     use super::*;
 

@@ -1,5 +1,9 @@
 //! The instances and operations of the fake Compute Engine. Their state is computed from stored
 //! times when it is read.
+//!
+//! There are two views. Writes see the present, through `find_existing`. Reads see the state of
+//! `reads_lag` ago, through `shown` and `shown_in_zone`. So a deleted instance stays stored for that
+//! long, until `update` removes it. A `key` is the name or the ID of an instance or an operation.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -106,7 +110,7 @@ impl Instance {
         self.accepted <= at && !is_deleted
     }
 
-    /// Returns the time of its deletion.
+    /// Returns the moment from which it no longer exists, which may still be to come.
     fn deleted_at(&self) -> Option<Duration> {
         let stop = self.stop.filter(|stop| stop.end == End::Delete)?;
         Some(stop.done)
@@ -158,6 +162,7 @@ impl State {
     pub(super) fn update(&mut self, now: Now) {
         self.release_addresses(now);
         self.record_deletions(now);
+        // The removal comes last, because both steps above need the deleted instances.
         let lag = self.setup.settings.reads_lag();
         self.instances.retain(|_, instance| {
             instance
@@ -220,7 +225,8 @@ impl State {
             .find(|(instance, _)| instance.matches(project, zone, key))
     }
 
-    /// Returns the instances of a zone as a read shows them, starting after an ID.
+    /// Returns the instances of a zone as a read shows them, starting after an ID. With 0, it
+    /// returns all.
     pub(super) fn shown_in_zone(
         &self,
         project: &str,
@@ -322,6 +328,7 @@ impl State {
         self.instances.insert(id, instance);
     }
 
+    /// Begins to delete an instance, and returns the operation. Returns `None` for an unknown ID.
     pub(super) fn delete(&mut self, id: u64, now: Now) -> Option<Operation> {
         let ends = now.elapsed + self.setup.settings.stop();
         let instance = self.instances.get_mut(&id)?;

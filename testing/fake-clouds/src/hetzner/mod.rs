@@ -131,6 +131,7 @@ impl Hetzner {
         }
     }
 
+    /// Does what the call asks for. With a `failure`, a create is accepted, but its actions fail.
     async fn carry_out(
         &self,
         call: &Call<'_>,
@@ -138,6 +139,7 @@ impl Hetzner {
         failure: Option<OperationError>,
     ) -> Result<Value, ApiError> {
         let now = self.now();
+        // This must come first, because the methods below take each stored server for an existing one.
         self.state.lock().update(now);
         match call.method.id.as_str() {
             "create_server" => self.create(body.unwrap_or_default(), failure, now).await,
@@ -291,27 +293,22 @@ impl Hetzner {
         Ok(page.of("actions", matching.collect()))
     }
 
-    fn answer(&self, call: Option<&Call<'_>>, result: Result<Value, ApiError>) -> FakeResponse {
-        match result {
-            Ok(body) => {
-                let checked = call.map(|call| self.api.check_response(call.method, &body));
-                if let Some(Err(what)) = checked {
-                    self.journal.record_violation(format!("response: {what}"));
-                }
-                let is_create = call.is_some_and(|call| call.method.id == "create_server");
-                FakeResponse::json(if is_create { 201 } else { 200 }, &body)
-            },
-            Err(refused) => {
-                let answer = FakeResponse::json(refused.status, &refused.body());
-                match refused.retry_after {
-                    Some(after) => answer.with("retry-after", after),
-                    None => answer,
-                }
-            },
+    /// Builds the response to a call. A body that violates the API's description is recorded, but
+    /// still sent.
+    fn answer(&self, call: &Call<'_>, result: Result<Value, ApiError>) -> FakeResponse {
+        let body = match result {
+            Ok(body) => body,
+            Err(error) => return error_response(error),
+        };
+        if let Err(what) = self.api.check_response(call.method, &body) {
+            self.journal.record_violation(format!("response: {what}"));
         }
+        let is_create = call.method.id == "create_server";
+        FakeResponse::json(if is_create { 201 } else { 200 }, &body)
     }
 
-    /// Returns the location that a call concerns.
+    /// Returns the location that a call concerns, which a script calls its zone. A create names it
+    /// in its body, and other calls name a server. It is empty if there is neither.
     fn zone(&self, call: &Call<'_>, body: Option<&Value>) -> String {
         if let Some(body) = body {
             return state::text(body, "location");
@@ -323,6 +320,7 @@ impl Hetzner {
             .unwrap_or_default()
     }
 
+    /// Adds the headers that each response of the API has: the rate limit, and an ID of the request.
     fn with_headers(&self, answer: FakeResponse, status: LimitStatus) -> FakeResponse {
         let LimitStatus {
             limit,
@@ -341,7 +339,7 @@ impl Hetzner {
     async fn handle_call(&self, request: Request) -> CallEnd {
         let call = match self.check(&request) {
             Ok(call) => call,
-            Err(refused) => return CallEnd::Respond(self.answer(None, Err(refused))),
+            Err(refused) => return CallEnd::Respond(error_response(refused)),
         };
         self.journal.record_call(&call.method.id);
         let op = op(&call);
@@ -349,12 +347,13 @@ impl Hetzner {
         let fault = self.state.lock().setup.take_fault(op, &zone);
         let carry_out = async |failure| {
             let result = self.carry_out(&call, request.body, failure).await;
-            self.answer(Some(&call), result)
+            self.answer(&call, result)
         };
-        let refuse = |refusal| self.answer(Some(&call), Err(ApiError::from(refusal)));
+        let refuse = |refusal| error_response(ApiError::from(refusal));
         faults::run_with_fault(fault, &*self.clock, carry_out, refuse).await
     }
 
+    /// Serves the paths below `/fake/`, which the table at the top of this file lists.
     fn handle_test_request(&self, request: &Request) -> FakeResponse {
         let server = request
             .query
@@ -399,12 +398,13 @@ impl Fake for Hetzner {
         if request.path.starts_with("/fake/") {
             return CallEnd::Respond(self.handle_test_request(&request));
         }
+        // The limit comes before all checks, so invalid requests count too.
         let (outcome, limit_status) = match self.count_request() {
             Ok(status) => (self.handle_call(request).await, status),
             Err(status) => {
                 let message = "limit of requests per hour reached";
                 let refused = ApiError::new(429, "rate_limit_exceeded", message);
-                (CallEnd::Respond(self.answer(None, Err(refused))), status)
+                (CallEnd::Respond(error_response(refused)), status)
             },
         };
         match outcome {
@@ -421,6 +421,16 @@ fn token(headers: &HeaderMap) -> Option<&str> {
         .filter(|token| !token.is_empty())
 }
 
+/// Builds the response for an error of the API.
+fn error_response(error: ApiError) -> FakeResponse {
+    let response = FakeResponse::json(error.status, &error.body());
+    match error.retry_after {
+        Some(after) => response.with("retry-after", after),
+        None => response,
+    }
+}
+
+/// Returns the kind of a call, by which a script selects its faults.
 fn op(call: &Call<'_>) -> Op {
     match call.method.id.as_str() {
         "create_server" => Op::Create,
@@ -435,7 +445,7 @@ fn parameter<'a>(call: &'a Call<'_>, name: &str) -> Option<&'a str> {
     call.parameters.get(name).map(String::as_str)
 }
 
-/// Returns the ID in the path.
+/// Returns the ID in the path. Without one it returns 0, which no server or action has.
 fn id(call: &Call<'_>) -> u64 {
     let id = parameter(call, "id").and_then(|id| id.parse().ok());
     id.unwrap_or_default()

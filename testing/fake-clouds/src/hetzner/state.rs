@@ -1,5 +1,8 @@
 //! The servers and actions of the fake Hetzner Cloud. Their state is computed from stored times
 //! when it is read.
+//!
+//! A server whose `disappears_at` has passed stays stored until `update` removes it, and the other
+//! methods still find it. So each call of the API begins with `update`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -78,6 +81,7 @@ pub(super) struct State {
     servers: BTreeMap<u64, Server>,
     actions: Vec<Action>,
     last_id: u64,
+    /// All servers whose create has not failed, including the deleted ones.
     created_servers: Vec<CreatedServer>,
 }
 
@@ -126,6 +130,7 @@ impl State {
         self.servers.values_mut().find(|server| server.name == name)
     }
 
+    /// Whether reads show the server yet. A new one appears only after `reads_lag`.
     pub(super) fn is_visible(&self, server: &Server, now: Now) -> bool {
         server.accepted + self.setup.settings.reads_lag() <= now.elapsed
     }
@@ -216,6 +221,8 @@ impl State {
             });
         }
         self.servers.insert(id, server.clone());
+        // The creation takes the first third of the boot, as in `status`. A failure shows only at
+        // the end of the boot, when the server disappears.
         let creation_time = if failed { boot } else { boot / 3 };
         let create_action =
             self.add_action("create_server", id, creation_time, failure.clone(), now);
@@ -227,6 +234,7 @@ impl State {
         }
     }
 
+    /// Begins to delete a server, and returns it with the action. Returns `None` for an unknown ID.
     pub(super) fn delete(&mut self, id: u64, now: Now) -> Option<(Server, Action)> {
         let stop = self.setup.settings.stop();
         let server = self.servers.get_mut(&id)?;
