@@ -29,7 +29,7 @@ from scheduling import AloneLastScheduling
 from crawl_leases import Client, _background
 from crawl_leases._kube.api import Api
 
-pytest.register_assert_rewrite("ordinary.compare")
+pytest.register_assert_rewrite("login_machines", "ordinary.compare")
 
 T = TypeVar("T")
 

@@ -3,6 +3,9 @@
 `shop` is a fake site, and the pools `six` and `one` have six exits and one. A control request repeats a GET that has
 recently worked, to tell a refused page from a banned exit. A plain lease comes from `lease`, without an adapter.
 An account is a client with the option `session`, which keeps its exit.
+
+The site always refuses /forbidden, /captcha and /crash. `ban_first` makes it refuse the first exits that visit it, and
+`break_first` makes the first proxy fail. A refused exit only pauses at first, but with `pace=False` it gets a cooldown.
 """
 
 import asyncio
@@ -138,6 +141,11 @@ def shows_password(error, log=""):
 @each_library
 @pytest.mark.parametrize("pace", [True, False])
 def test_bans_bad_pages_and_broken_proxies_are_told_apart(library, shop, monkeypatch, pace):
+    """The first proxy is broken, the next exit gets captchas, and some pages fail through every exit.
+
+    So the order reaches the site twice: through the banned exit, and through a good one. The bad pages must cost no
+    exit a cooldown, and the payment is not repeated after its 500, because the site may have carried it out.
+    """
     monkeypatch.setenv("NO_PROXY", f"*,{shop.host}")
     shop.break_first(502)
     shop.ban_first(1, CAPTCHA)
@@ -173,6 +181,11 @@ def test_a_refused_exit_does_not_use_up_the_last_attempt_of_a_page(shop):
 
 
 def test_a_request_that_outlives_its_session_causes_no_second_summary(shop, caplog):
+    """The site holds back a redirect until the session is closed, and has logged its summary.
+
+    The request still follows the redirect, but that must not count as a new crawl with a summary of its own.
+    """
+
     def redirect_late(visit):
         if visit.path != "/late":
             return None
@@ -206,6 +219,10 @@ def test_a_gateway_changes_the_exit_after_a_ban(library, pool, shop):
 @pytest.mark.group("more-crawls", main=["aiohttp", "requests"])
 @each_library
 def test_a_refusal_at_a_gateway_costs_only_its_own_connection(library, shop):
+    """One lease has two connections, and the site bans the address of one.
+
+    The client must never use that connection again, but must keep the other, whose address the site then sees again.
+    """
     # Each connection to the gateway has its own address, and the site bans the second one.
     shop.policy = lambda visit: CAPTCHA if visit.address in shop.addresses()[1:2] else None
     shop.delay = 0.05
@@ -299,6 +316,7 @@ def test_each_move_of_a_plain_lease_with_a_session_causes_a_warning(shop, caplog
 
 
 def test_the_only_exit_gets_no_cooldown_and_a_refusal_is_returned_after_the_wait(shop):
+    """If a site refuses every exit of a pool, nothing shows that an exit is at fault, so the site is reported."""
     # The server calls a host closed after five seconds of refusals, and may hear of the first one late.
     with LeaseSession("one", wait=10) as session:
         assert session.get(shop.http).ok
@@ -311,6 +329,10 @@ def test_the_only_exit_gets_no_cooldown_and_a_refusal_is_returned_after_the_wait
 
 @pytest.mark.group("slow")
 def test_without_pacing_the_only_exit_is_reported_for_a_ban_but_not_for_a_page(shop):
+    """The forbidden pages cost no cooldown, because the exit still gets other pages.
+
+    After the ban it gets none, so its cooldown begins, and the pool has no exit left for the page.
+    """
     with LeaseSession("one", wait=0, pace=False) as session:
         paths = ["/forbidden/1", "/", "/forbidden/2"]
         assert [session.get(shop.http + path).status_code for path in paths] == [403, 200, 403]
@@ -323,6 +345,7 @@ def test_without_pacing_the_only_exit_is_reported_for_a_ban_but_not_for_a_page(s
 
 @pytest.mark.group("slow")
 def test_pages_wait_while_only_a_broken_exit_is_not_banned(shop, caplog):
+    """Five exits are reported as banned, and the proxy of the sixth fails. The pages must wait instead of failing."""
     shop.proxy_error = {EXITS[0]: 502}.get
     with ExitStack() as stack:
         proxies = [stack.enter_context(lease("six", target=shop.host)) for _ in EXITS]
@@ -339,6 +362,7 @@ def test_pages_wait_while_only_a_broken_exit_is_not_banned(shop, caplog):
 
 @pytest.mark.group("slow")
 def test_an_account_keeps_its_exit_while_it_pauses_and_leaves_it_when_the_pauses_run_out(shop):
+    """The greeting names the exit. It stays the same after a few 503s, and changes after a lasting ban."""
     with LeaseSession("six", session=shop.host) as session:
         greeting = session.get(shop.http).text
         shop.policy = lambda visit: (503, {}, "Later") if len(shop.visits) < 6 else None
@@ -351,6 +375,7 @@ def test_an_account_keeps_its_exit_while_it_pauses_and_leaves_it_when_the_pauses
 
 @pytest.mark.parametrize("pace", [True, False])
 def test_an_account_leaves_its_exit_for_a_ban_but_not_for_a_page(shop, pace):
+    """The account moves from the banned first exit to the one in `greeting`, and stays there after /forbidden."""
     shop.ban_first()
     with LeaseSession("six", session=shop.host, pace=pace) as session:
         greeting = session.get(shop.http).text
@@ -360,6 +385,7 @@ def test_an_account_leaves_its_exit_for_a_ban_but_not_for_a_page(shop, pace):
 
 
 def test_a_broken_proxy_is_left_even_without_retries(shop):
+    """The first page gets the proxy's error, as it has no retry. The only lease must still move for later pages."""
     shop.break_first(402)
     with LeaseSession("six", retries=0, max_leases=1) as session:
         assert session.get(shop.http).status_code == 402
@@ -368,6 +394,7 @@ def test_a_broken_proxy_is_left_even_without_retries(shop):
 
 
 def test_a_rule_that_fails_does_not_keep_the_lease(shop):
+    """The rule returns True for the first response, which is no verdict. The only exit must be free after that."""
     with LeaseSession("one", rule=lambda response: len(shop.visits) == 1) as session:
         with pytest.raises(ConfigurationError, match='"Banned".*True'):
             session.get(shop.http)
@@ -375,6 +402,11 @@ def test_a_rule_that_fails_does_not_keep_the_lease(shop):
 
 
 def test_no_side_door_leaves_without_a_proxy(shop):
+    """Tries the features with which a library could send a request around our adapter.
+
+    The second request of a digest login must use the lease. Another HTTPAdapter, a request without middlewares, and a
+    BasicCrawler must be refused.
+    """
     challenge = (401, {"WWW-Authenticate": 'Digest realm="shop", nonce="1"'}, "")
     shop.policy = lambda visit: None if "authorization" in visit.headers else challenge
     with LeaseSession("six") as session:
@@ -449,6 +481,7 @@ def test_crawlee_adds_no_retries(web, shop):
 
 @pytest.mark.parametrize("library", ["requests", "httpx", "aiohttp"])
 def test_a_body_from_a_pipe_is_sent_only_once(library, shop):
+    """A pipe cannot be read again, so the program gets the 403 of the banned exit instead of a retry."""
     shop.ban_first()
     reader, writer = os.pipe()
     os.close(writer)
@@ -459,6 +492,7 @@ def test_a_body_from_a_pipe_is_sent_only_once(library, shop):
 
 @each_library
 def test_a_form_that_redirects_to_itself_is_sent_once_and_gets_its_page(library, shop):
+    """The GET after the redirect gets a 429. Only that GET is repeated, and not the POST that has led to it."""
     answers = iter([(303, {"Location": "/form"}, ""), TOO_MANY])
     shop.policy = lambda visit: next(answers, None)
     with client(library, "six") as fetch:
@@ -476,6 +510,8 @@ def test_crawlee_repeats_only_the_hop_that_has_failed(shop):
 
 
 def test_aiohttp_waits_for_100_continue_again_in_a_retry(web, shop):
+    """The server refuses the first request before its body. The retry must still have that body to send."""
+
     async def serve(reader, writer):
         heads.append(await reader.readuntil(b"\r\n\r\n"))
         if len(heads) == 1:

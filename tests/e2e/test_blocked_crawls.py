@@ -2,6 +2,9 @@
 
 The clients must recognise these pages without a rule of the user's. A response's mark, `lease_block`, names the block
 that it is. A pass is what a site gives to an address that has answered its challenge.
+
+The names in the tests are those of that table. `aws-waf` (status 202), `anubis` (200), `cloudflare-challenge` (403) and
+`vercel` (429) are challenges. `amazon` and `imperva` are blocks with status 200, and `google` redirects to one.
 """
 
 import asyncio
@@ -184,6 +187,7 @@ def test_the_server_learns_the_name_and_counts_refusals_but_no_rate(shop):
 @pytest.mark.group("more-crawls")
 @pytest.mark.parametrize(("name", "packed"), [("imperva", True), ("google", False), ("vercel", False)])
 def test_an_unchanged_spider_gets_all_pages_and_caches_no_block(name, packed, shop, tmp_path):
+    """The second crawl reads only the cache of the first, and must find every real page there."""
     block_first(shop, name, packed=packed)
     urls = pages(shop.https, 30)
     for is_offline in (False, True):
@@ -196,6 +200,10 @@ def test_an_unchanged_spider_gets_all_pages_and_caches_no_block(name, packed, sh
 
 @pytest.mark.group("more-crawls")
 def test_scrapy_marks_or_replaces_a_block_page_that_an_earlier_crawl_has_cached(shop, tmp_path):
+    """The first crawl has the table turned off, and so caches the block page.
+
+    A crawl that may only read the cache gets it with a mark. One that may use the network fetches the real page.
+    """
     shop.page = block_page("imperva", packed=True)
     [url] = pages(shop.https, 1)
     settings = UNCHANGED | {"HTTPCACHE_ENABLED": True}
@@ -230,6 +238,11 @@ def test_a_spider_whose_exits_are_all_blocked_gets_one_warning_and_marks(name, r
 @pytest.mark.group("more-crawls")
 @each_library
 def test_the_last_response_has_a_mark_unless_the_program_wants_an_exception(library, shop):
+    """Every exit gets the block page, which by default reaches the program with a mark.
+
+    With `raise_refused` it raises. Each option in the loop keeps the table from being applied, so nothing is marked or
+    raised.
+    """
     shop.page = block_page("amazon")
     _, _, body = shop.page
     with client(library, retries=1) as fetch:
@@ -277,6 +290,10 @@ def require_pass(shop, name):
 @each_library
 @pytest.mark.parametrize("name", ["aws-waf", "anubis"])
 def test_a_session_gets_a_challenge_at_once_and_can_answer_it(library, name, shop, caplog):
+    """A pass is valid for one address, so a sticky session gets its challenges without a retry through another exit.
+
+    The summary counts the two real pages, and does not count the challenges as failed pages.
+    """
     require_pass(shop, name)
     with client(library, session=f"account-{shop.host}") as fetch:
         assert [fetch(url).mark for url in pages(shop.https, 4)] == [name] * 4
@@ -296,6 +313,7 @@ def test_a_session_gets_a_challenge_at_once_and_can_answer_it(library, name, sho
 @pytest.mark.group("more-crawls")
 @pytest.mark.parametrize("response", [block_page("amazon"), (403, {}, "")], ids=["amazon", "403"])
 def test_a_session_that_starts_on_several_blocked_exits_gets_its_first_page(response, shop):
+    """The session moves past three banned exits. Its tests of exits, which ask for the front page, are left out."""
     shop.ban_first(3, response)
     with client("requests", session=f"account-{shop.host}") as fetch:
         assert all(is_good(fetch(url)) for url in pages(shop.https, 3))
@@ -304,6 +322,10 @@ def test_a_session_that_starts_on_several_blocked_exits_gets_its_first_page(resp
 
 @pytest.mark.group("more-crawls")
 def test_a_crawl_answers_a_challenge_through_the_exit_that_got_it_and_stays_there(shop):
+    """Without a session, the challenge is retried through two more exits, and the program gets the last one.
+
+    Its answer must leave through that exit. So must the second answer, after the site has withdrawn the pass.
+    """
     passes = require_pass(shop, "aws-waf")
     cookie = {"Cookie": "pass=1"}
     with client("requests", retries=2) as fetch:
@@ -320,6 +342,7 @@ def test_a_crawl_answers_a_challenge_through_the_exit_that_got_it_and_stays_ther
 
 @pytest.mark.group("more-crawls")
 def test_a_crawl_that_does_not_answer_a_challenge_leaves_its_exit(shop):
+    """The POST is not repeated, so the program gets its challenge. Later pages are retried elsewhere."""
     block_first(shop, "aws-waf", 1)
     with client("requests") as fetch:
         assert fetch(shop.https, "POST").mark == "aws-waf"
@@ -329,6 +352,11 @@ def test_a_crawl_that_does_not_answer_a_challenge_leaves_its_exit(shop):
 @pytest.mark.group("more-crawls")
 @pytest.mark.parametrize(("raises", "marked"), [(False, 2), (True, 0)])
 def test_a_visitors_cookie_does_not_keep_a_crawl_on_an_exit_whose_challenges_it_ignores(raises, marked, shop):
+    """The cookie may be a login, so the crawl keeps its exit, and the program gets the challenges to answer them.
+
+    After two unanswered ones (`IGNORED_CHALLENGES` in the client), the crawl moves. A program with `raise_refused`
+    cannot answer any, so its crawl moves at once.
+    """
     cookie = {"Cookie": "visitor=1"}
     with client("requests", raise_refused=raises) as fetch:
         assert all(is_good(fetch(url, headers=cookie)) for url in pages(shop.https, 2))
@@ -339,6 +367,7 @@ def test_a_visitors_cookie_does_not_keep_a_crawl_on_an_exit_whose_challenges_it_
 
 @pytest.mark.group("more-crawls")
 def test_a_crawl_that_has_logged_in_keeps_its_challenged_exit(shop):
+    """After a POST, the cookie counts as a login, so the crawl stays however many challenges it ignores."""
     cookie = {"Cookie": "user=1"}
     with client("requests") as fetch:
         assert is_good(fetch(shop.https, "POST"))
@@ -367,6 +396,7 @@ def test_a_transport_around_that_for_httpx_can_still_read_the_raw_body(shop):
 @pytest.mark.group("more-crawls")
 @pytest.mark.parametrize("robots", [None, (200, {"Set-Cookie": "visitor=1"}, "")], ids=["challenged", "cookie"])
 def test_robots_txt_does_not_keep_a_spider_on_a_blocked_exit(robots, shop, tmp_path):
+    """The first two exits are challenged. No challenge or cookie from robots.txt may tie the spider to one."""
     block_first(shop, "aws-waf")
     if robots:
         serve_robots_txt(shop, robots)
@@ -389,6 +419,10 @@ def test_an_account_in_scrapy_gets_a_challenge_behind_a_redirect_at_once(shop, t
 @pytest.mark.parametrize(("name", "sent"), [("aws-waf", 1), ("amazon", 1), ("vercel", 2), ("cloudflare-challenge", 2)])
 @pytest.mark.parametrize("in_scrapy", [False, True], ids=["requests", "scrapy"])
 def test_a_post_is_repeated_only_after_403_or_429(name, sent, in_scrapy, shop, tmp_path):
+    """The four block pages have the statuses 202, 200, 429 and 403.
+
+    Only the last two show that the site has not carried the POST out, so only then is it sent through another exit.
+    """
     block_first(shop, name, 1)
     if in_scrapy:
         [result] = crawl(tmp_path, [(shop.https, {"method": "POST"})], **UNCHANGED).results.values()

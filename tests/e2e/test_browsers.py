@@ -233,6 +233,11 @@ def test_a_browser_leaves_a_broken_proxy_and_quotes_its_answer(browser, shop, sc
 
 @pytest.mark.needs("chromium")
 def test_a_browser_keeps_its_exit_for_a_login_and_for_requests_outside_of_goto(web, browser, shop, monkeypatch):
+    """The site ties the login to the address, and the click and the upload do not pass through `goto`.
+
+    Idle leases are released at once here, so the lease stays the same only if the context holds on to it. The visit of
+    `other` first makes the pool's only slot change its site.
+    """
     monkeypatch.setattr(slots, "IDLE_SECONDS", 0)
     require_login(shop)
     other = web.site()
@@ -285,6 +290,7 @@ def sites_with_walls(web):
 
 @pytest.mark.needs("chromium")
 def test_the_tabs_of_an_async_browser_pass_challenges_that_reload_themselves(web, shop):
+    """Each site is asked twice, for its challenge and for the reload. That counts as one page, and as no refusal."""
     sites = sites_with_walls(web)
     require_pass(shop, 403, "cf-mitigated")
 
@@ -324,6 +330,10 @@ def test_mistakes_with_a_browser_are_named_with_a_remedy(browser, shop):
 
 @pytest.mark.needs("chromium")
 def test_bans_of_a_browser_that_has_one_proxy_are_all_about_its_exit(shop, caplog):
+    """A browser keeps the proxy with which it was launched, although its lease moves after the first ban.
+
+    So all three bans concern that first exit, and only it may get a cooldown.
+    """
     with lease("six", target=shop.host) as proxy:
         first = proxy.playwright["server"]
         for _ in range(3):
@@ -369,6 +379,7 @@ def test_a_browser_leaves_exits_that_get_a_block_page_in_node(shop, program):
 @pytest.mark.needs("chromium", "npm")
 @in_node
 def test_pages_of_a_browser_share_only_public_files_and_only_on_one_exit_in_node(shop, program):
+    """Each exit may download a public file once. Files that may be personal must be fetched for every page."""
     shared = {"/app.js": FOR_A_YEAR, "/checked.js": {"Cache-Control": "no-cache", "ETag": '"1"'}}
     personal = {
         "/private.js": {"Cache-Control": "private, max-age=600"},

@@ -21,6 +21,11 @@ from crawl_leases import lease
 @pytest.mark.alone
 @pytest.mark.parametrize("pace", [True, False])
 def test_a_hostile_site_and_a_restart_cost_no_page(shop, tmp_path, pace):
+    """The site bans three exits after 25 requests each, and the proxy of EXITS[0] is broken.
+
+    The crawl is slowed down, so that a ban falls into the time in which lease-apiserver is dead. Every good page must
+    still come, and only those may be cached. Without pacing, each ban must end as a cooldown.
+    """
     bans = shop.make_hostile(allowance=25)
     shop.delay = 0.02
     good = pages(shop.http, 100) + pages(shop.https, 100)
@@ -70,6 +75,7 @@ def test_pages_that_fail_everywhere_cost_no_exit(shop, tmp_path):
 
 @pytest.mark.group("slow")
 def test_a_ban_page_in_the_cache_is_fetched_again_and_not_reported(shop, tmp_path):
+    """The first crawl runs without our middleware, and caches a 403. That says nothing about an exit of the second."""
     shop.policy = lambda visit: FORBIDDEN if len(shop.visits) == 1 else None
     urls = pages(shop.http, 1)
     crawl(tmp_path, urls, HTTPCACHE_ENABLED=True, DOWNLOADER_MIDDLEWARES={})
@@ -104,6 +110,7 @@ def test_more_sites_than_slots_lose_no_page_to_broken_exits(web, shop, tmp_path)
 
 @pytest.mark.group("slow")
 def test_ctrl_c_ends_a_waiting_spider_and_the_job_continues_later(shop, tmp_path):
+    """The test holds the only proxy, so the spider waits. The last crawl has no URLs but those in the job's folder."""
     urls = pages(shop.http, 5)
     settings = {"CRAWL_LEASES_POOL": "one", "JOBDIR": "job", "ROBOTSTXT_OBEY": True, "CRAWL_LEASES_STOP_WAIT": 2}
     with lease("one"):
@@ -126,6 +133,12 @@ def test_a_wrong_pool_closes_the_spider_with_one_message(shop, tmp_path):
 
 
 def test_unusual_requests(web, shop, tmp_path):
+    """Sends these in one crawl, and checks them in this order:
+
+    A data: URL needs no lease, and FTP is refused. An unknown pool fails only its own request. RETRY_ENABLED=False also
+    turns our retries off. Only `proxy: None` leaves directly. The account 0 keeps one exit, although a middleware
+    replaces its requests.
+    """
     broken = web.site()
     broken.proxy_error = lambda exit: 502
     accounts = pages(shop.http, 3, "inbox")
@@ -148,6 +161,11 @@ def test_unusual_requests(web, shop, tmp_path):
 
 
 def test_other_middlewares_can_change_the_proxy_and_read_what_the_rule_has_read(web, shop, tmp_path):
+    """`ChoosesProxy` sends one request to another proxy, which must not get our proxy's login.
+
+    Our middleware decompresses the other response for its rule, so `ReadsBodies` sees plain text, and Scrapy counts
+    only one decompression.
+    """
     shop.policy = lambda visit: (200, {"Content-Encoding": "gzip"}, gzip.compress(b"Hello"))
     other_proxy = web.site()
     packed = f"{shop.http}/packed"
@@ -198,6 +216,7 @@ def browser():
 @pytest.mark.group("browsers")
 @pytest.mark.needs("chromium")
 def test_a_browser_uses_the_leased_exits(shop, browser, tmp_path):
+    """Two pages get past a banned exit and a broken proxy. The one with a proxy of its own must not be parsed."""
     shop.ban_first()
     shop.break_first(502)
     urls = [(url, IN_BROWSER) for url in pages(shop.https, 2)]
@@ -215,6 +234,10 @@ def test_a_browser_uses_the_leased_exits(shop, browser, tmp_path):
 @pytest.mark.needs("chromium")
 @pytest.mark.parametrize("context", ["default", "other"])
 def test_a_control_request_gets_past_a_refused_page_that_fills_the_browser(shop, browser, tmp_path, context):
+    """The browser may have one context, and the refused page stays open in it for the spider.
+
+    The control request, which is the second visit of /page/0, must not wait for that page to close.
+    """
     good = f"{shop.https}/page/0"
     refused = f"{shop.https}/forbidden"
     urls = [(good, IN_BROWSER), (refused, {**IN_BROWSER, "playwright_context": context})]
@@ -228,6 +251,7 @@ def test_a_control_request_gets_past_a_refused_page_that_fills_the_browser(shop,
 @pytest.mark.group("browsers")
 @pytest.mark.needs("chromium")
 def test_requests_for_an_open_browser_context_get_past_one_that_waits_for_a_new_context(shop, browser, tmp_path):
+    """The requests alternate between two contexts, but only one can be open. That must not end in a deadlock."""
     metas = [{**IN_BROWSER, "playwright_context": context} for context in "abab"]
     urls = list(zip(pages(shop.https, 4), metas, strict=True))
     one_exit = {"CONCURRENT_REQUESTS": 4, "CRAWL_LEASES_MAX": 1, "CRAWL_LEASES_REQUESTS_PER_PROXY": 4}

@@ -245,6 +245,10 @@ def test_idle_sites_are_folded_away(page: Page, cleanup: None) -> None:
 @pytest.mark.needs("chromium")
 @pytest.mark.alone
 def test_a_site_bans_most_exits(page, url, cleanup):
+    """The three leases hold all three exits, and two of them report a ban.
+
+    So a further lease can get none: two exits are in cooldown, and the third already has a lease for this site.
+    """
     create(*(lease(f"shop-{n}", "eu", target="banning.example") for n in range(3)))
     for n, result in enumerate(["Banned", "Banned", "OK"]):
         report(f"shop-{n}", result, httpStatus=200 if result == "OK" else 403)
@@ -328,6 +332,10 @@ def test_a_pool_is_too_small(page, url, cleanup):
 @pytest.mark.needs("chromium")
 @pytest.mark.alone
 def test_a_crawl_reaches_its_ceiling(page, url, cleanup):
+    """One lease crawls at the ceiling, and three ignore it. Only two of these get a proxy, because the pool has three.
+
+    The page, `why` and the doctor must blame the ceiling or these leases, and must not advise more proxies.
+    """
     create(site("capped.example", maxRequestsPerSecond=2), site("closed.example", blocked=True))
     create(
         lease("paced", "eu", target="www.capped.example", keepsPace=True),
@@ -376,6 +384,7 @@ def test_text_stays_text_and_passwords_stay_out(page, url, cleanup):
 @pytest.mark.needs("chromium")
 @pytest.mark.alone
 def test_a_crawler_sees_what_is_forbidden_and_a_stale_page_says_so(page):
+    """This dashboard has only the crawler's rights. After it has ended, the page must call its data stale."""
     with dashboard() as process:
         page.goto(process.url)
         expect(page.get_by_text("Forbidden, so not checked").locator("..")).to_contain_text("proxies, proxypools")
@@ -472,6 +481,7 @@ Response.prototype.json = async function () {
 @pytest.mark.needs("chromium")
 @pytest.mark.alone
 def test_a_large_fleet_is_usable_by_keyboard(page, url, cleanup):
+    """COPIES makes 500 sites, 1,000 proxies and 10,000 leases of the real ones. The window is as narrow as a phone."""
     create(lease("model", "eu", target="model.example"))
     page.add_init_script(COPIES)
     page.set_viewport_size({"width": 390, "height": 800})

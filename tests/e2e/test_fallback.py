@@ -37,8 +37,10 @@ _numbers = itertools.count()
 
 @contextmanager
 def two_pools(web, *, gateway=False, exits=4, **spec):
-    """Yields the names of a cheap pool and its dear fallback pool. They are new, so no earlier test has spent their
-    budget.
+    """Yields the names of a cheap pool and its dear fallback pool. They are new, so their budget is unspent.
+
+    The cheap pool has the first `exits` proxies. The dear one has the last two or, with `gateway`, a rotating gateway.
+    `spec` has further fields for the dear pool.
     """
     number = next(_numbers)
     cheap = f"cheap-{number}"
@@ -138,6 +140,11 @@ def test_an_account_keeps_the_exit_through_which_its_first_page_came(shop, pool)
 
 
 def test_only_the_pages_of_a_closed_section_are_paid_for(shop, pool):
+    """Only /search refuses the cheap exits, so its pages fall back one by one, and the pool stays open.
+
+    Three kinds of request cannot fall back, and get the 403: one whose body can be sent only once, one without retries,
+    and one of a sticky session.
+    """
     close(shop, "/search")
     with LeaseSession(pool.cheap) as session:
         for number in range(8):
@@ -156,6 +163,11 @@ def test_only_the_pages_of_a_closed_section_are_paid_for(shop, pool):
 
 @pytest.mark.group("slow")
 def test_a_page_waits_for_the_budget_and_says_why(web, shop, caplog, monkeypatch):
+    """The first page uses up the dear pool's budget, so the next one finds no proxy.
+
+    The third one waits, and tries the cheap pool again every WAIT_SECONDS. It comes that way when the site opens, so
+    only the first page was paid for.
+    """
     monkeypatch.setattr("crawl_leases._page.fallback.WAIT_SECONDS", 4)
     monkeypatch.setattr("crawl_leases._log.crawl_log.LINE_SECONDS", 3)
     close(shop)
@@ -175,6 +187,7 @@ def test_a_page_waits_for_the_budget_and_says_why(web, shop, caplog, monkeypatch
 
 @pytest.mark.group("slow")
 def test_a_forbidden_page_stops_waiting_when_its_fallback_pool_is_cordoned(shop, pool, monkeypatch):
+    """A refused page waits for the fallback pool before it is given up. With that pool cordoned, it gets its 403."""
     monkeypatch.setattr("crawl_leases._page.fallback.WAIT_SECONDS", 2)
     shop.policy = lambda visit: FORBIDDEN if visit.path == "/forbidden" else None
     with LeaseSession(pool.cheap, ttl=15, wait=60) as session:
@@ -187,6 +200,10 @@ def test_a_forbidden_page_stops_waiting_when_its_fallback_pool_is_cordoned(shop,
 @pytest.mark.group("crashes")
 @pytest.mark.alone
 def test_a_budget_holds_over_a_kill_and_loses_no_page(web, shop, tmp_path):
+    """The server is killed when half of the budget is spent, and must remember that afterwards.
+
+    The spider then waits at the end of the budget, and gets its other pages when the budget is raised.
+    """
     close(shop)
     shop.delay = 0.5
     urls = pages(shop.https, 120)
@@ -255,6 +272,7 @@ def test_fetch_falls_back_in_node(shop, pool, section):
 @pytest.mark.group("node")
 @pytest.mark.needs("npm")
 def test_a_page_waits_out_a_429_in_a_rotating_fallback_pool_in_node(web, shop):
+    """The fallback pool gets 429 for its first 25 seconds, and the cheap one always 403. The page must outlast that."""
     paid_at = []
 
     def policy(visit):

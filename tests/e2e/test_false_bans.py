@@ -46,6 +46,8 @@ def test_a_crawl_whose_first_sixteen_exits_are_all_banned_finds_the_others(web, 
 
 
 def test_no_page_is_lost_if_most_addresses_of_a_gateway_are_banned(shop):
+    """Each connection has a new address, so a page needs up to seven attempts. They must not count as retries."""
+
     def policy(visit):
         # Of the first four requests, only the third is refused. After them, six in seven are.
         number = len(shop.visits)
@@ -58,6 +60,10 @@ def test_no_page_is_lost_if_most_addresses_of_a_gateway_are_banned(shop):
 
 
 def test_a_banned_cookie_rests_no_exit(shop, tmp_path):
+    """After 40 requests the site refuses the spider's cookie through every exit, so no exit is at fault.
+
+    The spider must warn instead of reporting bans, and gets its other pages when the test lifts the ban.
+    """
     is_banned = True
 
     def policy(visit):
@@ -79,6 +85,7 @@ def test_a_banned_cookie_rests_no_exit(shop, tmp_path):
     ("kind", "status", "pace"), [("forbidden", 403, True), ("limited", 429, True), ("limited", 429, False)]
 )
 def test_the_first_pages_refuse_everybody(shop, monkeypatch, kind, status, pace):
+    """No page has worked yet, so no control request can show that the first 20 pages are themselves at fault."""
     monkeypatch.setattr("crawl_leases._rule.retry.RETRY_DEADLINE", 5)
     with ThreadPoolExecutor(20) as threads, LeaseSession("six", pace=pace, retries=2, wait=20) as session:
         responses = threads.map(session.get, pages(shop.http, 20, kind) + pages(shop.http, 20))
@@ -101,6 +108,10 @@ def test_without_pacing_real_bans_are_reported_and_lose_no_page(shop, tmp_path, 
 
 
 def test_later_crawls_begin_on_a_good_exit_and_confirm_an_earlier_ban_when_they_rotate(shop):
+    """The first crawl meets the ban and moves on. The second one must start on an exit that is not refused.
+
+    When its rotation brings it to the banned exit, the new refusals lead to the cooldown.
+    """
     shop.ban_first()
     with LeaseSession("six", max_leases=1) as session:
         assert all(session.get(url).ok for url in pages(shop.http, 3))
@@ -136,6 +147,8 @@ def test_without_pacing_a_crawler_whose_exits_are_all_banned_finds_others(shop):
 @pytest.mark.parametrize(("scheme", "refusal"), [("http", LIMITED), ("https", (503, {"Retry-After": "1"}, "Later"))])
 @pytest.mark.parametrize("job_folder", [None, "job"])
 def test_a_refusal_for_rate_costs_no_retry_and_no_exit(shop, tmp_path, scheme, refusal, job_folder):
+    """One page is refused three times, but has only one retry. It still comes, because these refusals do not count."""
+
     def policy(visit):
         is_unlucky = visit.path == "/page/5" and sum(other.path == visit.path for other in shop.visits) <= 3
         return refusal if is_unlucky else None

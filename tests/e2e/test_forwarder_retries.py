@@ -118,6 +118,7 @@ def test_the_program_gets_the_first_response_if_the_retries_are_refused_for_thei
 
 @pytest.mark.group("slow")
 def test_a_post_and_a_request_with_a_login_are_sent_once(shop):
+    """The forwarder repeats neither a POST nor a session's GET. After a 429, that holds for a GET with a login too."""
     statuses = {"/forbidden": 403, "/crash": 500, "/limited": 429}
     with connect("six") as forwarder, client(forwarder) as session, client(forwarder, "account") as account:
         for path, status in statuses.items():
@@ -132,6 +133,7 @@ def test_a_post_and_a_request_with_a_login_are_sent_once(shop):
 @pytest.mark.parametrize("login", LOGINS, ids=["cookie", "token"])
 @pytest.mark.parametrize("status", [403, 500])
 def test_a_page_that_fails_only_for_an_account_does_not_move_its_login(login, status, shop):
+    """/admin fails only with the login, which is no fault of the exit. So no request may use another address."""
     (name,) = map(str.lower, login)
     shop.policy = lambda visit: (status, {}, "No") if visit.path == "/admin" and name in visit.headers else None
     with connect("six") as forwarder, client(forwarder) as session:
@@ -151,7 +153,10 @@ def test_a_client_with_a_cookie_gets_every_page_although_its_exit_fails(status, 
 
 @pytest.mark.group("slow")
 def test_the_leases_of_retries_do_not_spread_the_requests_of_a_login(shop):
-    """The lease may change its exit once meanwhile, as it does on any site."""
+    """The retries of /forbidden make the forwarder take several leases, but requests with a cookie must keep to one.
+
+    That lease may change its exit once meanwhile, as it does on any site.
+    """
     with connect("six") as forwarder, client(forwarder) as session:
         assert session.get(f"{shop.http}/forbidden").status_code == 403
         exits = [session.get(url, headers={"Cookie": "login=1"}).text for url in pages(shop.http, 8)]

@@ -81,6 +81,10 @@ def members(session):
     "library, token", [*((library, None) for library in LIBRARIES), ("requests", "secret"), ("crawlee", "secret")]
 )
 def test_it_does_not_give_way_and_the_waiting_crawler_says_why(shop, library, token, caplog):
+    """The worker crawls without end through the only exit, so a second crawler waits in vain.
+
+    The worker must never get the login form, and the other crawler's error must name the login as the reason.
+    """
     mail = Mail(shop, last_page=math.inf)
     with Worker(library, shop.https, "one", token=token) as worker:
         wait_for("the login", lambda: worker.pages)
@@ -106,6 +110,10 @@ def test_it_does_not_give_way_and_the_waiting_crawler_says_why(shop, library, to
     ids=str,
 )
 def test_it_gets_every_page_that_its_own_exit_can_get(shop, library, options):
+    """Pages 4 and 10 fail once, and come with a retry through the same exit.
+
+    Page 2 always fails, and pages 6 to 8 are forbidden. None of that may cost the login for the pages after them.
+    """
     mail = Mail(shop)
     mail.failures = {
         2: itertools.repeat((500, {})),
@@ -124,6 +132,7 @@ def test_it_gets_every_page_that_its_own_exit_can_get(shop, library, options):
 @pytest.mark.group("more-crawls")
 @pytest.mark.parametrize("errors", [[502], [502] * 3, [503] * 8], ids=["once", "restart", "outage"])
 def test_it_stays_after_errors_that_may_come_from_its_proxy(shop, errors):
+    """The proxy fails for a while and then recovers. Through any other exit, the worker would get the login form."""
     mail = Mail(shop)
     remaining = iter(errors)
     # The errors come after the login and three pages.
@@ -136,6 +145,7 @@ def test_it_stays_after_errors_that_may_come_from_its_proxy(shop, errors):
 @pytest.mark.group("more-crawls")
 @pytest.mark.parametrize("scheme", ["http", "https"])
 def test_it_stays_while_its_vendor_is_used_up(shop, scheme):
+    """The cookie counts as a login. After the first page, the crawl waits out three 402s of its proxy."""
     errors = iter([402] * 3)
     shop.page = 200, {"Connection": "close"}, "Hello"
     shop.proxy_error = lambda _: next(errors, None) if shop.visits else None
@@ -189,6 +199,7 @@ def test_it_waits_for_the_rate_of_its_exit_and_says_how_to_be_faster(shop):
 
 @pytest.mark.group("more-crawls")
 def test_it_may_log_in_after_it_has_waited_for_a_rate(shop):
+    """The low rate spreads the crawl over several exits. After the login, it must keep to the one that has sent it."""
     mail = Mail(shop)
     apply_site(shop, maxRequestsPerSecondPerExit=4)
     with LeaseSession("six") as session:
@@ -199,6 +210,8 @@ def test_it_may_log_in_after_it_has_waited_for_a_rate(shop):
 
 @pytest.mark.group("more-crawls")
 def test_it_may_log_in_after_parallel_requests_and_is_warned_of_later_ones(shop, caplog):
+    """Parallel requests use several exits. That is harmless before the login, but after it deserves one warning."""
+
     def fetch_in_parallel():
         before = len(shop.visits)
         with ThreadPoolExecutor(4) as threads:
@@ -217,6 +230,7 @@ def test_it_may_log_in_after_parallel_requests_and_is_warned_of_later_ones(shop,
 
 @pytest.mark.group("more-crawls")
 def test_it_keeps_the_exit_through_which_its_login_was_retried(shop):
+    """The first exit gets a 429, so the login goes through a second one, which the later pages must use too."""
     mail = Mail(shop)
     respond = shop.policy
     shop.policy = lambda visit: (429, {}, "") if len(shop.visits) == 1 else respond(visit)
@@ -229,6 +243,11 @@ def test_it_keeps_the_exit_through_which_its_login_was_retried(shop):
 
 @pytest.mark.group("more-crawls")
 def test_it_keeps_its_lease_while_another_site_waits_for_a_cooldown(web, shop):
+    """The pool's only slot is held for the site with the login.
+
+    `other` could not use the exit, which is in cooldown for it, so the lease stays. A third site can, and gets the
+    slot.
+    """
     Mail(shop)
     other = web.site()
     until = "2100-01-01T00:00:00Z"
@@ -247,6 +266,7 @@ def test_it_keeps_its_lease_while_another_site_waits_for_a_cooldown(web, shop):
 @pytest.mark.group("more-crawls")
 @pytest.mark.parametrize("trouble", ["ban", "proxy"])
 def test_a_crawl_with_a_cookie_and_little_patience_leaves_a_failing_exit(shop, trouble, caplog):
+    """A crawl with a cookie usually waits for its exit to recover. With `wait=0` it moves, and warns of the login."""
     with LeaseSession("six", wait=0) as session:
         session.cookies["visitor"] = "1"
         assert session.get(shop.http).ok
@@ -260,6 +280,8 @@ def test_a_crawl_with_a_cookie_and_little_patience_leaves_a_failing_exit(shop, t
 
 @pytest.mark.group("more-crawls")
 def test_it_keeps_its_exit_while_it_is_idle(web, shop, monkeypatch):
+    """Both crawls are idle. The release of the anonymous one's lease shows that the time for idle leases has passed."""
+
     def sites_with_lease():
         return {lease["spec"]["target"] for lease in objects("proxyleases")}
 
@@ -299,6 +321,11 @@ def test_a_crawl_with_a_cookie_leaves_a_banned_exit_and_loses_no_page(shop, opti
     ids=["ignores-cookies", "rotate", "parallel"],
 )
 def test_other_crawls_take_turns_on_a_site_that_sets_cookies(shop, monkeypatch, sends_cookie, threads, options):
+    """In each case the first crawl cannot count as logged in: it sends no cookie, rotates, or fetches in parallel.
+
+    So it must hand the only exit to the second crawl, although it never runs out of pages.
+    """
+
     def crawl_until_second_has_its_page(url):
         while not page_of_second.done():
             if not sends_cookie:

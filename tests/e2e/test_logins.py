@@ -106,6 +106,12 @@ def new_team(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Callable[[], 
 def test_a_removed_team_is_locked_out_while_another_one_crawls_on(
     web: Web, shop: Site, squids: list[Machine], new_team: Callable[[], Team]
 ) -> None:
+    """Two teams crawl through the same machines, until one of them loses its RoleBinding.
+
+    Every proxy URL that this team has ever used must then get 407. The other team loses no page, and no machine is
+    replaced.
+    """
+
     def addresses() -> dict[str, tuple[str, object]]:
         statuses = {member["metadata"]["uid"]: member["status"] for member in members(POOL)}
         return {uid: (status["exitIP"], status["endpoint"]) for uid, status in statuses.items()}
@@ -226,6 +232,10 @@ def test_a_machine_refuses_denied_targets_and_the_logins_of_a_drained_proxy(
 
 @pytest.mark.parametrize("hears_of_deletion", [True, False], ids=["deleted", "recreated-unnoticed"])
 def test_no_login_outlives_its_proxy(shop: Site, lone_squid: Machine, hears_of_deletion: bool) -> None:
+    """The Proxy is deleted, and created again for the same machine.
+
+    If the machine's service for lists of logins is down meanwhile, the old login works until that service is back.
+    """
     holder = Holder(shop, "--selector=machine=lone")
     create_proxy("lone", lone_squid.spec)
     old = holder.lease("old")
@@ -277,6 +287,10 @@ def test_no_login_outlives_a_lost_store(shop: Site) -> None:
 @pytest.mark.alone
 @pytest.mark.usefixtures("squids")
 def test_only_the_logins_in_a_backup_outlive_its_restore(shop: Site) -> None:
+    """`saved` is live in the backup and ends after it, so the restore revives it.
+
+    The logins in `old` had ended before the backup, or began after it, and must be refused.
+    """
     store = f"--store=redb://{store_file()}"
     holder = Holder(shop)
     ended_before = holder.lease("saved")

@@ -6,9 +6,12 @@ live, and the denied sites. A probe's login reaches only one host.
 
 So `send_list(last=3, live=(2,))` says that the tokens 1 to 3 have been given out, and that only 2 is still live. The
 service is the program beside squid that receives the lists.
+
+The fixture `machine` runs a test with both servers. `machine.statuses` sends a GET and a CONNECT, so `{407}` means that
+both were refused for their login, and `{403}` for their target. The last sections test what only squid does, and the
+program and the cloud-init template that install it.
 """
 
-import itertools
 import json
 import os
 import pwd
@@ -16,13 +19,10 @@ import re
 import socket
 import subprocess
 import sys
-import threading
 from base64 import b64encode
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, closing, contextmanager, suppress
-from http.client import HTTPConnection, HTTPResponse
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
@@ -31,28 +31,20 @@ from crawling import REPOSITORY
 from crawling.logins import (
     LIST_HOST,
     Login,
-    Squid,
     binding_login,
     install,
-    is_listening,
     login_list,
     probe_login,
     put_list,
     sign,
     signed_list,
 )
-from crawling.system import TIMEOUT, reserve_port, wait_for
+from crawling.system import TIMEOUT, wait_for
+from login_machines import KEY, NEWS, SHOP, UID, Machine, receipt, running_machine, running_site, running_squid
 
-KEY = "the key of this machine, with ü and $'\" in it"
 OTHER_KEY = "0123456789abcdef0123456789abcdef"
-UID = "0b9c6a52-3f0e-4c4b-9d53-7d1f0c6e2a11"
 OTHER_UID = "77777777-3f0e-4c4b-9d53-7d1f0c6e2a11"
-SHOP = "shop.example.com"
-NEWS = "news.example.org"
-#: The names under which the machines find the site.
-HOSTS = [SHOP, f"www.{SHOP}", f"my{SHOP}", "example.com", NEWS, f"a.b.{NEWS}", f"good{NEWS}"]
 MAX_LIST_BYTES = 256 * 1024
-CLOSE_TUNNELS_AFTER = 3
 SQUID_MARKS = [pytest.mark.group("proxy-servers"), pytest.mark.needs("squid")]
 
 
@@ -72,142 +64,16 @@ def needs_squid(test: Callable) -> Callable:
     return test
 
 
-class Page(BaseHTTPRequestHandler):
-    """Shows the headers of the request. The page /endless comes byte by byte, and never ends."""
-
-    protocol_version = "HTTP/1.1"
-
-    def do_GET(self) -> None:
-        body = json.dumps(dict(self.headers)).encode()
-        self.send_response_only(200)
-        self.send_header("Content-Length", str(10**9 if self.path == "/endless" else len(body)))
-        self.end_headers()
-        with suppress(OSError):
-            self.wfile.write(body)
-            while self.path == "/endless" and not self.server.has_stopped.wait(0.05):
-                self.wfile.write(b".")
+@pytest.fixture(params=[pytest.param("squid", marks=SQUID_MARKS), "mock-cloud"])
+def machine(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Machine]:
+    with running_machine(request.param, tmp_path) as machine:
+        yield machine
 
 
-@contextmanager
-def running_site(host: str = "127.0.0.1", port: int = 0) -> Iterator[int]:
-    class Server(ThreadingHTTPServer):
-        address_family = socket.AF_INET6 if ":" in host else socket.AF_INET
-        request_queue_size = 128
-        has_stopped = threading.Event()
-
-    with Server((host, port), Page) as server:
-        threading.Thread(target=server.serve_forever, kwargs={"poll_interval": 0.01}, daemon=True).start()
-        try:
-            yield server.server_address[1]
-        finally:
-            server.has_stopped.set()
-            server.shutdown()
-
-
-class MockInstance:
-    """An instance in a mock cloud of its own."""
-
-    def __init__(self, folder: Path, site_port: int) -> None:
-        self._api = ("127.0.0.1", reserve_port())
-        self._command = ["mock-cloud", "serve", f"--listen=127.0.0.1:{self._api[1]}", f"--state={folder}"]
-        self._command += ["--provision-delay=1ms", f"--close-tunnels-after={CLOSE_TUNNELS_AFTER}"]
-        self._command += [f"--connect-to={host}=127.0.0.1:{site_port}" for host in [*HOSTS, f"{SHOP}."]]
-
-    def __enter__(self) -> "MockInstance":
-        self._process = subprocess.Popen(self._command)
-        try:
-            wait_for("the start of the mock cloud", lambda: is_listening(self._api))
-            port = reserve_port()
-            self._call("POST", "", json.dumps({"name": "machine", "port": port, "leaseKey": KEY}))
-            self.address = (wait_for("an address", lambda: self._call("GET", "/machine").get("ip")), port)
-        except BaseException:
-            self.__exit__()
-            raise
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self._process.kill()
-        self._process.wait()
-
-    def restart(self) -> None:
-        self.__exit__()
-        self._process = subprocess.Popen(self._command)
-        wait_for("the restart of the instance", lambda: is_listening(self.address))
-
-    def _call(self, method: str, path: str, body: str | None = None) -> Any:
-        with closing(HTTPConnection(*self._api, timeout=TIMEOUT)) as api:
-            api.request(method, f"/v1/zones/zone-a/instances{path}", body, {"Content-Type": "application/json"})
-            response = api.getresponse()
-            assert response.status < 300, response.read()
-            return json.load(response)
-
-
-class Machine:
-    """Talks to a proxy server as the operator and the crawlers do."""
-
-    def __init__(self, server: Any, site_port: int) -> None:
-        self.server = server
-        self.site_port = site_port
-        self._serials = itertools.count(1_798_800_000_000_000)
-
-    def connect(self, source: str = "127.0.0.1") -> socket.socket:
-        return socket.create_connection(self.server.address, TIMEOUT, (source, 0))
-
-    def ask(self, connection: socket.socket, line: str, headers: dict[str, str]) -> HTTPResponse:
-        """Sends a request with this method and target on the connection, and reads the head of the response."""
-        method, target = line.split()
-        headers = {"Host": target.split("/")[2] if "//" in target else target, **headers}
-        lines = "".join(f"{name}: {value}\r\n" for name, value in headers.items())
-        connection.sendall(f"{line} HTTP/1.1\r\n{lines}\r\n".encode())
-        response = HTTPResponse(connection, method=method)
-        response.begin()
-        return response
-
-    def answer(self, line: str, headers: dict[str, str], source: str = "127.0.0.1") -> int:
-        """Returns the status of one request on a new connection."""
-        with self.connect(source) as connection, self.ask(connection, line, headers) as response:
-            if response.status == 407:
-                assert response.headers["Proxy-Authenticate"].startswith("Basic")
-            return response.status
-
-    def statuses(self, login: Login | dict[str, str], host: str = SHOP, port: int | None = None) -> set[int]:
-        """Returns the answers to a plain request and to a CONNECT, which should be the same."""
-        headers = login.headers() if isinstance(login, Login) else login
-        target = f"{host}:{port or self.site_port}"
-        return {self.answer(line, headers) for line in (f"GET http://{target}/", f"CONNECT {target}")}
-
-    def wait_for(self, status: int, login: Login, host: str = SHOP) -> None:
-        """Waits until the login gets this status, because squid remembers an earlier verdict for two seconds."""
-        wait_for(f"{status} for {login.user} at {host}", lambda: self.statuses(login, host) == {status})
-
-    def put(self, body: Any) -> tuple[int, str]:
-        return put_list(self.server.address, probe_login(KEY, UID, LIST_HOST), body)
-
-    def send_list(self, last: int | None, live: tuple[int, ...] = (), uid: str = UID, **fields: Any) -> None:
-        """Sends the next list, with the last issued token and the live ones, and checks that the machine accepts it."""
-        serial = next(self._serials)
-        assert self.put(signed_list(KEY, login_list(uid, serial, last, live, **fields))) == receipt(serial)
-
-    def tunnel(self, login: Login) -> socket.socket:
-        connection = self.connect()
-        with self.ask(connection, f"CONNECT {SHOP}:{self.site_port}", login.headers()) as response:
-            assert response.status == 200
-        return connection
-
-    def download(self, login: Login) -> socket.socket:
-        connection = self.connect()
-        with self.ask(connection, f"GET http://{SHOP}:{self.site_port}/endless", login.headers()) as response:
-            assert response.status == 200
-        return connection
-
-    def page_through(self, tunnel: socket.socket) -> bytes:
-        with self.ask(tunnel, "GET /", {"Host": SHOP}) as response:
-            return response.read()
-
-
-def receipt(serial: int) -> tuple[int, str]:
-    """The status and body with which a machine confirms that its list has this serial number."""
-    return 200, f"{serial} {sign(KEY, 'serial', serial)}"
+@pytest.fixture
+def squid() -> Iterator[Machine]:
+    with running_squid() as machine:
+        yield machine
 
 
 def is_closed(connection: socket.socket) -> bool:
@@ -225,40 +91,12 @@ def is_closed(connection: socket.socket) -> bool:
     return True
 
 
-@contextmanager
-def running_squid(*options: str, settings: tuple[str, ...] = (), **arguments: Any) -> Iterator[Machine]:
-    options = ("--close-tunnels-after", str(CLOSE_TUNNELS_AFTER), *options)
-    squid = Squid(KEY, options=options, settings=["hosts_file hosts", *settings], **arguments)
-    (squid.root / "hosts").write_text(f"127.0.0.1 {' '.join(HOSTS)}\n10.0.0.1 private.example.com\n")
-    (squid.root / "hosts").chmod(0o644)
-    with running_site() as port, squid:
-        yield Machine(squid, port)
-
-
-@contextmanager
-def running_machine(kind: str, folder: Path) -> Iterator[Machine]:
-    if kind == "squid":
-        with running_squid() as machine:
-            yield machine
-    else:
-        with running_site() as port, MockInstance(folder, port) as instance:
-            yield Machine(instance, port)
-
-
-@pytest.fixture(params=[pytest.param("squid", marks=SQUID_MARKS), "mock-cloud"])
-def machine(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Machine]:
-    with running_machine(request.param, tmp_path) as machine:
-        yield machine
-
-
-@pytest.fixture
-def squid() -> Iterator[Machine]:
-    with running_squid() as machine:
-        yield machine
-
-
 def passes_in_own_network(request: pytest.FixtureRequest) -> bool:
-    """Runs this test again in a new network namespace, and returns True if it passed. In there, it returns False."""
+    """Runs the calling test again, in a new process with a network namespace of its own.
+
+    A test begins with `if passes_in_own_network(request): return`. In the outer process, this returns True after the
+    inner one has passed, and raises if that has failed. In the inner process it returns False, so the test goes on.
+    """
     if "TEST_HAS_OWN_NETWORK" in os.environ:
         subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
         return False
@@ -310,6 +148,7 @@ def test_simultaneous_requests_with_one_user_name_get_their_own_verdicts(machine
 
 
 def test_a_probe_reaches_only_its_host_whatever_the_list_says(machine: Machine) -> None:
+    """The list is for another Proxy and denies NEWS, but lists do not apply to the logins of probes."""
     probe = probe_login(KEY, UID, SHOP)
     assert machine.statuses(probe) == {200}
     machine.send_list(last=9, uid=OTHER_UID, deniedTargets=[NEWS], allowedTargets=[SHOP])
@@ -392,6 +231,10 @@ def test_the_next_list_corrects_a_mistake(machine: Machine) -> None:
 def test_only_the_tunnels_of_ended_bindings_are_closed(
     kind: str, tmp_path: Path, request: pytest.FixtureRequest
 ) -> None:
+    """The lists end binding 1, and those of other Proxies.
+
+    Binding 2 is live, and 4 is newer than the lists. The end of 3 is taken back before its tunnel is closed.
+    """
     if kind == "squid" and passes_in_own_network(request):
         return
     # On all addresses, as on a real machine, squid's sockets for IPv4 clients belong to IPv6.
@@ -417,6 +260,7 @@ def test_only_the_tunnels_of_ended_bindings_are_closed(
 
 
 def test_a_list_that_is_not_newer_changes_nothing(machine: Machine) -> None:
+    """A receipt names the list that the machine has, so each ignored list gets that of the serial number 20."""
     old = valid_list(UID, serial=10, last=1, live=[1])
     assert machine.put(old) == receipt(10)
     assert machine.put(valid_list(UID, serial=20, last=2, live=[2])) == receipt(20)
@@ -436,6 +280,10 @@ def test_a_newer_list_of_another_proxy_replaces_the_list(machine: Machine) -> No
 
 
 def test_a_list_without_bindings_keeps_only_those_of_the_same_proxy(machine: Machine) -> None:
+    """With `last=None`, a list says nothing about bindings.
+
+    The machine then keeps the tokens of its earlier list, unless the new one is for another Proxy.
+    """
     machine.send_list(last=None)
     assert machine.statuses(lease(1)) == {200}
     machine.send_list(last=3, live=(3,))
@@ -577,6 +425,7 @@ def answer_only_repeated_questions(dns: socket.socket) -> None:
 @needs_squid
 @pytest.mark.needs("namespaces")
 def test_a_verdict_that_expires_while_squid_waits_for_dns_still_counts(request: pytest.FixtureRequest) -> None:
+    """squid remembers its verdict on a login for two seconds, and the DNS server answers only after five."""
     if passes_in_own_network(request):
         return
     with socket.socket(type=socket.SOCK_DGRAM) as dns:
@@ -591,6 +440,7 @@ def test_a_verdict_that_expires_while_squid_waits_for_dns_still_counts(request: 
 
 @needs_squid
 def test_no_lease_reaches_the_cache_manager(squid: Machine) -> None:
+    """squid's pages about itself are open only to a probe's login, and only from 127.0.0.1."""
     port = squid.server.address[1]
     for host in ("squid.invalid", "127.0.0.1", LIST_HOST):
         for url in (f"http://{host}:{port}/squid-internal-mgr/active_requests", f"cache_object://{host}/menu"):
@@ -622,6 +472,7 @@ def test_squid_adds_no_header(squid: Machine) -> None:
 
 @needs_squid
 def test_logins_are_checked_while_the_service_is_down(squid: Machine) -> None:
+    """squid goes on with the stored list, even after its own restart. Only new lists need the service."""
     squid.send_list(last=2, live=(2,))
     squid.server.stop_service()
     for _ in range(15):

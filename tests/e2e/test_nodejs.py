@@ -41,7 +41,11 @@ def launch_options():
 
 @contextmanager
 def started(forwarder, text, wrapper=(), **constants):
-    """Starts a program that sees the `constants` and `tls` as variables. After the block, it must end with success."""
+    """Starts a program that sees the `constants` and `tls` as variables. After the block, it must end with success.
+
+    `forwarder` becomes its HTTPS_PROXY, and is empty if the program finds a forwarder in another way. `wrapper` is a
+    command that starts node.
+    """
     constants["tls"] = {"rejectUnauthorized": False}
     head = f'import assert from "node:assert/strict"; const {{ {", ".join(constants)} }} = {json.dumps(constants)};\n'
     file = write_program(head + text)
@@ -192,6 +196,7 @@ def test_fetch_tells_a_refused_exit_from_a_forbidden_page(forwarder, shop):
 
 
 def test_fetch_rotates_through_the_pool_while_an_account_keeps_its_exit(forwarder, shop):
+    """A page's text names its exit, so the program ends only when the crawl has rotated through several."""
     shop.delay = 0.2
     text = """
         const crawl = leaseFetch({ tls });
@@ -208,6 +213,10 @@ def test_fetch_rotates_through_the_pool_while_an_account_keeps_its_exit(forwarde
 
 @pytest.mark.parametrize("scheme", ["http", "https"])
 def test_fetch_behaves_like_the_standard_and_repeats_a_post_only_if_that_is_safe(web, forwarder, shop, scheme):
+    """A 303 to another host drops the POST's body and login, and a 307 keeps both.
+
+    The POST is repeated after the 429 of /order, but not after the 500 of /crash, which the site may have carried out.
+    """
     other = web.site()
     blocked = web.site()
     apply_site(blocked, blocked=True)
@@ -247,7 +256,11 @@ def test_fetch_behaves_like_the_standard_and_repeats_a_post_only_if_that_is_safe
 
 
 def test_fetch_limits_its_requests_and_gives_back_the_turns_of_aborted_ones(shop):
-    """The program has its own stand-in for the forwarder, which answers no page."""
+    """The program has its own stand-in for the forwarder, which answers no page.
+
+    Of 40 pages, only 16 may run at once, so there are 16 posts that ask for a turn with `target`. After the abort, 16
+    further posts give these turns back by their `id`.
+    """
     text = """
         import { createServer } from "node:http";
         import { json } from "node:stream/consumers";
@@ -272,7 +285,7 @@ def test_fetch_limits_its_requests_and_gives_back_the_turns_of_aborted_ones(shop
 
 
 def test_a_page_starts_anew_when_its_turn_is_forgotten_but_not_for_ever(shop):
-    """The site also stands in for the forwarder."""
+    """The site also stands in for the forwarder. It grants each turn, but forgets it before the report."""
     turn = (200, {}, json.dumps({"action": "Fetch", "id": "1", "user": "exit=a"}))
     unknown = (404, {"Proxy-Status": 'kubectl-px; error=http_request_error; details="UnknownTurn: ask again"'}, "")
 
@@ -287,6 +300,10 @@ def test_a_page_starts_anew_when_its_turn_is_forgotten_but_not_for_ever(shop):
 
 
 def test_crawlee_waits_for_an_exit_for_longer_than_its_timeouts(shop):
+    """The test holds the only proxy. The `leaseFetch` serves as a timer that outlasts Crawlee's 21 seconds.
+
+    When the test then releases the proxy, Crawlee must get its page, although it has no retry.
+    """
     text = """
         const brief = { navigationTimeoutSecs: 10, maxRequestRetries: 0, requestHandler() {} };
         const crawl = leaseCrawler(CheerioCrawler, {}, { ...brief, requestHandlerTimeoutSecs: 1 }).run([site]);
@@ -302,7 +319,11 @@ def test_crawlee_waits_for_an_exit_for_longer_than_its_timeouts(shop):
 
 
 def test_fetch_retries_a_broken_transfer_and_crawlee_a_refusal_over_http2(web, forwarder, shop):
-    """With any proxy, the client of Crawlee 3 takes a broken HTTP/2 response for a whole one."""
+    """The server breaks off the first response for each path, and later answers with the version of HTTP.
+
+    Crawlee's broken response has the status 503, because with any proxy, the client of Crawlee 3 takes a broken HTTP/2
+    response for a whole one.
+    """
     # For HTTP/2, Crawlee needs a certificate that names the host.
     port = reserve_port(shop.host)
     web.name(Site(shop.host, https=f"https://{shop.host}:{port}"), ["http2.test"])
@@ -328,6 +349,11 @@ def test_fetch_retries_a_broken_transfer_and_crawlee_a_refusal_over_http2(web, f
 
 
 def test_cheerio_crawler_keeps_cookies_and_robots_and_gives_up_a_forbidden_page_once(forwarder, shop):
+    """`results` has the texts of each handled page, and Crawlee's number of retries for each failed one.
+
+    The handler's assertion fails on purpose at the first attempt. /private is missing because robots.txt disallows it,
+    and /film fails for its content type.
+    """
     answers = {
         "/robots.txt": (200, {}, "User-agent: *\nDisallow: /private"),
         "/login": (302, {"Location": "/home", "Set-Cookie": "user=7"}, ""),
@@ -358,6 +384,11 @@ def test_cheerio_crawler_keeps_cookies_and_robots_and_gives_up_a_forbidden_page_
 
 
 def test_a_client_that_would_ignore_the_proxy_is_refused(forwarder, shop):
+    """The first client ignores proxies altogether, and the second only for plain HTTP.
+
+    The second crawler inherits the queued HTTP page, which must fail without a request. Only its HTTPS page reaches the
+    site.
+    """
     text = """
         import { GotScrapingHttpClient } from "@crawlee/cheerio";
         const crawler = (httpClient) => leaseCrawler(CheerioCrawler, {}, {
@@ -417,6 +448,10 @@ def test_crawlee_downloads_a_list_on_an_internal_host_itself(forwarder, shop):
 @pytest.mark.group("browsers")
 @pytest.mark.needs("chromium")
 def test_a_browser_of_crawlee_retries_through_another_exit_and_keeps_that_for_its_handler(web, forwarder, shop):
+    """The page and the CDN both name the visitor's exit, so equal texts show that the handler has the page's exit.
+
+    Only /forbidden fails, and Crawlee itself counts no retry.
+    """
     shop.ban_first(response=(403, {}, ""))
     cdn = web.site()
     cdn.policy = lambda visit: (200, {"Access-Control-Allow-Origin": "*"}, f"Hello, {visit.address}.")

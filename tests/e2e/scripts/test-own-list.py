@@ -7,39 +7,34 @@ demo` without a list. The functions in `STEPS` run in order, and each builds on 
 The vendor's proxies are tinyproxy servers that allow only port 443. Everything but pip runs in a network namespace, in
 which the site and the default probe URL are on loopback. The demo runs in a copy of its scripts, so that the test
 cannot touch a user's own `.demo-list`. Start this with the Python of hack/setup/python.sh, after `cargo build`.
+
+The script runs twice. `main` prepares a temporary home folder while it still has the network. It then starts the script
+in the namespace with `--isolated`, where `follow_guides` runs the steps.
 """
 
 import base64
 import json
 import os
 import re
-import select
 import shlex
 import shutil
-import socket
-import ssl
 import subprocess
 import sys
 import tempfile
-import threading
 import time
 from collections.abc import Callable, Iterable
-from contextlib import ExitStack, suppress
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 from urllib.request import urlopen
 
+from own_list_internet import EXITS, Gateway, Site, start_internet, start_site
+from own_list_shell import DEADLINE_SECONDS, PASSWORD, run
+
 REPOSITORY = Path(__file__).resolve().parents[3]
 TARGET = REPOSITORY / os.environ.get("CARGO_TARGET_DIR", "target")
-PASSWORD = "s3cret-of-the-vendor"
-#: The addresses of the vendor's proxies. The last one is in the user's own network.
-EXITS = ["127.8.0.1", "127.8.0.2", "10.8.0.3"]
-HOSTS = ["shop.example.com", "www.gstatic.com"]
 #: The number of pages in a crawl. It is enough for the middleware to name the setting that holds the crawl back.
 PAGES = 60
-#: The longest wait, which only a broken test reaches.
-DEADLINE_SECONDS = 600
 DAY_SECONDS = 86_400
 DEMO = "make -C ~/proxy-operator demo"
 ENV = "source ~/proxy-operator/.demo/env\n"
@@ -64,76 +59,10 @@ class Blocks:
         self.unused: list[str] = re.findall(r"^```\w*\n(.*?)^```$", text, re.MULTILINE | re.DOTALL)
 
     def take(self, beginning: str) -> str:
+        """Returns the one unused block that begins like this, and counts it as used."""
         (block,) = (block for block in self.unused if block.startswith(beginning))
         self.unused.remove(block)
         return block
-
-
-class Site(BaseHTTPRequestHandler):
-    """Answers with the visitor's address. The shop allows each address one page in `spacing` seconds."""
-
-    spacing = 0.0
-    last_request_time: dict[str, float] = {}
-
-    def do_GET(self) -> None:
-        visitor = self.client_address[0]
-        status = 200
-        if self.path == "/generate_204":
-            visitor = ""
-            status = 204
-        elif self.path[1:].isdigit():
-            if time.monotonic() - self.last_request_time.get(visitor, 0) < self.spacing:
-                status = 429
-            else:
-                self.last_request_time[visitor] = time.monotonic()
-        self.send_response(status)
-        self.send_header("Content-Type", "text/plain")
-        self.send_header("Content-Length", str(len(visitor)))
-        self.end_headers()
-        self.wfile.write(visitor.encode())
-
-    def log_message(self, *_: object) -> None:
-        pass
-
-
-class Gateway(BaseHTTPRequestHandler):
-    """A vendor's gateway. A session keeps its exit, and the country chooses the network of the exits."""
-
-    networks = {"de": "127.49.0", "fr": "127.33.0"}
-    #: The port to which tunnels lead. One step changes it to imitate a vendor that intercepts TLS.
-    site_port = 443
-
-    def do_CONNECT(self) -> None:
-        login = base64.b64decode(self.headers["Proxy-Authorization"].split()[1]).decode()
-        parts = re.fullmatch(rf"me(?:-country-(\w+)-session-(\w+))?:{PASSWORD}", login)
-        assert parts, "the login is wrong"
-        country, session = parts.groups()
-        network = self.networks.get(country, "127.9.0")
-        # Without a session, each connection gets an exit of its own.
-        host_number = hash(session or self.client_address) % 250 + 1
-        exit = f"{network}.{host_number}"
-        with socket.create_connection(("127.0.0.1", self.site_port), source_address=(exit, 0)) as site:
-            self.wfile.write(b"HTTP/1.1 200 OK\r\n\r\n")
-            other_end = {site: self.connection, self.connection: site}
-            with suppress(OSError):
-                while True:
-                    readable, _, _ = select.select(other_end, [], [])
-                    ready = readable[0]
-                    data = ready.recv(65536)
-                    if not data:
-                        break
-                    other_end[ready].sendall(data)
-
-
-def run(script: str, *, fails: bool = False) -> str:
-    """Runs a shell script, and returns its output and errors, which must never contain the password."""
-    print(f"$ {script}", flush=True)
-    command = ["timeout", str(DEADLINE_SECONDS), "bash", "-euo", "pipefail", "-c", script]
-    done = subprocess.run(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, check=False)
-    print(done.stdout, flush=True)
-    assert bool(done.returncode) == fails, f"the status is {done.returncode}"
-    assert PASSWORD not in done.stdout
-    return done.stdout
 
 
 def get(what: str) -> Any:
@@ -192,39 +121,6 @@ def prepare(home: Path) -> None:
     run(f"(HOME={home}; {copy}); {home}/image/bin/{install}")
 
 
-def start_site(name: str, port: int) -> None:
-    """Starts an HTTPS server with a new certificate, which it writes to `~/NAME.crt`."""
-    run(f"""openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN={name} \
-        -keyout ~/{name}.key -out ~/{name}.crt \
-        -addext basicConstraints=CA:FALSE -addext subjectAltName=DNS:{",DNS:".join(HOSTS)}""")
-    tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    tls.load_cert_chain(Path.home() / f"{name}.crt", Path.home() / f"{name}.key")
-    site = ThreadingHTTPServer(("127.0.0.1", port), Site)
-    site.socket = tls.wrap_socket(site.socket, server_side=True, do_handshake_on_connect=False)
-    threading.Thread(target=site.serve_forever, daemon=True).start()
-
-
-def start_internet(stack: ExitStack) -> None:
-    """Starts the site, the gateway and the vendor's proxies in the network namespace, and writes the proxy list."""
-    home = Path.home()
-    assert home.name.startswith("own-list-"), "only main() may pass --isolated"
-    (home / "hosts").write_text(f"127.0.0.1 localhost {' '.join(HOSTS)}\n")
-    run(f"""ip link set lo up; ip address add {EXITS[-1]}/32 dev lo
-        mount --bind ~/hosts /etc/hosts; mount -t tmpfs tmpfs /var/run""")
-    os.environ["SSL_CERT_FILE"] = str(home / "site.crt")
-    os.environ["CURL_CA_BUNDLE"] = str(home / "site.crt")
-    ThreadingHTTPServer.request_queue_size = 128
-    start_site("site", 443)
-    gateway = ThreadingHTTPServer(("127.0.0.1", 7777), Gateway)
-    threading.Thread(target=gateway.serve_forever, daemon=True).start()
-    for address in EXITS:
-        config = home / f"{address}.conf"
-        config.write_text(f"Listen {address}\nBind {address}\nPort 8888\nConnectPort 443\nBasicAuth me {PASSWORD}\n")
-        proxy = subprocess.Popen(["tinyproxy", "-d", "-c", config], stdout=subprocess.DEVNULL)
-        stack.callback(proxy.kill)
-    (home / "proxies.txt").write_text("".join(f"{address}:8888:me:{PASSWORD}\r\n" for address in EXITS))
-
-
 def bad_input_starts_nothing(_: Blocks) -> None:
     (Path.home() / "bad list.txt").write_text(f"# May\n{EXITS[0]}:88888:me:{PASSWORD}\n")
     assert "line 2: its port" in run(f"{DEMO} LIST='~/bad list.txt'", fails=True)
@@ -237,6 +133,7 @@ def bad_input_starts_nothing(_: Blocks) -> None:
 
 
 def the_spider_and_curl_use_the_list(blocks: Blocks) -> None:
+    """Starts the demo with the list, as the pool `vendor`. It keeps running for the later steps."""
     append(Path("project/settings.py"), blocks.take("DOWNLOADER_MIDDLEWARES"))
     output = run(blocks.take(f"{DEMO} LIST=~/proxies.txt PRICE"))
     assert "3 of 3 proxies work" in output
@@ -257,6 +154,7 @@ def only_a_stopped_operator_causes_a_warning(_: Blocks) -> None:
 
 
 def only_the_user_can_read_the_passwords(_: Blocks) -> None:
+    """The passwords are in etcd, so its folder must be private, and both of its ports must demand a certificate."""
     data = Path.home() / "proxy-operator/.demo-list"
     assert data.stat().st_mode & 0o077 == 0
     assert not [log for log in data.rglob("*.log") if PASSWORD in log.read_text()]
@@ -276,6 +174,11 @@ def the_tokens_last_for_a_year(_: Blocks) -> None:
 
 
 def rates_cooldowns_and_usage_survive_a_stop_and_the_plain_demo(blocks: Blocks) -> None:
+    """Creates a learned rate, a cooldown for example.net and some usage, and finds all three after a restart.
+
+    A copy of the kubeconfig from before the restart must still work too.
+    """
+
     def rates() -> list[object]:
         return [site.get("status", {}).get("learnedRequestsPerSecond") for site in get("proxysites")["items"]]
 
@@ -310,6 +213,7 @@ def rates_cooldowns_and_usage_survive_a_stop_and_the_plain_demo(blocks: Blocks) 
 
 
 def two_starts_at_once_work_after_a_crash(_: Blocks) -> None:
+    """Only one of the two commands starts Kubernetes, but both succeed. The cooldown is from the step before."""
     run("cd ~/proxy-operator/.demo-list; kill -KILL $(cat pids/* cluster/pid)")
     output = run(f"{DEMO} LIST=~/proxies.txt & {DEMO} LIST=~/proxies.txt; wait $!")
     assert output.count("== Start Kubernetes") == 1
@@ -342,6 +246,7 @@ def the_commands_for_open_crawls_work(blocks: Blocks) -> None:
 
 
 def a_failed_probe_names_its_url_and_another_url_helps_without_a_restart(_: Blocks) -> None:
+    """The first probe URL fails, because the vendor's proxies allow only port 443."""
     pids = run("cat ~/proxy-operator/.demo-list/pids/*")
     run(f"{ENV}kubectl delete proxypool vendor --cascade=foreground")
     output = run(f"{DEMO} LIST=~/proxies.txt PROBE_URL=https://shop.example.com:8443/", fails=True)
@@ -352,6 +257,7 @@ def a_failed_probe_names_its_url_and_another_url_helps_without_a_restart(_: Bloc
 
 
 def one_line_becomes_a_gateway(blocks: Blocks) -> None:
+    """Replaces the list with the gateway's address, for all later steps. The demo hints at GATEWAY until it is set."""
     (Path.home() / "proxies.txt").write_text(f"127.0.0.1:7777:me:{PASSWORD}\n")
     assert "GATEWAY=" in run(f"{DEMO} LIST=~/proxies.txt")
     assert "GATEWAY=" not in run(blocks.take(f"{DEMO} LIST=~/proxies.txt GATEWAY"))
@@ -361,6 +267,7 @@ def one_line_becomes_a_gateway(blocks: Blocks) -> None:
 
 
 def each_country_gets_its_pool(blocks: Blocks) -> None:
+    """Creates pools by country twice: from the gateway's user names, and from a column of a CSV file."""
     run(ENV + blocks.take("for country"))
     check_items(Path("fr.jsonl").read_text(), addresses(Gateway.networks["fr"]))
     rows = (f"{exit},8888,me,{PASSWORD},{code}\r\n" for exit, code in zip(EXITS, ["DE", "FR", "DE"], strict=True))
@@ -376,6 +283,7 @@ def each_country_gets_its_pool(blocks: Blocks) -> None:
 
 
 def a_vendor_with_its_own_ca_gets_a_remedy(_: Blocks) -> None:
+    """The gateway now leads to a server with the vendor's certificate, so probes fail until CA_FILE names that."""
     start_site("vendor", 8444)
     Gateway.site_port = 8444
     run(f"{ENV}kubectl delete proxypool vendor --cascade=foreground")
