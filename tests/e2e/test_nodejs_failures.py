@@ -65,6 +65,11 @@ each_library = pytest.mark.parametrize("loader", LOADERS.values(), ids=LOADERS)
 
 
 def test_a_page_counts_as_failed_although_the_forwarder_has_gone(capfd):
+    """A POST gets 500, and then its report cannot be delivered. The log must still count the page as failed.
+
+    The program replaces the call to the forwarder: the request for a turn has no ID yet and succeeds, and the report
+    has the turn's ID and fails.
+    """
     text = """
         const { LeaseError } = await import("crawl-leases");
         const { Turns } = await import("../node_modules/crawl-leases/dist/turns.js");
@@ -80,6 +85,7 @@ def test_a_page_counts_as_failed_although_the_forwarder_has_gone(capfd):
 
 
 def test_the_summary_counts_banned_proxies_without_pacing(shop, capfd):
+    """With --no-pace, the first exit's 403 must still show as a ban in the summary at the end of the log."""
     shop.ban_first()
     with connect("six", "--no-pace") as forwarder:
         run(forwarder, LOAD_WITH_FETCH + ALL_PAGES_COME, urls=pages(shop.https, 10))
@@ -88,6 +94,11 @@ def test_the_summary_counts_banned_proxies_without_pacing(shop, capfd):
 
 @pytest.mark.parametrize(("is_dead", "verdict"), [(True, "No proxy gets a page"), (False, "refuses every request")])
 def test_the_log_names_a_site_that_fails_for_the_last_page(shop, capfd, is_dead, verdict):
+    """The site serves 20 pages, and fails for the 21st until the log has said what is wrong.
+
+    A dead site fails with the proxy's 503, so its 403 is never reached. Each response closes its connection, so that
+    the last page needs a new tunnel.
+    """
     log = ""
 
     def read_log_and_find_verdict():
@@ -109,6 +120,7 @@ def test_the_log_names_a_site_that_fails_for_the_last_page(shop, capfd, is_dead,
 
 
 def test_a_redirect_is_no_page_in_the_summary_which_can_be_turned_off(shop, capfd):
+    """Ten pages redirect, which makes 20 requests, but the summary must count ten."""
     shop.policy = lambda visit: (302, {"Location": "/new"}, "") if "page" in visit.path else None
 
     def logs_summary(*wrapper):
@@ -125,6 +137,10 @@ def test_a_redirect_is_no_page_in_the_summary_which_can_be_turned_off(shop, capf
     ("pool", "scheme", "status"), [("six", "https", 502), ("six", "http", 402), ("rotating", "https", 429)]
 )
 def test_pages_wait_for_a_vendor_and_the_warning_quotes_it(shop, pool, scheme, status):
+    """After the first page, every proxy answers with an error, until the test has seen the warning about it.
+
+    All pages must then arrive. The site has refused nothing, so no exit may get a cooldown.
+    """
     shop.proxy_error = lambda _: status if shop.visits else None
     text = LOAD_WITH_FETCH + PRINT_WARNINGS + "await load([urls[0]]);" + ALL_PAGES_COME
     # Without keep-alive, each page needs a tunnel of its own.
@@ -155,6 +171,11 @@ def test_the_pages_of_a_dead_host_fail_with_the_answer_of_the_proxy(shop, loader
 
 @each_library
 def test_a_redirect_to_a_refusal_counts_against_the_exit_that_was_redirected(shop, loader):
+    """Only the first exit is redirected to /sorry, which refuses every exit.
+
+    All pages must arrive through the other exits, and none of those may be blamed for the 429.
+    """
+
     def policy(visit):
         if visit.path.startswith("/sorry"):
             return 429, {}, "Unusual traffic"
@@ -165,14 +186,21 @@ def test_a_redirect_to_a_refusal_counts_against_the_exit_that_was_redirected(sho
     shop.policy = policy
     with connect("six") as forwarder:
         run(forwarder, loader + ALL_PAGES_COME, urls=pages(shop.https, 30))
+    # `was_refused` is true for every response that the policy has given, so for its redirects too.
     redirects = [visit for visit in shop.visits if visit.was_refused and not visit.path.startswith("/sorry")]
     # Each redirect leads to at most four requests for /sorry: the hop and its three retries.
     hops = sum(visit.path.startswith("/sorry") for visit in shop.visits)
+    # Fewer than half of the 30 pages may be redirected, because the crawl must leave that exit.
     assert hops / 4 <= len(redirects) < 15
     assert cooldowns(shop) <= {shop.addresses()[0]}
 
 
 def test_a_page_outlasts_an_outage_that_redirects_every_page(shop):
+    """After one good page, the site redirects to /maintenance until that has been requested five times.
+
+    That is more than a hop and its three retries, so the page must start again at its own URL.
+    """
+
     def policy(visit):
         if visit.path == "/maintenance":
             return 503, {}, "Back soon"
@@ -194,6 +222,10 @@ def read_until_printed(process, *texts):
 
 @each_library
 def test_pages_that_wait_for_a_budget_hold_up_no_others(web, shop, loader):
+    """Four forbidden pages go to the fallback pool, whose budget is used up, and wait there.
+
+    The program loads only two pages at a time. So the good pages arrive only if the waiting ones do not count.
+    """
     text = """
         let good = 0;
         const results = await load(urls, (url) => {
@@ -219,6 +251,10 @@ def test_pages_that_wait_for_a_budget_hold_up_no_others(web, shop, loader):
 
 
 def test_a_post_gets_another_exit_although_idle_leases_for_other_sites_fill_the_pool(web, shop):
+    """Idle leases for five other sites hold five of the six slots, and the site bans the sixth exit.
+
+    The retry of the POST needs one of those leases to give way. It is safe, because a 403 shows that nothing was done.
+    """
     shop.ban_first()
     text = """
         const fetch = leaseFetch({ tls });

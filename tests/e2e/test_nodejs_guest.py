@@ -32,6 +32,7 @@ STAND_IN = """
             id = `${turns}`;
         }
         const turn = { id, user: "exit=a" };
+        // A message with a target asks whether a page may be fetched. One without ends the turn.
         if (!target) {
             reports.push(report);
             return { ...turn, action: "Stop", seconds: 0 };
@@ -68,6 +69,7 @@ def crawl(text, **constants):
 
 
 def test_waiting_pages_count_towards_max_requests_per_crawl():
+    """All pages wait for the first 200 polls. Of the twelve URLs, only five may be started meanwhile."""
     crawl("""
         mustWait = () => polls < 200;
         const crawler = newCrawler({ maxRequestsPerCrawl: 5, requestList: await RequestList.open(null, urls) });
@@ -75,7 +77,11 @@ def test_waiting_pages_count_towards_max_requests_per_crawl():
 
 
 def test_a_pause_waits_for_the_pages_that_wait_and_the_program_can_change_its_concurrency():
-    """Crawlee pauses like this after Ctrl-C."""
+    """Crawlee pauses like this after Ctrl-C.
+
+    The pause begins while all pages wait, and they wait for 200 more polls. It must last until they are finished. The
+    pool must then show the concurrency that the program has set.
+    """
     crawl("""
         const crawler = newCrawler({ autoscaledPoolOptions: { maybeRunIntervalSecs: 0.01 } });
         const allWait = holdUntilAllWait();
@@ -114,6 +120,7 @@ def test_pages_that_wait_when_a_run_is_aborted_stay_in_the_queue():
 
 
 def test_a_timeout_names_the_time_that_the_program_has_set():
+    """The site never answers, so the request runs into `navigationTimeoutSecs`."""
     crawl("""
         answer = () => {};
         const errors = [];
@@ -123,6 +130,7 @@ def test_a_timeout_names_the_time_that_the_program_has_set():
 
 
 def test_a_download_that_breaks_off_before_crawlee_reads_it_fails():
+    """A hook cuts the connection after the headers have come. The page must fail, and not hang or seem complete."""
     crawl("""
         let download;
         answer = (response) => {
@@ -138,6 +146,10 @@ def test_a_download_that_breaks_off_before_crawlee_reads_it_fails():
 
 
 def test_a_post_with_a_server_error_is_repeated_only_if_the_error_handler_asks_for_that():
+    """The package marks a POST that got 500 with `noRetry`, because the site may have carried it out.
+
+    The handler clears that mark only the first time, so there are two turns, although five retries are allowed.
+    """
     crawl("""
         answer = (response) => response.writeHead(500).end();
         const errorHandler = ({ request }) => {
@@ -148,6 +160,7 @@ def test_a_post_with_a_server_error_is_repeated_only_if_the_error_handler_asks_f
 
 
 def test_a_mistake_in_the_options_of_got_does_not_count_against_an_exit():
+    """got refuses both requests before it sends them, so no report may have a `result` that blames the exit."""
     crawl("""
         async function requestHandler({ sendRequest }) {
             await assert.rejects(sendRequest({ body: "a GET has none" }), /cannot be used with a body/);
@@ -166,6 +179,7 @@ def test_the_log_names_the_option_for_a_large_download():
 
 
 #: A crawler that hides its member `name` from our package, while Crawlee itself goes on using it.
+#: `name` is one of the constants that the test passes to `crawl`.
 RENAMED = """
     class Renamed extends CheerioCrawler {
         constructor(options) {

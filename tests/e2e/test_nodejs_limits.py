@@ -31,6 +31,7 @@ def crawl(capfd):
 
 
 def test_the_option_concurrency_is_named_only_while_pages_wait_for_it(shop, crawl):
+    """The default concurrency is 16, so 64 slow pages wait for it. With a concurrency of 64, none does."""
     shop.delay = 2
     urls = pages(shop.http, 64)
     log = crawl(urls)
@@ -40,6 +41,7 @@ def test_the_option_concurrency_is_named_only_while_pages_wait_for_it(shop, craw
 
 
 def test_a_full_pool_is_one_line_and_no_problem_of_its_sites(web, shop, crawl):
+    """Sixty hosts need a lease each, and there are six slots. The log must blame the pool once, and no site."""
     shop.delay = 1
     log = crawl(web.aliases(shop, 60), "--wait=8s")
     assert "None of them has a problem. The speed is limited by the " in log
@@ -55,6 +57,7 @@ def test_a_full_pool_is_one_line_and_no_problem_of_its_sites(web, shop, crawl):
     ids=["leases", "session"],
 )
 def test_a_crawl_that_may_use_only_one_exit_is_not_told_to_add_proxies(shop, crawl, flags, options, advice):
+    """The rate for each exit limits the crawl. More proxies would not help, because a setting allows it only one."""
     apply_site(shop, maxRequestsPerSecondPerExit=4)
     log = crawl(pages(shop.http, 30), *flags, **options)
     assert advice in log
@@ -63,6 +66,7 @@ def test_a_crawl_that_may_use_only_one_exit_is_not_told_to_add_proxies(shop, cra
 
 
 def test_named_sessions_that_wait_for_each_other_are_told_why(web, shop, capfd):
+    """By default an exit serves one lease for each site, and this pool has one exit. So the sessions must queue."""
     shop.delay = 5
     text = 'await Promise.all(["a", "b", "c"].map((session) => leaseFetch({ session })(url)));'
     text += 'const fetch = leaseFetch({ session: "d" }); await Promise.all([...Array(10)].map(() => fetch(url)));'
@@ -72,6 +76,10 @@ def test_named_sessions_that_wait_for_each_other_are_told_why(web, shop, capfd):
 
 
 def test_a_rate_that_another_crawl_has_caused_is_explained(shop, crawl):
+    """The first crawl teaches the server the site's rate limit.
+
+    The site then drops its limit. So the second crawl is throttled without ever being refused, and must be told why.
+    """
     with Bucket(rate=3, burst=3).guarding(shop):
         assert "another crawl" not in crawl(pages(shop.http, 300))
     shop.policy = lambda visit: None

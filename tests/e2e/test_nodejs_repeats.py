@@ -2,6 +2,10 @@
 
 To test an exit, the forwarder asks for a control request, which repeats a GET that has worked. An anonymous one has no
 cookies or login, and may ask for the site's front page.
+
+The tests have two setups. Those with the fixture `forwarder` crawl the fake site `shop` through a real forwarder.
+Those with STAND_IN dictate the forwarder's answers, and pass "" to `run`, because they need no real one. The last
+tests are about bad input: URLs for which there can be no lease, and huge time limits.
 """
 
 import itertools
@@ -40,6 +44,9 @@ FETCH_HELPERS = """
         return statuses;
     }"""
 #: A server within the program, which stands in for both the forwarder and the site.
+#:
+#: As the forwarder, it answers the n-th report with the n-th entry of `script`, so a test fills that before it sends a
+#: request. Without an entry, it answers "Fetch" if the package names a target, and otherwise "Stop".
 STAND_IN = """
     import { createServer } from "node:http";
     import { text } from "node:stream/consumers";
@@ -53,12 +60,14 @@ STAND_IN = """
     const stop = { action: "Stop" };
     const anonymous = { action: "Control", anonymous: true };
     const frontPage = { ...anonymous, frontPage: true };
+    // The version of the protocol that the forwarder claims to speak.
     let protocol = 3;
     // A test replaces this function. It gets a visit, and returns the site's status and headers, or HANG_UP.
     let answer = () => [200, {}];
     const HANG_UP = [];
 
     function serveAsForwarder(fields, response) {
+        // Of the BAD_URLS, this is the one that only the forwarder refuses.
         if (fields.target === "refused.test") {
             response.writeHead(400, { "proxy-status": 'kubectl-px; details="InvalidRequest: no"' }).end();
             return;
@@ -110,7 +119,10 @@ def require_cookie(shop, status, pages_per_cookie=1000):
 
 
 def require_nonce(shop):
-    """The site accepts each nonce once. Every fifth page has a server error at first."""
+    """Makes the site refuse a nonce that it has seen before.
+
+    The first request for each page whose number ends with 4 or 9 also gets 500, so that something must be retried.
+    """
 
     def policy(visit):
         earlier = shop.visits[:-1]
@@ -124,6 +136,11 @@ def require_nonce(shop):
 
 @pytest.mark.parametrize(("status", "pages_per_cookie", "refused"), [(429, 1000, 1), (403, 1000, 1), (403, 4, 3)])
 def test_a_jar_above_fetch_gets_the_cookie_of_a_refusal(forwarder, shop, status, pages_per_cookie, refused):  # noqa: F811
+    """The package cannot reach the program's jar, so it returns a refusal that sets a new cookie.
+
+    The program's second try then works. So each value of the cookie costs one refusal, and ten pages need three values
+    if it changes every four pages.
+    """
     require_cookie(shop, status, pages_per_cookie)
     text = """
         const fetch = withJar(leased);
@@ -134,18 +151,28 @@ def test_a_jar_above_fetch_gets_the_cookie_of_a_refusal(forwarder, shop, status,
 
 
 def test_pages_that_began_without_the_cookie_get_their_refusals_too(forwarder, shop):  # noqa: F811
+    """All 40 pages begin at once, while the jar is still empty.
+
+    No retry by the package could have the cookie, so the program must get each page's 429, and not only the first.
+    """
     require_cookie(shop, 429)
     text = """
         const fetch = withJar(leased);
         const statuses = await Promise.all(urls.map((url) => load(fetch, url, 2)));
         assert.deepEqual(statuses, urls.map(() => [429, 200]));"""
     run(forwarder, FETCH + FETCH_HELPERS + text, urls=pages(shop.https, 40))
+    # Each page needs two requests, which makes 80. The rest is a margin.
     assert len(shop.visits) < 100
     assert cooldowns(shop) == set()
 
 
 @pytest.mark.parametrize("way", ["in-turn", "at-once", "in-turn-with-jar"])
 def test_a_ban_with_a_cookie_that_always_changes_costs_one_page_at_most(forwarder, shop, way):  # noqa: F811
+    """The first exit is banned, and each of its refusals sets a new cookie.
+
+    The package may return one of them in the hope that the cookie helps. The program tries each page only once, so that
+    page is lost. All other refusals must be retried through another exit.
+    """
     numbers = itertools.count()
 
     def policy(visit):
@@ -169,6 +196,10 @@ def test_a_ban_with_a_cookie_that_always_changes_costs_one_page_at_most(forwarde
 
 @pytest.mark.parametrize("status", [429, 403])
 def test_the_session_of_crawlee_gets_the_cookie_of_a_refusal(forwarder, shop, status):  # noqa: F811
+    """The package can reach Crawlee's jar, so it repeats a refused request with the new cookie by itself.
+
+    No page needs a retry of Crawlee, or more than two requests.
+    """
     require_cookie(shop, status)
     text = """
         const requestHandler = ({ session, request }) => assert.equal(session.getCookieString(request.url), "key=0");
@@ -181,6 +212,10 @@ def test_the_session_of_crawlee_gets_the_cookie_of_a_refusal(forwarder, shop, st
 
 @pytest.mark.parametrize("hook", ["navigation", "got"])
 def test_crawlee_signs_retries_and_control_requests_anew(forwarder, shop, hook):  # noqa: F811
+    """The program adds a nonce in a hook, which the package must run again for each repeated request.
+
+    The 500s cause retries, and /forbidden causes control requests. That is the only one of the 21 pages that fails.
+    """
     require_nonce(shop)
     text = """
         function sign(target) {
@@ -200,6 +235,10 @@ def test_crawlee_signs_retries_and_control_requests_anew(forwarder, shop, hook):
 
 
 def test_a_program_that_signs_above_fetch_gets_the_failure_that_it_can_retry(forwarder, shop):  # noqa: F811
+    """The package cannot renew this nonce, so the site refuses its retry of a 500 with 403.
+
+    The program must get the 500 and not that 403, and no exit is to blame.
+    """
     require_nonce(shop)
     text = """
         const fetch = (url) => leased(url, { headers: { "x-nonce": `${Math.random()}` } });
@@ -213,6 +252,10 @@ def test_a_program_that_signs_above_fetch_gets_the_failure_that_it_can_retry(for
 
 
 def test_a_control_request_has_the_present_value_of_a_cookie():
+    """/good is requested with `user=old`, and its response sets `user=new`.
+
+    After /bad has failed, the third visit repeats /good as a control request, and must have the new value.
+    """
     text = """
         const fetch = leaseFetch({ forwarder });
         answer = ({ url }) => (url.endsWith("/good") ? [200, { "set-cookie": "user=new" }] : [403]);
@@ -224,6 +267,10 @@ def test_a_control_request_has_the_present_value_of_a_cookie():
 
 
 def test_a_cookie_that_only_a_refusal_has_set_gives_a_page_no_retries_of_crawlee():
+    """The package repeats the refused request once with the new cookie, and then the forwarder stops the page.
+
+    There is no third visit, although Crawlee has its default number of retries left.
+    """
     text = """
         answer = () => [403, { "set-cookie": "bot=1" }];
         script.push(stop);
@@ -233,6 +280,11 @@ def test_a_cookie_that_only_a_refusal_has_set_gives_a_page_no_retries_of_crawlee
 
 
 def test_crawlee_retries_a_page_whose_hook_fails_when_it_runs_again():
+    """The hook runs three times, but only two runs lead to a request.
+
+    The first request gets 500. The second run is for the package's retry, and throws. The third is for Crawlee's own
+    retry, which succeeds.
+    """
     text = """
         let runs = 0;
         answer = () => [visits.length === 1 ? 500 : 200];
@@ -265,71 +317,79 @@ SENDERS = {
                 crawler.run([{ url, ...init, payload: body, uniqueKey: `${Math.random()}` }]);
         };""",
 }
+#: The start of the next test's program. Of these headers, an anonymous request may keep only x-language.
+POST_WITH_LOGIN = """
+    const headers = {
+        "x-language": "de", Cookie: "user=1", Authorization: "secret", "Content-Type": "text/plain",
+        "If-Match": "1", Range: "bytes=0-9", "X-Nonce": "1",
+    };
+    const post = { method: "POST", headers, body: "order" };
+    const send = newSender();
+    // Returns the visits since the last call.
+    const takeVisits = () => visits.splice(0);
+    const lineOf = ({ method, url }) => `${method} ${url.replace(site, "")}`;"""
+#: The POST gets no response, and the forwarder asks twice for the front page, which redirects.
+AFTER_A_HANG_UP = """
+    {
+        const redirect = [302, { location: "/elsewhere", "set-cookie": "front=1" }];
+        answer = ({ method }) => (method === "POST" ? HANG_UP : redirect);
+        script.push(frontPage, frontPage, stop);
+        await send(`${site}/buy?item=1`, post).catch(() => {});
+        const [ofPost, ofFrontPage] = reports;
+        assert.equal(ofPost.frontPage, true);
+        assert.equal(ofPost.result, "Error");
+        assert.equal(ofPost.retry, false);
+        assert.equal(ofFrontPage.httpStatus, 302);
+
+        const seen = takeVisits();
+        const [, firstControl, secondControl] = seen;
+        assert.deepEqual(firstControl, secondControl);
+        // Crawlee's client gives every GET the length 0.
+        const names = Object.keys(firstControl.headers).filter((name) => firstControl.headers[name] !== "0");
+        const fromProgram = names.filter((name) => /^(x-|cookie|auth|content|if-|range)/.test(name));
+        assert.deepEqual(fromProgram, ["x-language"]);
+        assert.deepEqual(seen.map(lineOf), ["POST /buy?item=1", "GET /", "GET /"]);
+    }"""
+#: While no page has worked, an anonymous control request asks for the front page too.
+BEFORE_ANY_GOOD_PAGE = """
+    answer = ({ url }) => [url.includes("good") ? 200 : 500];
+    script.push(anonymous, anonymous, stop);
+    await send(`${site}/buy`, post);
+    assert.deepEqual(takeVisits().map(lineOf), ["POST /buy", "GET /", "GET /"]);"""
+#: An anonymous control request repeats a good page, without that page's cookie and without the program's hook.
+AFTER_GOOD_PAGES = """
+    {
+        for (const page of [1, 2, 3]) await send(`${site}/good/${page}`, { headers: { cookie: "user=1" } });
+        takeVisits();
+        script.push(anonymous, anonymous, stop);
+        await send(`${site}/buy`, post);
+        const [, firstControl, secondControl] = visits;
+        assert.deepEqual(firstControl, secondControl);
+        assert(firstControl.url.includes("good"));
+        assert(!firstControl.headers.cookie);
+        assert(!firstControl.headers["x-hook"]);
+    }"""
+#: A forwarder of an earlier release refuses a field that it does not know.
+WITH_AN_OLD_FORWARDER = """
+    protocol = 2;
+    script.push(stop);
+    await send(`${site}/bad`);
+    assert.equal(reports.at(-1).httpStatus, 500);
+    assert.equal(reports.at(-1).frontPage, undefined);"""
 
 
 @pytest.mark.parametrize("library", SENDERS)
 def test_anonymous_requests_show_no_login_and_repeat_no_post(library):
-    text = """
-        const headers = {
-            "x-language": "de", Cookie: "user=1", Authorization: "secret", "Content-Type": "text/plain",
-            "If-Match": "1", Range: "bytes=0-9", "X-Nonce": "1",
-        };
-        const post = { method: "POST", headers, body: "order" };
-        const send = newSender();
-        // Returns the visits since the last call.
-        const takeVisits = () => visits.splice(0);
-        const lineOf = ({ method, url }) => `${method} ${url.replace(site, "")}`;
+    """A POST with a login fails, and the forwarder asks for anonymous control requests.
 
-        // The POST gets no response, and the forwarder asks twice for the front page, which redirects.
-        {
-            const redirect = [302, { location: "/elsewhere", "set-cookie": "front=1" }];
-            answer = ({ method }) => (method === "POST" ? HANG_UP : redirect);
-            script.push(frontPage, frontPage, stop);
-            await send(`${site}/buy?item=1`, post).catch(() => {});
-            const [ofPost, ofFrontPage] = reports;
-            assert.equal(ofPost.frontPage, true);
-            assert.equal(ofPost.result, "Error");
-            assert.equal(ofPost.retry, false);
-            assert.equal(ofFrontPage.httpStatus, 302);
-
-            const seen = takeVisits();
-            const [, firstControl, secondControl] = seen;
-            assert.deepEqual(firstControl, secondControl);
-            // Crawlee's client gives every GET the length 0.
-            const names = Object.keys(firstControl.headers).filter((name) => firstControl.headers[name] !== "0");
-            const fromProgram = names.filter((name) => /^(x-|cookie|auth|content|if-|range)/.test(name));
-            assert.deepEqual(fromProgram, ["x-language"]);
-            assert.deepEqual(seen.map(lineOf), ["POST /buy?item=1", "GET /", "GET /"]);
-        }
-
-        // While no page has worked, an anonymous control request asks for the front page too.
-        answer = ({ url }) => [url.includes("good") ? 200 : 500];
-        script.push(anonymous, anonymous, stop);
-        await send(`${site}/buy`, post);
-        assert.deepEqual(takeVisits().map(lineOf), ["POST /buy", "GET /", "GET /"]);
-
-        // Afterwards it repeats a good page, without that page's cookie and without the program's hook.
-        {
-            for (const page of [1, 2, 3]) await send(`${site}/good/${page}`, { headers: { cookie: "user=1" } });
-            takeVisits();
-            script.push(anonymous, anonymous, stop);
-            await send(`${site}/buy`, post);
-            const [, firstControl, secondControl] = visits;
-            assert.deepEqual(firstControl, secondControl);
-            assert(firstControl.url.includes("good"));
-            assert(!firstControl.headers.cookie);
-            assert(!firstControl.headers["x-hook"]);
-        }
-
-        // A forwarder of an earlier release refuses a field that it does not know.
-        protocol = 2;
-        script.push(stop);
-        await send(`${site}/bad`);
-        assert.equal(reports.at(-1).httpStatus, 500);
-        assert.equal(reports.at(-1).frontPage, undefined);"""
+    The steps share one sender, which remembers the pages that have worked. So their order matters: the first good page
+    comes only in AFTER_GOOD_PAGES.
+    """
+    text = POST_WITH_LOGIN + AFTER_A_HANG_UP + BEFORE_ANY_GOOD_PAGE + AFTER_GOOD_PAGES + WITH_AN_OLD_FORWARDER
     run("", STAND_IN + SENDERS[library] + text)
 
 
+#: URLs whose host or port cannot be the target of a lease.
 BAD_URLS = [
     "https://www.shop.test,/",
     "https://a-.shop.test/",
@@ -344,6 +404,7 @@ BAD_URLS = [
 
 
 def test_fetch_throws_a_type_error_for_a_url_that_cannot_be_leased():
+    """Each bad URL is fetched directly, and as the target of a redirect. Unusual but valid hosts still work."""
     text = """
         const fetch = leaseFetch({ forwarder, deadline: 10 });
         const isBadUrl = (error) => error instanceof TypeError && error.cause.code === "ERR_INVALID_URL" &&
@@ -354,7 +415,9 @@ def test_fetch_throws_a_type_error_for_a_url_that_cannot_be_leased():
             await assert.rejects(fetch(site), isBadUrl, url);
         }
         await assert.rejects(fetch(`${site}:25/`), (error) => error.cause.message === "bad port");
+        // The site has seen only the requests that it redirected, and no exit was blamed.
         assert.deepEqual([visits.length, reports], [urls.length, []]);
+        // Although our errors are both, an ordinary TypeError must not count as a LeaseError.
         assert(!(new TypeError() instanceof LeaseError));
         answer = () => [200];
         for (const host of ["_a.shop.test.", "bücher.test", "[::1]"]) assert((await fetch(`http://${host}/`)).ok);"""
@@ -383,6 +446,7 @@ def test_crawlee_fails_only_the_request_whose_url_cannot_be_leased():
 @pytest.mark.group("browsers")
 @pytest.mark.needs("chromium", "npm")
 def test_a_browser_does_not_retry_a_url_that_cannot_be_leased(forwarder, shop):  # noqa: F811
+    """/https and /http redirect to a bad host with that scheme. Each must be requested only once."""
     shop.policy = lambda visit: (302, {"Location": f"{visit.path[1:]}://a-.shop.test/"}, "")
     text = """
         import { leaseContext } from "crawl-leases/playwright";
@@ -398,6 +462,10 @@ def test_a_browser_does_not_retry_a_url_that_cannot_be_leased(forwarder, shop): 
 
 
 def test_huge_times_mean_no_limit(forwarder, shop):  # noqa: F811
+    """A timer of Node.js fires at once, with a warning, if its delay has 2 ** 31 milliseconds or more.
+
+    The tunnel is slow, so such a timer would end the request.
+    """
     shop.tunnel_delay = 0.05
     text = """
         process.on("warning", ({ name }) => assert.notEqual(name, "TimeoutOverflowWarning"));

@@ -1,6 +1,9 @@
 """Tests that a program never waits for a lease that it holds itself, and that it releases its leases.
 
 Its `LeaseSession` objects share leases when exits are scarce. The fixture `shop` fails if a test leaves a lease behind.
+
+The pool `one` has one slot, and `six` has six. A session that sends a cookie counts as logged in, and keeps its exit.
+If two of those share a lease, the site sees two accounts at one address, so a warning recommends `session=`.
 """
 
 import gc
@@ -66,6 +69,10 @@ def test_more_sessions_than_exits_share_leases_and_no_login_moves(shop, caplog):
 @pytest.mark.group("more-crawls")
 @pytest.mark.parametrize(("logins", "warnings"), [(0, 0), (1, 0), (2, 1), (3, 1)])
 def test_sessions_that_log_in_on_a_lease_that_they_already_share_get_one_warning(shop, caplog, logins, warnings):
+    """Three sessions share the only lease, and then `logins` of them send a cookie, twice each.
+
+    The warning needs two logins on that lease, and comes only once.
+    """
     with ExitStack() as stack:
         sessions = [stack.enter_context(LeaseSession("one", wait=20)) for _ in range(3)]
         for session in sessions:
@@ -77,6 +84,7 @@ def test_sessions_that_log_in_on_a_lease_that_they_already_share_get_one_warning
 
 @pytest.mark.group("more-crawls")
 def test_a_login_that_follows_a_closed_one_gets_no_warning(shop, caplog):
+    """`visitor` keeps the lease alive. The two accounts use it one after the other, and never at the same time."""
     with LeaseSession("one", wait=20) as visitor:
         for account in "ab":
             with LeaseSession("one", wait=20) as session:
@@ -96,6 +104,7 @@ def test_a_named_session_shares_no_lease(shop):
 
 @pytest.mark.group("more-crawls")
 def test_sessions_without_cookies_share_a_lease_and_still_give_way_to_others(shop):
+    """Three sessions keep the only slot busy without a pause. Another process must still get its page."""
     ended = threading.Event()
     shop.delay = 0.2
 
@@ -136,6 +145,10 @@ def test_the_workers_of_multiprocessing_release_their_leases(shop, tmp_path, sta
 
 @pytest.mark.group("more-crawls")
 def test_a_worker_releases_its_leases_if_sigterm_comes_just_as_it_closes(shop):
+    """SIGTERM comes after the pool has begun to close, but before `close()` waits for the release of its leases.
+
+    The handler of the signal must not take the closed pool for one that has nothing left to release.
+    """
     program = """
 import multiprocessing, signal, sys
 from crawl_leases import _background

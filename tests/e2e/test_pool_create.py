@@ -28,7 +28,9 @@ from crawling.web import Site, Web
 from crawl_leases.requests import LeaseSession
 
 pytestmark = pytest.mark.filterwarnings("ignore:Unverified HTTPS")
+#: The part of the output that suggests declaring a line as a gateway.
 ADVICE = "--gateway rotating"
+#: The flag for a gateway that gives each user name an exit of its own.
 SESSIONS = "--gateway={{username}}-session-{{session}}"
 
 
@@ -43,6 +45,10 @@ def patch_template(pool: str, **fields: object) -> None:
 
 @pytest.mark.group("more-crawls")
 def test_one_flag_turns_a_slow_line_into_a_gateway(web: Web, shop: Site) -> None:
+    """A gateway's line is first added as an ordinary proxy, and then again with the flag.
+
+    `why` must give the advice only while that one proxy is in the way: when it is in use for the site, or in cooldown.
+    """
     why = ["why", "--pool=line", f"--site={shop.host}"]
     with created_pool("line", web.sessions) as output:
         assert ADVICE in output
@@ -57,6 +63,7 @@ def test_one_flag_turns_a_slow_line_into_a_gateway(web: Web, shop: Site) -> None
 
         output = create_pool("line", web.sessions, SESSIONS)
         assert ADVICE not in output
+        # The output has a command that ends the cooldown from above.
         px(*re.findall("kubectl px (forgive .*)", output)[0].split())
         wait_for_slots("line", 1000)
         shop.delay = 0.2
@@ -68,6 +75,11 @@ def test_one_flag_turns_a_slow_line_into_a_gateway(web: Web, shop: Site) -> None
 
 @pytest.mark.group("slow")
 def test_the_kind_of_gateway_can_change_and_other_settings_stay(web: Web) -> None:
+    """Each call changes only what its flags say.
+
+    The settings of the patch survive a change to another kind of gateway. `none` removes `maxLeases` too.
+    """
+
     def create(*flags: str) -> tuple[object, object]:
         """Creates the pool again with these flags, and returns `exit` and `maxLeases` of its members."""
         assert ADVICE not in create_pool("kinds", web.rotating, "--timeout=0", *flags)
@@ -93,11 +105,13 @@ def test_an_unknown_placeholder_and_a_missing_geoip_database_are_named(web: Web)
         patch_template("typo", exit={"session": {"usernameTemplate": "{{username}}-{{country}}-{{session}}"}})
         for kind in "proxypools", "proxies":
             wait_for("the condition", lambda kind=kind: "{{country}} is no placeholder" in conditions(kind))
+        # Without the flag, the pool keeps its wrong template. With it, the template is replaced.
         assert "1 of 1 proxies work" in create_pool("typo", web.sessions)
         wait_for_slots("typo", 1000)
         assert "{{country}}" in px("doctor", "typo")
         create_pool("typo", web.sessions, SESSIONS)
         wait_for("its end", lambda: "placeholder" not in conditions("proxypools,proxies"))
+        # A check of the country needs flags that this operator lacks.
         patch_template("typo", healthCheck={"expect": {"country": "DE"}, "intervalSeconds": 5, "failureThreshold": 1})
         wait_for("the missing flags", lambda: re.search("--geoip-db .* --echo-url", conditions("proxies")))
 
@@ -122,6 +136,10 @@ def test_three_commands_estimate_the_bytes_that_probes_really_use(web: Web, shop
 
 @pytest.mark.group("more-crawls")
 def test_an_existing_pool_keeps_its_interval_until_the_advice_is_followed(web: Web) -> None:
+    """A new pool with a price gets rare probes, but adding a price to an old pool must not change its interval.
+
+    Doctor prints a command that does so, from every 30 seconds to every two hours.
+    """
     with created_pool("older", web.rotating):
         before = estimated_bytes(create_pool("older", web.rotating, "--price-per-gb=4"), "older")
         assert "healthyIntervalSeconds" not in template("older")["healthCheck"]
@@ -133,6 +151,11 @@ def test_an_existing_pool_keeps_its_interval_until_the_advice_is_followed(web: W
 
 @pytest.mark.group("more-crawls")
 def test_errors_of_a_crawl_make_a_rarely_probed_pool_unhealthy(web: Web, shop: Site) -> None:
+    """With a price, a healthy line is probed only every two hours, or when crawlers report errors.
+
+    The vendor fails for all 30 lines, and a crawl with three leases must make the operator notice that for all of them.
+    """
+
     def healthy() -> int:
         return sum(bool(member["healthy"]) for member in endpoints("used-up"))
 

@@ -77,6 +77,10 @@ def test_the_hop_is_retried_in_node(library, scheme, status, times, shop):
 @pytest.mark.group("node")
 @pytest.mark.needs("npm")
 def test_a_hop_without_a_response_is_retried_alone_in_node(shop):
+    """The site refuses nothing, but the connection of the second request, which is the hop, is cut.
+
+    The site does not record that request, so its second visit is the retry.
+    """
     fail_behind_links(shop, status=200, times=0)
     requests = []
 
@@ -85,6 +89,7 @@ def test_a_hop_without_a_response_is_retried_alone_in_node(shop):
         if len(requests) == 2:
             raise OSError
 
+    # The site calls this before each request, and an OSError cuts the connection.
     shop.latency = cut_second_request
     with connect("six") as forwarder:
         run(forwarder, LOADERS["fetch"] + ALL_PAGES_COME, urls=pages(shop.https, 1, "link"), options={})
@@ -101,6 +106,8 @@ def test_a_session_adds_each_item_to_its_cart_once(status, shop):
 
 
 def challenge_behind_links(shop):
+    """Makes /link redirect to /cart, where every exit gets Cloudflare's challenge, with the status 403."""
+
     def policy(visit):
         if visit.path.startswith("/link"):
             return 302, {"Location": "/cart"}, ""
@@ -130,12 +137,17 @@ def test_a_session_adds_an_item_once_if_only_its_cart_is_challenged_in_node(shop
 
 
 def redirect_once_to_a_broken_page(shop):
+    """Redirects only the site's second request, to /crash, which always gets 500."""
     shop.policy = lambda visit: (302, {"Location": "/crash"}, "") if len(shop.visits) == 2 else None
 
 
 @pytest.mark.group("more-crawls")
 @pytest.mark.parametrize("has_session", [False, True], ids=["cookie", "session"])
 def test_a_crawl_that_keeps_its_exit_starts_again_if_the_hop_keeps_failing(has_session, shop):
+    """No retry of the hop can work, so the second page must start again at its own URL, which works then.
+
+    A cookie or a named session binds the crawl to its exit, so all this must happen on one address.
+    """
     redirect_once_to_a_broken_page(shop)
     with LeaseSession("six", session=f"a-{shop.host}" if has_session else None) as session:
         for url in pages(shop.https, 2):
@@ -153,6 +165,8 @@ def test_a_session_starts_again_if_the_hop_keeps_failing_in_node(shop):
     assert len(shop.addresses()) == 1
 
 
+# Each `with_` function gets the redirect from `link` without following it, and then requests its target itself. It
+# returns the URL of the last response. Two of them take the target from the redirect, and ignore the second argument.
 def with_requests(link, file):
     with LeaseSession("six", retries=1) as session:
         session.get(link, allow_redirects=False)
@@ -187,6 +201,7 @@ def with_aiohttp(link, file):
 @pytest.mark.group("more-crawls")
 @pytest.mark.parametrize("follow", [with_requests, with_next_of_requests, with_curl_cffi, with_httpx, with_aiohttp])
 def test_a_program_that_follows_a_redirect_itself_gets_the_url_that_it_has_asked_for(follow, shop):
+    """The file always gets 403. The program has asked for it itself, so no retry may go back to the link."""
     fail_behind_links(shop, status=403, times=100)
     assert str(follow(f"{shop.http}/link/0", f"{shop.http}/file/0")) == f"{shop.http}/file/0"
     assert len(requests_for(shop, "/link/0")) == 1
@@ -195,6 +210,7 @@ def test_a_program_that_follows_a_redirect_itself_gets_the_url_that_it_has_asked
 @pytest.mark.group("node")
 @pytest.mark.needs("npm")
 def test_an_error_handler_does_not_repeat_a_form_whose_next_page_is_forbidden_in_node(shop):
+    """The form is accepted, and only the page after it fails. An `errorHandler` must not make Crawlee resend it."""
     shop.policy = lambda visit: (303, {"Location": "/forbidden"}, "") if visit.method == "POST" else None
     text = """
         const crawler = leaseCrawler(CheerioCrawler, {}, { maxConcurrency: 1, requestHandler() {}, errorHandler() {} });

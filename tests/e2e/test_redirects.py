@@ -1,6 +1,9 @@
 """Tests sites that ban an exit by redirecting it to a ban page. A hop is the request for the target of a redirect.
 
 The fake site `shop` always answers /forbidden with 403, /captcha with a captcha, and /limited with 429.
+
+A chain is a request with all its hops. A failed hop gets up to HOP_RETRIES retries of its own. Then the chain restarts
+at its first URL, which may go through another exit. A redirect that every exit gets is no ban.
 """
 
 import asyncio
@@ -53,6 +56,8 @@ def test_scrapy_reports_a_redirect_to_a_captcha(shop, tmp_path):
 
 
 def test_scrapy_retries_through_another_exit_if_no_page_has_worked_yet(shop, tmp_path):
+    """The only page leads the first exit through two redirects to a 403. Its one retry must use another exit."""
+
     def policy(visit):
         if visit.path == "/blocked":
             return 302, {"Location": "/forbidden"}, ""
@@ -65,10 +70,16 @@ def test_scrapy_retries_through_another_exit_if_no_page_has_worked_yet(shop, tmp
 
 
 def redirect(shop, locations):
+    """Redirects every exit. `locations` maps each path to its target."""
     shop.policy = lambda visit: (302, {"Location": locations[visit.path]}, "") if visit.path in locations else None
 
 
 def test_scrapy_replaces_cached_redirects_to_the_ban_page(shop, tmp_path):
+    """An earlier crawl has cached a real redirect from /old to /page/0, and redirects of all pages to a ban page.
+
+    The ban is over now, so the next crawl must fetch those pages again. A last crawl uses only the cache, and shows
+    that the good pages have replaced the redirects.
+    """
     moved = {"/old": "/page/0"}
     redirect(shop, moved | dict.fromkeys(pages("", 4), "/forbidden"))
     old = f"{shop.http}/old"
@@ -83,6 +94,10 @@ def test_scrapy_replaces_cached_redirects_to_the_ban_page(shop, tmp_path):
 
 
 def test_scrapy_gives_up_a_redirect_for_everybody_and_never_repeats_a_form(shop, tmp_path):
+    """Three paths redirect every exit to a 403, and end as failures. Two others redirect to a good page.
+
+    Only /private may be requested again, at most five times, because /form is a POST and /once has `dont_retry`.
+    """
     refused = {"/private": {}, "/form": {"method": "POST"}, "/once": {"dont_retry": True}}
     redirect(shop, {path: f"/forbidden{path}" for path in refused} | {"/a": "/login", "/b": "/login"})
     run = crawl(tmp_path, [(shop.http + path, refused.get(path, {})) for path in [*refused, "/a", "/b"]])
@@ -109,6 +124,7 @@ def test_a_rule_for_the_location_loses_no_page(shop):
 
 @pytest.mark.parametrize(("start", "location", "status"), [("/page/3", "/forbidden", 403), ("/page", "/login", 200)])
 def test_redirects_for_everybody_cost_no_exit(start, location, status, shop):
+    """After one good page, every exit is redirected: for some pages to a 403, or for all pages to a login."""
     with LeaseSession("six") as session:
         assert session.get(f"{shop.http}/page/1").ok
         shop.policy = lambda visit: (302, {"Location": location}, "") if visit.path.startswith(start) else None
@@ -187,6 +203,11 @@ def with_aiohttp(url):
 @pytest.mark.parametrize("fetch", [with_requests, with_httpx, with_aiohttp, with_curl_cffi])
 @pytest.mark.parametrize("path", ["/page/old", "/page/new"])
 def test_the_caller_sees_the_url_of_the_page_after_a_block_page_on_another_host(web, shop, fetch, path):
+    """The first request is redirected to a 429 on another host, so the chain restarts.
+
+    The response must have the URL at which the second chain ends. The relative location `new` must be resolved against
+    the shop, and not against the other host.
+    """
     block_page = f"{web.site().http}/limited"
 
     def policy(visit):
@@ -209,6 +230,8 @@ def test_the_attempts_are_bounded_if_the_block_page_has_a_new_path_each_time(sho
 
 
 def test_a_restart_follows_the_new_query_of_a_redirect(shop):
+    """Each redirect has a new token, and the first token is refused. After its retries, the second must be used."""
+
     def policy(visit):
         if visit.path == "/file":
             return 302, {"Location": f"/download?token={len(shop.visits)}"}, ""
@@ -221,6 +244,10 @@ def test_a_restart_follows_the_new_query_of_a_redirect(shop):
 
 
 def test_a_post_is_not_taken_for_the_hop_of_a_redirect(shop):
+    """The program does not follow the redirect, but then sends a POST to its target.
+
+    If the client took that for the hop, it would restart at /account, and return that page's 200.
+    """
     shop.policy = lambda visit: (302, {"Location": "/forbidden"}, "") if len(shop.visits) == 1 else None
     with LeaseSession("six", retries=1) as session:
         assert session.get(f"{shop.http}/account", allow_redirects=False).status_code == 302
@@ -229,6 +256,11 @@ def test_a_post_is_not_taken_for_the_hop_of_a_redirect(shop):
 
 @pytest.mark.parametrize("good_pages", [0, 1])
 def test_a_page_outlasts_an_outage_that_redirects_to_a_maintenance_page(shop, good_pages):
+    """After `good_pages` requests, the site redirects to a 503 until it has had 11 requests of any kind.
+
+    That outlasts two chains with all the retries of their hops, so the page must restart at least twice.
+    """
+
     def policy(visit):
         if visit.path == "/maintenance":
             return 503, {}, "Back soon"

@@ -97,6 +97,10 @@ def test_a_ban_that_sets_ever_new_cookies_is_retried_through_other_exits(library
 
 @each_jar
 def test_the_cookie_of_a_refusal_does_not_keep_the_crawl_on_one_exit(library, shop, named):
+    """A cookie may be a login, which keeps a crawl on its exit. One that a refusal has set must not do that.
+
+    The first two pages get the cookie. The next six are slow and parallel, so they should spread over several exits.
+    """
     shop.policy = demand_cookie(403)
     with client(library, "six", deadline=DEADLINE, max_leases=3, requests_per_proxy=1) as fetch:
         assert [fetch(url) for url in pages(named, 2)] == [200] * 2
@@ -108,6 +112,12 @@ def test_the_cookie_of_a_refusal_does_not_keep_the_crawl_on_one_exit(library, sh
 
 @pytest.mark.parametrize("library", ["requests", "own session", "httpx", "curl_cffi"])
 def test_a_retry_keeps_the_cookies_and_the_header_of_its_request(library, shop):
+    """The first request for each path gets 500 and a cookie, so the five visits are /a, /a, /b, /b and /b.
+
+    The retry of /a must have both the request's own cookie and the new one. Libraries differ in how they combine a
+    Cookie header with their jar, so the retry of /b is compared with a new request.
+    """
+
     def crash_once(visit):
         is_first = sum(other.path == visit.path for other in shop.visits) == 1
         return (500, {"Set-Cookie": f"key={visit.path[1:]}; Path=/"}, "Oops") if is_first else None
@@ -132,6 +142,10 @@ def test_a_retry_keeps_the_cookies_and_the_header_of_its_request(library, shop):
 
 
 def test_without_a_jar_in_reach_the_program_gets_a_new_cookie_once(shop):
+    """A bare transport has no jar, so it returns the first refusal, for the program to store the cookie.
+
+    The second request comes without that cookie, so it is retried as usual until the site's refusals end.
+    """
     refusal = 403, {"Set-Cookie": "key=1"}, "No"
     shop.policy = lambda visit: refusal if len(shop.visits) < 8 else None
     with LeaseTransport("six") as transport:
@@ -189,10 +203,12 @@ def test_auth_signs_each_attempt(library, sign, is_for_session, shop):
         if library != "httpx":
             arguments["verify"] = False
         assert [session.get(url, **arguments).status_code for url in pages(shop.https, 4)] == [200] * 4
+    # Pages 1 and 3 get two 500s each. A replayed nonce would add a 403.
     assert sum(visit.was_refused for visit in shop.visits) == 4, "only the crashes"
 
 
 def test_a_control_request_is_signed_anew(shop):
+    """The 403 of /forbidden makes the client repeat /good as a control request, which needs a new nonce too."""
     with LeaseSession("one", retries=1) as session:
         statuses = [session.get(f"{shop.http}/{path}", auth=sign_header).status_code for path in ("good", "forbidden")]
     assert statuses == [200, 403]
@@ -231,6 +247,12 @@ class Signs:
 
 
 def test_a_signature_that_cannot_be_renewed_counts_against_no_exit(shop):
+    """The client cannot run an auth with a lock and its own flow again, so it replays the signature.
+
+    The retry of /page/1 after its 500 therefore gets 403. That says nothing about the exit, and /page/0 is not repeated
+    as a control request, because its signature is used up too.
+    """
+
     class Locked(httpx.Auth):
         lock = threading.Lock()
 
@@ -247,6 +269,8 @@ def test_a_signature_that_cannot_be_renewed_counts_against_no_exit(shop):
 
 @pytest.mark.parametrize("library", ["requests", "httpx"])
 def test_digest_authentication_counts_on(library, shop):
+    """The site asks for a login, answers the first signed request with 500, and accepts its retry."""
+
     def policy(visit):
         if "authorization" not in visit.headers:
             return 401, {"WWW-Authenticate": 'Digest realm="shop", nonce="1", qop="auth"'}, "Log in"
@@ -271,6 +295,8 @@ def test_digest_authentication_counts_on(library, shop):
 
 @pytest.mark.parametrize("library", ["requests", "httpx"])
 def test_the_retry_of_a_hop_to_another_host_is_not_signed(library, shop, web):
+    """The library drops Authorization when a redirect leaves the host. The retry of that hop must not add it."""
+
     def sign(request):
         request.headers["Authorization"] = uuid.uuid4().hex
         return request

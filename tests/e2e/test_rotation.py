@@ -1,7 +1,10 @@
-"""Tests crawls that rotate, which means that their leases move from exit to exit. The stay on one exit is a visit.
+"""Tests crawls that rotate, which means that their leases move from exit to exit.
 
-An exit that a crawl has found bad is on trial when the server hands it out again to test it. These tests shorten the
-visits. The benchmarks `rate-limit` and `replicas` have the large pools and the default times.
+An exit that a crawl has found bad is on trial when the server hands it out again to test it. The benchmarks
+`rate-limit` and `replicas` have the large pools and the default times.
+
+In the client's constants, a visit is a lease's stay on one exit. `shop.visits` is something else: the requests that
+the fake site has received. `shop.addresses()` is the exits from which they came.
 """
 
 from concurrent.futures import ThreadPoolExecutor
@@ -34,6 +37,7 @@ def pool(web):
 
 @pytest.fixture(autouse=True)
 def short_visits(monkeypatch):
+    """Makes a lease of this process want another exit after two requests, and ask for it almost at once."""
     for name, value in {"SHORTEST_VISIT": 0.1, "ASK_SECONDS": 0.1, "VISIT_REQUESTS": 2}.items():
         monkeypatch.setattr(rotation, name, value)
 
@@ -69,6 +73,7 @@ def test_a_crawl_with_two_leases_uses_the_whole_pool(shop):
 @pytest.mark.group("slow", main=["alone"])
 @pytest.mark.parametrize("options", [{}, {"session": "account"}, {"rotate": False}], ids=["alone", "session", "off"])
 def test_a_crawl_that_may_have_logged_in_keeps_its_exit_while_another_rotates(web, shop, options):
+    """The second crawl serves as a clock. While it goes through four exits, the first one must stay on its own."""
     other = web.site()
     with LeaseSession(POOL, **options) as staying, LeaseSession(POOL, rotate=True) as rotating:
 
@@ -82,6 +87,7 @@ def test_a_crawl_that_may_have_logged_in_keeps_its_exit_while_another_rotates(we
 
 @pytest.mark.group("slow")
 def test_the_retries_of_a_bad_page_do_not_move_a_crawl_that_has_logged_in(shop):
+    """/crash always gets 500, so it is retried. The four pages after it must use the exit of the first page."""
     with LeaseSession(POOL) as session:
         statuses = [session.get(f"{shop.https}/{path}", verify=False).status_code for path in ["in", "crash", *"abcd"]]
     assert statuses == [200, 500, 200, 200, 200, 200]
@@ -90,6 +96,12 @@ def test_the_retries_of_a_bad_page_do_not_move_a_crawl_that_has_logged_in(shop):
 
 @pytest.mark.group("slow")
 def test_a_crawl_of_one_host_keeps_the_connections_of_the_exits_that_it_returns_to(shop, monkeypatch):
+    """When the crawl returns to its first exit, it must use the same pool of connections as before.
+
+    A route is what the client keeps open for one exit. With MAX_ROUTES = 0, only the extra routes for a crawl of few
+    hosts can keep that pool.
+    """
+
     def returns_to_exit():
         response = session.get(shop.https, verify=False)
         # The page's text names its exit, and `_pool` is urllib3's pool of connections.
@@ -111,6 +123,7 @@ def test_a_session_cannot_rotate():
 
 
 def test_a_lease_stays_until_the_program_has_read_a_streamed_body(web, shop):
+    """The lease for `shop` must not move while a body is unread, although that for the other site moves twice."""
     other = web.site()
     with LeaseSession(POOL, rotate=True, max_leases=1) as session:
 
@@ -121,12 +134,14 @@ def test_a_lease_stays_until_the_program_has_read_a_streamed_body(web, shop):
         streamed = session.get(shop.http, stream=True)
         repeat_until("three exits", fetch_both_sites, lambda: len(other.addresses()) >= 3)
         assert len(shop.addresses()) == 1
+        # This reads the body, so the lease may move from now on.
         assert "Hello" in streamed.text
         repeat_until("another exit", lambda: fetch(session, shop.http), lambda: len(shop.addresses()) > 1)
 
 
 @pytest.mark.group("slow")
 def test_a_spider_and_an_adapter_take_turns_on_one_exit(shop):
+    """The pool `one` has a single slot, and the spider never ends. It must give the slot up, and get it back."""
     shop.delay = 0.5
     with Crawler("scrapy", f"{shop.http}/spider", DOWNLOADER_MIDDLEWARES=MIDDLEWARE, CRAWL_LEASES_POOL="one") as spider:
         wait_for("the spider", lambda: shop.visits)
@@ -138,6 +153,10 @@ def test_a_spider_and_an_adapter_take_turns_on_one_exit(shop):
 
 @pytest.mark.group("slow")
 def test_a_crawl_that_waits_for_a_rate_takes_extra_leases_and_releases_them(shop, monkeypatch):
+    """The default number of leases is lowered to two, but 16 parallel pages wait for the rate of each exit.
+
+    So the crawl takes all six exits. Once it fetches one page at a time, it releases the extra ones.
+    """
     monkeypatch.setattr(adapter, "MAX_LEASES", 2)
     apply_site(shop, maxRequestsPerSecondPerExit=4)
     with LeaseSession(POOL) as session:
@@ -160,10 +179,13 @@ def test_a_crawl_that_rotates_finds_a_ban(shop):
 
 @pytest.mark.group("slow")
 def test_a_crawl_leaves_a_slow_exit_and_the_next_crawl_does_not_get_it(shop, monkeypatch):
+    """An exit that the crawl has not used yet becomes slow. Once it has left that, no new crawl may get it."""
+
     def has_left():
         fetch(session, shop.http)
         return slow in shop.addresses() and shop.visits[-1].address != slow
 
+    # This many pages are enough to call an exit slow.
     monkeypatch.setattr(speed, "FEWEST_PAGES", 2)
     with LeaseSession(POOL, rotate=True, max_leases=1) as session:
         repeat_until("two exits", lambda: fetch(session, shop.http), lambda: len(shop.addresses()) >= 2)
@@ -193,7 +215,13 @@ def make_bad_exit(shop: Site) -> str | None:
 def test_a_post_avoids_an_exit_on_trial_unless_no_other_is_free(
     shop: Site, monkeypatch: pytest.MonkeyPatch, has_other: bool
 ) -> None:
+    """GETs move the lease until it holds the bad exit, on trial. The next request is a POST.
+
+    A POST that fails may not be repeatable, so it takes the bad exit only if other leases hold the five good ones.
+    """
+
     def rotates_to_bad_exit() -> bool:
+        """Sends a GET, after which the lease moves. Returns whether it now holds the bad exit, still unused."""
         session.get(shop.http)
         used_exit = shop.visits[-1].address
         next_exits = wait_for("the next exit", lambda: leased_exits() - {used_exit})
@@ -216,6 +244,11 @@ def test_a_post_avoids_an_exit_on_trial_unless_no_other_is_free(
 @pytest.mark.group("node")
 @pytest.mark.needs("npm")
 def test_a_post_avoids_an_exit_on_trial_in_node(shop: Site) -> None:
+    """The first program sends GETs until one hangs at the bad exit, which keeps that exit on trial.
+
+    Meanwhile a second program sends ten POSTs through the same forwarder, and none may reach that exit.
+    """
+
     def hang_at_bad_exit(exit: str) -> float:
         if exit == bad:
             trials.append(exit)

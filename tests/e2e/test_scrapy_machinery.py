@@ -44,6 +44,10 @@ def test_a_stop_finishes_the_pages_that_have_left_the_scheduler(shop, tmp_path, 
 
 
 def test_a_stop_waits_for_a_proxy_that_is_busy_with_a_slow_download(shop, tmp_path):
+    """The first download takes eight seconds, and the other two pages wait for its proxy.
+
+    That is longer than CRAWL_LEASES_STOP_WAIT, but the stop must not drop them while a download is running.
+    """
     shop.latency = lambda exit: 0 if shop.visits else 8
     urls = pages(shop.http, 3)
     settings = {"CRAWL_LEASES_MAX": 1, "CRAWL_LEASES_REQUESTS_PER_PROXY": 1, "CRAWL_LEASES_STOP_WAIT": 6}
@@ -51,6 +55,7 @@ def test_a_stop_waits_for_a_proxy_that_is_busy_with_a_slow_download(shop, tmp_pa
 
 
 def test_a_stop_counts_the_pages_that_it_drops(shop, tmp_path):
+    """The site asks for a pause of 100 seconds, and the stop waits for two. So all twelve pages are dropped."""
     shop.policy = lambda visit: LONG_PAUSE
     run = crawl(tmp_path, pages(shop.http, 12), DOWNLOADER_MIDDLEWARES=CLOSES_AT_ONCE, CRAWL_LEASES_STOP_WAIT=2)
     assert "'crawl_leases/dropped': 12" in run.log
@@ -61,6 +66,11 @@ def test_a_stop_counts_the_pages_that_it_drops(shop, tmp_path):
 
 
 def test_a_job_folder_saves_pages_at_a_stop_but_not_their_files(web, shop, tmp_path):
+    """At the stop, three pages and a product's two files wait for a long pause.
+
+    The pages go back to the job folder, so they have no result. A pipeline and a callback have requested the files past
+    the scheduler, so those two can only be dropped, with a warning each.
+    """
     closed = web.site()
     closed.policy = lambda visit: LONG_PAUSE
     shop.policy = lambda visit: LONG_PAUSE if visit.path.startswith("/file") else None
@@ -100,6 +110,10 @@ def test_a_throttled_crawl_does_not_peek_into_its_queues(shop, tmp_path):
 
 
 def test_retries_from_a_job_folder_obey_the_duplicates_filter(shop, tmp_path):
+    """The first crawl saves four refused pages. In the second, all four redirect to the same target.
+
+    Their retries must not switch the duplicates filter off, so it lets one redirect pass, and drops three.
+    """
     shop.policy = lambda visit: LIMITED
     run = crawl(tmp_path, pages(shop.http, 4), JOBDIR="job", DOWNLOADER_MIDDLEWARES=CLOSES_AT_ONCE)
     assert run.results == {}
@@ -112,7 +126,11 @@ def test_retries_from_a_job_folder_obey_the_duplicates_filter(shop, tmp_path):
 
 @pytest.mark.parametrize("job_folder", [None, "job"])
 def test_a_chain_that_starts_again_passes_only_its_own_redirects(shop, tmp_path, job_folder):
-    """The first chain has to pass its redirects a second time. The second one then leads to a duplicate."""
+    """The hops /a2 and /b1 are refused once, so both chains start again.
+
+    The duplicates filter must let them repeat their own redirects. It must still drop the new one from /b1 to /seen,
+    which the crawl has already requested.
+    """
     moved = {"/a": "/a1", "/a1": "/a2", "/b": "/b1", "/b1": "/seen"}
 
     def policy(visit):
@@ -130,6 +148,10 @@ def test_a_chain_that_starts_again_passes_only_its_own_redirects(shop, tmp_path,
 
 @pytest.mark.parametrize(("retry_times", "retried"), [(2, set()), (8, {"crash"})])
 def test_scrapy_adds_only_the_retries_above_ours(shop, tmp_path, retry_times, retried):
+    """Our middleware retries both bad pages twice, and these retries count towards Scrapy's RETRY_TIMES.
+
+    So Scrapy's own middleware, which logs "Retrying", acts only if its limit is higher, and then only for the 500.
+    """
     urls = [*pages(shop.https, 5), f"{shop.https}/crash", f"{shop.https}/forbidden"]
     run = crawl(tmp_path, urls, CRAWL_LEASES_RETRY_TIMES=2, RETRY_TIMES=retry_times, RETRY_HTTP_CODES=[403, 500])
     assert set(re.findall(r"Retrying <GET .*/(\w+)>", run.log)) == retried
@@ -145,6 +167,10 @@ def test_a_spider_that_asks_for_robots_txt_ends_although_it_gets_only_a_ban_page
 
 
 def test_the_limit_on_memory_holds_while_another_site_waits(web, shop, tmp_path):
+    """Fifty pages of another site wait, while each large page stays in its callback for a second.
+
+    Scrapy must still stop sending requests when the responses in callbacks exceed its limit on memory.
+    """
     waiting = web.site()
     waiting.policy = lambda visit: LONG_PAUSE
     shop.page = (200, {}, "x" * 500_000)

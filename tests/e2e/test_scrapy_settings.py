@@ -15,6 +15,10 @@ pytestmark = pytest.mark.group("more-crawls")
 
 
 def test_the_settings_of_a_slot_apply_to_each_exit(web, shop, tmp_path):
+    """One site has a slot by its host, and one by a name in `meta`. ReadsSlot notes the settings that applied.
+
+    The first request is refused, so that a retry is among those that must keep their settings.
+    """
     slots = {shop.host: {"delay": 0.02, "concurrency": 1}, "gentle": {"delay": 0.03, "concurrency": 2}}
     by_host = pages(shop.http, 5)
     own = pages(web.site().http, 5)
@@ -31,6 +35,7 @@ def test_the_settings_of_a_slot_apply_to_each_exit(web, shop, tmp_path):
 
 @pytest.mark.parametrize("job_folder", [None, "job"])
 def test_requests_that_wait_for_their_turn_do_not_starve_another_site(web, shop, tmp_path, job_folder):
+    """The first site allows a request every 100 seconds. Its waiting pages must not hold up the second site."""
     fast = web.site()
     apply_site(shop, maxRequestsPerSecondPerExit=0.01)
     urls = pages(shop.http, 100) + pages(fast.http, 100)
@@ -44,6 +49,7 @@ def test_requests_that_wait_for_their_turn_do_not_starve_another_site(web, shop,
 @pytest.mark.parametrize("obeys_robots_txt", [False, True])
 @pytest.mark.parametrize("job_folder", [None, "job"])
 def test_pages_that_wait_hold_up_no_others_and_stay_in_the_scheduler(web, shop, tmp_path, obeys_robots_txt, job_folder):
+    """Five sites ask their 1,500 pages to wait for a minute. The 60 pages behind them must arrive sooner."""
     waiting = [web.site() for _ in range(5)]
     good = pages(shop.http, 60)
     for site in waiting:
@@ -58,6 +64,7 @@ def test_pages_that_wait_hold_up_no_others_and_stay_in_the_scheduler(web, shop, 
     ):
         wait_for("the good pages", lambda: run.parsed == set(good), timeout=45)
         run.process.send_signal(signal.SIGINT)
+    # Each pair has the requests that had left the scheduler, and those of them that were being downloaded.
     counts = [run.results[url]["meta"]["counts"] for url in good]
     # Waiting pages do not count towards CONCURRENT_REQUESTS, but few of the 1,500 may leave the scheduler.
     assert 4 < max(active for active, _ in counts) < 100
@@ -65,6 +72,7 @@ def test_pages_that_wait_hold_up_no_others_and_stay_in_the_scheduler(web, shop, 
 
 
 def test_each_host_is_checked_against_the_target_lists(web, shop, tmp_path):
+    """Two hosts of one domain are requested through two pools. One pool denies shop, and the other allows only it."""
     hosts = ["shop.example.net", "www.example.net"]
     web.name(shop, hosts)
     wanted = {
@@ -93,6 +101,10 @@ def test_a_blocked_site_causes_one_error_and_other_sites_go_on(web, shop, tmp_pa
 
 
 def test_the_log_names_a_limiting_setting_and_a_crawl_delay_without_a_ceiling(web, shop, tmp_path):
+    """Both sites have a Crawl-delay of 4 seconds in robots.txt, which is 0.25 requests a second.
+
+    Only the site without a ceiling gets the advice to set one.
+    """
     with_ceiling = web.site()
     apply_site(with_ceiling, maxRequestsPerSecond=100)
     shop.page = (200, {}, "User-agent: *\nCrawl-delay: 4\n")
@@ -124,6 +136,10 @@ def test_the_log_ends_with_the_delay_that_limits_a_few_pages_at_a_gateway(shop, 
 
 @pytest.mark.parametrize(("ceiling", "delay", "lines"), [(100, 0.05, 1), (5, 0.01, 0)])
 def test_the_log_names_a_delay_only_if_it_is_slower_than_the_rate(shop, tmp_path, ceiling, delay, lines):
+    """A delay of 0.05 allows 20 requests a second, which is below the ceiling of 100, so the log names it.
+
+    A delay of 0.01 allows 100, so there the ceiling of 5 is the limit.
+    """
     apply_site(shop, maxRequestsPerSecondPerExit=ceiling)
     run = crawl(tmp_path, pages(shop.http, 100), CRAWL_LEASES_MAX=2, DOWNLOAD_DELAY=delay)
     assert run.log.count("is limited by") == lines
@@ -136,12 +152,14 @@ def test_the_log_names_the_delay_that_limits_a_few_pages_of_a_session(shop, tmp_
 
 
 def test_a_crawl_whose_rule_raises_for_every_page_is_not_healthy(shop, tmp_path):
+    """The rule raises for everything but robots.txt, which must not count as a page that has arrived."""
     (tmp_path / "rules.py").write_text("def is_ban(response): assert response.url.endswith('robots.txt')")
     run = crawl(tmp_path, pages(shop.http, 3), CRAWL_LEASES_RULE="rules.is_ban", ROBOTSTXT_OBEY=True)
     assert "No page has arrived" in run.log.splitlines()[-1]
 
 
 def test_the_log_does_not_blame_a_short_delay_for_the_slow_pages_of_a_session(shop, tmp_path):
+    """The session sends one request at a time, and each takes 0.5 seconds. A delay of 0.02 hardly adds to that."""
     shop.delay = 0.5
     urls = [(url, {"lease_account": "account-7"}) for url in pages(shop.http, 16)]
     run = crawl(tmp_path, urls, DOWNLOAD_DELAY=0.02, CRAWL_LEASES_REQUESTS_PER_PROXY=1)

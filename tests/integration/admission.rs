@@ -200,7 +200,8 @@ impl Setup {
         self.kubectl(&args);
     }
 
-    /// Starts lease-apiserver with the roles of 0.1.0, which may not read policies.
+    /// Starts lease-apiserver with the roles of 0.1.0, which may not read policies. Applying
+    /// `ROLES` again gives it the present ones.
     async fn serve_with_old_roles(&self, name: &str, flags: &[&str]) -> Process {
         let role = self.kubectl(&["get", "clusterrole", "lease-apiserver-cluster", "-o=json"]);
         let mut role: Value = serde_json::from_str(&role).unwrap();
@@ -262,6 +263,8 @@ async fn the_example_policy_holds_when_it_is_enforced() {
         .wait_for_output(&doctor, "enforced: policy short-leases")
         .await;
 
+    // The order of these steps matters. The second needs the refusals of the first to show that
+    // they take no slot, and the last one reuses the policy `seen` of the third.
     other_sites_and_long_leases_are_refused(&setup);
     an_allowed_lease_is_granted_but_cannot_be_extended(&setup, &allowed);
     policies_see_defaults_and_the_holder_but_no_proxy(&setup).await;
@@ -352,13 +355,23 @@ async fn unreadable_times_do_not_switch_admission_off(setup: &Setup) {
     let validations = refusing_with("is still blocked");
     setup.patch_with_unreadable_time(policy, "/spec/validations", &validations);
     setup.wait_for_refusal("is still blocked").await;
+    // The policy `seen` exists from an earlier step. It refuses every lease, because the binding
+    // `odd` denies where its own binding only warns.
     setup.patch_with_unreadable_time(binding, "/spec/policyName", &json!("seen"));
     setup
         .wait_for_refusal("'seen' with binding 'odd' denied")
         .await;
 }
 
-/// Applies four policies and a webhook that each fail in another way.
+/// Applies four policies and a webhook that each fail in another way:
+///
+/// - `for-pods` cannot read its parameter. Once it can, its expression turns out to be unsupported.
+/// - `own-limits` cannot read its parameter, which is in the namespace of each lease.
+/// - `pattern` has a regular expression that is too large.
+/// - `replicas` reads a field that leases lack, but only if their TTL is 30 seconds or more.
+/// - The webhook `down.example.com` cannot be reached.
+///
+/// A second webhook, `pods.example.com`, matches no lease, so doctor must not name it.
 fn apply_failing_checks(setup: &Setup) {
     let only_pods = json!([{"name": "pods", "expression": "request.kind.kind == 'Pod'"}]);
     let unsupported =
@@ -411,6 +424,7 @@ async fn doctor_says_when_admission_refuses_leases() {
 
     let flags = ["--store=memory", "--enforce-admission"];
     let _server = serve_leases(&setup.cluster, "enforcing", &flags).await;
+    // Four of the five failures are certain. That of `replicas` depends on the lease.
     let refuses = ("fail", "so it refuses leases");
     setup
         .wait_for_findings(&[("warn", "enforced"), refuses, refuses, refuses, refuses])

@@ -1,4 +1,5 @@
-//! Tests of the CRDs on a real API server.
+//! Tests the CRDs of Proxy and ProxyPool on a real API server: their defaults, their validation
+//! rules, and what kubectl shows of them. It also tests the samples and the operator's role.
 
 use crawl_api::proxy::Proxy;
 use k8s_openapi::api::authorization::v1::SubjectAccessReview;
@@ -147,7 +148,20 @@ async fn each_validation_rule_accepts_and_refuses_with_a_message() {
     let client = cluster().await.client().await.unwrap();
     namespace(&client, "rules").await;
     let proxies = untyped("rules", "Proxy").await;
-    let session = json!({"mode": "Session", "session": {"usernameTemplate": "c-{{session}}"}});
+    valid_proxies_are_accepted(&proxies).await;
+    invalid_proxies_are_refused(&proxies).await;
+    let pools = untyped("rules", "ProxyPool").await;
+    the_spec_of_a_pool_is_validated(&pools).await;
+    a_long_name_of_a_pool_is_refused(&pools).await;
+}
+
+/// A valid `exit` of a gateway with sticky sessions.
+fn exit_with_sessions() -> Value {
+    json!({"mode": "Session", "session": {"usernameTemplate": "c-{{session}}"}})
+}
+
+async fn valid_proxies_are_accepted(proxies: &Api<DynamicObject>) {
+    let session = exit_with_sessions();
     for spec in [
         managed(json!({})),
         external(json!({})),
@@ -167,8 +181,13 @@ async fn each_validation_rule_accepts_and_refuses_with_a_message() {
         })),
         external(json!({"exit": {"mode": "Rotating"}, "maxLeases": 50})),
     ] {
-        assert_eq!(dry_run(&proxies, "Proxy", &spec).await, Ok(()), "{spec}");
+        assert_eq!(dry_run(proxies, "Proxy", &spec).await, Ok(()), "{spec}");
     }
+}
+
+/// Each case has a spec that breaks one rule, and a part of the message that refuses it.
+async fn invalid_proxies_are_refused(proxies: &Api<DynamicObject>) {
+    let session = exit_with_sessions();
     let endpoint = |host: &str| external(json!({"endpoint": {"host": host, "port": 1}}));
     for (spec, message) in [
         (json!({}), "provider is required"),
@@ -305,15 +324,17 @@ async fn each_validation_rule_accepts_and_refuses_with_a_message() {
         ),
         (managed(json!({"maxLeases": -1})), "spec.maxLeases"),
     ] {
-        let refused = dry_run(&proxies, "Proxy", &spec)
+        let refused = dry_run(proxies, "Proxy", &spec)
             .await
             .expect_err(&spec.to_string());
         assert!(refused.contains(message), "{spec}: {refused}");
     }
+}
 
-    let pools = untyped("rules", "ProxyPool").await;
+async fn the_spec_of_a_pool_is_validated(pools: &Api<DynamicObject>) {
+    // The rules of a Proxy apply to the template too.
     let template = json!({"template": {"spec": {"mode": "External"}}});
-    let refused = dry_run(&pools, "ProxyPool", &template).await.unwrap_err();
+    let refused = dry_run(pools, "ProxyPool", &template).await.unwrap_err();
     assert!(refused.contains("endpoint is required"), "{refused}");
     let with = |extra| merged(json!({"template": {"spec": {"provider": "local"}}}), extra);
     let strategy = |strategy| with(json!({"strategy": strategy}));
@@ -324,7 +345,7 @@ async fn each_validation_rule_accepts_and_refuses_with_a_message() {
         with(json!({"limits": {"replicas": 0, "pricePerHour": "0.50"}})),
         with(json!({"placements": [{"pricePerHour": "0.0084"}], "maxAgeSeconds": 600})),
     ] {
-        assert_eq!(dry_run(&pools, "ProxyPool", &spec).await, Ok(()), "{spec}");
+        assert_eq!(dry_run(pools, "ProxyPool", &spec).await, Ok(()), "{spec}");
     }
     for (spec, message) in [
         (
@@ -360,11 +381,14 @@ async fn each_validation_rule_accepts_and_refuses_with_a_message() {
             "spec.placements[0].pricePerHour",
         ),
     ] {
-        let refused = dry_run(&pools, "ProxyPool", &spec)
+        let refused = dry_run(pools, "ProxyPool", &spec)
             .await
             .expect_err(&spec.to_string());
         assert!(refused.contains(message), "{spec}: {refused}");
     }
+}
+
+async fn a_long_name_of_a_pool_is_refused(pools: &Api<DynamicObject>) {
     let params = PostParams {
         dry_run: true,
         ..PostParams::default()
@@ -391,7 +415,7 @@ async fn a_pool_with_a_list_refuses_what_the_list_decides() {
     let client = cluster().await.client().await.unwrap();
     namespace(&client, "lists").await;
     let pools = untyped("lists", "ProxyPool").await;
-    let session = json!({"mode": "Session", "session": {"usernameTemplate": "c-{{session}}"}});
+    let session = exit_with_sessions();
     for spec in [
         listed(json!({}), json!({})),
         listed(json!({"exit": session, "maxLeases": 50}), json!({})),
@@ -636,6 +660,7 @@ async fn nonsense_in_fallback_pools_prices_and_budgets_is_refused_with_field_and
         assert_eq!(dry_run(&pools, "ProxyPool", spec).await, Ok(()));
     }
     for (field, value, remedy) in [
+        // `dry_run` gives the pool the name `x`.
         ("fallbackPools", json!(["a", "x"]), "remove its own name"),
         ("fallbackPools", json!(["a", "b", "a"]), "each pool once"),
         ("fallbackPools", json!(["team/a"]), "without a namespace"),

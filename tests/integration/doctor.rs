@@ -50,7 +50,7 @@ impl Plugin {
         .await
     }
 
-    /// Starts a dashboard, and waits until its data fulfils a condition.
+    /// Starts a dashboard, waits until its data fulfils a condition, and returns that data.
     async fn wait_for_page(&self, flags: &str, condition: impl Fn(&Value) -> bool) -> Value {
         let mut command = self.command(&format!("dashboard --request-timeout=5m {flags}"));
         let mut dashboard = Running(command.stdout(Stdio::piped()).spawn().unwrap());
@@ -120,6 +120,7 @@ async fn a_ready_pool_that_grants_nothing_is_a_failure_with_its_remedy() {
         ": kubectl px doctor --pool fleet/eu\n",
     )
     .await;
+    // The remedy is also given for a single member, and to a user who may only lease.
     let member = px.kubectl("get proxies -n fleet -o jsonpath={.items[0].metadata.name}");
     let line = format!("doctor {member} -n fleet");
     px.wait_for_failure(&line, &next).await;
@@ -127,8 +128,10 @@ async fn a_ready_pool_that_grants_nothing_is_a_failure_with_its_remedy() {
         let line = format!("{line} -n fleet --as crawler");
         px.wait_for_failure(&line, REMEDY).await;
     }
+    // A namespace without proxies is not affected.
     px.wait_for_success("doctor -n default", "0 of 0 are ready")
         .await;
+    // The dashboard shows the same failure once, with the same command.
     let is_one_failure = |page: &Value| {
         let problems = page["problems"].as_array().unwrap().iter();
         let failures: Vec<_> = problems.filter(|found| found["level"] == "fail").collect();
@@ -137,6 +140,8 @@ async fn a_ready_pool_that_grants_nothing_is_a_failure_with_its_remedy() {
     let page = px.wait_for_page("-n fleet", is_one_failure).await;
     assert_eq!(page["pools"][0]["grants"], false);
 
+    // The remedy works. Doctor tries a lease as a dry run, so it cannot check the pool for a user
+    // who may only view leases.
     px.kubectl(REMEDY.trim_start_matches("kubectl "));
     let grants = "pool fleet/eu grants leases";
     px.wait_for_success("doctor -n fleet --as crawler", grants)
@@ -147,6 +152,8 @@ async fn a_ready_pool_that_grants_nothing_is_a_failure_with_its_remedy() {
     let is_unchecked = |page: &Value| page["unchecked"] == json!([unchecked]);
     let page = px.wait_for_page("-n fleet --as viewer", is_unchecked).await;
     assert_eq!(page["pools"][0]["grants"], Value::Null);
+
+    // A misspelled pool or namespace is an error, and must not look healthy.
     for line in [
         "doctor --pool fleet/ue",
         "doctor --pool fleet/ue --as crawler",

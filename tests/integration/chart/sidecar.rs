@@ -161,6 +161,8 @@ async fn pods_with_the_label_get_the_sidecar_or_are_refused() {
     check_examples(&pods).await;
     check_refusals(&pods).await;
     check_existing_pod(&pods).await;
+    // These two come last, in this order. The first makes the namespace refuse ordinary pods. The
+    // second undoes that, but ends the injection there.
     check_restricted(&cluster, &pods).await;
     check_values(&cluster, &pods).await;
 }
@@ -218,6 +220,8 @@ async fn check_annotations(pods: &Pods) {
     });
     let spec = pods.admit(&annotated).await["spec"].take();
     let sidecar = environment(&spec["initContainers"][0]);
+    // The quote must arrive as text, and `$(POD_NAME)` must be expanded. That variable has a
+    // `valueFrom`, so `environment` gives it the value `from-source`.
     assert_eq!(sidecar["PX_SESSION"], "\" + from-source");
     assert_eq!(sidecar["PX_SITE"], "shop.example.com");
     assert_eq!(
@@ -420,6 +424,7 @@ async fn check_values(cluster: &Cluster, elsewhere: &Pods) {
     );
     assert_eq!(sidecar["securityContext"]["runAsUser"], Value::Null);
     assert_eq!(no_proxy(&spec["containers"][0]), format!("{DIRECT},.corp"));
+    // Remove the label of `check_restricted`. Otherwise Pod Security would refuse the pod first.
     kubectl(
         cluster,
         &[

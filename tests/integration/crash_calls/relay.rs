@@ -29,7 +29,8 @@ pub(crate) enum Stage {
     Create,
     Replace,
     Delete,
-    /// Creates the Proxy, and deletes it while no operator runs.
+    /// Creates the Proxy, and deletes it while no operator runs. If no operator is killed, it is
+    /// deleted once its instance runs.
     CreateAndDelete,
 }
 
@@ -52,6 +53,7 @@ enum When {
 #[derive(Debug, Default)]
 pub(crate) struct Coverage(Mutex<BTreeMap<Scenario, BTreeMap<String, Kills>>>);
 
+/// What is known about one call in one scenario.
 #[derive(Debug, Default)]
 struct Kills {
     /// True if operators make this call even if none was killed.
@@ -101,7 +103,8 @@ impl Coverage {
 pub(crate) struct Relays {
     coverage: Arc<Coverage>,
     state: Mutex<State>,
-    /// Signals that the operator must be killed now.
+    /// Signals that the operator must be killed now. For a kill after a call, this comes later than
+    /// `is_kill_requested`, because the call is forwarded in between.
     pub(crate) kill: Notify,
 }
 
@@ -229,8 +232,11 @@ fn conditions(status: &Value) -> BTreeMap<String, String> {
         .collect()
 }
 
-/// Returns a description of a call to the API server, or `None` for watches and for calls that the
-/// operator makes only at its start.
+/// Returns a description of a call to the API server. Calls with the same description count as the
+/// same call.
+///
+/// Returns `None` for the calls at which no operator is killed: lists, watches, writes of events,
+/// and paths that name no resource.
 fn describe_kubernetes_call(
     method: &Method,
     path: &str,
@@ -242,10 +248,8 @@ fn describe_kubernetes_call(
     // The path of one object has seven parts: apis/GROUP/VERSION/namespaces/NAMESPACE/RESOURCE/NAME.
     let is_list = *method == Method::GET && parts.len() < 7;
     let is_list_or_watch = is_list || query.contains("watch=");
-    let resource = resource_of(&parts)?;
-    if resource.is_empty() {
-        return None;
-    }
+    let resource = resource_of(&parts).filter(|resource| !resource.is_empty())?;
+    // An APIService has no namespace, so the path of a single one is as short as that of a list.
     if is_list_or_watch && resource != "apiservices" {
         return None;
     }
@@ -262,7 +266,8 @@ fn describe_kubernetes_call(
     Some(description.trim_end().to_owned())
 }
 
-/// Returns the resource and the subresource in the parts of a path, such as `proxies/status`.
+/// Returns the resource and the subresource in the parts of a path, such as `proxies/status`. The
+/// text is empty if the path ends at a namespace.
 fn resource_of(parts: &[&str]) -> Option<String> {
     let Some(namespaces) = parts.iter().position(|part| *part == "namespaces") else {
         // The path is apis/GROUP/VERSION/RESOURCE.
