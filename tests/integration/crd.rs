@@ -324,9 +324,9 @@ async fn invalid_proxies_are_refused(proxies: &Api<DynamicObject>) {
         ),
         (managed(json!({"maxLeases": -1})), "spec.maxLeases"),
     ] {
-        let refused = dry_run(proxies, "Proxy", &spec)
-            .await
-            .expect_err(&spec.to_string());
+        let Err(refused) = dry_run(proxies, "Proxy", &spec).await else {
+            panic!("{spec} was accepted");
+        };
         assert!(refused.contains(message), "{spec}: {refused}");
     }
 }
@@ -381,9 +381,9 @@ async fn the_spec_of_a_pool_is_validated(pools: &Api<DynamicObject>) {
             "spec.placements[0].pricePerHour",
         ),
     ] {
-        let refused = dry_run(pools, "ProxyPool", &spec)
-            .await
-            .expect_err(&spec.to_string());
+        let Err(refused) = dry_run(pools, "ProxyPool", &spec).await else {
+            panic!("{spec} was accepted");
+        };
         assert!(refused.contains(message), "{spec}: {refused}");
     }
 }
