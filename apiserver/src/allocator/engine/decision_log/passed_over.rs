@@ -219,7 +219,7 @@ fn describe_number(criterion: Criterion, rank: &Rank, proxy: &ProxyFacts<'_>) ->
             (rank.bad_result > 0).then(|| format!("bad result number {}", rank.bad_result))
         },
         Criterion::Sessions => {
-            (rank.sessions > 0).then(|| format!("sessions with its exit: {}", rank.sessions))
+            (rank.sessions > 0).then(|| format!("its exit has {} of the sessions", rank.sessions))
         },
         Criterion::SiteLeases => Some(format!("leases for the site: {}", rank.site_use.leases)),
         Criterion::SiteLastUse => Some(match rank.site_use.last_use {
@@ -268,7 +268,7 @@ fn describe_cause(cause: Cause) -> String {
         Cause::Outranked(Criterion::SiteLastUse) => "they were used for the site more recently",
         Cause::Outranked(Criterion::Gateway) => "a crawl uses gateways last",
         Cause::Outranked(Criterion::Load) => {
-            "the strategy prefers the number of used slots of the chosen proxy"
+            "they have more slots in use, or fewer if the strategy fills proxies first"
         },
         Cause::Outranked(Criterion::Latency) => "their latency is higher or unknown",
         Cause::Outranked(Criterion::LastRelease) => "they were used more recently",
