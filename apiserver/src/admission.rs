@@ -1,5 +1,9 @@
 //! Applies the cluster's validating policies and webhooks to leases. It also serves the resource `leaseadmissions`,
 //! from which `kubectl px doctor` learns which of them match and whether they work.
+//!
+//! The server first has to list the policies and webhooks from kube-apiserver. Until that succeeds, `unlisted` in its
+//! report says why it has not. In [`Mode::Enforce`] it refuses writes until then, and checks each write afterwards. In
+//! [`Mode::Report`] it only names the policies and webhooks that match, and admits every write.
 
 use std::sync::Arc;
 
@@ -43,6 +47,7 @@ pub fn serve(
 /// warning and stays ready, because an unavailable APIService would stop the deletion of all namespaces.
 pub fn add_checks(health: &Health, admission: &Arc<ValidatingAdmission>) {
     if admission.mode() == Mode::Report {
+        // This mode admits every write, so the server works without the policies.
         return;
     }
     let starting = Arc::clone(admission);
@@ -54,8 +59,10 @@ pub fn add_checks(health: &Health, admission: &Arc<ValidatingAdmission>) {
         Ok(())
     });
     health.warning("admission", move || {
-        let unlisted = listing.report().unlisted;
-        unlisted.map_or(Ok(()), |why| Err(format!("writes are refused: {why}")))
+        if let Some(why_not_listed) = listing.report().unlisted {
+            return Err(format!("writes are refused: {why_not_listed}"));
+        }
+        Ok(())
     });
 }
 
@@ -63,6 +70,7 @@ pub fn add_checks(health: &Health, admission: &Arc<ValidatingAdmission>) {
 struct AdmissionStrategy {
     admission: Arc<ValidatingAdmission>,
     /// The computation that runs now. Requests share it, because it reads parameters and connects to webhooks.
+    /// The reference is weak, so the computation is dropped when no request waits for it any more.
     running: Mutex<Option<WeakShared<BoxFuture<'static, LeaseAdmission>>>>,
 }
 
@@ -70,10 +78,13 @@ impl AdmissionStrategy {
     /// Joins the computation that runs now, or starts a new one.
     fn read(&self, now: Timestamp) -> impl Future<Output = LeaseAdmission> + use<> {
         let mut running = self.running.lock();
-        let shared = running
+        // `peek` returns the result of a computation that has finished. Such a computation exists until the last of
+        // its requests has taken the result, but a new request must not get that old result.
+        let unfinished = running
             .as_ref()
             .and_then(WeakShared::upgrade)
-            .filter(|shared| shared.peek().is_none())
+            .filter(|shared| shared.peek().is_none());
+        let shared = unfinished
             .unwrap_or_else(|| diagnose(Arc::clone(&self.admission), now).boxed().shared());
         *running = shared.downgrade();
         shared
@@ -113,20 +124,29 @@ fn sample_lease(now: Timestamp) -> Value {
     json!(lease)
 }
 
+/// Describes one policy or webhook for the status of the `LeaseAdmission`.
 fn describe(Diagnosis { check, impact, .. }: Diagnosis) -> AdmissionCheck {
-    let impact = if impact == Impact::Refuses {
+    // The impact says what a problem means for leases. So a check without a problem shows none, although its diagnosis
+    // has `NoRefusal`.
+    let has_problem = check.problem.is_some();
+    AdmissionCheck {
+        kind: check.kind.to_string(),
+        name: check.name,
+        ignores_failures: check.ignores_failures,
+        impact: has_problem.then_some(impact_in_api(impact)),
+        problem: check.problem,
+    }
+}
+
+/// Converts the library's impact into that of our API. [`Impact`] is `non_exhaustive`, so the last branch stands both
+/// for `MayRefuse` and for any variant that the library adds later.
+fn impact_in_api(impact: Impact) -> AdmissionImpact {
+    if impact == Impact::Refuses {
         AdmissionImpact::Refuses
     } else if impact == Impact::NoRefusal {
         AdmissionImpact::NoRefusal
     } else {
         AdmissionImpact::MayRefuse
-    };
-    AdmissionCheck {
-        kind: check.kind.to_string(),
-        name: check.name,
-        ignores_failures: check.ignores_failures,
-        impact: check.problem.is_some().then_some(impact),
-        problem: check.problem,
     }
 }
 

@@ -3,7 +3,9 @@
 //! read thousands of them.
 //!
 //! The pool's own writes go straight into this cache. The watch of the Secrets' metadata reports
-//! the changes of others, and the next pass reads only those Secrets.
+//! the changes of others, and the next pass reads only those Secrets. A *full read* fetches all
+//! Secrets with the pool's label instead. It fills the cache at first, after a failed read, after
+//! many changes, and every [`RESYNC`].
 //!
 //! So a pass calls [`MemberSecrets::read`] at its start and [`MemberSecrets::record_write`] after
 //! each write, while the watch calls [`MemberSecrets::record_change`] at any time. The passes of one
@@ -25,7 +27,8 @@ use parking_lot::Mutex;
 
 use super::plan::batch_size;
 
-/// How often a pool reads its list and all Secrets of its members, in case the watch has missed a change or is forbidden.
+/// How often a pool reads its list of proxies and all Secrets of its members, in case the watch has
+/// missed a change or is forbidden.
 pub(super) const RESYNC: Duration = Duration::from_mins(5);
 
 /// How many Secrets one response has. A decoded Secret is many times larger than what is kept of it.
@@ -59,19 +62,27 @@ struct PoolSecrets {
     pool: ObjectRef<ProxyPool>,
     stored: Arc<CredentialsBySecret>,
     /// The newest resourceVersion that the watch has reported since the last pass, by the name of the Secret.
+    /// A failed write is noted here too, with [`UNKNOWN_VERSION`].
     reported: HashMap<String, u64>,
-    /// When all Secrets were listed, in monotonic time. `None` if `stored` may be incomplete:
-    /// before the first read, during a read, and after one that has failed.
-    listed_at: Option<Duration>,
+    completeness: Completeness,
+}
+
+/// Whether the cache knows all Secrets of a pool, apart from the reported changes.
+#[derive(Clone, Copy)]
+enum Completeness {
+    /// It may lack some. That is so before the first read, during a read, and after one that has failed.
+    Uncertain,
+    /// It knows them from the full read at this monotonic time, and from the changes since then.
+    Complete { full_read_at: Duration },
 }
 
 /// Which Secrets a pass has to read.
 enum NeededRead {
     All,
-    /// Only those with these names. The others are known from the list at `listed_at`.
+    /// Only those with these names. The others have not changed since the cache got them.
     Changed {
         names: Vec<String>,
-        listed_at: Duration,
+        full_read_at: Duration,
     },
 }
 
@@ -102,34 +113,33 @@ impl MemberSecrets {
         pool: &ProxyPool,
         now: Duration,
     ) -> Result<Arc<CredentialsBySecret>, kube::Error> {
-        let listed_at = match self.begin_read(pool, now) {
-            NeededRead::Changed { names, listed_at } => {
+        let full_read_at = match self.begin_read(pool, now) {
+            NeededRead::Changed {
+                names,
+                full_read_at,
+            } => {
                 for name in names {
                     let secret = api.get_opt(&name).await?;
                     self.edit(pool, |secrets| secrets.store(&name, secret.as_ref()));
                 }
-                listed_at
+                full_read_at
             },
             NeededRead::All => {
-                let all = list_all(api, pool).await?;
+                let all = read_all(api, pool).await?;
                 self.edit(pool, |secrets| secrets.stored = Arc::new(all));
                 now
             },
         };
-        // Only a read that has succeeded puts back the `listed_at` that `begin_read` has taken.
-        let stored = self.edit(pool, |secrets| {
-            secrets.listed_at = Some(listed_at);
-            Arc::clone(&secrets.stored)
-        });
-        // The pool may have been forgotten meanwhile. An empty map would make it write all Secrets again.
-        match stored {
-            Some(stored) => Ok(stored),
-            None => list_all(api, pool).await.map(Arc::new),
+        if let Some(stored) = self.finish_read(pool, full_read_at) {
+            return Ok(stored);
         }
+        // `forget` was called during the read, so what was read is lost. The caller still needs the true
+        // credentials: it would take an empty map for missing Secrets, and write all of them again.
+        read_all(api, pool).await.map(Arc::new)
     }
 
-    /// Decides which Secrets have to be read. It takes the reported changes and `listed_at` out of
-    /// the cache, so that after a failed read the next one lists all Secrets.
+    /// Decides which Secrets have to be read, and takes the reported changes out of the cache. A failed
+    /// read loses those changes, so the cache is [`Completeness::Uncertain`] until [`Self::finish_read`].
     fn begin_read(&self, pool: &ProxyPool, now: Duration) -> NeededRead {
         let mut pools = self.0.lock();
         let secrets = pools
@@ -138,10 +148,11 @@ impl MemberSecrets {
                 pool: ObjectRef::from_obj(pool),
                 stored: Arc::default(),
                 reported: HashMap::new(),
-                listed_at: None,
+                completeness: Completeness::Uncertain,
             });
         let reported = std::mem::take(&mut secrets.reported);
-        let Some(listed_at) = secrets.listed_at.take() else {
+        let before = std::mem::replace(&mut secrets.completeness, Completeness::Uncertain);
+        let Completeness::Complete { full_read_at } = before else {
             return NeededRead::All;
         };
         let changed: Vec<_> = reported
@@ -149,24 +160,39 @@ impl MemberSecrets {
             .filter(|(name, version)| secrets.lacks(name, *version))
             .map(|(name, _)| name)
             .collect();
-        // Each changed Secret costs a request, so many of them are read with a list instead.
-        let are_few = changed.len() <= batch_size(secrets.stored.len());
-        if are_few && now < listed_at + RESYNC {
+        // Each changed Secret costs a request, while a full read gets `PAGE_SIZE` Secrets with one. So a
+        // pass reads only as many one by one as it may change members, which is its batch size.
+        let max_single_reads = batch_size(secrets.stored.len());
+        if changed.len() <= max_single_reads && now < full_read_at + RESYNC {
             NeededRead::Changed {
                 names: changed,
-                listed_at,
+                full_read_at,
             }
         } else {
             NeededRead::All
         }
     }
 
-    /// Records a write of the pool. `written` is `None` if it has failed, in which case it may still have taken effect.
+    /// Records that a read has succeeded, and returns the credentials. Returns `None` if the pool was forgotten.
+    fn finish_read(
+        &self,
+        pool: &ProxyPool,
+        full_read_at: Duration,
+    ) -> Option<Arc<CredentialsBySecret>> {
+        self.edit(pool, |secrets| {
+            secrets.completeness = Completeness::Complete { full_read_at };
+            Arc::clone(&secrets.stored)
+        })
+    }
+
+    /// Records that the pool has tried to write the Secret `name`. `written` is the Secret that the API
+    /// server has returned, or `None` if the request has failed.
     pub(super) fn record_write(&self, pool: &ProxyPool, name: &str, written: Option<&Secret>) {
         self.edit(pool, |secrets| {
             if written.is_some() {
                 secrets.store(name, written);
             } else {
+                // The write may have taken effect all the same, so the next pass has to read this Secret.
                 secrets.reported.insert(name.to_owned(), UNKNOWN_VERSION);
             }
         });
@@ -189,7 +215,7 @@ impl MemberSecrets {
         affected
     }
 
-    /// Forgets a pool that was deleted, or has no list.
+    /// Forgets a pool that was deleted, or has no list of proxies.
     pub(super) fn forget(&self, pool_uid: &str) {
         self.0.lock().remove(pool_uid);
     }
@@ -201,14 +227,17 @@ impl MemberSecrets {
     }
 }
 
-async fn list_all(api: &Api<Secret>, pool: &ProxyPool) -> Result<CredentialsBySecret, kube::Error> {
+/// Makes a full read, page by page. It leaves out Secrets that have no credentials.
+async fn read_all(api: &Api<Secret>, pool: &ProxyPool) -> Result<CredentialsBySecret, kube::Error> {
     let label = format!("{}={}", names::LABEL_POOL, pool.name_any());
     let mut params = ListParams::default().labels(&label).limit(PAGE_SIZE);
     let mut all = HashMap::new();
     loop {
         let page = api.list(&params).await?;
         for secret in &page.items {
-            all.extend(credentials_in(secret).map(|stored| (secret.name_any(), stored)));
+            if let Some(credentials) = credentials_in(secret) {
+                all.insert(secret.name_any(), credentials);
+            }
         }
         params.continue_token = page.metadata.continue_.filter(|token| !token.is_empty());
         if params.continue_token.is_none() {

@@ -6,6 +6,11 @@
 //! *spread* divides the members among placements by weight. A member is *surplus* if the pool has
 //! shrunk and keeps it only until its leases have ended. A pool with a *list* of proxies has one
 //! member for each of its lines.
+//!
+//! The plan starts from a [`PoolState`]. Its `members` come from the operator's cache, without the
+//! surplus ones and the *terminating* ones, which are being deleted. `expected` is the number of
+//! members that were just created, and that the cache does not show yet. `headroom` says how many
+//! more members the pool's limits allow, in total and in each placement.
 
 use crawl_api::pool::PoolPlacement;
 use jiff::Timestamp;
@@ -100,17 +105,6 @@ pub(super) enum DeletionReason {
     Unlisted,
 }
 
-/// How many members there are, compared with the desired number.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Balance {
-    /// This number of members is missing and may be created now.
-    Missing(usize),
-    /// No member is missing, or none may be created now.
-    Even,
-    /// This number of members has to go.
-    Excess(usize),
-}
-
 /// Chooses the action of this pass, which is that of the first row that applies.
 #[expect(
     clippy::match_same_arms,
@@ -120,6 +114,8 @@ pub(super) fn plan(state: &PoolState) -> Action {
     if !state.ownerless.is_empty() {
         return Action::Adopt(state.first_batch(&state.ownerless)); // row: without an ownerReference
     }
+    // Deleting a member without its finalizer would leave its instance behind. So the whole pool waits
+    // until the Proxy controller has put the finalizer back.
     if state.live_members().any(|it| it.has_lost_finalizer) {
         return Action::Nothing; // row: finalizer lost
     }
@@ -130,10 +126,13 @@ pub(super) fn plan(state: &PoolState) -> Action {
     if let Some(list) = &state.list {
         return plan_list(state, list);
     }
-    match balance(state, &rollout) {
-        Balance::Missing(count) => return create(state, count), // row: too few
-        Balance::Excess(count) => return choose(state, Purpose::Shrink, count, shrink), // row: too many
-        Balance::Even => {},
+    let missing = count_missing(state, &rollout);
+    if missing > 0 {
+        return create(state, missing); // row: too few
+    }
+    let excess = count_excess(state, &rollout);
+    if excess > 0 {
+        return act_on_least_useful(state, Purpose::Shrink, excess, delete_or_mark_surplus); // row: too many
     }
     let relocated = members_to_relocate(state);
     if !relocated.is_empty() {
@@ -150,7 +149,7 @@ pub(super) fn plan(state: &PoolState) -> Action {
         Step::Create(count) => create(state, count), // row: roll, surge
         Step::Delete(count) => {
             let delete = |members| Action::Delete(DeletionReason::Outdated, members);
-            choose(state, rollout.purpose, count, delete)
+            act_on_least_useful(state, rollout.purpose, count, delete)
         }, // row: roll, retire
     }
 }
@@ -194,33 +193,50 @@ fn create(state: &PoolState, count: usize) -> Action {
     if let Some(spread) = &state.spread {
         return create_in_spread(state, spread, count);
     }
-    let preferred = state.headroom.placements.first();
-    let placement = preferred.map(|(index, _)| state.placements[*index].placement.clone());
-    Action::Create(count, placement)
+    Action::Create(count, preferred_placement(state))
 }
 
-/// Plans the creation of those among the next `count` members that belong in the most urgent placement.
+/// The first placement, in the pool's order of preference, that may get new members.
+fn preferred_placement(state: &PoolState) -> Option<PoolPlacement> {
+    let &(index, _affordable) = state.headroom.placements.first()?;
+    Some(state.placements[index].placement.clone())
+}
+
+/// Plans the creation of members in the placement that the spread chooses for the next member. That
+/// placement gets its part of the next `count` members, as far as the price limit allows.
 fn create_in_spread(state: &PoolState, spread: &Spread, count: usize) -> Action {
     if state.expected > 0 {
         return Action::Nothing; // the cache does not show yet where the last members went
     }
-    let mut assigned = spread.next_placements(state);
-    assigned.truncate(count);
-    let Some(&most_urgent) = assigned.first() else {
+    // For each member to create, in order, the index of its placement in `state.placements`.
+    let mut destinations = spread.next_placements(state);
+    destinations.truncate(count);
+    let Some(&chosen) = destinations.first() else {
         return Action::Nothing;
     };
-    let open = &state.headroom.placements;
-    let Some(&(_, affordable)) = open.iter().find(|(index, _)| *index == most_urgent) else {
+    let Some(affordable) = count_affordable(state, chosen) else {
         return Action::Nothing;
     };
-    let share = assigned.iter().filter(|it| **it == most_urgent).count();
-    let placement = state.placements[most_urgent].placement.clone();
-    Action::Create(share.min(affordable), Some(placement))
+    let wanted = destinations.iter().filter(|it| **it == chosen).count();
+    let placement = state.placements[chosen].placement.clone();
+    Action::Create(wanted.min(affordable), Some(placement))
+}
+
+/// How many more members the price limit allows in the placement with this index. It is `None` if
+/// that placement may get no new members.
+fn count_affordable(state: &PoolState, placement_index: usize) -> Option<usize> {
+    for &(index, affordable) in &state.headroom.placements {
+        if index == placement_index {
+            return Some(affordable);
+        }
+    }
+    None
 }
 
 /// Plans how these members leave a pool that shrinks. Those that never had an address are deleted
 /// at once, before they get an instance. All others may have leases, so they become surplus.
-fn shrink(members: Vec<Member>) -> Action {
+/// A pass has only one action, so if there are both kinds, the marks are left to a later pass.
+fn delete_or_mark_surplus(members: Vec<Member>) -> Action {
     let (unused, others): (Vec<_>, Vec<_>) = members
         .into_iter()
         .partition(|member| member.readiness == Readiness::NeverProvisioned);
@@ -231,8 +247,9 @@ fn shrink(members: Vec<Member>) -> Action {
     }
 }
 
-/// Chooses the least useful members for an action. If the choice depends on leases, they are counted first.
-fn choose(
+/// Plans `action` for up to `count` members, which are the first in the deletion order for `purpose`.
+/// If that order depends on leases that are not known yet, it plans to count or await them instead.
+fn act_on_least_useful(
     state: &PoolState,
     purpose: Purpose,
     count: usize,
@@ -252,65 +269,58 @@ fn choose(
     action(choice.members.into_iter().cloned().collect())
 }
 
-/// Compares the number of members with what `replicas`, the limits and a rolling update allow.
-fn balance(state: &PoolState, rollout: &Rollout) -> Balance {
+/// How many members are missing and may be created now. It is also 0 if members are missing, but the
+/// limits or a rolling update allow no further one.
+fn count_missing(state: &PoolState, rollout: &Rollout) -> usize {
     let present = state.members.len() + state.expected;
-    let max = rollout.desired + rollout.surge;
-    if present > max {
-        let removable = state.members.iter().filter(|it| Purpose::Shrink.admits(it));
-        // Only members in the cache count as excess. The ones that it does not show yet are the
-        // least useful, so the pool waits for them instead of removing a working member.
-        let excess = state.members.len().saturating_sub(max);
-        return match excess.min(removable.count()) {
-            0 => Balance::Even,
-            excess => Balance::Excess(excess),
-        };
-    }
-    let allowed = rollout
-        .desired
-        .saturating_sub(present)
-        .min(state.headroom.members);
-    let missing = match rollout.step {
-        // Outside of a rollout, a terminating member is replaced at once.
-        Step::Complete if !rollout.delete_first => allowed,
-        Step::Complete | Step::Create(_) | Step::Delete(_) | Step::Wait | Step::Halt => {
-            allowed.min(rollout.creatable(state))
-        },
-    };
-    match missing {
-        0 => Balance::Even,
-        missing => Balance::Missing(missing),
+    let missing = rollout.desired.saturating_sub(present);
+    let within_limits = missing.min(state.headroom.members);
+    let is_rolling = rollout.step != Step::Complete || rollout.delete_first;
+    if is_rolling {
+        // `creatable` also counts the terminating members, so a replacement may have to wait until they are gone.
+        within_limits.min(rollout.creatable(state))
+    } else {
+        // `present` leaves out the terminating members, so they are replaced at once.
+        within_limits
     }
 }
 
-/// Members that are stuck in their placement, if another one has capacity.
+/// How many members are too many and may go now. Paused members never go.
+fn count_excess(state: &PoolState, rollout: &Rollout) -> usize {
+    let max_members = rollout.desired + rollout.surge;
+    // The `expected` members do not count. They are the least useful, so the pool waits until the
+    // cache shows them, instead of removing a working member.
+    let excess = state.members.len().saturating_sub(max_members);
+    let removable = state.members.iter().filter(|it| Purpose::Shrink.admits(it));
+    excess.min(removable.count())
+}
+
+/// The members to delete so that they are created again in another placement, if one has capacity.
+///
+/// These are first the members that are *stuck*: they get no working instance where they are. Then
+/// come failing *successors*, the new members of a rolling update, if the owner has removed or paused
+/// their placement. They would otherwise keep the update halted.
 fn members_to_relocate(state: &PoolState) -> Vec<Member> {
-    let PoolState {
-        members,
-        placements,
-        ..
-    } = state;
-    if !placements.iter().any(PlacementState::is_usable) {
+    if !state.placements.iter().any(PlacementState::is_usable) {
         return Vec::new();
     }
-    let is_stuck = |member: &&Member| moves_elsewhere(state, member);
-    // A failing new member also moves if the owner has removed or paused its placement. Otherwise
-    // it would keep the rolling update halted.
-    let is_in_closed_placement = |member: &Member| {
-        member
-            .placement
-            .is_none_or(|index| placements[index].placement.paused)
-    };
-    let failing = failing_successors(state)
+    let stuck = state.members.iter().filter(|it| moves_elsewhere(state, it));
+    let successors = failing_successors(state)
         .into_iter()
-        .filter(|it| is_in_closed_placement(it) && !is_stuck(it));
-    members
-        .iter()
-        .filter(is_stuck)
-        .chain(failing)
+        .filter(|it| is_placement_removed_or_paused(state, it))
+        .filter(|it| !moves_elsewhere(state, it)); // `stuck` has those already
+    stuck
+        .chain(successors)
         .take(state.batch_size())
         .cloned()
         .collect()
+}
+
+fn is_placement_removed_or_paused(state: &PoolState, member: &Member) -> bool {
+    match member.placement {
+        Some(index) => state.placements[index].placement.paused,
+        None => true,
+    }
 }
 
 fn members_to_patch(state: &PoolState) -> Vec<Member> {
