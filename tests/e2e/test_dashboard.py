@@ -1,8 +1,12 @@
 """Tests `kubectl px dashboard` in Chromium. Each test causes a problem on the running system, and looks at the page.
 
-The pool `eu` has three machines of the mock cloud, whose URL is in TEST_CLOUD.
+The pool `eu` has three machines of the mock cloud, whose URL is in TEST_CLOUD. Each machine has two slots.
 
-The page shows all namespaces, so the tests that look at it run alone.
+The page shows all namespaces, so the tests that look at it run alone. They share the running system, the browser, and
+the dashboard of the fixture `url`. The fixture `cleanup` deletes a test's leases, cooldowns and sites, but the server
+remembers usage and recent failures. So a test uses site names of its own, and expects to see traces of earlier tests.
+
+`test_a_cloud_token_expires` must stay the last test, because the operator avoids the cloud for some time after it.
 """
 
 import json
@@ -13,6 +17,7 @@ import subprocess
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
+from dataclasses import dataclass
 from urllib.parse import urlsplit
 
 import pytest
@@ -55,11 +60,15 @@ def crawl(name):
     ended = threading.Event()
 
     def keep_reporting():
-        current_pace = {}
+        # The pace is the rate that the server allows the lease. A report repeats the latest pace with its serial,
+        # to confirm that the holder keeps it. The first report has none to confirm.
+        confirmed_pace = {}
+        # `heldBack` says that requests had to wait for the pace, so the holder could use a higher one.
+        last_second = {"successes": 2, "milliseconds": 1000, "heldBack": True}
         while not ended.wait(1):
-            counts = {"successes": 2, "milliseconds": 1000, "heldBack": True}
-            pace = report(name, "OK", pace=current_pace | counts, inTraffic=True, traffic={"ok": 2})["status"]["pace"]
-            current_pace = {field: pace[field] for field in ["serial", "requestsPerSecond"]}
+            answer = report(name, "OK", pace=confirmed_pace | last_second, inTraffic=True, traffic={"ok": 2})
+            pace = answer["status"]["pace"]
+            confirmed_pace = {"serial": pace["serial"], "requestsPerSecond": pace["requestsPerSecond"]}
 
     with ThreadPoolExecutor() as executor:
         reports = executor.submit(keep_reporting)
@@ -70,20 +79,27 @@ def crawl(name):
             reports.result()
 
 
+@dataclass
+class Dashboard:
+    process: subprocess.Popen[str]
+    url: str
+
+
 @contextmanager
 def dashboard(*flags):
+    """Runs `kubectl px dashboard`, which prints its URL in its first line."""
     with subprocess.Popen(["kubectl", "px", "dashboard", *flags], stdout=subprocess.PIPE, text=True) as process:
-        process.url = process.stdout.readline().strip()
+        printed_url = process.stdout.readline().strip()
         try:
-            yield process
+            yield Dashboard(process, printed_url)
         finally:
             process.terminate()
 
 
 @pytest.fixture(scope="module")
 def url():
-    with dashboard("--kubeconfig", ADMIN) as process:
-        yield process.url
+    with dashboard("--kubeconfig", ADMIN) as served:
+        yield served.url
 
 
 @pytest.fixture(scope="module")
@@ -153,6 +169,29 @@ def site_row(page, site):
     return page.get_by_role("row").filter(has=page.get_by_role("link", name=site, exact=True))
 
 
+def adjacent(*texts: str) -> str:
+    """The text of neighbouring elements, such as a value and the note below it. The DOM has no space between them."""
+    return "".join(texts)
+
+
+def cell_below(title: str, header: str, line: str) -> str:
+    """Returns one cell of a line of kubectl's table. It starts at the same position as its title in the header."""
+    start = header.index(title)
+    return line[start:].split(" ")[0]
+
+
+def change_responses(page: Page, statements: str) -> None:
+    """Runs JavaScript statements on each JSON response before the page sees it. They may change its content, `data`."""
+    page.add_init_script(f"""
+        const realJson = Response.prototype.json;
+        Response.prototype.json = async function () {{
+          const data = await realJson.call(this);
+          {statements}
+          return data;
+        }};
+    """)
+
+
 def test_only_the_printed_url_works_and_only_for_reading(url):
     origin = url.rsplit("/", 2)[0]
     assert origin.startswith("http://127.0.0.1:")
@@ -172,14 +211,23 @@ def test_only_the_printed_url_works_and_only_for_reading(url):
 def test_the_usage_from_before_the_start_of_the_dashboard_is_shown(page, cleanup):
     create(lease("counted", "eu", target="counted.example"))
     report("counted", "OK", inTraffic=True, traffic={"ok": 1200, "refusals": 34, "bytes": 5_600_000})
-    with dashboard("--kubeconfig", ADMIN) as process:
-        page.goto(process.url)
+    with dashboard("--kubeconfig", ADMIN) as served:
+        page.goto(served.url)
         page.get_by_role("link", name="By day, site and pool").click()
         # The first day has no chart. The tests can also run across midnight.
         expect(page.get_by_text(re.compile("^Pages (today|a day)$"))).to_be_visible()
         assert page.locator(".pages rect").count() <= 2
-        cells = ["counted.example", f"{namespace()}/eu", namespace(), "1,200", "34", "5.6 MB", "0.00", "0.00"]
-        expect(row(page, "counted.example").get_by_role("cell")).to_have_text(cells)
+        cells_by_title = {
+            "Site": "counted.example",
+            "Pool": f"{namespace()}/eu",
+            "Namespace": namespace(),
+            "Pages": "1,200",
+            "Refusals": "34",
+            "Traffic": "5.6 MB",
+            "Cost": "0.00",
+            "Cost of 1,000 pages": "0.00",
+        }
+        expect(row(page, "counted.example").get_by_role("cell")).to_have_text(list(cells_by_title.values()))
 
 
 @pytest.mark.group("browsers")
@@ -191,28 +239,33 @@ def test_the_owner_sees_the_machines_and_their_cost(page: Page) -> None:
     spec = {"replicas": 2, "placements": [placement], "template": template}
     create({"apiVersion": "crawl.example.com/v1alpha1", "kind": "ProxyPool", "metadata": {"name": "vms"}, "spec": spec})
     try:
-        with dashboard("--kubeconfig", ADMIN, "-n", namespace()) as process:
-            page.goto(process.url)
-            # Two machines at 1.25 an hour cost 60.00 a day.
-            expect(page.get_by_role("group", name="Machine cost a day")).to_contain_text("60.00some machines have no")
-            # Earlier tests may have paid for a little traffic.
-            expect(page.get_by_role("group", name="Traffic cost today")).to_contain_text(re.compile(r"today\d+\.\d\d"))
+        with dashboard("--kubeconfig", ADMIN, "-n", namespace()) as served:
+            page.goto(served.url)
+            # Two machines at 1.25 an hour cost 60.00 a day. The machines of the pool eu have no price.
+            machine_cost = page.get_by_role("group", name="Machine cost a day")
+            expect(machine_cost).to_contain_text(adjacent("60.00", "some machines have no"))
+            # Any amount may follow the title, because earlier tests may have paid for a little traffic.
+            traffic_cost = page.get_by_role("group", name="Traffic cost today")
+            expect(traffic_cost).to_contain_text(re.compile(adjacent("today", r"\d+\.\d\d")))
             costs = '[data-title="Machines a day"], [data-title="Traffic today"]'
             expect(row(page, f"{namespace()}/vms").locator(costs)).to_have_text(["60.00", "0.00"])
             expect(pool_row(page).locator(costs)).to_have_text(["no price", "0.00"])
 
+            # The cell Provider also has the zone, and the cell Machine has the type and a note for spot machines.
             machine = '[data-title="Provider"], [data-title="Machine"], [data-title="Age"]'
             age = re.compile(r"^\d+ (s|min|h)$")
-            page.goto(f"{process.url}#proxies?q=spot+tiny-1")
-            expect(page.locator(machine)).to_have_text(["locallocal-b", "tiny-1spot", age] * 2)
+            page.goto(f"{served.url}#proxies?q=spot+tiny-1")
+            spot_machine = [adjacent("local", "local-b"), adjacent("tiny-1", "spot"), age]
+            expect(page.locator(machine)).to_have_text(spot_machine * 2)
             # The pool eu names no zone, so this one is the provider's default.
             page.get_by_label("Filter", exact=True).fill(f"{namespace()}/eu")
-            expect(page.locator(machine)).to_have_text(["locallocal-a", "default", age] * 3)
+            default_machine = [adjacent("local", "local-a"), "default", age]
+            expect(page.locator(machine)).to_have_text(default_machine * 3)
 
         wide = ["get", "proxies", "-o", "wide", "-l", "crawl.example.com/pool=vms"]
         wait_for("both instances", lambda: kubectl(*wide).count("local-b") == 2)
         header, first, _ = kubectl(*wide).splitlines()
-        cells = [first[header.index(title) :].split(" ")[0] for title in ["PROVIDER", "ZONE", "TYPE", "SPOT"]]
+        cells = [cell_below(title, header, first) for title in ["PROVIDER", "ZONE", "TYPE", "SPOT"]]
         assert cells == ["local", "local-b", "tiny-1", "true"]
     finally:
         kubectl("delete", "proxypool/vms", "--cascade=foreground")
@@ -224,8 +277,8 @@ def test_the_owner_sees_the_machines_and_their_cost(page: Page) -> None:
 def test_idle_sites_are_folded_away(page: Page, cleanup: None) -> None:
     create(*(site(f"idle-{n}.example") for n in range(3)), site("busy.example", maxRequestsPerSecond=2))
     create(lease("busy", "eu", target="busy.example", keepsPace=True))
-    with crawl("busy"), dashboard("--kubeconfig", ADMIN, "-n", namespace()) as process:
-        page.goto(process.url)
+    with crawl("busy"), dashboard("--kubeconfig", ADMIN, "-n", namespace()) as served:
+        page.goto(served.url)
         expect(site_row(page, "busy.example")).to_be_visible()
         show = page.get_by_role("link", name=re.compile(r"^Show \d+ idle sites$"))
         expect(show).to_be_visible()
@@ -261,7 +314,8 @@ def test_a_site_bans_most_exits(page, url, cleanup):
     expect(found.locator(".counts")).to_have_text(exits)
     found.get_by_role("link", name="Why no proxy?").click()
     expect(page.get_by_role("status")).to_have_text("A lease for banning.example can get none of 3 proxies")
-    expect(row(page, "because of a ban")).to_contain_text("2InCooldown")
+    # A row begins with a number of proxies, and the reason that excludes them.
+    expect(row(page, "because of a ban")).to_contain_text(adjacent("2", "InCooldown"))
     page.context.grant_permissions(["clipboard-read", "clipboard-write"])
     row(page, "because of a ban").get_by_role("button", name="Copy").click()
     forgive = f"kubectl px forgive --pool {namespace()}/eu --site banning.example"
@@ -305,21 +359,26 @@ def test_tunnels_are_not_shown_as_successes(page, url, cleanup):
 @pytest.mark.needs("chromium")
 @pytest.mark.alone
 def test_a_pool_is_too_small(page, url, cleanup):
-    metadata = {"name": "small"}
-    pool = {"apiVersion": "crawl.example.com/v1alpha1", "kind": "ProxyPool"}
-    metric = {"name": "leases", "type": "LeaseDemand", "poolRef": metadata, "targetPerReplica": 1}
-    scaling = {"targetRef": {**pool, **metadata}, "minReplicas": 1, "maxReplicas": 2, "metrics": [metric]}
-    create({**pool, "metadata": metadata, "spec": {"template": {"spec": {"provider": "local", "maxLeases": 1}}}})
+    pool_kind = {"apiVersion": "crawl.example.com/v1alpha1", "kind": "ProxyPool"}
+    template = {"spec": {"provider": "local", "maxLeases": 1}}
+    pool = {**pool_kind, "metadata": {"name": "small"}, "spec": {"template": template}}
+    metric = {"name": "leases", "type": "LeaseDemand", "poolRef": {"name": "small"}, "targetPerReplica": 1}
+    scaler = {
+        "apiVersion": "autoscale.example.com/v1alpha1",
+        "kind": "AutoScaler",
+        "metadata": {"name": "small"},
+        "spec": {"targetRef": {**pool_kind, "name": "small"}, "minReplicas": 1, "maxReplicas": 2, "metrics": [metric]},
+    }
+    create(pool)
     try:
         wait_for("the pool", lambda: "small" in [demand["metadata"]["name"] for demand in objects("leasedemands")])
-        scaler = {"apiVersion": "autoscale.example.com/v1alpha1", "kind": "AutoScaler", "metadata": metadata}
-        create(*(lease(f"small-{n}", "small") for n in range(5)), {**scaler, "spec": scaling})
+        create(*(lease(f"small-{n}", "small") for n in range(5)), scaler)
         page.goto(url)
         # At most two proxies with one slot each serve two of the five leases.
         found = problem(page, f"Pool {namespace()}/small is too small: no proxy for 3 leases")
         expect(found).to_contain_text("Raise maxReplicas of AutoScaler small")
         found.get_by_role("link", name="Why no proxy?").click()
-        expect(row(page, "every slot is taken")).to_contain_text("2AtCapacity")
+        expect(row(page, "every slot is taken")).to_contain_text(adjacent("2", "AtCapacity"))
         page.get_by_role("link", name="AutoScalers").click()
         expect(page.get_by_role("listitem")).to_contain_text("1 to 2")
         expect(page.get_by_role("img", name="Replicas over time: 1, 2")).to_be_visible()
@@ -342,22 +401,45 @@ def test_a_crawl_reaches_its_ceiling(page, url, cleanup):
         *(lease(f"unpaced-{n}", "eu", target="capped.example") for n in range(3)),
     )
     with crawl("paced"):
-        page.goto(url)
-        problem(page, "Leases escape the ceiling of capped.example").get_by_role("link", name="Details").click()
-        expect(site_row(page, "capped.example")).to_contain_text("more proxies would not help")
-        expect(page.get_by_role("img", name=re.compile(r"now (?!0 )[\d.]+ pages and 0 refusals"))).to_be_visible()
-        uid = administer("GET", "proxysites/capped.example")["metadata"]["uid"]
-        assert requests.get(f"{url}api/rates?{uid}").json()[uid][-1]["successes"] > 0
-        page.get_by_label("Filter", exact=True).fill("blocked")
-        expect(site_row(page, "closed.example")).to_be_visible()
+        # The first three checks continue on the same page, so their order matters.
+        check_overview_leads_to_capped_site(page, url)
+        check_chart_shows_the_crawl(page, url)
+        check_filter_finds_blocked_site(page)
+        check_why_blames_the_ceiling(page, url)
+        check_doctor_blames_unpaced_leases()
 
-        page.goto(f"{url}#why?namespace={namespace()}&pool=eu&site=capped.example")
-        expect(row(page, "maxLeasesPerTarget leases")).to_contain_text("More proxies would not make this crawl faster")
-        why = subprocess.check_output(["kubectl", "px", "why", "eu", "--target", "www.capped.example"], text=True)
-        assert "The ceiling is 2 requests a second" in why
-        assert "add proxies" not in why.lower()
-        doctor = subprocess.run(["kubectl", "px", "doctor", "--kubeconfig", ADMIN], capture_output=True, text=True)
-        assert "capped.example has a ceiling, but 2 leases keep no pace" in doctor.stdout
+
+def check_overview_leads_to_capped_site(page: Page, url: str) -> None:
+    page.goto(url)
+    problem(page, "Leases escape the ceiling of capped.example").get_by_role("link", name="Details").click()
+    expect(site_row(page, "capped.example")).to_contain_text("more proxies would not help")
+
+
+def check_chart_shows_the_crawl(page: Page, url: str) -> None:
+    """The chart of capped.example has a rate other than 0, and so has the last sample of its data."""
+    expect(page.get_by_role("img", name=re.compile(r"now (?!0 )[\d.]+ pages and 0 refusals"))).to_be_visible()
+    uid = administer("GET", "proxysites/capped.example")["metadata"]["uid"]
+    samples = requests.get(f"{url}api/rates?{uid}").json()[uid]
+    assert samples[-1]["successes"] > 0
+
+
+def check_filter_finds_blocked_site(page: Page) -> None:
+    page.get_by_label("Filter", exact=True).fill("blocked")
+    expect(site_row(page, "closed.example")).to_be_visible()
+
+
+def check_why_blames_the_ceiling(page: Page, url: str) -> None:
+    """Checks both the view "Why no proxy?" and the command `kubectl px why`."""
+    page.goto(f"{url}#why?namespace={namespace()}&pool=eu&site=capped.example")
+    expect(row(page, "maxLeasesPerTarget leases")).to_contain_text("More proxies would not make this crawl faster")
+    why = subprocess.check_output(["kubectl", "px", "why", "eu", "--target", "www.capped.example"], text=True)
+    assert "The ceiling is 2 requests a second" in why
+    assert "add proxies" not in why.lower()
+
+
+def check_doctor_blames_unpaced_leases() -> None:
+    doctor = subprocess.run(["kubectl", "px", "doctor", "--kubeconfig", ADMIN], capture_output=True, text=True)
+    assert "capped.example has a ceiling, but 2 leases keep no pace" in doctor.stdout
 
 
 @pytest.mark.group("browsers")
@@ -385,8 +467,8 @@ def test_text_stays_text_and_passwords_stay_out(page, url, cleanup):
 @pytest.mark.alone
 def test_a_crawler_sees_what_is_forbidden_and_a_stale_page_says_so(page):
     """This dashboard has only the crawler's rights. After it has ended, the page must call its data stale."""
-    with dashboard() as process:
-        page.goto(process.url)
+    with dashboard() as served:
+        page.goto(served.url)
         expect(page.get_by_text("Forbidden, so not checked").locator("..")).to_contain_text("proxies, proxypools")
         expect(page.get_by_text(f"Forbidden outside namespace {namespace()}")).to_be_visible()
         expect(pool_row(page)).to_contain_text(re.compile("forbidden.*0 of 6"))
@@ -395,7 +477,7 @@ def test_a_crawler_sees_what_is_forbidden_and_a_stale_page_says_so(page):
         expect(page.get_by_text("autoscalers: forbidden")).to_be_visible()
         expect(page.get_by_text("There are no")).to_have_count(0)
         expect(page.get_by_role("alert")).to_be_empty()
-    process.wait()
+    served.process.wait()
     page.get_by_role("link", name="Proxies", exact=True).click()
     expect(page.get_by_role("alert")).to_contain_text("This page is stale")
     expect(row(page, f"{namespace()}/eu")).to_have_count(3)
@@ -413,17 +495,20 @@ def test_a_lease_api_that_is_down_is_not_taken_for_empty(page, url):
         expect(pool_row(page)).to_contain_text(re.compile("3 of 3.*unavailable"))
 
 
-# Gives the page the data of a fleet that has no echo target, and two AutoScalers.
+# Gives the page the data of a fleet that has no echo target, so that its exit IPs are unknown. It also gives it two
+# AutoScalers. A `hold` is the reason why the replicas differ from what the metrics ask for. The first is routine.
 DEFAULT_INSTALLATION = """
-const json = Response.prototype.json;
-Response.prototype.json = async function () {
-  const data = await json.call(this);
-  for (const lease of data.leases ?? []) Object.assign(lease, {exitIP: null});
+for (const lease of data.leases ?? []) {
+  lease.exitIP = null;
+}
+if (data.scalers) {
   const samples = [{time: data.now, replicas: 1, recommended: 1}];
-  const scaler = (hold, n) => ({namespace: "n", name: `s${n}`, min: 1, max: 2, why: "", changes: [], samples, hold});
-  if (data.scalers) data.scalers = ["WindowIncomplete", "TooManyReplicas"].map(scaler);
-  return data;
-};
+  const common = {namespace: "n", min: 1, max: 2, why: "", changes: [], samples};
+  data.scalers = [
+    {...common, name: "s0", hold: "WindowIncomplete"},
+    {...common, name: "s1", hold: "TooManyReplicas"},
+  ];
+}
 """
 
 
@@ -432,7 +517,7 @@ Response.prototype.json = async function () {
 @pytest.mark.alone
 def test_unknown_exits_have_a_name_and_a_routine_wait_is_no_warning(page, url, cleanup):
     create(lease("unnamed", "eu"))
-    page.add_init_script(DEFAULT_INSTALLATION)
+    change_responses(page, DEFAULT_INSTALLATION)
     page.goto(f"{url}#leases")
     expect(row(page, "unnamed")).to_contain_text("via 127.")
     page.get_by_role("link", name="AutoScalers").click()
@@ -440,14 +525,7 @@ def test_unknown_exits_have_a_name_and_a_routine_wait_is_no_warning(page, url, c
 
 
 # Hides the sites from the page, because those of earlier tests may still count as running.
-NO_SITES = """
-const json = Response.prototype.json;
-Response.prototype.json = async function () {
-  const data = await json.call(this);
-  if (data.summary) data.summary.sites = [];
-  return data;
-};
-"""
+NO_SITES = "if (data.summary) data.summary.sites = [];"
 
 
 @pytest.mark.group("browsers")
@@ -455,25 +533,26 @@ Response.prototype.json = async function () {
 @pytest.mark.alone
 def test_leases_without_a_site_are_not_taken_for_an_idle_fleet(page: Page, url: str, cleanup: None) -> None:
     create(lease("siteless", "eu"))
-    page.add_init_script(NO_SITES)
+    change_responses(page, NO_SITES)
     page.goto(url)
     crawls = page.get_by_role("group", name="Crawls that are all right")
     expect(crawls).to_contain_text("leases without a site are not counted")
     expect(page.get_by_role("group", name="Pages a second").locator("strong")).to_have_text("–")
 
 
-# Gives the page copies of a real proxy, a real lease and a real site.
+# Replaces the proxies, leases and sites by copies of the first real one, which are called copy-0, copy-1 and so on.
 COPIES = """
-const json = Response.prototype.json;
-Response.prototype.json = async function () {
-  const data = await json.call(this);
-  const copies = ([row], length) => row ? Array.from({length}, (_, n) => ({...row, name: `copy-${n}`})) : [];
-  if (data.proxies) data.proxies = copies(data.proxies, 1000);
-  if (data.leases) data.leases = copies(data.leases, 10000);
-  const running = (row) => ({...row, site: row.name, level: "ok"});
-  if (data.summary) data.summary.sites = copies(data.summary.sites, 500).map(running);
-  return data;
-};
+function copiesOfFirst(rows, count) {
+  if (rows.length === 0) return [];
+  return Array.from({length: count}, (_, n) => ({...rows[0], name: `copy-${n}`}));
+}
+if (data.proxies) data.proxies = copiesOfFirst(data.proxies, 1000);
+if (data.leases) data.leases = copiesOfFirst(data.leases, 10000);
+if (data.summary) {
+  // The level "ok" makes a site count as running. The page would fold idle ones away.
+  const sites = copiesOfFirst(data.summary.sites, 500);
+  data.summary.sites = sites.map((copy) => ({...copy, site: copy.name, level: "ok"}));
+}
 """
 
 
@@ -483,8 +562,9 @@ Response.prototype.json = async function () {
 def test_a_large_fleet_is_usable_by_keyboard(page, url, cleanup):
     """COPIES makes 500 sites, 1,000 proxies and 10,000 leases of the real ones. The window is as narrow as a phone."""
     create(lease("model", "eu", target="model.example"))
-    page.add_init_script(COPIES)
+    change_responses(page, COPIES)
     page.set_viewport_size({"width": 390, "height": 800})
+    # The table of sites has 20 rows a page, so its second page begins with copy-20.
     page.goto(f"{url}#rates?page=2")
     page.get_by_role("link", name="copy-20", exact=True).press("Enter")
     expect(site_row(page, "copy-20").get_by_role("heading", name="Exits")).to_be_visible()
@@ -496,6 +576,7 @@ def test_a_large_fleet_is_usable_by_keyboard(page, url, cleanup):
     expect(page.get_by_text("101 to 150 of 1,000")).to_be_visible()
     page.get_by_label("Views").get_by_text("Leases").press("Enter")
     expect(page.get_by_text("1 to 50 of 10,000")).to_be_visible()
+    # The key "/" moves the focus to the filter, which gets the rest of the text.
     page.keyboard.type("/copy-9999")
     expect(page.locator("tbody tr")).to_have_count(1)
 

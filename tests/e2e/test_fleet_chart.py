@@ -1,6 +1,7 @@
 """Tests the advice of docs/fleet/gitops.md and docs/operate/backup.md on a fleet that is kept in a Helm chart.
 
-The chart in fleet-chart has a pool of two machines, a single Proxy, an AutoScaler and a ProxySite with a ceiling of 5.
+The chart in fleet-chart has a pool of two machines, a single Proxy, an AutoScaler, and the ProxySite partner.example
+with a ceiling of 5 requests a second.
 """
 
 import json
@@ -24,6 +25,9 @@ CRAWL_API = "crawl.example.com/v1alpha1"
 POOL = "proxypool/fleet"
 SINGLE_PROXY = "proxy/fleet-single"
 SCALER = "autoscaler/fleet"
+# The ProxySite that the chart has.
+CHART_SITE = "partner.example"
+# A site that the chart does not have. The server creates its ProxySite during a test.
 CRAWLED_SITE = "crawled.example"
 
 
@@ -76,7 +80,11 @@ def test_helm_installs_upgrades_replaces_and_uninstalls_a_fleet(fleet: Fleet) ->
     assert machines > first_machines
 
     fleet.run("kubectl create lease member --pool fleet --wait 60s")
+    # Helm puts this label on the objects of the chart. So the single Proxy has it, and the pool's members do not.
     fleet.run("kubectl create lease single -l app.kubernetes.io/managed-by=Helm --wait 60s")
+
+    # With these flags Helm overwrites its objects with a PUT, which removes the finalizer of the single Proxy. The
+    # operator must put it back, and must keep all machines.
     fleet.upgrade("--wait --set pool.replicas=3 --server-side=false --force-replace")
     wait_for("the finalizers", lambda: all(proxy["metadata"].get("finalizers") for proxy in fleet.proxies()))
     assert fleet.machines() == machines
@@ -97,7 +105,8 @@ def test_helm_installs_upgrades_replaces_and_uninstalls_a_fleet(fleet: Fleet) ->
     assert uninstall.returncode == 0, errors
     assert fleet.machines() == set()
     assert "fleet" not in fleet.run("kubectl get proxypools,proxies,autoscalers -o name")
-    assert administer("GET", "proxysites/partner.example") == {}
+    # `administer` returns an empty result for an object that does not exist.
+    assert administer("GET", f"proxysites/{CHART_SITE}") == {}
 
 
 def crawl_until_refused() -> dict[str, Any]:
@@ -117,8 +126,10 @@ def crawl_until_refused() -> dict[str, Any]:
 
 def test_helm_takes_over_a_site_that_was_already_crawled(fleet: Fleet) -> None:
     learned = crawl_until_refused()
+    # values.yaml ends with the map `sites`, so an indented line at its end adds a site to the chart.
     values = fleet.folder / "fleet/values.yaml"
-    values.write_text(f"{values.read_text()}  {CRAWLED_SITE}: {{maxRequestsPerSecond: 2}}\n")
+    new_site = f"  {CRAWLED_SITE}: {{maxRequestsPerSecond: 2}}\n"
+    values.write_text(values.read_text() + new_site)
     assert "exists and cannot be imported into the current release" in fleet.refused("helm upgrade fleet ./fleet")
 
     fleet.run(command(PAGE, "--take-ownership"))
@@ -193,6 +204,23 @@ def empty_namespace(fleet: Fleet) -> Iterator[str]:
     fleet.run(f"kubectl delete namespace {name}")
 
 
+# Asks the servers whether they would create the objects in restore.json, and prints the name and ceiling of each. It is
+# a dry run, because no operator would remove finalizers in the other namespace.
+DRY_RUN_RESTORE = (
+    "kubectl create --dry-run=server -f restore.json -o jsonpath='{.metadata.name} {.spec.maxRequestsPerSecond};'"
+)
+
+
+def write_restore_file(fleet: Fleet, items: list[dict[str, Any]], target_namespace: str) -> None:
+    """Changes the items as Velero does to restore them in another namespace, and writes them to restore.json."""
+    for item in items:
+        item.pop("status", None)
+        item["metadata"]["namespace"] = target_namespace
+        for field in ("uid", "resourceVersion", "generation", "creationTimestamp", "ownerReferences"):
+            item["metadata"].pop(field, None)
+    (fleet.folder / "restore.json").write_text(json.dumps({"apiVersion": "v1", "kind": "List", "items": items}))
+
+
 @pytest.mark.needs("jq")
 def test_the_backups_of_the_manual_have_ceilings_and_nothing_that_is_refused(
     fleet: Fleet, empty_namespace: str
@@ -204,20 +232,20 @@ def test_the_backups_of_the_manual_have_ceilings_and_nothing_that_is_refused(
     excluded = set(block("operate/backup.md", "velero backup").split("--exclude-resources")[1].strip().split(","))
     assert excluded < our_kinds
 
-    def restore(items: list[dict[str, Any]]) -> str:
-        """Returns a command for a dry run, because no operator would remove finalizers in the other namespace."""
-        for item in items:
-            item.pop("status", None)
-            item["metadata"]["namespace"] = empty_namespace
-            for field in ("uid", "resourceVersion", "generation", "creationTimestamp", "ownerReferences"):
-                item["metadata"].pop(field, None)
-        (fleet.folder / "restore.json").write_text(json.dumps({"apiVersion": "v1", "kind": "List", "items": items}))
-        name_and_ceiling = "{.metadata.name} {.spec.maxRequestsPerSecond};"
-        return f"kubectl create --dry-run=server -f restore.json -o jsonpath='{name_and_ceiling}'"
+    # A backup of all kinds includes the lease, which is refused because its pool does not exist there yet.
+    everything = fleet.get(",".join(our_kinds))["items"]
+    write_restore_file(fleet, everything, empty_namespace)
+    assert "there is no ProxyPool of this name" in fleet.refused(DRY_RUN_RESTORE)
 
-    assert "there is no ProxyPool of this name" in fleet.refused(restore(fleet.get(",".join(our_kinds))["items"]))
-    assert "partner.example 5;" in fleet.run(restore(fleet.get(",".join(our_kinds - excluded))["items"]))
+    # Without the kinds that the manual excludes, all objects are accepted, and the chart's site keeps its ceiling.
+    site_with_ceiling = f"{CHART_SITE} 5;"
+    advised = fleet.get(",".join(our_kinds - excluded))["items"]
+    write_restore_file(fleet, advised, empty_namespace)
+    assert site_with_ceiling in fleet.run(DRY_RUN_RESTORE)
 
+    # The manual's backup without Velero has the ceiling too.
     fleet.run(command("operate/backup.md", "> fleet.json"))
     saved = json.loads((fleet.folder / "fleet.json").read_text())["items"]
-    assert "partner.example 5;" in fleet.run(restore([item for item in saved if item["kind"] == "ProxySite"]))
+    saved_sites = [item for item in saved if item["kind"] == "ProxySite"]
+    write_restore_file(fleet, saved_sites, empty_namespace)
+    assert site_with_ceiling in fleet.run(DRY_RUN_RESTORE)

@@ -3,6 +3,10 @@
 //! The *share* of a namespace is an equal part of the pool, and at most half of it. A namespace that has its share
 //! must leave a tenth of the slots free, and also a tenth of the exits for each site. Its waiting leases come after
 //! those of the others.
+//!
+//! The [`Simulation`] works in two steps, like the server. `start_grant`, `expect_grant` and `start_release` change the
+//! allocator and leave a write pending, and `settle` commits all pending writes. A slot that becomes free is only
+//! reserved for a waiting lease, until `start_bindings` starts the write that gives it to that lease.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -21,6 +25,9 @@ use crate::allocator::testing::{pool, proxy};
 const NAMESPACES: [&str; 3] = ["fleet", "crawlers", "others"];
 
 const SHOP: Option<&str> = Some("shop.example");
+
+/// Why `start_grant` always has an answer here, which is either a slot or a denial.
+const DECIDED_AT_ONCE: &str = "the decision does not depend on a pending write";
 
 fn lease_in(namespace: &str) -> LeaseConstraints {
     lease_for(None, namespace)
@@ -57,10 +64,16 @@ fn start(is_shared: bool, slots: &[usize]) -> Simulation {
     simulation
 }
 
+/// Asks for a slot, and returns whether it was granted. The write of a grant is then pending.
+fn is_granted(simulation: &mut Simulation, lease: &LeaseConstraints) -> bool {
+    let answer = simulation.start_grant(lease).expect(DECIDED_AT_ONCE);
+    answer.is_ok()
+}
+
 /// Takes as many leases as possible, and returns their number.
 pub(super) fn take_all(simulation: &mut Simulation, lease: &LeaseConstraints) -> usize {
     let mut leases = 0;
-    while simulation.start_grant(lease).unwrap().is_ok() {
+    while is_granted(simulation, lease) {
         leases += 1;
     }
     simulation.settle();
@@ -78,24 +91,36 @@ pub(super) fn wait(simulation: &mut Simulation, constraints: &LeaseConstraints) 
     lease.key.uid
 }
 
-/// Releases the first lease of a namespace, and returns the waiting leases that get slots.
-fn release_in(simulation: &mut Simulation, namespace: &str) -> Vec<Arc<str>> {
-    let mut leases = simulation.leases.values();
-    let lease = leases.find(|row| &*row.key.namespace == namespace);
-    let uid = Arc::clone(&lease.unwrap().key.uid);
-    simulation.start_release(&uid);
+/// Whether the lease with this uid still has no proxy.
+fn is_waiting(simulation: &Simulation, uid: &Arc<str>) -> bool {
+    let lease = simulation.allocator.lease(uid).unwrap();
+    lease.proxy.is_none()
+}
+
+/// Commits the pending writes, and then gives the slots that are free to waiting leases. Returns these leases.
+fn serve_waiting(simulation: &mut Simulation) -> Vec<Arc<str>> {
     simulation.settle();
     let bound = simulation.start_bindings();
     simulation.settle();
     bound
 }
 
+/// Releases the first lease of a namespace, and returns the waiting leases that get slots.
+fn release_in(simulation: &mut Simulation, namespace: &str) -> Vec<Arc<str>> {
+    let mut leases = simulation.leases.values();
+    let lease = leases.find(|row| &*row.key.namespace == namespace);
+    let uid = Arc::clone(&lease.unwrap().key.uid);
+    simulation.start_release(&uid);
+    serve_waiting(simulation)
+}
+
 #[test]
 fn a_namespace_leaves_a_tenth_of_a_shared_pool_to_others() {
     let mut simulation = shared_pool(&[5; 4]);
     assert_eq!(take_all(&mut simulation, &lease_in("crawlers")), 18);
-    let refused = simulation.start_grant(&lease_in("crawlers")).unwrap();
-    let counts = refused.unwrap_err().counts;
+    // A denial counts proxies, not slots: each of the four has one reason. The two free slots are on one or two of
+    // them, and those are refused because of the share.
+    let counts = simulation.expect_denial(&lease_in("crawlers")).counts;
     assert_eq!(counts.values().sum::<usize>(), 4);
     assert!(counts[denial::ABOVE_FAIR_SHARE] >= 1, "{counts:?}");
     assert_eq!(take_all(&mut simulation, &lease_in("others")), 2);
@@ -120,14 +145,7 @@ fn a_namespace_leaves_a_tenth_of_the_proxies_for_a_site_to_others() {
         let waiting = wait(&mut simulation, &others);
         assert_eq!(release_in(&mut simulation, "crawlers"), [waiting]);
     }
-    assert!(
-        simulation
-            .allocator
-            .lease(&above_share)
-            .unwrap()
-            .proxy
-            .is_none()
-    );
+    assert!(is_waiting(&simulation, &above_share));
     let other_site = lease_for(Some("b.example"), "crawlers");
     simulation.expect_grant(&other_site);
 }
@@ -192,32 +210,34 @@ fn the_owner_of_a_shared_pool_cannot_take_the_slots_for_others_by_selecting_prox
 #[test]
 fn freed_slots_go_first_to_namespaces_with_less_than_their_share() {
     let mut simulation = shared_pool(&[5; 4]);
+    // Of the 20 slots, `crawlers` gets 18 and `others` gets 2. The share of each is 10.
     take_all(&mut simulation, &lease_in("crawlers"));
     take_all(&mut simulation, &lease_in("others"));
     let above_share = wait(&mut simulation, &lease_in("crawlers"));
-    let below_share = [(); 9].map(|()| wait(&mut simulation, &lease_in("others")));
+    let mut below_share = Vec::new();
+    for _ in 0..9 {
+        below_share.push(wait(&mut simulation, &lease_in("others")));
+    }
+
     // Eight slots change hands, until both namespaces have ten.
     for waiting in &below_share[..8] {
         let bound = release_in(&mut simulation, "crawlers");
         assert_eq!(bound, [Arc::clone(waiting)]);
     }
-    // Now both have their share. Two slots stay free for other namespaces.
-    let bound = [(); 3].map(|()| release_in(&mut simulation, "others"));
+
+    // A release leaves `others` with nine slots, so its last waiting lease gets the free one.
+    let bound = release_in(&mut simulation, "others");
     assert_eq!(
-        bound[0],
+        bound,
         [Arc::clone(&below_share[8])],
         "it is below its share again"
     );
-    assert!(bound[1].is_empty());
-    assert!(bound[2].is_empty());
-    assert!(
-        simulation
-            .allocator
-            .lease(&above_share)
-            .unwrap()
-            .proxy
-            .is_none()
-    );
+
+    // Now only the lease of `crawlers` waits. That namespace has its share, so it must leave two slots free, and gets
+    // neither the first nor the second one that `others` releases.
+    assert!(release_in(&mut simulation, "others").is_empty());
+    assert!(release_in(&mut simulation, "others").is_empty());
+    assert!(is_waiting(&simulation, &above_share));
 }
 
 #[test]
@@ -230,11 +250,13 @@ fn a_refused_namespace_gets_a_slot_after_the_time_in_the_denial() {
     }
     take_all(&mut simulation, &lease_in("others"));
     // Three leases must end: then one slot is free besides the two for others.
-    let refused = simulation.start_grant(&lease_in("crawlers")).unwrap();
-    let wait = refused.unwrap_err().retry_seconds(simulation.now());
+    let refused = simulation.expect_denial(&lease_in("crawlers"));
+    let retry_seconds = refused.retry_seconds(simulation.now());
     // The third lease began at second 2 and lasts 60 seconds, and it is second 18 now.
-    assert_eq!(wait, 2 + 60 - 18);
-    simulation.clock.advance(Duration::from_secs(wait.into()));
+    assert_eq!(retry_seconds, 2 + 60 - 18);
+    simulation
+        .clock
+        .advance(Duration::from_secs(retry_seconds.into()));
     simulation.expire();
     simulation.expect_grant(&lease_in("crawlers"));
 }
@@ -249,14 +271,16 @@ fn clients_without_a_slot_come_back_when_others_have_released_theirs() {
         simulation.settle();
         simulation.clock.advance(Duration::from_secs(1));
     }
-    let mut wait = || {
-        let refused = simulation.start_grant(&lease_in("others")).unwrap();
-        refused.unwrap_err().retry_seconds(simulation.now())
-    };
-    // One lease was released each second, so the refused clients are told to come back one second apart.
-    assert_eq!([wait(), wait(), wait()], [2, 3, 4], "not the ttl");
+    // One lease was released each second. Releases can be irregular, so the first refused client is told to wait for
+    // twice that interval. Each further client comes one interval later, so that a slot is free for each.
+    for expected_seconds in [2, 3, 4] {
+        let refused = simulation.expect_denial(&lease_in("others"));
+        let retry_seconds = refused.retry_seconds(simulation.now());
+        assert_eq!(retry_seconds, expected_seconds, "not the ttl");
+    }
 }
 
+/// One step of the random test. Its numbers choose a namespace, a lease or a proxy by position.
 #[derive(Clone, Debug)]
 enum Step {
     Create {
@@ -274,11 +298,18 @@ enum Step {
 const PROXIES: usize = 12;
 
 fn step() -> impl Strategy<Value = Step> {
-    prop_oneof![
-        12 => (0..NAMESPACES.len(), prop::bool::weighted(0.7), any::<bool>()).prop_map(|(namespace, has_target, waits)| Step::Create { namespace, has_target, waits }),
-        6 => any::<usize>().prop_map(Step::Release),
-        1 => (0..PROXIES, 1..5_usize).prop_map(|(proxy, slots)| Step::Resize { proxy, slots }),
-    ]
+    let namespace = 0..NAMESPACES.len();
+    let has_target = prop::bool::weighted(0.7);
+    let waits = any::<bool>();
+    let create =
+        (namespace, has_target, waits).prop_map(|(namespace, has_target, waits)| Step::Create {
+            namespace,
+            has_target,
+            waits,
+        });
+    let release = any::<usize>().prop_map(Step::Release);
+    let resize = (0..PROXIES, 1..5_usize).prop_map(|(proxy, slots)| Step::Resize { proxy, slots });
+    prop_oneof![12 => create, 6 => release, 1 => resize]
 }
 
 /// Whether a proxy is free for a lease, by the rules in `docs/leases/leasing.md`. `sizes` has the number of slots of
@@ -303,8 +334,9 @@ fn may_take(simulation: &Simulation, sizes: &[usize], lease: &LeaseConstraints) 
     if free_slots == 0 {
         return false;
     }
-    let all_slots = all_leases.len() + free_slots;
-    let leaves_a_tenth_of_slots = (free_slots - 1) * 10 >= all_slots;
+    let all_slots: usize = all_leases.len() + free_slots;
+    // The tenth of the slots is rounded up, so that even a small pool keeps a slot for others.
+    let leaves_a_tenth_of_slots = free_slots > all_slots.div_ceil(10);
     if !leaves_a_tenth_of_slots && !is_below_share(&lease.namespace, &all_leases, all_slots) {
         return false;
     }
@@ -316,7 +348,8 @@ fn may_take(simulation: &Simulation, sizes: &[usize], lease: &LeaseConstraints) 
         return false;
     }
     let all_exits = leases_for_site.len() + free_exits;
-    let leaves_a_tenth_of_exits = free_exits * 10 > all_exits;
+    // The tenth of the exits is rounded down, so that one namespace can use all exits of a small pool.
+    let leaves_a_tenth_of_exits = free_exits > all_exits / 10;
     leaves_a_tenth_of_exits || is_below_share(&lease.namespace, &leases_for_site, all_exits)
 }
 
@@ -365,7 +398,7 @@ fn run(steps: Vec<Step>) {
                     waiting.push((lease, uid));
                 } else {
                     let is_free = may_take(&simulation, &sizes, &lease);
-                    let answer = simulation.start_grant(&lease).unwrap();
+                    let answer = simulation.start_grant(&lease).expect(DECIDED_AT_ONCE);
                     assert_eq!(answer.is_ok(), is_free, "{lease:?}: {answer:?}");
                 }
             },
@@ -382,9 +415,7 @@ fn run(steps: Vec<Step>) {
                 simulation.allocator.observe_proxy(resized);
             },
         }
-        simulation.settle();
-        let bound: BTreeSet<_> = simulation.start_bindings().into_iter().collect();
-        simulation.settle();
+        let bound: BTreeSet<_> = serve_waiting(&mut simulation).into_iter().collect();
         check_served_in_order(&waiting, &bound);
         waiting.retain(|(_, uid)| !bound.contains(uid));
         for (lease, _) in &waiting {
