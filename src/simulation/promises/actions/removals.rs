@@ -70,8 +70,12 @@ fn check_surplus_deletion(
     })
 }
 
-/// Checks that no other ready member fell due long before the one that is deleted.
+/// Checks that no other ready member fell due long before the one that is deleted. A member that its
+/// owner has drained serves nobody, so it may go at any time.
 fn check_order(world: &World, deleted: &Proxy) -> Result<(), Breach> {
+    if deleted.spec.drain {
+        return Ok(());
+    }
     let earliest = world.judge.of(deleted).replaceable_since.unwrap();
     let is_overtaken = |other: &&Arc<Proxy>| {
         // An operator that has restarted does not know who fell due first before its start.
