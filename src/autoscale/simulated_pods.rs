@@ -283,8 +283,8 @@ impl Simulation {
         }
     }
 
-    /// The true load that has lasted for so long that the AutoScaler must know of it. Even complete data show a rise only after
-    /// the range, a scrape and the delay of VictoriaMetrics.
+    /// The part of the true load that the AutoScaler must know of by now. Even complete data show a rise only after the
+    /// query's range, one scrape and the delay of VictoriaMetrics.
     fn lasting_load(&self) -> f64 {
         let seconds = RANGE + self.setup.scrape_interval + VICTORIA_DELAY;
         let ticks = usize::try_from(seconds / TICK).unwrap();

@@ -28,7 +28,7 @@ fn obstacle(reason: &'static str) -> Obstacle {
     Obstacle::new(reason, "no".into())
 }
 
-/// The state of an AutoScaler that has reserved its workload, and that nothing keeps from scaling.
+/// The state of an AutoScaler that has reserved its workload and is free to scale it.
 fn state<'a>(scaler: &'a AutoScaler, lookup: &'a Lookup) -> State<'a> {
     State {
         scaler,

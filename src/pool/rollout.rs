@@ -113,6 +113,8 @@ impl Order {
         if obtainable == 0 && !has_surged && !are_all_placements_paused(state) {
             return Self::DeleteForLimit;
         }
+        // The status does not say why the last member was deleted first. Until its successor
+        // exists, the stricter rule for a quota applies, even if the cause was a limit.
         if awaits_successor(state, desired) {
             return Self::DeleteForQuota;
         }

@@ -260,7 +260,7 @@ fn a_surplus_member_stays_for_as_long_as_it_has_leases() {
     } = world.shrinking();
     assert_eq!(reason, "WaitingForLeases");
     assert!(message.contains("m1 has 1 lease."), "{message}");
-    // After so long a time, the pool asks for the leases at its longest interval.
+    // By now, the pause between two counts of the leases has grown to its maximum of 15 seconds.
     assert_eq!(world.state().next_change, Some(Duration::from_secs(15)));
 
     world.pool.status = Some(status);

@@ -161,8 +161,8 @@ async fn pods_with_the_label_get_the_sidecar_or_are_refused() {
     check_examples(&pods).await;
     check_refusals(&pods).await;
     check_existing_pod(&pods).await;
-    // These two come last, in this order. The first makes the namespace refuse ordinary pods. The
-    // second undoes that, but ends the injection there.
+    // These two come last, in this order. `check_restricted` makes the namespace refuse ordinary pods.
+    // `check_values` lets it accept them again, but leaves the injection of sidecars off in it.
     check_restricted(&cluster, &pods).await;
     check_values(&cluster, &pods).await;
 }

@@ -128,7 +128,7 @@ fn with_reset_after_creates(writes: Vec<Write>) -> Vec<Write> {
     all
 }
 
-/// A sequence with so many managers that the servers merge the oldest entries of `managedFields`.
+/// A sequence with more managers than `managedFields` keeps, so the servers merge its oldest entries.
 /// The managers' names sort in the order of their writes, so the times do not matter.
 fn many_updaters() -> Vec<Write> {
     let manifest = json!({"apiVersion": "apply.example.com/v1", "kind": "Widget", "metadata": {"name": "many"}, "spec": {}});
