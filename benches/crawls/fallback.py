@@ -207,8 +207,8 @@ def _goals_of(case: Case, results: dict[str, Result]) -> list[Goal]:
             Goal("cost", ours.cost, alone.cost, peer_name, "<=", most_cost),
         ]
     if not case.kind.reference:
-        # The crawl should stop using the expensive pool within 20 minutes after the site has reopened.
-        return [Goal("return", ours.last_paid - OPENS_AT, peer=60, peer_name="a minute", sign="<=", limit=20)]
+        # Crawlers test the cheap pool every ten minutes, so they should be back that long after the site has reopened.
+        return [Goal("return", ours.last_paid - OPENS_AT, peer=60, peer_name="a minute", sign="<=", limit=10)]
     return []
 
 
