@@ -190,18 +190,25 @@ impl FromStr for StoreUrl {
     }
 }
 
-/// The flags for the log, with the directives of `RUST_LOG` added to those of `--log-level`.
+/// The name of this crate, with which the `tracing` target of each of its log lines begins.
+const CRATE: &str = "lease_apiserver";
+
+/// The flags for the log, with the directives that `RUST_LOG` has for this crate added to those of `--log-level`.
 pub fn log_with_environment(flags: &LogArgs) -> LogArgs {
     let rust_log = std::env::var_os("RUST_LOG").unwrap_or_default();
     with_directives(flags, &rust_log.to_string_lossy())
 }
 
-/// Appends directives to `--log-level`. If they replaced it, asking for the debug lines of one module would switch off
-/// the log of ended leases.
-fn with_directives(flags: &LogArgs, directives: &str) -> LogArgs {
+/// Appends to `--log-level` the directives that name this crate. If they replaced it, asking for the debug lines of one
+/// module would switch off the log of ended leases. Other directives, such as a plain `warn`, are left out, because
+/// releases up to 0.6.0 ignored the variable, and a manifest that sets it must keep its meaning.
+fn with_directives(flags: &LogArgs, rust_log: &str) -> LogArgs {
     let mut log = flags.clone();
-    if !directives.trim().is_empty() {
-        log.log_level = format!("{},{directives}", flags.log_level);
+    for directive in rust_log.split(',').map(str::trim) {
+        let named_crate = directive.split(['=', ':']).next();
+        if named_crate == Some(CRATE) {
+            log.log_level = format!("{},{directive}", log.log_level);
+        }
     }
     log
 }
@@ -260,6 +267,20 @@ mod tests {
         assert_eq!(with_directives(&flags, "").log_level, "info");
         let added = with_directives(&flags, "lease_apiserver::allocator=debug");
         assert_eq!(added.log_level, "info,lease_apiserver::allocator=debug");
+    }
+
+    #[test]
+    fn rust_log_counts_only_where_it_names_this_crate() {
+        let args = Args::try_parse_from(["lease-apiserver", "--store=memory"]).unwrap();
+        for (rust_log, level) in [
+            ("warn", "info"),
+            ("debug", "info"),
+            ("kube=trace,lease_apiserver2=debug,not a filter", "info"),
+            ("warn, lease_apiserver=debug", "info,lease_apiserver=debug"),
+        ] {
+            let log = with_directives(&args.log, rust_log);
+            assert_eq!(log.log_level, level, "{rust_log}");
+        }
     }
 
     #[test]
