@@ -212,6 +212,22 @@ async fn a_signal_while_waiting_for_a_proxy_deletes_the_lease() {
 }
 
 #[tokio::test]
+async fn a_signal_while_waiting_also_deletes_a_lease_that_the_user_has_named() {
+    let fake = FakeLeaseApi::start(Behaviour {
+        pending: true,
+        ..Behaviour::default()
+    })
+    .await;
+    let child = fake.hold(&["shop-0", "--pool", "eu", "--wait", "5m", "--", "true"]);
+    fake.wait_until("it is waiting", |api| !api.leases.is_empty())
+        .await;
+    send(&child, Signal::SIGINT);
+    let done = finish(child).await;
+    assert_eq!(done.code, Some(130), "{}", done.stderr);
+    assert_released(&fake);
+}
+
+#[tokio::test]
 async fn without_a_lease_the_command_does_not_run() {
     let fake = FakeLeaseApi::start(Behaviour {
         deny: true,

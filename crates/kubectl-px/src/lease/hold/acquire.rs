@@ -34,11 +34,11 @@ pub(super) struct Acquisition<'a> {
 
 impl Acquisition<'_> {
     pub(super) async fn acquire(&self, signals: &mut Signals) -> Result<AcquisitionEnd, Error> {
-        let create = self.create_and_wait();
+        let create = self.create();
         tokio::pin!(create);
         let signal = tokio::select! {
             created = &mut create => match created {
-                Ok(lease) => return Ok(AcquisitionEnd::Leased(Box::new(lease))),
+                Ok(lease) => return self.wait_for_proxy(lease, signals).await,
                 Err(error) => {
                     // After such an error, the server may have created the lease all the same.
                     if error.is_retryable() {
@@ -64,13 +64,30 @@ impl Acquisition<'_> {
         Ok(AcquisitionEnd::Interrupted(code_for_signal(signal)))
     }
 
-    async fn create_and_wait(&self) -> Result<Lease, Error> {
+    async fn create(&self) -> Result<Lease, Error> {
         let params = PostParams {
             field_manager: Some("kubectl-px".to_owned()),
             ..PostParams::default()
         };
-        let lease = self.client.create(&self.manifest, &params).await?;
-        self.client.wait_until_bound(lease, self.wait).await
+        self.client.create(&self.manifest, &params).await
+    }
+
+    /// Waits until a lease that was created has a proxy. A signal deletes the lease at once.
+    async fn wait_for_proxy(
+        &self,
+        lease: Lease,
+        signals: &mut Signals,
+    ) -> Result<AcquisitionEnd, Error> {
+        let uid = lease.uid().map(str::to_owned);
+        tokio::select! {
+            bound = self.client.wait_until_bound(lease, self.wait) => {
+                Ok(AcquisitionEnd::Leased(Box::new(bound?)))
+            },
+            signal = signals.next() => {
+                self.client.try_release(self.name, uid.as_deref()).await;
+                Ok(AcquisitionEnd::Interrupted(code_for_signal(signal)))
+            },
+        }
     }
 
     /// Deletes a lease whose create may or may not have succeeded. If the user chose the name, it
