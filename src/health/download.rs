@@ -142,8 +142,9 @@ fn names_other_page(links: &HeaderValue) -> bool {
     let links = String::from_utf8_lossy(links.as_bytes()).to_lowercase();
     links
         .split([';', ','])
-        .filter_map(|parameter| parameter.trim().strip_prefix("rel="))
-        .flat_map(|relations| relations.split(['"', ' ']))
+        .filter_map(|parameter| parameter.split_once('='))
+        .filter(|(name, _)| name.trim() == "rel")
+        .flat_map(|(_, relations)| relations.split(['"', ' ', '\t']))
         .any(|relation| ["next", "prev", "previous"].contains(&relation))
 }
 

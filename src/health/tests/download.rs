@@ -99,6 +99,10 @@ async fn only_a_complete_response_counts() {
             "200 OK\r\nLink: </>; rel=first, </?hunter2>; rel=\"next\"\r\n\r\nlist".to_owned(),
             "another page",
         ),
+        (
+            "200 OK\r\nLink: </?hunter2>; rel = next\r\n\r\nlist".to_owned(),
+            "another page",
+        ),
         (redirect("/hunter2"), "more than 5 times"),
         (redirect("data:,hunter2"), "invalid URL"),
     ] {
