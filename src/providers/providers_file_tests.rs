@@ -182,7 +182,7 @@ fn every_error_has_file_line_and_remedy() {
             "once",
         ),
         (
-            "gcp with a region for a zone",
+            "gcp with a continent for a zone",
             "providers:\n- name: a\n  type: gcp\n  gcp: {project: p, zones: [Europe]}\n",
             4,
             "\"Europe\"",
