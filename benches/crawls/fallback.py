@@ -13,8 +13,8 @@ import re
 import signal
 import sys
 import time
-from collections.abc import Iterator
 from dataclasses import dataclass, replace
+from enum import Enum, StrEnum, auto
 from functools import partial
 from typing import NamedTuple
 
@@ -32,14 +32,19 @@ CHEAP_EXITS = frozenset(EXITS)
 #: The prices are in dollars for a gigabyte.
 CHEAP_PRICE = 0.15
 EXPENSIVE_PRICE = 4.0
+GIGABYTE = 1e9
+#: The unit of a site's `length`, and of the time until a crawler returns to the cheap pool.
+MINUTE = 60
 PAGE = (200, {}, b"x" * 100_000)
 PAGE_SECONDS = 4
 REFUSAL_SECONDS = 0.2
 #: The site `reopens` is closed between these seconds of its crawl.
 CLOSES_AT = 20
 OPENS_AT = 240
-#: All cases with 10 exits. With 100, all clients crawl `closed`, and Scrapy also the other short cases.
-DEFAULT_CASES = r"-10/|^closed-100/|^(?!down|reopens).*-100/scrapy"
+#: The numbers of cheap exits with which each site is crawled.
+FEW_EXITS = 10
+MANY_EXITS = 100
+OUR_CLIENTS = ("scrapy", "requests", "fetch")
 
 
 class Closed(Limit):
@@ -65,21 +70,38 @@ class CheapBlocklist(Blocklist):
         return super().refusal(address, now) if address in CHEAP_EXITS else None
 
 
+class Pool(StrEnum):
+    """The pool that a crawler names."""
+
+    CHEAP = "cheap"
+    EXPENSIVE = "expensive"
+    #: The cheap pool, with the expensive one as its fallback.
+    BOTH = "both"
+
+
+class Yardstick(Enum):
+    """What a crawl with a fallback is judged by."""
+
+    #: The speed and the cost of the same client in only that pool.
+    CHEAP_POOL = auto()
+    EXPENSIVE_POOL = auto()
+    #: How soon the crawler returns to the cheap pool after the site has reopened.
+    TIME_OF_RETURN = auto()
+
+
 @dataclass(frozen=True)
 class Setup(Kind):
     """A site, and the pool that crawls it.
 
-    Its `goals` are the least share of the pages and the greatest share of the cost, compared with `reference`.
+    Its `goals` are the least share of the pages and the greatest share of the cost, compared with the reference.
     """
 
-    #: The pool whose crawl without a fallback is the yardstick. It is empty if there is none.
-    reference: str = "cheap"
-    #: The pool that the crawler names: `both` is the cheap one with a fallback.
-    uses: str = "both"
+    yardstick: Yardstick = Yardstick.CHEAP_POOL
+    uses: Pool = Pool.BOTH
 
     @property
     def pool(self) -> str:
-        return self.uses if self.uses == "expensive" else f"{self.uses}-{self.exits}"
+        return self.uses.value if self.uses is Pool.EXPENSIVE else f"{self.uses}-{self.exits}"
 
 
 # The `length` of a crawl is in minutes.
@@ -89,17 +111,55 @@ SITES = {
     "limited": _site("one request in 5 s", partial(Bucket, rate=0.2, burst=1, retry_after=5)),
     "partly": _site("closed to 60 % of the cheap exits", partial(CheapBlocklist, fifths=3)),
     "down": _site("down for 150 s", partial(Outage, 150), length=5),
-    "closed": _site("closed", Closed, goals=(0.9, 1.1), reference="expensive"),
-    "section": _site("a fifth of the pages closed", partial(Closed, every=5), goals=(0, 0.3), reference="expensive"),
-    "reopens": _site("closed for 220 s", partial(Closed, start=CLOSES_AT, end=OPENS_AT), length=15, reference=""),
+    "closed": _site("closed", Closed, goals=(0.9, 1.1), yardstick=Yardstick.EXPENSIVE_POOL),
+    "section": _site(
+        "a fifth of the pages closed", partial(Closed, every=5), goals=(0, 0.3), yardstick=Yardstick.EXPENSIVE_POOL
+    ),
+    "reopens": _site(
+        "closed for 220 s",
+        partial(Closed, start=CLOSES_AT, end=OPENS_AT),
+        length=15,
+        yardstick=Yardstick.TIME_OF_RETURN,
+    ),
 }
+
+
+@dataclass(frozen=True)
+class FallbackCase(Case):
+    """One client that crawls one of the SITES. Its `site` is the key there."""
+
+    kind: Setup
+
+    @property
+    def name(self) -> str:
+        suffix = "" if self.kind.uses is Pool.BOTH else "-alone"
+        return f"{self.site}-{self.kind.exits}/{self.client}{suffix}"
+
+    @property
+    def reference(self) -> "FallbackCase | None":
+        """The crawl in only one pool that this one is compared with, if there is one."""
+        if self.client not in OUR_CLIENTS or self.kind.uses is not Pool.BOTH:
+            return None
+        if self.kind.yardstick is Yardstick.CHEAP_POOL:
+            return replace(self, kind=replace(self.kind, uses=Pool.CHEAP))
+        if self.kind.yardstick is Yardstick.EXPENSIVE_POOL:
+            # These sites refuse only cheap exits, so one crawl through the expensive pool serves for all of them.
+            return replace(self, site="closed", kind=replace(SITES["closed"], exits=FEW_EXITS, uses=Pool.EXPENSIVE))
+        return None
+
+    @property
+    def runs_by_default(self) -> bool:
+        if self.kind.exits == FEW_EXITS or self.site == "closed":
+            return True
+        is_long = self.site in ("down", "reopens")
+        return self.client == "scrapy" and not is_long
 
 
 @dataclass
 class Result:
     #: The good pages a second.
     rate: float
-    #: The cost of 1,000 good pages, by the bytes that have passed the proxies.
+    #: The dollars for 1,000 good pages, by the bytes that have passed the proxies.
     cost: float
     lost: int
     #: The bytes that the server has counted, as a share of those that have passed the proxies.
@@ -113,7 +173,7 @@ class FallbackBench(Bench):
         with self._site(case.kind) as (site, limit, url):
             site.page = PAGE
             site.refusal_delay = REFUSAL_SECONDS
-            with self._crawler(case.client.partition("-alone")[0], case.kind, url) as crawler:
+            with self._crawler(case.client, case.kind, url) as crawler:
                 watched = self._watch(case.kind, limit, [crawler])
                 # The pages that are on their way arrive, and no new ones begin.
                 crawler.process.send_signal(signal.SIGSTOP)
@@ -122,12 +182,12 @@ class FallbackBench(Bench):
                 served = limit.hits
                 crawler.process.send_signal(signal.SIGCONT)
         hits = limit.hits
-        # The bytes are multiplied with prices for a gigabyte, so this is in billionths of a dollar.
-        cost = sum(size * (CHEAP_PRICE if exit in CHEAP_EXITS else EXPENSIVE_PRICE) for exit, size in sent.items())
+        dollars = sum(size / GIGABYTE * _price(exit) for exit, size in sent.items())
+        dollars_per_page = dollars / max(1, _good_pages(served))
         paid = [hit.at for hit, visit in zip(hits, site.visits, strict=True) if visit.address not in CHEAP_EXITS]
         return Result(
             rate=_good_pages(watched.hits) / watched.seconds,
-            cost=cost / 1e6 / max(1, _good_pages(served)),
+            cost=1000 * dollars_per_page,
             lost=watched.lost,
             counted=usage(site)["bytes"] / site.bytes.total(),
             last_paid=max(paid, default=hits[0].at) - hits[0].at,
@@ -139,21 +199,33 @@ class FallbackBench(Bench):
         return super()._options(client, kind)
 
 
+def _price(exit: str) -> float:
+    return CHEAP_PRICE if exit in CHEAP_EXITS else EXPENSIVE_PRICE
+
+
 def _good_pages(hits) -> int:
     """Counts each page that was served once, although the client may repeat it to test an exit."""
     return len({hit.path for hit in hits if not hit.was_refused})
 
 
-def all_cases() -> Iterator[Case]:
-    for name, site in SITES.items():
-        for exits in (10, 100):
-            case = partial(Case, f"{name}-{exits}", measure=FallbackBench.measure, load=0.07)
-            kind = replace(site, exits=exits)
-            for client in ("scrapy", "requests", "fetch"):
-                yield case(client, kind)
-                if kind.reference == "cheap" or (name, exits) == ("closed", 10):
-                    yield case(f"{client}-alone", replace(kind, uses=kind.reference))
-            yield case("crawlee-tiers", kind)
+def all_cases() -> list[FallbackCase]:
+    """Returns each crawl with a fallback, followed by its reference unless an earlier crawl has the same one."""
+    cases = []
+    for site, setup in SITES.items():
+        for exits in (FEW_EXITS, MANY_EXITS):
+            for client in (*OUR_CLIENTS, "crawlee-tiers"):
+                case = FallbackCase(site, client, replace(setup, exits=exits), FallbackBench.measure, load=0.07)
+                cases.append(case)
+                if case.reference and case.reference not in cases:
+                    cases.append(case.reference)
+    return cases
+
+
+def selected_cases(pattern: str | None) -> list[FallbackCase]:
+    """Returns the cases whose names match a regular expression, or the default ones if there is none."""
+    if pattern:
+        return [case for case in all_cases() if re.search(pattern, case.name)]
+    return [case for case in all_cases() if case.runs_by_default]
 
 
 class Goal(NamedTuple):
@@ -194,25 +266,25 @@ class Goal(NamedTuple):
         }
 
 
-def _goals_of(case: Case, results: dict[str, Result]) -> list[Goal]:
-    """Returns the goals of a case. It has none if its reference has not run."""
+def _goals_of(case: FallbackCase, results: dict[str, Result]) -> list[Goal]:
+    """Returns the goals of a case. It has none if it needs a reference that has not run."""
     ours = results[case.name]
-    reference_site = "closed-10" if case.kind.reference == "expensive" else case.site
-    alone = results.get(f"{reference_site}/{case.client}-alone")
-    if alone:
-        least_pages, most_cost = case.kind.goals
-        peer_name = f"the {case.kind.reference} pool"
-        return [
-            Goal("pages", ours.rate, alone.rate, peer_name, ">=", least_pages),
-            Goal("cost", ours.cost, alone.cost, peer_name, "<=", most_cost),
-        ]
-    if not case.kind.reference:
+    if case.kind.yardstick is Yardstick.TIME_OF_RETURN:
         # Crawlers test the cheap pool every ten minutes, so they should be back that long after the site has reopened.
-        return [Goal("return", ours.last_paid - OPENS_AT, peer=60, peer_name="a minute", sign="<=", limit=10)]
-    return []
+        return [Goal("return", ours.last_paid - OPENS_AT, peer=MINUTE, peer_name="a minute", sign="<=", limit=10)]
+    reference = case.reference
+    if reference is None or reference.name not in results:
+        return []
+    alone = results[reference.name]
+    least_pages, most_cost = case.kind.goals
+    peer_name = f"the {reference.kind.uses} pool"
+    return [
+        Goal("pages", ours.rate, alone.rate, peer_name, ">=", least_pages),
+        Goal("cost", ours.cost, alone.cost, peer_name, "<=", most_cost),
+    ]
 
 
-def report(cases: list[Case], results: dict[str, Result]) -> str:
+def report(cases: list[FallbackCase], results: dict[str, Result]) -> str:
     """Returns the table of the results. It also saves that, and the comparisons with the goals."""
     lines = ["| case | pages a second | cost of 1,000 | pages lost | bytes counted | goals |", "|---" * 6 + "|"]
     comparisons = []
@@ -233,17 +305,17 @@ def report(cases: list[Case], results: dict[str, Result]) -> str:
 
 
 def main() -> None:
-    pattern = os.environ.get("FALLBACK_BENCH_CASES") or DEFAULT_CASES
-    cases = [case for case in all_cases() if re.search(pattern, case.name)]
+    cases = selected_cases(os.environ.get("FALLBACK_BENCH_CASES"))
     if not cases:
         names = ", ".join(case.name for case in all_cases())
         sys.exit(f"error: FALLBACK_BENCH_CASES matches none of these cases: {names}")
     cores = positive("FALLBACK_BENCH_CORES", 1)
     results = {}
-    with FallbackBench(60) as bench:
+    with FallbackBench(seconds=MINUTE) as bench:
         members = {case.kind.pool: (bench.proxies[: case.kind.exits], {"maxLeases": 100}) for case in cases}
-        members["expensive"] = [bench.rotating], {"maxLeases": 1000, "exit": {"mode": "Rotating"}}
-        specs = {name: {"fallbackPools": ["expensive"]} for name in members if name.startswith("both")}
+        members[Pool.EXPENSIVE.value] = [bench.rotating], {"maxLeases": 1000, "exit": {"mode": "Rotating"}}
+        with_fallback = [case.kind.pool for case in cases if case.kind.uses is Pool.BOTH]
+        specs = {name: {"fallbackPools": [Pool.EXPENSIVE.value]} for name in with_fallback}
         with pools(bench, members, specs):
             for case, future in side_by_side(bench, cases, cores):
                 print(f"{case.name}: {future.exception() or future.result()!r}", flush=True)
