@@ -164,8 +164,8 @@ class Result:
     lost: int
     #: The bytes that the server has counted, as a share of those that have passed the proxies.
     counted: float
-    #: The second of the crawl in which the last request came through the expensive pool.
-    last_paid: float
+    #: The second of the crawl in which the last request came through the expensive pool, or None if none did.
+    last_paid: float | None
 
 
 class FallbackBench(Bench):
@@ -190,7 +190,7 @@ class FallbackBench(Bench):
             cost=1000 * dollars_per_page,
             lost=watched.lost,
             counted=usage(site)["bytes"] / site.bytes.total(),
-            last_paid=max(paid, default=hits[0].at) - hits[0].at,
+            last_paid=max(paid) - hits[0].at if paid else None,
         )
 
     def _options(self, client: str, kind: Kind) -> dict[str, object]:
@@ -232,7 +232,8 @@ class Goal(NamedTuple):
     """A limit for the ratio of our figure to another one, which is called the peer."""
 
     unit: str
-    ours: float
+    #: It is None if the crawl has not produced this figure, which misses the goal.
+    ours: float | None
     peer: float
     peer_name: str
     #: ">=" if the ratio should be at least `limit`, and "<=" if it should be at most that.
@@ -240,15 +241,19 @@ class Goal(NamedTuple):
     limit: float
 
     @property
-    def ratio(self) -> float:
-        return self.ours / self.peer
+    def ratio(self) -> float | None:
+        return None if self.ours is None else self.ours / self.peer
 
     @property
     def is_met(self) -> bool:
+        if self.ratio is None:
+            return False
         return self.ratio >= self.limit if self.sign == ">=" else self.ratio <= self.limit
 
     def note(self) -> str:
         """Returns the text for the table."""
+        if self.ratio is None:
+            return f"{self.unit}: none (not met)"
         verdict = "" if self.is_met else " (not met)"
         return f"{self.unit}: {self.ratio:.2f} times {self.peer_name}{verdict}"
 
@@ -270,8 +275,10 @@ def _goals_of(case: FallbackCase, results: dict[str, Result]) -> list[Goal]:
     """Returns the goals of a case. It has none if it needs a reference that has not run."""
     ours = results[case.name]
     if case.kind.yardstick is Yardstick.TIME_OF_RETURN:
+        # A crawler that has never used the expensive pool has not returned from it.
+        delay = None if ours.last_paid is None else ours.last_paid - OPENS_AT
         # Crawlers test the cheap pool every ten minutes, so they should be back that long after the site has reopened.
-        return [Goal("return", ours.last_paid - OPENS_AT, peer=MINUTE, peer_name="a minute", sign="<=", limit=10)]
+        return [Goal("return", delay, peer=MINUTE, peer_name="a minute", sign="<=", limit=10)]
     reference = case.reference
     if reference is None or reference.name not in results:
         return []
