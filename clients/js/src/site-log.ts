@@ -22,7 +22,17 @@ const MANY_LOST = 0.1;
 /** The share of pages that wait for a rate, above which the crawl is at its limit. */
 const MANY_HELD_BACK = 0.2;
 /** The refusals in a row after which an exit counts as banned. One is enough if it has never worked. */
-const BANNED = 2;
+const REFUSALS_FOR_BAN = 2;
+/** The number of banned exits below which a site is never called `mostlyBanned`. */
+const MIN_BANNED_EXITS = 3;
+
+/** How the site has treated an exit since its last success. */
+interface ExitRecord {
+  refusals: number;
+  /** Its latest refusal, if the exit counts as banned. */
+  ban?: Failure;
+}
+
 /** Failures in a row that have all come equally far. */
 interface DepthStreak {
   since: number;
@@ -47,8 +57,8 @@ export class SiteLog {
   /** The exits that have failed since the last successful request, and the proxy of the last of them. */
   tried = new ExitsSeen();
   lastProxy = "";
-  /** The refusals in a row of each exit. The list is empty after a success, and has BANNED entries during a ban. */
-  readonly #refusalsByExit = new Recent<string, Failure[]>(MAX_EXITS);
+  /** The exits that the site has served or refused. */
+  readonly #exits = new Recent<string, ExitRecord>(MAX_EXITS);
   /** When the latest successful request began. */
   #workedFrom = -Infinity;
   /** When each exit first failed after its last success. */
@@ -80,7 +90,7 @@ export class SiteLog {
     this.tried = new ExitsSeen();
     this.#workedFrom = Math.max(this.#workedFrom, started);
     if (!exit) return;
-    this.#refusalsByExit.set(exit, []);
+    this.#exits.set(exit, { refusals: 0 });
     this.#failedAt.delete(exit);
   }
 
@@ -90,21 +100,35 @@ export class SiteLog {
     this.tried.add(exit);
     this.lastProxy = failure.proxy;
     this.#endEarlierStreaks(DEPTH[failure.kind]);
-    const isPageSuspect = mayBePagesFault(failure);
-    const exitFailsSince = this.#failedAt.get(exit ?? "") ?? now;
-    // At the end of a crawl, only bad pages and banned exits may be left. They say nothing about the whole site.
-    const followsLastSuccess = Math.min(started, exitFailsSince) >= this.#workedFrom;
-    const concernsSite = failure.kind === "ProxyError" || (followsLastSuccess && !isPageSuspect);
-    if (!this.total.pages || concernsSite) this.#extendStreak(exit, failure, now);
-    if (!exit || isPageSuspect) return;
-    this.#failedAt.set(exit, exitFailsSince);
+    if (!this.total.pages || this.#concernsSite(exit, failure, started)) this.#extendStreak(exit, failure, now);
+    if (!exit || mayBePagesFault(failure)) return;
+    this.#failedAt.set(exit, this.#failedAt.get(exit) ?? now);
     if (failure.kind === "Forbidden" && !failure.isRetry) this.#addRefusal(exit, failure);
   }
 
-  /** Ends the streaks that have come less far than `depth`. If one of them was an outage, that of `depth` ends too. */
+  /**
+   * Whether a failure says something about the whole site, and not only about a bad page or a banned exit, which may be
+   * all that is left at the end of a crawl.
+   *
+   * For example, exit A has been refused since second 10, and a request that began at second 12 has worked through
+   * exit B. Further refusals of A then say nothing about the site.
+   */
+  #concernsSite(exit: string | undefined, failure: Failure, started: number): boolean {
+    if (failure.kind === "ProxyError") return true;
+    if (mayBePagesFault(failure)) return false;
+    const exitFailedAt = this.#failedAt.get(exit ?? "") ?? started;
+    const failingSince = Math.min(started, exitFailedAt);
+    const hasSiteWorkedSince = this.#workedFrom > failingSince;
+    return !hasSiteWorkedSince;
+  }
+
+  /** Ends the streaks that have come less far than `depth`. If one of them was long, that of `depth` ends too. */
   #endEarlierStreaks(depth: number): void {
-    const endsOutage = this.#streaks.slice(0, depth).some((streak) => streak && streak.length >= SUSPECT_STREAK);
-    this.#streaks.fill(undefined, 0, endsOutage ? depth + 1 : depth);
+    const hadLongStreak = this.#streaks.slice(0, depth).some((streak) => streak && streak.length >= SUSPECT_STREAK);
+    this.#streaks.fill(undefined, 0, depth);
+    // Connections that are cut before and after an outage of the proxies must not form one lasting streak, because the
+    // host would then seem to be down.
+    if (hadLongStreak) this.#streaks[depth] = undefined;
   }
 
   /** Adds a failure to the streak of its depth, or begins that streak. */
@@ -117,8 +141,10 @@ export class SiteLog {
 
   /** Counts a refusal towards the ban of an exit. An exit that has never worked counts as banned at once. */
   #addRefusal(exit: string, failure: Failure): void {
-    const earlierRefusals = this.#refusalsByExit.get(exit) ?? Array(BANNED).fill(failure);
-    this.#refusalsByExit.set(exit, [...earlierRefusals, failure].slice(-BANNED));
+    const earlier = this.#exits.get(exit);
+    const refusals = (earlier?.refusals ?? 0) + 1;
+    const isBanned = !earlier || earlier.ban !== undefined || refusals >= REFUSALS_FOR_BAN;
+    this.#exits.set(exit, { refusals, ban: isBanned ? failure : undefined });
   }
 
   /** Whether the site has refused every request for a while, even if that may be due to the rate. */
@@ -159,8 +185,7 @@ export class SiteLog {
     const figures = counts.figures(until, isSummary, !outage);
     const { by = "", requestsPerSecond = 0 } = counts.limit ?? {};
     if (by.endsWith("PerExit")) figures.push(`limit ${rounded(requestsPerSecond)}/s for each proxy`);
-    if (bans.length && !outage)
-      figures.push(`${bans.length} of ${this.#refusalsByExit.size} banned (${bans.at(-1)?.name})`);
+    if (bans.length && !outage) figures.push(`${bans.length} of ${this.#exits.size} banned (${bans.at(-1)?.name})`);
     const start = `${isSummary ? "Summary of " : ""}${this.host}: ${figures.join(", ")}.`;
 
     const usualVerdict =
@@ -172,7 +197,7 @@ export class SiteLog {
 
   /** Returns the last refusal of each exit that counts as banned. */
   #bans(): Failure[] {
-    return [...this.#refusalsByExit.values()].flatMap((refusals) => refusals[BANNED - 1] ?? []);
+    return [...this.#exits.values()].flatMap(({ ban }) => ban ?? []);
   }
 
   /** Returns the verdict of a state, with its placeholders filled in. */
@@ -191,7 +216,7 @@ export class SiteLog {
   #blockToName(state: State, counts: Counts, bans: Failure[]): string | undefined {
     if (state === "mostlyBanned") return bans.at(-1)?.block;
     const areMostRefusalsBlocks = 2 * counts.blocked > counts.refused;
-    const otherExitsHelp = bans.length > 0 && 2 * bans.length <= this.#refusalsByExit.size;
+    const otherExitsHelp = bans.length > 0 && 2 * bans.length <= this.#exits.size;
     return areMostRefusalsBlocks && !otherExitsHelp ? counts.block : undefined;
   }
 
@@ -213,7 +238,7 @@ export class SiteLog {
     const isAtLimit = counts.heldBack > MANY_HELD_BACK * counts.pages;
     if (this.waitsFor) return "noProxy";
     if (!counts.requests && !counts.expired) return "stalled";
-    if (banned >= SUSPECT_STREAK && 2 * banned > this.#refusalsByExit.size) return "mostlyBanned";
+    if (banned >= MIN_BANNED_EXITS && 2 * banned > this.#exits.size) return "mostlyBanned";
     if (counts.lost > MANY_LOST * counts.pages) return "manyLost";
     if (counts.isMany(counts.errors)) return "manyErrors";
     if (counts.isMany(counts.refused) && !isAtLimit) return "manyRefusals";
@@ -241,7 +266,7 @@ function refineVerdict(verdict: string, state: State, counts: Counts, own: OwnLi
   return verdict;
 }
 
-/** Returns the state of a site whose outage has ended with this failure. */
+/** Returns the state of a site during an outage, given the latest failure of that outage. */
 export function stateOf({ kind, block, isBadCertificate }: Failure): State {
   if (isBadCertificate) return "badCertificate";
   if (kind === "ProxyError") return "proxiesFail";
