@@ -3,6 +3,10 @@
 //
 // That builds a `Sender` for the loop in turns.ts, which gets a "turn" from the forwarder before each request, and
 // retries. A `Place` is a page's share of the crawler's concurrency, which it gives up while it waits.
+//
+// The retry of a navigation needs a fresh request, which is called a "renewal". `renew` lets Crawlee run the navigation
+// again (crawlee-renewal.ts), so Crawlee calls our `stream` a second time. That call sends nothing: it hands its
+// request back to `renew`, and ends the navigation by throwing `TAKEN`.
 import { buffer } from "node:stream/consumers";
 import type { Reply } from "./attempt.js";
 import { needsBody } from "./blocks.js";
@@ -32,13 +36,14 @@ const SEND_REQUEST_MS = 60_000;
 type OnRedirect = (response: GotResponse, next: object) => void;
 export type Client3 = Record<"stream" | "sendRequest", (request: object) => Promise<GotResponse>>;
 
-type Jar = Sender<GotRequest, GotResponse>["jar"];
+/** Who has a cookie jar that can send back the cookies of a refusal. */
+type JarOwner = Sender<GotRequest, GotResponse>["jar"];
 
 /** How Crawlee 3 has asked for a page. */
 interface Call {
   /** Whether it has called `stream`, as it does for navigations, and not `sendRequest`. */
   isStream: boolean;
-  jar?: Jar;
+  jarOwner?: JarOwner;
   onRedirect?: OnRedirect;
 }
 
@@ -49,7 +54,10 @@ interface Loading extends Call {
   httpErrors: WeakMap<GotResponse, Error>;
 }
 
-/** The jars of the sessions that keep the cookies of their navigations. */
+/**
+ * The jars of the sessions that keep the cookies of their navigations. A handler's `sendRequest` comes with a jar too,
+ * but that is another object, which is not in this set. Crawlee's client for got ignores it, and so do we.
+ */
 const sessionJars = new WeakSet<object>();
 
 function sessionJarOf({ cookieJar }: GotRequest): GotRequest["cookieJar"] {
@@ -68,7 +76,10 @@ async function keepCookies(request: GotRequest, { setCookies = [] }: Reply<unkno
   await Promise.allSettled(setCookies.map(async (line) => jar.setCookie(line, request.url)));
 }
 
-/** Returns a request without the jar and the hooks of got, which may add a login or a signature. */
+/**
+ * Returns a request without the jar and the hooks of got, which may add a login or a signature. If it has no
+ * `sessionToken`, it gets a new one, so that got-scraping gives it the same browser headers each time it is sent.
+ */
 function isolate({ cookieJar: _jar, hooks: _hooks, [ORIGIN]: _origin, ...request }: GotRequest): GotRequest {
   return { ...request, sessionToken: request.sessionToken ?? {} };
 }
@@ -103,9 +114,11 @@ export function wrapClient3(client: Client3, options: LeaseOptions, crawl: Crawl
   /** Whether the program gets a stream before its body has come. */
   function staysUnread(reply: Reply<unknown>, { onRedirect }: Call): boolean {
     if (isDownload(reply)) return true;
-    // Only the streamHandler of FileDownload has no `onRedirect`. Its text is read first only if it could show a ban.
-    const streamsText = !onRedirect && !crawl.hasRule;
-    return streamsText && reply.status < 300 && !needsBody(reply);
+    // Crawlee passes `onRedirect` with every navigation, but not when FileDownload gets a stream for its streamHandler.
+    const isForStreamHandler = !onRedirect;
+    if (!isForStreamHandler) return false;
+    const bodyMayShowBan = crawl.hasRule || reply.status >= 300 || needsBody(reply);
+    return !bodyMayShowBan;
   }
 
   /** Sends one request through the exit of this user name, without following redirects. */
@@ -142,7 +155,7 @@ export function wrapClient3(client: Client3, options: LeaseOptions, crawl: Crawl
 
   /** Loads a page with all its attempts and redirects, and returns it as got would. */
   async function load({ signal, ...given }: GotRequest, call: Call) {
-    const { isStream, jar, onRedirect } = call;
+    const { isStream, jarOwner, onRedirect } = call;
     const httpErrors = new WeakMap<GotResponse, Error>();
     const loading = { ...call, signal, httpErrors };
     const checkProxy = ({ url }: GotRequest) => (isStream ? checkStream : checkSend)(new URL(url).protocol);
@@ -161,7 +174,7 @@ export function wrapClient3(client: Client3, options: LeaseOptions, crawl: Crawl
       send: (attempted, user, _exit, deadline) => sendOnce(loading, attempted, user, deadline),
       follow,
       isolate,
-      jar,
+      jar: jarOwner,
       renew,
       keepCookies,
       signsAgain: (attempted) => Boolean(attempted[ORIGIN]),
@@ -198,8 +211,8 @@ export function wrapClient3(client: Client3, options: LeaseOptions, crawl: Crawl
         throw TAKEN;
       }
       if (request.cookieJar) sessionJars.add(request.cookieJar);
-      const jar = request.cookieJar ? "Library" : undefined;
-      return load(request, { isStream: true, jar, onRedirect }).catch((cause: GotError) => {
+      const jarOwner = request.cookieJar ? "Library" : undefined;
+      return load(request, { isStream: true, jarOwner, onRedirect }).catch((cause: GotError) => {
         // Crawlee would put the time of its own timer into this sentence, and we have set that to days.
         if (cause.name !== "TimeoutError" || cause.code !== "ETIMEDOUT") throw cause;
         throw new Error(`request timed out after ${(request.timeout?.request ?? timeoutMs) / 1000} seconds.`, {
@@ -208,6 +221,6 @@ export function wrapClient3(client: Client3, options: LeaseOptions, crawl: Crawl
       });
     },
     // Crawlee's client for got ignores the jar of `sendRequest`, so only the program can send a cookie back.
-    sendRequest: (request: GotRequest) => load(request, { isStream: false, jar: "Program" }),
+    sendRequest: (request: GotRequest) => load(request, { isStream: false, jarOwner: "Program" }),
   };
 }
