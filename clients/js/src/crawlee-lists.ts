@@ -46,8 +46,9 @@ export function leaseLists(crawler: Crawler, get: (url: string) => Promise<SiteR
   const add = crawler.addRequests.bind(crawler);
   crawler.addRequests = (sources, options) => {
     // A value that is not iterable is passed on unchanged, so that Crawlee throws its own error for it.
-    const isList = typeof sources === "object" && (Symbol.iterator in sources || Symbol.asyncIterator in sources);
-    return add(isList ? withLists(sources as Iterable<Source>) : sources, options);
+    const isObject = typeof sources === "object" && sources !== null;
+    const isIterable = isObject && (Symbol.iterator in sources || Symbol.asyncIterator in sources);
+    return add(isIterable ? withLists(sources as Iterable<Source>) : sources, options);
   };
 }
 
