@@ -123,7 +123,7 @@ fn goal_of(route: Route, peer: ServerKind) -> Option<Goal> {
         (Route::Aggregator, ServerKind::Instant) => Some(Goal::AtLeast(0.85)),
         (Route::Direct, ServerKind::Instant) => Some(Goal::AtLeast(0.30)),
         (Route::Aggregator, ServerKind::Sample) => Some(Goal::AtLeast(2.0)),
-        (Route::Direct, ServerKind::Sample) => Some(Goal::AtLeast(4.0)),
+        (Route::Direct, ServerKind::Sample) => Some(Goal::AtLeast(4.5)),
         (Route::Aggregator | Route::Direct, _) => None,
     }
 }
