@@ -155,7 +155,7 @@ impl Gcp {
         let mut page_token = None;
         loop {
             let page = self
-                .list_page(zone, tags, PAGE_SIZE, page_token.take())
+                .list_page(zone, tags, PAGE_SIZE, page_token.clone())
                 .await?;
             pages += 1;
             for instance in page.items {
@@ -166,10 +166,16 @@ impl Gcp {
                     found.push(instance);
                 }
             }
-            page_token = page.next_page_token.filter(|token| !token.is_empty());
-            if page_token.is_none() {
+            let next_token = page.next_page_token.filter(|token| !token.is_empty());
+            if next_token.is_none() {
                 return Ok((found, pages));
             }
+            if next_token == page_token {
+                let message =
+                    format!("cannot list the instances in {zone}: the same page comes again");
+                return Err(Error::new(ErrorClass::Transient, message));
+            }
+            page_token = next_token;
         }
     }
 

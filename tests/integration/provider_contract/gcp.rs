@@ -14,7 +14,7 @@ use crate::provider_contract::suite::{
     FakeFixture, Fixture, InjectedFault, RefusedCall, build, cluster_tag, hang_create,
     hide_new_instances, refuse_read, request, request_in, wait_until_deleted,
 };
-use crate::support::fake_cloud::FakeCloud;
+use crate::support::fake_cloud::{FakeCloud, always_answer};
 use crate::support::fake_gce::{FakeGce, key_file};
 use crate::support::wait_for;
 
@@ -399,4 +399,19 @@ async fn a_create_that_is_repeated_after_an_upgrade_finds_the_instance_with_the_
     assert_eq!(second.instance.id, first.instance.id);
     assert_eq!(fixture.count_created().await, 1);
     fixture.finish().await;
+}
+
+#[tokio::test]
+async fn an_endless_list_is_an_error() {
+    let fixture = GcpFixture::start().await;
+    let address = always_answer(r#"{"items": [], "nextPageToken": "again"}"#);
+    let text = config(&fixture.fake, &fixture.key());
+    let text = text.replace(&fixture.fake.url, &format!("http://{address}"));
+    let provider = build(&text).await.unwrap();
+    let error = provider.list(&cluster_tag()).await.unwrap_err();
+    assert_eq!(error.class(), ErrorClass::Transient);
+    assert!(
+        error.to_string().contains("the same page comes again"),
+        "{error}"
+    );
 }

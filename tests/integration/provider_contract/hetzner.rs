@@ -3,7 +3,6 @@
 //! provider only.
 
 use std::error::Error as _;
-use std::io::{Read, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,7 +17,7 @@ use crate::provider_contract::suite::{
     self, FakeFixture, Fixture, InjectedFault, RefusedCall, build, cluster_tag, hang_create,
     hide_new_instances, refuse_read, request, request_in, wait_until_running,
 };
-use crate::support::fake_cloud::FakeCloud;
+use crate::support::fake_cloud::{FakeCloud, always_answer};
 use crate::support::fake_hetzner::FakeHetzner;
 use crate::support::wait_for;
 
@@ -437,21 +436,7 @@ async fn an_invalid_token_is_reported_without_a_call() {
 /// The server is faulty: the next page is always page 1.
 #[tokio::test]
 async fn an_endless_list_is_an_error() {
-    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    let address = listener.local_addr().unwrap();
-    std::thread::spawn(move || {
-        for stream in listener.incoming() {
-            let mut stream = stream.unwrap();
-            let mut request = [0; 4_096];
-            let _length = stream.read(&mut request).unwrap();
-            let body = r#"{"servers": [], "meta": {"pagination": {"next_page": 1}}}"#;
-            let length = body.len();
-            let answer = format!(
-                "HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: {length}\r\n\r\n{body}"
-            );
-            stream.write_all(answer.as_bytes()).unwrap();
-        }
-    });
+    let address = always_answer(r#"{"servers": [], "meta": {"pagination": {"next_page": 1}}}"#);
     let dir = tempfile::tempdir().unwrap();
     let token = dir.path().join("token");
     std::fs::write(&token, "token-1").unwrap();
