@@ -12,6 +12,8 @@ use serde_json::{Map, Value, json};
 
 use crate::crds::{crds, to_yaml};
 
+const KEEPS_UNKNOWN_FIELDS: &str = "x-kubernetes-preserve-unknown-fields";
+
 /// Returns why some values that are valid in `old` are refused by `new`, or lose a field.
 fn find_breaks(path: &str, old: &Map<String, Value>, new: &Map<String, Value>) -> Vec<String> {
     let mut breaks = Vec::new();
@@ -34,7 +36,10 @@ fn find_breaks(path: &str, old: &Map<String, Value>, new: &Map<String, Value>) -
             ));
         }
     }
-    // Only the keywords of the new schema are checked. A keyword that is gone counts as a restriction that was lifted.
+    if old.contains_key(KEEPS_UNKNOWN_FIELDS) && !new.contains_key(KEEPS_UNKNOWN_FIELDS) {
+        breaks.push(format!("{path} no longer keeps unknown fields"));
+    }
+    // Any other keyword that is gone is a restriction that was lifted, so only those of the new schema are checked.
     for (keyword, value) in new {
         if !accepts_old_values(keyword, old, new) {
             let before = old.get(keyword).unwrap_or(&Value::Null);
@@ -51,7 +56,7 @@ fn accepts_old_values(keyword: &str, old: &Map<String, Value>, new: &Map<String,
     match keyword {
         // The first two refuse nothing, and `find_breaks` compares the schemas under the others.
         "default" | "description" | "properties" | "items" | "additionalProperties" => true,
-        "x-kubernetes-preserve-unknown-fields" => *after == true,
+        KEEPS_UNKNOWN_FIELDS => *after == true,
         "required" => {
             let required_before = elements(before);
             elements(Some(after))
@@ -265,6 +270,17 @@ fn only_changes_that_break_objects_are_found() {
     assert_eq!(
         find_breaks("spec", &optional, &object(&json!({"type": "object"}))),
         ["spec.field is gone"]
+    );
+}
+
+#[test]
+fn a_schema_may_begin_to_keep_unknown_fields_but_not_stop() {
+    let pruning = object(&json!({"type": "object"}));
+    let keeping = object(&json!({"type": "object", KEEPS_UNKNOWN_FIELDS: true}));
+    assert_eq!(find_breaks("spec", &pruning, &keeping), [""; 0]);
+    assert_eq!(
+        find_breaks("spec", &keeping, &pruning),
+        ["spec no longer keeps unknown fields"]
     );
 }
 

@@ -171,6 +171,7 @@ impl Store for FaultyStore {
     }
 
     async fn compact(&self, revision: Revision) -> Result<(), Error> {
+        self.check()?;
         self.store.compact(revision).await
     }
 

@@ -141,7 +141,11 @@ fn is_match(pattern: &Value, found: Option<&Value>) -> bool {
     mismatches(pattern, found, "").is_empty()
 }
 
-/// Whether an operator holds for `found`, which is `None` if the answer has no such part. An unknown operator never holds.
+/// Whether an operator holds for `found`, which is `None` if the answer has no such part.
+///
+/// # Panics
+/// Panics at an unknown operator or an invalid regular expression, because under `$not` these would accept every answer.
+#[expect(clippy::panic, reason = "the case is wrong, not the answer")]
 fn holds(operator: &str, argument: &Value, found: Option<&Value>) -> bool {
     let found_text = found.map_or_else(String::new, as_text);
     let argument_text = as_text(argument);
@@ -150,7 +154,9 @@ fn holds(operator: &str, argument: &Value, found: Option<&Value>) -> bool {
     match operator {
         "$absent" => found.is_none(),
         "$present" => found.is_some_and(|found| !found.is_null()),
-        "$regex" => Regex::new(&argument_text).is_ok_and(|regex| regex.is_match(&found_text)),
+        "$regex" => Regex::new(&argument_text)
+            .unwrap_or_else(|error| panic!("a case has an invalid regular expression: {error}"))
+            .is_match(&found_text),
         "$contains" => match found {
             Some(Value::Array(items)) => items.iter().any(|item| {
                 let has_text = item
@@ -178,7 +184,7 @@ fn holds(operator: &str, argument: &Value, found: Option<&Value>) -> bool {
         "$atLeast" => found_number
             .zip(bound)
             .is_some_and(|(number, bound)| number >= bound),
-        _ => false,
+        _ => panic!("a case uses the unknown operator {operator}"),
     }
 }
 

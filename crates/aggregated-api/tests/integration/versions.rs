@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use crate::wardle::kinds::{Fischer, Flunder, FlunderV1alpha1};
 use aggregated_api::registry::{
-    Collection, Convert as _, InvalidResource, Object, StoreCache, TxnExtras, Written,
+    Collection, Convert, InvalidResource, Object, StoreCache, TxnExtras, Written,
 };
 use aggregated_api::store::Store;
 use aggregated_api::store::redb::{Options, RedbStore};
@@ -117,6 +117,17 @@ async fn an_object_in_an_unknown_version_is_an_error_with_its_key() {
     assert!(error.contains(KEY), "{error}");
 }
 
+/// Lets a test pass a fischer off as a version of the flunder.
+impl Convert<Flunder> for Fischer {
+    fn from_hub(_: Flunder) -> Self {
+        Self::default()
+    }
+
+    fn into_hub(self) -> Flunder {
+        object("v1beta1", &json!({}))
+    }
+}
+
 #[tokio::test]
 async fn another_kind_or_a_repeated_version_cannot_be_added() {
     let store: Arc<dyn Store> = Arc::new(RedbStore::in_memory(Options::default()).unwrap());
@@ -127,6 +138,13 @@ async fn another_kind_or_a_repeated_version_cannot_be_added() {
     });
     assert!(matches!(
         twice.err(),
+        Some(InvalidResource::NotAVersion { .. })
+    ));
+    let mixed = Collection::<Flunder>::with_versions(&cache, SystemClock::shared(), |versions| {
+        versions.add::<Fischer>()
+    });
+    assert!(matches!(
+        mixed.err(),
         Some(InvalidResource::NotAVersion { .. })
     ));
     // Another kind gets a collection of its own, on the same cache.
