@@ -164,6 +164,15 @@ fn a_hundred_further_histories_keep_the_promises() {
     assert_promises_are_kept(&(100..=199));
 }
 
+/// In the first history the owner takes an update back, and in the second a lost machine is rebuilt during one.
+#[test]
+#[ignore = "group: slow"]
+fn a_member_that_stops_being_outdated_breaks_no_promise() {
+    for seed in [51_224, 52_644] {
+        assert_promises_are_kept(&(seed..=seed));
+    }
+}
+
 fn assert_promises_are_kept(seeds: &RangeInclusive<u64>) {
     let breaches = find_breaches(seeds.clone());
     let Some((seed, breach)) = breaches.first_key_value() else {

@@ -34,7 +34,8 @@ pub(super) fn update(world: &mut World) {
 }
 
 /// Records since when the pool may replace a member, and since when it has to. If the reason ends,
-/// only `due_since` is cleared, because the operator may already have acted on it.
+/// only `due_since` is cleared, because the operator may already have acted on it. For the same
+/// reason, the spread may then be uneven.
 fn update_due_times(world: &mut World, pool: &ProxyPool, member: &Proxy) {
     let now = world.now();
     let due = compute_due(world, pool, member);
@@ -48,8 +49,12 @@ fn update_due_times(world: &mut World, pool: &ProxyPool, member: &Proxy) {
     }
     if due.is_due {
         record.due_since.get_or_insert(now);
-    } else {
-        record.due_since = None;
+        return;
+    }
+    let was_due = record.due_since.take().is_some();
+    if was_due && !is_deleted(member) {
+        // Its successor may be in the same placement, and now both may stay.
+        world.judge.may_be_uneven = true;
     }
 }
 
