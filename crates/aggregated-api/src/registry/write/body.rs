@@ -39,6 +39,7 @@ impl BodyChecks<'_> {
                 "the object provided is unrecognized (must be of type {kind}): it is not an object"
             )));
         };
+        self.check_types_of_common_fields(object)?;
         let text = |field: &str| {
             object
                 .get(field)
@@ -70,6 +71,25 @@ impl BodyChecks<'_> {
             object.insert("metadata".to_owned(), Value::Object(Map::new()));
         }
         self.remove_unknown_fields(&info.schema, kind, Decoded { value, duplicates })
+    }
+
+    /// Checks the fields that [`Self::prune`] fills in, because the schema never sees their original values. Null counts
+    /// as absent.
+    fn check_types_of_common_fields(&self, object: &Map<String, Value>) -> Result<(), ApiError> {
+        let given = |field: &str| object.get(field).filter(|value| !value.is_null());
+        let problem = if given("kind").is_some_and(|value| !value.is_string()) {
+            "kind must be a string"
+        } else if given("apiVersion").is_some_and(|value| !value.is_string()) {
+            "apiVersion must be a string"
+        } else if given("metadata").is_some_and(|value| !value.is_object()) {
+            "metadata must be an object"
+        } else {
+            return Ok(());
+        };
+        let kind = &self.info.kind;
+        Err(ApiError::bad_request(format!(
+            "the body cannot be handled as a {kind}: {problem}"
+        )))
     }
 
     /// Removes fields that `schema` does not have. For these and for duplicate fields the client gets an error or

@@ -62,6 +62,20 @@
   - request: {method: POST, path: "${flunders}", body: {kind: Fischer, apiVersion: wardle.example.com/v1alpha1, metadata: {name: b}}}
     expect: {status: 400, body: {message: {$contains: cannot be handled as a Flunder}}}
     ignore: {/body/message: its end names Go types}
+  - request: {method: POST, path: "${flunders}", body: {kind: 5, metadata: {name: b}}}
+    expect: {status: 400}
+    ignore: &go-types {/body/message: it names Go types}
+  - request: {method: POST, path: "${flunders}", body: {apiVersion: 5, metadata: {name: b}}}
+    expect: {status: 400}
+    ignore: *go-types
+  - request: {method: POST, path: "${flunders}", body: {metadata: 1}}
+    expect: {status: 400}
+    ignore: *go-types
+  - request: {method: POST, path: "${flunders}", body: {kind: null, apiVersion: null, metadata: {name: b}}}
+    expect: {status: 201, body: {kind: Flunder}}
+  - request: {method: PUT, path: "${flunders}/b", body: {kind: 5, metadata: {name: b}}}
+    expect: {status: 400}
+    ignore: *go-types
 
 - id: create-namespace
   rows: [160]
