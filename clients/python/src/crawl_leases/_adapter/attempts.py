@@ -93,23 +93,25 @@ class Attempts(Sending[Request, Response, Transport], ABC):
         token = running_deadline.set(page.deadline._replace(on_late_body=page.expire))
         try:
             async with self._time_limit(page.deadline):
-                sent = self._library.renew(request) if is_repeated else request
+                outgoing = self._library.renew(request) if is_repeated else request
                 response, outcome = await self._send(
-                    page.crawl, ticket, sent, call.url, route, has_body=not call.is_stream
+                    page.crawl, ticket, outgoing, call.url, route, has_body=not call.is_stream
                 )
                 is_refusal = outcome.result != Result.OK
-                may_stay_unseen = is_refusal or bool(outcome.redirect)
-                set_cookie = self._note_cookies(page, ticket, request, response, outcome, stores=may_stay_unseen)
+
+                # We may retry a refusal or a redirect. The library then never sees it, so we store its cookies.
+                must_store = is_refusal or bool(outcome.redirect)
+                set_cookie = self._note_cookies(page, ticket, request, response, outcome, must_store=must_store)
+
                 # `hop` is None unless the library has followed redirects within this one request.
                 hop, last_method = self._library.last_hop(response) or (None, call.method)
-                if hop is None:
-                    page.note_own_redirect(None)
-                elif hop is not sent:
-                    page.note_own_redirect(ticket)
+                _note_redirects(page, ticket, outgoing, hop)
+
                 may_repeat = call.can_resend and self._may_repeat(last_method, response, outcome)
                 if may_repeat and is_refusal:
                     is_handed_over = self._hand_over_cookie(page, request, set_cookie, outcome)
                     may_repeat = not is_handed_over
+
                 may_be_ban = page.redirects_to_refusal(call.method, outcome)
                 in_browser = self._library.dialect == "playwright"
                 cursor.answer(Sent(call.request, call.method, outcome, may_repeat, in_browser))
@@ -134,7 +136,9 @@ class Attempts(Sending[Request, Response, Transport], ABC):
         if page.progress.failures and is_refusal:
             page.tell_of_long_wait()
         self._routes.give_back(route, ticket, has_worked=not (is_refusal or may_be_ban))
-        headers = self._library.request_headers(sent if resumed is None else call.request)
+        # The sign of a login is read from the program's own request, and not from a hop at which we have resumed.
+        own_request = outgoing if resumed is None else call.request
+        headers = self._library.request_headers(own_request)
         login_sign = self._refusal_cookies.sign_of(
             page.address.hostname, call.method, headers, set_cookie, is_refusal=is_refusal
         )
@@ -159,20 +163,23 @@ class Attempts(Sending[Request, Response, Transport], ABC):
         response: Response | Exception,
         outcome: Outcome,
         *,
-        stores: bool,
+        must_store: bool,
     ) -> str:
-        """Returns the response's Set-Cookie headers. `stores` says that the library may never get this response."""
+        """Returns the response's Set-Cookie headers. With `must_store`, it also puts the cookies into the jar."""
         if isinstance(response, Exception) or not (set_cookie := self._library.set_cookie(response)):
             return ""
         self._refusal_cookies.note_response(page.address.hostname, set_cookie, is_refusal=outcome.result != Result.OK)
         # What the site says to another exit must not replace the cookie of a login. The cookie of a known block
         # marks the visitor, and would carry the ban to other exits.
-        if stores and not (ticket.has_login_elsewhere or outcome.block):
+        if must_store and not (ticket.has_login_elsewhere or outcome.block):
             self._library.keep_cookies(request, response)
         return set_cookie
 
     def _hand_over_cookie(self, page: Page, request: Request, set_cookie: str, outcome: Outcome) -> bool:
-        """Whether the program gets this refusal for its cookie. Other exits come first, since bans set cookies too."""
+        """Decides whether we stop retrying and give this refusal to the program, so that it can store the cookie.
+
+        That happens only once for each cookie. We try other exits first, because bans set cookies too.
+        """
         if self._library.reaches_jar(request) or outcome.block:
             return False
         failures_with_this_one = len(page.progress.failures) + 1
@@ -199,12 +206,13 @@ class Attempts(Sending[Request, Response, Transport], ABC):
                 has_turn = await self._result(page.crawl.pool.wait_turn(ticket), page.deadline.shorten())
                 if not has_turn:
                     return None
-                sent = self._library.renew(request)
-                response, outcome = await self._send(page.crawl, ticket, sent, url, route)
-                self._note_cookies(page, ticket, request, response, outcome, stores=True)
-                hop, _ = self._library.last_hop(response) or (sent, None)
-                if was_redirected and outcome.result != Result.OK and hop is not sent:
-                    # The redirect itself is the refusal.
+                outgoing = self._library.renew(request)
+                response, outcome = await self._send(page.crawl, ticket, outgoing, url, route)
+                self._note_cookies(page, ticket, request, response, outcome, must_store=True)
+                hop, _ = self._library.last_hop(response) or (outgoing, None)
+                if was_redirected and outcome.result != Result.OK and hop is not outgoing:
+                    # The page and the control request were both redirected to a refusal. From a redirect to the page's
+                    # own address, `read_control` in `_page/paced.py` concludes that both have failed in the same way.
                     outcome = replace(outcome, redirect=page.address.host_and_path)
             case AnonymousControl(ticket, request, asks_for_front_page):
                 if asks_for_front_page:
@@ -221,9 +229,12 @@ class Attempts(Sending[Request, Response, Transport], ABC):
         return outcome
 
     def _resumes_at_hop(self, page: Page, call: Call, outcome: Outcome) -> bool:
-        """Whether the retry begins at the last hop. No form is sent twice, and a failing proxy causes no restart."""
+        """Whether the retry begins at the last hop, instead of following all redirects again."""
+        # A restart would send the form a second time.
+        has_sent_form = call.method not in SAFE_METHODS
+        # A missing response says nothing against the earlier hops. Only a paced crawl makes use of that.
         lacks_response = self._pace and outcome.status is None
-        return page.progress.repeats_hop or call.method not in SAFE_METHODS or lacks_response
+        return page.progress.repeats_hop or has_sent_form or lacks_response
 
     def _may_repeat(self, method: str, response: Response | Exception, outcome: Outcome) -> bool:
         """Whether a retry can help, and cannot make the site carry out a request such as a POST twice."""
@@ -234,3 +245,13 @@ class Attempts(Sending[Request, Response, Transport], ABC):
         if isinstance(response, Exception):
             return self._library.was_not_sent(response)
         return outcome.was_turned_away
+
+
+def _note_redirects(page: Page, ticket: Ticket, outgoing: object, hop: object | None) -> None:
+    """Tells the page whether the library has followed a redirect after it sent `outgoing`."""
+    if hop is outgoing:
+        return  # The attempt has resumed at this hop, so the page keeps the ticket that got the redirect to it.
+    if hop is None:
+        page.note_no_redirect()
+    else:
+        page.note_own_redirect(ticket)

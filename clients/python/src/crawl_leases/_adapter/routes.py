@@ -58,7 +58,8 @@ class Routes(Generic[Response, Transport]):
     1. `choose` names its route. At a gateway, that reserves the route.
     2. `enter` opens the route if necessary. The caller must close the transports that it returns.
     3. `add_response` comes before `leave`, so that a route with a streamed body never looks idle.
-    4. `give_back` ends the reservation, once it is known whether the request has worked.
+    4. `give_back` ends the reservation, once it is known whether the request has worked. Without that call, the route
+       is never used again, and is closed like any other idle one.
     """
 
     def __init__(self, library: Library[Any, Response, Transport]) -> None:

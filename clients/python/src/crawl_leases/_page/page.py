@@ -172,13 +172,14 @@ class Page:
         self._redirected = ticket
         self.progress = self.progress._replace(repeats_hop=False)
 
-    def note_own_redirect(self, ticket: Ticket | None) -> None:
-        """Notes that the library itself has followed a redirect with `ticket`, or, for None, that it has not.
+    def note_own_redirect(self, ticket: Ticket) -> None:
+        """Notes that the library itself has followed a redirect with `ticket`."""
+        self._redirected = ticket
 
-        None clears the ticket of an earlier attempt, but a hop keeps the one from `follow_redirect`.
-        """
-        if ticket is not None or not self._is_hop:
-            self._redirected = ticket
+    def note_no_redirect(self) -> None:
+        """Forgets the redirect of an earlier attempt. A hop keeps the ticket from `follow_redirect`."""
+        if not self._is_hop:
+            self._redirected = None
 
     def reopen(self, exit: str | None, refused: "Page | None") -> None:
         """Prepares a retry of this page, because its redirect has led to the page `refused`.
