@@ -171,7 +171,7 @@ impl Executor<'_> {
             Action::StoreId => self.store_id().await,
             Action::StoreHash => self.store_hash().await,
             Action::Delete(_) => Ok(self.delete().await),
-            Action::ClearId => Ok(self.clear_id().await),
+            Action::ClearId => Ok(self.handle_gone_instance().await),
             Action::RemoveFinalizer => self.remove_finalizer().await,
         }
     }

@@ -38,27 +38,21 @@ impl Executor<'_> {
         Effect::Nothing
     }
 
-    /// Handles an instance that is gone. It finds out whether somebody else has deleted it or its
-    /// create has failed, because the budgets count both.
-    pub(super) async fn clear_id(&mut self) -> Effect {
+    /// Finds out whether somebody else has deleted the instance or its create has failed, because
+    /// the budgets count both. The returned effect then clears the id in the status.
+    pub(super) async fn handle_gone_instance(&mut self) -> Effect {
         let cause = object::termination_cause(self.proxy);
-        // The operator sets Provisioned to False when it deletes an instance. If the condition is
-        // still True, the cloud has reclaimed the instance, or somebody else has deleted it.
-        let provisioned = self.proxy.condition(conditions::PROVISIONED);
-        let has_run = provisioned.is_some_and(|condition| condition.status == "True");
-        let reclaimed = self.observed.gone == Some(GoneCause::Reclaimed);
-        let has_just_vanished = has_run && !reclaimed;
-        if has_just_vanished || cause == Some(TerminationCause::InstanceLost) {
+        if self.was_deleted_by_others() || cause == Some(TerminationCause::InstanceLost) {
             self.ctx.budgets.record_lost(self.proxy, &*self.ctx.clock);
         }
         self.failure = self.read_operation_error().await;
-        // Only a lack of quota proves that the create has made no instance. Otherwise the instance
-        // may just have been missing from an answer, so later passes must search for it.
-        // With `Inherited` they may rely on the list of all instances, as a new leader does.
         let class = self.failure.as_ref().map(|failure| failure.class);
         let creates = if class == Some(ErrorClass::Quota) {
+            // This create has made no instance, so later passes may rely on the list of all
+            // instances. `NoneAccepted` would claim too much, because earlier creates may have made one.
             Creates::Inherited
         } else {
+            // The instance may just have been missing from an answer, so later passes must search for it.
             Creates::Sent
         };
         self.ctx.in_memory.set_creates(self.proxy, creates);
@@ -70,6 +64,16 @@ impl Executor<'_> {
             None
         };
         Effect::InstanceGone
+    }
+
+    /// Whether the instance has vanished, although the operator has not deleted it and the cloud has
+    /// not reclaimed it as a spot instance.
+    fn was_deleted_by_others(&self) -> bool {
+        // The operator sets Provisioned to False when it deletes an instance.
+        let provisioned = self.proxy.condition(conditions::PROVISIONED);
+        let should_exist = provisioned.is_some_and(|condition| condition.status == "True");
+        let was_reclaimed = self.observed.gone == Some(GoneCause::Reclaimed);
+        should_exist && !was_reclaimed
     }
 
     /// Reads why the create has failed after all. Some providers accept a create, and report a lack

@@ -27,7 +27,7 @@ const MAX_EXAMINED: usize = 1024;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct ServingOrder {
     /// Whether the namespace of the lease has its share of the pool.
-    has_share: bool,
+    has_used_its_share: bool,
     position: Position,
 }
 
@@ -109,9 +109,13 @@ impl State {
             return;
         }
         // The namespace may have reached its share since this lease was sorted. The lease then moves back.
-        if !order.has_share && self.proxies.has_share(&queue.candidates, &queue.namespace) {
+        if !order.has_used_its_share
+            && self
+                .proxies
+                .has_used_its_share(&queue.candidates, &queue.namespace)
+        {
             let later = ServingOrder {
-                has_share: true,
+                has_used_its_share: true,
                 position,
             };
             self.untried.insert(later, queue);
@@ -148,7 +152,9 @@ impl State {
 
     fn serving_order(&self, queue: &QueueKey, position: Position) -> ServingOrder {
         ServingOrder {
-            has_share: self.proxies.has_share(&queue.candidates, &queue.namespace),
+            has_used_its_share: self
+                .proxies
+                .has_used_its_share(&queue.candidates, &queue.namespace),
             position,
         }
     }

@@ -3,7 +3,7 @@
 //! The share of a namespace is the number of slots, divided by the number of namespaces that have leases there, and at
 //! most half of the slots. A namespace that has its share
 //!
-//! - takes another slot only if a tenth of all slots stays free for others, and
+//! - takes another slot only if a tenth of all slots, but at most [`MAX_KEPT`], stays free for others, and
 //! - waits behind the leases of namespaces that have less than their share.
 //!
 //! If an exit can have only one lease for each target, the first rule also applies to the exits for each target.
@@ -37,9 +37,10 @@ impl PoolUsage {
     pub(crate) fn missing_exits(mut self, count_free: impl FnOnce(usize) -> usize) -> usize {
         // Counting free exits is slow, so `free` is still 0 here. That gives the smallest possible share: a namespace
         // below it is also below its true share. `missing` checks again with the counted exits.
-        if !self.has_share() {
+        if !self.has_used_its_share() {
             return 0;
         }
+        // With more than `MAX_KEPT` free exits nothing is missing, so the count can stop there.
         self.free = count_free(MAX_KEPT + 1);
         // Rounded down, so that one namespace can use all exits of a small pool.
         self.missing(self.size() / KEPT_DIVISOR)
@@ -50,7 +51,7 @@ impl PoolUsage {
     }
 
     /// Whether the namespace already uses its whole share.
-    fn has_share(&self) -> bool {
+    fn has_used_its_share(&self) -> bool {
         // A share is at most half of the pool, even for a namespace that is alone.
         let number_of_shares = self.namespaces.max(2);
         self.used_by_namespace * number_of_shares >= self.size()
@@ -58,7 +59,7 @@ impl PoolUsage {
 
     /// How much more must become free before the namespace may use more, if `kept` stays free for others.
     fn missing(&self, kept: usize) -> usize {
-        if !self.has_share() {
+        if !self.has_used_its_share() {
             return 0;
         }
         (kept.min(MAX_KEPT) + 1).saturating_sub(self.free)
@@ -177,8 +178,8 @@ impl SlotUsage {
         usage.missing(usage.size().div_ceil(KEPT_DIVISOR))
     }
 
-    pub(crate) fn has_share(&self, namespace: &str) -> bool {
-        self.usage(namespace).has_share()
+    pub(crate) fn has_used_its_share(&self, namespace: &str) -> bool {
+        self.usage(namespace).has_used_its_share()
     }
 
     fn usage(&self, namespace: &str) -> PoolUsage {

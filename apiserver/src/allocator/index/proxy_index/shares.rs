@@ -37,12 +37,12 @@ impl ProxyIndex {
     }
 
     /// Whether a namespace has its share of a pool, or more.
-    pub(crate) fn has_share(&self, candidates: &Candidates, namespace: &str) -> bool {
+    pub(crate) fn has_used_its_share(&self, candidates: &Candidates, namespace: &str) -> bool {
         let Candidates::Pool(pool) = candidates else {
             return false;
         };
         let slots = self.shared_slots(pool);
-        slots.is_some_and(|slots| slots.has_share(namespace))
+        slots.is_some_and(|slots| slots.has_used_its_share(namespace))
     }
 
     /// The used and free slots of a pool. It is `None` unless the pool is shared with other namespaces.

@@ -281,7 +281,7 @@ impl Model {
     }
 
     /// Whether a namespace has its share of the pool of a proxy.
-    fn has_share(&self, proxy: &ProxyInfo, namespace: &str) -> bool {
+    fn has_used_its_share(&self, proxy: &ProxyInfo, namespace: &str) -> bool {
         let Some(pool) = &proxy.pool else {
             return false;
         };
@@ -298,7 +298,7 @@ impl Model {
         };
         let (free, used) = self.slots(pool);
         let slots = free + used.values().sum::<usize>();
-        !self.has_share(proxy, namespace) || (free - 1) * 10 >= slots
+        !self.has_used_its_share(proxy, namespace) || (free - 1) * 10 >= slots
     }
 }
 
@@ -537,8 +537,8 @@ impl Model {
         };
         let place = |lease: &Lease| {
             let names_pool = matches!(lease.constraints.candidates, Candidates::Pool(_));
-            let has_share = self.has_share(proxy, &lease.constraints.namespace);
-            (names_pool && has_share, lease.position)
+            let has_used_its_share = self.has_used_its_share(proxy, &lease.constraints.namespace);
+            (names_pool && has_used_its_share, lease.position)
         };
         let served = &self.leases[uid];
         for other in waiting.iter().map(|uid| &self.leases[uid]) {
