@@ -87,8 +87,9 @@ fn a_small_gap_keeps_its_share_and_a_large_one_keeps_everything() {
         // The missing third may be the busy one.
         (12, 450.0, 8.0, None),
         (2, 50.0, 1.0, None),
-        // The estimate adds no replicas, but the value itself does.
+        // The estimate of 1,056 would add a replica, so it is capped at the 1,000 that ten serve.
         (10, 950.0, 9.0, Some(1000.0)),
+        // A measured load above that cap is kept.
         (10, 1200.0, 9.0, Some(1200.0)),
     ] {
         let corrected = first_load(counting("Total"), replicas, from_pods(pods, load));
@@ -103,7 +104,9 @@ fn the_status_says_how_many_replicas_are_missing() {
             pods: Some(pods),
             ..responses(100.0, 0.0, 1.0)
         };
-        counting("Total").poll(0, 12, 9, responses)
+        let replicas = 12;
+        let ready = 9;
+        counting("Total").poll(0, replicas, ready, responses)
     };
     let says = |text: Option<String>, start: &str| {
         assert!(
@@ -148,8 +151,10 @@ fn new_replicas_are_missing_only_after_they_had_time_to_be_scraped() {
     // The workload grows from 2 to 6, but only 2 pods are ever in the value. New pods get 180 s: the range and the maximum age.
     for (second, replicas, load, expected) in [
         (0, 2, 600.0, Some(600.0)),
+        // Until then, the load is multiplied by 6 / 2, and capped at the 600 that six replicas serve.
         (15, 6, 300.0, Some(600.0)),
         (180, 6, 200.0, Some(600.0)),
+        // Now four of six pods count as missing, which is a large gap.
         (195, 6, 200.0, None),
     ] {
         let corrected = load_at(&mut metric, second, replicas, from_pods(2.0, load));
@@ -164,7 +169,7 @@ fn a_removed_replica_that_is_still_in_the_value_does_not_come_back() {
     for (second, replicas, load, expected) in [
         (0, 3, 190.0, Some(190.0)),
         (90, 2, 250.0, Some(200.0)),
-        // This is more than the removed replica can explain.
+        // The removed replica explains at most a third of the 200 that two serve, and 400 - 67 is 333.
         (105, 2, 400.0, Some(333.0)),
         (195, 2, 250.0, Some(250.0)),
     ] {

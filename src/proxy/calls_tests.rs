@@ -258,11 +258,12 @@ fn with_generated_credentials() -> ProxySpec {
     spec
 }
 
-/// The limit allows a burst of ten, and then one call every ten seconds, so the last of 20 members
-/// waits 100 seconds. While members wait or boot, the shared list answers all their reads.
+/// The limit allows a burst of 10 calls, and spreads its other 30 over 300 seconds, so the last of 20
+/// members waits 100 seconds. While members wait or boot, the shared list answers all their reads.
 #[tokio::test]
 async fn a_member_that_waits_for_a_rate_limit_and_boots_slowly_costs_only_its_create() {
-    let rate = Rate::new(40, Duration::from_mins(5), u32::MAX);
+    let burst = 10;
+    let rate = Rate::new(40, Duration::from_mins(5), burst);
     for (has_unique_names, calls, creates) in
         [(UNIQUE_NAMES, None, rate), (REPEATABLE_NAMES, rate, None)]
     {
@@ -284,7 +285,8 @@ async fn a_member_that_waits_for_a_rate_limit_and_boots_slowly_costs_only_its_cr
 #[tokio::test]
 async fn a_member_that_waits_for_a_budget_or_for_quota_costs_only_its_creates() {
     for has_unique_names in [true, false] {
-        let mut test = Test::new(has_unique_names, Limits::default(), pool(Some(2))).await;
+        let creates_per_hour = Some(2);
+        let mut test = Test::new(has_unique_names, Limits::default(), pool(creates_per_hour)).await;
         *test.cloud.fault.lock() = Some(ErrorClass::Quota);
         test.add_members(3, &with_generated_credentials());
         let steps = test.finish(&test.start(), Duration::from_mins(2)).await;
@@ -311,6 +313,23 @@ async fn a_member_that_does_not_wait_is_written_three_times_and_has_no_events() 
     }
 }
 
+/// Gives the member `eu-0` a good probe. No probes run here, so the health engine reads the result
+/// from a status, as it does after a restart.
+fn pretend_probe_succeeded(test: &Test, ctx: &Context, endpoint: Endpoint) {
+    // The passes have made the member known to the engine, which reads only the status of a new one.
+    assert!(ctx.health.verdict("uid-eu-0").is_some());
+    ctx.health.remove("uid-eu-0");
+
+    let mut probed = Proxy::clone(&test.server.read("eu-0"));
+    let mut status = probed.status.take().unwrap_or_default();
+    status.endpoint = Some(endpoint);
+    let good = ConditionUpdate::new(c::HEALTHY, true, c::REASON_PROBE_SUCCEEDED, "");
+    let now = test.cloud.clock.now();
+    c::set(&mut status.conditions, good, Some(1), now);
+    let observed = Observed::empty(ReconcileMode::External);
+    update_probes(ctx, &probed, &observed, &status);
+}
+
 /// The status of a new member is held back until its first probe has a result. So the first passes
 /// write nothing, and one write then has both the address and the health.
 #[tokio::test]
@@ -325,25 +344,7 @@ async fn an_external_member_is_written_once_with_the_result_of_its_first_probe()
     assert_eq!(test.server.counts().writes, 0);
     assert_eq!(test.server.counts().events, 0);
 
-    // No probes run here, so the health engine gets its result from a status, as after a restart.
-    let mut probed = Proxy::clone(&test.server.read("eu-0"));
-    assert!(ctx.health.verdict("uid-eu-0").is_some());
-    ctx.health.remove("uid-eu-0");
-    let mut status = probed.status.take().unwrap_or_default();
-    status.endpoint = Some(endpoint);
-    let good = ConditionUpdate::new(c::HEALTHY, true, c::REASON_PROBE_SUCCEEDED, "");
-    c::set(
-        &mut status.conditions,
-        good,
-        Some(1),
-        test.cloud.clock.now(),
-    );
-    update_probes(
-        &ctx,
-        &probed,
-        &Observed::empty(ReconcileMode::External),
-        &status,
-    );
+    pretend_probe_succeeded(&test, &ctx, endpoint);
     for _ in 0..2 {
         let pass = reconcile(test.server.read("eu-0"), Arc::clone(&ctx));
         pass.await.unwrap();
@@ -365,7 +366,8 @@ async fn after_a_create_whose_result_is_unknown_the_shared_list_is_not_believed(
             let mut ctx = test.start();
             // The first pass adds the finalizer, and the second one sends the create.
             test.pass(&ctx).await;
-            // The id is not stored. Where names repeat, a conflict would hit the attempt instead.
+            // With unique names, the write of the id fails. Where names repeat, that failure would hit the
+            // earlier write of `status.createAttempt`, so the create's response is lost instead.
             if has_unique_names {
                 test.server
                     .conflicts
@@ -415,7 +417,8 @@ async fn a_proxy_that_looks_new_finds_its_instance_in_the_shared_list() {
 /// The second cannot know that, but ten passes must still cost each member only one search.
 #[tokio::test]
 async fn members_that_wait_across_a_change_of_leader_stop_searching() {
-    let mut test = Test::new(UNIQUE_NAMES, Limits::default(), pool(Some(1))).await;
+    let creates_per_hour = Some(1);
+    let mut test = Test::new(UNIQUE_NAMES, Limits::default(), pool(creates_per_hour)).await;
     test.add_members(5, &without_credentials());
     test.pass(&test.start()).await;
     let ctx = test.start();
