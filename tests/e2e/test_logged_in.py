@@ -9,6 +9,7 @@ import math
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from time import monotonic
+from types import SimpleNamespace
 
 import pytest
 from crawling.logged_in import LIBRARIES, Worker
@@ -18,6 +19,7 @@ from crawling.system import administer, cooldowns, kubectl, objects, wait_for
 from crawling.web import EXITS
 
 from crawl_leases import NoProxyAvailable
+from crawl_leases._page import case
 from crawl_leases._pool import rotation, slots
 from crawl_leases.requests import LeaseSession
 
@@ -274,6 +276,18 @@ def test_a_crawl_with_a_cookie_and_little_patience_leaves_a_failing_exit(shop, t
             shop.ban_first(response=(503, {}, ""))
         else:
             shop.proxy_error = {shop.visits[0].address: 502}.get
+        assert all(session.get(url).ok for url in pages(shop.http, 3))
+    assert "log in again" in caplog.text
+
+
+@pytest.mark.group("more-crawls")
+def test_it_tries_another_exit_if_its_patience_ends_during_a_control_request(shop, caplog, monkeypatch):
+    """After the longest random pause, the page fails after four seconds, and its control request after five."""
+    monkeypatch.setattr(case, "random", SimpleNamespace(random=lambda: 1.0))
+    with LeaseSession("six", wait=5) as session:
+        session.cookies["visitor"] = "1"
+        assert session.get(shop.http).ok
+        shop.proxy_error = {shop.visits[0].address: 502}.get
         assert all(session.get(url).ok for url in pages(shop.http, 3))
     assert "log in again" in caplog.text
 

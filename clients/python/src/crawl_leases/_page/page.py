@@ -222,6 +222,8 @@ class Page:
         if case.has_better_exit or control_page is None:
             return Examined(case)
         control: Outcome | None = yield Control(ticket, control_page.request())
+        if control is not None and control.result != Result.OK:
+            case = yield from self._compare_before_giving_up(case)
         return Examined(case, control_page, control)
 
     def _open_case(self, ticket: Ticket, sent: Sent) -> Case:
@@ -267,6 +269,14 @@ class Page:
             return case
         has_better_exit = yield from comparison.finds_better_exit(case, self._paced_host, self.deadline)
         return case._replace(has_better_exit=has_better_exit)
+
+    def _compare_before_giving_up(self, case: Case) -> Steps[Case]:
+        """Compares exits if the user's patience has ended during the control request, because no retry would follow."""
+        now = monotonic()
+        if now < case.ticket.streak.since + self.crawl.patience:
+            return case
+        compared = yield from self._compare_exits(case._replace(ended=now))
+        return case._replace(has_better_exit=compared.has_better_exit)
 
     # --- The decision --------------------------------------------------------------------------
 
