@@ -65,7 +65,7 @@ def fleet(tmp_path: Path) -> Iterator[Fleet]:
         yield fleet
     finally:
         fleet.run("kubectl delete proxyleases,proxycooldowns --all")
-        fleet.run("helm uninstall fleet --wait --cascade foreground --ignore-not-found")
+        fleet.run("helm uninstall fleet --wait=legacy --cascade foreground --ignore-not-found")
         fleet.run(f"kubectl delete proxysite {CRAWLED_SITE} --ignore-not-found")
 
 
