@@ -28,6 +28,15 @@ async fn create_ready_pool(env: &Environment) -> Proxy {
     members.items.remove(0)
 }
 
+/// Waits until the garbage collector knows all present Secrets, because a deletion in the foreground misses the others. It
+/// learns of Secrets in order, so it is enough that it deletes a new one whose owner does not exist.
+async fn wait_for_garbage_collector(secrets: &Api<Secret>) {
+    let owner = json!({"apiVersion": "v1", "kind": "ConfigMap", "name": "absent", "uid": "absent"});
+    let orphan = json!({"metadata": {"name": "orphan", "ownerReferences": [owner]}});
+    create(secrets, &serde_json::from_value(orphan).unwrap()).await;
+    wait_until(secrets, "orphan", "the garbage collector", deleted).await;
+}
+
 #[tokio::test]
 #[ignore = "group: slow"]
 async fn in_a_foreground_deletion_the_pool_and_the_password_last_as_long_as_the_machine() {
@@ -39,6 +48,7 @@ async fn in_a_foreground_deletion_the_pool_and_the_password_last_as_long_as_the_
     let secrets: Api<Secret> = Api::namespaced(env.client.clone(), env.namespace);
     let name = copy_name(&member.name_any());
     let before = secrets.get(&name).await.unwrap();
+    wait_for_garbage_collector(&secrets).await;
 
     env.pools()
         .delete("eu", &DeleteParams::foreground())
