@@ -87,7 +87,7 @@ fn a_small_gap_keeps_its_share_and_a_large_one_keeps_everything() {
         // The missing third may be the busy one.
         (12, 450.0, 8.0, None),
         (2, 50.0, 1.0, None),
-        // The estimate of 1,056 would add a replica, so it is capped at the 1,000 that ten serve.
+        // 950 * 10 / 9 is 1,056. An estimate must not add a replica, so it is capped at the 1,000 that ten replicas serve.
         (10, 950.0, 9.0, Some(1000.0)),
         // A measured load above that cap is kept.
         (10, 1200.0, 9.0, Some(1200.0)),
@@ -151,7 +151,7 @@ fn new_replicas_are_missing_only_after_they_had_time_to_be_scraped() {
     // The workload grows from 2 to 6, but only 2 pods are ever in the value. New pods get 180 s: the range and the maximum age.
     for (second, replicas, load, expected) in [
         (0, 2, 600.0, Some(600.0)),
-        // Until then, the load is multiplied by 6 / 2, and capped at the 600 that six replicas serve.
+        // During those 180 s, the load is multiplied by 6 / 2, and capped at the 600 that six replicas serve.
         (15, 6, 300.0, Some(600.0)),
         (180, 6, 200.0, Some(600.0)),
         // Now four of six pods count as missing, which is a large gap.

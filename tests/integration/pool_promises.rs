@@ -28,8 +28,10 @@ async fn create_ready_pool(env: &Environment) -> Proxy {
     members.items.remove(0)
 }
 
-/// Waits until the garbage collector knows all present Secrets, because a deletion in the foreground misses the others. It
-/// learns of Secrets in order, so it is enough that it deletes a new one whose owner does not exist.
+/// Waits until Kubernetes' garbage collector has seen all existing Secrets. A foreground deletion skips those it has not seen.
+///
+/// We create a Secret whose owner does not exist, and wait until the collector deletes it. Its watch delivers Secrets in order,
+/// so by then it has seen all earlier ones.
 async fn wait_for_garbage_collector(secrets: &Api<Secret>) {
     let owner = json!({"apiVersion": "v1", "kind": "ConfigMap", "name": "absent", "uid": "absent"});
     let orphan = json!({"metadata": {"name": "orphan", "ownerReferences": [owner]}});

@@ -38,8 +38,8 @@ impl Executor<'_> {
         Effect::Nothing
     }
 
-    /// Finds out whether somebody else has deleted the instance or its create has failed, because
-    /// the budgets count both. The returned effect then clears the id in the status.
+    /// Records why an instance is gone: somebody else may have deleted it, or its create may have
+    /// failed. The budgets count both. `Effect::InstanceGone` then removes its id from the status.
     pub(super) async fn handle_gone_instance(&mut self) -> Effect {
         let cause = object::termination_cause(self.proxy);
         if self.was_deleted_by_others() || cause == Some(TerminationCause::InstanceLost) {

@@ -34,8 +34,7 @@ pub(super) fn update(world: &mut World) {
 }
 
 /// Records since when the pool may replace a member, and since when it has to. If the reason ends,
-/// only `due_since` is cleared, because the operator may already have acted on it. For the same
-/// reason, the spread may then be uneven.
+/// only `due_since` is cleared, because the operator may already have acted on it.
 fn update_due_times(world: &mut World, pool: &ProxyPool, member: &Proxy) {
     let now = world.now();
     let due = compute_due(world, pool, member);
@@ -53,7 +52,8 @@ fn update_due_times(world: &mut World, pool: &ProxyPool, member: &Proxy) {
     }
     let was_due = record.due_since.take().is_some();
     if was_due && !is_deleted(member) {
-        // Its successor may be in the same placement, and now both may stay.
+        // The member no longer needs replacing, but the operator may already have created its
+        // replacement in the same placement. If the pool keeps both, its spread is uneven.
         world.judge.may_be_uneven = true;
     }
 }

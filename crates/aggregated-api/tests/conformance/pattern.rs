@@ -144,7 +144,8 @@ fn is_match(pattern: &Value, found: Option<&Value>) -> bool {
 /// Whether an operator holds for `found`, which is `None` if the answer has no such part.
 ///
 /// # Panics
-/// Panics at an unknown operator or an invalid regular expression, because under `$not` these would accept every answer.
+/// Panics if the operator is unknown or the regular expression is invalid. If it returned false, a `$not` around the
+/// mistake would accept every answer.
 #[expect(clippy::panic, reason = "the case is wrong, not the answer")]
 fn holds(operator: &str, argument: &Value, found: Option<&Value>) -> bool {
     let found_text = found.map_or_else(String::new, as_text);

@@ -117,7 +117,7 @@ async fn an_object_in_an_unknown_version_is_an_error_with_its_key() {
     assert!(error.contains(KEY), "{error}");
 }
 
-/// Lets a test pass a fischer off as a version of the flunder.
+/// `Fischer` is another kind, and not a version of `Flunder`. Without this conversion, the test that adds it would not compile.
 impl Convert<Flunder> for Fischer {
     fn from_hub(_: Flunder) -> Self {
         Self::default()

@@ -232,7 +232,7 @@ class Attempts(Sending[Request, Response, Transport], ABC):
         """Whether the retry begins at the last hop, instead of following all redirects again."""
         # A restart would send the form a second time.
         has_sent_form = call.method not in SAFE_METHODS
-        # A missing response says nothing against the earlier hops. Only a paced crawl makes use of that.
+        # If no response came, the proxy may have failed. A paced crawl does not repeat the earlier hops for that.
         lacks_response = self._pace and outcome.status is None
         return page.progress.repeats_hop or has_sent_form or lacks_response
 

@@ -73,8 +73,8 @@ impl BodyChecks<'_> {
         self.remove_unknown_fields(&info.schema, kind, Decoded { value, duplicates })
     }
 
-    /// Checks the fields that [`Self::prune`] fills in, because the schema never sees their original values. Null counts
-    /// as absent.
+    /// Checks the JSON types of `kind`, `apiVersion` and `metadata`. The schema cannot do that, because [`Self::prune`]
+    /// replaces wrong values before it is applied. A null counts as a missing field.
     fn check_types_of_common_fields(&self, object: &Map<String, Value>) -> Result<(), ApiError> {
         let given = |field: &str| object.get(field).filter(|value| !value.is_null());
         let problem = if given("kind").is_some_and(|value| !value.is_string()) {
