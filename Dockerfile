@@ -1,5 +1,5 @@
 # An image with all servers and the sidecar, for amd64 and arm64:
-#   docker buildx build --platform linux/amd64,linux/arm64 -t REGISTRY/proxy-operator:0.7.0 --push .
+#   docker buildx build --platform linux/amd64,linux/arm64 -t REGISTRY/proxy-operator:0.8.0 --push .
 # `make image` builds the same without a container engine.
 FROM rust:1.95-bookworm AS build
 ARG TARGETARCH

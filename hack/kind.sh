@@ -11,9 +11,9 @@ if [ "${1:-}" = delete ]; then
     exec kind delete cluster --name "$cluster"
 fi
 
-docker build --tag proxy-operator:0.7.0 .
+docker build --tag proxy-operator:0.8.0 .
 kind get clusters | grep -qx "$cluster" || kind create cluster --name "$cluster" --wait 2m
-kind load docker-image proxy-operator:0.7.0 --name "$cluster"
+kind load docker-image proxy-operator:0.8.0 --name "$cluster"
 kubectl config use-context "kind-$cluster"
 
 # Runs the code blocks of the section "Quick start".

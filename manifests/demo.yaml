@@ -3983,7 +3983,7 @@ spec:
           type: RuntimeDefault
       containers:
       - name: mock-cloud
-        image: proxy-operator:0.7.0
+        image: proxy-operator:0.8.0
         imagePullPolicy: IfNotPresent
         command: [mock-cloud]
         args:
@@ -4063,7 +4063,7 @@ spec:
       terminationGracePeriodSeconds: 45
       containers:
       - name: lease-apiserver
-        image: proxy-operator:0.7.0
+        image: proxy-operator:0.8.0
         imagePullPolicy: IfNotPresent
         command: [lease-apiserver]
         args:
@@ -4156,7 +4156,7 @@ spec:
       initContainers:
       # The target of health probes. It reports the address that a request comes from.
       - name: echo
-        image: proxy-operator:0.7.0
+        image: proxy-operator:0.8.0
         imagePullPolicy: IfNotPresent
         restartPolicy: Always
         command: [proxy-operator, echo]
@@ -4187,7 +4187,7 @@ spec:
           readOnlyRootFilesystem: true
       containers:
       - name: proxy-operator
-        image: proxy-operator:0.7.0
+        image: proxy-operator:0.8.0
         imagePullPolicy: IfNotPresent
         command: [proxy-operator]
         args:

@@ -3968,7 +3968,7 @@ spec:
       terminationGracePeriodSeconds: 45
       containers:
       - name: lease-apiserver
-        image: proxy-operator:0.7.0
+        image: proxy-operator:0.8.0
         imagePullPolicy: IfNotPresent
         command: [lease-apiserver]
         args:
@@ -4058,7 +4058,7 @@ spec:
       terminationGracePeriodSeconds: 30
       containers:
       - name: proxy-operator
-        image: proxy-operator:0.7.0
+        image: proxy-operator:0.8.0
         imagePullPolicy: IfNotPresent
         command: [proxy-operator]
         args:
