@@ -218,7 +218,7 @@ spec:
                 maxItems: 10
                 type: array
               forecast:
-                description: "Adds replicas for the load that is expected when they will be ready. Default: no forecast."
+                description: "Adds replicas for the load that is expected when they will be ready. Default: that of `preset`, or else none."
                 properties:
                   errorMargin:
                     default: 1.0
@@ -347,7 +347,7 @@ spec:
                         message: "scaleDownWindowSeconds needs scaleDownMaxPerWindow: say how many replicas may be removed within the window"
                         rule: has(self.scaleDownMaxPerWindow) || !has(self.scaleDownWindowSeconds)
                     countCooldown:
-                      description: "Whether leases count that are refused only because exits rest. New proxies would be banned too. Default: false."
+                      description: "Whether leases count that are refused only because exits cool down. New proxies would be banned too. Default: false."
                       type: boolean
                     inFlightPerReplica:
                       description: "How many items a replica works on at once, for a MetricProfile with an `inFlightQuery`. The workload does not shrink below the items in progress divided by this number. Default: 1."
@@ -476,6 +476,20 @@ spec:
                 maximum: 3600.0
                 minimum: 5.0
                 type: integer
+              preset:
+                description: >-
+                  The recommended `behavior` and `forecast` for a MetricProfile of the kind
+                  Total. Fields that you write yourself win.
+                properties:
+                  readyAfterSeconds:
+                    description: How long a new replica needs until it is ready, in seconds.
+                    format: int32
+                    maximum: 1800.0
+                    minimum: 0.0
+                    type: integer
+                required:
+                - readyAfterSeconds
+                type: object
               targetRef:
                 description: "The workload, in the same namespace. It cannot be changed: create another AutoScaler."
                 properties:
@@ -537,6 +551,9 @@ spec:
             - fieldPath: .pollIntervalSeconds
               message: "a forecast needs a value every two minutes: set pollIntervalSeconds to 120 or less"
               rule: "!has(self.forecast) || self.pollIntervalSeconds <= 120"
+            - fieldPath: .pollIntervalSeconds
+              message: "the forecast of a preset needs a value every two minutes: set pollIntervalSeconds to 120 or less"
+              rule: "!has(self.preset) || self.pollIntervalSeconds <= 120"
             - fieldPath: .metrics
               message: "at least one metric must not be advisory: an advisory one can only add replicas"
               rule: self.metrics.exists(m, !m.advisory)
@@ -719,8 +736,8 @@ spec:
                 type: integer
               readyReplicas:
                 description: >-
-                  The ready replicas in the workload's status, if it is a Deployment, a
-                  StatefulSet or a ProxyPool.
+                  The ready replicas in the workload's status, if it reports them and the
+                  operator may read it.
                 format: int32
                 minimum: 0.0
                 type: integer

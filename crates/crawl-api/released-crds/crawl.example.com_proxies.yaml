@@ -66,6 +66,11 @@ spec:
       name: Spot
       priority: 1
       type: boolean
+    - description: Whether each lease has its own login, or all holders share a password
+      jsonPath: .status.login
+      name: Login
+      priority: 1
+      type: string
     name: v1alpha1
     schema:
       openAPIV3Schema:
@@ -75,7 +80,7 @@ spec:
             description: The desired state.
             properties:
               allowedTargets:
-                description: "Domains that the proxy may be leased for, with their subdomains. Default: all."
+                description: "Domains that the proxy may be leased for, with their subdomains. Default: all. With auth.perLease, the machine refuses all others."
                 items:
                   maxLength: 253
                   minLength: 1
@@ -88,8 +93,10 @@ spec:
                 properties:
                   allowedCIDRs:
                     description: >-
-                      Networks whose clients may use the proxy, in CIDR notation. The default depends
-                      on the provider.
+                      Networks whose clients may use the proxy, in CIDR notation. The default is the
+                      whole Internet. The cloud-init template enforces them. For an External proxy,
+                      name the networks that it admits without a password, so that it does not count as
+                      open.
                     items:
                       maxLength: 49
                       minLength: 3
@@ -104,6 +111,13 @@ spec:
                     default: false
                     description: Whether the operator generates credentials, in the Secret `<name>-proxy-auth`.
                     type: boolean
+                  perLease:
+                    description: >-
+                      Whether each lease gets its own login, which the machine refuses once the lease
+                      has ended or moved. Otherwise all holders get the same password. The machine
+                      needs the template squid-per-lease.yaml, or its script. A change replaces the
+                      instance.
+                    type: boolean
                   rotateSeconds:
                     description: >-
                       Maximum age of generated credentials, in seconds. After that the operator
@@ -115,9 +129,9 @@ spec:
                     type: integer
                   secretRef:
                     description: >-
-                      A Secret in the same namespace with the keys `username` and `password`. Its
-                      annotation `crawl.example.com/allowed-hosts` must have the endpoint's host, or `*`
-                      for a managed proxy.
+                      A Secret in the same namespace with the keys `username` and `password`, or
+                      `leaseKey` for perLease. Its annotation `crawl.example.com/allowed-hosts` must have
+                      the endpoint's host, or `*` for a managed proxy.
                     properties:
                       name:
                         description: The name of the Secret.
@@ -135,6 +149,9 @@ spec:
                 - fieldPath: .rotateSeconds
                   message: "rotateSeconds needs generate: the operator can change only credentials that it has generated"
                   rule: "!has(self.rotateSeconds) || self.generate"
+                - fieldPath: .perLease
+                  message: "perLease needs a key: set generate, or name a Secret with the key leaseKey in secretRef"
+                  rule: "!has(self.perLease) || !self.perLease || self.generate || has(self.secretRef)"
               cloudInit:
                 description: First-boot configuration of a managed instance. A change replaces the instance.
                 properties:
@@ -180,7 +197,9 @@ spec:
                 - Abandon
                 type: string
               deniedTargets:
-                description: Domains that the proxy is never leased for, with their subdomains.
+                description: >-
+                  Domains that the proxy is never leased for, with their subdomains. With
+                  auth.perLease, the machine refuses them.
                 items:
                   maxLength: 253
                   minLength: 1
@@ -556,6 +575,19 @@ spec:
               rule: >-
                 self.exit.mode == 'Static' || !has(self.healthCheck.expect) ||
                 !has(self.healthCheck.expect.exitIP)
+            - fieldPath: .auth
+              message: "auth.perLease is forbidden when exit.mode is Session or Rotating: a vendor's gateway cannot check such logins"
+              reason: FieldValueForbidden
+              rule: "!has(self.auth) || !has(self.auth.perLease) || !self.auth.perLease || self.exit.mode == 'Static'"
+            - fieldPath: .auth
+              message: "auth.perLease is forbidden with the scheme socks5: use an HTTP proxy with squid-per-lease.yaml, or one password"
+              reason: FieldValueForbidden
+              rule: "!has(self.auth) || !has(self.auth.perLease) || !self.auth.perLease || !((has(self.scheme) && self.scheme == 'socks5') || (has(self.endpoint) && self.endpoint.scheme == 'socks5'))"
+            - fieldPath: .maxLeases
+              message: >-
+                maxLeases must be at most 1000 with auth.perLease, so that the list of live
+                logins stays small
+              rule: "!has(self.auth) || !has(self.auth.perLease) || !self.auth.perLease || !has(self.maxLeases) || self.maxLeases <= 1000"
           status:
             default:
               observedGeneration: -1
@@ -565,10 +597,27 @@ spec:
                 description: The autonomous system number of the exit, if known.
                 format: int64
                 type: integer
+              billing:
+                description: How the instance is billed. Present only if its cloud charges for whole hours.
+                properties:
+                  since:
+                    description: When the cloud created the instance. Its hours count from this time.
+                    format: date-time
+                    type: string
+                  wholeHours:
+                    description: "Which hours the cloud bills in full: Every (each one that has begun) or First (only the first, by a minimum charge)."
+                    enum:
+                    - Every
+                    - First
+                    type: string
+                required:
+                - since
+                - wholeHours
+                type: object
               conditions:
                 description: >-
-                  Provisioned, Healthy and Ready. Drained, Withheld, Flapping, FailureCorrelated
-                  and PlaceholdersValid are present only while they apply.
+                  Provisioned, Healthy and Ready. Drained, Withheld, Flapping, Open,
+                  LoginsOutdated, FailureCorrelated and PlaceholdersValid are present only while they apply.
                 items:
                   description: >-
                     Condition contains details for one aspect of the current state of this API
@@ -648,7 +697,7 @@ spec:
                 type: object
               credentialsSecret:
                 description: >-
-                  The Secret with the user name and password that the proxy accepts now. Absent
+                  The Secret with the password or the signing key that the proxy has now. Absent
                   if it needs none.
                 properties:
                   name:
@@ -739,6 +788,15 @@ spec:
                 description: How long a probe takes, in milliseconds. Updated only when it changes a lot.
                 format: int64
                 type: integer
+              login:
+                description: How the clients of a proxy log in.
+                enum:
+                - Shared
+                - PerLease
+                type: string
+              machineType:
+                description: "The machine type of the instance: that of the spec, or else the provider's default when the instance was created. Instances that 0.6.0 or an earlier release has created have none."
+                type: string
               observedGeneration:
                 description: >-
                   The metadata.generation that this status describes. It is -1 until the operator

@@ -220,9 +220,14 @@ spec:
                 description: "Where members run. `placementPolicy` says which placement a new member gets, among those that have capacity and are not paused. Default: where the template says."
                 items:
                   description: >-
-                    A place for members. It overrides the template's provider, and `zone` and
-                    `spot` of its placement.
+                    A place for members. It overrides the template's provider, and `zone`,
+                    `machineType` and `spot` of its placement.
                   properties:
+                    machineType:
+                      description: "The provider's machine type, for example `cpx12`. Default: that of the template, or else of the provider. A change replaces no running member."
+                      maxLength: 128
+                      minLength: 1
+                      type: string
                     paused:
                       default: false
                       description: Whether new members avoid this placement. Existing ones stay.
@@ -327,6 +332,7 @@ spec:
                   required:
                   - token
                   type: object
+                  x-kubernetes-preserve-unknown-fields: true
                   x-kubernetes-validations:
                   - message: "a request cannot be changed: give it a new token"
                     rule: self == oldSelf
@@ -378,7 +384,7 @@ spec:
                   message: "maxUnavailable may not be 0 when maxSurge is 0: no member could ever be replaced"
                   rule: "!(string(self.maxSurge) in ['0', '0%'] && string(self.maxUnavailable) in ['0', '0%'])"
               surplusTimeoutSeconds:
-                description: "How long leases may keep a member that the pool no longer needs, in seconds. They are then revoked, and the member is deleted. Default: no limit, so a pool that shrinks revokes no lease."
+                description: "How long leases may keep a member that the pool no longer needs, in seconds. They are then revoked, and the member is deleted. With `usePaidTime`, that waits until shortly before the paid hour ends. Default: no limit, so a pool that shrinks revokes no lease."
                 format: int32
                 maximum: 31536000.0
                 minimum: 0.0
@@ -406,7 +412,7 @@ spec:
                     description: The spec of the member.
                     properties:
                       allowedTargets:
-                        description: "Domains that the proxy may be leased for, with their subdomains. Default: all."
+                        description: "Domains that the proxy may be leased for, with their subdomains. Default: all. With auth.perLease, the machine refuses all others."
                         items:
                           maxLength: 253
                           minLength: 1
@@ -419,8 +425,10 @@ spec:
                         properties:
                           allowedCIDRs:
                             description: >-
-                              Networks whose clients may use the proxy, in CIDR notation. The default depends
-                              on the provider.
+                              Networks whose clients may use the proxy, in CIDR notation. The default is the
+                              whole Internet. The cloud-init template enforces them. For an External proxy,
+                              name the networks that it admits without a password, so that it does not count as
+                              open.
                             items:
                               maxLength: 49
                               minLength: 3
@@ -435,6 +443,13 @@ spec:
                             default: false
                             description: Whether the operator generates credentials, in the Secret `<name>-proxy-auth`.
                             type: boolean
+                          perLease:
+                            description: >-
+                              Whether each lease gets its own login, which the machine refuses once the lease
+                              has ended or moved. Otherwise all holders get the same password. The machine
+                              needs the template squid-per-lease.yaml, or its script. A change replaces the
+                              instance.
+                            type: boolean
                           rotateSeconds:
                             description: >-
                               Maximum age of generated credentials, in seconds. After that the operator
@@ -446,9 +461,9 @@ spec:
                             type: integer
                           secretRef:
                             description: >-
-                              A Secret in the same namespace with the keys `username` and `password`. Its
-                              annotation `crawl.example.com/allowed-hosts` must have the endpoint's host, or `*`
-                              for a managed proxy.
+                              A Secret in the same namespace with the keys `username` and `password`, or
+                              `leaseKey` for perLease. Its annotation `crawl.example.com/allowed-hosts` must have
+                              the endpoint's host, or `*` for a managed proxy.
                             properties:
                               name:
                                 description: The name of the Secret.
@@ -466,6 +481,9 @@ spec:
                         - fieldPath: .rotateSeconds
                           message: "rotateSeconds needs generate: the operator can change only credentials that it has generated"
                           rule: "!has(self.rotateSeconds) || self.generate"
+                        - fieldPath: .perLease
+                          message: "perLease needs a key: set generate, or name a Secret with the key leaseKey in secretRef"
+                          rule: "!has(self.perLease) || !self.perLease || self.generate || has(self.secretRef)"
                       cloudInit:
                         description: First-boot configuration of a managed instance. A change replaces the instance.
                         properties:
@@ -511,7 +529,9 @@ spec:
                         - Abandon
                         type: string
                       deniedTargets:
-                        description: Domains that the proxy is never leased for, with their subdomains.
+                        description: >-
+                          Domains that the proxy is never leased for, with their subdomains. With
+                          auth.perLease, the machine refuses them.
                         items:
                           maxLength: 253
                           minLength: 1
@@ -887,9 +907,25 @@ spec:
                       rule: >-
                         self.exit.mode == 'Static' || !has(self.healthCheck.expect) ||
                         !has(self.healthCheck.expect.exitIP)
+                    - fieldPath: .auth
+                      message: "auth.perLease is forbidden when exit.mode is Session or Rotating: a vendor's gateway cannot check such logins"
+                      reason: FieldValueForbidden
+                      rule: "!has(self.auth) || !has(self.auth.perLease) || !self.auth.perLease || self.exit.mode == 'Static'"
+                    - fieldPath: .auth
+                      message: "auth.perLease is forbidden with the scheme socks5: use an HTTP proxy with squid-per-lease.yaml, or one password"
+                      reason: FieldValueForbidden
+                      rule: "!has(self.auth) || !has(self.auth.perLease) || !self.auth.perLease || !((has(self.scheme) && self.scheme == 'socks5') || (has(self.endpoint) && self.endpoint.scheme == 'socks5'))"
+                    - fieldPath: .maxLeases
+                      message: >-
+                        maxLeases must be at most 1000 with auth.perLease, so that the list of live
+                        logins stays small
+                      rule: "!has(self.auth) || !has(self.auth.perLease) || !self.auth.perLease || !has(self.maxLeases) || self.maxLeases <= 1000"
                 required:
                 - spec
                 type: object
+              usePaidTime:
+                description: "Keeps a member that the pool no longer needs until shortly before the hour that is paid for ends, and takes it back instead of buying another machine. This concerns only machines whose cloud bills whole hours, as their `status.billing` shows. Default: false, so an idle surplus member is deleted at once."
+                type: boolean
             required:
             - template
             type: object
@@ -908,9 +944,9 @@ spec:
               reason: FieldValueForbidden
               rule: "!has(self.external) || !has(self.template.spec.endpoint)"
             - fieldPath: .template.spec.auth
-              message: "template.spec.auth is forbidden with external.listFrom: each line of the list has the credentials of a member"
+              message: "template.spec.auth is forbidden with external.listFrom, except for its allowedCIDRs: each line of the list has the credentials of a member"
               reason: FieldValueForbidden
-              rule: "!has(self.external) || !has(self.template.spec.auth)"
+              rule: "!has(self.external) || !has(self.template.spec.auth) || !(has(self.template.spec.auth.secretRef) || self.template.spec.auth.generate)"
             - fieldPath: .replicas
               message: "a pool with external.listFrom has one member for each line of the list and cannot be scaled: leave replicas out, and add or remove lines"
               rule: "!has(self.external) || self.replicas == 1"
@@ -922,12 +958,22 @@ spec:
               message: "surplusTimeoutSeconds is forbidden with external.listFrom: such a pool is never scaled down, and the member of a removed line drains within drainTimeoutSeconds"
               reason: FieldValueForbidden
               rule: "!has(self.surplusTimeoutSeconds) || !has(self.external)"
+            - fieldPath: .usePaidTime
+              message: "usePaidTime needs machines that the operator creates, and this pool has none: remove it"
+              reason: FieldValueForbidden
+              rule: "!has(self.usePaidTime) || !self.usePaidTime || self.template.spec.mode != 'External'"
             - fieldPath: .placements
               message: "a placement cannot name a provider when mode is External: nothing is created"
               reason: FieldValueForbidden
               rule: >-
                 self.template.spec.mode != 'External' || !has(self.placements) ||
                 self.placements.all(p, !has(p.provider))
+            - fieldPath: .placements
+              message: "a placement cannot name a machineType when mode is External: nothing is created, so remove it"
+              reason: FieldValueForbidden
+              rule: >-
+                self.template.spec.mode != 'External' || !has(self.placements) ||
+                self.placements.all(p, !has(p.machineType))
             - fieldPath: .replaceBanned
               message: "replaceBanned needs machines that the operator creates, and this pool has none: remove it, and get new addresses from whoever runs the proxies"
               reason: FieldValueForbidden
@@ -1048,7 +1094,9 @@ spec:
                 description: >-
                   Ready, Progressing, and Withheld while something prevents new members or
                   replacements. Shrinking while there are surplus members, PlacementsMet while members
-                  are misplaced, and ListValid with `external.listFrom`.
+                  are misplaced, RequestsValid while a request has no effect, PasswordsRotated while
+                  a password is overdue, PaidTimeUsed after a machine was deleted early in its paid
+                  hour, and ListValid with `external.listFrom`.
                 items:
                   description: >-
                     Condition contains details for one aspect of the current state of this API
@@ -1129,6 +1177,39 @@ spec:
                 description: Members that can be leased.
                 format: int32
                 type: integer
+              replaceRequests:
+                description: The progress of each entry of `spec.replaceRequests`.
+                items:
+                  description: How far a pool has come with a request.
+                  properties:
+                    remaining:
+                      default: 0
+                      description: >-
+                        How many of these members still exist, including those that are paused or being
+                        deleted.
+                      format: int32
+                      type: integer
+                    selected:
+                      default: 0
+                      description: How many members the request has selected.
+                      format: int32
+                      type: integer
+                    since:
+                      description: >-
+                        When the operator first saw the request. It is missing if the request was
+                        finished before version 0.7.0.
+                      format: date-time
+                      type: string
+                    token:
+                      description: The token of the request.
+                      type: string
+                  required:
+                  - token
+                  type: object
+                type: array
+                x-kubernetes-list-map-keys:
+                - token
+                x-kubernetes-list-type: map
               replicas:
                 default: 0
                 description: Members that exist, and are neither surplus nor being deleted.
@@ -1140,7 +1221,8 @@ spec:
               surplusReplicas:
                 description: >-
                   Members that the pool no longer needs. They get no new leases, and are deleted
-                  when they have none left. The other numbers do not include them.
+                  when they have none left, or later with `usePaidTime`. The other numbers do not
+                  include them.
                 format: int32
                 type: integer
               updatedReplicas:
