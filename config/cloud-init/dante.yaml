@@ -16,7 +16,8 @@ write_files:
     usermod --password "$hash" "$user"
     device=$({ ip -o -4 route show default; ip -o -6 route show default; } | sed -nE '1s/.* dev ([^ ]+).*/\1/p')
     {
-      echo "logoutput: syslog"
+      # Unlike logoutput, this leaves out the errors of single clients.
+      echo "errorlog: syslog"
       echo "internal: 0.0.0.0 port = {{proxy.port}}"
       if ip -o -6 address show dev "$device" scope global | grep -q inet6; then
         echo "internal: :: port = {{proxy.port}}"
@@ -44,9 +45,10 @@ write_files:
     [Unit]
     After=network-online.target
     Wants=network-online.target
+    StartLimitIntervalSec=0
     [Service]
-    Restart=on-failure
-    RestartSec=5
+    Restart=always
+    RestartSec=2
 runcmd:
 - [/usr/local/sbin/proxy-setup]
 - [systemctl, enable, danted]

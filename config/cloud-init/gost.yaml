@@ -27,6 +27,8 @@ write_files:
             "name": "clients", "whitelist": True,
             "matchers": "{{proxy.allowedCIDRs}}".split(),
         }],
+        # gost logs each request, and each one that fails as an error.
+        "log": {"level": "fatal"},
     }
     os.makedirs("/etc/gost", exist_ok=True)
     with open("/etc/gost/gost.json", "w") as file:
@@ -76,12 +78,14 @@ write_files:
     After=network-online.target nftables.service
     Wants=network-online.target
     PartOf=nftables.service
+    StartLimitIntervalSec=0
     [Service]
     User=gost
     AmbientCapabilities=CAP_NET_BIND_SERVICE
     ExecStartPre=+/usr/local/sbin/proxy-firewall gost
     ExecStart=/usr/local/bin/gost -C /etc/gost/gost.json
     Restart=always
+    RestartSec=2
     [Install]
     WantedBy=multi-user.target
 runcmd:

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import argparse
 import base64
+import functools
 import hmac
 import ipaddress
 import itertools
@@ -53,6 +54,7 @@ LIST = "var/lib/lease-logins/list.json"
 LOG = "var/log/lease-logins/access.log"
 SQUID_CONF = "etc/squid/squid.conf"
 UNIT = "etc/systemd/system/lease-logins.service"
+SQUID_DROP_IN = "etc/systemd/system/squid.service.d/lease-logins.conf"
 
 
 class UsageError(Exception):
@@ -61,6 +63,12 @@ class UsageError(Exception):
 
 def warn(message: str) -> None:
     """Writes to the journal, because squid discards the errors of its programs."""
+    warn_once(message, hour=time.monotonic() // 3600)
+
+
+@functools.lru_cache(maxsize=32)
+def warn_once(message: str, hour: float) -> None:
+    """The cache drops a repetition within the hour, so that a full disk does not cause a warning for each request."""
     syslog.syslog(syslog.LOG_WARNING, message)
 
 
@@ -231,12 +239,13 @@ class SavedList:
 
 
 class LoginVerdict(Enum):
-    """An answer to squid. Each has the note `access`, because squid keeps a note until another one replaces it."""
+    """An answer to squid. Each has the note `access_`, because squid keeps a note until another one replaces it."""
 
-    REFUSED = "ERR access=none"
-    DENIED_SITE = "OK access=none"
-    BINDING = "OK access=binding"
-    PROBE = "OK access=probe"
+    # Since version 6, squid reserves the names of notes that do not end with an underscore.
+    REFUSED = "ERR access_=none"
+    DENIED_SITE = "OK access_=none"
+    BINDING = "OK access_=binding"
+    PROBE = "OK access_=probe"
 
 
 def judge(key: Key, logins: LoginList | None, user: str, password: str, host: str) -> str:
@@ -255,7 +264,7 @@ def judge(key: Key, logins: LoginList | None, user: str, password: str, host: st
         verdict = LoginVerdict.DENIED_SITE
     else:
         verdict = LoginVerdict.BINDING
-    return f"{verdict.value} proxy_uid={uid} binding={token}"
+    return f"{verdict.value} proxy_uid_={uid} binding_={token}"
 
 
 def check(options: argparse.Namespace) -> None:
@@ -393,10 +402,11 @@ def close(connection: Connection) -> None:
     """Lets the kernel close a connection, because squid cannot close a single one."""
     command = ["ss", "--kill", "--tcp", "--numeric", "--no-header", "src", connection.server, "dst", connection.client]
     done = subprocess.run(command, capture_output=True, text=True, check=False)
+    binding = f"the ended binding {connection.token}"
     if done.stdout and not done.stderr:
-        warn(f"Closed {connection}, because its binding has ended.")
+        warn(f"Closing the connections of {binding}.")
     else:
-        warn(f"ss has not closed {connection}. It needs a kernel with CONFIG_INET_DIAG_DESTROY. {done.stderr}")
+        warn(f"ss has not closed a connection of {binding}. The kernel needs CONFIG_INET_DIAG_DESTROY. {done.stderr}")
 
 
 def tell_systemd_that_we_listen() -> None:
@@ -446,10 +456,10 @@ authenticate_ttl 10 seconds
 authenticate_cache_garbage_interval 10 seconds
 {clients}
 acl users proxy_auth REQUIRED
-acl admitted note access binding probe
-acl probe note access probe
+acl admitted note access_ binding probe
+acl probe note access_ probe
 acl has_request has request
-acl signed note binding
+acl signed note binding_
 acl lists dstdomain -n {list_host}
 acl own_names dstdomain -n {list_host} {manager_host}
 acl put method PUT
@@ -489,13 +499,27 @@ acl has_cache_control req_header Cache-Control .
 request_header_access Cache-Control deny all
 request_header_add Cache-Control "%'{{Cache-Control}}>h" has_cache_control
 request_header_access Proxy-Authorization deny all
-logformat logins %{{%Y-%m-%dT%H:%M:%SZ}}tg %tr %>a %{{proxy_uid}}note %{{binding}}note %>rd %>Hs %>st %<st
+logformat logins %{{%Y-%m-%dT%H:%M:%SZ}}tg %tr %>a %{{proxy_uid_}}note %{{binding_}}note %>rd %>Hs %>st %<st
 logfile_daemon {log_program}
 # Strangers are not logged, or they could push everything else out of the log.
 access_log daemon:{log} logformat=logins has_request signed !manager
-# squid's own messages also go to the journal, which has a limit.
+# Only critical messages go to the journal, because a client or a site can cause the others with each request.
 cache_log /dev/null
+debug_options ALL,0
+# A tunnel needs two files, and systemd allows only 1,024 by default.
+max_filedescriptors 16384
+# squid would ping each site, with the site's name in the packet.
+pinger_enable off
 shutdown_lifetime 1 seconds
+"""
+
+RESTART_SQUID = """\
+[Unit]
+StartLimitIntervalSec=0
+
+[Service]
+Restart=always
+RestartSec=2
 """
 
 SERVICE = """\
@@ -589,17 +613,18 @@ def install(options: argparse.Namespace) -> None:
     owner = SQUID_USER if os.geteuid() == 0 else None
 
     os.umask(0o022)
-    for name in (PROGRAM, KEY, LIST, LOG, SQUID_CONF, UNIT):
+    for name in (PROGRAM, KEY, LIST, LOG, SQUID_CONF, UNIT, SQUID_DROP_IN):
         (root / name).parent.mkdir(parents=True, exist_ok=True)
     for name in (LIST, LOG):
         (root / name).parent.chmod(0o750)
         if owner:
             shutil.chown((root / name).parent, owner)
     program = f"{sys.executable} -I {root / PROGRAM} --root {root}"
-    write_file(root / PROGRAM, Path(__file__).read_text(), 0o755)
     # squid passes no options to the program that writes its log.
     write_file(root / LOG_PROGRAM, f"#!/bin/sh\nexec {program} log --log-bytes {options.log_bytes}\n", 0o755)
     replace_squid_settings(squid, root / SQUID_CONF, squid_settings(options, program))
+    # If squid has refused the settings, the earlier program must stay, because the earlier settings name its notes.
+    write_file(root / PROGRAM, Path(__file__).read_text(), 0o755)
     write_file(root / KEY, key.text, 0o400, owner)
 
     command = f"{program} serve --port {options.port} --service-port {options.service_port}"
@@ -607,6 +632,7 @@ def install(options: argparse.Namespace) -> None:
     if options.listen:
         command += f" --listen {options.listen}"
     write_file(root / UNIT, SERVICE.format(command=command, user=SQUID_USER, state=(root / LIST).parent))
+    write_file(root / SQUID_DROP_IN, RESTART_SQUID)
     if is_this_machine:
         run("systemctl", "daemon-reload")
         run("systemctl", "enable", "lease-logins", "squid")

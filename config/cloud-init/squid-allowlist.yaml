@@ -11,6 +11,8 @@ write_files:
     set -eu
     cat > /etc/squid/squid.conf <<'CONFIG'
     http_port {{proxy.port}}
+    # Without this, squid warns for each request if the name of the machine is not in DNS.
+    visible_hostname squid.invalid
     acl clients src {{proxy.allowedCIDRs}}
     acl inside dst 0.0.0.0/8 10.0.0.0/8 100.64.0.0/10 127.0.0.0/8 169.254.0.0/16 172.16.0.0/12 192.168.0.0/16
     acl inside dst ::/128 ::1 fc00::/7 fe80::/10
@@ -27,7 +29,14 @@ write_files:
     acl has_cache_control req_header Cache-Control .
     request_header_access Cache-Control deny all
     request_header_add Cache-Control "%'{Cache-Control}>h" has_cache_control
+    # A tunnel needs two files, and systemd allows only 1,024 by default.
+    max_filedescriptors 16384
+    # squid would ping each site, with the site's name in the packet.
+    pinger_enable off
     access_log none
+    # Only critical messages go to the journal, because a client or a site can cause the others with each request.
+    cache_log /dev/null
+    debug_options ALL,0
     shutdown_lifetime 1 seconds
     CONFIG
     chmod 644 /etc/squid/squid.conf
@@ -37,6 +46,10 @@ write_files:
   content: |
     [Unit]
     ConditionPathExists=/etc/squid/configured
+    StartLimitIntervalSec=0
+    [Service]
+    Restart=always
+    RestartSec=2
 runcmd:
 - [/usr/local/sbin/proxy-setup]
 - [systemctl, enable, squid]

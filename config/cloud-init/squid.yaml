@@ -24,6 +24,8 @@ write_files:
     chmod 755 /etc/squid/check-password
     cat > /etc/squid/squid.conf <<'CONFIG'
     http_port {{proxy.port}}
+    # Without this, squid warns for each request if the name of the machine is not in DNS.
+    visible_hostname squid.invalid
     auth_param basic program /etc/squid/check-password
     # Without this, simultaneous requests with one user name share a verdict, whatever their passwords are.
     auth_param basic key_extras "%#{Proxy-Authorization}>h"
@@ -49,7 +51,14 @@ write_files:
     request_header_access Cache-Control deny all
     request_header_add Cache-Control "%'{Cache-Control}>h" has_cache_control
     request_header_access Proxy-Authorization deny all
+    # A tunnel needs two files, and systemd allows only 1,024 by default.
+    max_filedescriptors 16384
+    # squid would ping each site, with the site's name in the packet.
+    pinger_enable off
     access_log none
+    # Only critical messages go to the journal, because a client or a site can cause the others with each request.
+    cache_log /dev/null
+    debug_options ALL,0
     shutdown_lifetime 1 seconds
     CONFIG
     # squid has the name "all" for all networks.
@@ -61,6 +70,10 @@ write_files:
   content: |
     [Unit]
     ConditionPathExists=/etc/squid/configured
+    StartLimitIntervalSec=0
+    [Service]
+    Restart=always
+    RestartSec=2
 runcmd:
 - [/usr/local/sbin/proxy-setup]
 - [systemctl, enable, squid]

@@ -15,10 +15,11 @@ write_files:
     Group tinyproxy
     Port {{proxy.port}}
     Timeout 600
-    MaxClients 500
+    MaxClients 2000
     DefaultErrorFile "/usr/share/tinyproxy/default.html"
     Syslog On
-    LogLevel Warning
+    # tinyproxy logs each request that fails as an error.
+    LogLevel Critical
     DisableViaHeader Yes
     BasicAuth {{proxy.usernamePlain}} {{proxy.passwordPlain}}
     CONFIG
@@ -74,8 +75,15 @@ write_files:
     After=network-online.target nftables.service
     Wants=network-online.target
     PartOf=nftables.service
+    StartLimitIntervalSec=0
     [Service]
     ExecStartPre=+/usr/local/sbin/proxy-firewall tinyproxy
+    Restart=always
+    RestartSec=2
+    # Each client needs two files and a thread. With 512 MiB, the default limits allow about 500 clients.
+    LimitNOFILE=16384
+    LimitNPROC=infinity
+    TasksMax=infinity
 runcmd:
 - [/usr/local/sbin/proxy-setup]
 - [systemctl, enable, tinyproxy]

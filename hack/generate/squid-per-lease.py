@@ -43,8 +43,10 @@ runcmd:
 
 
 def program() -> bytes:
-    """Returns the source without its lines of comments, which would cost 1 KiB. The line numbers stay the same."""
-    return re.sub(rb"(?m)^ *#:? .*$", b"", SOURCE.read_bytes())
+    """Returns the source without comments and docstrings, which would cost 2 KiB. The line numbers stay the same."""
+    source = re.sub(rb"(?m)^ *#:? .*$", b"", SOURCE.read_bytes())
+    # A subcommand, which takes argparse's Namespace, keeps its docstring for --help.
+    return re.sub(rb'(?m)(?<!Namespace\) -> None:\n)^( +)""".+"""$', rb"\1...", source)
 
 
 def is_current(template: str) -> bool:

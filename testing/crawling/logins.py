@@ -125,7 +125,7 @@ class Squid:
         self._options = ["--port", str(self.address[1]), "--service-port", str(self.service_address[1]), *options]
         if host:
             self._options += ["--listen", host]
-        self._settings = ["pid_filename none", "pinger_enable off", *settings]
+        self._settings = ["pid_filename none", *settings]
         if outgoing_address:
             self._settings.append(f"tcp_outgoing_address {outgoing_address} !lists")
 
@@ -160,7 +160,9 @@ class Squid:
         squid = shutil.which("squid") or "/usr/sbin/squid"
         # The name of squid's shared memory must be unique, because several run at the same time.
         name = f"logins{os.getpid()}x{self.service_address[1]}"
-        self._start("squid", [squid, "-N", "-d", "1", "-n", name, "-f", str(self.root / "test.conf")], self.address)
+        command = [squid, "-N", "-d", "1", "-n", name, "-f", str(self.root / "test.conf")]
+        # This is the limit with which systemd starts a service.
+        self._start("squid", ["prlimit", "--nofile=1024:", *command], self.address)
 
     def start_service(self) -> None:
         unit = (self.root / "etc/systemd/system/lease-logins.service").read_text()

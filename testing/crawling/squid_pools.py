@@ -47,7 +47,7 @@ class PasswordSquid(Squid):
             assert old in settings, f"squid.yaml no longer contains {old}"
             settings = settings.replace(old, new)
         # The further settings of `Squid` name the ACL `lists`.
-        further = ["acl lists dstdomain -n logins.invalid", "cache_log /dev/null", *self._settings]
+        further = ["acl lists dstdomain -n logins.invalid", *self._settings]
         hashed = subprocess.check_output(["openssl", "passwd", "-6", "-stdin"], input=key, text=True)
         files = {
             "test.conf": settings + "\n".join(further) + "\n",

@@ -12,14 +12,16 @@ both were refused for their login, and `{403}` for their target. The last sectio
 program and the cloud-init template that install it.
 """
 
+import gzip
 import json
 import os
 import pwd
 import re
+import resource
 import socket
 import subprocess
 import sys
-from base64 import b64encode
+from base64 import b64decode, b64encode
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
@@ -30,6 +32,8 @@ import pytest
 from crawling import REPOSITORY
 from crawling.logins import (
     LIST_HOST,
+    PROGRAM,
+    PYTHON,
     Login,
     binding_login,
     install,
@@ -39,7 +43,7 @@ from crawling.logins import (
     sign,
     signed_list,
 )
-from crawling.system import TIMEOUT, wait_for
+from crawling.system import TIMEOUT, reserve_port, wait_for
 from login_machines import KEY, NEWS, SHOP, UID, Machine, receipt, running_machine, running_site, running_squid
 
 OTHER_KEY = "0123456789abcdef0123456789abcdef"
@@ -471,6 +475,56 @@ def test_squid_adds_no_header(squid: Machine) -> None:
 
 
 @needs_squid
+def test_squid_runs_no_program_that_pings_sites(squid: Machine) -> None:
+    assert squid.statuses(lease(1)) == {200}
+    pid = squid.server.processes["squid"].pid
+    children = Path(f"/proc/{pid}/task/{pid}/children").read_text().split()
+    assert children
+    assert "pinger\n" not in [Path(f"/proc/{child}/comm").read_text() for child in children]
+
+
+@needs_squid
+def test_squid_holds_more_tunnels_than_the_default_limit_of_files_allows(squid: Machine) -> None:
+    _, most_files = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (most_files, most_files))
+    with ExitStack() as tunnels:
+        for _ in range(600):
+            tunnels.enter_context(squid.tunnel(lease(2)))
+        squid.send_list(last=2, live=(2,))
+        assert squid.statuses(lease(1)) == {407}
+        assert squid.statuses(probe_login(KEY, UID, SHOP)) == {200}
+
+
+@needs_squid
+def test_no_request_causes_a_message_of_squid(squid: Machine) -> None:
+    assert squid.statuses(lease(1)) == {200}
+    messages_of_start = squid.server.output()
+    assert squid.statuses(lease(2)) == {200}
+    assert squid.statuses(lease(2), port=reserve_port()) == {503}
+    assert squid.statuses(Login(lease(2).user, "wrong")) == {407}
+    assert squid.statuses(Login("two\nlines", "wrong")) == {407}
+    assert squid.server.output() == messages_of_start
+
+
+def test_the_names_of_notes_end_with_an_underscore(tmp_path: Path) -> None:
+    """squid 6 reserves all other names, but the tests may run with squid 5."""
+    key_file = tmp_path / "etc/lease-logins/key"
+    key_file.parent.mkdir(parents=True)
+    key_file.write_text(KEY)
+    questions = f"0 {lease(7).user} {lease(7).password} {SHOP}\n1 stranger wrong {SHOP}\n"
+    answers = subprocess.check_output([PYTHON, PROGRAM, "--root", tmp_path, "check"], input=questions, text=True)
+    names = re.findall(r"(\w+)=", answers)
+    assert names
+    assert all(name.endswith("_") for name in names), answers
+
+
+def test_a_log_that_cannot_be_written_causes_only_one_warning(tmp_path: Path) -> None:
+    command = [PYTHON, PROGRAM, "--root", tmp_path, "log"]
+    done = subprocess.run(command, input="Lone\nLtwo\n", capture_output=True, text=True, check=True, env={})
+    assert done.stderr.count("A line of the log is lost") == 1
+
+
+@needs_squid
 def test_logins_are_checked_while_the_service_is_down(squid: Machine) -> None:
     """squid goes on with the stored list, even after its own restart. Only new lists need the service."""
     squid.send_list(last=2, live=(2,))
@@ -572,10 +626,12 @@ def test_install_keeps_each_configuration_that_it_replaces(tmp_path: Path) -> No
 
 
 @needs_squid
-def test_install_keeps_configuration_and_key_if_squid_refuses_the_new_ones(
+def test_install_keeps_configuration_program_and_key_if_squid_refuses_the_new_ones(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     assert install(tmp_path, OTHER_KEY, "--port", "2").returncode == 0
+    program = tmp_path / "usr/local/lib/lease-logins/lease-logins.py"
+    program.write_text("an earlier version")
     (tmp_path / "squid").write_text("#!/bin/sh\necho 'FATAL: Bungled' >&2\nexit 1\n")
     (tmp_path / "squid").chmod(0o755)
     monkeypatch.setenv("PATH", str(tmp_path), prepend=":")
@@ -583,6 +639,7 @@ def test_install_keeps_configuration_and_key_if_squid_refuses_the_new_ones(
     assert done.returncode == 1
     assert "FATAL: Bungled" in done.stderr
     assert "http_port 2\n" in (tmp_path / "etc/squid/squid.conf").read_text()
+    assert program.read_text() == "an earlier version"
     assert (tmp_path / "etc/lease-logins/key").read_text() == OTHER_KEY
 
 
@@ -612,6 +669,21 @@ def test_install_names_the_encoding_of_a_key_that_powershell_has_written(tmp_pat
 
 def test_the_template_has_the_current_program() -> None:
     subprocess.run([REPOSITORY / "hack/generate/squid-per-lease.py", "--check"], check=True)
+
+
+def test_the_packed_program_runs_and_explains_its_subcommands() -> None:
+    template = (REPOSITORY / "config/cloud-init/squid-per-lease.yaml").read_text()
+    packed = template.rpartition("content: |")[2].partition("runcmd:")[0]
+    program = gzip.decompress(b64decode(packed))
+    assert b"Configures and restarts squid" in subprocess.check_output([PYTHON, "-", "--help"], input=program)
+
+
+@pytest.mark.parametrize("name", ["squid.yaml", "squid-allowlist.yaml"])
+def test_the_other_squids_have_the_same_limits_and_restart(name: str) -> None:
+    """Only `make test-node` boots these templates."""
+    pattern = r"(?m)^ *((?:max_filedescriptors|pinger_enable|cache_log|debug_options) .*|Restart=.*)"
+    template = (REPOSITORY / "config/cloud-init" / name).read_text()
+    assert set(re.findall(pattern, template)) == set(re.findall(pattern, PROGRAM.read_text()))
 
 
 def test_the_template_fits_ec2_with_64_networks() -> None:

@@ -133,7 +133,7 @@ fn start_squid(name: &'static str, setup: &Setup<'_>) -> ProxyServer {
     };
     let server = configure(&template, setup);
     let mut config = allow_loopback(&server.read_config());
-    config.push_str("\npid_filename none\ncache_log /dev/null\npinger_enable off\n");
+    config.push_str("\npid_filename none\n");
     if let Some(ip) = setup.exit_ip {
         writeln!(config, "tcp_outgoing_address {ip}").unwrap();
     }
@@ -242,7 +242,7 @@ fn adapt_dante(config: &str, exit_ip: Option<Ipv4Addr>) -> String {
     let current_user = std::str::from_utf8(&printed).unwrap().trim();
     let exit = exit_ip.map_or_else(|| "lo".to_owned(), |ip| ip.to_string());
     allow_loopback(config)
-        .replace("logoutput: syslog", "logoutput: stderr")
+        .replace("errorlog: syslog", "errorlog: stderr")
         .replace("external: lo", &format!("external: {exit}"))
         .replace(
             "user.privileged: root",
