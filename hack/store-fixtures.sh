@@ -3,7 +3,7 @@
 #
 # It runs the server of that release, and fills its store with every feature that the release has. It saves the store twice: after
 # SIGKILL, and after a clean stop. Beside each copy go the objects that the server returned, and a backup if the release can make
-# one. The variable `resources` lists the resources that the release serves. Needs devcluster, from `cargo build`.
+# one. The variable `resources` lists the resources that the release serves. Needs devcluster, from `cargo build`, and jq.
 set -Eeuo pipefail
 release=${1:?usage: store-fixtures.sh RELEASE PATH_OF_ITS_LEASE_APISERVER}
 program=$(realpath "${2:?the path of lease-apiserver is missing}")
@@ -18,6 +18,9 @@ mkdir "$dir/logs" "$dir/pids"
 api=/apis/$group/$api_version/namespaces/crawlers
 # The cooldowns must still apply when a later version opens the store.
 cooldowns_end=2100-01-01T00:00:00Z
+# The kubeconfig of a second holder. It exists only if the release stores holders.
+worker=$dir/worker.kubeconfig
+lease_key=the-key-of-the-proxy-p5-in-the-stored-data
 
 serve() {
     local admin
@@ -46,7 +49,7 @@ create() {
 }
 
 # create_leases FIRST LAST: creates the leases with these numbers. If the release supports it, every fifth gets a
-# session and a cooldown, number 11 a ceiling, and number 12 a crawl.
+# session and a cooldown, number 11 a ceiling, and number 12 a crawl. The worker holds the numbers 4 and 14.
 create_leases() {
     local n spec
     for n in $(seq "$1" "$2"); do
@@ -63,7 +66,11 @@ create_leases() {
         if ((n == 12)) && [[ $resources = *proxyusages* ]]; then
             spec+=',"keepsPace":true,"crawl":{"id":"shop","neededLeases":4}'
         fi
-        create ProxyLease "lease-$n" "$spec"
+        if ((n % 10 == 4)) && [ -f "$worker" ]; then
+            KUBECONFIG=$worker create ProxyLease "lease-$n" "$spec"
+        else
+            create ProxyLease "lease-$n" "$spec"
+        fi
     done
 }
 
@@ -211,11 +218,58 @@ YAML
     wait_until 120 "the end of the pool" has_no_endpoints
 }
 
+# Whether the release is 0.7.0 or later, which stores the identities of holders and has a login for each lease.
+# Earlier ones cannot select leases by their holder.
+has_logins() {
+    kubectl get --raw "$api/proxyleases?fieldSelector=status.holder.username=nobody" >/dev/null 2>&1
+}
+
+# The worker's token has a uid, groups and an extra attribute.
+add_worker() {
+    kubectl create -n crawlers serviceaccount worker
+    kubectl create -n crawlers role worker --verb=create --resource="proxyleases.$group"
+    kubectl create -n crawlers rolebinding worker --role=worker --serviceaccount=crawlers:worker
+    kubectl config view --raw --minify --flatten -o json |
+        jq --rawfile token <(kubectl create -n crawlers token worker) '.users[0].user = {token: ($token | rtrimstr("\n"))}' >"$worker"
+    wait_until 120 "the role of the worker" kubectl --kubeconfig "$worker" auth can-i -n crawlers create "proxyleases.$group"
+}
+
+# Gives each lease of the proxy p5 its own login.
+add_lease_key() {
+    local version
+    kubectl create -n crawlers secret generic key --from-literal="leaseKey=$lease_key"
+    version=$(kubectl annotate -n crawlers secret key crawl.example.com/allowed-hosts=127.0.0.5 -o 'jsonpath={.metadata.resourceVersion}')
+    kubectl patch -n crawlers proxy p5 --type=merge -p 'spec: {auth: {secretRef: {name: key}, perLease: true}}'
+    kubectl label -n crawlers proxy p5 login=own
+    kubectl patch -n crawlers proxy p5 --subresource=status --type=merge \
+        -p "status: {login: PerLease, credentialsSecret: {name: key, resourceVersion: '$version'}}"
+    wait_until 120 "the logins of p5" kubectl wait -n crawlers proxyendpoint/p5 --for='jsonpath={.status.bindings.lastToken}'
+}
+
+# The newest binding of p5 ends, so that no stored lease has the highest token.
+end_a_login() {
+    create ProxyLease ended-login '"selector":{"login":"own"}'
+    kubectl get -n crawlers proxylease ended-login -o 'jsonpath={.status.lastToken}' >"$dir/ended-token"
+    kubectl delete --raw "$api/proxyleases/ended-login" >/dev/null
+}
+
+# Prints the key of p5, the URL of each of its leases, and the token that has ended.
+print_logins() {
+    local name
+    for name in $(kubectl get -n crawlers proxyleases -o 'jsonpath={.items[?(@.status.proxy.name=="p5")].metadata.name}'); do
+        kubectl create --raw "$api/proxyleases/$name/credentials" -f - <<<'{}' | jq --arg name "$name" '{($name): .status.proxyURL}'
+    done | jq --slurp --arg key "$lease_key" --argjson ended "$(<"$dir/ended-token")" '{key: $key, urls: add, endedToken: $ended}'
+}
+
 # save STATE SIGNAL: stops the server with this signal, and saves its store in the folder STATE.
 save() {
     local out=apiserver/tests/stores/$release/$1 file
     mkdir -p "$out"
     kubectl get "$resources" --all-namespaces -o json | gzip -9n >"$out/served.json.gz"
+    if has_logins; then
+        print_logins | gzip -9n >"$out/logins.json.gz"
+        kubectl --kubeconfig "$worker" auth whoami -o 'jsonpath={.status.userInfo}' | gzip -9n >"$out/worker.json.gz"
+    fi
     if "$program" backup --help >/dev/null 2>&1; then
         "$program" backup --store "redb://$dir/leases.redb" | gzip -9n >"$out/leases.backup.gz"
     fi
@@ -250,6 +304,10 @@ if kubectl get --raw "$api/proxyusages" >/dev/null 2>&1; then
     resources+=,proxyusages
     create ProxySite timeout.example '"maxRequestsPerSecond":20,"shareTimeoutSeconds":60'
 fi
+if has_logins; then
+    add_worker
+    add_lease_key
+fi
 create ProxyLease released ''
 create_leases 1 10
 stop TERM
@@ -276,6 +334,9 @@ fi
 if has_batches; then
     ban_two_exits
     count_totals
+fi
+if has_logins; then
+    end_a_login
 fi
 save killed KILL
 

@@ -26,7 +26,7 @@ const MANAGER: Caller = Caller::named("manager");
 const SECONDS_TO_SUSPEND: u64 = 20;
 /// A time in which the server is sure to revoke a lease after a lost permission: [`SECONDS_TO_SUSPEND`], 30 seconds
 /// of suspension, and five until the next check.
-const SECONDS_TO_REVOKE: u64 = 55;
+pub(super) const SECONDS_TO_REVOKE: u64 = 55;
 /// The prefix under which the store keeps the identities of the holders.
 const HOLDERS: &str = "/internal/holders/";
 
@@ -90,6 +90,11 @@ impl Server {
         self.set_rule(|_, _| Some(true));
     }
 
+    /// Allows everything to the users for whom `is_allowed` holds, and nothing to the others.
+    pub(super) fn allow_users(&self, is_allowed: impl Fn(&User) -> bool + Send + 'static) {
+        self.set_rule(move |user, _| Some(is_allowed(user)));
+    }
+
     /// Denies this verb to everybody, and allows all others.
     pub(super) fn deny(&self, verb: &'static str) {
         self.set_rule(move |_, request| Some(request.verb != verb));
@@ -97,7 +102,7 @@ impl Server {
 
     /// Lets time pass. Every five seconds, the server checks the holders' permissions, as its controller
     /// would.
-    async fn pass_seconds(&self, seconds: u64) {
+    pub(super) async fn pass_seconds(&self, seconds: u64) {
         for _ in 0..seconds / 5 {
             self.clock.advance(Duration::from_secs(5));
             self.context.review_holders().await;
@@ -120,7 +125,7 @@ impl Server {
         assert_eq!(status["phase"], phase, "{name}: {status}");
     }
 
-    async fn assert_revoked(&self, name: &str, why: &str) {
+    pub(super) async fn assert_revoked(&self, name: &str, why: &str) {
         self.assert_phase(name, "Revoked").await;
         let status = self.lease_status(name).await;
         let bound = status["conditions"]

@@ -12,6 +12,7 @@ use crawl_api::logins::{Bindings, LoginKind, SigningKey};
 use crawl_api::proxy::SecretVersion;
 use k8s_openapi::ByteString;
 use lease_apiserver::allocator::proxy_auth::ProxyAuth;
+use lease_apiserver::allocator::proxy_info::ProxyInfo;
 use runtime_kit::clock::{Clock, SteppedClock};
 use serde_json::{Value, json};
 
@@ -24,12 +25,16 @@ const KEY: &str = "0123456789abcdef0123456789abcdef";
 impl Server {
     /// Adds a proxy whose logins are signed with `key`, and waits until the server has read that key.
     async fn proxy_with_key(&self, name: &str, key: &str) {
+        self.observe_with_key(Self::proxy_info(name, 5), key).await;
+    }
+
+    /// Does the same for a proxy that the test has described.
+    pub(super) async fn observe_with_key(&self, mut proxy: ProxyInfo, key: &str) {
         let secret = json!({
             "metadata": {"name": "key", "annotations": {"crawl.example.com/allowed-hosts": "*"}},
             "data": {"leaseKey": ByteString(key.into())},
         });
         *self.lookup.secret.lock() = Some(serde_json::from_value(secret).unwrap());
-        let mut proxy = Self::proxy_info(name, 5);
         proxy.auth = Some(ProxyAuth {
             secret: SecretVersion {
                 name: "key".to_owned(),
@@ -46,7 +51,7 @@ impl Server {
     }
 
     /// Lets time pass until the ProxyEndpoint has these live tokens.
-    async fn bindings_with(&self, proxy: &str, live: &[i64]) -> Bindings {
+    pub(super) async fn bindings_with(&self, proxy: &str, live: &[i64]) -> Bindings {
         let read = async || {
             self.clock.advance(Duration::from_millis(200));
             let shown = self.endpoint(proxy).await?["status"]["bindings"].take();

@@ -6,6 +6,7 @@
 //! grant of its proxy, and must never repeat.
 
 mod backups;
+mod holders_and_logins;
 mod tenants_and_selectors;
 mod totals_and_bans;
 
@@ -34,7 +35,7 @@ const JOURNAL: &str = "leases.redb.journal";
 const CRAWLER: Caller = Caller::named("crawler");
 const USAGES: &str = "/apis/leases.crawl.example.com/v1alpha1/namespaces/crawlers/proxyusages";
 /// Stores with sessions and cooldowns, from the oldest to the newest.
-const STORES_BY_AGE: [&str; 11] = [
+const STORES_BY_AGE: [&str; 13] = [
     "dc3ed24/killed",
     "dbb9e31/killed",
     "dbb9e31/closed",
@@ -46,6 +47,8 @@ const STORES_BY_AGE: [&str; 11] = [
     "9b033be1/closed",
     "353ed95c/killed",
     "353ed95c/closed",
+    "96a04aba/killed",
+    "96a04aba/closed",
 ];
 
 /// The stores that `commit` and later ones wrote. A test begins with the first release that stored what it checks.
@@ -139,7 +142,12 @@ impl Fixture {
                 // This is above any stored version, so that the server does not take it for a restore of the
                 // cluster.
                 proxy.resource_version = 1_000_000;
-                server.context.allocator.observe_proxy(proxy);
+                match self.logins() {
+                    Some(logins) if name == "p5" => {
+                        server.observe_with_key(proxy, &logins.key).await;
+                    },
+                    Some(_) | None => server.context.allocator.observe_proxy(proxy),
+                }
             }
         }
         server
@@ -235,7 +243,7 @@ fn assert_contains(new: &Value, old: &Value, path: &str) {
 #[tokio::test]
 async fn the_stores_of_earlier_releases_open_whole() {
     let stores: Vec<_> = paths_in(STORES).flat_map(paths_in).collect();
-    assert!(stores.len() >= 14);
+    assert!(stores.len() >= 16);
     for path in stores {
         println!("{}", path.display());
         let fixture = Fixture::unpack(&path);

@@ -24,6 +24,15 @@ impl Fixture {
         succeeds(&["backup", &self.flag()], b"").stdout
     }
 
+    /// Restores the backup that the old server made into a new store.
+    pub(super) fn restore_released_backup(&self) -> RedbStore {
+        let backup = std::fs::read(self.folder.path().join("leases.backup")).unwrap();
+        succeeds(&["check-backup"], &backup);
+        let file = self.folder.path().join("restored");
+        succeeds(&["restore", &store_flag(&file)], &backup);
+        RedbStore::open(file, Options::default()).unwrap()
+    }
+
     /// The content and the path of each file.
     fn files(&self) -> Vec<(Vec<u8>, PathBuf)> {
         let paths = paths_in(self.folder.path());
@@ -77,14 +86,10 @@ async fn the_backups_that_earlier_releases_made_are_restored_whole() {
         .flat_map(paths_in)
         .filter(|path| path.join("leases.backup.gz").exists())
         .collect();
-    assert!(stores.len() >= 10);
+    assert!(stores.len() >= 12);
     for path in stores {
         let fixture = Fixture::unpack(&path);
-        let backup = std::fs::read(fixture.folder.path().join("leases.backup")).unwrap();
-        succeeds(&["check-backup"], &backup);
-        let file = fixture.folder.path().join("restored");
-        succeeds(&["restore", &store_flag(&file)], &backup);
-        let store = RedbStore::open(file, Options::default()).unwrap();
+        let store = fixture.restore_released_backup();
         fixture.assert_whole_on(Arc::new(store)).await;
     }
 }

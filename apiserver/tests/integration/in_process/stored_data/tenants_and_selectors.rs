@@ -6,15 +6,14 @@
 use lease_apiserver::allocator::testing;
 use serde_json::json;
 
-use super::{Fixture, Server};
+use super::{Fixture, Server, stores_since};
 
 /// The stores of that release in `tests/stores`.
-const STORES: [&str; 2] = ["353ed95c/killed", "353ed95c/closed"];
 const FLEET: &str = "/apis/leases.crawl.example.com/v1alpha1/namespaces/fleet";
 
 #[tokio::test]
 async fn a_tenants_ban_of_an_earlier_release_counts_while_the_pool_trusts_that_tenant() {
-    for name in STORES {
+    for name in stores_since("353ed95c") {
         let fixture = Fixture::unpack(name);
         let cooldown = fixture
             .served("ProxyCooldown")
@@ -50,7 +49,7 @@ async fn a_tenants_ban_of_an_earlier_release_counts_while_the_pool_trusts_that_t
 
 #[tokio::test]
 async fn a_lease_that_waited_with_a_flat_selector_gets_only_a_proxy_with_its_labels() {
-    for name in STORES {
+    for name in stores_since("353ed95c") {
         let fixture = Fixture::unpack(name);
         let server = fixture.start().await;
         // The stored lease `flat` waits for a proxy with this label, although others have free

@@ -7,17 +7,10 @@ use std::time::Duration;
 
 use serde_json::json;
 
-use super::{CRAWLER, Caller, Fixture, Server, USAGES};
+use super::{CRAWLER, Caller, Fixture, Server, USAGES, stores_since};
 use crate::lease;
 
 /// The stores of that release and of later ones in `tests/stores`.
-const STORES: [&str; 4] = [
-    "9b033be1/killed",
-    "9b033be1/closed",
-    "353ed95c/killed",
-    "353ed95c/closed",
-];
-
 async fn counted_pages(server: &Server) -> u64 {
     let usages = server.read(USAGES).await.unwrap();
     usages["items"]
@@ -31,7 +24,7 @@ async fn counted_pages(server: &Server) -> u64 {
 #[tokio::test]
 async fn totals_that_an_earlier_release_has_counted_do_not_count_again() {
     let manager = Caller::named("manager");
-    for name in STORES {
+    for name in stores_since("9b033be1") {
         let fixture = Fixture::unpack(name);
         let server = fixture.start().await;
         let before = counted_pages(&server).await;
@@ -52,7 +45,7 @@ async fn totals_that_an_earlier_release_has_counted_do_not_count_again() {
 #[tokio::test]
 async fn exits_that_were_banned_under_an_earlier_release_come_last_after_their_cooldowns() {
     const SITE: &str = "remembered.example";
-    for name in STORES {
+    for name in stores_since("9b033be1") {
         let fixture = Fixture::unpack(name);
         let banned: BTreeSet<_> = fixture
             .served("ProxyCooldown")
