@@ -96,3 +96,20 @@ def serve_one_time_links(site: Site) -> None:
 def echo_uploads(site: Site) -> None:
     site.policy = lambda visit: (200, {}, visit.body.decode())
     fail_once(site, {"/": 429})
+
+
+def require_ticket(site: Site) -> None:
+    """Refuses every request without the cookie `ticket`, and sets that cookie in the refusal."""
+    refusal = (429, {"Retry-After": "1", "Set-Cookie": "ticket=1; Path=/"}, "Wait for your turn")
+    site.policy = lambda visit: None if "ticket=1" in visit.headers.get("cookie", "") else refusal
+
+
+def refuse_replays(site: Site) -> None:
+    """Accepts each value of X-Nonce only once, and the first request for each path fails."""
+
+    def policy(visit: Visit) -> Response | None:
+        used = [earlier.headers.get("x-nonce") for earlier in site.visits[:-1]]
+        return (401, {}, "Sign it again") if visit.headers.get("x-nonce") in [None, *used] else None
+
+    site.policy = policy
+    fail_once(site, {"/": 429})

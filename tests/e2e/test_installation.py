@@ -20,7 +20,7 @@ pytestmark = [pytest.mark.group("install"), pytest.mark.needs("pinned-kubernetes
 
 MANIFEST = REPOSITORY / "manifests/install.yaml"
 NAMESPACE = "proxy-operator"
-#: The released manifests have this binding and the present chart does not, so Helm's upgrade must remove it.
+#: The manifest of 0.6.0 has this binding and the present chart does not, so Helm's upgrade must remove it.
 OLD_BINDING = "rolebinding lease-apiserver-auth-reader -n kube-system"
 RELEASED_MANIFESTS = sorted(REPOSITORY.glob("tests/released/*/install.yaml"))
 from_each_release = pytest.mark.parametrize("released", RELEASED_MANIFESTS, ids=lambda file: file.parent.name)

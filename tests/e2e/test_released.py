@@ -21,8 +21,10 @@ from released_sites import (
     echo_uploads,
     fail_once,
     redirect_first_address,
+    refuse_replays,
     require_login,
     require_pass,
+    require_ticket,
     serve_one_time_links,
     show_captcha,
     show_yandex_captcha,
@@ -89,6 +91,10 @@ def start_site(web, kind):
             echo_uploads(site)
         case "YANDEX":
             show_yandex_captcha(site)
+        case "TICKET":
+            require_ticket(site)
+        case "NONCE":
+            refuse_replays(site)
         case _:
             raise ValueError(f"there is no site of the kind {kind}")
     return site

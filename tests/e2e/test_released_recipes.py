@@ -82,6 +82,13 @@ def test_a_released_recipe_crawls_a_shop(shop, tmp_path, recipe):
 
 
 @pytest.mark.group("slow")
+@each_recipe("logins")
+def test_a_released_recipe_loses_its_login_with_its_lease(shop, tmp_path, recipe):
+    text = recipe.text.replace(f"http://{SITE}", shop.http).replace(SITE, shop.host)
+    recipe.check(run_block(recipe.language, text, tmp_path))
+
+
+@pytest.mark.group("slow")
 @each_recipe("bans")
 @pytest.mark.parametrize("kind", ["BANNING", "BUSY", "QUOTA"])
 def test_a_released_recipe_gets_its_page_after_a_refusal(web, leases, tmp_path, recipe, kind):
@@ -158,6 +165,18 @@ def test_a_released_recipe_uses_the_forwarder(connected, recipe):
 @each_recipe("reports")
 def test_a_released_recipe_uses_a_forwarder_without_a_site(connected_without_site, pool, recipe):
     recipe.check(connected_without_site.run_block(recipe.language, with_pool(recipe.text, pool)))
+
+
+@pytest.mark.group("slow")
+@pytest.mark.needs("wget")
+@each_recipe("downloaders")
+def test_a_released_recipe_for_a_downloader_passes_a_ban(forwarder, pool, shop, recipe):
+    shop.ban_first()
+    without_auth = f"127.0.0.1:{reserve_port()}"
+    (forwarder.folder / "wgetrc").write_text("ca_certificate = ca.crt\n")
+    with forwarder.running(*CONNECT, pool, "--rotate", without_auth=without_auth):
+        recipe.check(forwarder.run_block("bash", recipe.text.replace("127.0.0.1:3129", without_auth), WGETRC="wgetrc"))
+    assert shop.visits[0].was_refused
 
 
 @pytest.mark.group("other-clients")

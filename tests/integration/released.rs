@@ -25,6 +25,10 @@ mod crawl_api_0_5_0;
 #[allow(clippy::all, clippy::pedantic, clippy::nursery, clippy::restriction, reason = "it is never edited")]
 #[path = "../released/0.6.0/crawl_api.rs"]
 mod crawl_api_0_6_0;
+#[rustfmt::skip]
+#[allow(clippy::all, clippy::pedantic, clippy::nursery, clippy::restriction, reason = "it is never edited")]
+#[path = "../released/0.7.0/crawl_api.rs"]
+mod crawl_api_0_7_0;
 
 use std::path::Path;
 use std::process::Command;

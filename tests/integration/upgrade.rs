@@ -10,7 +10,7 @@ use http::Method;
 use k8s_openapi::api::core::v1::{Namespace, Secret};
 use kube::api::{ListParams, ObjectMeta, PostParams};
 use kube::{Api, ResourceExt};
-use mock_cloud::model::{CreateInstance, Labels, ProxyAuth};
+use mock_cloud::model::{CreateInstance, Labels, LeaseKey, ProxyAuth};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -75,7 +75,7 @@ async fn restore_fleet(env: &Environment, gce: &FakeGce, release: &str) -> Vec<P
         let secret_name = proxy.credentials_secret().unwrap();
         let login = secrets.get(&secret_name).await.unwrap();
         let instance = if proxy.spec.provider.as_deref() == Some("gcp") {
-            create_at_gce(gce, &proxy.name_any(), labels).await
+            create_at_gce(gce, &proxy.name_any(), labels, &login).await
         } else {
             create_at_mock(env, proxy, labels, &login).await
         };
@@ -112,6 +112,11 @@ fn point_status_at(proxy: &mut Proxy, instance: Instance, login: &Secret) {
     accepted.resource_version = login.resource_version().unwrap();
 }
 
+fn text_of(secret: &Secret, key: &str) -> Option<String> {
+    let value = secret.data.as_ref()?.get(key)?;
+    Some(String::from_utf8(value.0.clone()).unwrap())
+}
+
 /// Creates the instance of a recorded Proxy in the mock cloud.
 async fn create_at_mock(
     env: &Environment,
@@ -119,18 +124,17 @@ async fn create_at_mock(
     labels: Labels,
     login: &Secret,
 ) -> Instance {
-    let text = |key| String::from_utf8(login.data.as_ref().unwrap()[key].0.clone()).unwrap();
+    let text = |key| text_of(login, key);
     let request = CreateInstance {
         name: proxy.name_any(),
         labels,
         metadata: Labels::new(),
         cloud_init: None,
         port: proxy.spec.port,
-        auth: Some(ProxyAuth {
-            username: text("username"),
-            password: text("password"),
-        }),
-        lease_key: None,
+        auth: text("username")
+            .zip(text("password"))
+            .map(|(username, password)| ProxyAuth { username, password }),
+        lease_key: text("leaseKey").map(LeaseKey),
     };
     let zone = proxy.status.as_ref().unwrap().zone.as_ref().unwrap();
     let client = &env.cloud.client;
@@ -146,10 +150,16 @@ async fn create_at_mock(
 }
 
 /// Creates an instance at Compute Engine, with the machine type, image and disk that were the defaults of 0.5.0.
-async fn create_at_gce(gce: &FakeGce, name: &str, labels: Labels) -> Instance {
+async fn create_at_gce(gce: &FakeGce, name: &str, labels: Labels, login: &Secret) -> Instance {
+    // The fake checks a login for each lease if the cloud-init has a key.
+    let user_data = login.data.as_ref().unwrap().get("leaseKey").map(|key| {
+        let files = json!({"write_files": [{"path": "/etc/lease-logins/key", "encoding": "b64", "content": key}]});
+        json!({"key": "user-data", "value": format!("#cloud-config\n{files}")})
+    });
     let body = json!({
         "name": name,
         "labels": labels,
+        "metadata": {"items": user_data.as_slice()},
         "machineType": format!("zones/{ZONE}/machineTypes/e2-micro"),
         "disks": [{"boot": true, "autoDelete": true, "initializeParams": {
             "sourceImage": "projects/ubuntu-os-cloud/global/images/family/ubuntu-2404-lts-amd64",
@@ -216,6 +226,7 @@ fn identity(proxy: &Proxy) -> Value {
         "providerID": status.provider_id,
         "endpoint": status.endpoint,
         "credentials": status.credentials_secret,
+        "login": proxy.present_login_kind(),
         "hashes": hashes.map(|key| &proxy.annotations()[key]),
         "acceptsLeases": proxy.accepts_leases().is_ok(),
         "drifted": proxy.condition(c::DRIFTED),
@@ -225,7 +236,13 @@ fn identity(proxy: &Proxy) -> Value {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn pools_of_the_last_release_keep_their_instances_until_a_secret_changes() {
-    upgrade_from("0.6.0", "upgrade").await;
+    upgrade_from("0.7.0", "upgrade").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: slow"]
+async fn released_pools_without_logins_for_each_lease_keep_their_instances() {
+    upgrade_from("0.6.0", "upgrade-without-logins").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

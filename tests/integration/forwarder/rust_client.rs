@@ -24,6 +24,10 @@ mod released_0_5_0;
 #[allow(clippy::all, clippy::pedantic, clippy::nursery, clippy::restriction, reason = "it is never edited")]
 #[path = "../../released/0.6.0/lease_client.rs"]
 mod released_0_6_0;
+#[rustfmt::skip]
+#[allow(clippy::all, clippy::pedantic, clippy::nursery, clippy::restriction, reason = "it is never edited")]
+#[path = "../../released/0.7.0/lease_client.rs"]
+mod released_0_7_0;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -80,6 +84,19 @@ async fn released_crawlers_avoid_bad_exits_and_count_each_request_once() {
 async fn released_crawlers_select_by_label_and_count_error_pages() {
     let fleet = Fleet::start("rust-client-released-labels", |pool| pool.replicas = 1).await;
     let crawl = released_0_6_0::crawl(fleet.env.client.clone(), fleet.env.namespace);
+    timeout(TIMEOUT, Box::pin(crawl)).await.unwrap().unwrap();
+    assert!(fleet.leases().await.is_empty());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: slow"]
+async fn released_crawlers_get_a_new_login_with_each_binding() {
+    let fleet = Fleet::start("rust-client-released-logins", |pool| {
+        pool.replicas = 2;
+        pool.template.spec.auth.as_mut().unwrap().per_lease = true;
+    })
+    .await;
+    let crawl = released_0_7_0::crawl(fleet.env.client.clone(), fleet.env.namespace);
     timeout(TIMEOUT, Box::pin(crawl)).await.unwrap().unwrap();
     assert!(fleet.leases().await.is_empty());
 }

@@ -21,3 +21,7 @@ mod version_0_5_0;
 #[allow(clippy::all, clippy::pedantic, clippy::nursery, clippy::restriction, reason = "it is never edited")]
 #[path = "../../../../tests/released/0.6.0/aggregated_api.rs"]
 mod version_0_6_0;
+#[rustfmt::skip]
+#[allow(clippy::all, clippy::pedantic, clippy::nursery, clippy::restriction, reason = "it is never edited")]
+#[path = "../../../../tests/released/0.7.0/aggregated_api.rs"]
+mod version_0_7_0;
