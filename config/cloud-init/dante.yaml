@@ -49,6 +49,8 @@ write_files:
     [Service]
     Restart=always
     RestartSec=2
+    # A machine without swap hangs when its memory is full. With this limit, the kernel kills the proxy before that.
+    MemoryMax=70%
 runcmd:
 - [/usr/local/sbin/proxy-setup]
 - [systemctl, enable, danted]

@@ -86,6 +86,8 @@ write_files:
     ExecStart=/usr/local/bin/gost -C /etc/gost/gost.json
     Restart=always
     RestartSec=2
+    # A machine without swap hangs when its memory is full. With this limit, the kernel kills the proxy before that.
+    MemoryMax=70%
     [Install]
     WantedBy=multi-user.target
 runcmd:

@@ -513,13 +513,18 @@ pinger_enable off
 shutdown_lifetime 1 seconds
 """
 
-RESTART_SQUID = """\
+SQUID_SERVICE = """\
 [Unit]
 StartLimitIntervalSec=0
 
 [Service]
 Restart=always
 RestartSec=2
+# A machine without swap hangs when its memory is full. With this limit, the kernel kills the proxy before that.
+MemoryMax=70%
+# These return the buffers of a closed tunnel to the system.
+# Otherwise, a tunnel takes half as much memory again over time.
+Environment=MALLOC_MMAP_THRESHOLD_=65535 MALLOC_TOP_PAD_=0
 """
 
 SERVICE = """\
@@ -632,7 +637,7 @@ def install(options: argparse.Namespace) -> None:
     if options.listen:
         command += f" --listen {options.listen}"
     write_file(root / UNIT, SERVICE.format(command=command, user=SQUID_USER, state=(root / LIST).parent))
-    write_file(root / SQUID_DROP_IN, RESTART_SQUID)
+    write_file(root / SQUID_DROP_IN, SQUID_SERVICE)
     if is_this_machine:
         run("systemctl", "daemon-reload")
         run("systemctl", "enable", "lease-logins", "squid")

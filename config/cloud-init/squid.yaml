@@ -74,6 +74,11 @@ write_files:
     [Service]
     Restart=always
     RestartSec=2
+    # A machine without swap hangs when its memory is full. With this limit, the kernel kills the proxy before that.
+    MemoryMax=70%
+    # These return the buffers of a closed tunnel to the system.
+    # Otherwise, a tunnel takes half as much memory again over time.
+    Environment=MALLOC_MMAP_THRESHOLD_=65535 MALLOC_TOP_PAD_=0
 runcmd:
 - [/usr/local/sbin/proxy-setup]
 - [systemctl, enable, squid]

@@ -80,6 +80,8 @@ write_files:
     ExecStartPre=+/usr/local/sbin/proxy-firewall tinyproxy
     Restart=always
     RestartSec=2
+    # A machine without swap hangs when its memory is full. With this limit, the kernel kills the proxy before that.
+    MemoryMax=70%
     # Each client needs two files and a thread. With 512 MiB, the default limits allow about 500 clients.
     LimitNOFILE=16384
     LimitNPROC=infinity
