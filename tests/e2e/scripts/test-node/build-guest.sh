@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Writes the disk, kernel and initrd of a Debian guest into a new folder: build-guest.sh FOLDER
+# Writes the disk, kernel and initrd of a Debian guest into a new folder: build-guest.sh FOLDER CODE_NAME
 set -euo pipefail
 
 work=$(mktemp -d "$1.XXXX")
@@ -9,12 +9,14 @@ packages=(
     linux-image-cloud-amd64 zstd systemd-sysv udev dbus kmod procps iproute2 cloud-init netplan.io ca-certificates
     containerd runc containernetworking-plugins iptables conntrack apparmor
 )
-# The proxy servers are only downloaded. The templates install them, from this folder.
+# The proxy servers are only downloaded. The templates install them, from this folder. Debian 13 has no dante.
+servers=(squid tinyproxy nftables)
+[ "$2" != bookworm ] || servers+=(dante-server)
 # shellcheck disable=SC2016
 mmdebstrap --quiet --variant=apt --include="${packages[*]}" \
-    --customize-hook='APT_CONFIG=$MMDEBSTRAP_APT_CONFIG apt-get install -qq --download-only squid tinyproxy nftables dante-server' \
+    --customize-hook='APT_CONFIG=$MMDEBSTRAP_APT_CONFIG apt-get install -qq --download-only '"${servers[*]}" \
     --customize-hook='mkdir "$1/packages" && mv "$1"/var/cache/apt/archives/*.deb "$1/packages"' \
-    bookworm "$root"
+    "$2" "$root"
 (cd "$root/packages" && dpkg-scanpackages . >Packages)
 echo 'deb [trusted=yes] file:/packages ./' >"$root/etc/apt/sources.list"
 cat >"$root/etc/cloud/cloud.cfg.d/99-guest.cfg" <<END

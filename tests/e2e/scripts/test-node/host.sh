@@ -84,6 +84,9 @@ wait_until 120 "the start of kube-apiserver" curl --fail --cacert "$pki/ca.crt" 
 
 cat >"$dir/Corefile" <<END
 . {
+    template ANY ANY unknown.example.com {
+        rcode NXDOMAIN
+    }
     hosts /dev/null example.com {
         198.18.0.1 shop.example.com
         2001:db8::1 shop.example.com

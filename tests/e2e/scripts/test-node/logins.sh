@@ -38,6 +38,7 @@ has_answer() {
 expect_ended_binding() {
     has_answer 407 1 || fail "the login of the ended binding does not get 407"
     has_answer 200 2 || fail "the login of the live binding does not work"
+    expect "a probe passes" "$address" "$(fetch shop.example.com --proxy-user "$(login_of probe shop.example.com)" --proxytunnel | jq -r .client)"
     echo "ok: only the ended binding is refused"
 }
 

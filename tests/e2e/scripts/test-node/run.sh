@@ -5,7 +5,9 @@ cd "$(dirname "$0")/../../../.."
 . hack/release/shipped.sh
 . hack/setup/tools.sh
 
-parts=(chart squid squid-per-lease squid-allowlist tinyproxy dante dante-ipv6)
+parts=(chart squid squid-per-lease squid-per-lease-debian13 squid-allowlist tinyproxy dante dante-ipv6)
+# No distribution has a package of gost.
+! command -v gost >/dev/null || parts+=(gost)
 [ "$#" -gt 0 ] || set -- "${parts[@]}"
 for part; do
     [[ " ${parts[*]} " = *" $part "* ]] || fail "PARTS: there is no part $part; choose from ${parts[*]}"
@@ -17,15 +19,17 @@ hack/setup/debian-packages.sh curl dpkg-dev e2fsprogs genisoimage iproute2 jq mm
     qemu-system-x86
 use_devcluster_tools etcd kube-apiserver kube-controller-manager kubectl helm
 use_conda_tools kubernetes-node=1.34.3 kubernetes-server=1.34.3 coredns=1.8.4
-GUEST=$cache/guest-$(cat tests/e2e/scripts/test-node/build-guest.sh "$(command -v kubelet)" | sha256sum | cut -c1-12)
-export GUEST
-[ -d "$GUEST" ] || hack/lib/step.sh "Build the guest" tests/e2e/scripts/test-node/build-guest.sh "$GUEST"
+guest_version=$(cat tests/e2e/scripts/test-node/build-guest.sh "$(command -v kubelet)" | sha256sum | cut -c1-12)
 make image IMAGE="proxy-operator:$version"
 
 # The network namespace has no route out, and all processes end with the PID namespace.
 trap 'exit 130' INT
 failed=()
 for part; do
+    debian=bookworm
+    [[ $part != *-debian13 ]] || debian=trixie
+    export GUEST=$cache/guest-$debian-$guest_version
+    [ -d "$GUEST" ] || hack/lib/step.sh "Build the guest $debian" tests/e2e/scripts/test-node/build-guest.sh "$GUEST" "$debian"
     script=tests/e2e/scripts/test-node/template.sh
     [ "$part" != chart ] || script=tests/e2e/scripts/test-node/chart.sh
     hack/lib/step.sh "$part" timeout --foreground --signal=KILL 45m unshare --net --pid --kill-child --mount-proc "$script" "$part" ||

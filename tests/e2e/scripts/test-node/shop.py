@@ -2,6 +2,7 @@
 """The site that `make test-node` fetches through its proxies: shop.py [PORT].
 
 Its page is JSON with the client's address and the headers of the request. It listens on IPv4 and IPv6.
+A request for /hang-up gets no answer.
 """
 
 import json
@@ -12,6 +13,8 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 class Page(BaseHTTPRequestHandler):
     def do_GET(self) -> None:
+        if self.path.startswith("/hang-up"):
+            return
         self.send_response(200)
         self.end_headers()
         client = self.client_address[0].removeprefix("::ffff:")

@@ -1,22 +1,28 @@
 #!/usr/bin/env bash
 # Boots a guest with a cloud-init template, as the operator sends it to a cloud, and uses its proxy: template.sh NAME
-# With NAME-ipv6, the guest has no IPv4 address.
+# With NAME-ipv6, the guest has no IPv4 address. For NAME-debian13, run.sh has chosen another guest.
 set -euo pipefail
-readonly template=${1%-ipv6} dir=target/test-node/$1
+variant=${1%-debian13}
+readonly template=${variant%-ipv6} dir=target/test-node/$1
 . tests/e2e/scripts/test-node/host.sh
+. tests/e2e/scripts/test-node/load.sh
 
 # The key and the password have characters that a shell or YAML would misread, to show that they arrive unchanged.
 readonly lease_key="a key with \"quotes\", a \$ign and 'more' than 32 characters"
 user=crawler password="p a\"s\$s:w'ord" scheme=http auth='{secretRef: {name: login}}'
+# The numbers of tunnels are those in docs/reference/limits.md.
+unit=squid tunnels=4000
 case $template in
-    tinyproxy) password=Pass._-word ;;
+    tinyproxy) unit=tinyproxy tunnels=1900 password=Pass._-word ;;
     squid-allowlist) auth='{allowedCIDRs: [198.18.0.1/32]}' ;;
     squid-per-lease) auth='{secretRef: {name: login}, perLease: true}' ;;
-    dante) scheme=socks5h ;;
+    dante) unit=danted tunnels=900 scheme=socks5h ;;
+    gost) unit=gost tunnels=2000 ;;
 esac
-address=198.18.0.2 host=198.18.0.2 prefix=24 private=(private.example.com 10.0.0.1 '[::ffff:10.0.0.1]')
+tunnels=${TUNNELS:-$tunnels}
+address=198.18.0.2 host=198.18.0.2 site=198.18.0.1 prefix=24 private=(private.example.com 10.0.0.1 '[::ffff:10.0.0.1]')
 if [[ $1 = *-ipv6 ]]; then
-    address=2001:db8::2 host='[2001:db8::2]' prefix=64 private=(private.example.com '[fd00::1]')
+    address=2001:db8::2 host='[2001:db8::2]' site='[2001:db8::1]' prefix=64 private=(private.example.com '[fd00::1]')
 fi
 
 step "The operator of the image renders $template.yaml"
@@ -59,9 +65,10 @@ fetch() {
     curl --silent --fail --max-time 60 --proxy "$scheme://$host:8128" "http://$1/" "${@:2}" || echo refused
 }
 
+wait_for_proxy() { wait_until 120 "the start of the proxy" bash -c ": </dev/tcp/$address/8128"; }
+
 use_proxy() {
     local login=(--proxy-user "$user:$password") tunnel target
-    wait_until 120 "the start of the proxy" bash -c ": </dev/tcp/$address/8128"
     for tunnel in --no-proxytunnel --proxytunnel; do
         expect "$tunnel: the site sees the guest" "$address" "$(fetch shop.example.com "${login[@]}" $tunnel | jq -r .client)"
         if [ "$template" = squid-allowlist ]; then
@@ -71,6 +78,10 @@ use_proxy() {
             expect "$tunnel: a wrong password" refused "$(fetch shop.example.com --proxy-user "$user:wrong" $tunnel)"
         fi
         expect "$tunnel: the mail port" refused "$(fetch shop.example.com:25 "${login[@]}" $tunnel)"
+        # After a failure under the site's name, squid would try its other address first, which the guest cannot reach.
+        expect "$tunnel: a closed port" refused "$(fetch "$site:81" "${login[@]}" $tunnel)"
+        expect "$tunnel: an unknown name" refused "$(fetch unknown.example.com "${login[@]}" $tunnel)"
+        expect "$tunnel: a site that hangs up" refused "$(fetch "$site/hang-up" "${login[@]}" $tunnel)"
         for target in "${private[@]}"; do
             expect "$tunnel: the private target $target" refused "$(fetch "$target" "${login[@]}" $tunnel)"
         done
@@ -97,23 +108,36 @@ cat >"$dir/seed/network-config" <<END
 version: 2
 ethernets: {eth0: {addresses: ["$address/$prefix"], accept-ra: false, gateway$ip_version: "$gateway"}}
 END
+# A cloud adds its own data to ours. Here that is the shell for `in_guest`, and the program that the template expects in the image.
+[ "$template" != gost ] || cp "$(command -v gost)" "$dir/seed"
+cat >"$dir/seed/vendor-data" <<END
+#cloud-config
+bootcmd:
+- systemd-run --no-block systemd-socket-activate --listen 2222 --accept --inetd /bin/sh
+- mount -o ro /dev/vdb /mnt && find /mnt -name gost -exec install {} /usr/local/bin ';'
+END
 genisoimage -quiet -volid cidata -joliet -rock -output "$dir/seed.iso" "$dir/seed"
-start_guest "$dir/seed.iso" systemd.journald.forward_to_console -m 1024 -monitor tcp:127.0.0.1:4444,server,nowait
+start_guest "$dir/seed.iso" systemd.journald.forward_to_console -m 512 -monitor tcp:127.0.0.1:4444,server,nowait
 wait_until 1200 "the end of cloud-init" has_booted 1
 expect "cloud-init has no complaint" "" "$(grep -aE 'Invalid cloud-config|Failed to (run|install)' "$dir/logs/guest.log")"
 expect "squid did not have to stop" "" "$(grep -a 'Stopping squid' "$dir/logs/guest.log")"
+wait_for_proxy
+end_of_start=$(journal --lines 0 --show-cursor | sed 's/^-- cursor: //')
+open_tunnels
 use_proxy
+[ "$template" != squid-per-lease ] || end_a_binding
+close_tunnels
+expect_no_side_effects "$end_of_start"
+kill_proxy
 
-case $1 in
-    squid-per-lease) end_a_binding ;;
-    # The other variants need no reboot, because they start their service as their base template does.
-    *-*) exit 0 ;;
-esac
+# These variants need no reboot, because they start their service as their base template does.
+[[ $1 != squid-allowlist && $1 != *-ipv6 ]] || exit 0
 step "Reboot"
 # This port is QEMU's monitor.
 exec 3<>/dev/tcp/127.0.0.1/4444
 echo 'sendkey ctrl-alt-delete' >&3
 wait_until 600 "the second boot" has_booted 2
+wait_for_proxy
 use_proxy
 if [ "$template" = squid-per-lease ]; then
     expect_ended_binding
