@@ -5,7 +5,7 @@ use std::io;
 
 use bytes::Bytes;
 use futures::future::{Either, select};
-use http::{Method, Request, Response, StatusCode, Uri, header};
+use http::{HeaderMap, Method, Request, Response, StatusCode, Uri, header};
 use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
 use hyper::client::conn::http1;
@@ -98,14 +98,15 @@ pub(super) async fn get(
     send(stream, target, form, credentials, Method::GET, Bytes::new()).await
 }
 
-/// Sends a PUT to an HTTP proxy, with the credentials of that proxy.
+/// Sends a PUT to an HTTP proxy, with the credentials of that proxy. The quotation of a server error includes the reason in
+/// its body.
 pub(super) async fn put(
     stream: BoxedStream,
     target: &Target,
     credentials: Option<&Credentials>,
     body: String,
 ) -> Result<TargetResponse, ProbeFailure> {
-    send(
+    let mut response = send(
         stream,
         target,
         RequestForm::Absolute,
@@ -113,7 +114,17 @@ pub(super) async fn put(
         Method::PUT,
         body.into(),
     )
-    .await
+    .await?;
+    let status = response.head.status;
+    let text = String::from_utf8_lossy(response.body.trim_ascii());
+    // squid's own errors are pages of HTML, whose start says nothing. Their headers are quoted already.
+    let is_plain = !text.is_empty() && !text.starts_with('<');
+    if status.is_server_error() && is_plain {
+        let reason = format!("{}: {text}", status.canonical_reason().unwrap_or_default());
+        response.head.quotation =
+            proxy_dial::quote_answer(status, reason.as_bytes(), &HeaderMap::new(), credentials);
+    }
+    Ok(response)
 }
 
 /// Sends a request, and reads the start of its response.

@@ -145,6 +145,42 @@ async fn a_denied_target_is_refused_for_leases_but_not_for_probes() {
 }
 
 #[tokio::test]
+async fn the_reason_why_a_machine_cannot_save_its_list_is_quoted() {
+    let cases = [
+        (
+            "HTTP/1.1 500 Internal Server Error\r\n\r\nNo space left\x1b[2J on device\n",
+            r"it answers with 500 Internal Server Error: No space left\u{1b}[2J on device",
+        ),
+        (
+            "HTTP/1.1 503 Service Unavailable\r\nX-Squid-Error: ERR_CONNECT_FAIL\r\n\r\n<html>",
+            "it answers with 503 Service Unavailable (x-squid-error: ERR_CONNECT_FAIL)",
+        ),
+    ];
+    for (answer, wanted) in cases {
+        let harness = Harness::new().await;
+        // The probes pass, because the condition is shown only for a healthy machine.
+        let (address, _) = fake_proxies::proxy(move |mut stream| async move {
+            let head = fake_proxies::read_head(&mut stream).await?;
+            let response = if head.starts_with(b"PUT") {
+                answer
+            } else {
+                "HTTP/1.1 204 No Content\r\n\r\n"
+            };
+            stream.write_all(response.as_bytes()).await?;
+            stream.shutdown().await
+        })
+        .await;
+        harness.set_bindings("p", 0, &[]);
+        let monitored = proxy_with_url("p", http_endpoint(address), "http://127.0.0.1:1/");
+        harness.engine.upsert(with_logins(monitored));
+        let outdated = || harness.engine.verdict("p").unwrap().outdated_logins.clone();
+        harness.run_until(async || outdated().is_some()).await;
+        let message = outdated().unwrap().message;
+        assert!(message.ends_with(wanted), "{message}");
+    }
+}
+
+#[tokio::test]
 async fn a_machine_that_takes_no_list_stays_healthy() {
     let harness = Harness::new().await;
     let address = fake_proxies::responding("HTTP/1.1 204 No Content\r\n\r\n").await;

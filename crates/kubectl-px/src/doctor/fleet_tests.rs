@@ -314,7 +314,9 @@ fn outdated_logins_and_two_proxies_for_one_machine_are_found() {
     };
     let findings = check_access(&[vm("a", outdated), vm("b", &[])]);
     let remedy = find(&findings, "ListNotAccepted: crawlers/a").remedy;
-    assert!(remedy.unwrap().advice.contains("lease-logins"));
+    let advice = remedy.unwrap().advice;
+    assert!(advice.contains("lease-logins"));
+    assert!(advice.contains("free space on its disk"));
     let twice = find(&findings, "crawlers/a and crawlers/b both have");
     assert_eq!(twice.level, Level::Fail);
     assert_eq!(check_access(&[vm("b", &[])]), []);

@@ -57,8 +57,8 @@ pub(crate) fn logins_remedy(reason: &str) -> &'static str {
     if reason == c::REASON_LEASE_API_UNAVAILABLE {
         "check that lease-apiserver runs and has version 0.7.0 or newer, and that the operator may list proxyendpoints"
     } else if reason == c::REASON_LIST_NOT_ACCEPTED {
-        "check that the machine's service lease-logins runs. On an existing VM, repeat `lease-logins.py install` with the key \
-         in the Secret of spec.auth"
+        "if the machine cannot save the list, free space on its disk or replace it. If it has another key, repeat \
+         `lease-logins.py install` with the key in the Secret of spec.auth. Otherwise check that its service lease-logins runs"
     } else {
         "let the operator read the Secret with the proxy's key again, as the message says"
     }
