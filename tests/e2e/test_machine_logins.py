@@ -681,7 +681,7 @@ def test_the_packed_program_runs_and_explains_its_subcommands() -> None:
 @pytest.mark.parametrize("name", ["squid.yaml", "squid-allowlist.yaml"])
 def test_the_other_squids_have_the_same_limits_and_restart(name: str) -> None:
     """Only `make test-node` boots these templates."""
-    pattern = r"(?m)^ *((?:max_filedescriptors|pinger_enable|cache_log|debug_options) .*|(?:Restart|MemoryMax|Environment)=.*)"
+    pattern = r"(?m)^ *((?:max_filedescriptors|pinger_enable|cache_log|debug_options|Restart=|MemoryMax|Environment).*)"
     template = (REPOSITORY / "config/cloud-init" / name).read_text()
     assert set(re.findall(pattern, template)) == set(re.findall(pattern, PROGRAM.read_text()))
 
