@@ -23,8 +23,8 @@ use mock_cloud::model::Labels;
 use runtime_kit::{Clock, ErrorClass};
 
 use super::history::{
-    CreateFault, DEFAULT_TYPE, FIRST_CLOUD, SECOND_CLOUD, Setup, ZONE_OF_SECOND_CLOUD, place,
-    provider_of,
+    BootFault, CreateFault, DEFAULT_TYPE, DEFAULT_ZONE, FIRST_CLOUD, SECOND_CLOUD, Setup,
+    ZONE_OF_SECOND_CLOUD, place, provider_of,
 };
 use super::promises;
 use super::world::SharedWorld;
@@ -37,6 +37,8 @@ const LATENCY: Duration = Duration::from_millis(100);
 const HOUR: Duration = Duration::from_hours(1);
 /// The time for which a machine still exists after its delete.
 const DELETE_TIME: Duration = Duration::from_secs(8);
+/// The default of `provisioningTimeoutSeconds`, which all histories keep.
+pub(super) const BOOT_TIMEOUT: Duration = Duration::from_mins(10);
 /// The word that marks a broken cloud-init. A machine whose cloud-init has it never serves.
 pub(super) const BROKEN: &str = "broken";
 
@@ -52,9 +54,9 @@ pub(super) struct Machine {
     address: Option<String>,
     pub created: Duration,
     serves_from: Duration,
-    /// When it was preempted or has broken down.
+    /// When the cloud has ended it, or when it has broken down.
     pub serves_until: Duration,
-    /// When the operator has deleted it. It still exists for [`DELETE_TIME`] after that.
+    /// When it was deleted. It still exists for [`DELETE_TIME`] after that.
     pub deleted: Duration,
 }
 
@@ -77,6 +79,24 @@ impl Machine {
 
     pub(super) fn serves(&self, now: Duration) -> bool {
         (self.serves_from..self.serves_until.min(self.deleted)).contains(&now)
+    }
+
+    pub(super) fn place(&self) -> &str {
+        place_of(&self.request)
+    }
+
+    /// Whether it belongs to the pool. Only members ask for a zone.
+    pub(super) fn is_of_pool(&self) -> bool {
+        self.request.placement.zone.is_some()
+    }
+
+    pub(super) fn has_served(&self, now: Duration) -> bool {
+        self.serves_from <= now.min(self.deleted)
+    }
+
+    /// Whether it is one of those that do not serve, however long the operator waits.
+    pub(super) fn fails_to_boot(&self) -> bool {
+        self.serves_from.saturating_sub(self.created) > BOOT_TIMEOUT
     }
 
     /// Whether its cloud bills each hour that has begun. The other cloud bills by the second.
@@ -107,6 +127,7 @@ pub(super) struct Zone {
     pub quota: Option<usize>,
     /// The error with which every create fails, if there is one.
     pub failure: Option<FailWith>,
+    pub boot_fault: Option<BootFault>,
     pub last_refusal: Option<Duration>,
     pub last_refusal_for_quota: Option<Duration>,
 }
@@ -192,6 +213,10 @@ impl Cloud {
         self.zones.get(place)?.last_refusal
     }
 
+    pub(super) fn boot_fault(&self, place: &str) -> Option<BootFault> {
+        self.zones.get(place)?.boot_fault
+    }
+
     fn is_down(&self, provider: &str) -> bool {
         let now = self.clock.elapsed();
         provider == SECOND_CLOUD && self.outage_ends.is_some_and(|end| now < end)
@@ -250,7 +275,7 @@ impl Cloud {
     }
 
     /// Decides how a create fails, if it does, and records a refusal. A repeated create never
-    /// fails. A refusal and a broken cloud-init come first, and leave `create_faults` to later creates.
+    /// fails. A refusal, a broken cloud-init and a place's boot fault come first, and leave `create_faults` to later creates.
     fn choose_fault(&mut self, request: &InstanceRequest) -> Option<Fault> {
         let place = place_of(request);
         if self.existing().any(|it| it.request.name == request.name) {
@@ -276,6 +301,10 @@ impl Cloud {
         {
             let console =
                 "cloud-init[1]: util.py[WARNING]: Running module scripts-user failed".into();
+            return Some(Fault::FailBootstrap { console });
+        }
+        if self.boot_fault(place).is_some() {
+            let console = String::new();
             return Some(Fault::FailBootstrap { console });
         }
         let create_fault = self.create_faults.pop_front()?;
@@ -318,7 +347,7 @@ impl Cloud {
             Some(Fault::FailBootstrap { .. }) => Duration::MAX,
             _ => self.boot_time,
         };
-        self.machines.push(Machine {
+        let mut machine = Machine {
             key: new.id,
             zone: new.zone,
             request: request.clone(),
@@ -327,7 +356,20 @@ impl Cloud {
             serves_from: now.saturating_add(boot_time),
             serves_until: Duration::MAX,
             deleted: Duration::MAX,
-        });
+        };
+        match self.boot_fault(place_of(request)) {
+            Some(BootFault::Stops) => {
+                machine.serves_until = now;
+                at_once(self.client.preempt(&machine.zone, &machine.key));
+            },
+            Some(BootFault::Vanishes) => {
+                machine.serves_until = now;
+                machine.deleted = now;
+                at_once(self.client.delete(&machine.zone, &machine.key));
+            },
+            Some(BootFault::NeverServes) | None => {},
+        }
+        self.machines.push(machine);
         true
     }
 
@@ -347,8 +389,7 @@ impl Cloud {
 }
 
 fn place_of(request: &InstanceRequest) -> &str {
-    // `local-a` is the mock provider's default zone.
-    let zone = request.placement.zone.as_deref().unwrap_or("local-a");
+    let zone = request.placement.zone.as_deref().unwrap_or(DEFAULT_ZONE);
     place(zone, request.placement.machine_type.as_deref())
 }
 
@@ -413,7 +454,7 @@ impl Provider for WatchedProvider {
             ));
             let has_new_machine = world.cloud.record_create(request, fault.as_ref());
             if has_new_machine {
-                promises::check_new_machine(&mut world, request);
+                promises::check_new_machine(&mut world);
             }
             world
                 .cloud

@@ -19,7 +19,8 @@ use serde_json::{Value, json};
 
 use super::cloud::{BROKEN, StopCause};
 use super::history::{
-    self, CLOUD_INIT, Edit, Event, LOGIN, Pick, Selection, placement, price_text,
+    self, BootFault, CLOUD_INIT, DEFAULT_ZONE, Edit, Event, LOGIN, PLACES, Pick, Selection,
+    placement, price_text,
 };
 use super::kubernetes::{Author, Kind, Object, Part, Propagation};
 use super::promises;
@@ -119,6 +120,14 @@ fn carry_out(world: &mut World, event: Event) -> Option<String> {
             }
             "The cloud has room everywhere.".into()
         },
+        Event::SpoilBoots(place, fault) => spoil_boots(world, place, fault),
+        Event::RepairBoots => {
+            for zone in world.cloud.zones.values_mut() {
+                zone.boot_fault = None;
+            }
+            "New machines work everywhere.".into()
+        },
+        Event::Resume => resume(world),
         Event::Outage(time) => {
             world.cloud.outage_ends = Some(now + time);
             format!("The API of the second cloud is down for {time:?}.")
@@ -148,6 +157,31 @@ fn carry_out(world: &mut World, event: Event) -> Option<String> {
             format!("The operator will be killed after {after_writes} writes.")
         },
     })
+}
+
+fn spoil_boots(world: &mut World, place: Option<&str>, fault: BootFault) -> String {
+    for known in PLACES.into_iter().chain([DEFAULT_ZONE]) {
+        if place.is_none_or(|place| place == known) {
+            world.cloud.zone_mut(known).boot_fault = Some(fault);
+        }
+    }
+    let place = place.map_or("every zone".into(), |place| format!("zone {place}"));
+    format!("Each new machine in {place} has the fault {fault:?}.")
+}
+
+/// Sets the annotation that `kubectl px resume` sets, on the pool and on the Proxy without one.
+fn resume(world: &mut World) -> String {
+    let change =
+        json!({"metadata": {"annotations": {names::ANNOTATION_RESUME: world.clock.now()}}});
+    if world.pool().is_some() {
+        patch(world, Kind::Pool, POOL, &change);
+    }
+    let single = world.proxies().find(|it| it.pool().is_none());
+    if let Some(name) = single.map(|it| it.name_any()) {
+        patch(world, Kind::Proxy, &name, &change);
+    }
+    world.judge.last_resume = world.now();
+    "The owner runs kubectl px resume.".into()
 }
 
 fn lease_proxy(world: &mut World, pick: Pick, time: Duration) -> Option<String> {

@@ -1,6 +1,6 @@
 //! Draws the input of one run of the simulation. Such a *history* is a pool, and the events that
 //! happen to it: edits by its owner, failures of the cloud, leases, and kills of the operator. A
-//! seed decides all of it. Two histories are also written by hand.
+//! seed decides all of it. Some histories are also written by hand.
 //!
 //! A *place* is a zone with a machine type, and has a stock and a quota of its own. The name of a
 //! zone stands for that zone with the default type.
@@ -17,6 +17,10 @@ use serde_json::{Value, json};
 use super::kubernetes::{Kind, Propagation};
 
 pub(super) const ZONES: [&str; 3] = ["a", "b", "c"];
+/// All places of the pool. The Proxy without a pool runs in [`DEFAULT_ZONE`].
+pub(super) const PLACES: [&str; 4] = ["a", "b", "c", LARGE_PLACE];
+/// The zone that the mock provider chooses if a Proxy names none.
+pub(super) const DEFAULT_ZONE: &str = "local-a";
 /// The only place with another machine type. It is [`ZONE_OF_LARGE_PLACE`] with [`LARGE_TYPE`].
 const LARGE_PLACE: &str = "a/large";
 const ZONE_OF_LARGE_PLACE: &str = "a";
@@ -89,8 +93,14 @@ pub(super) enum Event {
     SellOut(&'static str),
     /// Every create in the zone fails in this way.
     Fail(&'static str, FailWith),
-    /// All quotas and failures of the cloud end.
+    /// All quotas end, and no create fails any more.
     Restock,
+    /// The new machines of this place, or with `None` of all places, have this fault from now on.
+    SpoilBoots(Option<&'static str>, BootFault),
+    /// New machines work everywhere again. Those that have a fault keep it.
+    RepairBoots,
+    /// The owner runs `kubectl px resume`.
+    Resume,
     /// The API of the second cloud answers every call with an error for the given time. Its machines keep running.
     Outage(Duration),
     Preempt(Pick),
@@ -154,6 +164,17 @@ pub(super) enum CreateFault {
     OldAddress,
 }
 
+/// What goes wrong with all new machines of a place.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum BootFault {
+    /// The cloud stops the machine while it boots.
+    Stops,
+    /// The cloud deletes the machine while it boots, and its operation shows no error.
+    Vanishes,
+    /// The machine runs, but no probe passes.
+    NeverServes,
+}
+
 impl History {
     pub(super) fn draw(seed: u64) -> Self {
         let mut dice = Dice {
@@ -174,7 +195,35 @@ impl History {
             steps.push(Step { after, event });
             after = dice.seconds(&[0, 0, 0, 1, 5, 20, 20, 60, 60, 180, 420]);
         }
+        // A third of the histories have machines that fail to boot. These draws come last, so that they change no other.
+        if seed % 3 == 1 {
+            dice.add_failed_boots(&mut steps);
+        }
         Self { seed, setup, steps }
+    }
+
+    /// A pool with the default settings that prefers these zones in their order. Each event has its minutes since the one before.
+    pub(super) fn of_plain_pool(replicas: usize, zones: &[&str], events: &[(u64, Event)]) -> Self {
+        let pool = json!({
+            "replicas": replicas,
+            "placements": zones.iter().map(|zone| placement(zone, 1)).collect::<Vec<_>>(),
+            "template": {"spec": proxy_spec(json!({"generate": true}))},
+        });
+        let setup = Setup {
+            pool,
+            single: None,
+            boot_time: Duration::from_secs(20),
+            refuses_late: false,
+        };
+        let step = |&(minutes, event): &(u64, Event)| Step {
+            after: Duration::from_mins(minutes),
+            event,
+        };
+        Self {
+            seed: 0,
+            setup,
+            steps: events.iter().map(step).collect(),
+        }
     }
 
     /// A pool of twelve members in three zones, of which one is sold out from the start.
@@ -433,6 +482,34 @@ impl Dice {
                 after_writes: self.rng.random_range(0..12),
                 down_for: self.seconds(&[1, 15, 120]),
             },
+        }
+    }
+
+    /// Spoils the boots of one or two places, or of all. Half of these faults are there from the start.
+    fn add_failed_boots(&mut self, steps: &mut Vec<Step>) {
+        for _ in 0..self.one_of(&[1, 1, 2]) {
+            let place = self.percent(75).then(|| self.place());
+            let fault = self.one_of(&[
+                BootFault::Stops,
+                BootFault::Vanishes,
+                BootFault::NeverServes,
+                BootFault::NeverServes,
+            ]);
+            let index = if self.percent(50) {
+                0
+            } else {
+                self.rng.random_range(0..steps.len())
+            };
+            let event = Event::SpoilBoots(place, fault);
+            let after = Duration::ZERO;
+            steps.insert(index, Step { after, event });
+        }
+        // These events come late enough to meet a pool that has noticed the fault.
+        for _ in 0..self.one_of(&[0, 1, 2]) {
+            let other = self.event();
+            let event = self.one_of(&[Event::Resume, Event::RepairBoots, other, other]);
+            let after = self.seconds(&[60, 615, 640, 1300]);
+            steps.push(Step { after, event });
         }
     }
 

@@ -26,6 +26,7 @@
 mod api_server;
 mod cloud;
 mod events;
+mod failed_boots_tests;
 mod history;
 mod kubernetes;
 mod operator;
@@ -40,12 +41,15 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use self::history::History;
+use self::cloud::Machine;
+use self::history::{Event, History};
 use self::promises::{Breach, Promise, Verdict};
 use self::world::World;
 
 /// How often the deadlines and the status are checked.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
+/// How long the owner leaves a pool alone whose new machines keep failing.
+const OWNERS_PATIENCE: Duration = Duration::from_mins(100);
 /// The seeds that `make test` runs.
 const QUICK_SEEDS: RangeInclusive<u64> = 0..=5;
 
@@ -53,6 +57,8 @@ const QUICK_SEEDS: RangeInclusive<u64> = 0..=5;
 struct HistoryResult {
     breach: Option<Breach>,
     story: String,
+    /// All machines that were bought, the oldest first.
+    machines: Vec<Machine>,
     /// What a cloud would bill that charges for each hour that has begun.
     started_hours: u64,
 }
@@ -78,6 +84,7 @@ fn run(history: &History) -> HistoryResult {
             started_hours: machines.map(|it| it.started_hours(world.now())).sum(),
             breach: world.judge.breach.take(),
             story: world.whole_story(),
+            machines: std::mem::take(&mut world.cloud.machines),
         }
     })
 }
@@ -98,13 +105,43 @@ async fn play(world: &Mutex<World>, history: &History) {
         events::apply(&mut world.lock(), step.event);
     }
     world.lock().judge.is_history_over = true;
+    let has_boot_fault = world
+        .lock()
+        .cloud
+        .zones
+        .values()
+        .any(|it| it.boot_fault.is_some());
+    let patience = if has_boot_fault {
+        OWNERS_PATIENCE
+    } else {
+        Duration::MAX
+    };
+    if watch(world, patience).await == Verdict::Broken {
+        return;
+    }
+    // No excuse lasts for ever: at last, the owner does what the manual says about failing machines.
+    if has_boot_fault || has_failing_member(&world.lock()) {
+        events::apply(&mut world.lock(), Event::RepairBoots);
+        events::apply(&mut world.lock(), Event::Resume);
+        watch(world, Duration::MAX).await;
+    }
+}
+
+/// Checks the promises until there is a verdict, or for the given time at most.
+async fn watch(world: &Mutex<World>, longest: Duration) -> Verdict {
+    let mut left = longest;
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;
+        left = left.saturating_sub(CHECK_INTERVAL);
         let verdict = promises::check_progress(&mut world.lock());
-        if verdict != Verdict::Open {
-            return;
+        if verdict != Verdict::Open || left.is_zero() {
+            return verdict;
         }
     }
+}
+
+fn has_failing_member(world: &World) -> bool {
+    world.members().any(|it| !world.has_serving_machine(it))
 }
 
 /// Leaves out every event that is not needed to break this promise.
@@ -195,10 +232,16 @@ fn a_seed_repeats_its_history_exactly() {
     assert_eq!(first_run.story, second_run.story);
 }
 
-/// Runs a history that must break no promise, and returns when its pool was first complete.
-fn time_until_complete(history: &History) -> Duration {
+/// Runs a history that must break no promise.
+fn run_without_breach(history: &History) -> HistoryResult {
     let outcome = run(history);
     assert!(outcome.breach.is_none(), "{}", outcome.story);
+    outcome
+}
+
+/// Runs a history that must break no promise, and returns when its pool was first complete.
+fn time_until_complete(history: &History) -> Duration {
+    let outcome = run_without_breach(history);
     let mut lines = outcome.story.lines();
     let line = lines.find(|it| it.contains("AllMembersReady")).unwrap();
     world::time_of_line(line)
@@ -220,9 +263,7 @@ fn a_sold_out_zone_delays_a_pool_of_twelve_by_less_than_two_minutes() {
 #[ignore = "group: slow"]
 fn a_crawl_three_times_an_hour_costs_no_more_than_permanent_machines() {
     let billed_hours = |use_paid_time| {
-        let outcome = run(&History::of_a_crawl_three_times_an_hour(use_paid_time));
-        assert!(outcome.breach.is_none(), "{}", outcome.story);
-        outcome.started_hours
+        run_without_breach(&History::of_a_crawl_three_times_an_hour(use_paid_time)).started_hours
     };
     // Nine crawls buy five machines each, and five permanent machines would run for three hours.
     assert_eq!(billed_hours(false), 9 * 5);

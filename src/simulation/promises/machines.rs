@@ -4,42 +4,111 @@
 use std::time::Duration;
 
 use super::actions::check_leases;
-use super::{Breach, LONGEST_LAG, NOTICE_TIME, Promise, is_deleted, report, require, spec};
-use crate::providers::InstanceRequest;
-use crate::simulation::cloud::Machine;
+use super::{
+    Breach, LONGEST_LAG, NOTICE_TIME, Promise, is_deleted, paid_time, report, require, spec,
+};
+use crate::simulation::cloud::{BOOT_TIMEOUT, Machine};
 use crate::simulation::world::World;
 
 /// How long a create surely counts against `limits.createsPerHour`: an hour, less a minute of
 /// tolerance.
 const CREATE_COUNTS_FOR: Duration = Duration::from_mins(59);
 
-/// Checks `limits.createsPerHour` for a new machine. The operator counts creates only since its
-/// start, and knows a new limit only after its watch has shown it.
-pub(in crate::simulation) fn check_new_machine(world: &mut World, request: &InstanceRequest) {
-    let now = world.now();
-    // Only members ask for a zone. The Proxy without a pool does not.
-    let is_of_pool = |request: &InstanceRequest| request.placement.zone.is_some();
-    let has_seen_limit = now > world.judge.last_event + LONGEST_LAG;
-    if !has_seen_limit || !is_of_pool(request) {
-        return;
-    }
-    let Some(limit) = world.pool().and_then(|it| spec::create_limit(it)) else {
-        return;
-    };
-    let since = world
-        .process
-        .started
-        .max(now.saturating_sub(CREATE_COUNTS_FOR));
-    let created = world
-        .cloud
-        .machines
-        .iter()
-        .filter(|it| it.created >= since && is_of_pool(&it.request))
-        .count();
-    let result = require(created <= limit, Promise::LimitsHold, || {
-        format!("the pool has bought {created} machines within an hour")
-    });
+/// How many machines a place may sell within an hour after two have ended there without a probe.
+const MAX_FURTHER_TRIES: usize = 4;
+
+/// Checks the machine that the cloud has just sold.
+pub(in crate::simulation) fn check_new_machine(world: &mut World) {
+    let machine = world.cloud.machines.last().unwrap();
+    let result = check_purchase(world, machine);
     report(world, result);
+}
+
+fn check_purchase(world: &World, machine: &Machine) -> Result<(), Breach> {
+    check_rate_after_early_ends(world, machine.place())?;
+    if machine.is_of_pool() {
+        paid_time::check_purchase(world)?;
+        check_creates_per_hour(world)?;
+        check_end_of_trials(world)?;
+    }
+    Ok(())
+}
+
+/// Checks that the operator slows down in a place whose machines end while they boot. An event or a restart may make
+/// it try afresh.
+fn check_rate_after_early_ends(world: &World, place: &str) -> Result<(), Breach> {
+    let now = world.now();
+    let since = (world.judge.last_event + LONGEST_LAG)
+        .max(world.process.started)
+        .max(now.saturating_sub(CREATE_COUNTS_FOR));
+    let machines = world.cloud.machines.iter();
+    let ended: Vec<_> = machines
+        .filter(|it| it.place() == place && it.created >= since)
+        .filter(|it| it.fails_to_boot() && it.serves_until <= now)
+        .collect();
+    let Some(second) = ended.get(1) else {
+        return Ok(());
+    };
+    let noticed = second.created + NOTICE_TIME;
+    let tries = ended.iter().filter(|it| it.created > noticed).count();
+    require(
+        tries <= MAX_FURTHER_TRIES,
+        Promise::FailedBootsCostLittle,
+        || format!("zone {place} has sold {} machines in vain", ended.len()),
+    )
+}
+
+/// Checks that a pool buys nothing after it has waited in vain for a new machine in each of several placements, unless
+/// something has happened since.
+fn check_end_of_trials(world: &World) -> Result<(), Breach> {
+    let now = world.now();
+    let Some(pool) = world.live_pool() else {
+        return Ok(());
+    };
+    let machines = world.cloud.machines.iter();
+    let recent: Vec<_> = machines
+        .filter(|it| it.is_of_pool() && it.created > world.judge.last_event + NOTICE_TIME)
+        .collect();
+    let was_awaited = |machine: &Machine| {
+        let timeout = machine.created + BOOT_TIMEOUT;
+        machine.serves_until.min(machine.deleted) > timeout && now > timeout + NOTICE_TIME
+    };
+    let has_failed = |place| {
+        recent
+            .iter()
+            .any(|it| it.place() == place && was_awaited(it))
+    };
+    let are_all_tried = spec::open_placements(&pool).count() > 1
+        && spec::open_placements(&pool).all(|it| has_failed(spec::place_of(it)));
+    let has_hope = recent.iter().any(|it| it.has_served(now));
+    require(
+        !are_all_tried || has_hope || world.process.is_hindered(now),
+        Promise::FailedBootsCostLittle,
+        || "the pool buys a machine, although none has worked in any placement".into(),
+    )
+}
+
+/// Checks `limits.createsPerHour`. The operator knows a new limit only after its watch has shown it. Of the machines from
+/// before its start, it knows only those that its members still have.
+fn check_creates_per_hour(world: &World) -> Result<(), Breach> {
+    let now = world.now();
+    let has_seen_limit = now > world.judge.last_event + LONGEST_LAG;
+    let limit = world.pool().and_then(|it| spec::create_limit(it));
+    let Some(limit) = limit.filter(|_| has_seen_limit) else {
+        return Ok(());
+    };
+    let is_known = |machine: &Machine| {
+        let mut of_members = world.members().filter_map(|it| world.machine_of(it));
+        machine.created >= world.process.started || of_members.any(|it| it.key == machine.key)
+    };
+    let machines = world.cloud.machines.iter();
+    let created = machines
+        .filter(|it| it.is_of_pool() && now <= it.created + CREATE_COUNTS_FOR)
+        .filter(|it| is_known(it))
+        .count();
+    require(created <= limit, Promise::LimitsHold, || {
+        format!("the pool has bought {created} machines within an hour")
+    })
 }
 
 /// Checks that the operator may delete the machine with this index in the cloud's list.

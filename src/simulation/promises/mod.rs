@@ -59,6 +59,7 @@ pub(super) enum Promise {
     PoolOutlastsItsMachines,
     EnoughMembersServe,
     LimitsHold,
+    FailedBootsCostLittle,
     MachinesKeepTheirPrice,
     ReachesItsSpec,
     WritesNothingAtRest,
@@ -132,6 +133,8 @@ pub(super) struct Judge {
     pub is_history_over: bool,
     /// The requests as the owner has written them.
     pub requests: Vec<Value>,
+    /// When the owner last ran `kubectl px resume`.
+    pub last_resume: Duration,
     view: Option<View>,
     /// By the UID of the Proxy.
     records: BTreeMap<String, Record>,

@@ -84,7 +84,7 @@ pub(super) fn check_deletion(world: &World, member: &Proxy) -> Result<(), Breach
     )
 }
 
-/// Checks that a pool that creates a member has no paid surplus member to use instead.
+/// Checks that a pool that creates a member or buys a machine has no paid surplus member to use instead.
 pub(super) fn check_purchase(world: &World) -> Result<(), Breach> {
     let is_still_spare = |seen: &&Arc<Proxy>| {
         let present = world.members().find(|it| it.uid() == seen.uid());

@@ -142,8 +142,7 @@ fn lacks_room(world: &World, pool: &ProxyPool) -> bool {
     // A deletion frees money and quota, but no stock.
     let may_free_room = is_any_limited || spec::has_lacked_quota_lately(world);
     may_free_room
-        && spec::open_placements(pool)
-            .all(|it| is_limited(it) || spec::has_refused_lately(world, it))
+        && spec::open_placements(pool).all(|it| is_limited(it) || spec::may_avoid(world, it))
 }
 
 /// Whether the pool is in the middle of a change: a member is leaving or may be replaced, or too
@@ -163,7 +162,7 @@ fn is_changing(world: &World, pool: &ProxyPool) -> bool {
 /// Notes that something explains an uneven spread. The note lasts until the pool is complete and
 /// even again.
 fn update_excuse_for_uneven_spread(world: &mut World, pool: &ProxyPool) {
-    let has_refusal = spec::open_placements(pool).any(|it| spec::has_refused_lately(world, it));
+    let has_refusal = spec::open_placements(pool).any(|it| spec::may_avoid(world, it));
     let has_displaced_member = world
         .members()
         .any(|member| spec::placement_of(pool, member).is_none_or(|it| it.paused));

@@ -16,6 +16,7 @@ use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use kube::ResourceExt;
 
 use super::is_active;
+use crate::simulation::cloud::Machine;
 use crate::simulation::history::place;
 use crate::simulation::world::World;
 
@@ -138,9 +139,23 @@ pub(super) fn is_above_limits(world: &World, pool: &ProxyPool) -> bool {
         || replica_limit(pool).is_some_and(|limit| world.members().count() > limit)
 }
 
-pub(super) fn has_refused_lately(world: &World, placement: &PoolPlacement) -> bool {
+fn has_refused_lately(world: &World, placement: &PoolPlacement) -> bool {
     let last = world.cloud.last_refusal(place_of(placement));
     last.is_some_and(|at| world.now() < at + REFUSAL_MEMORY)
+}
+
+/// Whether the placement has sold a machine that fails to boot, which the pool may still hold against it.
+pub(super) fn has_failed_boot(world: &World, placement: &PoolPlacement) -> bool {
+    let is_remembered = |machine: &Machine| {
+        machine.deleted.saturating_add(REFUSAL_MEMORY) > world.judge.last_resume
+    };
+    let mut machines = world.cloud.machines.iter();
+    machines.any(|it| it.place() == place_of(placement) && it.fails_to_boot() && is_remembered(it))
+}
+
+/// Whether the pool has a reason to avoid a placement.
+pub(super) fn may_avoid(world: &World, placement: &PoolPlacement) -> bool {
+    has_refused_lately(world, placement) || has_failed_boot(world, placement)
 }
 
 pub(super) fn has_lacked_quota_lately(world: &World) -> bool {

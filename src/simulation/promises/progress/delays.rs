@@ -7,11 +7,12 @@ use std::time::Duration;
 use crawl_api::pool::ProxyPool;
 use crawl_api::proxy::Proxy;
 
+use crate::simulation::cloud::Machine;
 use crate::simulation::promises::{is_deleted, spec};
 use crate::simulation::world::World;
 
 /// The time within which the default timeouts replace a machine that never serves.
-const TIME_TO_GIVE_UP: Duration = Duration::from_mins(18);
+pub(super) const TIME_TO_GIVE_UP: Duration = Duration::from_mins(18);
 
 /// The longest pause before a Proxy's second bad machine is replaced.
 const LONGEST_BACKOFF: Duration = Duration::from_mins(64);
@@ -39,7 +40,7 @@ pub(super) fn is_delayed(world: &World, pool: Option<&ProxyPool>) -> bool {
 fn may_recover(world: &World, proxy: &Proxy) -> bool {
     let now = world.now();
     let Some(machine) = world.machine_of(proxy) else {
-        return false;
+        return awaits_next_try(world, proxy);
     };
     if machine.serves(now) {
         return false;
@@ -49,13 +50,32 @@ fn may_recover(world: &World, proxy: &Proxy) -> bool {
     } else {
         Duration::ZERO
     };
-    // A machine that has not stopped serving has never begun to.
-    let failing_since = if machine.serves_until <= now {
+    now < failing_since(machine, now) + TIME_TO_GIVE_UP + backoff
+}
+
+/// Since when a machine does not serve. One that has not stopped serving has never begun to.
+pub(super) fn failing_since(machine: &Machine, now: Duration) -> Duration {
+    if machine.serves_until <= now {
         machine.serves_until
     } else {
         machine.created
+    }
+}
+
+/// Whether a member without a machine may be waiting for the next try in a place whose boots have been repaired.
+fn awaits_next_try(world: &World, proxy: &Proxy) -> bool {
+    if proxy.pool().is_none() {
+        return false;
+    }
+    let place = spec::place_of_member(proxy);
+    let is_recent_failure = |machine: &Machine| {
+        machine.fails_to_boot()
+            && machine.created >= world.judge.last_resume
+            && world.now() < machine.created + LONGEST_BACKOFF
     };
-    now < failing_since + TIME_TO_GIVE_UP + backoff
+    let mut machines = world.cloud.machines.iter();
+    world.cloud.boot_fault(place).is_none()
+        && machines.any(|it| it.place() == place && is_recent_failure(it))
 }
 
 /// How many machines a Proxy has had, including its present one.

@@ -5,16 +5,17 @@
 //! A member *serves* if it is ready and its machine works, is *due* if it has to be replaced, and
 //! is *surplus* if the pool has shrunk. An *update* is the replacement of the due members. Two
 //! things decide where a member can go: the pool's limits *allow* a placement, and the cloud has
-//! *room* in it.
+//! *room* in it if it would sell a machine there that works.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use crawl_api::pool::{PoolPlacement, ProxyPool};
 use crawl_api::proxy::Proxy;
 use kube::ResourceExt;
 
-use super::delays::count_machines_ever;
-use crate::simulation::cloud::BROKEN;
+use super::delays::{TIME_TO_GIVE_UP, count_machines_ever, failing_since};
+use crate::simulation::cloud::{BROKEN, Machine};
 use crate::simulation::history::CLOUD_INIT;
 use crate::simulation::promises::{is_active, is_deleted, is_ready, paid_time, spec};
 use crate::simulation::world::World;
@@ -160,10 +161,12 @@ impl<'a> GapFinder<'a> {
     }
 
     fn has_room(&self, placement: &PoolPlacement) -> bool {
-        self.world
-            .cloud
-            .refusal(spec::place_of(placement))
-            .is_none()
+        self.gives_working_machine(spec::place_of(placement))
+    }
+
+    fn gives_working_machine(&self, place: &str) -> bool {
+        let cloud = &self.world.cloud;
+        cloud.refusal(place).is_none() && cloud.boot_fault(place).is_none()
     }
 
     /// The names of the members that do not serve. The status must have at least one of them.
@@ -172,10 +175,27 @@ impl<'a> GapFinder<'a> {
         unready.map(|it| it.name_any()).collect()
     }
 
+    /// Whether each of several placements has sold a machine since the last `kubectl px resume` that ran and never served.
+    fn has_tried_everywhere(&self) -> bool {
+        let world = self.world;
+        let has_failed = |placement: &PoolPlacement| {
+            let machines = world.cloud.machines.iter();
+            machines
+                .filter(|it| it.place() == spec::place_of(placement))
+                .filter(|it| it.created >= world.judge.last_resume)
+                .any(|it| it.fails_to_boot() && it.serves_until == Duration::MAX)
+        };
+        spec::open_placements(self.pool).count() > 1
+            && spec::open_placements(self.pool).all(has_failed)
+    }
+
     /// The pause that keeps the pool from creating members, if there is one.
     fn excuse_for_pause(&self) -> Option<Excuse> {
         if spec::open_placements(self.pool).next().is_none() {
             return Some(excuse_with("paused"));
+        }
+        if self.has_tried_everywhere() {
+            return Some([excuse_with("px resume"), self.unready_names()].concat());
         }
         // A paused member whose deletion has begun cannot go, and the pool may wait for that.
         let is_held = self
@@ -225,45 +245,51 @@ impl<'a> GapFinder<'a> {
         let world = self.world;
         let is_excused = if member.spec.paused || member.spec.drain {
             true
-        } else if world.machine_of(member).is_none() {
-            !self.has_room_anywhere(member)
-        } else {
+        } else if let Some(machine) = world.machine_of(member) {
             let is_cloud_init_broken = world.secret_text(CLOUD_INIT, "cloud-init").contains(BROKEN);
-            self.have_too_many_failed() || is_cloud_init_broken
+            is_cloud_init_broken || self.may_keep_failing_machine(member, machine)
+        } else {
+            !self.has_room_anywhere(member)
         };
-        is_excused.then(|| self.unready_names())
+        (is_excused || self.has_tried_everywhere()).then(|| self.unready_names())
     }
 
-    /// Whether the cloud would give this member a machine, in its own place or in one that the limits allow.
+    /// Whether the cloud would give this member a working machine, in its own place or in one that the limits allow.
     fn has_room_anywhere(&self, member: &Proxy) -> bool {
-        let own_place = spec::place_of_member(member);
-        if self.world.cloud.refusal(own_place).is_none() {
-            return true;
-        }
-        let allowed = self.allowed_placements(Some(member));
-        allowed.iter().any(|it| self.has_room(it))
+        self.gives_working_machine(spec::place_of_member(member)) || self.has_room_elsewhere(member)
     }
 
-    /// Whether more than a fifth of the machines fail, and more than one. The operator then
-    /// replaces none, because the cause is probably elsewhere.
-    fn have_too_many_failed(&self) -> bool {
-        let mut live: usize = 0;
-        let mut failed: usize = 0;
-        for member in self.members.iter().filter(|it| !is_deleted(it)) {
-            live += 1;
-            let has_had_machine = count_machines_ever(self.world, member) > 0;
-            if has_had_machine && !self.world.has_serving_machine(member) {
-                failed += 1;
+    fn has_room_elsewhere(&self, member: &Proxy) -> bool {
+        let allowed = self.allowed_placements(Some(member));
+        let is_other = |it: &&&PoolPlacement| spec::place_of(it) != spec::place_of_member(member);
+        allowed.iter().filter(is_other).any(|it| self.has_room(it))
+    }
+
+    /// Whether a machine that does not serve may stay. One that has never served has no address to lose, so it has to make
+    /// way for one in another placement. Otherwise it may wait for `kubectl px resume` if it does not fail alone.
+    fn may_keep_failing_machine(&self, member: &Proxy, machine: &Machine) -> bool {
+        let world = self.world;
+        if !machine.has_served(world.now()) {
+            if self.has_room_elsewhere(member) {
+                return false;
+            }
+            if !self.has_room_anywhere(member) {
+                return true;
             }
         }
-        failed > (live / 5).max(1)
+        let fails = |it: &&&Arc<Proxy>| {
+            !is_deleted(it) && count_machines_ever(world, it) > 0 && !world.has_serving_machine(it)
+        };
+        let has_company = self.members.iter().filter(fails).count() > 1;
+        let is_resumed =
+            failing_since(machine, world.now()) + TIME_TO_GIVE_UP < world.judge.last_resume;
+        has_company && !is_resumed
     }
 
     /// A member that has no machine, although a placement that has not failed lately has room for it.
     pub(super) fn waiting_beside_room(&self) -> Option<String> {
         let world = self.world;
-        let is_untried =
-            |it: &&PoolPlacement| self.has_room(it) && !spec::has_refused_lately(world, it);
+        let is_untried = |it: &&PoolPlacement| self.has_room(it) && !spec::may_avoid(world, it);
         let mut waiting = self
             .active()
             .filter(|it| world.machine_of(it).is_none() && !it.spec.paused && !it.spec.drain);

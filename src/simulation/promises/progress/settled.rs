@@ -82,7 +82,7 @@ fn check_shown_price(world: &World, pool: &ProxyPool) -> Result<(), Breach> {
 fn check_pool_at_rest(world: &World, pool: &ProxyPool) -> Result<(), Breach> {
     let is_quiet = world.judge.last_write + NOTICE_TIME < world.now();
     // The advice for an uneven spread changes once more, when the pool stops avoiding a placement.
-    let may_avoid = spec::open_placements(pool).any(|it| spec::has_refused_lately(world, it));
+    let may_avoid = spec::open_placements(pool).any(|it| spec::may_avoid(world, it));
     require(
         is_quiet || may_avoid || spec::keeps_rolling(pool),
         Promise::WritesNothingAtRest,

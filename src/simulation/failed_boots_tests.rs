@@ -1,0 +1,199 @@
+//! Histories that are written by hand, in which machines are sold and then do not work. They check the figures of
+//! `docs/fleet/health.md`, and the promises about money. All times are virtual.
+
+use std::time::Duration;
+
+use crawl_api::proxy::DeletionPolicy;
+
+use super::cloud::{BOOT_TIMEOUT, Machine};
+use super::history::{BootFault, CreateFault, Edit, Event, History, Pick, ZONES};
+use super::{HistoryResult, run_without_breach, time_until_complete};
+
+const BLOCK_ALL_PROBES: Event = Event::SpoilBoots(None, BootFault::NeverServes);
+const RESTART: Event = Event::Kill {
+    after_writes: 0,
+    down_for: Duration::from_secs(15),
+};
+/// An event that changes nothing, so that a history lasts until its time.
+const NOTHING: Event = Event::UnpauseAll;
+
+/// The machines that were bought from the minute `from` until before the minute `until`.
+fn bought(outcome: &HistoryResult, from: u64, until: u64) -> Vec<&Machine> {
+    let period = Duration::from_mins(from)..Duration::from_mins(until);
+    let machines = outcome.machines.iter();
+    machines.filter(|it| period.contains(&it.created)).collect()
+}
+
+/// The places of these machines.
+fn places(outcome: &HistoryResult, from: u64, until: u64) -> Vec<&str> {
+    let machines = bought(outcome, from, until);
+    machines.into_iter().map(Machine::place).collect()
+}
+
+#[test]
+#[ignore = "group: slow"]
+fn a_pool_completes_in_its_second_placement_if_the_first_ruins_every_machine() {
+    for fault in [
+        BootFault::Stops,
+        BootFault::Vanishes,
+        BootFault::NeverServes,
+    ] {
+        let events = [(0, Event::SpoilBoots(Some("a"), fault))];
+        let time = time_until_complete(&History::of_plain_pool(3, &["a", "b"], &events));
+        println!("With the fault {fault:?}, the pool is complete after {time:?} of virtual time.");
+        assert!(time < BOOT_TIMEOUT + Duration::from_mins(10));
+    }
+}
+
+#[test]
+#[ignore = "group: slow"]
+fn a_pool_slows_down_if_every_placement_stops_its_machines() {
+    for zones in [&ZONES[..1], &ZONES[..2]] {
+        let events = [
+            (0, Event::SpoilBoots(None, BootFault::Stops)),
+            (360, NOTHING),
+        ];
+        let outcome = run_without_breach(&History::of_plain_pool(3, zones, &events));
+        let in_hour = |hour: u64| bought(&outcome, hour * 60, (hour + 1) * 60).len();
+        let hours: Vec<_> = (0..6).map(in_hour).collect();
+        println!("In the zones {zones:?}, the pool buys {hours:?} machines in its first hours.");
+        assert!(hours[0] <= 15, "{}", outcome.story);
+        assert!(hours[1..].iter().all(|it| *it <= 3), "{}", outcome.story);
+        assert!(hours[4] + hours[5] > 0, "it has to keep trying");
+    }
+}
+
+#[test]
+#[ignore = "group: slow"]
+fn a_proxy_without_a_pool_slows_down_too_until_it_is_resumed() {
+    let events = [
+        (0, Event::SpoilBoots(None, BootFault::Stops)),
+        (90, Event::RepairBoots),
+        (0, Event::Resume),
+    ];
+    let mut history = History::of_plain_pool(0, &["a"], &events);
+    history.setup.single = Some(DeletionPolicy::Delete);
+    let outcome = run_without_breach(&history);
+    assert!(bought(&outcome, 0, 60).len() <= 5, "{}", outcome.story);
+    assert_eq!(bought(&outcome, 90, 91).len(), 1, "{}", outcome.story);
+}
+
+#[test]
+#[ignore = "group: slow"]
+fn blocked_probes_cost_one_machine_for_each_other_placement() {
+    for replicas in [1, 50] {
+        let events = [(0, BLOCK_ALL_PROBES), (120, NOTHING)];
+        let outcome = run_without_breach(&History::of_plain_pool(replicas, &ZONES, &events));
+        let mut expected = vec!["a"; replicas];
+        expected.extend(["b", "c"]);
+        assert_eq!(places(&outcome, 0, 120), expected, "{}", outcome.story);
+    }
+}
+
+#[test]
+#[ignore = "group: slow"]
+fn a_pool_that_has_tried_every_placement_waits_for_a_resume_or_an_edit() {
+    let edits = [
+        Event::Resume,
+        Event::Edit(Edit::Relabel),
+        Event::Edit(Edit::NextPort),
+        Event::ChangeCloudInit { works: true },
+    ];
+    for edit in edits {
+        let events = [
+            (0, BLOCK_ALL_PROBES),
+            (30, RESTART),
+            // An AutoScaler does this when leases wait.
+            (10, Event::Edit(Edit::Scale(4))),
+            (10, Event::RepairBoots),
+            (30, edit),
+        ];
+        let outcome = run_without_breach(&History::of_plain_pool(3, &["a", "b"], &events));
+        let story = &outcome.story;
+        assert_eq!(places(&outcome, 0, 80), ["a", "a", "a", "b"], "{story}");
+        let soon = Duration::from_mins(85);
+        let serving = outcome.machines.iter().filter(|it| it.serves(soon));
+        assert_eq!(serving.count(), 4, "{edit:?}: {story}");
+    }
+}
+
+#[test]
+#[ignore = "group: slow"]
+fn a_restart_at_any_moment_of_the_trials_buys_no_further_machine() {
+    for after_writes in 1..40 {
+        let kill = Event::Kill {
+            after_writes,
+            down_for: Duration::from_secs(15),
+        };
+        let events = [(0, BLOCK_ALL_PROBES), (9, kill), (60, NOTHING)];
+        let outcome = run_without_breach(&History::of_plain_pool(1, &ZONES, &events));
+        assert_eq!(places(&outcome, 0, 69), ZONES, "{}", outcome.story);
+    }
+}
+
+#[test]
+#[ignore = "group: slow"]
+fn one_bad_machine_stops_no_pool_whose_other_placement_is_sold_out() {
+    let events = [
+        (0, Event::SellOut("b")),
+        (0, Event::NextCreate(CreateFault::NeverServes)),
+    ];
+    let time = time_until_complete(&History::of_plain_pool(1, &["a", "b"], &events));
+    assert!(time < BOOT_TIMEOUT + Duration::from_mins(10));
+}
+
+#[test]
+#[ignore = "group: slow"]
+fn machines_that_have_worked_and_fail_together_stay_until_the_owner_resumes() {
+    let events = [
+        // A resume says nothing about later failures.
+        (4, Event::Resume),
+        (1, Event::Break(Pick(0))),
+        (0, Event::Break(Pick(1))),
+        (60, Event::Resume),
+    ];
+    let outcome = run_without_breach(&History::of_plain_pool(3, &["a", "b"], &events));
+    let story = &outcome.story;
+    assert!(bought(&outcome, 4, 65).is_empty(), "{story}");
+    assert_eq!(places(&outcome, 65, 70), ["a", "a"], "{story}");
+}
+
+#[test]
+#[ignore = "group: slow"]
+fn a_paid_spare_replaces_a_member_that_has_lost_its_machine() {
+    for stock in [NOTHING, Event::SellOut("a")] {
+        // Of these two members, at least one is not surplus.
+        for member in [Pick(0), Pick(1)] {
+            let events = [
+                (3, Event::Edit(Edit::Scale(2))),
+                (0, stock),
+                (5, Event::Preempt(member)),
+            ];
+            let mut history = History::of_plain_pool(3, &["a"], &events);
+            history.setup.pool["usePaidTime"] = true.into();
+            let outcome = run_without_breach(&history);
+            assert_eq!(outcome.machines.len(), 3, "{}", outcome.story);
+            let later = Duration::from_mins(70);
+            let serving = outcome.machines.iter().filter(|it| it.serves(later));
+            assert_eq!(serving.count(), 2, "{}", outcome.story);
+        }
+    }
+}
+
+#[test]
+#[ignore = "group: slow"]
+fn a_restart_does_not_renew_creates_per_hour() {
+    for after_writes in 0..30 {
+        let kill = Event::Kill {
+            after_writes,
+            down_for: Duration::from_secs(30),
+        };
+        let events = [
+            (0, Event::Edit(Edit::LimitCreates(2))),
+            (1, Event::Edit(Edit::Scale(4))),
+            (0, kill),
+        ];
+        let outcome = run_without_breach(&History::of_plain_pool(0, &["a"], &events));
+        assert_eq!(bought(&outcome, 0, 60).len(), 2, "{}", outcome.story);
+    }
+}
