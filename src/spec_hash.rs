@@ -101,7 +101,7 @@ pub(crate) fn of_request(request: &InstanceRequest) -> String {
 }
 
 /// The version, a colon, and 16 hexadecimal digits of SHA-256.
-fn versioned(version: &str, hashed: &impl Serialize) -> String {
+pub(crate) fn versioned(version: &str, hashed: &impl Serialize) -> String {
     #[expect(
         clippy::expect_used,
         reason = "strings, numbers and booleans always become JSON"

@@ -26,8 +26,9 @@ const ALWAYS_NORMAL: [&str; 7] = [
 ];
 
 /// Reasons that are a warning although the condition is True.
-const WARNING_IF_TRUE: [&str; 8] = [
+const WARNING_IF_TRUE: [&str; 9] = [
     c::REASON_ADDRESS_REISSUED,
+    c::REASON_BOOTS_FAILING,
     c::REASON_NO_PASSWORD_NEEDED,
     c::REASON_BOOTSTRAP_FAILING,
     c::REASON_DRAIN_TIMED_OUT,

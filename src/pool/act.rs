@@ -296,6 +296,7 @@ async fn delete_all(
         DeletionReason::NoCapacity => {
             "their placement gives them no machine, or was removed or paused"
         },
+        DeletionReason::FailedBoot => "their machines have never passed a probe",
         DeletionReason::Outdated => "updated members replace them",
         DeletionReason::Unlisted => "their lines were removed from the list",
     };

@@ -41,6 +41,8 @@ pub(super) struct Headroom {
 pub(super) enum LimitedBy {
     /// All placements are paused.
     PausedPlacements,
+    /// A new machine has passed no probe in any placement.
+    FailedBoots,
     /// `limits.replicas`.
     Replicas(u32),
     /// `limits.pricePerHour`.
@@ -92,6 +94,13 @@ pub(super) fn compute_headroom(
 }
 
 impl Headroom {
+    /// Allows no further member, because the pool has stopped buying machines.
+    pub(super) fn stop_for_failed_boots(&mut self) {
+        self.members = 0;
+        self.placements.clear();
+        self.limited_by = Some(LimitedBy::FailedBoots);
+    }
+
     /// Allows only as many members as the rest of the price limit pays for.
     fn limit_by_price(&mut self, placements: &[PlacementState], limit: Price, spent: Price) {
         self.exceeded = spent > limit;
@@ -157,6 +166,10 @@ pub(crate) fn price_of(pool: &ProxyPool, member: &Proxy) -> Option<Price> {
         .get(names::ANNOTATION_PRICE_PER_HOUR)
         .and_then(|text| parse_price(text));
     recorded.or_else(|| placements.iter().filter_map(price_in).max())
+}
+
+pub(super) fn price_limit(pool: &ProxyPool) -> Option<Price> {
+    parse_price(pool.spec.limits.as_ref()?.price_per_hour.as_deref()?)
 }
 
 pub(super) fn price_in(placement: &PoolPlacement) -> Option<Price> {

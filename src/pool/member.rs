@@ -21,12 +21,12 @@ use jiff::{SignedDuration, Timestamp};
 use kube::ResourceExt;
 use sha2::{Digest, Sha256};
 
-use self::health::{age, failure, obstacle, readiness, until_available, until_late};
+use self::health::{age, failure, is_booting, obstacle, readiness, until_available, until_late};
 pub(super) use self::naming::build_name;
 pub(crate) use self::naming::pool_in_name;
 use super::limits::{self, Price};
 use super::template::{Difference, MemberPatch, Template};
-use super::{paid_time, placement, requests};
+use super::{failed_boots, paid_time, placement, requests};
 use crate::proxy::has_lost_finalizer;
 
 /// How often a pool looks again at a member that fails or has an old password. After an hour, the
@@ -126,6 +126,10 @@ pub(super) struct Member {
     pub stock_remedy: Option<String>,
     /// Another placement may be better: it gets no instance in this one, or its instance was preempted.
     pub relocatable: bool,
+    /// It waits for a machine, or for the first passed probe of one.
+    pub is_booting: bool,
+    /// When its machine was created, if that has passed no probe in time and the member may move.
+    pub failed_boot: Option<Timestamp>,
     /// The time until this state changes without an event.
     pub next_change: Option<Duration>,
 }
@@ -209,6 +213,8 @@ impl Member {
             lacks_capacity: placement::lacks_capacity(proxy),
             stock_remedy: crawl_api::stock::remedy_for(proxy).map(str::to_owned),
             relocatable: placement::is_relocatable(proxy, now),
+            is_booting: is_booting(proxy),
+            failed_boot: failed_boots::failed_since(proxy),
             next_change,
             uid,
         }

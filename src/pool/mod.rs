@@ -21,6 +21,7 @@ mod context;
 mod cooldown_growth;
 mod deletion_order;
 mod error;
+mod failed_boots;
 mod fallback;
 mod last_applied;
 mod limits;

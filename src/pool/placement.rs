@@ -94,6 +94,18 @@ pub(super) fn index_of(pool: &ProxyPool, member: &Proxy) -> Option<usize> {
         .or_else(|| index_in_zone(pool, member, zone.or_else(|| member.zone())))
 }
 
+/// The placement of a member, and any others that ask for the same machines.
+pub(super) fn indices_of(pool: &ProxyPool, member: &Proxy) -> Vec<usize> {
+    let placements = &pool.spec.placements;
+    let place = |index: usize| merge(&pool.spec.template.spec, &placements[index]);
+    let Some(own) = index_of(pool, member).map(place) else {
+        return Vec::new();
+    };
+    (0..placements.len())
+        .filter(|it| place(*it) == own)
+        .collect()
+}
+
 /// Among the placements with this zone, finds the first one whose machine type fits the member best.
 fn index_in_zone(pool: &ProxyPool, member: &Proxy, zone: Option<&str>) -> Option<usize> {
     let is_spot = member.spec.placement.as_ref().is_some_and(|it| it.spot);

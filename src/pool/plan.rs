@@ -17,6 +17,7 @@ use jiff::Timestamp;
 use proxy_dial::list::ListedEndpoint;
 
 use super::deletion_order::{self, Purpose};
+use super::failed_boots;
 use super::lease_counts::LeaseCounts;
 use super::listed_members::ListState;
 use super::member::{Member, Readiness};
@@ -99,6 +100,8 @@ pub(super) enum DeletionReason {
     Overdue,
     /// They get no working instance in their placement, and another one has capacity.
     NoCapacity,
+    /// Their machines have passed no probe in time, and another placement may do better.
+    FailedBoot,
     /// Updated members replace them.
     Outdated,
     /// Their lines were removed from the list, and their leases have ended.
@@ -137,6 +140,10 @@ pub(super) fn plan(state: &PoolState) -> Action {
     let relocated = members_to_relocate(state);
     if !relocated.is_empty() {
         return Action::Delete(DeletionReason::NoCapacity, relocated); // row: no capacity where they are
+    }
+    let moved = failed_boots::members_to_move(state);
+    if !moved.is_empty() {
+        return Action::Delete(DeletionReason::FailedBoot, moved); // row: failed boots
     }
     let patched = members_to_patch(state);
     if !patched.is_empty() {

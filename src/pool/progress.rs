@@ -10,7 +10,8 @@ use super::rollout::Rollout;
 use super::state::PoolState;
 
 /// Reasons of the pool's conditions that stay until somebody acts.
-const NEEDS_ACTION: [&str; 10] = [
+const NEEDS_ACTION: [&str; 11] = [
+    c::REASON_BOOTS_FAILING,
     c::REASON_MEMBERS_PAUSED,
     c::REASON_UNKNOWN_FIELD,
     c::REASON_ROLLOUT_HALTED,

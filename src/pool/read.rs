@@ -15,6 +15,7 @@ use kube::runtime::reflector::{ObjectRef, Store};
 
 use super::context::Context;
 use super::expectations::{Expectations, Expected};
+use super::failed_boots::Trials;
 use super::list_secrets::{self, ListData, Unreadable};
 use super::membership;
 use super::placement::{ExhaustedPlacements, PlacementState};
@@ -32,6 +33,8 @@ pub(super) struct Observed {
     pub placements: Vec<PlacementState>,
     /// A message for each placement that has just stopped giving members a machine.
     pub newly_exhausted: Vec<String>,
+    /// What the pool knows about machines that pass no probe, if it has had any.
+    pub trials: Option<Trials>,
     /// The pool's list of proxies, if it has one. The caller sets this from [`read_list`].
     pub list: Option<Result<ListData, Unreadable>>,
     /// The names of all Proxies in the namespace. It is empty for a pool without a list.
@@ -112,11 +115,14 @@ pub(super) fn read(
         None => HashSet::new(),
     };
     let proxies = members_among(pool, all_proxies);
-    let (placements, newly_exhausted) = exhausted.update(pool, &proxies, now, elapsed);
+    let (mut placements, mut newly_exhausted) = exhausted.update(pool, &proxies, now, elapsed);
+    let trials = Trials::update(pool, &proxies, &mut placements, now);
+    newly_exhausted.extend(trials.iter().flat_map(|it| it.announce(pool)));
     Observed {
         expected: expectations.unmet(pool, &proxies, elapsed),
         placements,
         newly_exhausted,
+        trials,
         proxies,
         list: None,
         taken_names,

@@ -110,7 +110,7 @@ impl Order {
     /// Chooses the order of a rollout that is in progress.
     fn choose(state: &PoolState, new: &[&Member], desired: usize, obtainable: usize) -> Self {
         let has_surged = count_with_terminating(state) > desired;
-        if obtainable == 0 && !has_surged && !are_all_placements_paused(state) {
+        if obtainable == 0 && !has_surged && !are_all_placements_closed(state) {
             return Self::DeleteForLimit;
         }
         // The status does not say why the last member was deleted first. Until its successor
@@ -177,7 +177,7 @@ impl Rollout {
         if old.is_empty() {
             return Step::Complete;
         }
-        if are_all_placements_paused(state) {
+        if are_all_placements_closed(state) {
             return Step::Wait;
         }
         if !self.failures.is_empty() {
@@ -310,8 +310,12 @@ fn awaits_successor(state: &PoolState, desired: usize) -> bool {
     state.delete_first && count_present(state) < desired
 }
 
-fn are_all_placements_paused(state: &PoolState) -> bool {
-    state.headroom.limited_by == Some(LimitedBy::PausedPlacements)
+/// Whether no placement gets new members, so that a deletion would make no room either.
+fn are_all_placements_closed(state: &PoolState) -> bool {
+    matches!(
+        state.headroom.limited_by,
+        Some(LimitedBy::PausedPlacements | LimitedBy::FailedBoots)
+    )
 }
 
 /// Whether the rollout must not wait for a new member that is unavailable, because it would wait

@@ -112,6 +112,7 @@ impl Simulation {
             requests: Vec::new(),
             template_provider: None,
             placements: Vec::new(),
+            trials: None,
             spread: None,
             headroom: self.headroom(),
             unpriced: 0,
@@ -175,6 +176,8 @@ impl Simulation {
             relocatable: *health == Health::NoCapacity,
             lacks_capacity: *health == Health::NoCapacity,
             stock_remedy: None,
+            is_booting: *health == Health::Starting,
+            failed_boot: None,
             next_change: None,
         }
     }

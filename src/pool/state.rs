@@ -15,6 +15,7 @@ use jiff::Timestamp;
 use kube::ResourceExt;
 
 use super::expectations::Expected;
+use super::failed_boots::Trials;
 use super::lease_counts::LeaseCounts;
 use super::limits::{self, Headroom};
 use super::listed_members::ListState;
@@ -59,6 +60,8 @@ pub(super) struct PoolState {
     /// The provider of new members, unless their placement names another.
     pub template_provider: Option<String>,
     pub placements: Vec<PlacementState>,
+    /// What the pool knows about machines that pass no probe, if it has had any.
+    pub trials: Option<Trials>,
     /// The weights of the placements, or `None` if these are an order of preference.
     pub spread: Option<Spread>,
     /// How many more members the limits allow.
@@ -88,6 +91,7 @@ impl PoolState {
             expected,
             placements,
             newly_exhausted: _,
+            trials,
             list,
             taken_names,
             max_replicas_for_cooldowns,
@@ -116,6 +120,10 @@ impl PoolState {
             .collect();
         let expected_creates = expected.created.len();
         let limits = pool.spec.limits.clone().unwrap_or_default();
+        let mut headroom = limits::compute_headroom(&limits, placements, &prices, expected_creates);
+        if trials.as_ref().is_some_and(|it| it.record.stopped) {
+            headroom.stop_for_failed_boots();
+        }
         let early_deletion = EarlyDeletion::latest(pool, proxies, now);
         Self {
             replicas,
@@ -129,7 +137,7 @@ impl PoolState {
             requests: requests::count_members(pool, proxies, now),
             max_replicas_for_cooldowns: *max_replicas_for_cooldowns,
             expected: expected_creates,
-            headroom: limits::compute_headroom(&limits, placements, &prices, expected_creates),
+            headroom,
             unpriced: match limits.price_per_hour {
                 Some(_) => prices.iter().filter(|price| price.is_none()).count(),
                 None => 0,
@@ -137,6 +145,7 @@ impl PoolState {
             price_per_hour: limits::price_per_hour(placements, &prices),
             template_provider: pool.spec.template.spec.provider.clone(),
             placements: placements.clone(),
+            trials: trials.clone(),
             spread: Spread::of(pool),
             strategy: pool.spec.strategy.clone(),
             delete_first: pool

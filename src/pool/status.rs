@@ -15,6 +15,7 @@ use runtime_kit::plural::{count, count_with};
 
 use super::cooldown_growth::grows_for_cooldowns;
 use super::error::Error;
+use super::failed_boots::compute_stopped;
 use super::lease_counts::LeaseCounts;
 use super::limits::{LimitedBy, SUPPORTED_MEMBERS};
 use super::listed_members::ListState;
@@ -54,6 +55,7 @@ pub(super) fn compute_status(
             && !rollout.is_blocked_by_limit(state),
         grows_for_cooldowns: grows_for_cooldowns(state, &rollout),
         ban_replacement: None,
+        failed_boots: state.trials.as_ref().map(|it| it.record.clone()),
         replace_requests: state.requests.clone(),
         selector: Some(format!("{}={}", names::LABEL_POOL, pool.name_any())),
         conditions,
@@ -363,7 +365,8 @@ fn withheld(state: &PoolState, rollout: &Rollout) -> Option<ConditionUpdate> {
             message,
         ));
     }
-    match (compute_paused(state, rollout), limited(state, rollout)) {
+    let limited = compute_stopped(state).or_else(|| limited(state, rollout));
+    match (compute_paused(state, rollout), limited) {
         (Some(paused), Some(mut limited)) => {
             limited.message = format!("{}. Also, {}", limited.message, paused.message);
             Some(limited)
@@ -381,6 +384,7 @@ fn limited(state: &PoolState, rollout: &Rollout) -> Option<ConditionUpdate> {
     }
     let (reason, limit) = match state.headroom.limited_by.as_ref()? {
         LimitedBy::PausedPlacements => return None, // the condition Ready reports this
+        LimitedBy::FailedBoots => return None,      // `compute_stopped` reports this
         LimitedBy::Replicas(limit) => (
             c::REASON_REPLICA_LIMIT,
             format!("limits.replicas ({limit})"),

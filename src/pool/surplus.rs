@@ -250,13 +250,14 @@ fn members_to_reuse(state: &PoolState, rollout: &Rollout) -> Vec<Member> {
     }
     let present = state.members.len() + state.expected;
     let missing = state.replicas.saturating_sub(present);
-    // The number of members that could be replaced now: by the rollout, or because they fail.
+    // The number of members that could be replaced now: by the rollout, or because they fail or have no machine.
     let substitutes = match rollout.step {
         Step::Create(surge) => surge,
         Step::Complete | Step::Delete(_) | Step::Wait | Step::Halt => state
             .members
             .iter()
-            .filter(|member| member.failure.is_some() && !member.is_paused)
+            .filter(|member| !member.is_paused)
+            .filter(|it| it.failure.is_some() || it.readiness == Readiness::NeverProvisioned)
             .count(),
     };
     let mut reused = Vec::new();

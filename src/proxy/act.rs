@@ -27,7 +27,6 @@ use serde_json::{Value, json};
 
 use super::budget::Withheld;
 use super::context::Context;
-use super::failed_creates::CreateFailure;
 use super::failure::{Error, ProvisioningFailure};
 use super::observed::Observed;
 use super::plan::{self, Action};
@@ -54,6 +53,15 @@ pub(super) enum Effect {
     FinalizerRemoved,
 }
 
+/// How a create has failed that the provider had accepted.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Ending {
+    /// Its operation shows that there never was an instance.
+    Refused,
+    /// Its instance is gone, and has never passed a probe.
+    Early,
+}
+
 /// The result of an action.
 #[derive(Debug)]
 pub(super) struct ActionResult {
@@ -67,7 +75,7 @@ pub(super) struct ActionResult {
     pub failure: Option<ProvisioningFailure>,
     /// A failed create that the caller records in the budgets after it has written the status.
     /// Before that, the pass may be repeated and would count it twice.
-    pub create_failure: Option<CreateFailure>,
+    pub ending: Option<Ending>,
     /// The resourceVersion of the object after the action.
     pub resource_version: Option<String>,
 }
@@ -81,7 +89,7 @@ impl ActionResult {
             effect: Effect::Nothing,
             attempt: None,
             failure: Some(failure),
-            create_failure: None,
+            ending: None,
             resource_version: proxy.resource_version(),
         }
     }
@@ -110,13 +118,13 @@ pub(super) async fn act(
         resource_version: proxy.resource_version(),
         attempt: None,
         failure: None,
-        create_failure: None,
+        ending: None,
     };
     let effect = executor.execute(action).await?;
     let Executor {
         attempt,
         failure,
-        create_failure,
+        ending,
         resource_version,
         ..
     } = executor;
@@ -126,7 +134,7 @@ pub(super) async fn act(
         effect,
         attempt,
         failure,
-        create_failure,
+        ending,
         resource_version,
     })
 }
@@ -141,7 +149,7 @@ struct Executor<'a> {
     resource_version: Option<String>,
     attempt: Option<CreateAttempt>,
     failure: Option<ProvisioningFailure>,
-    create_failure: Option<CreateFailure>,
+    ending: Option<Ending>,
 }
 
 impl Executor<'_> {

@@ -7,13 +7,14 @@
 //! An action that a budget holds back is shown in its own condition, `Withheld`, because a reason
 //! in `Provisioned` or `Healthy` would hide why the instance is in its state.
 //!
-//! After a mass deletion, the user allows creates again with `kubectl px resume`. That command
-//! records a time, `resumed_at`, and earlier losses no longer count. A switch might be left on.
+//! After a mass deletion or a mass failure, the user lets the operator continue with `kubectl px resume`. That
+//! command records a time, `resumed_at`, and what has happened before no longer counts. A switch might be left on.
 
 use std::collections::HashSet;
 use std::time::Duration;
 
 use crawl_api::conditions as c;
+use crawl_api::pool::ProxyPool;
 use crawl_api::proxy::{InstanceFailure, Proxy, TerminationCause};
 use jiff::{SignedDuration, Timestamp};
 use kube::ResourceExt;
@@ -199,13 +200,67 @@ pub(super) fn check_remediation(
             reason: c::REASON_REMEDIATION_PAUSED,
             message: format!(
                 "more than one in {REMEDIATION_SHARE} proxies of {} fail, or were replaced and are not \
-                 ready yet: look for the cause outside the instances; none is replaced until fewer fail",
+                 ready yet: look for the cause outside the instances; none is replaced until fewer fail, or until you \
+                 run: kubectl px resume",
                 fleet.name
             ),
             retry_after: None,
         });
     }
     check_backoff(failures, now)
+}
+
+/// Whether the user has run `kubectl px resume` while this proxy was failing and its replacement was withheld. A time
+/// in the future does not count yet, so that it cannot turn the protection off.
+pub(super) fn is_remediation_resumed(proxy: &Proxy, resumed_at: Timestamp, now: Timestamp) -> bool {
+    let began_before = |type_| {
+        let condition = proxy.condition(type_);
+        condition.is_some_and(|it| it.last_transition_time.0 <= resumed_at)
+    };
+    resumed_at <= now && began_before(c::WITHHELD) && began_before(c::HEALTHY)
+}
+
+/// Checks whether an instance that does not work may be replaced after `kubectl px resume`. The user has probably just
+/// removed the cause, so the instance first gets the time to pass its probes again and keep its address.
+pub(super) fn check_resumed_remediation(
+    proxy: &Proxy,
+    failures: &[InstanceFailure],
+    resumed_at: Timestamp,
+    now: Timestamp,
+) -> Result<(), Withheld> {
+    check_backoff(failures, now)?;
+    let check = &proxy.spec.health_check;
+    let time_to_recover = check.interval() * check.success_threshold.saturating_add(1);
+    let waited = now.duration_since(resumed_at).unsigned_abs();
+    if waited >= time_to_recover {
+        return Ok(());
+    }
+    Err(Withheld {
+        reason: c::REASON_REMEDIATION_PAUSED,
+        message: format!(
+            "kubectl px resume was run; the instance is replaced unless it passes its probes within {} s",
+            time_to_recover.as_secs()
+        ),
+        retry_after: Some(time_to_recover.saturating_sub(waited)),
+    })
+}
+
+/// Checks that the pool has not stopped buying machines. It then replaces none either, because that would only cost
+/// an address.
+pub(super) fn check_pool_buys(pool: &ProxyPool) -> Result<(), Withheld> {
+    let failed_boots = pool.status.as_ref().and_then(|it| it.failed_boots.as_ref());
+    if !failed_boots.is_some_and(|it| it.stopped) {
+        return Ok(());
+    }
+    Err(Withheld {
+        reason: c::REASON_BOOTS_FAILING,
+        message: format!(
+            "pool {} buys no machines, because a new one has passed no probe in any of its placements. Remove the cause, \
+             and run: kubectl px resume",
+            pool.name_any()
+        ),
+        retry_after: None,
+    })
 }
 
 /// Checks the pause between the replacements for one proxy. The second one within an hour waits 4

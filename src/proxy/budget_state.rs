@@ -4,24 +4,16 @@
 //!
 //! This module reserves budgets, and records the recent creates, replacements and losses that the
 //! objects do not show. The records are only in memory. After a restart, one more replacement per
-//! fleet may begin, and `createsPerHour` counts from zero.
-//!
-//! A create counts against `createsPerHour` while it is in `BudgetState::creating` or `created`:
-//!
-//! | event | method | effect |
-//! |---|---|---|
-//! | it is about to be sent | `try_reserve` | enters `creating` |
-//! | its instance is known | `record_created` | moves to `created` |
-//! | it has certainly made no instance | `record_create_failure` | leaves `creating`, or else `created` |
-//! | its Proxy is deleted without an instance | `cancel_create` | leaves `creating` |
+//! fleet may begin. [`creates`] counts the creates for `createsPerHour`.
 //!
 //! A replacement is in `BudgetState::replacing` from `try_reserve` until `confirm_replacement`.
 //! [`waking`] chooses the members that ask again after their pool has changed.
 
+mod creates;
 mod waking;
 
 use std::collections::{BTreeMap, HashMap};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use crawl_api::pool::ProxyPool;
@@ -33,13 +25,19 @@ use kube::runtime::reflector::{ObjectRef, Store};
 use parking_lot::Mutex;
 use runtime_kit::Clock;
 
+use self::creates::RecentCreates;
 use self::waking::PoolSettings;
 pub use self::waking::withheld_members;
 use super::budget::{self, Budget, Fleet, FleetMember, Withheld};
+use super::early_ends::{EarlyEnds, Recipe};
 use super::failed_creates::{CreateFailure, FailedCreates, Place};
+use super::object::termination_cause;
 
 /// How long a reserved replacement counts if the object never shows it.
 const RESERVATION_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// How long a member that has lost its machine leaves its pool to take back a paid one instead.
+const TIME_FOR_SPARE: Duration = Duration::from_secs(30);
 
 /// The largest fleet whose members are counted anew for each request for a budget. In a larger
 /// fleet that would take too long, so a denial is reused for [`DENIAL_LASTS`].
@@ -58,6 +56,8 @@ pub(super) struct Budgets {
     proxies: Store<Proxy>,
     pools: Store<ProxyPool>,
     states: Mutex<HashMap<FleetKey, BudgetState>>,
+    /// When this process began to act.
+    took_over: OnceLock<Timestamp>,
 }
 
 /// Which proxies share a budget: the members of a pool, or all proxies of a namespace that are in
@@ -76,12 +76,13 @@ struct BudgetState {
     replacing: BTreeMap<String, Duration>,
     /// Instances that something other than the operator has deleted.
     lost: BTreeMap<String, Loss>,
-    /// Reserved creates whose instance is not known yet.
-    creating: BTreeMap<String, Duration>,
-    /// The creates whose instance is known.
-    created: Vec<SuccessfulCreate>,
+    creates: RecentCreates,
     /// The recent failed creates, by the place where they failed.
     failed: HashMap<Place, FailedCreates>,
+    /// The instances that have ended before they passed a probe.
+    early_ends: HashMap<Recipe, EarlyEnds>,
+    /// Since when each of these members waits for its pool to take back a surplus one.
+    awaiting_spare: BTreeMap<String, Duration>,
     /// The last denial of each budget in a large fleet.
     denials: Vec<FleetDenial>,
     /// The settings that the pool had when all its waiting members were last woken.
@@ -94,12 +95,6 @@ struct Loss {
     monotonic: Duration,
     /// It is compared with [`names::ANNOTATION_RESUME`].
     wall: Timestamp,
-}
-
-#[derive(Debug)]
-struct SuccessfulCreate {
-    reserved_at: Duration,
-    proxy_uid: String,
 }
 
 /// A budget that was denied because of the other members of a large fleet.
@@ -118,7 +113,23 @@ impl Budgets {
             proxies,
             pools,
             states: Mutex::default(),
+            took_over: OnceLock::new(),
         }
+    }
+
+    /// Counts the creates of earlier processes, as far as the objects show them. Only the first call has an effect, and it
+    /// has to come before this process acts.
+    pub(super) fn take_over(&self, clock: &dyn Clock) {
+        self.took_over.get_or_init(|| {
+            let proxies = self.proxies.state();
+            for member in proxies
+                .iter()
+                .filter(|it| it.is_managed() && it.pool().is_some())
+            {
+                self.edit(member, |state, _| state.creates.inherit(member, clock));
+            }
+            clock.now()
+        });
     }
 
     /// Reserves room in a budget, so that no other proxy can get the same room. `cloud_init_failed`
@@ -144,6 +155,9 @@ impl Budgets {
         let state = states.entry(key.clone()).or_default();
         state.remove_expired(elapsed);
         let pool = pool.as_deref();
+        if let Some(pool) = pool {
+            budget::check_pool_buys(pool)?;
+        }
         match budget {
             Budget::Replace => {
                 self.check_fleet(state, &key, pool, budget, elapsed, |fleet, state| {
@@ -158,13 +172,20 @@ impl Budgets {
                     let generation = proxy.metadata.generation;
                     budget::check_cloud_init(failures, generation, resumed_at)?;
                 }
-                self.check_fleet(state, &key, pool, budget, elapsed, |fleet, state| {
-                    let in_flight = state.reserved_replacements();
-                    budget::check_remediation(fleet, &uid, &in_flight, failures, clock.now())
-                })?;
+                let now = clock.now();
+                match resumed_at.filter(|at| self.ends_pause(proxy, *at, now)) {
+                    Some(at) => budget::check_resumed_remediation(proxy, failures, at, now)?,
+                    None => {
+                        self.check_fleet(state, &key, pool, budget, elapsed, |fleet, state| {
+                            let in_flight = state.reserved_replacements();
+                            budget::check_remediation(fleet, &uid, &in_flight, failures, now)
+                        })?
+                    },
+                }
                 state.replacing.insert(uid, elapsed);
             },
             Budget::Create => {
+                state.creates.record_none_found(&uid);
                 if FleetMember::new(proxy, resumed_at).lost {
                     self.check_fleet(state, &key, pool, budget, elapsed, |fleet, state| {
                         budget::check_recreation(fleet, &self.recreated(state, pool))
@@ -172,17 +193,30 @@ impl Budgets {
                 }
                 let limits = pool.and_then(|pool| pool.spec.limits.as_ref());
                 if let Some(limit) = limits.and_then(|limits| limits.creates_per_hour) {
-                    let ages = state.ages_of_creates(&uid, elapsed);
+                    let ages = state.creates.ages(&uid, elapsed);
                     budget::check_create_limit(&key.without_members(pool), limit, &ages)?;
                 }
-                // This comes last, because it records the try.
+                // These come after the limits, because they record the try.
+                if let Some(ends) = state.early_ends.get_mut(&Recipe::of(proxy, resumed_at)) {
+                    ends.begin_create(&uid, elapsed)?;
+                }
                 if let Some(failed) = state.failed.get_mut(&Place::of(proxy)) {
                     failed.begin_create(&uid, elapsed)?;
                 }
-                state.creating.insert(uid, elapsed);
+                state.begin_wait_for_spare(proxy, pool, elapsed);
+                state.check_wait_for_spare(&uid, elapsed)?;
+                state.creates.reserve(uid, elapsed);
             },
         }
         Ok(())
+    }
+
+    /// Whether a `kubectl px resume` lets this proxy replace its instance although many fail. Up to 0.7.0 it had no such
+    /// effect, and an upgrade must replace nothing. So an instance of those releases needs a resume since this process began.
+    fn ends_pause(&self, proxy: &Proxy, resumed_at: Timestamp, now: Timestamp) -> bool {
+        let is_news = self.took_over.get().is_some_and(|at| *at <= resumed_at);
+        (is_news || proxy.boot().is_some())
+            && budget::is_remediation_resumed(proxy, resumed_at, now)
     }
 
     /// Runs a check that needs all members. A large fleet that has just been denied this budget
@@ -234,13 +268,7 @@ impl Budgets {
             if let Some(failed) = state.failed.get_mut(&Place::of(proxy)) {
                 failed.record_found(&uid);
             }
-            let reservation = state.creating.remove(&uid);
-            if let Some(reserved_at) = reservation {
-                state.created.push(SuccessfulCreate {
-                    reserved_at,
-                    proxy_uid: uid,
-                });
-            }
+            state.creates.record_created(uid);
         });
     }
 
@@ -264,27 +292,55 @@ impl Budgets {
             let failed = state.failed.entry(Place::of(proxy)).or_default();
             let has_earlier_unanswered = failed.is_unanswered(&uid);
             failed.record(&uid, failure, elapsed);
-            let may_have_made_instance = has_earlier_unanswered
-                || matches!(failure, CreateFailure::NoResponse | CreateFailure::NeverRan);
-            if may_have_made_instance {
-                // The create keeps counting against `createsPerHour`.
+            if has_earlier_unanswered || failure == CreateFailure::NoResponse {
+                // The create may have made an instance, so it keeps counting against `createsPerHour`.
                 return;
             }
-            let was_reserved = state.creating.remove(&uid).is_some();
+            let was_reserved = state.creates.release(&uid);
             // If no create is reserved, the provider has refused one that it had accepted.
-            if !was_reserved
-                && failure == CreateFailure::Refused
-                && let Some(last) = state.created.iter().rposition(|it| it.proxy_uid == uid)
-            {
-                state.created.remove(last);
+            if !was_reserved && failure == CreateFailure::Refused {
+                state.creates.forget_last_created(&uid);
             }
+        });
+    }
+
+    /// Records that an instance has ended before it passed a probe. One from before `kubectl px resume` does not count.
+    pub(super) fn record_early_end(&self, proxy: &Proxy, clock: &dyn Clock) {
+        let resumed_at = last_resume(proxy, self.pool_of(proxy).as_deref());
+        let lifetime = proxy.boot().map(|boot| boot.since.0..=clock.now());
+        if lifetime
+            .zip(resumed_at)
+            .is_some_and(|(lifetime, at)| lifetime.contains(&at))
+        {
+            return;
+        }
+        self.edit(proxy, |state, uid| {
+            let ends = state.early_ends.entry(Recipe::of(proxy, resumed_at));
+            ends.or_default().record(&uid, clock.elapsed());
+        });
+    }
+
+    /// Forgets the instances that have ended early, because one like them has passed its first probe.
+    pub(super) fn record_first_probe(&self, proxy: &Proxy) {
+        let resumed_at = last_resume(proxy, self.pool_of(proxy).as_deref());
+        self.edit(proxy, |state, _| {
+            state.early_ends.remove(&Recipe::of(proxy, resumed_at));
         });
     }
 
     /// Releases the reservation of a create, because the Proxy is deleted and has no instance.
     pub(super) fn cancel_create(&self, proxy: &Proxy) {
         self.edit(proxy, |state, uid| {
-            state.creating.remove(&uid);
+            state.creates.release(&uid);
+        });
+    }
+
+    /// Records that the instance is gone, before the status shows it. Afterwards the pool may already have taken its spare
+    /// back, and not have deleted this member yet.
+    pub(super) fn record_gone(&self, proxy: &Proxy, elapsed: Duration) {
+        let pool = self.pool_of(proxy);
+        self.edit(proxy, |state, _| {
+            state.begin_wait_for_spare(proxy, pool.as_deref(), elapsed);
         });
     }
 
@@ -372,15 +428,10 @@ impl BudgetState {
             .retain(|_, at| within(*at, RESERVATION_TIMEOUT));
         self.lost
             .retain(|_, loss| within(loss.monotonic, budget::LOSS_WINDOW));
-        self.creating
+        self.creates.remove_expired(elapsed);
+        self.early_ends.retain(|_, ends| !ends.is_expired(elapsed));
+        self.awaiting_spare
             .retain(|_, at| within(*at, budget::CREATES_WINDOW));
-        // Checking all entries of `created` each time would take too long. They are roughly in the
-        // order of their times, so the list is cleaned only when its first entry has expired.
-        let is_recent =
-            |create: &SuccessfulCreate| within(create.reserved_at, budget::CREATES_WINDOW);
-        if self.created.first().is_some_and(|first| !is_recent(first)) {
-            self.created.retain(is_recent);
-        }
         self.failed
             .retain(|_, failed| failed.remove_expired(elapsed));
     }
@@ -390,17 +441,43 @@ impl BudgetState {
         self.replacing.keys().cloned().collect()
     }
 
-    /// The ages of the creates that count against the limit when this Proxy asks for one.
-    fn ages_of_creates(&self, uid: &str, elapsed: Duration) -> Vec<Duration> {
-        let created = self.created.iter().map(|create| create.reserved_at);
-        // A repeated create has the same instance name, so it makes no second instance.
-        let reserved = self
-            .creating
-            .iter()
-            .filter(|(by, _)| *by != uid)
-            .map(|(_, at)| *at);
-        let ages = created.chain(reserved).map(|at| elapsed.saturating_sub(at));
-        ages.filter(|age| *age < budget::CREATES_WINDOW).collect()
+    /// Begins a wait if this member has lost its machine while its pool keeps paid ones. A new member needs none, because
+    /// the pool takes those back before it creates one.
+    fn begin_wait_for_spare(
+        &mut self,
+        member: &Proxy,
+        pool: Option<&ProxyPool>,
+        elapsed: Duration,
+    ) {
+        let keeps_paid_machines = pool.is_some_and(|pool| {
+            let surplus = pool.status.as_ref().and_then(|it| it.surplus_replicas);
+            pool.spec.use_paid_time && surplus.is_some()
+        });
+        let has_had_machine =
+            member.has_instance() || member.boot().is_some() || termination_cause(member).is_some();
+        if keeps_paid_machines && has_had_machine {
+            let uid = member.uid().unwrap_or_default();
+            self.awaiting_spare.entry(uid).or_insert(elapsed);
+        }
+    }
+
+    /// Withholds the create of a waiting member for [`TIME_FOR_SPARE`]. A pool that has a spare deletes the member by then.
+    fn check_wait_for_spare(&mut self, uid: &str, elapsed: Duration) -> Result<(), Withheld> {
+        let Some(&since) = self.awaiting_spare.get(uid) else {
+            return Ok(());
+        };
+        let wait = (since + TIME_FOR_SPARE).saturating_sub(elapsed);
+        if wait.is_zero() {
+            self.awaiting_spare.remove(uid);
+            return Ok(());
+        }
+        Err(Withheld {
+            reason: c::REASON_AWAITING_SPARE,
+            message: "the pool may take back a surplus member whose machine is paid for; otherwise another instance is \
+                      created in a moment"
+                .into(),
+            retry_after: Some(wait),
+        })
     }
 }
 

@@ -9,20 +9,21 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crawl_api::conditions;
-use crawl_api::proxy::{Proxy, ProxyStatus};
+use crawl_api::proxy::{BootState, Proxy, ProxyStatus};
 use kube::runtime::controller::Action as Next;
 use kube::{Api, ResourceExt};
 use runtime_kit::{Classify, ErrorClass};
 use tracing::Instrument;
 
-use super::act::{self, ActionResult, Effect};
+use super::act::{self, ActionResult, Effect, Ending};
 use super::context::Context;
+use super::failed_creates::CreateFailure;
 use super::failure::Error;
 use super::plan::{self, Action};
 use super::probes::update_probes;
 use super::state::ProxyState;
 use super::status::{self, Pass};
-use super::{first_probe, object, own_metadata, read};
+use super::{boot, first_probe, object, own_metadata, read};
 use crate::post_params;
 use crate::watch::exists;
 
@@ -79,6 +80,7 @@ async fn run_pass(ctx: &Context, proxy: &Proxy) -> Result<Next, Error> {
     if ctx.states.is_outdated(proxy) {
         return Ok(Next::requeue(CACHE_RETRY));
     }
+    ctx.budgets.take_over(&*ctx.clock);
     let has_restored_metadata = Box::pin(own_metadata::restore(ctx, proxy)).await?;
     if has_restored_metadata {
         return Ok(Next::requeue(CACHE_RETRY));
@@ -138,10 +140,7 @@ async fn run_pass(ctx: &Context, proxy: &Proxy) -> Result<Next, Error> {
 
     // Update the state in memory. This comes last, because a refused write repeats the pass, which
     // would count a failed create twice.
-    if let Some(failure) = outcome.create_failure {
-        let elapsed = ctx.clock.elapsed();
-        ctx.budgets.record_create_failure(proxy, failure, elapsed);
-    }
+    record_result_of_create(ctx, proxy, &status, outcome.ending);
     update_probes(ctx, proxy, &observed, &status);
     if !exists(&ctx.proxies, proxy) {
         // It was deleted during the pass.
@@ -151,6 +150,30 @@ async fn run_pass(ctx: &Context, proxy: &Proxy) -> Result<Next, Error> {
         return Ok(Next::requeue(wait));
     }
     Ok(next)
+}
+
+/// Tells the budgets if the latest create has turned out to be a failure or a success.
+fn record_result_of_create(
+    ctx: &Context,
+    proxy: &Proxy,
+    status: &ProxyStatus,
+    ending: Option<Ending>,
+) {
+    let budgets = &ctx.budgets;
+    match ending {
+        Some(Ending::Refused) => {
+            budgets.record_create_failure(proxy, CreateFailure::Refused, ctx.clock.elapsed());
+        },
+        Some(Ending::Early) => budgets.record_early_end(proxy, &*ctx.clock),
+        None => {},
+    }
+    let has_passed = status
+        .boot
+        .as_ref()
+        .is_some_and(|it| it.state == BootState::Passed);
+    if has_passed && boot::is_unproven(proxy) {
+        budgets.record_first_probe(proxy);
+    }
 }
 
 /// Writes the status, and publishes events for what has changed.

@@ -48,7 +48,7 @@ impl Place {
     }
 }
 
-/// Why a create did not lead to a running instance.
+/// Why a create did not lead to an instance.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum CreateFailure {
     /// No request was made: a rate limit, or rejected credentials.
@@ -57,8 +57,6 @@ pub(super) enum CreateFailure {
     Refused,
     /// There was no response, so the instance may exist.
     NoResponse,
-    /// The instance did not run in time.
-    NeverRan,
 }
 
 #[derive(Debug)]

@@ -23,6 +23,7 @@ mod status;
 
 // Shared by the steps.
 mod attempt;
+mod boot;
 mod budget;
 mod budget_state;
 pub mod cloud_init;
@@ -30,6 +31,7 @@ mod cloud_init_errors;
 mod context;
 mod drain;
 mod dry_run;
+mod early_ends;
 mod failed_creates;
 mod failure;
 mod first_probe;

@@ -7,7 +7,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 
 /// The reasons that make a Proxy stalled, because they last until somebody acts. A missing Secret, or a missing permission
 /// to read it, is not among them, because the GitOps tool may be about to apply it from the same commit.
-const NEEDS_ACTION: [&str; 12] = [
+const NEEDS_ACTION: [&str; 13] = [
     c::REASON_UNKNOWN_PROVIDER,
     c::REASON_INVALID_SPEC,
     c::REASON_INVALID_REFERENCE,
@@ -17,6 +17,7 @@ const NEEDS_ACTION: [&str; 12] = [
     c::REASON_CREDENTIALS_REJECTED,
     c::REASON_FORBIDDEN,
     c::REASON_BOOTSTRAP_FAILING,
+    c::REASON_BOOTS_FAILING,
     c::REASON_MASS_EXTERNAL_DELETION,
     c::REASON_INVALID_HEALTH_CHECK,
     c::REASON_ADDRESS_NOT_ALLOWED,

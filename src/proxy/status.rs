@@ -9,7 +9,7 @@ mod provisioned;
 
 use crawl_api::conditions::{self as c, ConditionUpdate};
 use crawl_api::proxy::{
-    Billing, CreateAttempt, InstanceFailure, Proxy, ProxyStatus, TerminationCause,
+    Billing, BootState, CreateAttempt, InstanceFailure, Proxy, ProxyStatus, TerminationCause,
 };
 use crawl_api::proxy_secret::ProxySecret;
 use jiff::Timestamp;
@@ -22,7 +22,7 @@ use super::instance::InstanceDrift;
 use super::observed::{Observed, ReconcileMode};
 use super::plan::Action;
 use super::progress::compute_progress;
-use super::{attempt, instance, object};
+use super::{attempt, boot, instance, object};
 use crate::providers::Instance;
 use crate::references;
 
@@ -54,6 +54,7 @@ pub(super) struct Pass<'a> {
 ///   from the result.
 /// - `set_missing_key` reads the login from `set_credentials_secret`, and sets a condition that
 ///   `set_findings_of_probes` would remove.
+/// - `set_boot` reads the health.
 /// - Ready, the phase and the progress sum up the other conditions, so they come last.
 pub(super) fn compute_status(pass: &Pass<'_>) -> ProxyStatus {
     let mut builder = Builder {
@@ -76,6 +77,7 @@ pub(super) fn compute_status(pass: &Pass<'_>) -> ProxyStatus {
     builder.set_findings_of_probes();
     builder.set_missing_key();
     builder.set_healthy();
+    builder.set_boot();
     builder.set_ready();
     builder.status.phase = builder.phase();
     let conditions = &mut builder.status.conditions;
@@ -165,6 +167,30 @@ impl Builder<'_> {
         let since = c::api_time(instance.created);
         let whole_hours = self.pass.observed.whole_hours;
         self.status.billing = whole_hours.map(|hours| Billing::new(since, hours));
+    }
+
+    /// Records whether the latest instance has ever passed a probe.
+    fn set_boot(&mut self) {
+        let Pass {
+            proxy,
+            observed,
+            now,
+            ..
+        } = *self.pass;
+        if let Effect::InstanceFound { instance, .. } = self.pass.effect {
+            self.status.boot = Some(boot::begin(proxy, instance, now));
+            return;
+        }
+        let is_healthy = self.is_true(c::HEALTHY);
+        if let Some(boot) = &mut self.status.boot
+            && boot.state != BootState::Passed
+        {
+            boot.state = if is_healthy {
+                BootState::Passed
+            } else {
+                boot::next_state(boot, proxy, observed, now)
+            };
+        }
     }
 
     /// Records which credentials the proxy accepts: those that the instance was created with.

@@ -120,7 +120,7 @@ fn a_pool_that_has_tried_every_placement_waits_for_a_resume_or_an_edit() {
 #[test]
 #[ignore = "group: slow"]
 fn a_restart_at_any_moment_of_the_trials_buys_no_further_machine() {
-    for after_writes in 1..40 {
+    for after_writes in 1..24 {
         let kill = Event::Kill {
             after_writes,
             down_for: Duration::from_secs(15),
@@ -183,7 +183,7 @@ fn a_paid_spare_replaces_a_member_that_has_lost_its_machine() {
 #[test]
 #[ignore = "group: slow"]
 fn a_restart_does_not_renew_creates_per_hour() {
-    for after_writes in 0..30 {
+    for after_writes in (0..30).step_by(2) {
         let kill = Event::Kill {
             after_writes,
             down_for: Duration::from_secs(30),

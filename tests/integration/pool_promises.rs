@@ -1,12 +1,15 @@
 //! Tests those promises of docs/fleet/pools.md that depend on how Kubernetes really behaves, which `src/simulation` only imitates.
 
-use crawl_api::conditions as c;
 use crawl_api::pool::ProxyPool;
 use crawl_api::proxy::Proxy;
 use crawl_api::proxy_credentials::copy_name;
+use crawl_api::{conditions as c, names};
 use k8s_openapi::api::core::v1::Secret;
 use kube::api::{DeleteParams, ListParams, PostParams};
 use kube::{Api, ResourceExt};
+use mock_cloud::faults::{Behaviour, Fault, FaultRule, Op};
+use mock_cloud::model::Labels;
+use runtime_kit::{Clock, SystemClock};
 use serde_json::json;
 
 use crate::support::{
@@ -170,4 +173,45 @@ async fn a_mistyped_request_replaces_nothing_and_a_lone_token_replaces_all() {
             .unwrap()
             .is_none()
     );
+}
+
+/// The pool and its members remember failed boots in their status, so the CRDs have to keep those fields.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: slow"]
+async fn a_pool_whose_proxies_work_nowhere_stops_until_it_is_resumed() {
+    let env = Environment::new("failed-boots").await;
+    let _operator = env.operator();
+    let cloud = &env.cloud.client;
+    let behaviour = Behaviour::Dead;
+    let all_are_dead = FaultRule {
+        op: Op::Create,
+        zone: None,
+        count: 1000,
+        fault: Fault::Misbehave { behaviour },
+    };
+    cloud.add_fault(&all_are_dead).await.unwrap();
+    let mut spec = pool_spec(2);
+    spec.template.spec.provisioning_timeout_seconds = 5;
+    let placements = json!([{"zone": "local-b"}, {"zone": "local-c"}]);
+    spec.placements = serde_json::from_value(placements).unwrap();
+    let pools = env.pools();
+    create(&pools, &ProxyPool::new("eu", spec)).await;
+
+    wait_until(&pools, "eu", "the pool to stop", |pool| {
+        (pool?.condition(c::WITHHELD)?.reason == "BootsFailing").then_some(())
+    })
+    .await;
+    let bought = cloud.created_instances(&Labels::new()).await.unwrap();
+    let zones: Vec<_> = bought.iter().map(|it| it.zone.as_str()).collect();
+    assert_eq!(zones, ["local-b", "local-b", "local-c"]);
+
+    cloud.clear_faults().await.unwrap();
+    let now = SystemClock::new().now();
+    let resume = json!({"metadata": {"annotations": {names::ANNOTATION_RESUME: now}}});
+    patch(&pools, "eu", resume).await;
+    wait_until(&pools, "eu", "two ready members", |pool| {
+        let status = pool?.status.as_ref()?;
+        (status.ready_replicas == 2 && status.failed_boots.is_none()).then_some(())
+    })
+    .await;
 }

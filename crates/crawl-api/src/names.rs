@@ -104,7 +104,7 @@ pub const TAG_SPEC_HASH: &str = "crawl-spec-hash";
 pub const TAG_ATTEMPT: &str = "crawl-attempt";
 
 /// Annotation of a ProxyPool or Proxy: the RFC 3339 time at which somebody ran `kubectl px resume`. Instances that
-/// disappeared earlier no longer prevent the creation of new ones (`MassExternalDeletion`). Other values are
+/// disappeared or failed earlier no longer keep the operator from creating and replacing others. Other values are
 /// ignored.
 pub const ANNOTATION_RESUME: &str = "crawl.example.com/resume";
 

@@ -18,7 +18,7 @@ pub use self::parts::{
     AllowedNamespaces, ExternalMembers, ListSecretRef, ListSource, PoolLimits, PoolPlacement,
     PoolStrategy, ProxyTemplate, TemplateMetadata,
 };
-pub use self::status::ProxyPoolStatus;
+pub use self::status::{FailedBoots, FailedPlacement, ProxyPoolStatus};
 use crate::ban_replacement::ReplaceBanned;
 use crate::progress::NOT_OBSERVED;
 use crate::proxy::Proxy;

@@ -252,8 +252,8 @@ enum PxCommand {
     Why(Box<Why>),
     /// Let the operator continue after it has stopped creating or replacing instances.
     ///
-    /// If many instances disappear at once, the operator creates no new ones until you have found out
-    /// why and run this command. It also lets a pool replace banned members again after it has stopped.
+    /// If many instances disappear or fail at once, or new ones pass no probe, the operator waits until you have removed
+    /// the cause and run this command. Instances that still fail are then replaced, and lose their addresses. It also lets a pool replace banned members again after it has stopped.
     #[command(after_help = RESUME_EXAMPLES)]
     Resume(Box<Resume>),
     /// Explain and change AutoScalers.

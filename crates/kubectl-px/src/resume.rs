@@ -1,13 +1,13 @@
 //! `kubectl px resume`: lets the operator continue after it has stopped creating or replacing
 //! instances, for example because many have disappeared. The command sets an annotation with the
-//! present time.
+//! present time, and says what that will do.
 
 use std::process::ExitCode;
 
-use crawl_api::names;
 use crawl_api::pool::ProxyPool;
-use crawl_api::proxy::Proxy;
-use kube::api::Patch;
+use crawl_api::proxy::{BootState, Proxy};
+use crawl_api::{conditions as c, names};
+use kube::api::{ListParams, Patch};
 use runtime_kit::{Clock, SystemClock};
 use serde_json::json;
 
@@ -15,7 +15,7 @@ use crate::error::Error;
 use crate::existing::NamespacedKind;
 use crate::pool_flags::PoolFlags;
 use crate::session::{KubeFlags, Session, patch_params};
-use crate::terminal::{exit_code, print};
+use crate::terminal::{exit_code, print, print_warning};
 
 #[derive(Debug, clap::Args)]
 #[command(mut_arg("pool", |pool| pool.help("Pool to resume, as NAME or NAMESPACE/NAME")))]
@@ -50,12 +50,83 @@ impl Resume {
         }
         for pool in &pools {
             let session = self.kube.session_for_pool(Some(pool)).await?;
+            let effect = read_effect_on_pool(&session, &pool.name).await;
             annotate::<ProxyPool>(&session, &pool.name).await?;
+            warn_of(effect, &format!("pool {}", pool.name));
         }
         for name in &self.proxy {
-            annotate::<Proxy>(&self.kube.session().await?, name).await?;
+            let session = self.kube.session().await?;
+            let proxy = session.get::<Proxy>(name).await.ok();
+            annotate::<Proxy>(&session, name).await?;
+            warn_of(
+                proxy.as_ref().map(effect_on_proxy),
+                &format!("proxy {name}"),
+            );
         }
         Ok(())
+    }
+}
+
+/// What a resume does. If it does several things, the last of these counts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Effect {
+    Nothing,
+    Continues,
+    ReplacesMachines,
+}
+
+/// Returns `None` if the objects cannot be read. That is no error, because a resume needs only the permission to patch.
+async fn read_effect_on_pool(session: &Session, name: &str) -> Option<Effect> {
+    let pool = session.get::<ProxyPool>(name).await.ok()?;
+    let of_pool = ListParams::default().labels(&format!("{}={name}", names::LABEL_POOL));
+    let members = session.list::<Proxy>(&of_pool).await.ok()?.readable;
+    let effects = members.iter().map(effect_on_proxy);
+    effects.chain([effect_on_pool(&pool)]).max()
+}
+
+fn effect_on_pool(pool: &ProxyPool) -> Effect {
+    let has_failed_boots = pool
+        .status
+        .as_ref()
+        .is_some_and(|it| it.failed_boots.is_some());
+    let bans = pool.condition(c::BAN_REPLACEMENT);
+    if has_failed_boots || bans.is_some_and(|it| it.status == "False") {
+        Effect::Continues
+    } else {
+        Effect::Nothing
+    }
+}
+
+fn effect_on_proxy(proxy: &Proxy) -> Effect {
+    let Some(withheld) = proxy.condition(c::WITHHELD) else {
+        return Effect::Nothing;
+    };
+    // An instance that has never passed a probe has no address worth keeping.
+    let is_unproven = proxy.boot().is_some_and(|it| it.state != BootState::Passed);
+    match withheld.reason.as_str() {
+        c::REASON_REMEDIATION_PAUSED | c::REASON_BOOTSTRAP_FAILING | c::REASON_BOOTS_FAILING => {
+            if proxy.has_instance() && !is_unproven {
+                Effect::ReplacesMachines
+            } else {
+                Effect::Continues
+            }
+        },
+        c::REASON_MASS_EXTERNAL_DELETION => Effect::Continues,
+        // After creates that the cloud has refused, the operator keeps its pause.
+        c::REASON_CREATES_FAILING if is_unproven => Effect::Continues,
+        _ => Effect::Nothing,
+    }
+}
+
+fn warn_of(effect: Option<Effect>, object: &str) {
+    match effect {
+        Some(Effect::Nothing) => print_warning(&format!(
+            "there was nothing to resume in {object}. If it waits for something else, kubectl px doctor says for what"
+        )),
+        Some(Effect::ReplacesMachines) => print_warning(&format!(
+            "the machines of {object} that still fail their next probes are replaced, and lose their addresses"
+        )),
+        Some(Effect::Continues) | None => {},
     }
 }
 

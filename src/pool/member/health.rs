@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use crawl_api::conditions as c;
 use crawl_api::pool::ProxyPool;
-use crawl_api::proxy::{Phase, Proxy};
+use crawl_api::proxy::{BootState, Phase, Proxy};
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::ResourceExt;
@@ -31,6 +31,15 @@ pub(super) fn readiness(proxy: &Proxy) -> Readiness {
         Readiness::Failed
     } else {
         Readiness::NotReady
+    }
+}
+
+/// Whether the member waits for a machine, or for the first passed probe of one.
+pub(super) fn is_booting(proxy: &Proxy) -> bool {
+    match proxy.boot().map(|it| it.state) {
+        Some(BootState::Pending) => true,
+        Some(BootState::Failed) => false,
+        _ => !proxy.has_instance(),
     }
 }
 

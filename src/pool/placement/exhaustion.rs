@@ -200,7 +200,10 @@ fn describe_problem(
             "gives a member no machine"
         };
         // The member is about to be deleted, so only this text keeps the cloud's answer.
-        return Some(match refused.condition(c::PROVISIONED) {
+        let answer = refused.condition(c::PROVISIONED);
+        // If the cloud has sold the member a machine, then the brake on creates says what became of it.
+        let brake = refused.boot().and_then(|_| refused.condition(c::WITHHELD));
+        return Some(match brake.or(answer) {
             Some(answer) => format!("{what} ({}: {})", answer.reason, answer.message),
             None => what.into(),
         });

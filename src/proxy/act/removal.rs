@@ -9,13 +9,12 @@ use kube::ResourceExt;
 use runtime_kit::{Classify, ErrorClass};
 use serde_json::json;
 
-use super::{Effect, Executor, LOG_TARGET};
+use super::{Effect, Ending, Executor, LOG_TARGET};
 use crate::providers::{GoneCause, Provider};
 use crate::proxy::context::Context;
-use crate::proxy::failed_creates::CreateFailure;
 use crate::proxy::failure::{Error, ProvisioningFailure};
 use crate::proxy::in_memory_state::Creates;
-use crate::proxy::{naming, object};
+use crate::proxy::{boot, naming, object};
 
 impl Executor<'_> {
     /// Deletes the instance, unless the provider has just accepted such a request.
@@ -46,6 +45,9 @@ impl Executor<'_> {
             self.ctx.budgets.record_lost(self.proxy, &*self.ctx.clock);
         }
         self.failure = self.read_operation_error().await;
+        self.ctx
+            .budgets
+            .record_gone(self.proxy, self.ctx.clock.elapsed());
         let class = self.failure.as_ref().map(|failure| failure.class);
         let creates = if class == Some(ErrorClass::Quota) {
             // This create has made no instance, so later passes may rely on the list of all
@@ -56,12 +58,10 @@ impl Executor<'_> {
             Creates::Sent
         };
         self.ctx.in_memory.set_creates(self.proxy, creates);
-        self.create_failure = if self.failure.is_some() {
-            Some(CreateFailure::Refused)
-        } else if cause == Some(TerminationCause::ProvisioningTimedOut) {
-            Some(CreateFailure::NeverRan)
+        self.ending = if self.failure.is_some() {
+            Some(Ending::Refused)
         } else {
-            None
+            boot::has_ended_early(self.proxy, self.observed).then_some(Ending::Early)
         };
         Effect::InstanceGone
     }

@@ -1,6 +1,6 @@
 //! `ProxyPool.status`. Only the operator writes it.
 
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use kube::KubeSchema;
 use serde::{Deserialize, Serialize};
 
@@ -49,6 +49,9 @@ pub struct ProxyPoolStatus {
     /// BanReplacement explains it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ban_replacement: Option<BanReplacementStatus>,
+    /// The placements whose new machines have passed no probe. Present only while the pool looks for a better one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failed_boots: Option<FailedBoots>,
     /// The progress of each entry of `spec.replaceRequests`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[x_kube(merge_strategy = ListMerge::Map(vec!["token".into()]))]
@@ -62,4 +65,49 @@ pub struct ProxyPoolStatus {
     /// The metadata.generation that this status describes. It is -1 until the operator has seen the object.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub observed_generation: Option<i64>,
+}
+
+/// What a pool remembers about new machines that have passed no probe in time.
+#[derive(Serialize, Deserialize, KubeSchema, Clone, Debug, Default, PartialEq, Eq)]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct FailedBoots {
+    /// The placements that have had such a machine.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub placements: Vec<FailedPlacement>,
+    /// Whether the pool has tried all its placements, and buys no machine until you resume or edit it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub stopped: bool,
+    /// A hash of the annotation `crawl.example.com/resume`, and of the spec without `replicas`. If it changes, the pool
+    /// tries all placements again.
+    pub settings_hash: String,
+    /// When that hash last changed. Older machines do not count against their placements.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub edited: Option<Time>,
+}
+
+/// A placement in which a new machine has passed no probe in time.
+#[derive(Serialize, Deserialize, KubeSchema, Clone, Debug, PartialEq, Eq)]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct FailedPlacement {
+    /// Its position in `spec.placements`, from 0.
+    #[schemars(with = "i32")]
+    pub index: usize,
+    /// When the latest such machine was created.
+    pub since: Time,
+    /// Whether a machine has failed that was bought after an earlier one had failed here.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub repeated: bool,
+}
+
+impl FailedPlacement {
+    /// The first failure of the placement with this index.
+    pub fn new(index: usize, since: Time) -> Self {
+        Self {
+            index,
+            since,
+            repeated: false,
+        }
+    }
 }

@@ -126,6 +126,11 @@ impl Proxy {
         status.is_some_and(|status| status.provider_id.is_some())
     }
 
+    /// Whether the latest instance has ever passed a probe, if the status says so.
+    pub fn boot(&self) -> Option<&super::Boot> {
+        self.status.as_ref()?.boot.as_ref()
+    }
+
     /// The address of the proxy, once it has one. Probes and leases use this address only.
     pub fn endpoint(&self) -> Option<&Endpoint> {
         self.status.as_ref()?.endpoint.as_ref()

@@ -3,6 +3,7 @@
 //! This file has the spec, except for the objects in it, which are in [`parts`] and [`health_check`].
 
 pub mod billing;
+mod boot;
 pub mod health_check;
 pub mod instance_fields;
 mod methods;
@@ -16,6 +17,7 @@ use schemars::{JsonSchema, Schema};
 use serde::{Deserialize, Serialize};
 
 pub use self::billing::{Billing, WholeHours};
+pub use self::boot::{Boot, BootState};
 pub use self::health_check::{Expectations, HealthCheck};
 pub use self::instance_fields::{InstanceFields, ManagedFields};
 pub use self::methods::{NotAccepting, generated_secret_name};

@@ -5,7 +5,7 @@ use kube::KubeSchema;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::Billing;
+use super::{Billing, Boot};
 use crate::conditions;
 use crate::endpoint::Endpoint;
 use crate::logins::LoginKind;
@@ -223,6 +223,10 @@ pub struct ProxyStatus {
     /// How the instance is billed. Present only if its cloud charges for whole hours.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub billing: Option<Billing>,
+    /// Whether the latest instance has ever passed a probe. Instances that 0.7.0 or an earlier release has created have
+    /// none, and count as having passed one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub boot: Option<Boot>,
     /// The provider's operation that creates the instance. If the instance does not appear, the operator reads
     /// the error of this operation.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -132,7 +132,12 @@ fn missing_members_remedy(pool: &ProxyPool, members: &[Proxy], findings: &[Findi
     let is_stalled = stalled.is_some_and(|condition| {
         condition.status == "True" && condition.reason != c::REASON_MEMBERS_PAUSED
     });
-    let topics = [Topic::PausedPool, Topic::Correlated, Topic::Unhealthy];
+    let topics = [
+        Topic::PausedPool,
+        Topic::Correlated,
+        Topic::Unhealthy,
+        Topic::Postponed,
+    ];
     let progress = if is_stalled {
         POOL_IS_STALLED
     } else {

@@ -131,8 +131,19 @@ pub(crate) fn withheld_remedy(reason: &str, scope: &Scope) -> Remedy {
             "the instance is replaced when enough other proxies are available"
         },
         c::REASON_REMEDIATION_PAUSED => {
-            "find out why so many proxies fail. When fewer do, replacing continues"
+            return Remedy::run(
+                "find out why so many proxies fail, and remove the cause. To replace the machines that still fail \
+                 then, which loses their addresses, run",
+                resume,
+            );
         },
+        c::REASON_BOOTS_FAILING => {
+            return Remedy::run(
+                "check that the firewall admits the cluster, and that cloud-init works. Then let the pool buy machines again",
+                resume,
+            );
+        },
+        c::REASON_AWAITING_SPARE => "wait half a minute",
         c::REASON_REMEDIATION_BACKOFF => "the instance is replaced later, as the message says",
         c::REASON_BOOTSTRAP_FAILING => {
             return Remedy::run(
@@ -148,7 +159,9 @@ pub(crate) fn withheld_remedy(reason: &str, scope: &Scope) -> Remedy {
             );
         },
         c::REASON_CREATE_LIMIT => "wait up to an hour, or raise limits.createsPerHour",
-        c::REASON_CREATES_FAILING => "find out why other creates failed. The operator tries again",
+        c::REASON_CREATES_FAILING => {
+            "find out why the cloud refuses or stops new machines. The operator tries again, as the message says"
+        },
         c::REASON_MEMBER_UNREADABLE => "correct the field of the member that the message names",
         c::REASON_PAUSED | c::REASON_MEMBERS_PAUSED => {
             let advice = "unset spec.paused of the Proxy when you no longer need its machine";

@@ -363,9 +363,20 @@ async fn resuming_annotates_pools_and_proxies(
         .create(&PostParams::default(), &pool)
         .await
         .expect("created");
+    // The member us-1 waits after a mass deletion, and nothing holds eu-1 back.
     assert_eq!(
-        succeeds(cluster, &["resume", "us", "--proxy", "us-1"]),
-        "proxypool.crawl.example.com/us resumed\nproxy.crawl.example.com/us-1 resumed\n"
+        px(cluster, &["resume", "us", "--proxy", "us-1"]),
+        (
+            Some(0),
+            "proxypool.crawl.example.com/us resumed\nproxy.crawl.example.com/us-1 resumed\n".into(),
+            String::new()
+        )
+    );
+    let (code, _, stderr) = px(cluster, &["resume", "--proxy", "eu-1"]);
+    assert_eq!(code, Some(0));
+    assert!(
+        stderr.contains("nothing to resume in proxy eu-1"),
+        "{stderr}"
     );
     let has_resume_time = |annotations: &std::collections::BTreeMap<String, String>| {
         annotations[names::ANNOTATION_RESUME]

@@ -61,6 +61,7 @@ fn withheld_finding(problem: &SharedProblem<'_>, proxies: &[Proxy]) -> Finding {
         c::REASON_DISRUPTION_BUDGET
         | c::REASON_REMEDIATION_PAUSED
         | c::REASON_REMEDIATION_BACKOFF
+        | c::REASON_AWAITING_SPARE
         | c::REASON_CREATES_FAILING => Topic::Postponed,
         _ => Topic::Withheld,
     };

@@ -1,0 +1,257 @@
+//! Gets a pool out of *failed boots*, which are new machines that pass no probe in time. It does no I/O.
+//!
+//! Such a member has no address to lose, so the pool deletes it and creates another in a placement that has had no
+//! failed boot. That is a *trial*, and the other members follow only after it has passed a probe. When every placement
+//! has failed, the cause is probably not in the machines, so the pool *stops*: it buys nothing until its owner resumes
+//! or edits it.
+//!
+//! A move deletes the member that shows the failure, so `status.failedBoots` remembers the placements.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use crawl_api::conditions::{self as c, ConditionUpdate};
+use crawl_api::names;
+use crawl_api::pool::{FailedBoots, FailedPlacement, ProxyPool};
+use crawl_api::proxy::{BootState, DeletionPolicy, Proxy};
+use jiff::{SignedDuration, Timestamp};
+use kube::ResourceExt;
+
+use super::limits;
+use super::member::{Member, Readiness};
+use super::placement::{self, EXHAUSTED_FOR, PlacementState};
+use super::state::PoolState;
+use crate::spec_hash;
+
+/// What a pool knows about its failed boots in one pass.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Trials {
+    /// The value for `status.failedBoots`.
+    pub record: FailedBoots,
+    /// Whether members may move. They need a placement to go to, and the status must have stored `record`.
+    may_move: bool,
+    /// The number of members with a failed boot, including those that are being deleted.
+    failed_members: usize,
+}
+
+/// When the machine of a member was created, if its boot has failed and the pool may move the member. With the policy
+/// Abandon, the machine would keep running.
+pub(super) fn failed_since(member: &Proxy) -> Option<Timestamp> {
+    let boot = member.boot().filter(|it| it.state == BootState::Failed)?;
+    let has_to_stay = member.spec.paused || member.spec.deletion_policy == DeletionPolicy::Abandon;
+    (!has_to_stay).then_some(boot.since.0)
+}
+
+impl Trials {
+    /// Brings the pool's record up to date, and marks the placements that new members have to avoid as exhausted. Returns
+    /// `None` if there is nothing to remember.
+    pub(super) fn update(
+        pool: &ProxyPool,
+        members: &[Arc<Proxy>],
+        placements: &mut [PlacementState],
+        now: Timestamp,
+    ) -> Option<Self> {
+        let failed: Vec<_> = members
+            .iter()
+            .filter_map(|member| Some((&**member, failed_since(member)?)))
+            .collect();
+        if placements.is_empty() || (failed.is_empty() && stored(pool).is_none()) {
+            return None;
+        }
+        let record = compute_record(pool, members, &failed, now);
+        if failed.is_empty() && record.placements.is_empty() {
+            return None;
+        }
+        let money = money_for_trial(pool, members, &failed);
+        let has_destination = placements.iter().enumerate().any(|(index, it)| {
+            it.is_usable() && !has_failed(&record, index) && it.price() <= money
+        });
+        // A placement gets a second chance if no other has a machine to try, because one bad machine proves little.
+        for entry in &record.placements {
+            placements[entry.index].exhausted |=
+                has_destination || entry.repeated || record.stopped;
+        }
+        Some(Self {
+            may_move: has_destination && stored(pool) == Some(&record),
+            failed_members: failed.len(),
+            record,
+        })
+    }
+
+    /// A message for each placement whose failure the status does not have yet.
+    pub(super) fn announce(&self, pool: &ProxyPool) -> Vec<String> {
+        let is_new = |index| !stored(pool).is_some_and(|it| has_failed(it, index));
+        let indices = self.record.placements.iter().map(|it| it.index);
+        let announce = |index: usize| {
+            format!(
+                "a new machine in {} has passed no probe within provisioningTimeoutSeconds; the pool tries one member \
+                 elsewhere, where there is an alternative",
+                placement::describe(&pool.spec.placements[index])
+            )
+        };
+        indices.filter(|it| is_new(*it)).map(announce).collect()
+    }
+}
+
+fn stored(pool: &ProxyPool) -> Option<&FailedBoots> {
+    pool.status.as_ref()?.failed_boots.as_ref()
+}
+
+fn has_failed(record: &FailedBoots, index: usize) -> bool {
+    record.placements.iter().any(|it| it.index == index)
+}
+
+/// Adds the members in `failed` to the stored record, and removes what no longer counts.
+fn compute_record(
+    pool: &ProxyPool,
+    members: &[Arc<Proxy>],
+    failed: &[(&Proxy, Timestamp)],
+    now: Timestamp,
+) -> FailedBoots {
+    let mut record = stored(pool).cloned().unwrap_or_default();
+    let settings_hash = hash_settings(pool);
+    if record.settings_hash != settings_hash {
+        record.settings_hash = settings_hash;
+        record.placements.clear();
+        record.edited = stored(pool).map(|_| c::api_time(now));
+    }
+    // An edit of a Secret does not change the pool, but its members notice it.
+    let secret_edits = members.iter().filter_map(|it| secret_changed_since(it));
+    let edited = secret_edits
+        .max()
+        .max(record.edited.as_ref().map(|it| it.0));
+    let placements = &pool.spec.placements;
+    record
+        .placements
+        .retain(|it| Some(it.since.0) >= edited && it.index < placements.len());
+
+    let mut still_failing = Vec::new();
+    for &(member, since) in failed.iter().filter(|(_, since)| Some(*since) >= edited) {
+        for index in placement::indices_of(pool, member) {
+            add_failure(pool, &mut record.placements, index, since);
+            still_failing.push(index);
+        }
+    }
+    record
+        .placements
+        .retain(|it| still_failing.contains(&it.index) || !is_forgiven(pool, members, it, now));
+
+    let open = (0..placements.len()).filter(|index| !placements[*index].paused);
+    record.stopped = open.clone().count() > 1 && open.into_iter().all(|it| has_failed(&record, it));
+    record
+}
+
+/// A hash of all that an owner may change to end failed boots. `replicas` is left out, because an AutoScaler changes it.
+fn hash_settings(pool: &ProxyPool) -> String {
+    let mut spec = pool.spec.clone();
+    spec.replicas = 0;
+    let resume = pool.annotations().get(names::ANNOTATION_RESUME);
+    spec_hash::versioned("v1", &(spec, resume))
+}
+
+fn secret_changed_since(member: &Proxy) -> Option<Timestamp> {
+    let drifted = member.condition(c::DRIFTED)?;
+    (drifted.reason == c::REASON_SECRET_CHANGED).then_some(drifted.last_transition_time.0)
+}
+
+fn boot_timeout(pool: &ProxyPool) -> SignedDuration {
+    SignedDuration::from_secs(pool.spec.template.spec.provisioning_timeout_seconds.into())
+}
+
+fn add_failure(
+    pool: &ProxyPool,
+    entries: &mut Vec<FailedPlacement>,
+    index: usize,
+    since: Timestamp,
+) {
+    let Some(entry) = entries.iter_mut().find(|it| it.index == index) else {
+        entries.push(FailedPlacement::new(index, c::api_time(since)));
+        return;
+    };
+    entry.repeated |= since.duration_since(entry.since.0) >= boot_timeout(pool);
+    entry.since.0 = entry.since.0.max(since);
+}
+
+/// Whether a placement without failing members may be tried again. That needs a working machine that is no older than the
+/// one that failed. If that runs elsewhere, the placement is also avoided for a while, and until all members have moved.
+fn is_forgiven(
+    pool: &ProxyPool,
+    members: &[Arc<Proxy>],
+    entry: &FailedPlacement,
+    now: Timestamp,
+) -> bool {
+    let since_failure = now.duration_since(entry.since.0) - boot_timeout(pool);
+    let has_rested = Duration::try_from(since_failure).is_ok_and(|time| time >= EXHAUSTED_FOR);
+    let has_all_members = usize::try_from(pool.spec.replicas).is_ok_and(|it| members.len() >= it);
+    members
+        .iter()
+        .filter(|it| it.is_healthy() && it.boot().is_some_and(|boot| boot.since >= entry.since))
+        .any(|it| {
+            (has_rested && has_all_members)
+                || placement::indices_of(pool, it).contains(&entry.index)
+        })
+}
+
+/// What the limits allow a new member to cost once a member with a failed boot is gone.
+fn money_for_trial(
+    pool: &ProxyPool,
+    members: &[Arc<Proxy>],
+    failed: &[(&Proxy, Timestamp)],
+) -> limits::Price {
+    let price = |member: &Proxy| limits::price_of(pool, member).unwrap_or_default();
+    let Some(limit) = limits::price_limit(pool) else {
+        return limits::Price::MAX;
+    };
+    let spent = limits::sum(members.iter().map(|it| price(it)));
+    let freed = failed.iter().map(|(member, _)| price(member)).max();
+    limit.saturating_sub(spent.saturating_sub(freed.unwrap_or_default()))
+}
+
+/// The members with a failed boot that the pool deletes now, so that they are created again elsewhere. Outdated ones are
+/// left to the rolling update.
+pub(super) fn members_to_move(state: &PoolState) -> Vec<Member> {
+    let Some(trials) = &state.trials else {
+        return Vec::new();
+    };
+    if !trials.may_move || state.headroom.exceeded {
+        return Vec::new();
+    }
+    let is_in_good_placement = |member: &&Member| {
+        let index = member.placement;
+        index.is_some_and(|index| !has_failed(&trials.record, index))
+    };
+    let elsewhere = state.members.iter().filter(is_in_good_placement);
+    let ready = elsewhere
+        .clone()
+        .filter(|it| it.readiness == Readiness::Ready);
+    let latest_success = ready.map(|it| it.created).max();
+    let mut failed = state
+        .members
+        .iter()
+        .filter(|it| it.failed_boot.is_some() && !it.is_leaving());
+    let followers: Vec<_> = failed
+        .clone()
+        .filter(|it| it.failed_boot < latest_success)
+        .cloned()
+        .collect();
+    if !followers.is_empty() {
+        return state.first_batch(&followers);
+    }
+    let staying = state.live_members().filter(|it| it.failed_boot.is_some());
+    let is_one_moving = staying.count() < trials.failed_members || state.expected > 0;
+    let is_one_booting = elsewhere
+        .into_iter()
+        .any(|it| it.is_booting && !it.is_paused);
+    if is_one_moving || is_one_booting {
+        return Vec::new();
+    }
+    failed.next().cloned().into_iter().collect()
+}
+
+/// The condition `Withheld` of a pool that has stopped.
+pub(super) fn compute_stopped(state: &PoolState) -> Option<ConditionUpdate> {
+    let message = "a new machine has passed no probe in any placement, so the pool buys no more. Check that the firewall \
+                   admits the cluster and that cloud-init works, and then edit the pool or run: kubectl px resume";
+    let is_stopped = state.trials.as_ref()?.record.stopped;
+    is_stopped.then(|| ConditionUpdate::new(c::WITHHELD, true, c::REASON_BOOTS_FAILING, message))
+}

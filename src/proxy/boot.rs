@@ -1,0 +1,84 @@
+//! Follows an instance from its create to its first passed probe, for `status.boot`. It does no I/O.
+
+use crawl_api::conditions::api_time;
+use crawl_api::proxy::{Boot, BootState, Proxy, TerminationCause};
+use jiff::{SignedDuration, Timestamp};
+
+use super::instance::{ObservedInstance, observe_instance};
+use super::object::{termination_cause, unhealthy_time_left};
+use super::observed::Observed;
+use crate::providers::{GoneCause, Instance, InstanceState};
+
+fn is_time_up(proxy: &Proxy, created: Timestamp, now: Timestamp) -> bool {
+    let timeout = SignedDuration::from_secs(proxy.spec.provisioning_timeout_seconds.into());
+    now.duration_since(created) >= timeout
+}
+
+/// The boot of an instance that was just created, or found by its tags. One that has been running for long may have
+/// been in use before its Proxy lost track of it.
+pub(super) fn begin(proxy: &Proxy, instance: &Instance, now: Timestamp) -> Boot {
+    if instance.state == InstanceState::Running && is_time_up(proxy, instance.created, now) {
+        Boot::new(api_time(instance.created), BootState::Passed)
+    } else {
+        Boot::new(api_time(now), BootState::Pending)
+    }
+}
+
+/// The state of a boot that has passed no probe. It stays as it is once the instance is being removed.
+pub(super) fn next_state(
+    boot: &Boot,
+    proxy: &Proxy,
+    observed: &Observed,
+    now: Timestamp,
+) -> BootState {
+    if termination_cause(proxy).is_some() {
+        return boot.state;
+    }
+    let has_failed = match observe_instance(proxy, observed, now) {
+        ObservedInstance::Starting { overdue } => overdue,
+        ObservedInstance::Running { failing } => {
+            failing || (is_time_up(proxy, boot.since.0, now) && is_at_fault(proxy, observed, now))
+        },
+        ObservedInstance::Missing
+        | ObservedInstance::NotVisibleYet
+        | ObservedInstance::PerhapsCreated
+        | ObservedInstance::ReissuedAddress
+        | ObservedInstance::Stopping
+        | ObservedInstance::Stopped => return boot.state,
+    };
+    if has_failed {
+        BootState::Failed
+    } else {
+        BootState::Pending
+    }
+}
+
+/// Whether probes fail for a reason that another instance may remove.
+fn is_at_fault(proxy: &Proxy, observed: &Observed, now: Timestamp) -> bool {
+    let verdict = observed.verdict.as_ref();
+    let has_other_cause = verdict.is_some_and(|it| it.correlated_failure.is_some());
+    unhealthy_time_left(proxy, now).is_some() && !has_other_cause
+}
+
+/// Whether the status shows that the latest instance has never passed a probe.
+pub(super) fn is_unproven(proxy: &Proxy) -> bool {
+    proxy.boot().is_some_and(|it| it.state != BootState::Passed)
+}
+
+/// Whether the instance that is gone counts as a failed create. It does not if it has passed a probe, if the owner has
+/// asked for another, or if the cloud has taken it back as a spot instance.
+pub(super) fn has_ended_early(proxy: &Proxy, observed: &Observed) -> bool {
+    use TerminationCause::{
+        AddressReissued, InstanceLost, ObjectDeleted, Preempted, ProvisioningTimedOut, SpecChanged,
+        UnhealthyTimedOut,
+    };
+    let is_spot = proxy.spec.placement.as_ref().is_some_and(|it| it.spot);
+    let is_reclaimed = observed.gone == Some(GoneCause::Reclaimed);
+    let is_failure = match termination_cause(proxy) {
+        Some(ProvisioningTimedOut | UnhealthyTimedOut) => true,
+        Some(Preempted) => !is_spot,
+        Some(InstanceLost) | None => !(is_spot && is_reclaimed),
+        Some(AddressReissued | SpecChanged | ObjectDeleted) => false,
+    };
+    is_failure && is_unproven(proxy)
+}
