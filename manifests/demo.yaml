@@ -1762,6 +1762,28 @@ spec:
                 - since
                 - wholeHours
                 type: object
+              boot:
+                description: >-
+                  Whether the latest instance has ever passed a probe. Instances that 0.7.0 or an
+                  earlier release has created have none, and count as having passed one.
+                properties:
+                  since:
+                    description: When the instance was created.
+                    format: date-time
+                    type: string
+                  state:
+                    description: >-
+                      Passed once the instance has passed a probe. Until then it is Pending, or
+                      Failed if its time is up.
+                    enum:
+                    - Pending
+                    - Passed
+                    - Failed
+                    type: string
+                required:
+                - since
+                - state
+                type: object
               conditions:
                 description: >-
                   Provisioned, Healthy and Ready. Drained, Withheld, Flapping, Open,
@@ -3204,6 +3226,53 @@ spec:
                 description: "Members that the pool should have: `spec.replicas`, or the number of endpoints in its list."
                 format: int32
                 type: integer
+              failedBoots:
+                description: >-
+                  The placements whose new machines have passed no probe. Present only while the
+                  pool looks for a better one.
+                properties:
+                  edited:
+                    description: >-
+                      When that hash last changed. Older machines do not count against their
+                      placements.
+                    format: date-time
+                    type: string
+                  placements:
+                    description: The placements that have had such a machine.
+                    items:
+                      description: A placement in which a new machine has passed no probe in time.
+                      properties:
+                        index:
+                          description: Its position in `spec.placements`, from 0.
+                          format: int32
+                          type: integer
+                        repeated:
+                          description: >-
+                            Whether a machine has failed that was bought after an earlier one had failed
+                            here.
+                          type: boolean
+                        since:
+                          description: When the latest such machine was created.
+                          format: date-time
+                          type: string
+                      required:
+                      - index
+                      - since
+                      type: object
+                    type: array
+                  settingsHash:
+                    description: >-
+                      A hash of the annotation `crawl.example.com/resume`, and of the spec without
+                      `replicas`. If it changes, the pool tries all placements again.
+                    type: string
+                  stopped:
+                    description: >-
+                      Whether the pool has tried all its placements, and buys no machine until you
+                      resume or edit it.
+                    type: boolean
+                required:
+                - settingsHash
+                type: object
               growsForCooldowns:
                 description: >-
                   Whether an AutoScaler with `countCooldown` adds members when exits are in
