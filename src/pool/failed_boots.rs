@@ -19,6 +19,7 @@ use kube::ResourceExt;
 
 use super::limits;
 use super::member::{Member, Readiness};
+use super::obstacles::first_few;
 use super::placement::{self, EXHAUSTED_FOR, PlacementState};
 use super::state::PoolState;
 use crate::spec_hash;
@@ -68,8 +69,9 @@ impl Trials {
         });
         // A placement gets a second chance if no other has a machine to try, because one bad machine proves little.
         for entry in &record.placements {
-            placements[entry.index].exhausted |=
-                has_destination || entry.repeated || record.stopped;
+            let state = &mut placements[entry.index];
+            state.has_failed_boots = has_destination || entry.repeated || record.stopped;
+            state.exhausted |= state.has_failed_boots;
         }
         Some(Self {
             may_move: has_destination && stored(pool) == Some(&record),
@@ -248,10 +250,20 @@ pub(super) fn members_to_move(state: &PoolState) -> Vec<Member> {
     failed.next().cloned().into_iter().collect()
 }
 
+/// Names the placements that the pool avoids because of failed boots, and says how to end that.
+pub(super) fn describe_avoided(state: &PoolState) -> Option<String> {
+    let avoided = state.placements.iter().filter(|it| it.has_failed_boots);
+    let names = first_few(avoided.map(|it| placement::describe(&it.placement)))?;
+    Some(format!(
+        "new machines have passed no probe in {names}, where kubectl px resume lets the pool try again"
+    ))
+}
+
 /// The condition `Withheld` of a pool that has stopped.
 pub(super) fn compute_stopped(state: &PoolState) -> Option<ConditionUpdate> {
-    let message = "a new machine has passed no probe in any placement, so the pool buys no more. Check that the firewall \
-                   admits the cluster and that cloud-init works, and then edit the pool or run: kubectl px resume";
+    let message = "new machines have failed to pass a probe in every placement, so the pool buys no more. Check that the \
+                   firewall admits the cluster and that cloud-init works, and then edit the pool or run kubectl px resume, \
+                   which replaces the machines that still fail";
     let is_stopped = state.trials.as_ref()?.record.stopped;
     is_stopped.then(|| ConditionUpdate::new(c::WITHHELD, true, c::REASON_BOOTS_FAILING, message))
 }

@@ -41,7 +41,7 @@ pub(super) struct Headroom {
 pub(super) enum LimitedBy {
     /// All placements are paused.
     PausedPlacements,
-    /// A new machine has passed no probe in any placement.
+    /// New machines have failed to pass a probe in every placement.
     FailedBoots,
     /// `limits.replicas`.
     Replicas(u32),
@@ -223,6 +223,7 @@ mod tests {
                 ..PoolPlacement::default()
             },
             exhausted: false,
+            has_failed_boots: false,
             has_reached_quota: false,
         }
     }

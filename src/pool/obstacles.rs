@@ -5,6 +5,7 @@
 use crawl_api::conditions::{self as c, ConditionUpdate};
 use jiff::{SignedDuration, Timestamp};
 
+use super::failed_boots::describe_avoided;
 use super::limits::LimitedBy;
 use super::member::Member;
 use super::rollout::{Rollout, Step};
@@ -36,6 +37,9 @@ pub(super) fn describe_wait(state: &PoolState, needs_new_members: bool) -> Strin
         .unwrap_or_default();
     if needs_new_members && state.headroom.limited_by == Some(LimitedBy::PausedPlacements) {
         clause += "; every placement is paused, so no member is created";
+    }
+    if let Some(avoided) = describe_avoided(state) {
+        clause = format!("{clause}; {avoided}");
     }
     if let Some(remedy) = state.members.iter().find_map(|it| it.stock_remedy.as_ref()) {
         clause = format!("{clause}; {remedy}");

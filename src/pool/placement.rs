@@ -27,6 +27,8 @@ pub(super) struct PlacementState {
     pub placement: PoolPlacement,
     /// It has given a member no machine recently.
     pub exhausted: bool,
+    /// It is exhausted because its new machines pass no probe, so a member there would cost money for nothing.
+    pub has_failed_boots: bool,
     /// It has reached a quota recently, so its old members may have to make room for their successors.
     pub has_reached_quota: bool,
 }
@@ -42,16 +44,16 @@ impl PlacementState {
     }
 }
 
-/// The placements for new members, in order of preference: those that are usable, or the first one
-/// that is not paused if all are exhausted.
+/// The placements for new members, in order of preference: those that are usable. If all are exhausted, it is the
+/// first that is not paused, and if possible one whose machines have not failed.
 pub(super) fn candidates(placements: &[PlacementState]) -> Vec<usize> {
     let usable: Vec<_> = (0..placements.len())
         .filter(|index| placements[*index].is_usable())
         .collect();
     if usable.is_empty() {
-        let first = placements
-            .iter()
-            .position(|placement| !placement.placement.paused);
+        let first = (0..placements.len())
+            .filter(|index| !placements[*index].placement.paused)
+            .min_by_key(|index| placements[*index].has_failed_boots);
         return first.into_iter().collect();
     }
     usable

@@ -22,6 +22,7 @@ use crawl_api::pool::ProxyPool;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 
 use super::deletion_order::{self, Purpose};
+use super::failed_boots::describe_avoided;
 use super::limits::LimitedBy;
 use super::member::{Member, Outdated, Readiness};
 use super::placement::PlacementState;
@@ -400,9 +401,14 @@ fn room_for_successors(state: &PoolState) -> usize {
 }
 
 /// Whether a new member gets no machine, no other placement is left to try, and a deletion would free a quota. If only stock is
-/// lacking, the old members stay, because the cloud would sell a freed machine to somebody else.
+/// lacking, the old members stay, because the cloud would sell a freed machine to somebody else. They also stay
+/// if new machines have passed no probe, because the template may be the cause.
 fn is_surge_refused(state: &PoolState, new: &[&Member]) -> bool {
-    if state.placements.iter().any(PlacementState::is_usable) {
+    if state
+        .placements
+        .iter()
+        .any(|it| it.is_usable() || it.has_failed_boots)
+    {
         return false;
     }
     let has_reached_quota = state.placements.iter().any(|it| it.has_reached_quota);
@@ -431,11 +437,19 @@ pub(super) fn moves_elsewhere(state: &PoolState, member: &Member) -> bool {
 }
 
 /// The failures of successors if more than a tenth of them fail. A member that can still try another placement has not failed.
+///
+/// One that gets no machine has failed if the machines of other placements have passed no probe.
 fn halting_failures(state: &PoolState, successors: &[&Member]) -> Vec<String> {
+    let avoided = describe_avoided(state);
+    let failure = |member: &Member| {
+        let elsewhere = avoided.as_ref().filter(|_| member.relocatable);
+        let without_machine = elsewhere.map(|it| format!("it gets no machine, and {it}"));
+        member.failure.clone().or(without_machine)
+    };
     let failures: Vec<_> = successors
         .iter()
         .filter(|member| !moves_elsewhere(state, member))
-        .filter_map(|member| Some(format!("{}: {}", member.name, member.failure.as_ref()?)))
+        .filter_map(|member| Some(format!("{}: {}", member.name, failure(member)?)))
         .collect();
     if failures.len() * 10 > successors.len() {
         failures

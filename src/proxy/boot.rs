@@ -4,7 +4,7 @@ use crawl_api::conditions::api_time;
 use crawl_api::proxy::{Boot, BootState, Proxy, TerminationCause};
 use jiff::{SignedDuration, Timestamp};
 
-use super::instance::{ObservedInstance, observe_instance};
+use super::instance::{ObservedInstance, has_other_cause, observe_instance};
 use super::object::{termination_cause, unhealthy_time_left};
 use super::observed::Observed;
 use crate::providers::{GoneCause, Instance, InstanceState};
@@ -37,7 +37,9 @@ pub(super) fn next_state(
     let has_failed = match observe_instance(proxy, observed, now) {
         ObservedInstance::Starting { overdue } => overdue,
         ObservedInstance::Running { failing } => {
-            failing || (is_time_up(proxy, boot.since.0, now) && is_at_fault(proxy, observed, now))
+            let is_at_fault =
+                unhealthy_time_left(proxy, now).is_some() && !has_other_cause(proxy, observed);
+            failing || (is_at_fault && is_time_up(proxy, boot.since.0, now))
         },
         ObservedInstance::Missing
         | ObservedInstance::NotVisibleYet
@@ -53,16 +55,13 @@ pub(super) fn next_state(
     }
 }
 
-/// Whether probes fail for a reason that another instance may remove.
-fn is_at_fault(proxy: &Proxy, observed: &Observed, now: Timestamp) -> bool {
-    let verdict = observed.verdict.as_ref();
-    let has_other_cause = verdict.is_some_and(|it| it.correlated_failure.is_some());
-    unhealthy_time_left(proxy, now).is_some() && !has_other_cause
+/// Whether the latest instance has passed a probe. One of 0.7.0 or earlier has no `status.boot`, and may have.
+pub(super) fn may_have_served(proxy: &Proxy) -> bool {
+    has_had_instance(proxy) && !proxy.is_unproven()
 }
 
-/// Whether the status shows that the latest instance has never passed a probe.
-pub(super) fn is_unproven(proxy: &Proxy) -> bool {
-    proxy.boot().is_some_and(|it| it.state != BootState::Passed)
+pub(super) fn has_had_instance(proxy: &Proxy) -> bool {
+    proxy.has_instance() || proxy.boot().is_some() || termination_cause(proxy).is_some()
 }
 
 /// Whether the instance that is gone counts as a failed create. It does not if it has passed a probe, if the owner has
@@ -80,5 +79,5 @@ pub(super) fn has_ended_early(proxy: &Proxy, observed: &Observed) -> bool {
         Some(InstanceLost) | None => !(is_spot && is_reclaimed),
         Some(AddressReissued | SpecChanged | ObjectDeleted) => false,
     };
-    is_failure && is_unproven(proxy)
+    is_failure && proxy.is_unproven()
 }

@@ -245,8 +245,7 @@ pub(super) fn check_resumed_remediation(
     })
 }
 
-/// Checks that the pool has not stopped buying machines. It then replaces none either, because that would only cost
-/// an address.
+/// Checks that the pool has not stopped buying machines.
 pub(super) fn check_pool_buys(pool: &ProxyPool) -> Result<(), Withheld> {
     let failed_boots = pool.status.as_ref().and_then(|it| it.failed_boots.as_ref());
     if !failed_boots.is_some_and(|it| it.stopped) {
@@ -255,7 +254,7 @@ pub(super) fn check_pool_buys(pool: &ProxyPool) -> Result<(), Withheld> {
     Err(Withheld {
         reason: c::REASON_BOOTS_FAILING,
         message: format!(
-            "pool {} buys no machines, because a new one has passed no probe in any of its placements. Remove the cause, \
+            "pool {} buys no machines, because new ones have failed to pass a probe in every placement. Remove the cause, \
              and run: kubectl px resume",
             pool.name_any()
         ),
@@ -307,12 +306,10 @@ pub(crate) fn recent_failures(
 /// proxies that lost theirs within [`LOSS_WINDOW`] and have a new one already.
 pub(super) fn check_recreation(fleet: &Fleet, recreated: &[String]) -> Result<(), Withheld> {
     let total = fleet.members.len();
-    let recreated: HashSet<_> = recreated.iter().collect();
-    let lost = fleet
-        .members
-        .iter()
-        .filter(|member| member.lost || recreated.contains(&member.uid))
-        .count();
+    // A proxy that its pool has deleted since, in favour of a spare, is only in `recreated`.
+    let waiting = fleet.members.iter().filter(|member| member.lost);
+    let lost: HashSet<_> = waiting.map(|member| &member.uid).chain(recreated).collect();
+    let lost = lost.len();
     if lost < LOSS_MINIMUM || lost * LOSS_SHARE <= total {
         return Ok(());
     }

@@ -28,10 +28,10 @@ use runtime_kit::Clock;
 use self::creates::RecentCreates;
 use self::waking::PoolSettings;
 pub use self::waking::withheld_members;
+use super::boot;
 use super::budget::{self, Budget, Fleet, FleetMember, Withheld};
 use super::early_ends::{EarlyEnds, Recipe};
 use super::failed_creates::{CreateFailure, FailedCreates, Place};
-use super::object::termination_cause;
 
 /// How long a reserved replacement counts if the object never shows it.
 const RESERVATION_TIMEOUT: Duration = Duration::from_secs(30);
@@ -155,7 +155,10 @@ impl Budgets {
         let state = states.entry(key.clone()).or_default();
         state.remove_expired(elapsed);
         let pool = pool.as_deref();
-        if let Some(pool) = pool {
+        // A machine that has served is replaced as ever. Otherwise a bad update would let the old members die out.
+        if let Some(pool) = pool
+            && !boot::may_have_served(proxy)
+        {
             budget::check_pool_buys(pool)?;
         }
         match budget {
@@ -453,9 +456,7 @@ impl BudgetState {
             let surplus = pool.status.as_ref().and_then(|it| it.surplus_replicas);
             pool.spec.use_paid_time && surplus.is_some()
         });
-        let has_had_machine =
-            member.has_instance() || member.boot().is_some() || termination_cause(member).is_some();
-        if keeps_paid_machines && has_had_machine {
+        if keeps_paid_machines && boot::has_had_instance(member) {
             let uid = member.uid().unwrap_or_default();
             self.awaiting_spare.entry(uid).or_insert(elapsed);
         }

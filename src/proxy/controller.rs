@@ -23,7 +23,7 @@ use super::plan::{self, Action};
 use super::probes::update_probes;
 use super::state::ProxyState;
 use super::status::{self, Pass};
-use super::{boot, first_probe, object, own_metadata, read};
+use super::{first_probe, object, own_metadata, read};
 use crate::post_params;
 use crate::watch::exists;
 
@@ -171,7 +171,7 @@ fn record_result_of_create(
         .boot
         .as_ref()
         .is_some_and(|it| it.state == BootState::Passed);
-    if has_passed && boot::is_unproven(proxy) {
+    if has_passed && proxy.is_unproven() {
         budgets.record_first_probe(proxy);
     }
 }

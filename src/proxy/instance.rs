@@ -219,9 +219,17 @@ fn is_failing(proxy: &Proxy, observed: &Observed, now: Timestamp) -> bool {
     if is_delete_sent(proxy, TerminationCause::UnhealthyTimedOut) {
         return true;
     }
+    time_to_recover(proxy, observed, now) == Some(Duration::ZERO)
+        && !has_other_cause(proxy, observed)
+}
+
+/// Whether something other than the instance probably makes its probes fail. New instances that share a Secret fail
+/// together in a bad zone too, so for them that is no sign of another cause.
+pub(super) fn has_other_cause(proxy: &Proxy, observed: &Observed) -> bool {
     let verdict = observed.verdict.as_ref();
-    let has_other_cause = verdict.is_some_and(|verdict| verdict.correlated_failure.is_some());
-    time_to_recover(proxy, observed, now) == Some(Duration::ZERO) && !has_other_cause
+    let correlated = verdict.and_then(|it| it.correlated_failure.as_ref());
+    correlated
+        .is_some_and(|it| it.reason != conditions::REASON_VENDOR_FAILING || !proxy.is_unproven())
 }
 
 /// How much longer an unhealthy instance may take to recover. `None` if no timeout runs.

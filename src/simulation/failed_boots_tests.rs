@@ -144,6 +144,43 @@ fn one_bad_machine_stops_no_pool_whose_other_placement_is_sold_out() {
 
 #[test]
 #[ignore = "group: slow"]
+fn a_bad_template_costs_no_machine_to_make_room_in_another_placement() {
+    let events = [
+        (0, Event::Edit(Edit::TogglePause("a"))),
+        (0, Event::Edit(Edit::Scale(3))),
+        (3, Event::Edit(Edit::TogglePause("a"))),
+        (0, Event::ZoneQuota("b", 0)),
+        (0, Event::ChangeCloudInit { works: false }),
+        (90, NOTHING),
+    ];
+    let outcome = run_without_breach(&History::of_plain_pool(0, &["a", "b"], &events));
+    let story = &outcome.story;
+    let end = Duration::from_mins(93);
+    let serving = outcome.machines.iter().filter(|it| it.serves(end));
+    assert_eq!(serving.count(), 3, "{story}");
+    assert!(bought(&outcome, 3, 93).len() <= 3, "{story}");
+    assert!(
+        story.contains("eu has Progressing=False (RolloutHalted"),
+        "{story}"
+    );
+}
+
+#[test]
+#[ignore = "group: slow"]
+fn a_pool_that_has_stopped_still_replaces_a_machine_that_has_served() {
+    let events = [
+        (3, Event::ChangeCloudInit { works: false }),
+        // One of these two members is the old one, and the other has no machine that serves.
+        (40, Event::Preempt(Pick(0))),
+        (0, Event::Preempt(Pick(1))),
+    ];
+    let outcome = run_without_breach(&History::of_plain_pool(1, &["a", "b"], &events));
+    assert_eq!(places(&outcome, 3, 43), ["a", "b"], "{}", outcome.story);
+    assert_eq!(bought(&outcome, 43, 46).len(), 1, "{}", outcome.story);
+}
+
+#[test]
+#[ignore = "group: slow"]
 fn machines_that_have_worked_and_fail_together_stay_until_the_owner_resumes() {
     let events = [
         // A resume says nothing about later failures.

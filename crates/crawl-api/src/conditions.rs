@@ -278,7 +278,7 @@ pub const REASON_CREATE_LIMIT: &str = "CreateLimit";
 pub const REASON_DRY_RUN: &str = "DryRun";
 /// Several creates failed, or their instances ended before they passed a probe. The next attempt waits.
 pub const REASON_CREATES_FAILING: &str = "CreatesFailing";
-/// A new machine has passed no probe in any placement of the pool. It buys no more until somebody edits it or runs
+/// New machines have failed to pass a probe in every placement of the pool. It buys no more until somebody edits it or runs
 /// `kubectl px resume`.
 pub const REASON_BOOTS_FAILING: &str = "BootsFailing";
 /// The member has lost its machine, and waits a moment in case its pool has a paid one to take back.

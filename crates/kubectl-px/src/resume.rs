@@ -5,7 +5,7 @@
 use std::process::ExitCode;
 
 use crawl_api::pool::ProxyPool;
-use crawl_api::proxy::{BootState, Proxy};
+use crawl_api::proxy::Proxy;
 use crawl_api::{conditions as c, names};
 use kube::api::{ListParams, Patch};
 use runtime_kit::{Clock, SystemClock};
@@ -101,19 +101,14 @@ fn effect_on_proxy(proxy: &Proxy) -> Effect {
     let Some(withheld) = proxy.condition(c::WITHHELD) else {
         return Effect::Nothing;
     };
-    // An instance that has never passed a probe has no address worth keeping.
-    let is_unproven = proxy.boot().is_some_and(|it| it.state != BootState::Passed);
     match withheld.reason.as_str() {
-        c::REASON_REMEDIATION_PAUSED | c::REASON_BOOTSTRAP_FAILING | c::REASON_BOOTS_FAILING => {
-            if proxy.has_instance() && !is_unproven {
-                Effect::ReplacesMachines
-            } else {
-                Effect::Continues
-            }
-        },
-        c::REASON_MASS_EXTERNAL_DELETION => Effect::Continues,
+        // An instance that has never passed a probe has no address worth keeping.
+        c::REASON_REMEDIATION_PAUSED if !proxy.is_unproven() => Effect::ReplacesMachines,
+        c::REASON_REMEDIATION_PAUSED
+        | c::REASON_BOOTSTRAP_FAILING
+        | c::REASON_MASS_EXTERNAL_DELETION => Effect::Continues,
         // After creates that the cloud has refused, the operator keeps its pause.
-        c::REASON_CREATES_FAILING if is_unproven => Effect::Continues,
+        c::REASON_CREATES_FAILING if proxy.is_unproven() => Effect::Continues,
         _ => Effect::Nothing,
     }
 }

@@ -107,6 +107,7 @@ impl PoolMemory {
         PlacementState {
             placement: placement.clone(),
             exhausted: has_problem_now || (remembered.is_some() && !is_below_quota),
+            has_failed_boots: false, // `Trials::update` sets this
             has_reached_quota: quota.is_some(),
         }
     }
@@ -200,13 +201,11 @@ fn describe_problem(
             "gives a member no machine"
         };
         // The member is about to be deleted, so only this text keeps the cloud's answer.
-        let answer = refused.condition(c::PROVISIONED);
-        // If the cloud has sold the member a machine, then the brake on creates says what became of it.
-        let brake = refused.boot().and_then(|_| refused.condition(c::WITHHELD));
-        return Some(match brake.or(answer) {
-            Some(answer) => format!("{what} ({}: {})", answer.reason, answer.message),
-            None => what.into(),
-        });
+        let causes = [c::PROVISIONED, c::WITHHELD]
+            .into_iter()
+            .filter_map(|type_| refused.condition(type_))
+            .map(|it| format!(" ({}: {})", it.reason, it.message));
+        return Some(format!("{what}{}", causes.collect::<String>()));
     }
     let preemptions = members
         .iter()

@@ -29,7 +29,7 @@ fn check_purchase(world: &World, machine: &Machine) -> Result<(), Breach> {
     if machine.is_of_pool() {
         paid_time::check_purchase(world)?;
         check_creates_per_hour(world)?;
-        check_end_of_trials(world)?;
+        check_end_of_trials(world, machine)?;
     }
     Ok(())
 }
@@ -59,8 +59,8 @@ fn check_rate_after_early_ends(world: &World, place: &str) -> Result<(), Breach>
 }
 
 /// Checks that a pool buys nothing after it has waited in vain for a new machine in each of several placements, unless
-/// something has happened since.
-fn check_end_of_trials(world: &World) -> Result<(), Breach> {
+/// something has happened since, or the new machine replaces one that has served.
+fn check_end_of_trials(world: &World, new: &Machine) -> Result<(), Breach> {
     let now = world.now();
     let Some(pool) = world.live_pool() else {
         return Ok(());
@@ -80,7 +80,15 @@ fn check_end_of_trials(world: &World) -> Result<(), Breach> {
     };
     let are_all_tried = spec::open_placements(&pool).count() > 1
         && spec::open_placements(&pool).all(|it| has_failed(spec::place_of(it)));
-    let has_hope = recent.iter().any(|it| it.has_served(now));
+    let machines = world.cloud.machines.iter().rev();
+    let predecessor = machines
+        .filter(|it| it.proxy_uid() == new.proxy_uid())
+        .nth(1);
+    let has_hope = recent
+        .iter()
+        .copied()
+        .chain(predecessor)
+        .any(|it| it.has_served(now));
     require(
         !are_all_tried || has_hope || world.process.is_hindered(now),
         Promise::FailedBootsCostLittle,

@@ -24,6 +24,9 @@ use crate::simulation::world::World;
 /// avoids it for 15 minutes, and that period may start again when the member retries after five.
 const REFUSAL_MEMORY: Duration = Duration::from_mins(21);
 
+/// How long a pool may avoid a placement after a machine has failed to boot there, although others work.
+const FAILED_BOOT_MEMORY: Duration = Duration::from_mins(150);
+
 /// Parses a price with at most two decimals, such as `0.05`.
 pub(super) fn cents(price: &str) -> u64 {
     let (whole, fraction) = price.split_once('.').unwrap_or((price, ""));
@@ -144,13 +147,23 @@ fn has_refused_lately(world: &World, placement: &PoolPlacement) -> bool {
     last.is_some_and(|at| world.now() < at + REFUSAL_MEMORY)
 }
 
-/// Whether the placement has sold a machine that fails to boot, which the pool may still hold against it.
+/// Whether the placement has sold a machine that fails to boot, which the pool may still hold against it. That ends with
+/// `kubectl px resume`, or some time after a newer machine has served.
 pub(super) fn has_failed_boot(world: &World, placement: &PoolPlacement) -> bool {
     let is_remembered = |machine: &Machine| {
-        machine.deleted.saturating_add(REFUSAL_MEMORY) > world.judge.last_resume
+        let is_resumed = machine.deleted.saturating_add(REFUSAL_MEMORY) <= world.judge.last_resume;
+        let is_old = machine.deleted.saturating_add(FAILED_BOOT_MEMORY) < world.now();
+        let is_overcome = is_old && has_served_since(world, machine.created);
+        !is_resumed && !is_overcome
     };
     let mut machines = world.cloud.machines.iter();
     machines.any(|it| it.place() == place_of(placement) && it.fails_to_boot() && is_remembered(it))
+}
+
+/// Whether a machine serves that the pool has bought after this time.
+fn has_served_since(world: &World, time: Duration) -> bool {
+    let mut machines = world.cloud.machines.iter();
+    machines.any(|it| it.is_of_pool() && it.created > time && it.serves(world.now()))
 }
 
 /// Whether the pool has a reason to avoid a placement.

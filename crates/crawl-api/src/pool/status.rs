@@ -49,7 +49,7 @@ pub struct ProxyPoolStatus {
     /// BanReplacement explains it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ban_replacement: Option<BanReplacementStatus>,
-    /// The placements whose new machines have passed no probe. Present only while the pool looks for a better one.
+    /// The placements whose new machines have passed no probe. Present only while the pool remembers such machines.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failed_boots: Option<FailedBoots>,
     /// The progress of each entry of `spec.replaceRequests`.
@@ -81,7 +81,7 @@ pub struct FailedBoots {
     /// A hash of the annotation `crawl.example.com/resume`, and of the spec without `replicas`. If it changes, the pool
     /// tries all placements again.
     pub settings_hash: String,
-    /// When that hash last changed. Older machines do not count against their placements.
+    /// When the pool was last edited or resumed. Older machines do not count against their placements.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub edited: Option<Time>,
 }

@@ -23,7 +23,7 @@ pub enum BootState {
 #[serde(rename_all = "camelCase")]
 #[non_exhaustive]
 pub struct Boot {
-    /// When the instance was created.
+    /// When the operator created the instance, or found it.
     pub since: Time,
     /// Passed once the instance has passed a probe. Until then it is Pending, or Failed if its time is up.
     pub state: BootState,

@@ -131,6 +131,12 @@ impl Proxy {
         self.status.as_ref()?.boot.as_ref()
     }
 
+    /// Whether the status shows that the latest instance has never passed a probe.
+    pub fn is_unproven(&self) -> bool {
+        self.boot()
+            .is_some_and(|it| it.state != super::BootState::Passed)
+    }
+
     /// The address of the proxy, once it has one. Probes and leases use this address only.
     pub fn endpoint(&self) -> Option<&Endpoint> {
         self.status.as_ref()?.endpoint.as_ref()

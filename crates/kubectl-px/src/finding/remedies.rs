@@ -139,7 +139,8 @@ pub(crate) fn withheld_remedy(reason: &str, scope: &Scope) -> Remedy {
         },
         c::REASON_BOOTS_FAILING => {
             return Remedy::run(
-                "check that the firewall admits the cluster, and that cloud-init works. Then let the pool buy machines again",
+                "check that the firewall admits the cluster, and that cloud-init works. To replace the machines that \
+                 still fail then, which loses their addresses, run",
                 resume,
             );
         },

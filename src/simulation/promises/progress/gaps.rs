@@ -176,17 +176,22 @@ impl<'a> GapFinder<'a> {
     }
 
     /// Whether each of several placements has sold a machine since the last `kubectl px resume` that ran and never served.
+    /// If some have no room for such a try, the others must have sold two.
     fn has_tried_everywhere(&self) -> bool {
         let world = self.world;
-        let has_failed = |placement: &PoolPlacement| {
+        let failures = |placement: &PoolPlacement| {
             let machines = world.cloud.machines.iter();
             machines
                 .filter(|it| it.place() == spec::place_of(placement))
                 .filter(|it| it.created >= world.judge.last_resume)
-                .any(|it| it.fails_to_boot() && it.serves_until == Duration::MAX)
+                .filter(|it| it.fails_to_boot() && it.serves_until == Duration::MAX)
+                .count()
         };
-        spec::open_placements(self.pool).count() > 1
-            && spec::open_placements(self.pool).all(has_failed)
+        let open: Vec<_> = spec::open_placements(self.pool).collect();
+        let have_all_failed = open.iter().all(|it| failures(it) > 0);
+        let is_none_left = open.iter().any(|it| failures(it) > 1)
+            && open.iter().all(|it| failures(it) > 1 || !self.has_room(it));
+        open.len() > 1 && (have_all_failed || is_none_left)
     }
 
     /// The pause that keeps the pool from creating members, if there is one.
