@@ -169,7 +169,8 @@ fn a_bad_template_costs_no_machine_to_make_room_in_another_placement() {
 #[ignore = "group: slow"]
 fn a_pool_that_has_stopped_still_replaces_a_machine_that_has_served() {
     let events = [
-        (3, Event::ChangeCloudInit { works: false }),
+        (3, BLOCK_ALL_PROBES),
+        (0, Event::Edit(Edit::NextPort)),
         // One of these two members is the old one, and the other has no machine that serves.
         (40, Event::Preempt(Pick(0))),
         (0, Event::Preempt(Pick(1))),
