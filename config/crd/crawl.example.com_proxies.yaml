@@ -620,7 +620,7 @@ spec:
                   earlier release has created have none, and count as having passed one.
                 properties:
                   since:
-                    description: When the instance was created.
+                    description: When the operator created the instance, or found it.
                     format: date-time
                     type: string
                   state:

@@ -1159,12 +1159,12 @@ spec:
               failedBoots:
                 description: >-
                   The placements whose new machines have passed no probe. Present only while the
-                  pool looks for a better one.
+                  pool remembers such machines.
                 properties:
                   edited:
                     description: >-
-                      When that hash last changed. Older machines do not count against their
-                      placements.
+                      When the pool was last edited or resumed. Older machines do not count against
+                      their placements.
                     format: date-time
                     type: string
                   placements:
