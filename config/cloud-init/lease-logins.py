@@ -525,6 +525,9 @@ MemoryMax=70%
 # These return the buffers of a closed tunnel to the system.
 # Otherwise, a tunnel takes half as much memory again over time.
 Environment=MALLOC_MMAP_THRESHOLD_=65535 MALLOC_TOP_PAD_=0
+# With -N, squid starts no separate worker, which would ignore these variables.
+ExecStart=
+ExecStart={squid} -NsYC
 """
 
 SERVICE = """\
@@ -637,7 +640,7 @@ def install(options: argparse.Namespace) -> None:
     if options.listen:
         command += f" --listen {options.listen}"
     write_file(root / UNIT, SERVICE.format(command=command, user=SQUID_USER, state=(root / LIST).parent))
-    write_file(root / SQUID_DROP_IN, SQUID_SERVICE)
+    write_file(root / SQUID_DROP_IN, SQUID_SERVICE.format(squid=squid))
     if is_this_machine:
         run("systemctl", "daemon-reload")
         run("systemctl", "enable", "lease-logins", "squid")

@@ -79,6 +79,9 @@ write_files:
     # These return the buffers of a closed tunnel to the system.
     # Otherwise, a tunnel takes half as much memory again over time.
     Environment=MALLOC_MMAP_THRESHOLD_=65535 MALLOC_TOP_PAD_=0
+    # With -N, squid starts no separate worker, which would ignore these variables.
+    ExecStart=
+    ExecStart=/usr/sbin/squid -NsYC
 runcmd:
 - [/usr/local/sbin/proxy-setup]
 - [systemctl, enable, squid]
