@@ -383,8 +383,8 @@ fn limited(state: &PoolState, rollout: &Rollout) -> Option<ConditionUpdate> {
         return None;
     }
     let (reason, limit) = match state.headroom.limited_by.as_ref()? {
-        LimitedBy::PausedPlacements => return None, // the condition Ready reports this
-        LimitedBy::FailedBoots => return None,      // `compute_stopped` reports this
+        // The condition Ready reports the first, and `compute_stopped` the second.
+        LimitedBy::PausedPlacements | LimitedBy::FailedBoots => return None,
         LimitedBy::Replicas(limit) => (
             c::REASON_REPLICA_LIMIT,
             format!("limits.replicas ({limit})"),

@@ -182,7 +182,7 @@ impl Budgets {
                         self.check_fleet(state, &key, pool, budget, elapsed, |fleet, state| {
                             let in_flight = state.reserved_replacements();
                             budget::check_remediation(fleet, &uid, &in_flight, failures, now)
-                        })?
+                        })?;
                     },
                 }
                 state.replacing.insert(uid, elapsed);

@@ -165,7 +165,7 @@ fn spoil_boots(world: &mut World, place: Option<&str>, fault: BootFault) -> Stri
             world.cloud.zone_mut(known).boot_fault = Some(fault);
         }
     }
-    let place = place.map_or("every zone".into(), |place| format!("zone {place}"));
+    let place = place.map_or_else(|| "every zone".into(), |place| format!("zone {place}"));
     format!("Each new machine in {place} has the fault {fault:?}.")
 }
 

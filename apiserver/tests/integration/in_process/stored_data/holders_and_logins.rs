@@ -56,6 +56,10 @@ impl Fixture {
 }
 
 /// Runs `check` with a server on each store, and with one on each restored backup.
+#[expect(
+    clippy::print_stdout,
+    reason = "a failing test shows which store it has opened"
+)]
 async fn check_stores_and_backups(check: impl AsyncFn(&Fixture, Server)) {
     for name in stores_since("96a04aba") {
         let fixture = Fixture::unpack(name);
