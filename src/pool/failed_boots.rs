@@ -174,8 +174,8 @@ fn add_failure(
     entry.since.0 = entry.since.0.max(since);
 }
 
-/// Whether a placement without failing members may be tried again. That needs a working machine that is no older than the
-/// one that failed. If that runs elsewhere, the placement is also avoided for a while, and until all members have moved.
+/// Whether a placement without failing members may be tried again. It may at once if a machine there has become healthy since
+/// the failure. If only a newer machine elsewhere works, the placement is avoided for a while, and until all members have moved.
 fn is_forgiven(
     pool: &ProxyPool,
     members: &[Arc<Proxy>],
@@ -185,16 +185,18 @@ fn is_forgiven(
     let since_failure = now.duration_since(entry.since.0) - boot_timeout(pool);
     let has_rested = Duration::try_from(since_failure).is_ok_and(|time| time >= EXHAUSTED_FOR);
     let has_all_members = usize::try_from(pool.spec.replicas).is_ok_and(|it| members.len() >= it);
-    members
-        .iter()
-        .filter(|it| it.is_healthy() && it.boot().is_some_and(|boot| boot.since >= entry.since))
-        .any(|it| {
-            (has_rested && has_all_members)
-                || placement::indices_of(pool, it).contains(&entry.index)
-        })
+    let is_newer = |member: &Proxy| member.boot().is_some_and(|it| it.since >= entry.since);
+    let has_recovered_there = |member: &Proxy| {
+        let healthy = member.condition(c::HEALTHY);
+        healthy.is_some_and(|it| it.last_transition_time >= entry.since)
+            && placement::indices_of(pool, member).contains(&entry.index)
+    };
+    let mut healthy = members.iter().filter(|it| it.is_healthy());
+    healthy.any(|it| has_recovered_there(it) || (has_rested && has_all_members && is_newer(it)))
 }
 
-/// What the limits allow a new member to cost once a member with a failed boot is gone.
+/// What the limits allow a new member to cost once the members with failed boots are gone. If one of them frees too
+/// little, the pool deletes the next.
 fn money_for_trial(
     pool: &ProxyPool,
     members: &[Arc<Proxy>],
@@ -205,8 +207,8 @@ fn money_for_trial(
         return limits::Price::MAX;
     };
     let spent = limits::sum(members.iter().map(|it| price(it)));
-    let freed = failed.iter().map(|(member, _)| price(member)).max();
-    limit.saturating_sub(spent.saturating_sub(freed.unwrap_or_default()))
+    let freed = limits::sum(failed.iter().map(|(member, _)| price(member)));
+    limit.saturating_sub(spent.saturating_sub(freed))
 }
 
 /// The members with a failed boot that the pool deletes now, so that they are created again elsewhere. Outdated ones are

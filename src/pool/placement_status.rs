@@ -75,6 +75,8 @@ fn describe_later_placements(state: &PoolState) -> Option<(&'static str, String)
     };
     let advice = if displaced.iter().all(|it| it.is_surplus) {
         "You need not replace them, because the pool deletes surplus members unless it needs them again".into()
+    } else if preferred.has_failed_boots {
+        "Replace no member yet, because new machines have passed no probe in the preferred placement".into()
     } else if preferred.exhausted {
         advice_after_a_recent_refusal()
     } else {

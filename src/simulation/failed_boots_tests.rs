@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use crawl_api::proxy::DeletionPolicy;
+use serde_json::json;
 
 use super::cloud::{BOOT_TIMEOUT, Machine};
 use super::history::{BootFault, CreateFault, Edit, Event, History, Pick, ZONES};
@@ -178,6 +179,17 @@ fn a_pool_that_has_stopped_still_replaces_a_machine_that_has_served() {
     let outcome = run_without_breach(&History::of_plain_pool(1, &["a", "b"], &events));
     assert_eq!(places(&outcome, 3, 43), ["a", "b"], "{}", outcome.story);
     assert_eq!(bought(&outcome, 43, 46).len(), 1, "{}", outcome.story);
+}
+
+#[test]
+#[ignore = "group: slow"]
+fn members_with_failed_boots_free_the_money_for_a_dearer_placement() {
+    let events = [(0, Event::SpoilBoots(Some("a"), BootFault::NeverServes))];
+    let mut history = History::of_plain_pool(4, &["a", "b"], &events);
+    history.setup.pool["placements"][1]["pricePerHour"] = "0.02".into();
+    history.setup.pool["limits"] = json!({"pricePerHour": "0.04"});
+    let outcome = run_without_breach(&history);
+    assert_eq!(places(&outcome, 5, 60), ["b", "b"], "{}", outcome.story);
 }
 
 #[test]

@@ -2,13 +2,14 @@
 //! `(type, status, reason)`, and each condition has the message "details".
 
 use crawl_api::conditions::ConditionUpdate;
-use crawl_api::proxy::{ProxySpec, ProxyStatus};
+use crawl_api::proxy::{Boot, BootState, ProxySpec, ProxyStatus};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
 use serde_json::json;
 
 use super::*;
 use crate::doctor::pool::PoolState;
+use crate::doctor::pool_step::next_pool_step;
 use crate::finding::worst_level;
 
 fn proxy(name: &str, phase: Phase, updates: &[(&'static str, bool, &str)]) -> Proxy {
@@ -517,4 +518,26 @@ fn missing_members_come_before_a_pause_or_a_mistyped_request() {
             "kubectl edit proxypool eu -n crawlers",
         ],
     );
+}
+
+#[test]
+fn a_pool_whose_machines_fail_everywhere_is_resumed_unless_an_update_is_the_cause() {
+    let stopped = (c::WITHHELD, true, c::REASON_BOOTS_FAILING);
+    let halted = (c::PROGRESSING, false, c::REASON_ROLLOUT_HALTED);
+    let advice = |updates: &[_]| next_pool_step(&pool("eu", updates), &[], &[]).to_string();
+    assert!(advice(&[stopped]).contains("kubectl px resume eu"));
+    assert!(advice(&[stopped, halted]).starts_with("correct the template"));
+}
+
+#[test]
+fn a_pool_whose_new_machines_are_stopped_is_not_told_to_wait() {
+    let updates = [
+        (c::PROVISIONED, false, c::REASON_PREEMPTED),
+        (c::WITHHELD, true, c::REASON_CREATES_FAILING),
+    ];
+    let mut member = proxy("eu-1", Phase::Replacing, &updates);
+    let boot = Boot::new(Time(Timestamp::UNIX_EPOCH), BootState::Pending);
+    member.status.as_mut().unwrap().boot = Some(boot);
+    let advice = next_pool_step(&pool("eu", &[]), &[member], &[]).advice;
+    assert!(advice.contains("stops new machines"), "{advice}");
 }

@@ -5,6 +5,7 @@ use crawl_api::conditions as c;
 use crawl_api::pool::ProxyPool;
 use crawl_api::progress::STALLED;
 use crawl_api::proxy::{Phase, Proxy};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 
 use super::deletion::{check_pool_deletion, is_deleting};
 use super::fleet::{awaited_member, check_fleet};
@@ -57,7 +58,15 @@ pub(super) fn next_pool_step(pool: &ProxyPool, members: &[Proxy], leases: &[Find
     }
     let scope = Scope::of_pool(pool);
     let withheld = pool.condition(c::WITHHELD);
-    if let Some(limit) = withheld.filter(|condition| condition.reason != c::REASON_MEMBERS_PAUSED) {
+    let progressing = pool.condition(c::PROGRESSING);
+    let is_halted = progressing.is_some_and(|condition| condition.status == "False");
+    // If the machines of an update fail everywhere, its template is the likely cause.
+    let comes_first = |condition: &&Condition| match condition.reason.as_str() {
+        c::REASON_MEMBERS_PAUSED => false,
+        c::REASON_BOOTS_FAILING => !is_halted,
+        _ => true,
+    };
+    if let Some(limit) = withheld.filter(comes_first) {
         return withheld_remedy(&limit.reason, &scope);
     }
     if !pool.has_status() {
@@ -101,6 +110,17 @@ fn provisioning_remedy(members: &[Proxy]) -> Option<Remedy> {
         .filter(|member| !member.spec.paused)
         .cloned()
         .collect();
+    // The condition Provisioned of such a member promises another instance, and only Withheld says why none comes.
+    let has_ended_early = |member: &&Proxy| {
+        let withheld = member.condition(c::WITHHELD);
+        member.is_unproven() && withheld.is_some_and(|it| it.reason == c::REASON_CREATES_FAILING)
+    };
+    if let Some(member) = unpaused.iter().find(has_ended_early) {
+        return Some(withheld_remedy(
+            c::REASON_CREATES_FAILING,
+            &Scope::of_proxy(member),
+        ));
+    }
     let topics = [
         Topic::RejectedCredentials,
         Topic::Provider,
@@ -132,12 +152,7 @@ fn missing_members_remedy(pool: &ProxyPool, members: &[Proxy], findings: &[Findi
     let is_stalled = stalled.is_some_and(|condition| {
         condition.status == "True" && condition.reason != c::REASON_MEMBERS_PAUSED
     });
-    let topics = [
-        Topic::PausedPool,
-        Topic::Correlated,
-        Topic::Unhealthy,
-        Topic::Postponed,
-    ];
+    let topics = [Topic::PausedPool, Topic::Correlated, Topic::Unhealthy];
     let progress = if is_stalled {
         POOL_IS_STALLED
     } else {
