@@ -15,7 +15,7 @@ use crawl_api::proxy::Proxy;
 use kube::ResourceExt;
 
 use super::delays::{TIME_TO_GIVE_UP, count_machines_ever, failing_since};
-use crate::simulation::cloud::{BROKEN, Machine};
+use crate::simulation::cloud::{BOOT_TIMEOUT, BROKEN, Machine};
 use crate::simulation::history::CLOUD_INIT;
 use crate::simulation::promises::{is_active, is_deleted, is_ready, paid_time, spec};
 use crate::simulation::world::World;
@@ -175,15 +175,15 @@ impl<'a> GapFinder<'a> {
         unready.map(|it| it.name_any()).collect()
     }
 
-    /// Whether each of several placements has sold a machine since the last `kubectl px resume` that ran and never served.
-    /// If some have no room for such a try, the others must have sold two.
+    /// Whether each of several placements has had a machine since the last `kubectl px resume` that ran and never served.
+    /// If some have no room for such a try, the others must have had two.
     fn has_tried_everywhere(&self) -> bool {
         let world = self.world;
         let failures = |placement: &PoolPlacement| {
             let machines = world.cloud.machines.iter();
             machines
                 .filter(|it| it.place() == spec::place_of(placement))
-                .filter(|it| it.created >= world.judge.last_resume)
+                .filter(|it| it.created + BOOT_TIMEOUT >= world.judge.last_resume)
                 .filter(|it| it.fails_to_boot() && it.serves_until == Duration::MAX)
                 .count()
         };
