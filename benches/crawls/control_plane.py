@@ -367,7 +367,7 @@ def run_part(plane: ControlPlane, part: str, cases: list[str], release: dict[str
     pool = SITES["paced"].pool if is_real else SHARED_POOL
     proxies = plane.bench.proxies if is_real else plane.bench.proxies[EXITS:]
     specs = {SHARED_POOL: {"allowedNamespaces": {"names": ["*"]}}}
-    with pools(plane.bench, {pool: (proxies[:EXITS], {"maxLeases": 100})}, specs):
+    with pools(plane.bench, {pool: (proxies[:EXITS], {"maxLeases": 100})}, specs, per_lease=False):
         # The operator is still writing the status of the new proxies.
         time.sleep(min(plane.seconds, 10))
         idle, _ = plane.watch(None if is_real else plane.bystanders())

@@ -323,7 +323,7 @@ def main() -> None:
         members[Pool.EXPENSIVE.value] = [bench.rotating], {"maxLeases": 1000, "exit": {"mode": "Rotating"}}
         with_fallback = [case.kind.pool for case in cases if case.kind.uses is Pool.BOTH]
         specs = {name: {"fallbackPools": [Pool.EXPENSIVE.value]} for name in with_fallback}
-        with pools(bench, members, specs):
+        with pools(bench, members, specs, per_lease=False):
             for case, future in side_by_side(bench, cases, cores):
                 print(f"{case.name}: {future.exception() or future.result()!r}", flush=True)
                 if not future.exception():

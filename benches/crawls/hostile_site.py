@@ -94,7 +94,7 @@ def compare(our_rounds, peer_rounds, peer_name):
 def main(rounds=3):
     contenders = ["ours", *PEERS]
     results = {contender: [] for contender in contenders}
-    with Web() as web, pools(web):
+    with Web() as web, pools(web, per_lease=False):
         for _ in range(int(rounds)):
             for contender in contenders:
                 with tempfile.TemporaryDirectory() as folder:

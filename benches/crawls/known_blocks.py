@@ -101,7 +101,7 @@ def main() -> None:
     print(f"{len(alarms)} of {len(files)} real pages match the table", *alarms, sep="\n")
     rows = [{"name": f"matches in {len(files)} pages", "ours": len(alarms), "goal": "none", "met": not alarms}]
     sample = [gzip.compress(file.read_bytes()) for file in random.Random(1).sample(files, LONG_CRAWL)]
-    with Web() as web, pools(web):
+    with Web() as web, pools(web, per_lease=False):
         for client in ("requests", "Scrapy"):
             site = web.site()
             site.policy = lambda visit: (200, HEADERS, sample[int(visit.path.split("/")[2])])

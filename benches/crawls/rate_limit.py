@@ -112,7 +112,8 @@ def with_pools(bench: Bench, cases: list[Case], cores: float) -> Iterator[tuple[
     largest = [case for case in cases if case.kind.exits == len(EXITS)]
     others = [case for case in cases if case not in largest]
     for part in filter(None, (others, largest)):
-        with pools(bench, {case.kind.pool: bench.pools[case.kind.pool] for case in part}, dead=bench.dead):
+        wanted = {case.kind.pool: bench.pools[case.kind.pool] for case in part}
+        with pools(bench, wanted, dead=bench.dead, per_lease=False):
             yield from side_by_side(bench, part, cores)
 
 

@@ -374,7 +374,7 @@ def main() -> None:
     if not cases:
         sys.exit(f"error: REPLICAS_BENCH_CASES matches none of these cases: {', '.join(case.name for case in CASES)}")
     results = {}
-    with Bench() as bench, pools(bench, {case.name: (bench.exits(case), {}) for case in cases}):
+    with Bench() as bench, pools(bench, {case.name: (bench.exits(case), {}) for case in cases}, per_lease=False):
         # Each case has its own site and pool, so those with the same server run side by side.
         for on_etcd in (False, True):
             with ThreadPoolExecutor(len(cases)) as threads:

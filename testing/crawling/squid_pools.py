@@ -14,10 +14,9 @@ from typing import Any
 
 from . import REPOSITORY
 from .logins import Squid, binding_login
-from .system import administer, kubectl, objects, reserve_port, wait_for
+from .system import API_VERSION, administer, kubectl, members, objects, reserve_port, wait_for
 from .web import WORKER
 
-API_VERSION = "crawl.example.com/v1alpha1"
 #: The spec of each proxy. Every crawler can have all exits at once, and the end of a test does not wait for leases.
 MEMBER = {"mode": "External", "maxLeases": 32, "drainTimeoutSeconds": 1}
 USER = "crawler"
@@ -123,10 +122,6 @@ def create_proxy(name: str, spec: dict[str, Any]) -> None:
     proxy = {"apiVersion": API_VERSION, "kind": "Proxy", "metadata": metadata, "spec": MEMBER | spec}
     administer("POST", "proxies", proxy, API_VERSION)
     wait_until_leasable({name})
-
-
-def members(pool: str) -> list[dict[str, Any]]:
-    return administer("GET", f"proxies?labelSelector=crawl.example.com/pool%3D{pool}", version=API_VERSION)["items"]
 
 
 @contextmanager

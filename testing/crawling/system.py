@@ -13,14 +13,18 @@ import tempfile
 import threading
 import time
 import uuid
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from functools import cache
+from http import HTTPStatus
 from pathlib import Path
+from urllib.parse import urlsplit
 
 from crawl_leases import Client, _background
 from crawl_leases._kube.api import GROUP_VERSION
 
 TIMEOUT = 90
+#: The group and version of the operator's own kinds. GROUP_VERSION is that of the lease API.
+API_VERSION = "crawl.example.com/v1alpha1"
 POOL_LABEL = "crawl.example.com/pool"
 #: Whether other tests may be using the servers now.
 is_shared = False
@@ -110,22 +114,37 @@ def end_cooldowns(site):
 
 
 @contextmanager
-def pools(web, wanted=None, specs=None, dead=()):
+def pools(web, wanted=None, specs=None, dead=(), *, per_lease=True):
     """Creates pools for the block. `wanted` maps each pool's name to its proxy URLs and the spec of its members.
 
-    By default, `six` has six exits with one slot each, and `one` the first of them. `rotating` and `sessions` have a
-    gateway. `specs` has further fields for some pools. It waits until all proxies are ready, except those in `dead`.
+    A pool of `web.machines` has a login for each lease, unless `per_lease` is false. Any other pool is a vendor's list
+    with one password. `specs` has further fields for some pools. It waits for all proxies, except those in `dead`.
+
+    By default, `six` has six exits with one slot each, and `one` the first of them. `listed` is like `six`, but always
+    has one password. `rotating` and `sessions` have a gateway.
     """
     session = {"usernameTemplate": "{{username}}-{{session}}"}
+    vendors = set() if wanted else {"listed"}
     wanted = wanted or {
         "six": (web.static, {"maxLeases": 1}),
+        "listed": (web.static, {"maxLeases": 1}),
         "one": (web.static[:1], {"maxLeases": 1}),
         "rotating": ([web.rotating], {"maxLeases": 1, "exit": {"mode": "Rotating"}}),
         "sessions": ([web.sessions], {"maxLeases": 6, "exit": {"mode": "Session", "session": session}}),
     }
-    lists = {name: ({"proxies": "\n".join(urls)}, proxy) for name, (urls, proxy) in wanted.items()}
-    working_proxies = sum(url not in dead for urls, _ in wanted.values() for url in urls)
-    with listed_pools(lists, working_proxies, specs):
+    with ExitStack() as stack:
+        _wait_for_accepting(wanted, 0)
+        machines = {}
+        for name, (urls, proxy) in wanted.items():
+            spec = (specs or {}).get(name, {})
+            if per_lease and name not in vendors and web.machines.issuperset(urls):
+                stack.enter_context(_pool_of_machines(name, urls, web.lease_key, proxy, spec))
+                machines[name] = urls
+            else:
+                stack.enter_context(_listed_pool(name, {"proxies": "\n".join(urls)}, proxy, spec))
+        for name, urls in machines.items():
+            _assign_machines(name, urls)
+        _wait_for_accepting(wanted, sum(url not in dead for urls, _ in wanted.values() for url in urls))
         yield
 
 
@@ -167,36 +186,85 @@ def pod(in_namespace=None):
 
 
 @contextmanager
-def listed_pools(lists, size, specs=None):
+def listed_pools(lists, size):
     """Creates pools from lists in Secrets, waits for `size` proxies, and deletes the pools after the block.
 
     `lists` maps each pool's name to the data of its Secret and the spec of its members.
     """
-    items = []
-    for name, (keys, proxy) in lists.items():
-        metadata = {"name": name}
-        source = {"listFrom": {"secretRef": {"name": name, "key": "proxies"}}}
-        spec = {"external": source, "template": {"spec": {"mode": "External", **proxy}}}
-        spec |= (specs or {}).get(name, {})
-        items += [
-            {"apiVersion": "v1", "kind": "Secret", "metadata": metadata, "stringData": keys},
-            {"apiVersion": "crawl.example.com/v1alpha1", "kind": "ProxyPool", "metadata": metadata, "spec": spec},
-        ]
-    resources = {"Secret": "secrets", "ProxyPool": "proxypools"}
+    with ExitStack() as stack:
+        _wait_for_accepting(lists, 0)
+        for name, (keys, proxy) in lists.items():
+            stack.enter_context(_listed_pool(name, keys, proxy, {}))
+        _wait_for_accepting(lists, size)
+        yield
+
+
+def members(pool):
+    return administer("GET", f"proxies?labelSelector={POOL_LABEL}%3D{pool}", version=API_VERSION)["items"]
+
+
+def _wait_for_accepting(names, count):
+    """Waits until exactly `count` proxies of these pools accept leases. With 0, earlier such pools have ended."""
 
     def accepting():
         endpoints = [item for item in objects("proxyendpoints") if item["status"].get("accepting")]
-        return sum(item["metadata"].get("labels", {}).get(POOL_LABEL) in lists for item in endpoints)
+        return sum(item["metadata"].get("labels", {}).get(POOL_LABEL) in names for item in endpoints)
 
-    wait_for("the end of earlier pools with these names", lambda: accepting() == 0)
-    for item in items:
-        administer("POST", resources[item["kind"]], item, item["apiVersion"])
-    try:
-        wait_for("proxies", lambda: accepting() == size, TIMEOUT + size)
+    wait_for(f"{count} proxies in {', '.join(names)}", lambda: accepting() == count, TIMEOUT + count)
+
+
+def _listed_pool(name, keys, proxy, spec):
+    source = {"listFrom": {"secretRef": {"name": name, "key": "proxies"}}}
+    secret = {"metadata": {"name": name}, "stringData": keys}
+    return _pool_with_secret(secret, {"external": source, "template": {"spec": {"mode": "External", **proxy}}} | spec)
+
+
+def _pool_of_machines(name, urls, key, proxy, spec):
+    """A list cannot contain keys. So the template names a closed port, and `_assign_machines` edits each member."""
+    hosts = ",".join(sorted({"127.0.0.1", *(urlsplit(url).hostname for url in urls)}))
+    metadata = {"name": name, "annotations": {"crawl.example.com/allowed-hosts": hosts}}
+    member = {
+        "mode": "External",
+        "endpoint": {"host": "127.0.0.1", "port": reserve_port()},
+        "auth": {"secretRef": {"name": name}, "perLease": True},
+    }
+    secret = {"metadata": metadata, "stringData": {"leaseKey": key}}
+    return _pool_with_secret(secret, {"replicas": len(urls), "template": {"spec": member | proxy}} | spec)
+
+
+def _assign_machines(pool, urls):
+    def present_members():
+        # The members of an earlier pool with this name may still be there.
+        owned = [item for item in members(pool) if item["metadata"].get("ownerReferences", [{}])[0].get("uid") == uid]
+        return len(owned) == len(urls) and owned
+
+    uid = administer("GET", f"proxypools/{pool}", version=API_VERSION)["metadata"]["uid"]
+    for member, url in zip(wait_for(f"the members of {pool}", present_members), map(urlsplit, urls), strict=True):
+        _set_endpoint(member["metadata"]["name"], {"host": url.hostname, "port": url.port})
+
+
+def _set_endpoint(name, endpoint):
+    """Edits a Proxy without kubectl, and tries again if the operator has written it meanwhile."""
+    while True:
+        proxy = administer("GET", f"proxies/{name}", version=API_VERSION)
+        proxy["spec"]["endpoint"] = endpoint
+        response = _request(_administrator(), "PUT", _path(f"proxies/{name}", API_VERSION), json.dumps(proxy).encode())
+        if response.status != HTTPStatus.CONFLICT:
+            assert response.status == HTTPStatus.OK, response.body
+            return
+
+
+@contextmanager
+def _pool_with_secret(secret, spec):
+    """Creates a Secret and a pool of the same name for the block."""
+    name = secret["metadata"]["name"]
+    pool = {"apiVersion": API_VERSION, "kind": "ProxyPool", "metadata": {"name": name}, "spec": spec}
+    with ExitStack() as stack:
+        administer("POST", "secrets", secret, "v1")
+        stack.callback(administer, "DELETE", f"secrets/{name}", version="v1")
+        administer("POST", "proxypools", pool, API_VERSION)
+        stack.callback(administer, "DELETE", f"proxypools/{name}", version=API_VERSION)
         yield
-    finally:
-        for item in items:
-            administer("DELETE", f"{resources[item['kind']]}/{item['metadata']['name']}", version=item["apiVersion"])
 
 
 def _has_ended(process):

@@ -4,7 +4,8 @@ Each exit connects from a loopback address of its own, so a site can tell exits 
 gives a response as a tuple of its status code, headers and body.
 
 A test enters a `Web`, which starts the proxies. It asks that for a `Site`, and sets the site's fields to make it
-misbehave. All servers run in one background thread, which also calls the functions in those fields.
+misbehave. Every proxy accepts both `PASSWORD` and the logins of leases, so the pool decides which kind a crawler gets.
+All servers run in one background thread, which also calls the functions in those fields.
 
 The end of the file has a minimal HTTP/1.1 (`_read`, `_write` and `_copy`) and a certificate. The other fake servers of
 this package use them too, and `Web._listen` as well.
@@ -32,9 +33,12 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
+from .gate import KEY, Gate, identify
+from .logins import LIST_HOST, Login
+
 PASSWORD = "hunter2hunter2"
-#: What must never be in a log or a file.
-SECRETS = (PASSWORD, b64encode(f"me:{PASSWORD}".encode()).decode())
+#: What must never be in a log or a file. The proxies add the password of each lease that they see.
+SECRETS = [PASSWORD, b64encode(f"me:{PASSWORD}".encode()).decode()]
 #: The number of this worker of pytest-xdist. No two workers have an exit or a site with the same address.
 WORKER = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw"))
 EXITS = [f"127.0.{1 + WORKER}.{number}" for number in range(1, 7)]
@@ -159,6 +163,12 @@ class Web:
         self._loop = asyncio.new_event_loop()
         threading.Thread(target=self._loop.run_forever, daemon=True).start()
         self._servers = []
+        self._gate = Gate()
+        self._seen_callers = set()
+        #: The key for the Secret of a Proxy with `auth.perLease`.
+        self.lease_key = KEY
+        #: The URLs of all proxies that listen on the address of their exit, as a machine of our own does.
+        self.machines = set()
         #: The task of each open connection, because the event loop keeps only weak references to tasks.
         self._tasks = set()
         #: The site at each pair of an address and a port.
@@ -212,7 +222,15 @@ class Web:
         async def serve(reader, writer):
             await _ProxyConnection(self, exit_for, reader, writer).serve()
 
-        return f"http://me:{PASSWORD}@{host}:{self._listen(serve, host)}"
+        url = f"http://me:{PASSWORD}@{host}:{self._listen(serve, host)}"
+        if host != DIRECT:
+            self.machines.add(url)
+        return url
+
+    def _note_secrets(self, caller, login):
+        if caller not in self._seen_callers and caller.token is not None:
+            self._seen_callers.add(caller)
+            SECRETS.extend([login.password, b64encode(f"{login.user}:{login.password}".encode()).decode()])
 
     def _look_up(self, url):
         """Returns the URL with an IP address in place of its host name, or None if that name is unknown."""
@@ -284,13 +302,18 @@ class _ProxyConnection:
         asyncio.current_task().add_done_callback(lambda _: self._close_idle())
         while True:
             method, target, headers, body = await _read(self._from_client)
-            user, password = _pop_login(headers)
-            if password != PASSWORD:
-                _respond(self._to_client, 407, {"Proxy-Authenticate": 'Basic realm="proxy"'}, "Log in")
+            login = Login(*_pop_login(headers))
+            wanted = _parse_target(method, target)
+            caller = identify(login, wanted.hostname)
+            if caller:
+                self._web._note_secrets(caller, login)
+            own_answer = self._own_answer(login, caller, wanted.hostname, body)
+            if own_answer:
+                _respond(self._to_client, *own_answer)
                 continue
-            exit = self._exit_of(user)
+            exit = self._exit_of(login.user)
 
-            url = self._web._look_up(_parse_target(method, target))
+            url = self._web._look_up(wanted)
             if url is None:
                 _respond(self._to_client, 502, {}, "Unknown host")
                 continue
@@ -308,9 +331,24 @@ class _ProxyConnection:
 
             route = _Route(exit, site.host if site else url.hostname, url.port)
             if method == "CONNECT":
-                await self._tunnel(route, site)
+                with self._web._gate.tunnel(caller, self._to_client.transport.abort):
+                    await self._tunnel(route, site)
                 return
             await self._forward(route, site, f"{method} {url.path} HTTP/1.1", headers, body)
+
+    def _own_answer(self, login, caller, host, body):
+        """Returns the proxy's response to a list, a wrong login or a forbidden host. Otherwise it returns None."""
+        gate = self._web._gate
+        if login.password == PASSWORD:
+            return None
+        if caller is None or gate.has_ended(caller):
+            return 407, {"Proxy-Authenticate": 'Basic realm="proxy"'}, "Log in"
+        if gate.forbids(caller, host):
+            return 403, {}, "The proxy may not be used for this host"
+        if host == LIST_HOST:
+            status, text = gate.receive(body)
+            return status, {}, text
+        return None
 
     def _exit_of(self, user):
         """A user name keeps its exit for as long as this connection lasts."""

@@ -15,7 +15,7 @@ start_servers() {
     export KUBEBUILDER_ASSETS
     start_built_control_plane
     mock_cloud_poll=200ms
-    start_mock_cloud --provision-delay 300ms --delete-delay 300ms
+    start_mock_cloud --provision-delay 300ms --delete-delay 300ms --close-tunnels-after 3
     # By default, each test of a ban would wait for two minutes.
     start_lease_apiserver --lease-ban-after=10s
     # A debug build needs long to parse the CA certificates of the system.

@@ -16,8 +16,8 @@ from typing import Any
 
 import pytest
 from crawling.squid_crawls import compared_crawls, crawls, wait_for_pages
-from crawling.squid_pools import Machine, create_proxy, machine, members, squid_pool
-from crawling.system import administer, killed, kubectl, namespace, wait_for
+from crawling.squid_pools import Machine, create_proxy, machine, squid_pool
+from crawling.system import administer, killed, kubectl, members, namespace, wait_for
 from crawling.web import Site, Web
 from test_lost_access import Team
 

@@ -128,10 +128,10 @@ def run(command, folder, **variables):
     "slow", main=["0.1.0/spider_with_subclass.py", "0.2.0/spider_with_errback.py", "0.4.0/spider_with_login.py"]
 )
 @pytest.mark.parametrize("name", programs("spider*.py"))
-def test_a_released_spider_yields_the_items_that_it_expects(shop, site_urls, tmp_path, name):
+def test_a_released_spider_yields_the_items_that_it_expects(shop, six, site_urls, tmp_path, name):
     spider = str(RELEASED / name)
     arguments = ["-a", f"http={shop.http}", "-a", f"https={shop.https}", "-O", "items.json"]
-    settings = ["CRAWL_LEASES_POOL=six", "TELNETCONSOLE_ENABLED=0", "REMOTE_CONTROL_ENABLED=0"]
+    settings = [f"CRAWL_LEASES_POOL={six}", "TELNETCONSOLE_ENABLED=0", "REMOTE_CONTROL_ENABLED=0"]
     arguments += [f"--set={setting}" for setting in settings]
     log = run([sys.executable, "-m", "scrapy", "runspider", spider, *arguments], tmp_path, **site_urls)
     items = json.loads((tmp_path / "items.json").read_text())
@@ -152,17 +152,17 @@ def test_a_released_spider_yields_the_items_that_it_expects(shop, site_urls, tmp
     ],
 )
 @pytest.mark.parametrize("name", programs("script*"))
-def test_a_released_script_succeeds(shop, site_urls, tmp_path, name):
+def test_a_released_script_succeeds(shop, six, site_urls, tmp_path, name):
     interpreter = sys.executable if name.endswith(".py") else "bash"
-    run([interpreter, str(RELEASED / name), "six", f"{shop.http}/page"], tmp_path, **site_urls)
+    run([interpreter, str(RELEASED / name), six, f"{shop.http}/page"], tmp_path, **site_urls)
     assert shop.visits
 
 
 @pytest.fixture
-def large_pool(web: Web, shop: Site) -> Iterator[str]:
+def large_pool(web: Web, shop: Site, per_lease: bool) -> Iterator[str]:
     """The name of a new pool. It has slots for a forwarder that keeps the leases of several sites."""
     name = f"released-{uuid.uuid4().hex[:8]}"
-    with pools(web, {name: (web.static, {"maxLeases": 16})}):
+    with pools(web, {name: (web.static, {"maxLeases": 16})}, per_lease=per_lease):
         yield name
 
 
@@ -228,9 +228,9 @@ def browser_options() -> str:
 @pytest.mark.needs("chromium")
 @pytest.mark.parametrize("name", programs("browser.py"))
 def test_a_released_program_for_a_browser_succeeds(
-    shop: Site, site_urls: dict[str, str], tmp_path: Path, name: str
+    shop: Site, six: str, site_urls: dict[str, str], tmp_path: Path, name: str
 ) -> None:
-    command = [sys.executable, RELEASED / name, "six", f"{shop.http}/page"]
+    command = [sys.executable, RELEASED / name, six, f"{shop.http}/page"]
     run(command, tmp_path, LAUNCH_OPTIONS=browser_options(), **site_urls)
 
 

@@ -60,9 +60,9 @@ def with_pool(text, pool):
     return re.sub(r"\beu\b", pool, text)
 
 
-def on_site(text, site):
+def on_site(text, site, pool):
     """Lets a recipe crawl a site with an address of its own, whose pauses and cooldowns affect no other test."""
-    return re.sub(r"https?://shop\.example\.com", site.http, with_pool(text, "six")).replace(SITE, site.host)
+    return re.sub(r"https?://shop\.example\.com", site.http, with_pool(text, pool)).replace(SITE, site.host)
 
 
 @pytest.mark.group("slow", main=["0.3.0-Shell", "0.3.0-curl in a pod"])
@@ -74,9 +74,9 @@ def test_a_released_recipe_takes_its_own_leases(leases, tmp_path, recipe):
 
 @pytest.mark.group("slow", main=["0.5.0-requests"])
 @each_recipe("shop")
-def test_a_released_recipe_crawls_a_shop(shop, tmp_path, recipe):
+def test_a_released_recipe_crawls_a_shop(shop, six, tmp_path, recipe):
     try:
-        recipe.check(run_block(recipe.language, on_site(recipe.text, shop), tmp_path))
+        recipe.check(run_block(recipe.language, on_site(recipe.text, shop, six), tmp_path))
     finally:
         kubectl("delete", "proxyleases", "--all", "--wait=false")
 
@@ -91,16 +91,16 @@ def test_a_released_recipe_loses_its_login_with_its_lease(shop, tmp_path, recipe
 @pytest.mark.group("slow")
 @each_recipe("bans")
 @pytest.mark.parametrize("kind", ["BANNING", "BUSY", "QUOTA"])
-def test_a_released_recipe_gets_its_page_after_a_refusal(web, leases, tmp_path, recipe, kind):
+def test_a_released_recipe_gets_its_page_after_a_refusal(web, six, leases, tmp_path, recipe, kind):
     site = start_site(web, kind)
-    recipe.check(run_block(recipe.language, on_site(recipe.text, site), tmp_path))
+    recipe.check(run_block(recipe.language, on_site(recipe.text, site, six), tmp_path))
     assert site.visits[0].was_refused
 
 
 @each_example("readme.py")
-def test_the_example_of_a_released_package_reports_a_ban(shop, tmp_path, name):
+def test_the_example_of_a_released_package_reports_a_ban(shop, six, tmp_path, name):
     shop.ban_first()
-    run_block("python", on_site((RELEASED / name).read_text(), shop), tmp_path)
+    run_block("python", on_site((RELEASED / name).read_text(), shop, six), tmp_path)
     wait_for("the cooldown", lambda: cooldowns(shop) == {shop.visits[0].address})
 
 
@@ -128,10 +128,10 @@ def test_a_released_example_for_colly_works(leases, tmp_path, name):
 
 
 @pytest.fixture
-def pool(web):
+def pool(web, per_lease):
     """The name of a new pool. The server remembers the exits of sessions for each pool, and some recipes move them."""
     name = f"released-{next(_numbers)}"
-    with pools(web, {name: (web.static[:4], {"maxLeases": 2})}):
+    with pools(web, {name: (web.static[:4], {"maxLeases": 2})}, per_lease=per_lease):
         yield name
 
 
