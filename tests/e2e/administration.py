@@ -3,6 +3,7 @@
 import json
 import os
 import re
+import shutil
 import subprocess
 import textwrap
 from collections.abc import Iterator
@@ -12,7 +13,7 @@ from pathlib import Path
 from typing import Any
 
 from crawling import REPOSITORY
-from crawling.system import reserve_port, wait_for
+from crawling.system import namespace, reserve_port, wait_for
 
 CHART = REPOSITORY / "charts/proxy-operator"
 API_SERVICE = "apiservice/v1alpha1.leases.crawl.example.com"
@@ -68,6 +69,14 @@ class Administrator:
 
     def get(self, arguments: str) -> Any:
         return json.loads(self.run(f"kubectl get {arguments} -o json"))
+
+
+class NamespaceOwner(Administrator):
+    """Works on the shared system, in the namespace of this worker."""
+
+    def __init__(self, folder: Path) -> None:
+        super().__init__(str(shutil.copy(os.environ["TEST_ADMIN_KUBECONFIG"], folder)), folder)
+        self.run(f"kubectl config set-context --current --namespace={namespace()}")
 
 
 class OwnCluster(Administrator):

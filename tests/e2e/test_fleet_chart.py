@@ -1,7 +1,7 @@
 """Tests the advice of docs/fleet/gitops.md and docs/operate/backup.md on a fleet that is kept in a Helm chart.
 
-The chart in fleet-chart has a pool of two machines, a single Proxy, an AutoScaler, and the ProxySite partner.example
-with a ceiling of 5 requests a second.
+The chart in fleet-chart has a pool of two machines, a single Proxy and an AutoScaler. The one in sites-chart has the
+ProxySite partner.example, with a ceiling of 5 requests a second.
 """
 
 import json
@@ -15,7 +15,7 @@ from typing import Any
 import pytest
 import requests
 import yaml
-from administration import Administrator, block
+from administration import NamespaceOwner, block, own_cluster
 from crawling.system import administer, namespace, wait_for
 
 pytestmark = [pytest.mark.group("install"), pytest.mark.needs("pinned-clients")]
@@ -31,13 +31,17 @@ CHART_SITE = "partner.example"
 CRAWLED_SITE = "crawled.example"
 
 
-class Fleet(Administrator):
-    """The release `fleet` of the chart in the folder `fleet-chart`, in the namespace of this worker."""
+def copy_charts(folder: Path) -> None:
+    for name in ("fleet", "sites"):
+        shutil.copytree(Path(__file__).with_name(f"{name}-chart"), folder / name)
+
+
+class Fleet(NamespaceOwner):
+    """The releases `fleet` and `sites` of the two charts."""
 
     def __init__(self, folder: Path) -> None:
-        super().__init__(str(shutil.copy(os.environ["TEST_ADMIN_KUBECONFIG"], folder)), folder)
-        shutil.copytree(Path(__file__).with_name("fleet-chart"), folder / "fleet")
-        self.run(f"kubectl config set-context --current --namespace={namespace()}")
+        super().__init__(folder)
+        copy_charts(folder)
 
     def upgrade(self, flags: str) -> None:
         self.run(f"helm upgrade fleet ./fleet {flags}")
@@ -61,11 +65,11 @@ def command(page: str, text: str) -> str:
 def fleet(tmp_path: Path) -> Iterator[Fleet]:
     fleet = Fleet(tmp_path)
     try:
-        fleet.run("helm install fleet ./fleet --wait")
+        fleet.run("helm install fleet ./fleet --wait && helm install sites ./sites")
         yield fleet
     finally:
         fleet.run("kubectl delete proxyleases,proxycooldowns --all")
-        fleet.run("helm uninstall fleet --wait=legacy --cascade foreground --ignore-not-found")
+        fleet.run("helm uninstall sites fleet --wait=legacy --cascade foreground --ignore-not-found")
         fleet.run(f"kubectl delete proxysite {CRAWLED_SITE} --ignore-not-found")
 
 
@@ -105,6 +109,7 @@ def test_helm_installs_upgrades_replaces_and_uninstalls_a_fleet(fleet: Fleet) ->
     assert uninstall.returncode == 0, errors
     assert fleet.machines() == set()
     assert "fleet" not in fleet.run("kubectl get proxypools,proxies,autoscalers -o name")
+    fleet.run("helm uninstall sites")
     # `administer` returns an empty result for an object that does not exist.
     assert administer("GET", f"proxysites/{CHART_SITE}") == {}
 
@@ -127,15 +132,64 @@ def crawl_until_refused() -> dict[str, Any]:
 def test_helm_takes_over_a_site_that_was_already_crawled(fleet: Fleet) -> None:
     learned = crawl_until_refused()
     # values.yaml ends with the map `sites`, so an indented line at its end adds a site to the chart.
-    values = fleet.folder / "fleet/values.yaml"
+    values = fleet.folder / "sites/values.yaml"
     new_site = f"  {CRAWLED_SITE}: {{maxRequestsPerSecond: 2}}\n"
     values.write_text(values.read_text() + new_site)
-    assert "exists and cannot be imported into the current release" in fleet.refused("helm upgrade fleet ./fleet")
+    assert "exists and cannot be imported into the current release" in fleet.refused("helm upgrade sites ./sites")
 
     fleet.run(command(PAGE, "--take-ownership"))
     site = fleet.get(f"proxysite {CRAWLED_SITE}")
     assert site["spec"]["maxRequestsPerSecond"] == 2
     assert site["status"]["lastRefusalTime"] == learned["status"]["lastRefusalTime"]
+
+
+def test_a_site_keeps_its_ceiling_while_it_moves_to_another_release(fleet: Fleet) -> None:
+    site = f"proxysite {CHART_SITE}"
+    uid = fleet.get(site)["metadata"]["uid"]
+    protect = command(PAGE, "helm.sh/resource-policy=keep")
+    fleet.run(protect)
+    fleet.run("helm upgrade sites ./sites --set sites=null")
+    try:
+        fleet.run("helm install moved ./sites --take-ownership")
+        fleet.run(protect.replace("=keep", "-"))
+        assert fleet.get(site)["metadata"]["uid"] == uid
+        assert fleet.get(site)["spec"]["maxRequestsPerSecond"] == 5
+    finally:
+        fleet.run("helm uninstall moved --ignore-not-found")
+    assert administer("GET", f"proxysites/{CHART_SITE}") == {}
+
+
+@pytest.mark.needs("pinned-kubernetes")
+def test_an_outage_of_the_lease_api_holds_back_only_the_sites(tmp_path: Path) -> None:
+    copy_charts(tmp_path)
+    operator = "helm upgrade --install proxy-operator charts/proxy-operator -n proxy-operator --create-namespace"
+    typo = "--no-such-flag"
+    change_ceiling = r"helm upgrade sites ./sites --set 'sites.partner\.example.maxRequestsPerSecond=2'"
+    with own_cluster(tmp_path) as cluster:
+
+        def server_flags() -> str:
+            return cluster.run("kubectl get deployment lease-apiserver -n proxy-operator -o jsonpath={..args}")
+
+        cluster.use_chart_with_local_port()
+        cluster.run(operator)
+        with cluster.lease_apiserver("proxy-operator"):
+            cluster.run("helm install fleet ./fleet && helm install sites ./sites")
+            cluster.run(f"{operator} --set 'leaseApiserver.extraArgs={{{typo}}}'")
+        # The server has stopped, as its pod would with that flag.
+        assert typo in server_flags()
+        assert "proxysite" in cluster.refused(change_ceiling).lower()
+
+        cluster.run("helm upgrade fleet ./fleet --set pool.replicas=3")
+        assert cluster.get(POOL)["spec"]["replicas"] == 3
+        # Flux checks each object in this way before it applies any.
+        for chart in ("fleet ./fleet", "proxy-operator charts/proxy-operator -n proxy-operator"):
+            cluster.run(f"helm template {chart} | kubectl apply --server-side --force-conflicts --dry-run=server -f -")
+        cluster.run(f"{operator} --reset-values")
+        assert typo not in server_flags()
+
+        with cluster.lease_apiserver("proxy-operator"):
+            cluster.run(change_ceiling)
+            assert cluster.get(f"proxysite {CHART_SITE}")["spec"]["maxRequestsPerSecond"] == 2
 
 
 def in_lua(value: object) -> str:

@@ -5,6 +5,3 @@ pool:
   minReadySeconds: 0
 scaler:
   timeZone: UTC
-# The spec of each ProxySite, by its name.
-sites:
-  partner.example: {maxRequestsPerSecond: 5}

@@ -35,11 +35,3 @@ spec:
   - {name: leases, type: LeaseDemand, poolRef: {name: fleet}, targetPerReplica: 1}
   floors:
   - {schedule: 0 8 * * *, timeZone: {{ .Values.scaler.timeZone }}, durationSeconds: 3600, minReplicas: 2}
-{{- range $name, $spec := .Values.sites }}
----
-apiVersion: leases.crawl.example.com/v1alpha1
-kind: ProxySite
-metadata:
-  name: {{ $name }}
-spec: {{ toJson $spec }}
-{{- end }}

@@ -1,0 +1,3 @@
+# The spec of each ProxySite, by its name.
+sites:
+  partner.example: {maxRequestsPerSecond: 5}
