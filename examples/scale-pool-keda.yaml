@@ -1,4 +1,5 @@
 # KEDA scales the pool `eu` with its demand. See docs/scale/demand.md.
+# Shrinking deletes machines with their addresses. For a running pool, begin with its present size as minReplicaCount.
 apiVersion: keda.sh/v1alpha1
 kind: ScaledObject
 metadata:

@@ -1,4 +1,5 @@
 # The pool `eu` grows while crawlers wait for proxies, and shrinks as their leases end. See docs/scale/autoscaler.md.
+# Shrinking deletes machines with their addresses. Before you end the dry run, hand the pool over as docs/fleet/gitops.md says.
 apiVersion: autoscale.example.com/v1alpha1
 kind: AutoScaler
 metadata:
