@@ -24,6 +24,7 @@ from crawl_leases._log.block_news import EVERY_EXIT_AFTER_PAGES, BlockNews
 from crawl_leases._log.crawl_log import CrawlLog
 from crawl_leases._log.site_log import Failure
 from crawl_leases._page import news
+from crawl_leases._page.case import Address
 from crawl_leases._page.known_pages import GoodPages
 from crawl_leases._page.page import Page
 from crawl_leases._responses.outcome import Outcome, Result
@@ -43,6 +44,7 @@ def failure_of(fields):
 def play_event(log, step, number, started):
     """Tells the log of one of the events that a step repeats. A step without a host only lets time pass."""
     host = step.get("host", "").format(n=number)
+    origin = step.get("origin", f"https://{host}")
     exits = step.get("exits", [None])
     exit = exits[number % len(exits)]
     if "wait" in step:
@@ -52,12 +54,13 @@ def play_event(log, step, number, started):
     elif "expired" in step:
         log.expire(host, started)
     elif step.get("failure"):
-        log.fail(host, started, exit, failure_of(step["failure"]))
+        log.fail(host, started, exit, failure_of(step["failure"] | {"origin": origin}))
     elif host:
         if "suspect" in step:
             log.suspect(host, started)
         limit = Limit(*step["limit"].values()) if "limit" in step else None
-        log.succeed(host, started, exit, limit, is_page=step.get("isPage", True), status=step.get("status", 200))
+        is_page = step.get("isPage", True)
+        log.succeed(host, started, exit, limit, is_page=is_page, status=step.get("status", 200), origin=origin)
 
 
 @pytest.mark.parametrize("case", CASES + HEALTH_CASES, ids=lambda case: case["name"])
@@ -137,7 +140,7 @@ def test_a_gateway_counts_as_several_proxies_unless_a_session_keeps_its_address(
     gateway = Exit("http://gateway:3128", None, "uid", 1)
     ticket = SimpleNamespace(exit=gateway, wanted=SimpleNamespace(session=session), started=0)
     for _ in range(3):
-        news.count_cut_off(crawl, "shop", ticket)
+        news.count_cut_off(crawl, Address.of("https://shop/"), ticket)
     crawl.log.end()
     assert ("more proxies would not help" in caplog.text) == (session is None)
     assert ("No other proxy has been tried" in caplog.text) == (session is not None)
@@ -166,7 +169,7 @@ def test_a_site_that_closes_is_named_early_although_no_request_can_be_repeated(s
 
 def test_without_pacing_a_site_that_answers_only_500_is_not_healthy(simulate, caplog):  # noqa: F811
     simulate(lambda *_: 500, pace=False).run(pages(20)).log.end()
-    assert 'No proxy gets a page ("status 500")' in caplog.text
+    assert 'No proxy gets a page from https://shop.example.com ("status 500")' in caplog.text
 
 
 @pytest.mark.parametrize(("status", "names_login"), [(401, True), (451, False)])

@@ -54,8 +54,6 @@ class Player:
         self.rule = rule
         self.now = 0.0
         self.site = rule.Host(case.get("patience", rule.RETRY_DEADLINE))
-        if case.get("hostHasWorked"):
-            self.site.breaker.note_success(rule.Success.ELSEWHERE)
         #: The rule's `Retries` and the PAGE_FACTS of each page, by its name.
         self.pages = {}
         self.page_facts = {}
@@ -148,6 +146,7 @@ class Player:
             facts["tie"] = self.rule.Tie(step["tie"])
         if "otherLeases" in step:
             facts["other_leases"] = self.rule.OtherLeases(step["otherLeases"])
+        facts["host_has_worked"] = self.case.get("hostHasWorked", False)
         facts["backoff"] = self.backoff_of_lease[step.get("lease", exit)]
         return self.rule.Attempt(exit, self.rule.Kind(kind), started, ended, status or STATUS.get(kind), **facts)
 

@@ -49,6 +49,8 @@ class Failure(NamedTuple):
     #: Whether the site has served no page that a control request could repeat.
     lacks_control: bool = False
     is_bad_certificate: bool = False
+    #: The scheme, host and port of its URL.
+    origin: str = ""
 
     @property
     def may_be_page(self) -> bool:

@@ -101,14 +101,15 @@ class CrawlLog:
         is_page: bool,
         status: int = 200,
         proxy: str = "",
+        origin: str | None = None,
     ) -> None:
-        """Counts a good response. `exit` is None if the address may change.
+        """Counts a good response. `exit` is None if the address may change, and `origin` if it is not known.
 
         `is_page` is false for redirects, robots.txt and requests that only test an exit.
         """
         with self._lock:
             site, minute = self._site(host, started)
-            site.succeed(exit, started, monotonic())
+            site.succeed(exit, origin, started, monotonic())
             for counts in (minute, site.total, self._minute, self._total):
                 counts.succeed(exit, proxy, limit, is_page, status)
 

@@ -65,6 +65,8 @@ class SiteLog:
         self._refusals_by_exit: dict[str, list[Failure]] = {}
         #: When the latest successful request began.
         self._worked_from = -math.inf
+        #: The origins of this host that have given a good response.
+        self._working_origins: set[str] = set()
         #: When each exit first failed after its last success.
         self._failed_at: dict[str, float] = {}
 
@@ -91,8 +93,10 @@ class SiteLog:
         if now > self._waited_at + WAIT_SECONDS:
             self.waits_for = None
 
-    def succeed(self, exit: str | None, started: float, now: float) -> None:
+    def succeed(self, exit: str | None, origin: str | None, started: float, now: float) -> None:
         self._end_request(now)
+        if origin is not None:
+            self._working_origins.add(origin)
         self._streaks.clear()
         self.tried = ExitsSeen()
         self._worked_from = max(self._worked_from, started)
@@ -122,9 +126,11 @@ class SiteLog:
         self.tried = self.tried.with_exit(exit)
 
     def _concerns_site(self, exit: str | None, failure: Failure, started: float) -> bool:
-        """Whether a failure says something about the whole site, and not only about a bad page or a banned exit."""
+        """Whether a failure says something about the whole site, and not only about one page, exit or port."""
         if failure.kind is Kind.PROXY_ERROR:
             return True
+        if failure.origin not in self._working_origins:
+            return False
         exit_fails_since = min(started, self._failed_at.get(exit or "", started))
         site_has_worked_since = exit_fails_since < self._worked_from
         return not (site_has_worked_since or failure.may_be_page)

@@ -39,10 +39,12 @@ class State(Enum):
     )
     #: It has no verdict, because a remark quotes the reason for the wait.
     NO_PROXY = ""
-    BAD_CERTIFICATE = 'No proxy gets a page ("{answer}"), so check the certificate and the authorities that you trust.'
+    BAD_CERTIFICATE = (
+        'No proxy gets a page from {origin} ("{answer}"), so check the certificate and the authorities that you trust.'
+    )
     HOST_DOWN = (
-        'No proxy gets a page ("{answer}"), so check the host\'s name and whether it is up; more proxies would not '
-        "help."
+        'No proxy gets a page from {origin} ("{answer}"), so check the host\'s name and whether it is up; more proxies '
+        "would not help."
     )
     BLOCK_PAGES = "The site answers every request with {block}"
     REFUSES_ALL = (

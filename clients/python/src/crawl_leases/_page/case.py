@@ -193,6 +193,7 @@ def attempt_of(case: Case, outcome: Outcome, *, has_fallback: bool = False) -> A
         may_be_answered=_may_be_answered(case, outcome),
         is_pausing=ticket.is_pausing,
         has_rate=ticket.has_learned_rate,
+        host_has_worked=ticket.has_learned_rate or ticket.has_worked_for_others(case.address.hostname),
         backoff=ticket.backoff,
         has_control_page=case.has_control_page,
         has_fallback=has_fallback,

@@ -13,7 +13,7 @@ from .._pool import Ticket, joins_other_login
 from .._responses.outcome import BANNED_STATUS, Outcome, Result, Verdict
 from .._rule.attempt import Kind
 from .._rule.table import Decision, Owner
-from .case import Case, kind_of
+from .case import Address, Case, kind_of
 from .crawl import Crawl
 
 log = logging.getLogger("crawl_leases")
@@ -51,6 +51,8 @@ def count_success(case: Case, outcome: Outcome, *, is_page: bool) -> None:
         is_page=is_wanted_page,
         status=status,
         proxy=ticket.exit.label,
+        # A control request may repeat a page of another origin.
+        origin=address.origin if is_page else None,
     )
     if joins_other_login(ticket, case.crawl.pool):
         option = 'meta["lease_account"]' if case.crawl.dialect == "scrapy" else 'session="NAME"'
@@ -85,14 +87,15 @@ def count_failure(case: Case, outcome: Outcome, *, is_retry: bool = False, is_la
         is_retry or address.is_robots_txt,
         lacks_control=not case.has_control_page,
         is_bad_certificate=outcome.is_bad_certificate,
+        origin=address.origin,
     )
     case.crawl.log.fail(address.hostname, ticket.started, _exit_of(ticket), failure)
 
 
-def count_cut_off(crawl: Crawl, host: str, ticket: Ticket) -> None:
+def count_cut_off(crawl: Crawl, address: Address, ticket: Ticket) -> None:
     """Counts an attempt that the deadline has ended. This function needs no lock."""
-    failure = Failure(Kind.NO_RESPONSE, ticket.exit.label, CUT_OFF)
-    crawl.log.fail(host, ticket.started, _exit_of(ticket), failure)
+    failure = Failure(Kind.NO_RESPONSE, ticket.exit.label, CUT_OFF, origin=address.origin)
+    crawl.log.fail(address.hostname, ticket.started, _exit_of(ticket), failure)
 
 
 def note_test(case: Case, ticket: Ticket, outcome: Outcome) -> None:
@@ -114,11 +117,11 @@ def is_only_exit(case: Case) -> bool:
     return not case.crawl.log.has_failed_elsewhere(case.address.hostname, exit)
 
 
-def describe_outage(crawl: Crawl, host: str) -> str:
-    """Says why the pages of a failing host wait. This function needs no lock."""
-    if proxy := crawl.log.only_failing_proxy(host):
-        return f"{proxy}, the only proxy that was tried, gets no page from this host"
-    return "no proxy gets a page from this host"
+def describe_outage(crawl: Crawl, address: Address) -> str:
+    """Says why the pages of a failing origin wait. This function needs no lock."""
+    if proxy := crawl.log.only_failing_proxy(address.hostname):
+        return f"{proxy}, the only proxy that was tried, gets no page from {address.origin}"
+    return f"no proxy gets a page from {address.origin}"
 
 
 def tell_of_long_wait(crawl: Crawl, host: str, reason: str, last: Outcome | None) -> None:

@@ -8,18 +8,18 @@ from .._pool import Ticket
 from .._responses.tunnel import CONTROL_SECONDS, control_connect
 from .._rule.table import Owner
 from . import news
-from .case import Progress
+from .case import Address, Progress
 from .crawl import Crawl
 from .deadline import Deadline
 from .host_memory import HostMemory
 
 
-def reason_for_wait(crawl: Crawl, wanted: Wanted, hostname: str, memory: HostMemory, progress: Progress) -> str | None:
+def reason_for_wait(crawl: Crawl, wanted: Wanted, address: Address, memory: HostMemory, progress: Progress) -> str | None:
     """Says why a page has not come yet. Returns None if only the pace or other requests hold it back."""
     if progress.failures:
         return f'its last attempt has failed ("{progress.failures[-1].outcome.answer}")'
     if memory.host.has_tripped_breaker:
-        return news.describe_outage(crawl, hostname)
+        return news.describe_outage(crawl, address)
     if crawl.pool.is_held_back(wanted):
         return None
     if crawl.pool.is_in_moving_line(wanted):

@@ -14,7 +14,6 @@ from .._lease.pace import Refusal
 from .._pool import FEW_SITES, Ticket
 from .._responses.outcome import REFUSALS, Outcome, Result, Verdict
 from .._rule.attempt import SUSPECT_STREAK, Attempt
-from .._rule.breaker import Success
 from .._rule.retry import Retries
 from .._rule.table import Decision, Owner
 from . import news
@@ -49,13 +48,11 @@ class PacedJudge(Judge):
         self._failures: dict[Attempt, FailedAttempt] = {}
 
     def needs_control_connect(self, case: Case) -> bool:
-        _adopt_knowledge_of_server(case)
         return self._retries.needs_control_connect(case.memory.host, attempt_of(case, case.outcome))
 
     def observe(self, case: Case) -> bool:
         if case.outcome.result == Result.OK:
             return False
-        _adopt_knowledge_of_server(case)
         return self._retries.needs_control(case.memory.host, attempt_of(case, case.outcome))
 
     def shows_state_of_page(self, case: Case) -> bool:
@@ -93,7 +90,6 @@ class PacedJudge(Judge):
         host = case.memory.host
         pool = case.crawl.pool
         failure = case.failure(control, monotonic())
-        _adopt_knowledge_of_server(case)
         attempt = attempt_of(case, case.outcome, has_fallback=fallback is not None)
         self._failures[attempt] = failure
         control_attempt = _control_attempt_of(case, control) if control else None
@@ -154,12 +150,6 @@ def _proxy_result(failure: FailedAttempt, decision: Decision) -> str | None:
     if failure.control == Result.OK:
         return "OK"
     return "Error" if decision.owner is Owner.PROXY else None
-
-
-def _adopt_knowledge_of_server(case: Case) -> None:
-    """Tells the circuit breaker if the server knows that the host has served other crawls."""
-    if case.ticket.has_learned_rate or case.ticket.has_worked_for_others(case.address.hostname):
-        case.memory.host.breaker.note_success(Success.ELSEWHERE)
 
 
 def _control_attempt_of(case: Case, control: Outcome) -> Attempt:

@@ -129,7 +129,7 @@ class Page:
         """
         was_slow = monotonic() > ticket.started + self.deadline.seconds / 2
         if was_slow:
-            news.count_cut_off(self.crawl, self.address.hostname, ticket)
+            news.count_cut_off(self.crawl, self.address, ticket)
         if was_slow and self.wanted.session is None and not ticket.has_login:
             self.crawl.pool.reports.count(ticket, errors=1)
             self.crawl.pool.feedback.suspect(ticket)
@@ -155,7 +155,7 @@ class Page:
         news.tell_of_long_wait(self.crawl, self.address.hostname, reason, last)
 
     def _reason_for_wait(self) -> str | None:
-        return overdue.reason_for_wait(self.crawl, self.wanted, self.address.hostname, self._memory, self.progress)
+        return overdue.reason_for_wait(self.crawl, self.wanted, self.address, self._memory, self.progress)
 
     # --- Redirects -----------------------------------------------------------------------------
 

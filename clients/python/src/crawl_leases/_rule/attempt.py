@@ -129,6 +129,8 @@ class Attempt:
     #: Whether the exit is pausing by now, and whether the server has learned a rate for the host.
     is_pausing: bool = False
     has_rate: bool = False
+    #: Whether the server knows that the host has served pages. It does not know on which port or with which scheme.
+    host_has_worked: bool = False
     backoff: LeaseBackoff = NO_BACKOFF
     #: Whether a page of this host has worked, so that a control request can repeat it.
     has_control_page: bool = False

@@ -42,7 +42,7 @@ class Success(IntEnum):
     """The best that a host is known to have done."""
 
     NONE = auto()
-    #: The server knows of a page of another crawl, which may have come through a fallback pool.
+    #: It answers, and the server knows of a page from its host name, which may have come through a fallback pool.
     ELSEWHERE = auto()
     #: It has answered this crawl, but perhaps only for robots.txt, which many defences let through.
     RESPONSE = auto()
@@ -123,6 +123,9 @@ class Breaker:
         streak.pages += int(is_new_page)
         streak.time.add(attempt)
         if attempt.has_response:
+            # The server's knowledge counts only for an origin that answers. Any other may be a closed port.
+            if attempt.host_has_worked:
+                self.note_success(Success.ELSEWHERE)
             streak.last_response = self._classify(attempt)
         self._start_seconds = START_SECONDS / (1 + attempt.dead_hosts)
         if self._probes is None and self._should_trip():
