@@ -41,7 +41,10 @@ ONE_EXIT = (
 MORE_SLOTS = "Add proxies, or raise their maxLeases"
 MORE_FOR_DOMAIN = "Add proxies, or raise the pool's maxLeasesPerTarget"
 OWN_EXIT = "A named session needs a lease of its own, so close those that you no longer use"
-REQUESTS_PER_PROXY = "requests_per_proxy (in Scrapy, CRAWL_LEASES_REQUESTS_PER_PROXY)"
+REQUESTS_PER_PROXY = (
+    "requests_per_proxy (in Scrapy, CRAWL_LEASES_REQUESTS_PER_PROXY), but more requests through a proxy can get its "
+    "exit banned"
+)
 
 #: A callback for a wait. It gets the host and the reason.
 OnWait = Callable[[str, str | None], None]
