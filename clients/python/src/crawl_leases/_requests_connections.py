@@ -7,7 +7,7 @@ empty if none has come, and None if the proxy is unreachable.
 
 from contextvars import ContextVar
 from dataclasses import dataclass
-from functools import cache
+from functools import cache, partial
 from http.client import HTTPConnection, HTTPResponse
 from typing import Any
 from weakref import WeakSet, proxy
@@ -48,6 +48,23 @@ def _read_until_deadline(socket: Any, file: Any) -> None:
         return readinto(weak_file, buffer)
 
     file.readinto = read_in_time
+
+
+class ArrivedBytes:
+    """Counts what arrives on the socket of a response. One read of the program may last for a whole download."""
+
+    def __init__(self, response: HTTPResponse | None) -> None:
+        self.count = 0
+        if response is not None and response.fp is not None:
+            file: Any = response.fp.raw
+            # Without a weak reference, the socket of a dropped response would stay open until the next collection.
+            self._readinto = vars(file).get("readinto") or partial(type(file).readinto, proxy(file))
+            file.readinto = self._read_and_count
+
+    def _read_and_count(self, buffer: Any) -> Any:
+        size = self._readinto(buffer)
+        self.count += size or 0
+        return size
 
 
 class _WatchedResponse(HTTPResponse):

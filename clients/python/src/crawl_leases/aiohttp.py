@@ -26,6 +26,7 @@ from ._adapter import front_page, renewal
 from ._adapter.adapter import Adapter, Options
 from ._adapter.library import Library
 from ._blocks.known import MAX_BODY_BYTES
+from ._lease.downloads import Download
 from ._lease.exit import Exit
 from ._page.case import SAFE_METHODS
 from ._page.deadline import running_deadline
@@ -173,6 +174,10 @@ class _Aiohttp(Library[_Request, ClientResponse, _Transport]):
 
     def is_streaming(self, response: ClientResponse) -> bool:
         return not response.closed
+
+    def download(self, response: ClientResponse, meter: Meter) -> Download[Any]:
+        """The meter counts a body only at its end."""
+        return Download(response, lambda it: it.content.total_bytes if self.is_streaming(it) else None)
 
     def timeout_error(self, message: str, request: _Request) -> Exception:
         """It is both a TimeoutError and a ClientError."""

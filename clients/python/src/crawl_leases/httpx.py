@@ -33,6 +33,7 @@ from ._adapter.uploads import position_in
 from ._blocks.known import decompress
 from ._httpx_caller import Caller
 from ._httpx_deadline import ShrinkingTimeouts, read_until_deadline
+from ._lease.downloads import Download
 from ._page.case import SAFE_METHODS
 from ._page.deadline import running_deadline
 from ._pool import LOGIN_HEADERS, Ticket
@@ -60,6 +61,10 @@ class _MeteredStream(httpx.SyncByteStream, httpx.AsyncByteStream):
     def __init__(self, stream: Any, meter: Meter) -> None:
         self._stream = stream
         self._meter = meter
+        self._is_closed = False
+
+    def progress(self) -> int | None:
+        return None if self._is_closed else self._meter.passed
 
     def __iter__(self) -> Iterator[bytes]:
         return map(self._meter.chunk, self._stream)
@@ -69,9 +74,11 @@ class _MeteredStream(httpx.SyncByteStream, httpx.AsyncByteStream):
             yield self._meter.chunk(chunk)
 
     def close(self) -> None:
+        self._is_closed = True
         self._stream.close()
 
     async def aclose(self) -> None:
+        self._is_closed = True
         await self._stream.aclose()
 
 
@@ -251,6 +258,10 @@ class _Httpx(Library[httpx.Request, httpx.Response, T]):
 
     def is_streaming(self, response: httpx.Response) -> bool:
         return not (response.is_closed or self._has_rule or isinstance(response.stream, httpx.ByteStream))
+
+    def download(self, response: httpx.Response, meter: Meter) -> Download[Any]:
+        """It follows the stream, because a transport around ours may put that into a response of its own."""
+        return Download(cast(_MeteredStream, response.stream), _MeteredStream.progress)
 
 
 class _Blocking(_Httpx[httpx.HTTPTransport]):

@@ -23,11 +23,12 @@ from ._adapter import front_page
 from ._adapter.adapter import Adapter, Options, run_blocking
 from ._adapter.library import Library, twin_of
 from ._adapter.uploads import position_in
+from ._lease.downloads import Download
 from ._lease.exit import Exit
 from ._page.case import SAFE_METHODS
 from ._pool import LOGIN_HEADERS, Ticket
 from ._requests_caller import Caller
-from ._requests_connections import ExitAdapter
+from ._requests_connections import ArrivedBytes, ExitAdapter
 from ._responses.meter import Meter
 from .errors import ApiError, ConfigurationError, UnusableUrl
 
@@ -211,6 +212,11 @@ class _Requests(Library[_Request, Response, _Transport]):
 
     def is_streaming(self, response: Response) -> bool:
         return getattr(response.raw, "connection", None) is not None
+
+    def download(self, response: Response, meter: Meter) -> Download[Any]:
+        """It follows `raw`, because that may be all that the program keeps."""
+        arrived = ArrivedBytes(self._unread.get(response))
+        return Download(response.raw, lambda raw: None if raw.connection is None else arrived.count)
 
     def timeout_error(self, message: str, request: _Request) -> Exception:
         return exceptions.ReadTimeout(message, request=request.prepared)

@@ -6,8 +6,9 @@ code that calls the library, and "the jar" is the library's store of cookies.
 
 from abc import ABC, abstractmethod
 from collections.abc import Mapping
-from typing import ClassVar, Generic, TypeVar
+from typing import Any, ClassVar, Generic, TypeVar
 
+from .._lease.downloads import Download
 from .._pool import Ticket
 from .._responses.meter import Meter
 from ..errors import ApiError
@@ -123,8 +124,12 @@ class Library(ABC, Generic[Request, Response, Transport]):
         """Called if the library has asked for `hop`, but gets the response to the retry of the `earlier` request."""
 
     def is_streaming(self, response: Response) -> bool:
-        """Whether the body is still on its way, so that its transport and its exit must stay."""
+        """Whether the body is still on its way, so that its transport must stay."""
         return False
+
+    def download(self, response: Response, meter: Meter) -> Download[Any]:
+        """Returns what shows the lease whether the body of a streaming response keeps arriving."""
+        return Download(response, lambda it: meter.passed if self.is_streaming(it) else None)
 
 
 def twin_of(response: T) -> T:

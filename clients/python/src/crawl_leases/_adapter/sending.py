@@ -9,7 +9,6 @@ import inspect
 from collections.abc import Callable
 from concurrent.futures import Future
 from contextlib import nullcontext, suppress
-from functools import partial
 from typing import Any, Generic, TypeVar
 
 from .. import _background
@@ -54,7 +53,6 @@ class Sending(Generic[Request, Response, Transport]):
         control request without a login. A network error after the page's deadline is raised as a `TimeoutError`.
         """
         route, unused = self._routes.enter(route_name, ticket, crawl.hosts)
-        crawl.pool.feedback.keep_while(ticket, partial(self._routes.is_streaming, route))
         response: Response | Exception
         try:
             for transport in unused:
@@ -64,6 +62,8 @@ class Sending(Generic[Request, Response, Transport]):
             response = await self._library.send(route.transport, request, meter)
             self._routes.add_response(route, response)
             body = await self._body(response) if has_body else None
+            if self._library.is_streaming(response):
+                crawl.pool.feedback.keep_for_download(ticket, self._library.download(response, meter))
         except self._library.network_errors as error:
             response = error
         except Exception as error:

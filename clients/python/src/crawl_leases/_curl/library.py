@@ -8,12 +8,13 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple, Self, TypeVar
-from weakref import WeakSet
+from weakref import WeakSet, proxy
 
 from curl_cffi import AsyncCurl, AsyncSession, Curl, CurlECode, CurlInfo, CurlOpt, CurlShare, Response, Session
 from curl_cffi.requests import exceptions
 
 from .._adapter.library import Library, twin_of
+from .._lease.downloads import Download
 from .._lease.exit import Exit
 from .._page.deadline import running_deadline
 from .._pool import Ticket
@@ -37,6 +38,19 @@ class _Handle(Curl):
     #: It gets the size of the body in the end. It is set only while a body is streamed.
     count_body: Callable[[int], None] | None = None
     after_close: Callable[[], None] | None = None
+    #: How often curl has had a part of the body for a stream. Another thread must not ask curl itself for the size.
+    writes = 0
+
+    def setopt(self, option: CurlOpt, value: Any) -> int:
+        if option != CurlOpt.WRITEFUNCTION:
+            return super().setopt(option, value)
+        handle = proxy(self)
+
+        def write(chunk: bytes) -> Any:
+            handle.writes += 1
+            return value(chunk)
+
+        return super().setopt(option, write)
 
     def duphandle(self) -> Self:
         """Returns this very handle. curl_cffi would otherwise stream through a copy, which lacks these methods."""
@@ -147,6 +161,9 @@ class CurlLibrary(Library[Request, Response, T]):
 
     def is_streaming(self, response: Any) -> bool:
         return response.curl.count_body is not None
+
+    def download(self, response: Any, meter: Meter) -> Download[Any]:
+        return Download(response, lambda it: it.curl.writes if self.is_streaming(it) else None)
 
     def timeout_error(self, message: str, request: Request) -> Exception:
         return exceptions.Timeout(message, CurlECode.OPERATION_TIMEDOUT)

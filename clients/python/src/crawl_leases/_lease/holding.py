@@ -28,6 +28,7 @@ from .. import _background
 from .._kube.api import PATIENCE, Api, Lease, as_lease_error
 from ..errors import ApiError, LeaseError
 from .delivery import REPORT_SECONDS, Delivery, outage_of
+from .downloads import Download
 from .exit import Exit
 from .offers import OfferAnswer, Offers
 from .pace import Pace, Refusal
@@ -250,6 +251,11 @@ class Holding:
         if self.has_exit(used):
             return None
         return self._delivery.send_late_counts(sender)
+
+    def add_download(self, used: Exit, download: Download[Any]) -> None:
+        """Notes a body that is still coming through `used`. Any thread may call this."""
+        if bound := self._bound_to(used):
+            bound.downloads.add(download)
 
     def add_reported(self, used: Exit, counts: Mapping[str, int]) -> None:
         """Counts the request for which the exit is about to be replaced. An older server counts the report."""

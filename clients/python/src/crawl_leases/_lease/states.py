@@ -1,10 +1,11 @@
 """The states of a `Holding`, which keeps one lease. holding.py has the transitions between them."""
 
 import math
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Protocol
 
 from ..errors import LeaseError
+from .downloads import Downloads
 from .exit import Exit
 from .pacer import Holder, Pacer
 from .sender import Sender
@@ -50,6 +51,7 @@ class Bound:
     errors: int = 0
     #: Whether it has got the exit at a rotation, so that nobody waits for the news of its first page.
     has_rotated: bool = False
+    downloads: Downloads = field(default_factory=Downloads)
 
     def start_pacing(self, pacer: Pacer) -> None:
         self.pacer = pacer

@@ -14,7 +14,9 @@ from .deadline import Deadline
 from .host_memory import HostMemory
 
 
-def reason_for_wait(crawl: Crawl, wanted: Wanted, address: Address, memory: HostMemory, progress: Progress) -> str | None:
+def reason_for_wait(
+    crawl: Crawl, wanted: Wanted, address: Address, memory: HostMemory, progress: Progress
+) -> str | None:
     """Says why a page has not come yet. Returns None if only the pace or other requests hold it back."""
     if progress.failures:
         return f'its last attempt has failed ("{progress.failures[-1].outcome.answer}")'

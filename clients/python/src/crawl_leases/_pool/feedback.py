@@ -6,10 +6,11 @@ exit. The rule is the code in `_rule`, which decides who is at fault for a failu
 Any thread may call these methods. Those that do more than set one value take the lock of the pool.
 """
 
-from collections.abc import Callable
 from contextlib import AbstractContextManager
 from time import monotonic
+from typing import Any
 
+from .._lease.downloads import Download
 from .._responses.outcome import REFUSALS, Outcome, Result
 from .._rule.attempt import is_odd_status
 from .._rule.backoff import LeaseBackoff
@@ -89,8 +90,8 @@ class Feedback:
     def keep_for_retry(self, ticket: Ticket, until: float) -> None:
         use_of(ticket).visit.keep(until)
 
-    def keep_while(self, ticket: Ticket, is_streaming: Callable[[], bool]) -> None:
-        use_of(ticket).visit.watch_streams(is_streaming)
+    def keep_for_download(self, ticket: Ticket, download: Download[Any]) -> None:
+        use_of(ticket).member.holding.add_download(ticket.exit, download)
 
     def keep_for_browser(self, ticket: Ticket, is_held: bool) -> None:
         use_of(ticket).member.hold(is_held)

@@ -55,9 +55,7 @@ class Leasing:
             # A lease keeps separate rates for only a few hosts, so the lender reserves one of those places now.
             other.pacer.turns.of(other.paced_host(None))
         member = site.add_lease(other.holding)
-        visit = member.visit
-        visit.note_offer(monotonic() if held.is_kept else other.visit.offered_at)
-        visit.watch_streams(other.visit.is_streaming)
+        member.visit.note_offer(monotonic() if held.is_kept else other.visit.offered_at)
         self._on_change()
 
     def cancel_create(self, site: Site) -> None:

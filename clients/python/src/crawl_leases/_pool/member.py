@@ -81,6 +81,18 @@ class Member:
         return not (self.requests or self.is_held)
 
     @property
+    def is_downloading(self) -> bool:
+        """Whether a body keeps arriving through its exit, also if another site of this process has asked for it."""
+        state = self.holding.state
+        return isinstance(state, Bound) and state.downloads.are_arriving()
+
+    @property
+    def idle_since(self) -> float:
+        """When it last had a request, or a byte of a download."""
+        state = self.holding.state
+        return max(self.last_used, state.downloads.last_byte_at) if isinstance(state, Bound) else self.last_used
+
+    @property
     def turn(self) -> float:
         """When its next request to any host may start."""
         if self.pacer is None:

@@ -162,7 +162,7 @@ class Pool:
         _background.call(self._finish, use, result, ends_retries)
 
     def release(self, ticket: Ticket) -> None:
-        """Releases the lease of a ticket that is about to be finished, unless other requests use it."""
+        """Releases the lease of a ticket that is about to be finished, unless other requests or downloads use it."""
         _background.call(self._release, use_of(ticket))
 
     def wait_turn(self, ticket: Ticket, gives_up: Callable[[], bool] = lambda: False) -> "Future[bool]":
@@ -248,7 +248,8 @@ class Pool:
 
     def _release(self, use: Use) -> None:
         with self._lock:
-            if use.member.requests == 1 and use.member in use.site.supply.members:
+            is_only_use = use.member.requests == 1 and not use.member.is_downloading
+            if is_only_use and use.member in use.site.supply.members:
                 self.reports.flush()
                 self._leasing.release(use.site.supply.remove([use.member]))
 
@@ -418,7 +419,7 @@ class Pool:
         return not site.supply.members and self._slots.has_kept_lease
 
     def _release_idle(self, needy: list[Site]) -> None:
-        for site, member in self._slots.find_idle(needy, self._lenders()):
+        for site, member in self._slots.find_idle(needy, self._lenders(), self._sites_of_other_pools()):
             self._leasing.release(site.supply.remove([member]))
 
 

@@ -159,7 +159,7 @@ class Rotation:
         if member in self._awaiting_answer:
             return
         member.visit.note_request_without_retries()
-        must_keep_exit = member is kept or member.is_shared or member.visit.is_streaming()
+        must_keep_exit = member is kept or member.is_shared or member.is_downloading
         if not must_keep_exit:
             member.visit.leave()
             self._start_offer(member, ready, wants_other=True)
@@ -191,7 +191,7 @@ class Rotation:
                 return
             self._end_round_without(busy_in_round, now)
         for member in idle:
-            if member.visit.is_streaming():
+            if member.is_downloading:
                 if now > member.last_used + STREAM_SECONDS:
                     member.visit.restart(now)
             elif self._finds_exits or not self._real_offers:
@@ -217,7 +217,7 @@ class Rotation:
             return
         throttled = [it for it in staying if not it.requests and it.works and waits_for(it) > now + LONG_WAIT]
         for member in sorted(throttled, key=waits_for, reverse=True)[:room]:
-            if member.has_own_rate and not member.visit.is_streaming():
+            if member.has_own_rate and not member.is_downloading:
                 member.visit.leave()
                 self._start_offer(member, ready, wants_other=True)
 

@@ -150,7 +150,7 @@ class Site:
             return []
         members = self.supply.members
         kept = self.kept
-        idle = [member for member in reversed(members) if not member.requests and member is not kept]
+        idle = [it for it in reversed(members) if not (it.requests or it is kept or it.is_downloading)]
         # The first to go are leases without an exit, and then those whose last request has failed.
         idle.sort(key=lambda member: (not member.holding.is_changing, not member.visit.standing.has_failed))
         surplus = max(0, len(members) - self._most_leases)

@@ -11,7 +11,8 @@ has a site's requests, `_wanting` orders the sites that want a lease, and the se
 
 import math
 from collections import Counter
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
+from functools import cache
 from time import monotonic
 from typing import NamedTuple
 
@@ -34,6 +35,8 @@ WANTED_IDLE_SECONDS = 1.0
 RETRY_IDLE_SECONDS = 4.0
 #: The idle seconds before the release of a lease that sends a cookie, if the crawler has at most FEW_SITES sites.
 LOGIN_IDLE_SECONDS = 300.0
+#: The seconds that a site without an exit waits for another slot before it gets that of a download.
+DOWNLOAD_SLOT_SECONDS = 2.0
 #: With more sites than this, a crawl counts as a broad one.
 FEW_SITES = 8
 #: The seconds for which a pool that had no free slot is assumed to have none but those of this crawler.
@@ -209,11 +212,19 @@ class Slots:
         """Whether a site has a lease that it releases only for a site that certainly needs the slot."""
         return not self.has_many_sites and any(site.kept for site in self._sites)
 
-    def find_idle(self, needy: list[Site], lenders: Lenders) -> Iterator[tuple[Site, Member]]:
-        """Yields the leases to release. `needy` has the sites that need a slot."""
+    def find_idle(
+        self, needy: list[Site], lenders: Lenders, of_other_adapters: Iterable[Site]
+    ) -> Iterator[tuple[Site, Member]]:
+        """Yields the leases to release. `needy` has the sites that need a slot.
+
+        A download gives its slot up only to a site of this process that has none, because the program may be waiting
+        for that site's request before it reads on.
+        """
         now = monotonic()
         # This is found out once, before the caller releases any lease.
         stuck = {site for site in needy if site.is_stuck}
+        # Only a download needs this, and a process may have thousands of adapters.
+        without_exit = cache(lambda: [it for it in (*needy, *of_other_adapters) if _waits_for_release(it, now)])
         for site in self._sites:
             for member in site.supply.members:
                 if not member.is_idle:
@@ -223,7 +234,13 @@ class Slots:
                     # The other hosts of its domain can share this lease, so they do not need its slot.
                     held = Held(site, member)
                     needing_slot = [other for other in needy if not lenders.could_serve(held, other)]
-                if now >= member.last_used + self._idle_seconds(site, member, needing_slot, stuck, now):
+                if not member.is_downloading:
+                    idle_since = member.idle_since
+                elif any(_may_use_slot(other, site, member) for other in without_exit()):
+                    idle_since = member.last_used
+                else:
+                    continue
+                if now >= idle_since + self._idle_seconds(site, member, needing_slot, stuck, now):
                     yield site, member
 
     def _idle_seconds(self, site: Site, member: Member, needy: list[Site], stuck: set[Site], now: float) -> float:
@@ -293,6 +310,13 @@ class Slots:
 def _makes_requests_wait(member: Member, now: float) -> bool:
     """Whether the lease is idle only because it cannot take a request yet."""
     return member.holding.is_changing or member.visit.is_leaving or member.turn > now
+
+
+def _waits_for_release(site: Site, now: float) -> bool:
+    """Whether the site has had no exit for DOWNLOAD_SLOT_SECONDS, and only the release of a lease can give it one."""
+    if not site.needs_slot or now < site.queue.last_progress + DOWNLOAD_SLOT_SECONDS:
+        return False
+    return site.supply.lacks_first_slot or site.supply.waits_for_others
 
 
 def _denied_by(scope: Scope, sites: list[Site], lenders: Lenders) -> list[Supply]:

@@ -64,7 +64,8 @@ class TotalLimit:
         if now < self._capped_since + SURPLUS_SECONDS:
             return []
         surplus = max(0, len(ready) - self._needed_leases(ready))
-        idle = [it for it in ready if not it.requests and now >= it.visit.keep_until and it is not kept]
+        unkept = [it for it in ready if now >= it.visit.keep_until and it is not kept]
+        idle = [it for it in unkept if not (it.requests or it.is_downloading)]
         # The first to go are leases that are not known to work, and then the slowest ones.
         idle.sort(key=lambda member: (member.visit.standing is Standing.WORKING, member.rate))
         if len(idle) >= surplus:
@@ -104,5 +105,5 @@ class Spares:
         if has_waiters:
             return []
         working = [it for it in ready[1:] if it.works and it is not kept]
-        idle = [it for it in working if not (it.requests or it.visit.is_streaming())]
+        idle = [it for it in working if not (it.requests or it.is_downloading)]
         return idle[: int(min(fewest, len(idle)))]

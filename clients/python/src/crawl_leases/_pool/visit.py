@@ -4,7 +4,6 @@ A visit ends when the lease offers its exit to the server, and that exchanges it
 """
 
 import math
-from collections.abc import Callable
 from enum import Enum
 from time import monotonic
 
@@ -53,8 +52,6 @@ class Visit:
         self.can_retry = True
         #: When the site last refused a request that had started beside an unusually slow one.
         self.overlap_refused_at = -math.inf
-        #: Whether the program is still reading a body that comes through this exit.
-        self.is_streaming: Callable[[], bool] = lambda: False
         self.restart(monotonic())
 
     # --- Requests ------------------------------------------------------------------------------
@@ -99,9 +96,6 @@ class Visit:
 
     def retire_connections(self) -> None:
         self.generation += 1
-
-    def watch_streams(self, is_streaming: Callable[[], bool]) -> None:
-        self.is_streaming = is_streaming
 
     def keep(self, until: float) -> None:
         self.keep_until = until

@@ -26,6 +26,8 @@ class Meter:
         self.add = add
         #: The part of the body that was counted before it was read.
         self._advance = 0
+        #: The bytes of bodies that have really passed.
+        self.passed = 0
 
     def connection(self, url: object, connection: object | None) -> None:
         """Counts the TLS handshake, unless this connection has been counted before.
@@ -48,6 +50,7 @@ class Meter:
 
     def body(self, size: int) -> None:
         """Counts a part of a body, in the size that it has before it is decompressed."""
+        self.passed += size
         if size > self._advance:
             self.add(size - self._advance)
         self._advance = max(0, self._advance - size)
