@@ -123,6 +123,10 @@ flowControl:
   # The part of kube-apiserver's seats for leases. They may borrow as many again. Kubernetes' own levels have 245 shares in all.
   shares: 30
 
+# An admission policy with which kubectl warns of edits that can replace machines, see docs/fleet/replace.md.
+replacementWarnings:
+  enabled: true
+
 # NetworkPolicies that let the servers work in a namespace that denies traffic by default, see docs/operate/security.md.
 networkPolicy:
   enabled: false

@@ -195,10 +195,11 @@ start_built_control_plane() {
     run "$(printf %q "$bin/devcluster")" --dir "$dir/cluster" up "$@"
     use_control_plane
 
-    step "Install CRDs, RBAC and FlowSchemas"
+    step "Install CRDs, RBAC, FlowSchemas and admission policies"
     ensure_namespace proxy-operator
     run kubectl apply -f config/crd -f config/rbac
     run kubectl apply -f manifests/install.yaml -l app.kubernetes.io/name=lease-flow-control
+    run kubectl apply -f manifests/install.yaml -l app.kubernetes.io/name=replacement-warnings
 }
 
 # Starts mock-cloud, with the arguments as further flags, and the echo target, which answers the operator's probes.

@@ -3,6 +3,7 @@
 mod monitoring;
 mod packaging;
 mod platforms;
+mod replacement_warnings;
 mod sidecar;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -72,6 +73,7 @@ const VALUES: &[(&str, &str, &[&str])] = &[
     ("sidecar.resources", r#"{"limits": {"cpu": 1}}"#, &[INJECT]),
     ("flowControl.enabled", "false", &[]),
     ("flowControl.shares", "60", &[]),
+    ("replacementWarnings.enabled", "false", &[]),
     ("networkPolicy.enabled", "true", &[]),
     (
         "networkPolicy.egress",
