@@ -221,7 +221,8 @@ fn able_to_scale(state: &State<'_>) -> ConditionUpdate {
                 c::REASON_REPLICAS_CONTESTED,
                 format!(
                     "{} keeps changing the replicas back, so for an hour the operator adds replicas, but removes only those above maxReplicas: \
-                     leave spec.replicas out of what it applies, and change this AutoScaler to end that hour early",
+                     stop it from applying spec.replicas as docs/scale/autoscaler.md#gitops shows, and change this AutoScaler to end that \
+                     hour early. Merely removing the field can reset it to 1, which deletes a pool's other machines",
                     writer.unwrap_or("somebody else")
                 ),
             )

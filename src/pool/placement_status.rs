@@ -44,7 +44,7 @@ fn describe_outside(state: &PoolState) -> Option<String> {
         .collect();
     (!parts.is_empty()).then(|| {
         format!(
-            "the pool has members outside its placements: {}. They stay until you replace them",
+            "the pool has members outside its placements: {}. They stay until you replace them, which changes their addresses",
             parts.join(", ")
         )
     })
@@ -80,7 +80,7 @@ fn describe_later_placements(state: &PoolState) -> Option<(&'static str, String)
     } else if preferred.exhausted {
         advice_after_a_recent_refusal()
     } else {
-        "They stay until you replace them. Begin with one, because the preferred placement may still have no room".into()
+        "They stay until you replace them, which changes their addresses. Begin with one, because the preferred placement may still have no room".into()
     };
     let message = format!(
         "the pool prefers {}, but has {elsewhere}. {}{advice}",
@@ -220,6 +220,6 @@ fn describe_remedy(state: &PoolState, counts: &[usize], shares: &[(usize, usize)
         "Replacing members will not help, because limits.pricePerHour cannot pay for these shares"
             .into()
     } else {
-        "New members even this out, and running ones stay until you replace them".into()
+        "New members even this out, and running ones stay until you replace them, which changes their addresses".into()
     }
 }

@@ -335,7 +335,7 @@ fn describe_deleting_first(progress: &str, state: &PoolState) -> String {
     );
     if lacking > 0 {
         message = format!(
-            "{message}. The provider has no room for {}. If this persists, add a placement, or lower replicas",
+            "{message}. The provider has no room for {}. If this persists, add a placement, or lower replicas, which deletes machines",
             count(lacking, "member")
         );
     }
@@ -396,7 +396,7 @@ fn limited(state: &PoolState, rollout: &Rollout) -> Option<ConditionUpdate> {
     };
     let message = if blocked {
         format!(
-            "{limit} allows fewer than the present {}, so {}. Lower replicas or raise the limit",
+            "{limit} allows fewer than the present {}, so {}. Raise the limit, or lower replicas, which deletes machines",
             count(state.members.len() + state.surplus.len(), "member"),
             count_with(
                 rollout.outdated,

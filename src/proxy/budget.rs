@@ -170,8 +170,8 @@ pub(super) fn check_cloud_init(
     Err(Withheld {
         reason: c::REASON_BOOTSTRAP_FAILING,
         message: "cloud-init failed on this instance and on the one before it, so it is not \
-                  replaced: correct the spec (the condition Healthy has the error), or run kubectl px \
-                  resume to try again"
+                  replaced. The condition Healthy has the error. Correct the spec, which in a pool's template replaces all \
+                  of its machines, or run kubectl px resume to try again on a new machine"
             .into(),
         retry_after: None,
     })
@@ -259,7 +259,7 @@ pub(super) fn check_pool_buys(pool: &ProxyPool) -> Result<(), Withheld> {
         reason: c::REASON_BOOTS_FAILING,
         message: format!(
             "pool {} buys no machines, because new ones have failed to pass a probe in every placement. Remove the cause, \
-             and run: kubectl px resume",
+             and then replace the machines that still fail with: kubectl px resume",
             pool.name_any()
         ),
         retry_after: None,

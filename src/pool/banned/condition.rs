@@ -138,7 +138,8 @@ pub(super) fn describe_stop(pool: &ProxyPool, sites: &[BanningSite]) -> Option<C
         }
     });
     let message = format!(
-        "{}. These bans cause no more replacements{until}. Try another provider or zone, and then run: kubectl px resume {}/{}",
+        "{}. These bans cause no more replacements{until}. Add a placement with another provider or zone. To replace the \
+         banned members again, run: kubectl px resume {}/{}",
         join_first_few(&causes.collect::<Vec<_>>()),
         pool.namespace().unwrap_or_default(),
         pool.name_any()

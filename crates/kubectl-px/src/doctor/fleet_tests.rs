@@ -226,7 +226,7 @@ fn pools_and_lists_above_the_limit_are_listed_with_a_remedy() {
     let long = pool("vendor", &[(c::LIST_VALID, false, c::REASON_LIST_TOO_LONG)]);
     let findings = check_pools(&[large, long]);
     let remedy = |text| find(&findings, text).remedy.unwrap().advice;
-    assert!(remedy("PoolTooLarge: crawlers/eu: details").contains("split the pool"));
+    assert!(remedy("PoolTooLarge: crawlers/eu: details").contains("another pool"));
     assert!(remedy("ListTooLong: crawlers/vendor: details").contains("in parts"));
 }
 

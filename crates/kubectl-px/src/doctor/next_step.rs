@@ -62,7 +62,10 @@ pub(crate) fn next_proxy_step(proxy: &Proxy) -> NextStep {
     // would delete it.
     if spec.paused && proxy.is_managed() {
         return next(
-            unpause_remedy("nothing, until you unset spec.paused", &scope),
+            unpause_remedy(
+                "nothing, until you unset spec.paused. The operator may then replace the machine",
+                &scope,
+            ),
             None,
         );
     }
@@ -235,6 +238,10 @@ fn next_health_step(proxy: &Proxy, conditions: &[Condition]) -> NextStep {
 
 /// The advice for a proxy that refuses the login of the probes, by where that login comes from.
 fn advise_on_refused_login(proxy: &Proxy) -> &'static str {
+    if proxy.is_managed() {
+        return "the machine refuses the credentials of spec.auth, and another instance would refuse them, too. Correct the \
+                Secret of spec.auth or the cloudInit, which replaces the machines that use it and changes their addresses";
+    }
     if proxy.present_login_kind() == LoginKind::PerLease {
         return "the machine and the Secret of spec.auth have different keys, so give both the same file. On an existing VM, \
                 `lease-logins.py install` does that";
@@ -245,14 +252,12 @@ fn advise_on_refused_login(proxy: &Proxy) -> &'static str {
     }
     // The operator generates the Secret of a member whose login comes from its pool's list.
     let has_login_from_list = proxy.pool().is_some()
-        && !proxy.is_managed()
         && proxy.credentials_secret() == Some(generated_secret_name(&proxy.name_any()));
     if has_login_from_list {
         return "the login in its pool's list has never worked. Correct the list, wait for its next download, or check the \
                 account at the vendor";
     }
-    "correct the Secret of spec.auth: the proxy refuses its credentials. Another instance \
-     would refuse them, too"
+    "correct the Secret of spec.auth: the proxy refuses its credentials"
 }
 
 #[cfg(test)]
@@ -345,10 +350,9 @@ mod tests {
     fn refused_credentials_replace_nothing() {
         let refused = proxy(&[CREATED, (c::HEALTHY, false, c::REASON_PROXY_AUTH_FAILED)]);
         let next = next_proxy_step(&refused);
-        assert!(
-            next.action.to_string().contains("correct the Secret"),
-            "{next:?}"
-        );
+        let action = next.action.to_string();
+        assert!(action.contains("Correct the Secret"), "{action}");
+        assert!(action.contains("changes their addresses"), "{action}");
         assert_eq!(next.at, None);
     }
 

@@ -1,5 +1,6 @@
 //! The advice for each reason that a condition or a denied lease can have. Commands in the advice
-//! name the real pool or proxy, so that the user can paste them.
+//! name the real pool or proxy, so that the user can paste them. Advice that replaces or deletes
+//! machines says so, because their addresses do not come back.
 
 use crawl_api::conditions as c;
 use crawl_api::lease::denial::Reason;
@@ -12,14 +13,14 @@ use runtime_kit::shell;
 use super::{Remedy, Scope};
 
 /// The remedy for `Progressing=False`.
-pub(crate) const ROLLOUT_REMEDY: &str =
-    "correct the template, its Secret or the placements, or restore the old ones";
+pub(crate) const ROLLOUT_REMEDY: &str = "correct the template, its Secret or the placements, and the pool goes on replacing its machines. To keep the old \
+     machines and their addresses, restore the old template and Secret";
 
 /// The remedy for `PlacementsMet=False`.
 pub(crate) fn placements_remedy(pool: &Scope) -> Remedy {
     Remedy::run(
-        "unless the message advises against it, replace the members that should move. Select them by name, or add \
-         --zone, --provider or --machine-type to this command, and then leave out --dry-run",
+        "unless the message advises against it, replace the members that should move, which changes their addresses. \
+         Select them by name, or add --zone, --provider or --machine-type to this command, and then leave out --dry-run",
         format!(
             "kubectl px replace --pool {} --dry-run",
             shell::word(&pool.to_string())
@@ -44,11 +45,13 @@ pub(crate) fn open_remedy(proxy: &Proxy) -> &'static str {
         "make the server require a password. If it admits only your own networks, name them in auth.allowedCIDRs of the \
          Proxy, or of its pool's template"
     } else if proxy.credentials_secret().is_some() {
-        "the machine ignores its credentials, so correct its cloudInit or image. config/cloud-init has templates that \
-         use them"
+        "the machine ignores its credentials, so correct its cloudInit or image, which replaces the machines and changes \
+         their addresses. config/cloud-init has templates that use the credentials"
     } else {
         "set auth.generate in the Proxy, or in its pool's template, and use a cloudInit that checks the password. If a \
-         firewall admits only your own networks, name them in auth.allowedCIDRs instead"
+         firewall admits only your own networks, name them in auth.allowedCIDRs instead. Either change replaces the \
+         machines and changes their addresses. If they have such a firewall and you must keep them, change nothing, and \
+         silence the alert ProxyOpen"
     }
 }
 
@@ -57,7 +60,7 @@ pub(crate) fn logins_remedy(reason: &str) -> &'static str {
     if reason == c::REASON_LEASE_API_UNAVAILABLE {
         "check that lease-apiserver runs and has version 0.7.0 or newer, and that the operator may list proxyendpoints"
     } else if reason == c::REASON_LIST_NOT_ACCEPTED {
-        "if the machine cannot save the list, free space on its disk or replace it. If it has another key, repeat \
+        "if the machine cannot save the list, free space on its disk, or replace it and lose its address. If it has another key, repeat \
          `lease-logins.py install` with the key in the Secret of spec.auth. Otherwise check that its service lease-logins runs"
     } else {
         "let the operator read the Secret with the proxy's key again, as the message says"
@@ -74,7 +77,8 @@ pub(crate) fn requests_remedy(pool: &Scope) -> Remedy {
 
 /// The remedy for `PasswordsRotated=False`. It is general, because a separate finding names the
 /// obstacle.
-pub(crate) const ROTATION_REMEDY: &str = "remove what keeps the pool from replacing the member, such as a limit, a pause or an error of the cloud";
+pub(crate) const ROTATION_REMEDY: &str = "remove what keeps the pool from replacing the member, such as a limit, a pause or an error of the cloud. \
+     The new machine has another address";
 
 /// Adds the command that unsets `spec.paused` of a proxy to the advice.
 pub(crate) fn unpause_remedy(advice: &str, proxy: &Scope) -> Remedy {
@@ -84,7 +88,8 @@ pub(crate) fn unpause_remedy(advice: &str, proxy: &Scope) -> Remedy {
 }
 
 /// The advice for a proxy whose pause holds back the operator.
-pub(crate) const UNPAUSE: &str = "unset spec.paused to let the operator continue";
+pub(crate) const UNPAUSE: &str =
+    "unset spec.paused to let the operator continue, which may then replace or delete the machine";
 
 /// The remedy for `FallbackPoolsFound=False`.
 pub(crate) const FALLBACK_REMEDY: &str = "create the missing pool, or correct spec.fallbackPools";
@@ -95,7 +100,7 @@ pub(crate) fn ban_remedy(reason: &str, scope: &Scope) -> Remedy {
         return "find out why so many addresses get banned. To replace more, set limits.createsPerHour".into();
     }
     if reason == c::REASON_BANNED_ADDRESSES_REISSUED {
-        return "wait until the cooldowns have ended, or try another provider or zone".into();
+        return "wait until the cooldowns have ended, or add a placement with another provider or zone".into();
     }
     let resume = scope.resume_command();
     Remedy::run(
@@ -148,14 +153,15 @@ pub(crate) fn withheld_remedy(reason: &str, scope: &Scope) -> Remedy {
         c::REASON_REMEDIATION_BACKOFF => "the instance is replaced later, as the message says",
         c::REASON_BOOTSTRAP_FAILING => {
             return Remedy::run(
-                "correct spec.cloudInit; the condition Healthy has its error. Or try the same again",
+                "the condition Healthy has the error of cloud-init. Correct spec.cloudInit, which in a pool's template replaces \
+                 all of its machines. Or try the same again on a new machine",
                 resume,
             );
         },
         c::REASON_MASS_EXTERNAL_DELETION => {
             return Remedy::run(
                 "if the provider's credentials now belong to another account, put the old ones back. Otherwise \
-                 find out who deleted the instances, then let the operator continue",
+                 find out who deleted the instances, then let the operator create new ones, which have other addresses",
                 resume,
             );
         },
@@ -171,10 +177,14 @@ pub(crate) fn withheld_remedy(reason: &str, scope: &Scope) -> Remedy {
             }
             advice
         },
-        c::REASON_REPLICA_LIMIT => "raise limits.replicas, or lower replicas",
+        c::REASON_REPLICA_LIMIT => {
+            "raise limits.replicas, or lower replicas, which may delete machines"
+        },
         c::REASON_PRICE_LIMIT => "raise limits.pricePerHour, or add cheaper placements",
         c::REASON_LEASE_API_UNAVAILABLE => "check that lease-apiserver runs",
-        c::REASON_DRY_RUN => "restart the operator without --dry-run",
+        c::REASON_DRY_RUN => {
+            "restart the operator without --dry-run, so that it really creates, replaces and deletes machines"
+        },
         _ => "read the message of the condition Withheld",
     };
     remedy.into()
@@ -234,7 +244,8 @@ pub(crate) fn provisioning_remedy(reason: &str) -> &'static str {
     match reason {
         c::REASON_PROVISIONING => "the instance is replaced if it does not run by then",
         c::REASON_QUOTA_EXCEEDED => {
-            "raise the quota or use another zone. The operator tries again every few minutes"
+            "raise the quota, or add another zone to the pool's spec.placements. Changing the zone in its template instead \
+             replaces all of its machines. The operator tries again every few minutes"
         },
         OUT_OF_STOCK => {
             "the cloud lacks stock, so a higher limit would not help. Let the pool's spec.placements list the present place \
@@ -262,21 +273,27 @@ pub(crate) fn provisioning_remedy(reason: &str) -> &'static str {
         c::REASON_FORBIDDEN => {
             "do what the message says. If it only names a missing permission, grant that to the operator's cloud account"
         },
-        c::REASON_INVALID_SPEC | c::REASON_INVALID_REFERENCE => {
-            "change the spec as the message says"
+        c::REASON_INVALID_SPEC => {
+            "change the spec as the message says. In a pool's template, that also replaces the machines that work"
         },
+        c::REASON_INVALID_REFERENCE => "change the spec as the message says",
         c::REASON_NAME_TAKEN => "delete or rename the other instance with this name",
         c::REASON_UNKNOWN_PROVIDER => {
-            "add the provider to the operator's providers file, or use another one"
+            "add the provider to the operator's providers file. Naming another one in a pool's template replaces all of its machines"
         },
-        c::REASON_SECRET_NOT_FOUND => "create the Secret in the message",
+        c::REASON_SECRET_NOT_FOUND => {
+            "create the Secret in the message. If machines were made from it, give it its old content, because any other \
+             replaces them"
+        },
         c::REASON_SECRET_REF_NOT_PERMITTED => {
             "ask the owner of the Secret to do what the message says"
         },
         c::REASON_SECRET_FORBIDDEN => {
             "let both servers use the Secrets of the namespace. The message has the commands, and the operator then tries again by itself"
         },
-        c::REASON_CLOUD_INIT_INVALID => "correct cloudInit as the message says",
+        c::REASON_CLOUD_INIT_INVALID => {
+            "correct cloudInit as the message says. That also replaces the machines that were made from another cloudInit"
+        },
         c::REASON_REPLACING
         | c::REASON_UNHEALTHY_TIMED_OUT
         | c::REASON_PROVISIONING_TIMED_OUT
@@ -299,7 +316,8 @@ pub(crate) fn denial_remedy(reason: Reason, scope: &Scope, site: Option<&str>) -
         ),
         (Reason::CredentialsUnavailable, _) => Remedy::from(format!(
             "lease-apiserver needs a RoleBinding to the ClusterRole lease-apiserver-secrets in namespace {}, and the \
-             Secret needs a username and a password. Its log says what is missing, see docs/fleet/credentials.md",
+             Secret needs a username and a password. Its log says what is missing, see docs/fleet/credentials.md. \
+             Another password in the Secret replaces the managed machines that use it",
             scope.namespace
         )),
         (Reason::Cordoned, Some(uncordon)) => Remedy::run(

@@ -126,7 +126,8 @@ pub(super) fn check_pools(pools: &[ProxyPool]) -> Vec<Finding> {
     for problem in failing_pools(pools, c::SIZE_SUPPORTED) {
         let finding = problem.finding(Level::Warn, "pools", Topic::Other);
         findings.push(finding.remedy(
-            "split the pool, and raise operator.resources and leaseApiserver.resources in the chart",
+            "raise operator.resources and leaseApiserver.resources in the chart, and add further proxies to another pool. \
+             Shrinking this one deletes members",
         ));
     }
     for problem in failing_pools(pools, c::LIST_VALID) {
