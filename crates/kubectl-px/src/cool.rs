@@ -9,7 +9,7 @@ use crawl_api::lease::LEASE_GROUP;
 use crawl_api::proxy::Proxy;
 use crawl_api::{site, target};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
-use kube::api::{DeleteParams, ListParams, PostParams};
+use kube::api::{DeleteParams, ListParams};
 use kube::{Api, ResourceExt};
 use runtime_kit::{Clock, SystemClock};
 
@@ -17,7 +17,7 @@ use crate::duration::parse_timeout;
 use crate::error::Error;
 use crate::lease::flags::check_site;
 use crate::selection::Selection;
-use crate::session::KubeFlags;
+use crate::session::{KubeFlags, post_params};
 use crate::terminal::{exit_code, print, print_to_stderr};
 
 const PLURAL: &str = "proxycooldowns";
@@ -72,7 +72,7 @@ impl Cool {
             };
             // The server chooses the name, and covers the whole /64 if the pool counts that as one exit.
             let cooldown = ProxyCooldown::new("", spec);
-            let params = PostParams::default();
+            let params = post_params();
             let created = session
                 .request_for(PLURAL, "create", async || {
                     api.create(&params, &cooldown).await

@@ -18,6 +18,7 @@ mod forwarding_flags;
 mod lease;
 mod listing;
 mod numbers;
+mod operator_namespace;
 mod pool_create;
 mod pool_flags;
 mod probe_cost;

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use crate::session::Session;
 
 const OPERATOR: &str = "proxy-operator";
-const LEASE_APISERVER: &str = "lease-apiserver";
+pub(crate) const LEASE_APISERVER: &str = "lease-apiserver";
 /// The names of the servers' ServiceAccounts, Deployments and main containers.
 pub(crate) const SERVERS: [&str; 2] = [OPERATOR, LEASE_APISERVER];
 

@@ -10,6 +10,7 @@ use crawl_api::lease_review::{LeaseReview, LeaseReviewSpec, LeaseReviewStatus};
 use crawl_api::names;
 use crawl_api::proxy::Proxy;
 use k8s_openapi::NamespaceResourceScope;
+use k8s_openapi::kube_aggregator::pkg::apis::apiregistration::v1::APIService;
 use kube::api::{ListParams, PatchParams, PostParams};
 use kube::config::{AuthInfo, InClusterError, KubeConfigOptions, Kubeconfig, KubeconfigError};
 use kube::{Api, Client, Config, Resource};
@@ -203,6 +204,13 @@ impl Session {
         Ok(reviewed.status.unwrap_or_default())
     }
 
+    /// Gets the APIService that registers the lease API, if it exists.
+    pub(crate) async fn lease_api_service(&self) -> Result<Option<APIService>, Error> {
+        let api: Api<APIService> = Api::all(self.client.clone());
+        let get = async || api.get_opt(names::LEASES_API_SERVICE).await;
+        self.request("get", get).await
+    }
+
     /// Like [`Self::request_for`], with error messages that suit Proxies and ProxyPools.
     pub(crate) async fn request<T>(
         &self,
@@ -261,11 +269,23 @@ impl Session {
     }
 }
 
-/// Names the plugin as the manager of the fields that it sets.
+/// The plugin's name in `managedFields`. It must not begin with `kubectl`, because Flux removes the
+/// fields of all such managers, and would so undo a drain or a pause.
+const FIELD_MANAGER: &str = "px";
+
+/// Names the plugin as the manager of the fields that a patch sets.
 pub(crate) fn patch_params() -> PatchParams {
     PatchParams {
-        field_manager: Some("kubectl-px".to_owned()),
+        field_manager: Some(FIELD_MANAGER.to_owned()),
         ..PatchParams::default()
+    }
+}
+
+/// Names the plugin as the manager of the fields of a new object.
+pub(crate) fn post_params() -> PostParams {
+    PostParams {
+        field_manager: Some(FIELD_MANAGER.to_owned()),
+        ..PostParams::default()
     }
 }
 

@@ -6,8 +6,9 @@ use crawl_api::text::single_line;
 use k8s_openapi::api::apps::v1::Deployment;
 
 use crate::error::Error;
+use crate::operator_namespace::OperatorNamespace;
 use crate::secret_bindings::SERVERS;
-use crate::session::{KubeFlags, Session, parse_namespace};
+use crate::session::{KubeFlags, Session};
 use crate::terminal::{exit_code, print};
 
 #[derive(Debug, clap::Args)]
@@ -16,9 +17,8 @@ pub(crate) struct Version {
     #[arg(long)]
     client: bool,
 
-    /// Namespace of proxy-operator.
-    #[arg(long, value_name = "NAME", default_value = "proxy-operator", value_parser = parse_namespace)]
-    operator_namespace: String,
+    #[command(flatten)]
+    operator_namespace: OperatorNamespace,
 
     #[command(flatten)]
     kube: KubeFlags,
@@ -34,11 +34,8 @@ impl Version {
         if self.client {
             return Ok(());
         }
-        let session = self
-            .kube
-            .session()
-            .await?
-            .in_namespace(&self.operator_namespace);
+        let session = self.kube.session().await?;
+        let session = session.in_namespace(&self.operator_namespace.find(&session).await);
         session.require_namespace().await?;
         for server in SERVERS {
             let image = read_image(&session, server).await?;

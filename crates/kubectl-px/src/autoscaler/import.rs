@@ -7,7 +7,6 @@ use std::time::Duration;
 use crawl_api::autoscale::auto_scaler::AutoScaler;
 use crawl_api::autoscale::metric_profile::MetricProfile;
 use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscaler;
-use kube::api::PostParams;
 use kube::client::Body;
 use kube::{Api, Client, Config};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
@@ -19,7 +18,7 @@ use serde_json::Value;
 use super::hpa::{Imported, convert};
 use super::qualified_name;
 use crate::error::Error;
-use crate::session::{AUTOSCALERS, KubeFlags, Session};
+use crate::session::{AUTOSCALERS, KubeFlags, Session, post_params};
 use crate::terminal::{print, print_to_stderr};
 
 const PROFILES: &str = "metricprofiles";
@@ -182,7 +181,7 @@ fn parse_url(text: &str) -> Result<http::Uri, String> {
 }
 
 async fn create(session: &Session, imported: &Imported) -> Result<(), Error> {
-    let params = PostParams::default();
+    let params = post_params();
     let profiles: Api<MetricProfile> = Api::all(session.client.clone());
     for metric in &imported.metrics {
         let profile: MetricProfile = parse(&metric.profile)?;

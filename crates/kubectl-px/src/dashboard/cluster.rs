@@ -35,6 +35,7 @@ use crate::doctor::{lease_groups, read_api_service, read_leader};
 use crate::error::Error;
 use crate::finding::remedies::denial_remedy;
 use crate::finding::{Finding, Remedy, Scope};
+use crate::operator_namespace::OperatorNamespace;
 use crate::session::Session;
 use crate::site_limits::SiteLimits;
 use crate::summary::{Summaries, summarize};
@@ -105,7 +106,7 @@ impl Snapshot {
 /// The sources of all data that the page shows, and the history that the dashboard has recorded.
 pub(super) struct Cluster {
     reader: Reader,
-    operator_namespace: String,
+    operator_namespace: OperatorNamespace,
     /// The replicas of the AutoScalers over time.
     history: RefCell<History>,
     /// The speed of the crawls over time.
@@ -134,7 +135,7 @@ impl Cluster {
     pub(super) fn new(
         mut session: Session,
         all_namespaces: bool,
-        operator_namespace: String,
+        operator_namespace: OperatorNamespace,
     ) -> Self {
         session.request_timeout.get_or_insert(REQUEST_TIMEOUT);
         let rescale_selector =
@@ -254,7 +255,10 @@ impl Cluster {
     async fn snapshot(&self) -> Snapshot {
         let reader = &self.reader;
         let Reader { session, clock, .. } = reader;
-        let leader = Box::pin(read_leader(session, &self.operator_namespace));
+        let leader = Box::pin(async {
+            let namespace = self.operator_namespace.find(session).await;
+            read_leader(session, &namespace).await
+        });
         let api_service = Box::pin(read_api_service(session));
         let (
             pools,

@@ -38,6 +38,7 @@ use tokio::task::{LocalSet, spawn_local};
 use self::cluster::{Cluster, REQUEST_TIMEOUT};
 use self::server::Server;
 use crate::error::Error;
+use crate::operator_namespace::OperatorNamespace;
 use crate::session::KubeFlags;
 use crate::terminal::{exit_code, print, print_to_stderr};
 
@@ -59,9 +60,8 @@ pub(crate) struct Dashboard {
     #[arg(short = 'A', long)]
     all_namespaces: bool,
 
-    /// Namespace of proxy-operator.
-    #[arg(long, value_name = "NAME", default_value = "proxy-operator")]
-    operator_namespace: String,
+    #[command(flatten)]
+    operator_namespace: OperatorNamespace,
 
     #[command(flatten)]
     kube: KubeFlags,

@@ -48,11 +48,7 @@ pub(crate) fn unreadable_object(message: String) -> Finding {
 }
 
 pub(crate) async fn read_api_service(session: &Session) -> Finding {
-    let services: Api<APIService> = Api::all(session.client.clone());
-    let service = session.request("get", async || {
-        services.get_opt(names::LEASES_API_SERVICE).await
-    });
-    match service.await {
+    match session.lease_api_service().await {
         Ok(service) => check_api_service(service.as_ref()),
         Err(error) => not_readable("APIService", &error),
     }

@@ -33,6 +33,7 @@ pub(crate) use self::surge::surge_warning;
 use crate::error::Error;
 use crate::existing::enumerate;
 use crate::finding::{self, Finding, Level};
+use crate::operator_namespace::OperatorNamespace;
 use crate::pool_flags::PoolFlags;
 use crate::selection::address_hint;
 use crate::session::{KubeFlags, Session};
@@ -58,9 +59,8 @@ pub(crate) struct Doctor {
     #[arg(short, long, value_enum, value_name = "FORMAT")]
     output: Option<DoctorOutput>,
 
-    /// Namespace of proxy-operator.
-    #[arg(long, value_name = "NAME", default_value = "proxy-operator")]
-    operator_namespace: String,
+    #[command(flatten)]
+    operator_namespace: OperatorNamespace,
 
     /// URL of proxy-operator's admin endpoint, for example http://127.0.0.1:8081 with kubectl
     /// port-forward. With it, the operator asks the cloud.
@@ -111,7 +111,7 @@ impl Doctor {
         let findings = installation::check(
             session,
             all_namespaces,
-            &self.operator_namespace,
+            &self.operator_namespace.find(session).await,
             self.operator_url.as_deref(),
         )
         .await?;
@@ -153,7 +153,8 @@ impl Doctor {
         name: &str,
     ) -> Result<DoctorReport, Error> {
         let url = self.operator_url.as_deref();
-        match Box::pin(proxy::read(session, name, &self.operator_namespace, url)).await {
+        let operator_namespace = self.operator_namespace.find(session).await;
+        match Box::pin(proxy::read(session, name, &operator_namespace, url)).await {
             Ok(state) => {
                 return Ok(DoctorReport {
                     text: state.render(),

@@ -31,9 +31,10 @@ use crate::duration::parse_timeout;
 use crate::error::Error;
 use crate::finding::Scope;
 use crate::lease::flags::{SchemeFlag, scheme};
+use crate::operator_namespace::OperatorNamespace;
 use crate::probe_cost::{HEALTHY_INTERVAL_SECONDS, ProbeCost, price_of};
 use crate::secret_bindings::SERVERS;
-use crate::session::{KubeFlags, Session, parse_namespace};
+use crate::session::{KubeFlags, Session};
 use crate::terminal::{exit_code, print, print_to_stderr};
 
 /// The `maxLeases` of the members of a new pool. A crawl of many hosts needs a slot for each host
@@ -99,9 +100,8 @@ pub(crate) struct CreatePool {
     #[arg(long, requires = "output")]
     with_secret: bool,
 
-    /// Namespace of proxy-operator.
-    #[arg(long, value_name = "NAME", default_value = "proxy-operator", value_parser = parse_namespace)]
-    operator_namespace: String,
+    #[command(flatten)]
+    operator_namespace: OperatorNamespace,
 
     #[command(flatten)]
     kube: KubeFlags,
@@ -132,7 +132,8 @@ impl CreatePool {
         if self.dry_run == Some(DryRun::Client) {
             let pool = self.pool(exit.as_ref(), None);
             self.print_advice(&pool.parse()?, &listed, &[]);
-            return self.print_dry_run(secret, pool, listed.len()).await;
+            let home = self.operator_namespace.without_cluster();
+            return self.print_dry_run(secret, pool, listed.len(), home).await;
         }
         let session = self.kube.session().await?;
         session.require_namespace().await?;
@@ -145,10 +146,11 @@ impl CreatePool {
             .await?
             .try_parse::<ProxyPool>()
             .map_err(|error| Error::Output(std::io::Error::other(error)))?;
-        let bindings = Box::pin(permissions::check(&session, &self.operator_namespace)).await?;
+        let home = self.operator_namespace.find(&session).await;
+        let bindings = Box::pin(permissions::check(&session, &home)).await?;
         if self.dry_run == Some(DryRun::Server) {
             self.print_advice(&planned, &listed, &[]);
-            return self.print_dry_run(secret, pool, listed.len()).await;
+            return self.print_dry_run(secret, pool, listed.len(), &home).await;
         }
 
         // The pool comes last, so that the operator can read its list as soon as it sees the pool.
@@ -254,6 +256,7 @@ impl CreatePool {
         secret: Object,
         pool: Object,
         proxies: usize,
+        home: &str,
     ) -> Result<(), Error> {
         let size = format!("The list has {}.", count(proxies, "proxy"));
         if self.output.is_none() {
@@ -263,8 +266,7 @@ impl CreatePool {
         }
         print_to_stderr(&size);
         let namespace = self.kube.read_namespace().await?;
-        let mut objects =
-            Vec::from(SERVERS.map(|server| permissions::binding(server, &self.operator_namespace)));
+        let mut objects = Vec::from(SERVERS.map(|server| permissions::binding(server, home)));
         if self.with_secret {
             objects.push(secret);
         }
@@ -272,9 +274,10 @@ impl CreatePool {
         for object in objects {
             print(&format!("---\n{}", object.into_yaml(namespace.as_deref())?))?;
         }
-        print_to_stderr(
-            "These bindings let both servers read all Secrets of the namespace, and the operator write them.",
-        );
+        print_to_stderr(&format!(
+            "These bindings let both servers read all Secrets of the namespace, and the operator write them. \
+             If the servers do not run in namespace {home}, set --operator-namespace."
+        ));
         if !self.with_secret {
             let further_key = if self.default_scheme.is_some() {
                 ", the scheme in its key default-scheme,"

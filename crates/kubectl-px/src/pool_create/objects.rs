@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use crate::error::Error;
 use crate::existing::NamespacedKind;
-use crate::session::{Session, patch_params};
+use crate::session::{Session, patch_params, post_params};
 
 /// The label that marks what the command has created. Printed manifests lack it, because they
 /// belong to whoever applies them.
@@ -124,7 +124,7 @@ impl Object {
                 serde_json::from_value(manifest).map_err(|error| Error::Output(error.into()))?;
             let params = PostParams {
                 dry_run,
-                field_manager: patch_params().field_manager,
+                ..post_params()
             };
             let create = async || api.create(&params, &object).await;
             return session.request_for(plural, "create", create).await;

@@ -199,6 +199,53 @@ async fn proxies_are_cordoned_drained_resumed_and_examined() {
     Box::pin(the_doctor_examines_one_pool(&cluster, &pools, us)).await;
     names_are_completed(&cluster);
     autoscalers_are_imported_changed_and_explained(&cluster);
+    flux_would_keep_what_the_plugin_has_written(&cluster);
+    the_namespace_of_the_servers_is_found(&cluster);
+}
+
+/// Before each apply, Flux removes the fields of every manager whose name begins with `kubectl`.
+fn flux_would_keep_what_the_plugin_has_written(cluster: &Cluster) {
+    succeeds(cluster, &["drain", "eu-1"]);
+    let managers = "-o=jsonpath={.metadata.managedFields[*].manager}";
+    for object in ["proxy/eu-1", "proxypool/us", "autoscaler/shop"] {
+        let output = cluster.kubectl(&["get", object, "--show-managed-fields", managers]);
+        let managers = String::from_utf8(output.expect("kubectl runs").stdout).expect("text");
+        let managers: Vec<_> = managers.split(' ').collect();
+        assert!(managers.contains(&"px"), "{object}: {managers:?}");
+        let is_undone = managers.iter().any(|name| name.starts_with("kubectl"));
+        assert!(!is_undone, "{object}: {managers:?}");
+    }
+}
+
+/// This step comes last, because its APIService has no server.
+fn the_namespace_of_the_servers_is_found(cluster: &Cluster) {
+    let api_service = json!({
+        "apiVersion": "apiregistration.k8s.io/v1", "kind": "APIService",
+        "metadata": {"name": names::LEASES_API_SERVICE},
+        "spec": {
+            "group": "leases.crawl.example.com", "version": "v1alpha1", "groupPriorityMinimum": 1000, "versionPriority": 15,
+            "service": {"name": "lease-apiserver", "namespace": "crawl-system"},
+        },
+    });
+    let file = cluster.dir().join("apiservice.json");
+    std::fs::write(&file, api_service.to_string()).expect("written");
+    for args in [
+        ["create", "namespace", "crawl-system"],
+        ["create", "-f", file.to_str().expect("a path")],
+    ] {
+        let output = cluster.kubectl(&args).expect("kubectl runs");
+        assert!(output.status.success(), "{output:?}");
+    }
+    for (args, namespace) in [
+        (&["version"][..], "crawl-system"),
+        (&["doctor"], "crawl-system"),
+        (&["version", "--operator-namespace=default"], "default"),
+        (&["doctor", "--operator-namespace=default"], "default"),
+    ] {
+        let (_, text, stderr) = px(cluster, args);
+        let expected = format!(" in namespace {namespace}");
+        assert!(text.contains(&expected), "{args:?}: {text}{stderr}");
+    }
 }
 
 /// Needs eu-1 and us-1 in zone a, and eu-2 in zone b. It leaves none of them cordoned or drained.

@@ -3,12 +3,13 @@
 
 use std::time::Duration;
 
-use kube::api::{DynamicObject, PostParams};
+use kube::api::DynamicObject;
 use lease_client::{Error, Lease, LeaseClient};
 use runtime_kit::Clock;
 
 use super::child::code_for_signal;
 use super::signals::Signals;
+use crate::session::post_params;
 use crate::terminal::print_warning;
 
 /// How long to wait for the answer to a create after a signal.
@@ -65,11 +66,7 @@ impl Acquisition<'_> {
     }
 
     async fn create(&self) -> Result<Lease, Error> {
-        let params = PostParams {
-            field_manager: Some("kubectl-px".to_owned()),
-            ..PostParams::default()
-        };
-        self.client.create(&self.manifest, &params).await
+        self.client.create(&self.manifest, &post_params()).await
     }
 
     /// Waits until a lease that was created has a proxy. A signal deletes the lease at once.
