@@ -208,8 +208,8 @@ async fn the_owner_changes_a_secret_leaves_a_cloud_and_renews_all_addresses_unde
     let ec2 = FakeCloud::start("ec2", &["--proxy-port", "3128"]).await;
     let ocean = FakeCloud::start("digitalocean", &["--proxy-port", "3128"]).await;
     let accounts = [
-        fake_ec2::account("aws", &ec2.url, folder),
-        fake_digitalocean::account("ocean", &ocean.url, folder),
+        fake_ec2::account("ec2", &ec2.url, folder),
+        fake_digitalocean::account("digitalocean", &ocean.url, folder),
     ];
     let providers = folder.join("providers.yaml");
     let text = json!({"providers": accounts.map(|account| without_limits(account, 2))});
@@ -254,7 +254,7 @@ async fn the_owner_changes_a_secret_leaves_a_cloud_and_renews_all_addresses_unde
     .await;
     let (_, findings) = shell.try_run("kubectl px doctor --pool vms").await;
     assert!(
-        findings.contains("4 members in zone eu-west-1a of provider aws"),
+        findings.contains("4 members in zone eu-west-1a of provider ec2"),
         "{findings}"
     );
     let leave = page.take("kubectl px replace --pool vms --provider");
