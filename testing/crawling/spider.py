@@ -120,6 +120,8 @@ class ListSpider(scrapy.Spider):
     """The spider. These keys in a request's `meta` make its callback do more.
 
     `seconds` makes it wait, `files` gives URLs to the files pipeline, and `inline` is a URL that it downloads itself.
+    `then` has pairs of a URL and its `meta`, which it requests one after the other. `script` runs in the browser's page
+    after the download of `inline`, and its result is recorded for the URL "script".
     """
 
     name = "list"
@@ -129,11 +131,15 @@ class ListSpider(scrapy.Spider):
 
     async def start(self):
         for url, meta in self.urls:
-            yield scrapy.Request(url, method=meta.get("method", "GET"), meta=meta, errback=self.failed)
+            yield self.request_for(url, meta)
+
+    def request_for(self, url, meta):
+        return scrapy.Request(url, method=meta.get("method", "GET"), meta=meta, errback=self.failed)
 
     async def parse(self, response):
         page = response.meta.get("playwright_page")
-        if page:
+        script = response.meta.get("script")
+        if page and not script:
             await page.close()
         seconds = response.meta.get("seconds")
         if seconds:
@@ -149,6 +155,12 @@ class ListSpider(scrapy.Spider):
         url = response.meta.get("inline")
         if url:
             await self.crawler.engine.download_async(scrapy.Request(url))
+        if script:
+            self.record(response.request, url="script", text=await page.evaluate(script))
+            await page.close()
+        if response.meta.get("then"):
+            (url, meta), *rest = response.meta["then"]
+            yield self.request_for(url, meta | {"then": rest})
 
     async def failed(self, failure):
         result = {"error": repr(failure.value)}
@@ -159,6 +171,6 @@ class ListSpider(scrapy.Spider):
         self.record(failure.request, **result)
 
     def record(self, request, **result):
-        result |= {"url": request.url, "meta": request.meta, "headers": repr(request.headers)}
+        result = {"url": request.url, "meta": request.meta, "headers": repr(request.headers)} | result
         with Path("results.jsonl").open("a") as file:
             print(json.dumps(result, default=repr), file=file)

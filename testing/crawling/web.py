@@ -100,6 +100,7 @@ class Site:
     #: For each exit, the bytes that have passed its tunnels to this site, in both directions.
     bytes: Counter = field(default_factory=Counter)
     visits: list = field(default_factory=list)
+    open_connections: int = 0
     proxy_errors: int = 0
     #: The exits for which `proxy_error` has returned a status. One that keeps failing gets a cooldown.
     broken: set = field(default_factory=set)
@@ -257,6 +258,14 @@ class Web:
 
 
 async def _serve_site(site, reader, writer):
+    site.open_connections += 1
+    try:
+        await _answer_requests(site, reader, writer)
+    finally:
+        site.open_connections -= 1
+
+
+async def _answer_requests(site, reader, writer):
     """Answers the requests of one connection to the site."""
     while True:
         method, path, headers, body = await _read(reader)

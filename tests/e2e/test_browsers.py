@@ -19,7 +19,7 @@ from crawling.node import connect
 from crawling.run import crawl, pages
 from crawling.system import cooldowns, kubectl, objects, wait_for
 from crawling.usage import usage
-from crawling.web import DIRECT, EXITS, PASSWORD
+from crawling.web import DIRECT, EXITS, SECRETS
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 from playwright.async_api import async_playwright
@@ -228,7 +228,7 @@ def test_a_browser_leaves_a_broken_proxy_and_quotes_its_answer(browser, shop, sc
     shop.proxy_error = lambda _: 407
     with lease_context(browser, "six", retries=0) as context, pytest.raises(Error, match="answered 407") as failed:
         context.new_page().goto(getattr(shop, scheme))
-    assert PASSWORD not in str(failed.value)
+    assert not any(secret in str(failed.value) for secret in SECRETS)
 
 
 @pytest.mark.needs("chromium")

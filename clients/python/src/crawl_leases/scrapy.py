@@ -121,7 +121,7 @@ class LeaseMiddleware:
         known_blocks = None
         if options.is_set(crawler, "CRAWL_LEASES_KNOWN_BLOCKS"):
             known_blocks = options.switch(crawler, "CRAWL_LEASES_KNOWN_BLOCKS")
-        self._downloads = Downloads(crawler, lambda: self._pool, pace=pace, known_blocks=known_blocks)
+        self._downloads = Downloads(crawler, self._running_crawl, pace=pace, known_blocks=known_blocks)
         self._log = CrawlLog()
         self._advice = Advice(crawler, self._log)
         self._targets = Targets(self._downloads.handlers, self._ttl, pace=pace)
@@ -272,6 +272,7 @@ class LeaseMiddleware:
         return self._decide(request, download, outcome, may_repeat=False)
 
     async def spider_closed(self) -> None:
+        self._downloads.contexts.close_relays()
         if self._crawl is not None:
             await without_blocking(self._pool.close())
 
@@ -346,10 +347,13 @@ class LeaseMiddleware:
         patience = CLOSING_PATIENCE if is_held_back else PATIENCE
         return monotonic() - started > patience and self._stop.may_save(request)
 
+    def _running_crawl(self) -> Crawl:
+        assert self._crawl is not None
+        return self._crawl
+
     @property
     def _pool(self) -> Pool:
-        assert self._crawl is not None
-        return self._crawl.pool
+        return self._running_crawl().pool
 
     def _put_back_lost_leases(self) -> None:
         """Ends the attempts in which a later middleware has replaced the request or rejected the response."""

@@ -141,16 +141,10 @@ class Routes(Generic[Response, Transport]):
             self._routes.clear()
 
     def _open(self, ticket: Ticket) -> Route[Response, Transport]:
-        return Route(self._library.open(ticket), bound_ticket=ticket if _has_own_login(ticket) else None)
+        return Route(self._library.open(ticket), bound_ticket=ticket if ticket.exit.has_own_login else None)
 
     def _is_idle(self, route: Route[Response, Transport]) -> bool:
         return not route.requests and not self.is_streaming(route)
-
-
-def _has_own_login(ticket: Ticket) -> bool:
-    """Whether the lease has its own login at the proxy (`auth.perLease`), as the start of the user name shows."""
-    exit = ticket.exit
-    return f"//{exit.token}.{exit.proxy_uid}." in exit.url
 
 
 def _has_own_route(ticket: Ticket) -> bool:

@@ -15,11 +15,9 @@ from urllib.parse import urldefrag, urljoin, urlsplit
 
 from .. import _background
 from .._adapter.adapter import Adapter, Attempted, Options, run_blocking
-from .._lease.wanted import session_name, wanted_for
-from .._page.acquire import Acquire
+from .._lease.wanted import Wanted, session_name, wanted_for
 from .._page.crawl import Crawl
 from .._page.page import Page
-from .._page.steps import Cursor
 from .._pool import MAX_PACED, Ticket
 from .._private.playwright import connection_of
 from .._responses.outcome import Outcome, Result
@@ -59,13 +57,13 @@ class LeasedContext(Adapter[Navigation, SiteResponse, None]):
         self._may_change_exit = not named_session
         #: Whether a challenge that the browser does not pass is retried like other blocks, because nobody wants it.
         self._retries_challenges = not named_session and bool(options["raise_refused"])
-        self._relay = Relay(self._lease_for, lambda: self._crawl().pool)
+        self._relay = Relay(self._wanted_for_relay, self._crawl)
         library_class = BlockingBrowser if blocks else Browser
         library = library_class(self._relay.failures, has_rule=options.get("rule") is not None)
         super().__init__(library, pool, **options)
-        #: The number of tabs that are loading a page, and the route through the exit that they share.
+        #: The number of tabs that are loading a page, and the `Ticket.visitor` that they share.
         self._loading_tabs = 0
-        self._route_of_loading_tabs = ""
+        self._loading_visitor = ""
 
     async def open(self, browser: Any) -> Any:
         """Returns the context. Its leases end when it closes."""
@@ -164,10 +162,10 @@ class LeasedContext(Adapter[Navigation, SiteResponse, None]):
         if self._may_change_exit:
             crawl.pool.feedback.expect_move(ticket)
         # The relay cannot tell tabs apart, so it changes its exit only while none is loading.
-        while self._loading_tabs and self._route_of_loading_tabs != ticket.route:
+        while self._loading_tabs and self._loading_visitor != ticket.visitor:
             await result_of(tab_page.wait_for_timeout(POLL_MILLISECONDS))
         self._loading_tabs += 1
-        self._route_of_loading_tabs = ticket.route
+        self._loading_visitor = ticket.visitor
         # A retry or a control request from the cache would say nothing about the exit.
         skips_cache = request.was_sent
         try:
@@ -203,17 +201,5 @@ class LeasedContext(Adapter[Navigation, SiteResponse, None]):
             tab.note_reload(reloaded)  # With this, the next `_send` reads that document, and requests nothing.
         return response, outcome
 
-    async def _lease_for(self, host: str) -> Ticket:
-        """Gets an exit for a connection from outside of `goto`. It runs in the background loop."""
-        wanted = wanted_for(self._source, host.strip("[]"), self._session, self._ttl, self._pace)
-        page = Page(self._crawl(), wanted, f"https://{wanted.target}/")
-        step = Cursor(page.attempt()).expect(Acquire)
-        taken = step.start(gives_up=lambda: False)
-        try:
-            ticket = await asyncio.wrap_future(taken)
-        except BaseException:
-            page.crawl.pool.cancel(taken)
-            raise
-        assert ticket is not None
-        page.abandon(ticket)
-        return ticket
+    def _wanted_for_relay(self, host: str) -> Wanted:
+        return wanted_for(self._source, host, self._session, self._ttl, self._pace)

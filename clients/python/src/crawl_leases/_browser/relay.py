@@ -1,18 +1,23 @@
 """A proxy on loopback that passes a browser's connections on to a leased exit. It runs in the background loop.
 
-A context cannot change its proxy, and Playwright turns the cache off if a proxy has a password. The relay also sees the
-bytes on the wire, and what the proxy answers to a CONNECT. A `Ticket` names a lease and its exit.
+A context cannot change its proxy or that proxy's login, and Playwright turns the cache off if there is one. The relay
+also sees the bytes on the wire, and what the proxy answers to a CONNECT. A `Ticket` names a lease and its exit.
 """
 
 import asyncio
 import logging
 import re
 from asyncio import StreamReader, StreamWriter
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from contextlib import closing, suppress
 from urllib.parse import urlsplit
 
-from .._pool import Pool, Ticket
+from .._lease.wanted import Wanted
+from .._page.acquire import Acquire
+from .._page.crawl import Crawl
+from .._page.page import Page
+from .._page.steps import Cursor
+from .._pool import Ticket
 from .._responses.proxy_errors import TunnelFailure
 from .._responses.tunnel import connect_to_proxy
 from ..errors import LeaseError
@@ -32,15 +37,18 @@ BROKEN = (OSError, EOFError, ValueError, asyncio.LimitOverrunError)
 
 
 class Relay:
-    def __init__(self, lease_for: Callable[[str], Awaitable[Ticket]], pool: Callable[[], Pool]) -> None:
-        """`lease_for` finds an exit for a host if the browser connects while the relay has none."""
-        self._lease_for = lease_for
-        self._pool = pool
+    def __init__(self, wanted_for: Callable[[str], Wanted], crawl: Callable[[], Crawl]) -> None:
+        """`wanted_for` describes the lease for a host, in case the browser connects while the relay has none."""
+        self._wanted_for = wanted_for
+        self._crawl = crawl
         self._ticket: Ticket | None = None
         self._connections: dict[StreamWriter, asyncio.Task[None]] = {}
+        #: The ticket with which each connection has reached its proxy.
+        self._tickets: dict[StreamWriter, Ticket] = {}
         #: By host: how far the last connection has got, unless it has passed the proxy. Each step is noted as a failure
         #: before it begins, so that the entry is right whenever the connection breaks or the browser gives up.
         self.failures: dict[str | None, TunnelFailure] = {}
+        self.passed_bytes = 0
 
     async def start(self) -> str:
         """Starts to listen, and returns the proxy URL for the browser."""
@@ -49,28 +57,30 @@ class Relay:
         return f"http://127.0.0.1:{port}"
 
     async def switch(self, ticket: Ticket) -> None:
-        """Uses the exit of this ticket from now on, and ends the connections through an earlier one."""
-        if self._ticket is not None and self._ticket.route != ticket.route:
-            await self._disconnect()
+        """Uses this ticket from now on, and ends the connections through an earlier exit or with an ended login."""
+        if self._ticket is not None and self._ticket.visitor != ticket.visitor:
+            outdated = list(self._connections)
+        else:
+            outdated = [browser for browser, used in self._tickets.items() if used.present_exit is None]
         self._hold(ticket)
+        await self._disconnect(outdated)
         self.failures.clear()
 
     def let_go(self) -> None:
         """Allows the release of the present lease, because the next attempt may need its slot for another host."""
         if self._ticket is not None:
-            self._pool().feedback.keep_for_browser(self._ticket, is_held=False)
+            self._keep(self._ticket, is_held=False)
 
     async def close(self) -> None:
         self._server.close()
-        await self._disconnect()
+        await self._disconnect(list(self._connections))
 
-    async def _disconnect(self) -> None:
-        connections = self._connections
-        self._connections = {}
-        for browser, task in connections.items():
+    async def _disconnect(self, browsers: list[StreamWriter]) -> None:
+        tasks = [self._connections[browser] for browser in browsers]
+        for browser in browsers:
             browser.transport.abort()
-            task.cancel()
-        await asyncio.gather(*connections.values(), return_exceptions=True)
+            self._connections[browser].cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
 
     def _accept(self, reader: StreamReader, browser: StreamWriter) -> None:
         async def serve() -> None:
@@ -78,9 +88,13 @@ class Relay:
             with closing(browser), suppress(*BROKEN):
                 await self._serve(reader, browser)
 
+        def forget(_: object) -> None:
+            del self._connections[browser]
+            self._tickets.pop(browser, None)
+
         task = asyncio.create_task(serve())
         self._connections[browser] = task
-        task.add_done_callback(lambda _: self._connections.pop(browser, None))
+        task.add_done_callback(forget)
 
     async def _serve(self, from_browser: StreamReader, browser: StreamWriter) -> None:
         """Connects one connection of the browser to the exit, and keeps `failures` up to date at each step."""
@@ -93,6 +107,7 @@ class Relay:
         ticket = await self._exit_for(host)
         if ticket is None:
             return
+        self._tickets[browser] = ticket
         self.failures[host] = TunnelFailure(None)  # The proxy has not been reached yet.
         exit = ticket.present_exit or ticket.exit  # Its password may be newer.
         from_proxy, proxy = await connect_to_proxy(exit, limit=MAX_HEAD_BYTES)
@@ -132,11 +147,29 @@ class Relay:
             if self._ticket is ticket:
                 self._hold(new_ticket)
 
+    async def _lease_for(self, host: str) -> Ticket:
+        """Gets an exit for a connection that a page opens by itself."""
+        wanted = self._wanted_for(host.strip("[]"))
+        page = Page(self._crawl(), wanted, f"https://{wanted.target}/")
+        step = Cursor(page.attempt()).expect(Acquire)
+        taken = step.start(gives_up=lambda: False)
+        try:
+            ticket = await asyncio.wrap_future(taken)
+        except BaseException:
+            page.crawl.pool.cancel(taken)
+            raise
+        assert ticket is not None
+        page.abandon(ticket)
+        return ticket
+
     def _hold(self, ticket: Ticket) -> None:
         """Makes this the present ticket, and keeps its lease from being released."""
         self.let_go()
         self._ticket = ticket
-        self._pool().feedback.keep_for_browser(ticket, is_held=True)
+        self._keep(ticket, is_held=True)
+
+    def _keep(self, ticket: Ticket, *, is_held: bool) -> None:
+        self._crawl().pool.feedback.keep_for_browser(ticket, is_held)
 
     async def _upload(
         self, ticket: Ticket, authorization: str | None, head: bytes, from_browser: StreamReader, proxy: StreamWriter
@@ -169,7 +202,8 @@ class Relay:
         """Writes the data, and counts it for the ticket's lease."""
         if ticket.present_exit is None:
             raise ConnectionAbortedError("the lease has left this exit")
-        self._pool().reports.count(ticket, bytes=len(data))
+        self._crawl().pool.reports.count(ticket, bytes=len(data))
+        self.passed_bytes += len(data)
         writer.write(data)
         await writer.drain()
 

@@ -87,6 +87,16 @@ class Exit:
         return self.exit_ip is not None or self.has_unknown_ip
 
     @property
+    def has_own_login(self) -> bool:
+        """Whether the lease has its own login at the proxy (`auth.perLease`), as the start of the user name shows."""
+        return f"//{self.token}.{self.proxy_uid}." in self.url
+
+    @property
+    def lasting_url(self) -> str:
+        """The URL without a login that ends with the lease. A gateway's login stays, because it selects the exit."""
+        return self.server if self.has_own_login else self.url
+
+    @property
     def binding(self) -> dict[str, Any]:
         """Names this exit in a report."""
         return {"proxyUID": self.proxy_uid, "token": self.token}

@@ -77,8 +77,16 @@ class Ticket:
     @property
     def route(self) -> str:
         """A key that is equal for requests that may share connections. Its salted hash hides the password."""
-        route = (self.exit.url, self.wanted.session or self.exit.name, self._use.visit.generation)
-        return f"{abs(hash(route)):x}"
+        return self._key_with(self.exit.url)
+
+    @property
+    def visitor(self) -> str:
+        """A key that is equal for requests that may share cookies. Unlike `route`, it outlasts the lease's login."""
+        return self._key_with(self.exit.lasting_url)
+
+    def _key_with(self, url: str) -> str:
+        parts = (url, self.wanted.session or self.exit.name, self._use.visit.generation)
+        return f"{abs(hash(parts)):x}"
 
     # --- The pace ------------------------------------------------------------------------------
 

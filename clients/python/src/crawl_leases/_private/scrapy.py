@@ -4,6 +4,7 @@ Each `Feature` checks that such names exist, and its text says what the user los
 `check` warns and returns false, and `require` raises an error.
 """
 
+import asyncio
 import sys
 from collections.abc import Callable, Collection
 from functools import partial
@@ -19,8 +20,11 @@ WATCHING_CONNECTIONS = Feature(
     "scrapy", "idle connections stay open, and a proxy that hangs or closes the connection looks like a failing site"
 )
 WATCHING_AIOHTTP = Feature("aiohttp", "a proxy that hangs or closes the connection looks like a failing site")
+CLOSING_LOGINS = Feature("scrapy", "the connections of ended leases stay open")
 #: A subclass of a handler with one of these methods may send requests in its own way. We never call them.
 SENDING_METHODS = {"download_request", "_download_request", "_make_request"}
+#: The tasks that close clients of httpx. The event loop keeps only weak references to them.
+_closing: set[asyncio.Future[None]] = set()
 
 
 def handler_for(crawler: Any, name: str, *, is_needed: bool) -> Any:
@@ -36,6 +40,29 @@ def handler_for(crawler: Any, name: str, *, is_needed: bool) -> Any:
 def connection_pool(default_handler: Any) -> Any:
     """Returns Twisted's HTTPConnectionPool, or None."""
     return default_handler._pool if WATCHING_CONNECTIONS.check(default_handler, "_pool.getConnection") else None
+
+
+def close_httpx_clients(handler: Any, user: str) -> None:
+    """Closes the clients that the handler for httpx has for this user of a proxy. It would never do so itself."""
+    if not CLOSING_LOGINS.check(handler, "_proxy_clients"):
+        return
+    for key in list(handler._proxy_clients):
+        # The key is the proxy's URL, or a tuple that begins with it.
+        if f"//{user}:" in str(key):
+            task = asyncio.ensure_future(handler._proxy_clients.pop(key).aclose())
+            _closing.add(task)
+            task.add_done_callback(_closing.discard)
+
+
+def close_aiohttp_connections(handler: Any, user: str) -> None:
+    """Closes the idle connections that the handler for aiohttp has for this user of a proxy."""
+    if not CLOSING_LOGINS.check(handler, "_session.connector._conns"):
+        return
+    idle = handler._session.connector._conns
+    for key in list(idle):
+        if key.proxy is not None and key.proxy.user == user:
+            for protocol, _ in idle.pop(key):
+                protocol.close()
 
 
 def is_from_aiohttp_connector(exception: BaseException) -> bool:

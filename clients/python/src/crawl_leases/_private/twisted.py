@@ -20,6 +20,20 @@ def idle_timeouts(pool: Any) -> list[Any]:
     return list(pool._timeouts.values()) if CLOSING_IDLE.check(pool, "_timeouts") else []
 
 
+def close_idle_tunnels(pool: Any, authorization: str) -> None:
+    """Closes the idle tunnels that were opened with this value of Proxy-Authorization."""
+    if not CLOSING_IDLE.check(pool, "_timeouts", "_connections"):
+        return
+    for key, connections in list(pool._connections.items()):
+        if not connections:
+            # Twisted would keep the key of each login for ever.
+            del pool._connections[key]
+        # The place and the type of the header in the key depend on the version of Scrapy.
+        elif authorization in str(key):
+            for connection in connections:
+                pool._timeouts[connection].reset(0)
+
+
 def connect_timeout(endpoint: Any) -> float | None:
     while hasattr(endpoint, "_wrappedEndpoint"):
         endpoint = endpoint._wrappedEndpoint

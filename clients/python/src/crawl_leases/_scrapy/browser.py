@@ -1,6 +1,8 @@
 """Browser contexts for scrapy-playwright, which ignores `meta["proxy"]`: each exit gets its own.
 
-The handler is scrapy-playwright's download handler. A control request repeats a page that has worked, to test an exit.
+A context cannot change its proxy's login. So if each lease has its own, the context connects through a relay, which
+adds the present one. The handler is scrapy-playwright's download handler. A control request repeats a page that has
+worked, to test an exit.
 """
 
 import asyncio
@@ -12,11 +14,15 @@ from typing import Any
 from scrapy import Request
 from scrapy.http import Response
 from scrapy.settings import BaseSettings
+from scrapy.utils.httpobj import urlparse_cached
 
 from .._lease.exit import Secret
+from .._page.crawl import Crawl
 from .._pool import Ticket
 from .._private import scrapy_playwright as private
+from .._responses.proxy_errors import TunnelFailure
 from ..errors import ConfigurationError
+from .relay import ContextRelay
 from .reloads import follow_reloads
 
 log = logging.getLogger("crawl_leases")
@@ -25,16 +31,21 @@ log = logging.getLogger("crawl_leases")
 CONTEXT = "playwright_context"
 ARGUMENTS = "playwright_context_kwargs"
 PAGE = "playwright_page"
+#: With one of these settings, the browser may run on another machine, from which it cannot reach a relay.
+REMOTE_SETTINGS = ("PLAYWRIGHT_CDP_URL", "PLAYWRIGHT_CONNECT_URL", "PLAYWRIGHT_BROWSER_PROVIDER")
 
 
 class BrowserContexts:
     """Turns each context of the spider into one context for each exit, and closes the unused ones above a limit.
 
-    For example, the spider's context "default" has the key "default through ROUTE" on one exit. While that is open, it
-    has a name such as "default through ROUTE#7". The number sets it apart from an earlier one that is still closing.
+    For example, the spider's context "default" has the key "default through EXIT" on one exit. While that is open, it
+    has a name such as "default through EXIT#7". The number sets it apart from an earlier one that is still closing.
     """
 
-    def __init__(self, settings: BaseSettings, may_pass: Callable[[Request, Response], bool]) -> None:
+    def __init__(
+        self, settings: BaseSettings, crawl: Callable[[], Crawl], may_pass: Callable[[Request, Response], bool]
+    ) -> None:
+        self._crawl = crawl
         self._may_pass = may_pass
         #: The arguments of each of the spider's contexts, by name. As in scrapy-playwright, the first ones count.
         self._spider_contexts: dict[str, dict[str, Any]] = dict(settings.getdict("PLAYWRIGHT_CONTEXTS"))
@@ -45,6 +56,11 @@ class BrowserContexts:
         self._requests_in_context: dict[Any, dict[str, int]] = {}
         #: The name of the open context for each handler and key.
         self._names: dict[tuple[Any, str], str] = {}
+        #: The relays of the contexts that have one, by the context's name.
+        self._relays: dict[str, ContextRelay] = {}
+        self._remote_setting = next(filter(settings.get, REMOTE_SETTINGS), None)
+        #: Without relays: the first route of each account on each exit, until the warning about a second one.
+        self._first_routes: dict[str, str] | None = {}
         self._last_number = 0
         self._tasks: set[asyncio.Future[None]] = set()
 
@@ -70,14 +86,47 @@ class BrowserContexts:
         requests[name] = requests.pop(name, 0) + 1  # This also moves the context to the end.
         self._close_page_of_other_context(handler, request, name)
         self._close_surplus(handler)
-        proxy = {option: Secret(value) for option, value in ticket.exit.playwright.items()}
-        return {CONTEXT: name, ARGUMENTS: {**self._arguments_of(request), "proxy": proxy}}
+        return {CONTEXT: name, ARGUMENTS: {**self._arguments_of(request), "proxy": self._proxy_for(name, ticket)}}
+
+    def uses_relay(self, ticket: Ticket) -> bool:
+        return ticket.exit.has_own_login and self._remote_setting is None
+
+    def _proxy_for(self, name: str, ticket: Ticket) -> dict[str, str]:
+        """Returns Playwright's argument `proxy` for this context, and gives the ticket to its relay if it has one."""
+        if not self.uses_relay(ticket):
+            self._warn_of_new_login(ticket)
+            return {option: Secret(value) for option, value in ticket.exit.playwright.items()}
+        if name not in self._relays:
+            self._relays[name] = ContextRelay(ticket, self._crawl)
+        self._relays[name].use(ticket)
+        return {"server": self._relays[name].url}
+
+    def _warn_of_new_login(self, ticket: Ticket) -> None:
+        if self._first_routes is None or not (ticket.exit.has_own_login and ticket.wanted.session):
+            return
+        if self._first_routes.setdefault(ticket.visitor, ticket.route) != ticket.route:
+            self._first_routes = None
+            log.warning(
+                "the account %s has lost its cookies, because its new lease has another login at the proxy. To keep "
+                "them, launch the browser without %s, or use a pool without auth.perLease",
+                ticket.wanted.session,
+                self._remote_setting,
+            )
 
     def _context_name(self, handler: Any, request: Request, ticket: Ticket) -> str:
         """Returns the name of the request's context on the ticket's exit. It picks a new one if none is open."""
-        key = f"{request.meta.get(CONTEXT, 'default')} through {ticket.route}"
+        key = f"{request.meta.get(CONTEXT, 'default')} through {self._exit_key(ticket)}"
         self._last_number += 1
         return self._names.setdefault((handler, key), f"{key}#{self._last_number}")
+
+    def _exit_key(self, ticket: Ticket) -> str:
+        """Returns a key that is equal for the tickets that may share a context."""
+        if not self.uses_relay(ticket):
+            return ticket.route
+        if ticket.wanted.session:
+            return ticket.visitor
+        # Sites do not share a relay, because the rotation of one would cut the connections of the other.
+        return f"{ticket.visitor} to {ticket.wanted.target}"
 
     def _close_page_of_other_context(self, handler: Any, request: Request, name: str) -> None:
         """Closes the open page that the spider has put into the request, unless it is in the context with this name."""
@@ -88,11 +137,23 @@ class BrowserContexts:
             log.warning("%s gets a new page, because playwright_page has another exit. Set lease_account", request)
             self.close_page(handler, request)
 
-    def leave(self, handler: Any, request: Request) -> None:
+    def failure_at_proxy(self, request: Request) -> TunnelFailure | None:
+        """Returns what the request's relay knows about a failure, which the browser cannot see. Call before `leave`."""
+        relay = self._relays.get(request.meta[CONTEXT])
+        return relay.failures.get(urlparse_cached(request).hostname) if relay else None
+
+    def close_relays(self) -> None:
+        while self._relays:
+            _, relay = self._relays.popitem()
+            relay.end()
+
+    def leave(self, handler: Any, request: Request, ticket: Ticket) -> None:
         """Ends the request's use of its context. A page that the spider keeps holds the context until it is closed."""
         self._requests_in_context[handler][request.meta[CONTEXT]] -= 1
         if page := request.meta.get(PAGE):
             page.once("close", lambda _: self._close_surplus(handler))
+            if relay := self._relays.get(request.meta[CONTEXT]):
+                relay.keep_for_page(page, ticket)
         self._close_surplus(handler)
 
     def close_page(self, handler: Any, request: Request) -> None:
@@ -144,6 +205,8 @@ class BrowserContexts:
                 key, _, _ = name.rpartition("#")
                 del requests[name]
                 del self._names[handler, key]
+                if relay := self._relays.pop(name, None):
+                    relay.end()
                 if context is not None:
                     self._start(handler, context.close())
 

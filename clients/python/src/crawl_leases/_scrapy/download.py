@@ -20,17 +20,20 @@ from scrapy.utils.httpobj import urlparse_cached
 
 from .._browser.documents import may_pass
 from .._lease.exit import Exit
+from .._page.crawl import Crawl
 from .._page.deadline import NO_DEADLINE, Deadline
 from .._page.page import Page
 from .._page.steps import Cursor
-from .._pool import LOGIN_HEADERS, Pool, Ticket
+from .._pool import LOGIN_HEADERS, Ticket
 from .._responses.meter import FRAMING_BYTES, HANDSHAKE_BYTES, header_bytes
 from .._responses.outcome import Outcome, Result
+from .._responses.proxy_errors import TunnelFailure
 from ..errors import ConfigurationError
 from .bodies import BODY_FILE, file_of
 from .browser import BrowserContexts
 from .connections import Connections
 from .handlers import Handlers, curl_bytes, curl_meta
+from .logins import Logins
 from .reader import Reader
 from .slots import Place, Slots
 
@@ -63,6 +66,8 @@ class Download:
     response: Response | None = None
     #: The handler of scrapy-playwright, if it has the request.
     browser: Any = None
+    #: How the browser's relay has failed at the proxy, if it has.
+    failure_at_proxy: TunnelFailure | None = None
     #: The connection of the response, if Scrapy's default handler has sent the request through a gateway.
     connection: Any = None
     #: The spider's values of the keys in `meta` that are changed for the moment.
@@ -113,13 +118,14 @@ class Downloads:
     So each override is seen only by the part of Scrapy for which it is meant, and never by the spider.
     """
 
-    def __init__(self, crawler: Crawler, pool: Callable[[], Pool], *, pace: bool, known_blocks: bool | None) -> None:
-        self._pool = pool
+    def __init__(self, crawler: Crawler, crawl: Callable[[], Crawl], *, pace: bool, known_blocks: bool | None) -> None:
+        self._crawl = crawl
         settings = crawler.settings
         _check_sticky_keys(settings)
         self.handlers = Handlers(crawler)
         self.connections = Connections(self.handlers)
-        self.contexts = BrowserContexts(settings, self._may_pass)
+        self.contexts = BrowserContexts(settings, crawl, self._may_pass)
+        self._logins = Logins(self.handlers)
         self.slots = Slots(crawler)
         self.active: dict[Request, Download] = {}
         self.reader = Reader(crawler, self._is_anonymous, pace=pace, known_blocks=known_blocks)
@@ -225,7 +231,7 @@ class Downloads:
         if download.deadline.is_set:
             timeout = download.deadline.shorten(request.meta.get("download_timeout") or None)
             download.override(request, {"download_timeout": timeout})
-        self._pool().feedback.note_sent(download.ticket)
+        self._crawl().pool.feedback.note_sent(download.ticket)
         request.meta["proxy"] = server
         request.headers.pop("Proxy-Authorization", None)
         if download.browser is not None:
@@ -237,6 +243,9 @@ class Downloads:
     def _add_login_without_browser(self, request: Request, download: Download) -> None:
         """Puts the password where the request's download handler looks for it."""
         exit = download.ticket.exit
+        if self._logins.note(request, download.ticket):
+            # A new login opens new connections, so this is when their number grows.
+            self._logins.close_ended(in_use={it.ticket.exit for it in self.active.values()})
         if "proxy_headers" in request.meta:
             # The login of the spider's former proxy would take the place of ours.
             headers = Headers(request.meta["proxy_headers"] or {})
@@ -255,7 +264,7 @@ class Downloads:
             download.connection = self.connections.receiving
 
     def _count_bytes(self, ticket: Ticket, size: int) -> None:
-        self._pool().reports.count(ticket, bytes=size)
+        self._crawl().pool.reports.count(ticket, bytes=size)
 
     def _count_chunk(self, data: bytes, request: Request) -> None:
         if (download := self.active.get(request)) and download.was_sent:
@@ -267,8 +276,10 @@ class Downloads:
         download = self.active.get(request)
         if download is None or not download.was_sent:
             return
-        estimate = _uncounted_bytes(download, request, response)
-        self._count_bytes(download.ticket, curl_bytes(request, response) or estimate)
+        is_counted_by_relay = download.browser is not None and self.contexts.uses_relay(download.ticket)
+        if not is_counted_by_relay:
+            estimate = _uncounted_bytes(download, request, response)
+            self._count_bytes(download.ticket, curl_bytes(request, response) or estimate)
         self._record_outcome(download, request, response)
 
     def _record_outcome(self, download: Download, request: Request, response: Response) -> None:
@@ -297,7 +308,8 @@ class Downloads:
             self._count_bytes(download.ticket, tunnels * HANDSHAKE_BYTES)
         request.headers.pop("Proxy-Authorization", None)
         if download.browser is not None:
-            self.contexts.leave(download.browser, request)
+            download.failure_at_proxy = self.contexts.failure_at_proxy(request)
+            self.contexts.leave(download.browser, request, download.ticket)
         download.restore(request)
         outcome = download.outcome
         if outcome is None:

@@ -26,6 +26,8 @@ FTP = {
     "scrapy.core.downloader.handlers._aioftp.AioftpDownloadHandler",
 }
 DEFAULT = "scrapy.core.downloader.handlers.http11.HTTP11DownloadHandler"
+AIOHTTP = "scrapy.core.downloader.handlers._aiohttp.AiohttpDownloadHandler"
+HTTPX = "scrapy.core.downloader.handlers._httpx.HttpxDownloadHandler"
 PLAYWRIGHT = "scrapy_playwright.handler.ScrapyPlaywrightDownloadHandler"
 IMPERSONATE = "scrapy_impersonate.handler.ImpersonateDownloadHandler"
 #: These use `meta["proxy"]`; the first one only for requests without a browser.
@@ -33,8 +35,8 @@ KNOWN = {
     PLAYWRIGHT,
     IMPERSONATE,
     DEFAULT,
-    "scrapy.core.downloader.handlers._aiohttp.AiohttpDownloadHandler",
-    "scrapy.core.downloader.handlers._httpx.HttpxDownloadHandler",
+    AIOHTTP,
+    HTTPX,
     "scrapy.core.downloader.handlers.s3.S3DownloadHandler",
 }
 
@@ -77,6 +79,12 @@ class Handlers:
             return False
         return self._is_configured_as("https", DEFAULT)
 
+    def find(self, request: Request, *, is_needed: bool = False) -> Any:
+        """Returns the handler that will send the request, or None. `is_needed` says that the proxy depends on it."""
+        if not self.exists(request):
+            return None
+        return private.handler_for(self._crawler, _handler_name(request), is_needed=is_needed)
+
     def browser(self, request: Request) -> Any:
         """The handler of scrapy-playwright, if it will open the request in a browser."""
         return self._instance(request, PLAYWRIGHT) if request.meta.get("playwright") else None
@@ -114,15 +122,13 @@ class Handlers:
     def _is_configured_as(self, name: str, base: str) -> bool:
         # Scrapy itself reports a handler that it cannot load.
         with suppress(Exception):
-            return _inherits(load_object(self._paths[name]), base)
+            return inherits(load_object(self._paths[name]), base)
         return False
 
     def _instance(self, request: Request, base: str) -> Any:
         """Returns the handler that will send the request, if it has this base class."""
-        if not self.exists(request):
-            return None
-        handler = private.handler_for(self._crawler, _handler_name(request), is_needed=base == PLAYWRIGHT)
-        return handler if _inherits(type(handler), base) else None
+        handler = self.find(request, is_needed=base == PLAYWRIGHT)
+        return handler if inherits(type(handler), base) else None
 
 
 def curl_meta(request: Request, exit: Exit) -> dict[str, Any]:
@@ -147,7 +153,7 @@ def _handler_name(request: Request) -> str:
     return urlparse_cached(request).scheme if name is None else name
 
 
-def _inherits(kind: type, base: str) -> bool:
+def inherits(kind: type, base: str) -> bool:
     return base in map(_path, kind.__mro__)
 
 

@@ -22,6 +22,7 @@ from .._page.deadline import Deadline
 from .._page.steps import AnonymousControl, Check, CloseIdleConnections, Confirm, Control, Done, Final, Send, Wait
 from .._pool import Pool, Ticket
 from .._responses.outcome import Outcome, Result
+from .._responses.proxy_errors import record_failure
 from .browser import is_navigation_error, without_actions
 from .cookies import Cookies
 from .download import Download, Downloads
@@ -66,6 +67,7 @@ class Investigation:
         if download is None or download.is_control:
             return
         if download.was_sent and self.is_network_error(exception):
+            record_failure(exception, download.failure_at_proxy)
             await self._investigate(
                 request, download, self._downloads.reader.read_error(exception, download.ticket.exit)
             )

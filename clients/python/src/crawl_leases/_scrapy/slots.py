@@ -102,7 +102,7 @@ class Slots:
 
 def _slot_name(site: str | None, exit: Exit) -> str:
     # The sessions of a gateway differ in their login.
-    address = exit.exit_ip or f"{exit.proxy_uid} {abs(hash(exit.url)):x}"
+    address = exit.exit_ip or f"{exit.proxy_uid} {abs(hash(exit.lasting_url)):x}"
     return f"{site}{THROUGH}{address}"
 
 
