@@ -306,6 +306,12 @@ class Holding:
             log.debug("the server has taken %s from lease %s", used.label, self._lease.name)
             self._change_exit(used)
 
+    async def has_lost(self, used: Exit) -> bool:
+        """Finds out whether the lease no longer has this exit. If that is news, it begins to get the next one."""
+        if self.has_exit(used) and await self._lease.has_lost(used):
+            self.lose(used)
+        return not self.has_exit(used)
+
     async def offer_exit(self, used: Exit, request: Spec, *, dry_run: bool, gap: float = SOON) -> OfferAnswer | None:
         """Lets the server exchange the exit, or give it to a waiting lease.
 

@@ -30,6 +30,8 @@ log = logging.getLogger("crawl_leases")
 EARLY_RENEWAL = 0.2
 #: A renewal is also sent outside a batch once it is late by this fraction of the time that the lease has left.
 LATE_RENEWAL = 0.25
+#: The seconds that a request waits to hear whether its lease still has its exit.
+QUESTION_SECONDS = 10.0
 
 
 class ServerLease:
@@ -152,6 +154,17 @@ class ServerLease:
         except LeaseError:
             return False
         return lease.condition("Draining").get("status") == "True"
+
+    async def has_lost(self, used: Exit) -> bool:
+        """Asks the server whether the lease has ended or has left this exit. Without an answer, it has not."""
+        try:
+            async with asyncio.timeout(QUESTION_SECONDS):
+                lease = await self.api.get(used.lease_name)
+        except ApiError as error:
+            return error.status == 404
+        except (LeaseError, TimeoutError):
+            return False
+        return lease.phase != "Bound" or Exit.of(lease, url="") != used
 
     # --- The end -------------------------------------------------------------------------------
 

@@ -81,15 +81,28 @@ class Page:
 
         # A driver that can send no test after this request answers None, and gives the response at `Confirm`.
         sent: Sent | None = yield Send(ticket)
-        if sent:
+        has_login_ended = False
+        if sent and sent.outcome.is_login_refused and ticket.exit.has_own_login:
+            has_login_ended = yield Wait(self.crawl.pool.has_lost_exit(ticket))
+        if sent and not has_login_ended:
             examined = yield from self._examine(ticket, sent, judge)
 
         final: Final = yield Confirm(sent.outcome if sent else None)
+        if sent and has_login_ended:
+            return self._end_without_blame(ticket, final.changed or sent)
         if final.changed is not None:
             case = self._open_case(ticket, final.changed)
             examined = examination.examine_changed(case, judge, examined, is_in_fallback=self.is_in_fallback)
         assert examined is not None  # A driver answers either `Send` or `Confirm` with what it has sent.
         return self._decide(examined, judge, final)
+
+    def _end_without_blame(self, ticket: Ticket, sent: Sent) -> Done:
+        """Ends an attempt whose lease had ended unnoticed. The proxy was right to refuse it, so nothing is counted."""
+        self.abandon(ticket)
+        tries_again = sent.may_repeat and sent.outcome.result != Result.OK
+        level = logging.DEBUG if tries_again else logging.WARNING
+        log.log(level, "the request for %s has got 407, because its lease had ended", self.address.url)
+        return Done(sent.outcome, control=None, tries_again=tries_again)
 
     def abandon(self, ticket: Ticket, *, was_sent: bool = False) -> None:
         """Ends an attempt that says nothing about the exit."""

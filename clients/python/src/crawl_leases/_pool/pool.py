@@ -174,6 +174,9 @@ class Pool:
     def is_draining(self, ticket: Ticket) -> "Future[bool]":
         return _background.submit(use_of(ticket).member.holding.is_draining())
 
+    def has_lost_exit(self, ticket: Ticket) -> "Future[bool]":
+        return _background.submit(use_of(ticket).member.holding.has_lost(ticket.exit))
+
     def close(self) -> "_background.Future[None]":
         """Releases all leases. A second call only waits for the releases of the first."""
         _closing.add(self)

@@ -67,6 +67,8 @@ class Outcome:
     no_tunnel: bool = False
     #: Whether the site cannot be the reason for that: the proxy was unreachable, or has said 402, 407 or 429.
     is_proxy_at_fault: bool = False
+    #: Whether the proxy seems to have said 407, to the request or to its CONNECT.
+    is_login_refused: bool = field(default=False, compare=False)
     is_bad_certificate: bool = False
     #: The name of the known block that the response shows. The result is then BANNED.
     block: str | None = None
@@ -240,17 +242,21 @@ class StatusCodes:
                 return as_block
         if self._is_from_proxy(url, status, headers, ruling):
             answer = quote_answer(status, "", build_head(status, "", headers.items()), exit)
-            if not self.paces:
-                return replace(outcome, answer=answer)
-            is_at_fault = status in PROXY_FAULTS
-            return Outcome(Result.ERROR, status, no_tunnel=True, is_proxy_at_fault=is_at_fault, answer=answer)
+            if self.paces:
+                outcome = Outcome(Result.ERROR, status, no_tunnel=True, is_proxy_at_fault=status in PROXY_FAULTS)
+            return replace(outcome, answer=answer, is_login_refused=status == 407)
         if outcome.result == Result.OK:
             return replace(outcome, look=look_of(url, status, headers, body))
         return outcome
 
     def read_error(self, error: NetworkError, exit: Exit) -> Outcome:
         """Reads a network error, and takes the password out of its exception."""
-        outcome = Outcome(Result.ERROR, is_bad_certificate=error.is_bad_certificate, answer=error.explain(exit))
+        outcome = Outcome(
+            Result.ERROR,
+            is_login_refused=error.may_be_407,
+            is_bad_certificate=error.is_bad_certificate,
+            answer=error.explain(exit),
+        )
         if not self.paces or error.head is None:
             return outcome
         is_at_fault = error.is_unreachable or error.status in PROXY_FAULTS

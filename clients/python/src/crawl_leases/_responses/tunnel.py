@@ -49,6 +49,8 @@ REFUSAL_LINE = re.compile(r"HTTP/\S+ (?P<status>[3-9]\d\d)(?P<reason>[^\r\n]*)")
 BAD_CERTIFICATE = re.compile(
     r"certificate verify failed|curl: \(60\)|InvalidCertificate\(|net::ERR_CERT_|SEC_ERROR_[A-Z]|SSL_ERROR_BAD_CERT"
 )
+#: What Chromium says after a 407 on a connection that has worked before. It says the same after a site's 401.
+NO_CREDENTIALS = "net::ERR_INVALID_AUTH_CREDENTIALS"
 
 #: Returns the TLS context for https:// proxies. It is cached, because loading the CAs takes long.
 _tls = cache(ssl.create_default_context)
@@ -68,6 +70,7 @@ class NetworkError:
         #: The status and the reason with which the proxy has refused the request, if it has.
         self.status: int | None = int(refusal["status"]) if refusal else None
         self._reason: str = refusal["reason"] if refusal else ""
+        self.may_be_407 = self.status == 407 or NO_CREDENTIALS in str(error)
         #: The certificate of an https:// proxy does not count, because such a proxy is unreachable.
         self.is_bad_certificate = failure is None and any(BAD_CERTIFICATE.search(str(it)) for it in self._causes)
 
