@@ -215,6 +215,18 @@ def test_a_download_keeps_its_slot_if_an_idle_lease_has_one(web, shop, endless, 
         assert leases_for(shop.host) == leases
 
 
+def test_a_request_takes_the_slot_of_only_one_download(web, monkeypatch):
+    monkeypatch.setattr(slots, "DOWNLOAD_SLOT_SECONDS", 8)
+    hosts = [web.new_host() for _ in range(3)]
+    with ExitStack() as stack:
+        stack.enter_context(pools(web, {"three": (web.static[:1], {"maxLeases": 3})}))
+        session = stack.enter_context(LeaseSession("three"))
+        for host in hosts:
+            stack.enter_context(downloading(session, f"{stack.enter_context(slow_site(host))}/{ENDLESS}"))
+        assert session.get(web.site().http).status_code == 200
+        assert sum(len(leases_for(host)) for host in hosts) == 2
+
+
 def test_a_download_ends_with_a_revoked_lease(shop, endless):
     """The client gets a new lease in place of the revoked one, which the download must not keep."""
     with LeaseSession("one", ttl=10) as session, downloading(session, endless) as body:

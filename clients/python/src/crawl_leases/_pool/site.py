@@ -87,6 +87,8 @@ class Site:
         self.spread = Spread(wanted, capacity.max_leases, rotates_from_start=bool(rotation and rotation.is_from_start))
         self.page_times = PageTimes()
         self.capacity = capacity
+        #: When a download last gave up its slot for this site.
+        self.got_download_slot_at = -math.inf
         self._rotation = rotation
         self._total_limit = TotalLimit(capacity.requests_per_lease)
         self._spares = Spares()

@@ -234,13 +234,11 @@ class Slots:
                     # The other hosts of its domain can share this lease, so they do not need its slot.
                     held = Held(site, member)
                     needing_slot = [other for other in needy if not lenders.could_serve(held, other)]
+                idle_seconds = self._idle_seconds(site, member, needing_slot, stuck, now)
                 if not member.is_downloading:
-                    idle_since = member.idle_since
-                elif any(_may_use_slot(other, site, member) for other in without_exit()):
-                    idle_since = member.last_used
-                else:
-                    continue
-                if now >= idle_since + self._idle_seconds(site, member, needing_slot, stuck, now):
+                    if now >= member.idle_since + idle_seconds:
+                        yield site, member
+                elif now >= member.last_used + idle_seconds and _claim_slot(without_exit(), site, member, now):
                     yield site, member
 
     def _idle_seconds(self, site: Site, member: Member, needy: list[Site], stuck: set[Site], now: float) -> float:
@@ -317,6 +315,15 @@ def _waits_for_release(site: Site, now: float) -> bool:
     if not site.needs_slot or now < site.queue.last_progress + DOWNLOAD_SLOT_SECONDS:
         return False
     return site.supply.lacks_first_slot or site.supply.waits_for_others
+
+
+def _claim_slot(without_exit: list[Site], holder: Site, download: Member, now: float) -> bool:
+    """Returns whether one of the sites takes the slot of a download. It then waits again before it takes another."""
+    for site in without_exit:
+        if now >= site.got_download_slot_at + DOWNLOAD_SLOT_SECONDS and _may_use_slot(site, holder, download):
+            site.got_download_slot_at = now
+            return True
+    return False
 
 
 def _denied_by(scope: Scope, sites: list[Site], lenders: Lenders) -> list[Supply]:
