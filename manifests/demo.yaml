@@ -4504,6 +4504,9 @@ spec:
     expression: 'variables.isPool ? dyn(object.spec).template.spec : dyn(object.spec)'
   - name: hasMachines
     expression: variables.before.mode == "Managed" || variables.after.mode == "Managed"
+  - name: isUpdating
+    expression: >-
+      variables.isPool && dyn(oldObject).?status.?updatedReplicas.orValue(0) < dyn(oldObject).?status.?replicas.orValue(0)
   - name: changed
     expression: >-
       [
@@ -4531,6 +4534,7 @@ spec:
       (variables.isPool
       ? " can replace the machines of pool " + object.metadata.name + " and change their addresses."
       : " can replace the machine of proxy " + object.metadata.name + " and change its address.") +
+      (variables.isUpdating ? " But if you are taking the last edit back, the machines that are not replaced yet stay." : "") +
       " This is only a warning, and does not stop the edit."
   - expression: >-
       !variables.isPool || !variables.hasMachines || dyn(oldObject.spec).replicas < 3 || dyn(object.spec).replicas != 1

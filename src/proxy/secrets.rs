@@ -100,8 +100,9 @@ pub(super) async fn read_auth(
         if generate && proxy.is_managed() {
             return Ok(ProxyAuth::NotGenerated);
         }
+        let price = if proxy.is_managed() { RECREATED } else { "" };
         return Err(not_found(format!(
-            "Secret {name} does not exist: create it with {}",
+            "Secret {name} does not exist: create it with {}{price}",
             kind.describe_keys()
         )));
     };
@@ -208,12 +209,16 @@ async fn read_template(
     let name = &reference.name;
     let Some(secret) = read_secret(client, proxy, name_field, name).await? else {
         return Err(not_found(format!(
-            "Secret {name} of cloudInit does not exist: create it"
+            "Secret {name} of cloudInit does not exist: create it{RECREATED}"
         )));
     };
     secret_permission::check_cloud_init(proxy, &secret)?;
     Ok(Some(proxy_secret::text(&secret, &reference.key)?))
 }
+
+/// Follows the advice to create a missing Secret of a managed proxy.
+const RECREATED: &str =
+    ". If machines were made from it, give it its old content, because any other replaces them";
 
 /// Fails if the operator is to generate a key, but has no way to give it to the instance.
 pub(super) fn check_key_delivery(

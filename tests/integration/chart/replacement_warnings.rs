@@ -66,7 +66,17 @@ async fn kubectl_warns_before_an_edit_costs_machines_and_still_makes_it() {
     }
     let stored = kubectl(&cluster, &["get", "proxypool/eu", "-o=json"]);
     assert!(stored.contains("203.0.113.0/24"), "{stored}");
-    kubectl(&cluster, &["apply", &pool_file(&cluster, |_| {})]);
+
+    let updating = r#"--patch={"status": {"replicas": 6, "updatedReplicas": 1}}"#;
+    let patch = [
+        "patch",
+        "proxypool/eu",
+        "--subresource=status",
+        "--type=merge",
+    ];
+    kubectl(&cluster, &[&patch[..], &[updating]].concat());
+    let printed = kubectl(&cluster, &["apply", &pool_file(&cluster, |_| {})]);
+    assert!(printed.contains("taking the last edit back"), "{printed}");
 
     let without_replicas = pool_file(&cluster, |spec| remove(spec, "replicas"));
     let printed = kubectl(&cluster, &["apply", "--dry-run=server", &without_replicas]);

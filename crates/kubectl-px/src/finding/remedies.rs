@@ -185,6 +185,7 @@ pub(crate) fn withheld_remedy(reason: &str, scope: &Scope) -> Remedy {
         c::REASON_DRY_RUN => {
             "restart the operator without --dry-run, so that it really creates, replaces and deletes machines"
         },
+        c::REASON_SECRET_NOT_FOUND | c::REASON_CLOUD_INIT_INVALID => provisioning_remedy(reason),
         _ => "read the message of the condition Withheld",
     };
     remedy.into()
