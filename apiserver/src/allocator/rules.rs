@@ -69,7 +69,7 @@ fn check_holdback(lease: &LeaseFacts<'_>, shares_exit: bool) -> Result<(), Reaso
     } = lease.holdback;
     refuse_if(missing_slots > 0, Reason::AboveFairShare)?;
     refuse_if(missing_exits > 0 && !shares_exit, Reason::AboveFairShare)?;
-    refuse_if(paced_until.is_some(), Reason::Paced)
+    refuse_if(paced_until.is_some() && !shares_exit, Reason::Paced)
 }
 
 fn refuse_if(applies: bool, reason: Reason) -> Result<(), Reason> {
@@ -184,7 +184,8 @@ impl LeaseClass {
 }
 
 impl LeaseFacts<'_> {
-    fn shares_exit_of(&self, proxy: ProxyId) -> bool {
+    /// Whether the lease's session already uses the exit of this proxy for the target.
+    pub(crate) fn shares_exit_of(&self, proxy: ProxyId) -> bool {
         self.shared.contains(&proxy)
     }
 

@@ -84,7 +84,8 @@ async fn the_tunnels_are_closed_before_a_report_or_a_rotation_is_answered() {
 }
 
 /// After two bans the server grants the site's remaining exit only once in a minute. The session must get that grant with
-/// the lease that it already has, and each new tunnel must name the exit that the session has left.
+/// the lease that it already has, and each new tunnel must name the exit that the session has left. A second process of the
+/// session needs no further grant to join it there.
 #[tokio::test(flavor = "multi_thread")]
 async fn after_a_second_ban_the_session_gets_the_third_exit() {
     let fleet = Fleet::start("forwarder-second-ban", |_| {}).await;
@@ -100,6 +101,8 @@ async fn after_a_second_ban_the_session_gets_the_third_exit() {
         exits.push(tunnel.exit);
     }
     assert_eq!(fleet.leases().await.len(), 1);
+    let elsewhere = fleet.forwarder(&[]).await;
+    assert_eq!(elsewhere.open(&user, shop).await.exit, exits[2]);
 }
 
 /// `/rotate` closes the tunnels of an exit as a ban does, but it blames nobody, so no cooldown starts.

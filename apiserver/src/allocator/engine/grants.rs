@@ -76,7 +76,9 @@ impl State {
         let lease = new.tracked(request, self.now + new.ttl);
         Ok(Some(Create::New(match decision {
             Decision::Granted(id) => {
-                self.proxies.count_paced_grant(request, self.now);
+                if !self.session_facts(request).shares_exit_of(id) {
+                    self.proxies.count_paced_grant(request, self.now);
+                }
                 self.assign_session(request, id);
                 let bound = TrackedLease {
                     proxy: Some(id),

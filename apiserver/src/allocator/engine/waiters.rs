@@ -195,7 +195,9 @@ impl State {
             exit: proxy.exit.into(),
             earlier_leases: lease.competitors(&proxy),
         };
-        self.proxies.count_paced_grant(&request, self.now);
+        if !lease.shares_exit_of(id) {
+            self.proxies.count_paced_grant(&request, self.now);
+        }
         self.proxies.reserve_slot(id, &request);
         if let Some(lease) = self.waiting.reserve(position, reservation) {
             self.work.bindings.push_back(lease);

@@ -2,7 +2,8 @@
 //!
 //! If all its leases went to the few exits that are left, the site would soon ban these, too. So when more than half
 //! of the proxies that a lease chooses from are in cooldown for a target, each of the others gets one lease for it in
-//! each [`INTERVAL`], on average.
+//! each [`INTERVAL`], on average. A lease that joins its session on an exit is neither paced nor counted, because the
+//! site sees no new client.
 //!
 //! When the cooldowns end, the site may still refuse the exits. So the pool is *half-open*, like a circuit breaker:
 //! its leases stay paced until a request through one of these exits succeeds, or for one more [`INTERVAL`]. That time

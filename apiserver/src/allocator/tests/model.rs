@@ -192,13 +192,17 @@ fn is_half_open(
     if !cooldown_ends.iter().any(is_recent) {
         return false;
     }
-    let next_grant = simulation.allocator.shared().update(|state| {
-        state.end_cooldowns(now);
+    next_paced_grant(simulation, constraints).is_some_and(|next| next > now)
+}
+
+/// When the allocator would grant the next lease for this target, if it is paced.
+fn next_paced_grant(simulation: &Simulation, constraints: &LeaseConstraints) -> Option<Duration> {
+    simulation.allocator.shared().update(|state| {
+        state.end_cooldowns(simulation.now());
         state
             .proxies()
             .next_paced_grant(&LeaseRequest::of(constraints))
-    });
-    next_grant.is_some_and(|next| next > now)
+    })
 }
 
 /// Whether a proxy can be leased when no write is pending. `may_share_exit` tells which leases do not count for the limit
@@ -414,8 +418,12 @@ impl Run {
         if let Some(target) = &constraints.target
             && let Some(interval) = self.pace_of(constraints)
         {
-            self.next_paced
-                .insert(Arc::clone(target), self.simulation.now() + interval);
+            // A lease that joins its session on an exit does not count, which may depend on a pending write.
+            let next_grant = match constraints.session {
+                Some(_) => next_paced_grant(&self.simulation, constraints).unwrap_or_default(),
+                None => self.simulation.now() + interval,
+            };
+            self.next_paced.insert(Arc::clone(target), next_grant);
         }
         if let Some(session) = constraints.session_key() {
             let exit = exit_of(&slot.proxy);

@@ -96,10 +96,10 @@ impl Model {
 
     /// The proxies that a lease may get now.
     pub(super) fn free_for(&self, lease: &LeaseConstraints) -> Vec<&ProxyInfo> {
-        if self.is_too_early(lease) {
-            return Vec::new();
-        }
         let mut proxies = self.candidates(lease);
+        if self.is_too_early(lease) {
+            proxies.retain(|proxy| self.joins_session(proxy, lease));
+        }
         proxies.retain(|proxy| self.may_take(lease, proxy));
         proxies
     }
@@ -209,9 +209,13 @@ impl Model {
 
     /// Whether the exit has room for another lease for the target. A session may have several on its own exit.
     fn has_target_capacity(&self, proxy: &ProxyInfo, lease: &LeaseConstraints) -> bool {
-        if lease.target.is_none() || !self.is_exit_full(proxy, lease) {
-            return true;
-        }
+        lease.target.is_none()
+            || !self.is_exit_full(proxy, lease)
+            || self.joins_session(proxy, lease)
+    }
+
+    /// Whether the session of a lease has this exit, and already has a lease for the target there.
+    fn joins_session(&self, proxy: &ProxyInfo, lease: &LeaseConstraints) -> bool {
         let Some(session) = self.session_of(lease) else {
             return false;
         };
@@ -482,6 +486,7 @@ impl Model {
         let Some(proxy) = free.iter().find(|proxy| proxy.uid == *proxy_uid) else {
             panic!("{lease:?} gets {proxy_uid}, but may get {free:?}: {self:#?}");
         };
+        let joins_session = self.joins_session(proxy, &constraints);
         if let Some(key) = constraints.session_key() {
             if let Some(own_exit) = self.own_exit(&constraints)
                 && free.iter().any(|other| exit_of(other) == *own_exit)
@@ -495,7 +500,9 @@ impl Model {
             let session = self.session_after_grant(&constraints, proxy);
             self.sessions.insert(key, session);
         }
-        if let Some((pace, key)) = self.pace(&constraints).zip(pace_key(&constraints)) {
+        if let Some((pace, key)) = self.pace(&constraints).zip(pace_key(&constraints))
+            && !joins_session
+        {
             self.next_paced.insert(key, self.now + pace);
         }
         let lease = Lease {
