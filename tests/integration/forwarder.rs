@@ -10,6 +10,7 @@ mod bans;
 mod failures;
 mod full_pool;
 mod limited_sites;
+mod logins;
 mod new_addresses;
 mod pacing;
 mod rotation;

@@ -21,6 +21,8 @@ pub(crate) struct Destination {
     pub(crate) domain: String,
     /// The host and the port, in the form in which the proxy is asked for them.
     pub(crate) target: Target,
+    /// Whether a turn is for plain HTTP. Only [`Self::origin`] depends on it.
+    pub(crate) is_plain: bool,
 }
 
 impl Destination {
@@ -43,6 +45,7 @@ impl Destination {
             target: Target::new(&host, port).map_err(|_| invalid())?,
             domain: target::domain_of(&host).to_owned(),
             host,
+            is_plain: false,
         })
     }
 
@@ -62,6 +65,18 @@ impl Destination {
             Some(_) | None => None,
         };
         Self::new(host, port.ok_or_else(invalid)?)
+    }
+
+    /// The scheme, the host and the port, as a URL has them.
+    pub(crate) fn origin(&self) -> String {
+        let (scheme, usual_port) = if self.is_plain {
+            ("http", ":80")
+        } else {
+            ("https", ":443")
+        };
+        let target = self.target.to_string();
+        let authority = target.strip_suffix(usual_port).unwrap_or(&target);
+        format!("{scheme}://{authority}")
     }
 
     /// Whether the destination is the forwarder itself. It fails if the client wants TLS there.

@@ -19,12 +19,14 @@ pub(crate) struct TurnRequest {
     /// The ID of the turn that is reported.
     pub(crate) id: Option<String>,
     pub(crate) response: Response,
-    /// The host for which the client wants its next turn.
+    /// The origin for which the client wants its next turn.
     pub(crate) next: Option<Destination>,
     /// The URL that the response redirects to, without its query. Its host is `next`.
     pub(crate) redirect: Option<String>,
     /// Whether the client understands the action `Wait`.
     pub(crate) can_wait: bool,
+    /// Whether the body of the reported page is still arriving.
+    pub(crate) is_streaming: bool,
     /// When the forwarder stops retrying a request of plain HTTP. It is `None` for a client that retries by itself.
     pub(crate) own_deadline: Option<Duration>,
 }

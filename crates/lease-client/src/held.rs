@@ -273,7 +273,8 @@ impl HeldLease {
     }
 
     /// Fetches the credentials again after the proxy has refused those of `refused`, and returns the present proxy. Callers
-    /// share a request, and there is at most one a second.
+    /// share a request, and there is at most one a second. If the answer shows that the lease has ended or has left that
+    /// proxy, its state says so afterwards.
     pub async fn refresh_credentials(&self, refused: &Grant) -> Result<Arc<Grant>, Error> {
         self.keeper.refresh_credentials(refused).await?;
         self.proxy().await

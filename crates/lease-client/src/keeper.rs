@@ -15,10 +15,11 @@ mod changes;
 mod renewal;
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use crawl_api::lease::DRAINING;
+use crawl_api::lease::denial::CREDENTIALS_UNAVAILABLE;
 use crawl_api::lease_report::{LeaseBinding, LeaseReportStatus, RequestCounts};
 use jiff::Timestamp;
 use runtime_kit::backoff::BackoffPolicy;
@@ -251,15 +252,18 @@ impl Keeper {
         }
         let answer = self.client.credentials(&self.name).await;
         *refreshed_at = Some(self.client.clock.elapsed());
-        let answer = answer?;
+        let in_contact = !answer.as_ref().is_err_and(Error::is_outage);
+        self.in_contact.store(in_contact, Ordering::Relaxed);
+        let answer = answer.inspect_err(|error| self.act_on_refusal(error, &refused.binding))?;
+        let is_for_other_proxy = answer
+            .last_token
+            .is_some_and(|token| token != refused.binding.token);
+        if is_for_other_proxy {
+            self.give_up(&refused.binding);
+            return Ok(());
+        }
         self.update(|state| {
-            let present = state.grant()?;
-            let is_for_other_proxy = answer
-                .last_token
-                .is_some_and(|token| token != present.binding.token);
-            if present.binding != refused.binding || is_for_other_proxy {
-                return None;
-            }
+            let present = state.grant().filter(|it| it.binding == refused.binding)?;
             let grant = present.with_url(&answer.proxy_url).ok()?;
             Some(if matches!(state, LeaseState::Draining(_)) {
                 LeaseState::Draining(Arc::new(grant))
@@ -268,6 +272,17 @@ impl Keeper {
             })
         });
         Ok(())
+    }
+
+    /// Takes over what a failed request for credentials shows about the lease. The watch may have missed its end, as it
+    /// does while a laptop sleeps.
+    fn act_on_refusal(&self, error: &Error, binding: &LeaseBinding) {
+        if is_final(error) && !error.is_denied() && !lacks_credentials(error) {
+            self.update(|_| Some(LeaseState::Lost(error.to_string())));
+        } else if is_pending(error) {
+            self.give_up(binding);
+        }
+        self.read_now.notify_one();
     }
 }
 
@@ -302,6 +317,19 @@ pub(crate) fn is_final(error: &Error) -> bool {
         409 => status.reason != LEASE_PENDING,
         code => matches!(code, 400 | 410 | 422),
     })
+}
+
+fn is_pending(error: &Error) -> bool {
+    error
+        .status()
+        .is_some_and(|status| status.reason == LEASE_PENDING)
+}
+
+/// Whether the lease lasts, but the server cannot read the credentials of its proxy now.
+fn lacks_credentials(error: &Error) -> bool {
+    error
+        .status()
+        .is_some_and(|status| status.reason == CREDENTIALS_UNAVAILABLE)
 }
 
 #[cfg(test)]

@@ -4,8 +4,8 @@
 //! before a lease is sought for it.
 //!
 //! A `Usage` is a connection's hold on the exit that it has been given. It is *pinned* if its client has asked `/turn` for
-//! this exit and will report the response. A pinned connection never tries another exit, because the client retries. The
-//! *plan* is the module that decides about leases.
+//! this exit and will report the response. A pinned connection tries another exit only if its lease has ended, because
+//! the client retries all else. The *plan* is the module that decides about leases.
 
 use std::io;
 use std::sync::Arc;
@@ -19,6 +19,7 @@ use tokio::time::timeout;
 use tracing::debug;
 
 use super::admission::pin;
+use super::exit::Login;
 use super::pace::take_turn;
 use super::shared::Fleet;
 use super::tunnel_comparison::KEPT_BAD_EXIT;
@@ -225,8 +226,10 @@ async fn fail_over<A: ConnectAttempt>(
         } else {
             ATTEMPTS
         };
-        let may_change_exit = retry.is_some() && !usage.is_pinned;
-        if !may_change_exit || tried_exits >= limit || !attempt.may_repeat() {
+        // An exit that its lease has left was not really tried. After a laptop's sleep, that is so for all our leases.
+        let has_failed = blame != Blame::Lease;
+        let is_last_exit = has_failed && (usage.is_pinned || tried_exits >= limit);
+        if retry.is_none() || is_last_exit || !attempt.may_repeat() {
             return Err(refusal);
         }
         if blame == Blame::Path {
@@ -249,7 +252,7 @@ async fn fail_over<A: ConnectAttempt>(
             Ok(_) | Err(_) => return Err(refusal),
         };
         usage.fleet.monitor.count_retry();
-        tried_exits += 1;
+        tried_exits += usize::from(has_failed);
     }
 }
 
@@ -278,14 +281,18 @@ async fn try_exit<A: ConnectAttempt>(
         let is_timeout = matches!(failure, ConnectError::ProxyTimeout);
         let may_be_paid_page = is_error_page_402(&failure);
         let is_surely_proxy_fault = names_proxy_fault(&failure);
-        let judgement = Box::pin(judge(usage, &grant, to, failure)).await;
+        let mut judgement = Box::pin(judge(usage, &grant, to, failure)).await;
+        let mut login = Login::Valid;
+        if judgement.blame == Blame::Credentials {
+            login = Box::pin(usage.exit.check_login(&grant)).await;
+        }
+        if login == Login::Ended {
+            judgement = Judgement::of_refusal(lease_has_ended(), Blame::Lease);
+        }
         // See whether the same exit is worth a second try.
-        let mut has_new_credentials = false;
+        let has_new_credentials = login == Login::Changed;
+        let has_session = usage.visit.key.selection.session.is_some();
         if !is_repeated {
-            if judgement.blame == Blame::Credentials {
-                has_new_credentials = Box::pin(usage.exit.refresh_credentials(&grant)).await;
-            }
-            let has_session = usage.visit.key.selection.session.is_some();
             let would_move_session =
                 judgement.blame == Blame::Proxy && has_session && is_first_exit;
             let is_worth_repeating = has_new_credentials || (would_move_session && !is_timeout);
@@ -304,8 +311,8 @@ async fn try_exit<A: ConnectAttempt>(
             judgement.problem,
             may_be_paid_page,
         );
-        if has_new_credentials {
-            // The attempt must not be repeated, but the proxy will probably accept the next one, so it is not blamed.
+        // The proxy will probably accept the new credentials. And a session must not leave it for a login that may have ended.
+        if has_new_credentials || (login == Login::Unknown && has_session) {
             return Err((judgement.refusal, Blame::Nobody));
         }
         return Err((judgement.refusal, judgement.blame));

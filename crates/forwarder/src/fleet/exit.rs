@@ -19,6 +19,7 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::cooldowns::Cooldown;
+use super::downloads::Downloads;
 use super::turn_record::TurnRecord;
 use crate::plan::{ExitIdentity, LimitedSites};
 use crate::retry::ExitStreak;
@@ -66,6 +67,19 @@ pub(super) struct TunnelRecord {
     pub(super) keeps_bad_exit: bool,
 }
 
+/// What the server says about a login that a proxy has refused.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Login {
+    /// The proxy should have accepted it.
+    Valid,
+    /// The lease has other credentials now.
+    Changed,
+    /// The lease has ended or has left this proxy, which was right to refuse it.
+    Ended,
+    /// The server has not answered.
+    Unknown,
+}
+
 /// One proxy of one lease, from the moment that the lease gets it until its last tunnel has closed.
 pub(crate) struct Exit {
     /// The lease, which lives on with another [`Exit`] after a ban.
@@ -76,6 +90,7 @@ pub(crate) struct Exit {
     pub(super) pacer: Option<Arc<Pacer>>,
     pub(super) turns: Mutex<TurnRecord>,
     pub(super) tunnels: Mutex<TunnelRecord>,
+    pub(super) downloads: Mutex<Downloads>,
     /// Whether the forwarder has counted a refusal itself. It then does not count the refusals in reports a second time.
     pub(super) sees_refusals: AtomicBool,
     /// When the server last heard that a host has sent this exit a certain block page or status.
@@ -109,6 +124,7 @@ impl Exit {
             pacer,
             turns: Mutex::default(),
             tunnels: Mutex::default(),
+            downloads: Mutex::default(),
             sees_refusals: AtomicBool::new(false),
             named_refusals: Mutex::default(),
             view: watch::Sender::new(view),
@@ -228,17 +244,28 @@ impl Exit {
         );
     }
 
-    /// Fetches the credentials again after the proxy has refused those of `refused`. Returns whether there are others now.
-    pub(super) async fn refresh_credentials(&self, refused: &Grant) -> bool {
-        let refreshed = self.lease.refresh_credentials(refused);
-        let Ok(Ok(grant)) = tokio::time::timeout(CREDENTIALS_TIMEOUT, refreshed).await else {
-            return false;
+    /// Asks the server why the proxy has refused the credentials of `refused`, and takes over new ones.
+    pub(super) async fn check_login(&self, refused: &Grant) -> Login {
+        let refresh = self.lease.refresh_credentials(refused);
+        let refreshed = tokio::select! {
+            biased;
+            () = self.gone() => return Login::Ended,
+            refreshed = tokio::time::timeout(CREDENTIALS_TIMEOUT, refresh) => refreshed,
         };
-        let is_new = grant.binding == refused.binding && grant.credentials != refused.credentials;
-        if is_new {
+        let present = self.lease.watch().borrow().grant().cloned();
+        let Some(grant) = present.filter(|grant| grant.binding == refused.binding) else {
+            // Until the exit is gone, the plan would choose the same lease again.
+            self.gone().await;
+            return Login::Ended;
+        };
+        if grant.credentials != refused.credentials {
             self.view.send_modify(|view| view.grant = grant);
+            Login::Changed
+        } else if refreshed.is_ok() && self.lease.is_in_contact() {
+            Login::Valid
+        } else {
+            Login::Unknown
         }
-        is_new
     }
 }
 

@@ -3,7 +3,8 @@
 //! The *rule* is the rule for failures in [`crate::retry`], which decides about retries. A *block* is a kind of block page,
 //! and a `Selection` is what a client's user name asks for. Times are seconds of the monotonic clock.
 //!
-//! All ports of a host share one record, and with it one circuit breaker. So do all sessions of a pool.
+//! Each origin of a host has its own record, and with it its own circuit breaker, because one port may be closed while
+//! another one serves.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -11,13 +12,14 @@ use std::sync::Arc;
 use lease_client::BlockName;
 use parking_lot::Mutex;
 
+use crate::destination::Destination;
 use crate::retry::{Host, RETRY_DEADLINE};
 use crate::user::Selection;
 
 /// The number of hosts at which those without a page in progress are forgotten.
 const MAX_HOSTS: usize = 4096;
 
-/// What is known about one host in one pool.
+/// What is known about one origin in one pool.
 pub(super) struct HostRecord {
     /// The state of the rule for failures, including the host's circuit breaker.
     pub(super) rule: Host,
@@ -27,7 +29,7 @@ pub(super) struct HostRecord {
     pub(super) proxy_failed_at: f64,
 }
 
-/// A record that all pages of a host share. It is locked before the table of the fleet, and never after it.
+/// A record that all pages of an origin share. It is locked before the table of the fleet, and never after it.
 pub(super) type SharedHost = Arc<Mutex<HostRecord>>;
 
 /// How much of a crawl a block is known to affect. The variants go from the smallest part to the largest.
@@ -53,15 +55,15 @@ pub(super) struct Hosts {
 }
 
 impl Hosts {
-    /// Returns the record of a host, which is created if there is none. All sessions of a pool share the record of a host,
-    /// so that an outage has to be discovered only once.
-    pub(super) fn find(&mut self, selection: &Selection, host: &str) -> SharedHost {
+    /// Returns the record of an origin, which is created if there is none. All sessions of a pool share that record, so
+    /// that an outage has to be discovered only once.
+    pub(super) fn find(&mut self, selection: &Selection, to: &Destination) -> SharedHost {
         let without_session = Selection {
             session: None,
             site: None,
             ..selection.clone()
         };
-        let key = (without_session, host.to_owned());
+        let key = (without_session, to.origin());
         if self.records.len() >= MAX_HOSTS && !self.records.contains_key(&key) {
             self.records.retain(|_, it| Arc::strong_count(it) > 1);
         }

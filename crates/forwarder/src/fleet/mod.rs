@@ -9,8 +9,9 @@
 //! |---|---|
 //! | [`cooldowns`] | watches the cooldowns |
 //! | [`turn_record`] | what the clients of `/turn` have done through one exit |
+//! | [`downloads`] | finds out whether a body is still arriving through one exit |
 //! | [`exit`] | the proxy of a held lease, as open connections see it |
-//! | [`hosts`] | what the reported responses have shown about each host |
+//! | [`hosts`] | what the reported responses have shown about each origin |
 //! | [`shared`] | what all tasks share |
 //! | [`blocks`] | tells the user and the server about block pages |
 //! | [`waiters`] | finds out which other clients wait for a proxy |
@@ -31,6 +32,7 @@ mod blocks;
 mod control_connect;
 mod cooldowns;
 mod dial;
+mod downloads;
 mod exit;
 mod hosts;
 mod leases;

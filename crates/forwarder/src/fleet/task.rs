@@ -48,6 +48,8 @@ async fn run_plan(fleet: &Arc<Fleet>, has_lease: &Notify) -> Infallible {
             let now = fleet.clock.elapsed();
             for (id, exit) in &table.exits {
                 table.state.update_contact(*id, exit.lease.is_in_contact());
+                let has_download = exit.downloads.lock().is_running(now);
+                table.state.update_download(*id, has_download, now);
             }
             for effect in table.state.settle(now) {
                 carry_out(fleet, table, effect, now);

@@ -33,7 +33,7 @@ pub(super) struct TurnRecord {
     free_connections: usize,
     /// The latest start of a request that has worked.
     pub(super) worked_from: Option<Duration>,
-    /// Whether the connections of turns have received something since this was last reset.
+    /// Whether downloads or the connections of turns have received something since this was last reset.
     pub(super) is_receiving: bool,
     /// A counter that is part of the user name of a turn, so that clients open new connections when it changes.
     pub(super) generation: u32,

@@ -15,7 +15,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use lease_client::{BlockName, ReportResult, RequestCounts, Traffic, Turn};
+use parking_lot::Mutex;
 
+use super::downloads::Arrival;
 use super::exit::{Exit, MOVED_HEADER, is_header_value};
 use super::hosts::Extent;
 use super::shared::Fleet;
@@ -66,6 +68,7 @@ pub(crate) struct Usage {
     /// Whether its response has been counted. For plain HTTP, `set_status` does that and must come before `count`,
     /// which would take the connection for a tunnel.
     has_response: AtomicBool,
+    arrival: Mutex<Arrival>,
     /// When it got its exit. The duration in the log begins here, because plain HTTP is open only once its response comes.
     admitted_at: Duration,
     /// Its entry for the log and the metrics. This is `None` until the connection is open, or if both are off.
@@ -107,6 +110,7 @@ impl Usage {
             has_error_page: false,
             moved_from,
             has_response: AtomicBool::new(false),
+            arrival: Mutex::default(),
             admitted_at: fleet.clock.elapsed(),
             record: None,
         })
@@ -123,6 +127,7 @@ impl Usage {
             is_pinned: false,
             moved_from: None,
             has_response: AtomicBool::new(false),
+            arrival: Mutex::default(),
             record: None,
             ..*self
         }
@@ -210,9 +215,7 @@ impl Usage {
         if received > 0 {
             is_first = !self.has_response.swap(true, Ordering::Relaxed);
         }
-        if self.is_pinned && received > 0 {
-            self.exit.turns.lock().is_receiving = true;
-        }
+        self.watch_for_download(sent, received);
         let mut counts = RequestCounts::default();
         counts.traffic.bytes = (sent + received).try_into().unwrap_or_default();
         if is_first && !self.is_reported() {
@@ -222,6 +225,27 @@ impl Usage {
         self.exit.count(counts);
         if let Some(record) = &self.record {
             self.fleet.monitor.count_bytes(record, sent, received);
+        }
+    }
+
+    /// Tells the exit's downloads that this connection has moved bytes.
+    fn watch_for_download(&self, sent: usize, received: usize) {
+        let arrival = &mut *self.arrival.lock();
+        let mut downloads = self.exit.downloads.lock();
+        if sent > 0 {
+            downloads.end(arrival);
+        }
+        if received == 0 {
+            return;
+        }
+        let mut turns = self.exit.turns.lock();
+        // A client of `/turn` says when its body has ended, whereas its connection would count until it is closed.
+        let is_announced = self.is_pinned && (turns.open > 0 || downloads.streams > 0);
+        if !is_announced || *arrival == Arrival::Download {
+            downloads.receive(arrival, self.fleet.clock.elapsed());
+        }
+        if self.is_pinned || *arrival == Arrival::Download {
+            turns.is_receiving = true;
         }
     }
 
@@ -294,6 +318,7 @@ impl Drop for Usage {
         let fleet = &self.fleet;
         let visit = &self.visit;
         let now = fleet.clock.elapsed();
+        self.exit.downloads.lock().end(self.arrival.get_mut());
         if !self.is_pinned {
             let needs_plan = fleet.table.lock().state.end_connection(visit, now);
             if needs_plan {

@@ -11,6 +11,7 @@ use http_body_util::{BodyExt, Limited};
 use hyper::body::Incoming;
 use lease_client::{AfterReport, BlockName, ReportResult};
 use serde_json::{Map, Value};
+use url::Url;
 
 use crate::blocks::is_challenge;
 use crate::destination::{CONTROL_HOST, Destination};
@@ -21,7 +22,7 @@ use crate::user::parse_site;
 
 const MAX_BODY_BYTES: usize = 8 * 1024;
 const UNKNOWN_REPORT_FIELD: &str = "unknown field: /report has result, block, target, exit, port, httpStatus and retryAfterSeconds";
-const UNKNOWN_TURN_FIELD: &str = "unknown field: /turn has target, id, httpStatus, retryAfterSeconds, result, block, challenge, control, anonymousControl, frontPage, retry, idempotent, robotsTxt, badCertificate, impatient, cutOff, browser, redirect, hop and wait";
+const UNKNOWN_TURN_FIELD: &str = "unknown field: /turn has target, id, httpStatus, retryAfterSeconds, result, block, challenge, control, anonymousControl, frontPage, retry, idempotent, robotsTxt, badCertificate, impatient, cutOff, browser, redirect, hop, wait and stream";
 
 /// The two paths whose requests become a [`Report`].
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -164,11 +165,7 @@ fn parse_turn(query: &str, body: &[u8]) -> Result<TurnRequest, String> {
             return Err(format!("{name} is given twice"));
         }
         match name.as_str() {
-            "target" => {
-                let host = parse_site(&value).map_err(|error| format!("target {error}"))?;
-                request.next =
-                    Some(Destination::new(&host, 443).map_err(|error| error.to_string())?);
-            },
+            "target" => request.next = Some(parse_origin(&value)?),
             "id" => request.id = Some(value),
             "result" => response.result = Some(parse_result(&value)?),
             // This is how curl prints a missing header, and a missing response.
@@ -193,6 +190,7 @@ fn parse_turn(query: &str, body: &[u8]) -> Result<TurnRequest, String> {
             "redirect" => request.redirect = value.split(['?', '#']).next().map(str::to_owned),
             "hop" => response.can_repeat_hop = flag()?,
             "wait" => request.can_wait = flag()?,
+            "stream" => request.is_streaming = flag()?,
             "browser" => response.is_of_browser = flag()?,
             _ => return Err(UNKNOWN_TURN_FIELD.into()),
         }
@@ -201,6 +199,22 @@ fn parse_turn(query: &str, body: &[u8]) -> Result<TurnRequest, String> {
     complete_response(response, challenge)?;
     check_turn(&request)?;
     Ok(request)
+}
+
+/// Reads the target of a turn, which is a host or a URL. Without a scheme, it means HTTPS.
+fn parse_origin(text: &str) -> Result<Destination, String> {
+    let host = parse_site(text).map_err(|error| format!("target {error}"))?;
+    let url = if text.contains("://") {
+        Url::parse(text)
+    } else {
+        Url::parse(&format!("https://{text}"))
+    };
+    // `parse_site` also accepts texts that are no URL and name no port, such as an IPv6 address without brackets.
+    let url = url.ok();
+    let port = url.as_ref().and_then(Url::port_or_known_default);
+    let mut to = Destination::new(&host, port.unwrap_or(443)).map_err(|error| error.to_string())?;
+    to.is_plain = url.is_some_and(|url| matches!(url.scheme(), "http" | "ws"));
+    Ok(to)
 }
 
 /// Derives the result of a response from its status or its block. `challenge` is the client's field of that name.
@@ -231,6 +245,9 @@ fn check_turn(request: &TurnRequest) -> Result<(), &'static str> {
         return Err(
             "ask for a turn with target=HOST, and report its response with the id= of the answer",
         );
+    }
+    if request.is_streaming && has_target {
+        return Err("stream ends a page: leave out target, and ask for the next turn separately");
     }
     let can_follow = has_target && request.response.result == Some(ReportResult::Ok);
     if request.redirect.is_some() && !can_follow {
@@ -325,6 +342,8 @@ mod tests {
                 "its host in target",
             ),
             ("id=1&exit=a", "unknown field"),
+            ("id=1&stream=true&target=a.example", "leave out target"),
+            ("target=a.example:0", "a port from 1"),
             ("id=1&httpStatus=200&block=a%0Ab", "block must be a name"),
             ("id=1&httpStatus=200&block=a&result=OK", "leave out either"),
             ("id=1&block=a", "needs the httpStatus"),
@@ -350,6 +369,21 @@ mod tests {
         let captcha = parse_turn("", body).unwrap().response;
         assert_eq!(captcha.result, Some(ReportResult::Banned));
         assert!(captcha.is_last_attempt);
+    }
+
+    #[test]
+    fn the_target_of_a_turn_is_an_origin() {
+        for (target, origin) in [
+            ("Shop.example", "https://shop.example"),
+            ("shop.example:8443", "https://shop.example:8443"),
+            ("http://shop.example/a?b", "http://shop.example"),
+            ("http://shop.example:443", "http://shop.example:443"),
+            ("https://shop.example:80", "https://shop.example:80"),
+            ("2001:db8::7", "https://[2001:db8::7]"),
+            ("http://[2001:db8::7]:8080", "http://[2001:db8::7]:8080"),
+        ] {
+            assert_eq!(parse_origin(target).unwrap().origin(), origin);
+        }
     }
 
     proptest! {

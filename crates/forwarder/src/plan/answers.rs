@@ -73,6 +73,7 @@ impl State {
             next_pause: now,
             offer: None,
             next_offer: now,
+            has_download: false,
             open_connections: 0,
             total_connections: 0,
             last_connection: 0,
@@ -188,6 +189,16 @@ impl State {
         if let Some(lease) = self.lease_mut(id) {
             lease.is_in_contact = is_in_contact;
         }
+    }
+
+    pub(crate) fn update_download(&mut self, id: LeaseId, has_download: bool, now: Duration) {
+        let Some(lease) = self.lease_mut(id) else {
+            return;
+        };
+        if lease.has_download && !has_download {
+            lease.used_at = now;
+        }
+        lease.has_download = has_download;
     }
 
     /// Records a cooldown that a report has started. The watch will show it too, but the next connection may come first.

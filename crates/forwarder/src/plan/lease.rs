@@ -142,12 +142,15 @@ pub(super) struct Lease {
     pub(super) offer: Option<OfferStep>,
     /// It begins no offer before this time.
     pub(super) next_offer: Duration,
+    /// Whether a body is still arriving through it. It then keeps its exit, unless its proxy is drained or one of our own
+    /// connections needs its slot.
+    pub(super) has_download: bool,
     pub(super) open_connections: usize,
     pub(super) total_connections: u64,
     /// The number of its latest connection among all connections of the forwarder, so that equal leases alternate.
     pub(super) last_connection: u64,
     pub(super) granted_at: Duration,
-    /// When its last connection ended.
+    /// When its last connection or download ended.
     pub(super) used_at: Duration,
 }
 

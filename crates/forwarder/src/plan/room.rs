@@ -6,6 +6,8 @@
 //! gives way only to this or another forwarder, which will give the slot back. It is first *paused*: new connections avoid
 //! it, so that it becomes idle. A lease that is not spare is *needed*. A *shared* route serves one site for all clients
 //! without session and site, and can *borrow* the leases of other shared routes.
+//!
+//! A lease with a download gives way last, and only so that our own connections do not wait for it.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -16,7 +18,7 @@ use crawl_api::target;
 
 use super::action::{Action, Why};
 use super::lease::{Lease, LeaseId};
-use super::request::{Request, Wait, WaiterId};
+use super::request::{Purpose, Request, Wait, WaiterId};
 use super::route::{RequestId, Route, RouteId};
 use super::state::State;
 
@@ -47,6 +49,8 @@ struct Waiter<'a> {
     route: Option<RouteId>,
     /// Whether it belongs to a forwarder, which gives the slot back when we wait for it.
     returns_slots: bool,
+    /// Whether our own connections need its lease.
+    is_needed_here: bool,
     wait: &'a Wait,
 }
 
@@ -80,6 +84,7 @@ struct ReleaseRank {
     /// If we are not sure which exit a session waits for, we try one proxy after the other.
     search_order: usize,
     session_had_other_proxy: bool,
+    has_download: bool,
     cost: Cost,
     /// The number of leases on its proxy that were released for this waiter already.
     earlier_releases: usize,
@@ -105,6 +110,7 @@ impl<'a> Waiter<'a> {
             site: spec.target.as_deref().map(target::domain_of),
             route: None,
             returns_slots,
+            is_needed_here: false,
             wait,
         }
     }
@@ -113,6 +119,7 @@ impl<'a> Waiter<'a> {
         let returns_slots = true;
         Self {
             route: Some(request.route),
+            is_needed_here: request.purpose != Purpose::Spare,
             ..Self::new(
                 WaiterId::Own(id),
                 &request.spec,
@@ -167,6 +174,7 @@ fn list_waiters(state: &State) -> Vec<Waiter<'_>> {
         site: None,
         route: None,
         returns_slots: false,
+        is_needed_here: false,
         wait,
     });
     let all = own.chain(others).chain(tenants);
@@ -269,6 +277,7 @@ fn find_cheapest<'a>(
                 0
             },
             session_had_other_proxy: waiter.had_other_proxy(lease),
+            has_download: lease.has_download,
             cost: *cost,
             earlier_releases,
             is_not_paused: lease.paused_at.is_none(),
@@ -288,7 +297,7 @@ fn is_in_the_way(
     now: Duration,
 ) -> bool {
     let is_own = waiter.route == Some(route.id);
-    if !lease.is_in_contact {
+    if !lease.is_in_contact || (lease.has_download && !waiter.is_needed_here) {
         return false;
     }
     let is_other_client = waiter.route.is_none();

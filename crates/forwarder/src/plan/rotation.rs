@@ -5,7 +5,7 @@
 //! one exit, and a *turn* is the moment at which its pace allows a request. A *spare* lease is one that its route could do
 //! without.
 //!
-//! Only a lease without connections can leave its exit. So the lease first asks in a dry run. If the server would take the
+//! Only a lease without connections and downloads can leave its exit. So the lease first asks in a dry run. If the server would take the
 //! exit, the lease is *emptied*: new connections avoid it until it is idle, and it then makes the real offer. A lease whose
 //! exit the site has refused keeps that exit until the server has judged the refusal.
 //!
@@ -91,11 +91,11 @@ pub(super) fn plan_rotation(state: &State, now: Duration) -> Vec<Action> {
         .collect()
 }
 
-/// Whether a lease has no connection, and awaits no report about its last one. A client of `/turn` has reported by then.
+/// Whether a lease has neither a connection nor a download, and awaits no report about its last connection. A client of
+/// `/turn` has reported by then.
 fn is_idle(route: &Route, lease: &Lease, now: Duration) -> bool {
-    lease
-        .idle_for(now)
-        .is_some_and(|idle| idle >= REPORT_TIME || route.is_reported_crawl())
+    let is_reported = |idle| idle >= REPORT_TIME || route.is_reported_crawl();
+    !lease.has_download && lease.idle_for(now).is_some_and(is_reported)
 }
 
 /// Whether a lease must keep its exit until the server has judged a refusal. A slow exit may be left after a timeout, and
@@ -231,6 +231,10 @@ fn choose_candidate<'a>(
         // A lease that has to be emptied first must also count the others that are being emptied.
         let has_room = offering < most_offers || is_idle(route, lease, now);
         if !has_room || !can_offer(route, lease, now) {
+            return None;
+        }
+        // New connections would wait for the end of a download while the last lease of their route is emptied.
+        if lease.has_download && !is_spare(state, id, route, now) {
             return None;
         }
         let skips_wait = wants_exchanges && is_far_from_next_turn(route, lease, now);

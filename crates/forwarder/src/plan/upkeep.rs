@@ -41,6 +41,9 @@ pub(super) fn plan_upkeep(state: &State, now: Duration) -> Vec<Action> {
 /// Returns why an idle lease is released now, if it is. `is_awaited` says that connections of its route are waiting.
 fn reason_to_release(state: &State, lease: &Lease, is_awaited: bool, now: Duration) -> Option<Why> {
     let idle = lease.idle_for(now)?;
+    if lease.has_download && !lease.status.is_draining {
+        return None;
+    }
     if lease.is_retired {
         return Some("it gets no new connections, and its last one has ended");
     }
@@ -81,7 +84,8 @@ fn reason_to_retire(
         .leases_in(&route.leases)
         .filter(|(_, it)| it.is_healthy());
     // Connections alternate between the leases, so a route with more than it needs would have none that stays idle for long.
-    let can_leave = lease.status.can_rotate && lease.is_in_contact && lease.open_connections == 0;
+    let is_idle = lease.open_connections == 0 && !lease.has_download;
+    let can_leave = lease.status.can_rotate && lease.is_in_contact && is_idle;
     if can_leave && healthy.count() > count_recent_need(state, route, now) {
         return is_spare(state, id, route, now)
             .then_some("its site has more leases than it has recently needed");

@@ -144,6 +144,8 @@ pub(crate) struct Attempt {
     pub(crate) is_pausing: bool,
     /// Whether the server has learned a rate for the host.
     pub(crate) has_rate: bool,
+    /// Whether the server knows that the host has served some crawl, on whatever port.
+    pub(crate) host_has_worked: bool,
     /// Whether the client has a page for a control request.
     pub(crate) has_control_page: bool,
     /// Whether the lease has a fallback pool.

@@ -147,6 +147,10 @@ impl Breaker {
         self.streak.pages += u32::from(is_new_page);
         self.streak.time.add(attempt);
         if attempt.has_response() {
+            // The server knows only host names, so its word counts only for an origin that answers.
+            if attempt.host_has_worked {
+                self.note_success(Success::Elsewhere);
+            }
             self.streak.last_response = self.classify(attempt);
         }
         self.start_seconds = START_SECONDS / f64::from(1 + attempt.dead_hosts);

@@ -27,7 +27,6 @@ pub(crate) use self::attempt::{
     SUSPECT_STREAK, Tie,
 };
 pub(crate) use self::backoff::LeaseBackoff;
-pub(crate) use self::breaker::Success;
 pub(crate) use self::fallback_retries::FallbackRetries;
 pub(crate) use self::host::Host;
 pub(crate) use self::moves::{does_better, needs_comparison};

@@ -117,6 +117,8 @@ impl Names {
 /// The state of one case.
 struct Run {
     host: Host,
+    /// Whether the server knows that the host has served some crawl.
+    host_has_worked: bool,
     now: f64,
     /// The user's number of retries.
     retries: u32,
@@ -129,12 +131,9 @@ struct Run {
 
 impl Run {
     fn new(case: &Value) -> Self {
-        let mut host = Host::new(case["patience"].as_f64().unwrap_or(RETRY_DEADLINE));
-        if case["hostHasWorked"] == true {
-            host.breaker.note_success(Success::Elsewhere);
-        }
         Self {
-            host,
+            host: Host::new(case["patience"].as_f64().unwrap_or(RETRY_DEADLINE)),
+            host_has_worked: case["hostHasWorked"] == true,
             now: 0.0,
             retries: number(&case["retries"]).unwrap_or(DEFAULT_RETRIES),
             pages: HashMap::new(),
@@ -191,6 +190,7 @@ impl Run {
         self.now += step["seconds"].as_f64().unwrap_or(DEFAULT_SECONDS);
         let mut sent = request(step, &names.exit, &step["kind"], started, self.now);
         sent.status = number(&step["status"]).or(sent.status);
+        sent.host_has_worked = self.host_has_worked;
         let first_step = &self.first_steps[&names.page];
         sent.was_redirected = first_step["wasRedirected"] == true;
         sent.is_post = first_step["isPost"] == true;

@@ -10,7 +10,7 @@ use std::time::Duration;
 use crawl_api::lease::LeaseRenewalStatus;
 use runtime_kit::backoff::BackoffPolicy;
 
-use super::{Keeper, LEASE_PENDING, Loss, MIN_INTERVAL, RETRY, is_final, seconds};
+use super::{Keeper, Loss, MIN_INTERVAL, RETRY, is_final, is_pending, seconds};
 use crate::outbox::Renewed;
 use crate::{Error, Notice};
 
@@ -171,10 +171,4 @@ pub(super) fn renewal_delay(remaining: Duration) -> Duration {
     (remaining / 2 + remaining / 10)
         .saturating_sub(jitter.delay(1))
         .max(MIN_INTERVAL)
-}
-
-fn is_pending(error: &Error) -> bool {
-    error
-        .status()
-        .is_some_and(|status| status.reason == LEASE_PENDING)
 }

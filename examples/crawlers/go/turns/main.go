@@ -18,7 +18,7 @@ type turn struct{ Action, ID, User string }
 type crawler struct {
 	user      string
 	transport *http.Transport
-	goodPages map[string]string // by host, for control requests
+	goodPages map[string]string // by origin, for control requests
 }
 
 func through(user string) *http.Transport {
@@ -72,14 +72,14 @@ func (c *crawler) fetch(page string) (body []byte, pageErr error) {
 	if err != nil {
 		return nil, err
 	}
-	host := address.Hostname()
-	next, err := ask(url.Values{"target": {host}})
+	origin := address.Scheme + "://" + address.Host
+	next, err := ask(url.Values{"target": {origin}})
 	for restarts := 0; err == nil && next.Action != "Stop"; {
-		report := url.Values{"id": {next.ID}, "control": {strconv.FormatBool(c.goodPages[host] != "")}}
+		report := url.Values{"id": {next.ID}, "control": {strconv.FormatBool(c.goodPages[origin] != "")}}
 		if next.Action == "Control" {
-			c.send(c.goodPages[host], next.User, report)
+			c.send(c.goodPages[origin], next.User, report)
 		} else if body, pageErr = c.send(page, next.User, report); pageErr == nil {
-			c.goodPages[host] = page
+			c.goodPages[origin] = page
 		}
 		next, err = ask(report)
 		if pageErr == nil {
@@ -88,7 +88,7 @@ func (c *crawler) fetch(page string) (body []byte, pageErr error) {
 		// The forwarder has no exit for the retry, or has forgotten the turn.
 		if err != nil && restarts < 10 {
 			restarts++
-			next, err = ask(url.Values{"target": {host}})
+			next, err = ask(url.Values{"target": {origin}})
 		}
 	}
 	if err != nil {

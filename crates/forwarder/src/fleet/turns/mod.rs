@@ -20,6 +20,7 @@ mod judge;
 mod own;
 mod payment;
 mod reported;
+mod stream;
 #[cfg(test)]
 mod tests;
 mod wait;
@@ -49,8 +50,9 @@ use crate::turn_request::TurnRequest;
 use crate::user::Selection;
 
 /// The version of the protocol, which is part of each answer. It tells clients that they may send the fields `wait`,
-/// `redirect`, `idempotent`, `robotsTxt`, `block` and `challenge`. Version 3 has added `frontPage`.
-const PROTOCOL: u32 = 3;
+/// `redirect`, `idempotent`, `robotsTxt`, `block` and `challenge`. Version 3 has added `frontPage`, and version 4
+/// `stream`.
+const PROTOCOL: u32 = 4;
 /// The number of redirects after which the next request counts as a new page.
 const MAX_REDIRECTS: usize = 32;
 
@@ -124,7 +126,7 @@ fn start_page(
         selection.site = None;
     }
     fleet.settings.normalize(&mut selection.pool);
-    let host = fleet.hosts.lock().find(&selection, &to.host);
+    let host = fleet.hosts.lock().find(&selection, &to);
     let attempts = Attempts {
         fleet: Arc::clone(fleet),
         client: Client::new(
@@ -177,7 +179,7 @@ struct Attempts {
     first_turn: Option<Usage>,
     client_port: u16,
     selection: Selection,
-    /// The host of the page's first URL.
+    /// The origin of the page's first URL.
     first: Destination,
     /// Whether that URL is itself the target of a redirect, whose request must not be repeated.
     was_redirected: bool,
@@ -237,6 +239,9 @@ impl Attempts {
         };
         if last.attempt.kind == retry::Kind::Ok {
             self.succeed(&last).await;
+            if last.report.is_streaming {
+                return Box::pin(self.follow_stream(usage)).await;
+            }
             if last.attempt.is_error_page() {
                 Box::pin(self.judge_error_page(usage, &mut last)).await?;
             }
@@ -297,7 +302,7 @@ impl Attempts {
         };
         loop {
             if next != self.to {
-                self.host = self.fleet.hosts.lock().find(&self.selection, &next.host);
+                self.host = self.fleet.hosts.lock().find(&self.selection, &next);
                 self.is_probe = false;
                 self.to = next;
             }

@@ -69,7 +69,10 @@ impl OwnTurns {
             fleet: Arc::clone(fleet),
             selection,
             port,
-            to: to.clone(),
+            to: Destination {
+                is_plain: true,
+                ..to.clone()
+            },
             may_be_tied: has_login && !fleet.config.rotates,
             began_at: fleet.clock.elapsed(),
             deadline: Duration::ZERO,
@@ -151,7 +154,7 @@ impl OwnTurns {
             ended: now.as_secs_f64(),
             ..Attempt::default()
         };
-        let host = fleet.hosts.lock().find(&self.selection, &self.to.host);
+        let host = fleet.hosts.lock().find(&self.selection, &self.to);
         let rule = &mut host.lock().rule;
         fleet.with_backoff(visit.lease, |lease| {
             Retries::default().succeed(rule, lease, &attempt);

@@ -20,7 +20,7 @@ use crate::fleet::hosts::SharedHost;
 use crate::fleet::turn_record::SeenFailure;
 use crate::fleet::usage::Usage;
 use crate::plan::LeaseId;
-use crate::retry::{Attempt, Kind, Success};
+use crate::retry::{Attempt, Kind};
 use crate::turn_request::{Response, TurnRequest};
 
 /// What the client is to request in a turn.
@@ -142,7 +142,6 @@ impl Attempts {
         let outcome = self.find_outcome(response, seen_failure, purpose);
         let at = self.fleet.clock.elapsed();
         let grant = exit.grant();
-        self.note_if_host_serves_others(exit, &grant);
         let mut attempt = self.build_attempt(usage, &grant, response, &outcome, began_at, at);
         // A request that only compares exits neither ends nor extends the exit's streak of failures.
         if !matches!(purpose, TurnPurpose::AnonymousControl(_)) {
@@ -206,16 +205,6 @@ impl Attempts {
         }
     }
 
-    /// Tells the host's circuit breaker if the server knows that the host has served other crawls.
-    fn note_if_host_serves_others(&self, exit: &Exit, grant: &Grant) {
-        let has_rate = exit.pacer.as_deref().is_some_and(Pacer::has_learned_rate);
-        let is_own_host = exit.spec.target.as_ref() == Some(&self.to.host);
-        if has_rate || (grant.host_has_worked && is_own_host) {
-            let mut host = self.host.lock();
-            host.rule.breaker.note_success(Success::Elsewhere);
-        }
-    }
-
     /// Gathers what the rule for failures needs to know about a request, its exit and its host.
     fn build_attempt(
         &self,
@@ -246,6 +235,8 @@ impl Attempts {
             Some(_) => response.retry_after.unwrap_or(0),
             None => 0,
         };
+        let has_rate = pacer.is_some_and(Pacer::has_learned_rate);
+        let is_own_host = usage.exit.spec.target.as_ref() == Some(&self.to.host);
         Attempt {
             exit: exit_name,
             kind: outcome.kind,
@@ -266,7 +257,8 @@ impl Attempts {
             has_session: self.selection.session.is_some(),
             has_login: response.is_challenge && self.fleet.config.keeps_one_exit(),
             can_omit_login: response.can_compare_exits(),
-            has_rate: pacer.is_some_and(Pacer::has_learned_rate),
+            has_rate,
+            host_has_worked: has_rate || (grant.host_has_worked && is_own_host),
             has_control_page: response.has_control_page,
             has_fallback: grant.pool.is_some() && !grant.fallback_pools.is_empty(),
             may_repeat: !response.is_last_attempt,

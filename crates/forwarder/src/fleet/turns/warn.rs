@@ -43,8 +43,9 @@ impl Attempts {
         } else {
             "are waiting"
         };
+        let origin = self.to.origin();
         let text = format!(
-            "pages of {name} {effect}, because no exit that was tried gets any of them: {answer}"
+            "pages of {origin} {effect}, because no exit that was tried gets any of them: {answer}"
         );
         if host.rule.has_tripped_breaker() {
             self.fleet.log.warn("FailingHost", &text);

@@ -9,6 +9,7 @@
 //! banned, that it is told so, and that no lease is left in the end. `FORWARDER_SEEDS` sets the number of seeds.
 
 mod debug_log;
+mod downloads;
 mod rotation;
 mod server;
 mod world;
