@@ -7,6 +7,7 @@ import { adviceFor } from "./block-warnings.js";
 import { BLOCK_HEADER } from "./blocks.js";
 import { newCookies } from "./cookies.js";
 import { isSigned, type PageRequest } from "./credentials.js";
+import type { Download } from "./download.js";
 import { LeaseError, type Turn } from "./forwarder.js";
 import type { Failure } from "./log-counts.js";
 import type { Result, SiteResponse } from "./options.js";
@@ -47,7 +48,12 @@ export interface Reply<T> extends Omit<SiteResponse, "text"> {
 }
 
 /** A page or its last refusal, with the requests that have led to it, and the name of its block. */
-export type Loaded<R, T> = Reply<T> & { chain: R[]; block?: string };
+export type Loaded<R, T> = Reply<T> & {
+  chain: R[];
+  block?: string;
+  /** It is set if the body is still arriving, and has to hear how that goes on. */
+  download?: Download;
+};
 
 /** One request that was sent. It has either a `reply` or an `error`, and the `report` is for the forwarder. */
 export interface Attempt<T> {
@@ -123,8 +129,8 @@ export function isBadCertificate(error: unknown): boolean {
   return !(error instanceof LeaseError) && BAD_CERTIFICATE.test(`${codeOf(error)} ${error}`);
 }
 
-/** A failure for the log, without the proxy, which only the caller knows. */
-type Description = Omit<Failure, "proxy">;
+/** A failure for the log, without the proxy and the origin, which only the caller knows. */
+type Description = Omit<Failure, "proxy" | "origin">;
 
 /** Describes a failed attempt for the log. If no response has come, the forwarder's next answer says why. */
 export function describeFailure(attempt: Attempt<unknown>, answer: Partial<Turn>, inBrowser?: boolean): Description {

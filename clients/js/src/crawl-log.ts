@@ -94,6 +94,11 @@ export class CrawlLog {
     for (const counts of this.#allCounts(site, minute)) counts.succeed(exit, proxy, limit, isPage, status);
   }
 
+  /** Records that this origin of a host has given the good response that was just counted. */
+  noteOrigin(host: string, origin: string): void {
+    this.#sites.get(host)?.workingOrigins.add(origin);
+  }
+
   /** Counts a request that has failed, and writes a line at once if it shows a new problem. */
   fail(host: string, started: number, exit: string | undefined, failure: Failure): void {
     const { site, minute } = this.#activate(host, started);

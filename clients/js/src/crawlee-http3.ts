@@ -183,12 +183,13 @@ export function wrapClient3(client: Client3, options: LeaseOptions, crawl: Crawl
       isOfCrawler: true,
       isLocal: isInvalidRequest,
     };
-    const { value, chain, body } = await turns.load(request, sender);
+    const { value, chain, body, download } = await turns.load(request, sender);
     const [requestUrl, ...redirectUrls] = chain.map(({ url }) => new URL(url));
     Object.assign(value, { requestUrl, redirectUrls });
     parseBody(value, request);
     if (httpErrors.has(value)) throw httpErrors.get(value);
-    if (isStream) value.stream = Object.assign(unreadStream(value.stream, body), { requestUrl, redirectUrls });
+    if (isStream)
+      value.stream = Object.assign(unreadStream(value.stream, body, download), { requestUrl, redirectUrls });
     return value;
   }
 

@@ -75,7 +75,7 @@ export function wrapClient4(
         isOfCrawler: true,
         followsRedirects: true,
       });
-      return reply.body ? toResponse(reply, reply.value.redirected) : reply.value;
+      return reply.body || reply.download ? toResponse(reply, reply.value.redirected) : reply.value;
     },
   };
 }

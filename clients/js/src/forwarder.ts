@@ -164,6 +164,10 @@ export class Forwarder {
     return this.#protocol >= 3;
   }
 
+  get knowsStreams(): boolean {
+    return this.#protocol >= 4;
+  }
+
   proxyUrl(user: string): string {
     return this.origin.replace("//", `//${encodeURIComponent(user)}:${encodeURIComponent(this.password)}@`);
   }

@@ -6,6 +6,7 @@ import { PassThrough, Readable, Stream } from "node:stream";
 import { buffer } from "node:stream/consumers";
 import type { Reply } from "./attempt.js";
 import { ORIGIN, type Origin } from "./crawlee-renewal.js";
+import type { Download } from "./download.js";
 import { type HttpRequest, locationOf, MAX_REDIRECTS, redirected } from "./redirects.js";
 
 /** What a stream of got says about its request, besides the properties that Crawlee adds. */
@@ -123,18 +124,20 @@ export function parseBody(response: GotResponse, { responseType, parseJson = JSO
  * back until somebody reads the stream. Otherwise Crawlee would wait for ever for a download that has broken off
  * while we were reporting its response to the forwarder.
  */
-export function unreadStream(source: Readable, body?: Buffer | string): Readable {
+export function unreadStream(source: Readable, body?: Buffer | string, download?: Download): Readable {
   let content = source;
   if (body !== undefined) content = Readable.from(body.length ? [body] : []);
   const chunks = content[Symbol.asyncIterator]();
   const stream = new Readable({
     read() {
+      download?.noteBytes();
       chunks
         .next()
         .then(({ done, value }) => this.push(done ? null : value))
         .catch((error) => this.destroy(error));
     },
     destroy(error, done) {
+      download?.end();
       if (!source.readableEnded) source.destroy();
       done(error);
     },

@@ -1,7 +1,7 @@
 // What the loop in turns.ts remembers about each host from one page to the next:
 //
-// - Requests that have worked. A "control request" repeats one, to show whether an exit or a page is at fault. An
-//   "anonymous" one has no login, so that the forwarder can compare exits with it.
+// - Requests that have worked, for each origin. A "control request" repeats one, to show whether an exit or a page is
+//   at fault. An "anonymous" one has no login, so that the forwarder can compare exits with it.
 // - What the cookies of its refusals have achieved. cookies.ts explains the two remedies, a repetition and an offer.
 // - What its responses look like, so that an unknown block page is noticed.
 import { type Attempt, askedCookies, type Reply } from "./attempt.js";
@@ -12,24 +12,24 @@ import type { Exchange, PageState, Sender } from "./page-state.js";
 import { Recent } from "./recent.js";
 import { IDEMPOTENT_METHODS, isRobotsTxt, SAFE_METHODS } from "./request-kinds.js";
 import { UnknownBlocks } from "./unknown-blocks.js";
-import { hostOf } from "./urls.js";
+import { hostOf, originOf } from "./urls.js";
 
 /** The longest `Retry-After` for which a page keeps its turn, in order to send a new cookie back. */
 const MAX_COOKIE_PAUSE_SECONDS = 5;
-/** The number of good requests of each host that are kept for control requests. */
+/** The number of good requests of each origin that are kept for control requests. */
 const CONTROL_PAGES = 3;
 /** The number of hosts whose control pages and answers we remember. */
 const MAX_HOSTS = 500;
 
 export class HostMemory<R extends PageRequest> {
-  /** Recent good requests for each host. */
+  /** Recent good requests for each origin. */
   readonly #controls = new Recent<string, R[]>(MAX_HOSTS);
   readonly #unknownBlocks = new Recent<string, UnknownBlocks>(MAX_HOSTS);
   readonly #cookies = new Recent<string, HostCookies>(MAX_HOSTS);
 
-  /** Whether the host has served a request that a control request could repeat. */
-  hasControl(host: string): boolean {
-    return this.#controls.has(host);
+  /** Whether the origin of a request has served one that a control request could repeat. */
+  hasControl(request: R): boolean {
+    return this.#controls.has(originOf(request));
   }
 
   /** Records that the program asks for a page with these headers, which may return a cookie that it was offered. */
@@ -43,11 +43,11 @@ export class HostMemory<R extends PageRequest> {
   }
 
   /** Keeps what a good response says about its host: a page for control requests, cookies, and signs of a block. */
-  learnFrom<T>({ turn, host, request }: Exchange<R, T>, reply: Reply<T>, sender: Sender<R, T>): void {
+  learnFrom<T>({ turn, request }: Exchange<R, T>, reply: Reply<T>, sender: Sender<R, T>): void {
     const canRepeat = request.method === "GET" && reply.status === 200 && reply.body !== undefined;
     const worksOnce = isSigned(request) && !sender.signsAgain?.(request);
     const isTypical = !turn.fallback && !isRobotsTxt(request);
-    if (canRepeat && !worksOnce && isTypical) this.#rememberControl(host, request);
+    if (canRepeat && !worksOnce && isTypical) this.#rememberControl(request);
     if (sender.jar === "Program") this.#followProgramsJar(request, reply, turn);
     if (!turn.fallback) this.#lookForUnknownBlock(request, turn, reply, sender.browser);
   }
@@ -62,9 +62,9 @@ export class HostMemory<R extends PageRequest> {
     site.add(turn.exitIP ?? turn.exit, proxyOf(turn), request.url, reply, isComparable ? reply.body : undefined);
   }
 
-  /** Returns the next control request for a host, renewed if that is possible. */
-  async renewControl<T>(host: string, sender: Sender<R, T>): Promise<R | undefined> {
-    const request = this.#nextControl(host);
+  /** Returns the next control request for the origin of a failed request, renewed if that is possible. */
+  async renewControl<T>(failed: R, sender: Sender<R, T>): Promise<R | undefined> {
+    const request = this.#nextControl(failed);
     try {
       return request && sender.renew ? await sender.renew(request) : request;
     } catch {
@@ -78,14 +78,14 @@ export class HostMemory<R extends PageRequest> {
    * keeps, so that exits can be compared.
    */
   anonymousRequest<T>(failed: R, { frontPage }: Turn, sender: Sender<R, T>, chosen: Map<string, R>): R {
-    const key = `${new URL(failed.url).origin} ${Boolean(frontPage)}`;
+    const key = `${originOf(failed)} ${Boolean(frontPage)}`;
     let request = chosen.get(key);
     if (!request) {
       let anonymous: R;
       if (frontPage) {
         anonymous = frontPageOf(failed);
       } else {
-        const model = this.#nextControl(hostOf(failed.url)) ?? failed;
+        const model = this.#nextControl(failed) ?? failed;
         anonymous = SAFE_METHODS.includes(model.method) ? withoutLogin(model) : frontPageOf(failed);
       }
       request = sender.isolate?.(anonymous) ?? anonymous;
@@ -113,7 +113,7 @@ export class HostMemory<R extends PageRequest> {
     const cookies = sender.jar === "Program" ? askedCookies(request, attempt) : [];
     if (!cookies.length) return false;
     const host = hostOf(request.url);
-    const page = { pageBeganAt: asking.beganAt, attempts, hasHostServed: this.#controls.has(host) };
+    const page = { pageBeganAt: asking.beganAt, attempts, hasHostServed: this.hasControl(request) };
     return this.#cookiesOf(host).offer({ cookies, exit: proxyOf(turn), ...page });
   }
 
@@ -121,26 +121,28 @@ export class HostMemory<R extends PageRequest> {
    * Updates the cookies of the control requests. We cannot read the program's jar, but we see what a good page puts
    * into it.
    */
-  #followProgramsJar({ url, headers }: R, reply: Reply<unknown>, turn: Turn): void {
+  #followProgramsJar(request: R, reply: Reply<unknown>, turn: Turn): void {
+    const { url, headers } = request;
     const host = hostOf(url);
     const cookies = newCookies(headers, reply.setCookies);
     this.#cookiesOf(host).noteSuccess(headers, proxyOf(turn), cookies);
-    const controls = this.#controls.get(host);
+    const controls = this.#controls.get(originOf(request));
     if (!controls || !cookies.length) return;
     const update = (control: R) => ({ ...control, headers: withNewValues(control.headers ?? {}, headers, cookies) });
-    this.#controls.set(host, controls.map(update));
+    this.#controls.set(originOf(request), controls.map(update));
   }
 
   /** Keeps a good request for later control requests. */
-  #rememberControl(host: string, request: R): void {
-    this.#controls.set(host, [request, ...(this.#controls.get(host) ?? [])].slice(0, CONTROL_PAGES));
+  #rememberControl(request: R): void {
+    const origin = originOf(request);
+    this.#controls.set(origin, [request, ...(this.#controls.get(origin) ?? [])].slice(0, CONTROL_PAGES));
   }
 
   /**
-   * Returns the next control request for a host. They alternate, because one of their pages may have become forbidden.
+   * Returns the next control request for an origin. They alternate, because one of their pages may have become forbidden.
    */
-  #nextControl(host: string): R | undefined {
-    const requests = this.#controls.get(host);
+  #nextControl(failed: R): R | undefined {
+    const requests = this.#controls.get(originOf(failed));
     const next = requests?.shift();
     if (next) requests?.push(next);
     return next;

@@ -38,6 +38,8 @@ export interface Limit {
 export interface Failure {
   kind: keyof typeof DEPTH;
   proxy: string;
+  /** The scheme, the host and the port of the request. */
+  origin: string;
   /** What the proxy or the site has answered. */
   answer: string;
   /** The name of the block, or else the status. */

@@ -16,7 +16,8 @@ const LIMITS = {
   LeasesPerSite: "the forwarder's number of leases for a site. Raise --leases-per-site",
   LeasesPerTarget: "the leases that its sessions get for a site. Add proxies, or raise the pool's maxLeasesPerTarget",
   Session: "the rate of one exit, which its session keeps. If it has not logged in, leave out the option session",
-  Concurrency: "the requests to one host at a time. Raise the option concurrency",
+  Concurrency:
+    "the requests to one host at a time. Raise the option concurrency, but more requests through a proxy can get its exit banned",
 };
 
 export interface OwnLimit {

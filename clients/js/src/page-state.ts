@@ -49,6 +49,8 @@ export interface Sender<R, T> {
 export interface Asking extends Pick<Sender<unknown, unknown>, "signal" | "place"> {
   /** The host of the page's next request. */
   target: string;
+  /** The origin of that request. The forwarder gets this, because one port of a host may fail while another serves. */
+  origin: string;
   /** Whether that request may be sent twice. If not, the forwarder gives it no exit that is being tested. */
   idempotent?: boolean;
   deadline: Deadline;

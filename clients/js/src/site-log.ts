@@ -57,6 +57,8 @@ export class SiteLog {
   /** The exits that have failed since the last successful request, and the proxy of the last of them. */
   tried = new ExitsSeen();
   lastProxy = "";
+  /** The origins that have given a good response. A failure of any other may only mean a link to a closed port. */
+  readonly workingOrigins = new Set<string>();
   /** The exits that the site has served or refused. */
   readonly #exits = new Recent<string, ExitRecord>(MAX_EXITS);
   /** When the latest successful request began. */
@@ -115,7 +117,7 @@ export class SiteLog {
    */
   #concernsSite(exit: string | undefined, failure: Failure, started: number): boolean {
     if (failure.kind === "ProxyError") return true;
-    if (mayBePagesFault(failure)) return false;
+    if (!this.workingOrigins.has(failure.origin) || mayBePagesFault(failure)) return false;
     const exitFailedAt = this.#failedAt.get(exit ?? "") ?? started;
     const failingSince = Math.min(started, exitFailedAt);
     const hasSiteWorkedSince = this.#workedFrom > failingSince;

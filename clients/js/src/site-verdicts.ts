@@ -21,8 +21,9 @@ export const VERDICTS = {
   proxiesFail:
     'The proxies are failing, so check your balance and your password at the vendor. The last one to fail was {proxy} ("{answer}").',
   noProxy: "",
-  badCertificate: 'No proxy gets a page ("{answer}"), so check the certificate and the authorities that you trust.',
-  hostDown: `No proxy gets a page ("{answer}"), so check the host's name and whether it is up; more proxies would not help.`,
+  badCertificate:
+    'No proxy gets a page from {origin} ("{answer}"), so check the certificate and the authorities that you trust.',
+  hostDown: `No proxy gets a page from {origin} ("{answer}"), so check the host's name and whether it is up; more proxies would not help.`,
   blockPages: "The site answers every request with {block}",
   refusesAll:
     "The site refuses every request, so check your headers, cookies and login. If those are right, crawl it more gently or use other proxies.",

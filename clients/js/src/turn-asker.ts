@@ -69,7 +69,7 @@ export class TurnAsker {
       }
       askedAt = performance.now();
       try {
-        return await this.ask(asking, { target });
+        return await this.ask(asking, { target: asking.origin });
       } catch (caught) {
         error = caught;
       }
@@ -88,7 +88,7 @@ export class TurnAsker {
     if (!asking.idempotent && !this.forwarder.knowsProtocol) await this.forwarder.turn({ id: "none" }, signal);
     let turn = await this.forwarder.turn(fields, signal, { idempotent: asking.idempotent, ...newFields, wait: true });
     onAnswer?.(turn);
-    const askAgain = () => this.forwarder.turn({ id: turn.id, target }, signal, { wait: true });
+    const askAgain = () => this.forwarder.turn({ id: turn.id, target: asking.origin }, signal, { wait: true });
     const wait = async () => {
       while (turn.seconds) {
         asking.obstacle = turn.message;

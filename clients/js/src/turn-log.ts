@@ -11,6 +11,7 @@ import { proxyOf, type Turn } from "./forwarder.js";
 import type { HostMemory } from "./host-memory.js";
 import type { Asking, Exchange, PageState } from "./page-state.js";
 import { isRobotsTxt } from "./request-kinds.js";
+import { originOf } from "./urls.js";
 
 /**
  * Returns what identifies the exit of a turn in the log. It is missing if each request may have another address. A
@@ -23,10 +24,11 @@ export function addressOf({ gateway, exit, exitIP, proxy }: Turn, hasSession: bo
 
 /** Counts a request that has worked. Redirects, robots.txt and control requests are no pages. */
 export function countSuccess(
-  { turn, address, host, started, attempt }: Exchange<unknown, unknown>,
+  { turn, address, host, request, started, attempt, isControl }: Exchange<PageRequest, unknown>,
   isPage: boolean,
 ): void {
   crawlLog.succeed(host, started, address, turn.limit, isPage, attempt.reply?.status, proxyOf(turn));
+  if (!isControl) crawlLog.noteOrigin(host, originOf(request));
 }
 
 /** Tells the log why a page has not ended yet, unless its first request is simply slow. */
@@ -82,8 +84,8 @@ function failureCounter<R extends PageRequest, T>(
     const isNeverLost = page.behind || isForProgram || isRobotsTxt(request);
     const isLost = answer.action === "Stop" && !isNeverLost;
     const isRetry = (exchange.followsFailure && !page.hasControlFailed) || isRobotsTxt(request);
-    const facts = { proxy: proxyOf(exchange.turn), isLost, isRetry, lacksControl: !hosts.hasControl(host) };
-    const failure = { ...describeFailure(attempt, answer, browser), ...facts };
+    const facts = { proxy: proxyOf(exchange.turn), isLost, isRetry, lacksControl: !hosts.hasControl(request) };
+    const failure = { ...describeFailure(attempt, answer, browser), ...facts, origin: originOf(request) };
     page.asking.lastFailure = failure.answer;
     crawlLog.fail(host, exchange.started, exchange.address, failure);
     if (block && !isForProgram && crawlLog.keepsRefusing(host)) warnOfBlock(host, block, "everyExit", browser);

@@ -27,6 +27,7 @@ import { type Head, isChallenge } from "./blocks.js";
 import { crawlLog, LONG_WAIT, seconds } from "./crawl-log.js";
 import type { PageRequest } from "./credentials.js";
 import { anySignal, Deadline } from "./deadline.js";
+import { Download } from "./download.js";
 import { Forwarder, LeaseError, proxyOf, type Turn } from "./forwarder.js";
 import { HostMemory } from "./host-memory.js";
 import { Judge, type Judgement } from "./judge.js";
@@ -35,7 +36,7 @@ import { type Asking, beginPage, type Exchange, type GivenUpBlock, type PageStat
 import { IDEMPOTENT_METHODS, isRobotsTxt, SAFE_METHODS } from "./request-kinds.js";
 import { pause, TurnAsker } from "./turn-asker.js";
 import { addressOf, countSuccess, logExchange, tellOfLongWait } from "./turn-log.js";
-import { hostOf } from "./urls.js";
+import { hostOf, originOf } from "./urls.js";
 
 /** The time after its deadline that a page waits for its last report, so that the next page does not overtake that. */
 const LAST_REPORT_MS = 250;
@@ -69,6 +70,12 @@ function planChain<R extends PageRequest, T>(page: PageState<R, T>): R[] {
   const repeatsFailedHop = turn.action === "Follow" && page.next === page.start;
   if (repeatsFailedHop) page.next = refused.chain;
   return page.next;
+}
+
+/** Makes the next turn of a page one for this request. */
+function aimAt(asking: Asking, request: PageRequest): void {
+  asking.target = hostOf(request.url);
+  asking.origin = originOf(request);
 }
 
 /** Adds the forwarder's message to a library's error, because libraries drop the details of a refused tunnel. */
@@ -114,6 +121,7 @@ export class Turns<R extends PageRequest> {
     const signal = anySignal(sender.signal, deadline.signal);
     const asking: Asking = {
       target,
+      origin: originOf(first),
       signal,
       place: sender.place,
       deadline,
@@ -136,7 +144,7 @@ export class Turns<R extends PageRequest> {
    */
   async #load<T>(first: R, sender: Sender<R, T>, asking: Asking, behind?: GivenUpBlock<R>): Promise<Loaded<R, T>> {
     const { signal, place } = sender;
-    asking.target = hostOf(first.url);
+    aimAt(asking, first);
     asking.idempotent = IDEMPOTENT_METHODS.includes(first.method);
     await place?.enter(asking.target, signal);
     const stall = setInterval(() => crawlLog.wait(asking.target), STALLED_MS).unref();
@@ -172,7 +180,7 @@ export class Turns<R extends PageRequest> {
 
     let control: R | undefined;
     if (turn.anonymous) control = this.#hosts.anonymousRequest(request, turn, sender, page.anonymousRequests);
-    else if (turn.action === "Control") control = await asking.deadline.race(this.#hosts.renewControl(host, sender));
+    else if (turn.action === "Control") control = await asking.deadline.race(this.#hosts.renewControl(request, sender));
     const isControl = Boolean(control);
     const isRepetition = !isControl && page.usedRequests.has(request);
     page.usedRequests.add(request);
@@ -251,6 +259,12 @@ export class Turns<R extends PageRequest> {
       return undefined;
     }
     asking.deadline.clear();
+    if (reply.discard && this.forwarder.knowsStreams) {
+      const download = new Download();
+      const answer = await this.#finish(page, { ...report, stream: true });
+      void download.keepLease(this.forwarder, answer?.id);
+      return { ...marked(reply, chain), download };
+    }
     const mayCompare = isOddStatus(reply.status) && this.forwarder.knowsFrontPage && !sender.browser;
     if (sender.defer) sender.defer(() => this.#finish(page, report));
     else if (mayCompare) await this.#reportErrorPage(request, turn, report, sender, asking);
@@ -262,11 +276,11 @@ export class Turns<R extends PageRequest> {
   async #reportRedirect<T>(page: PageState<R, T>, exchange: Exchange<R, T>, hop: R): Promise<void> {
     const { sender, asking } = page;
     page.next = [...exchange.chain, hop];
-    asking.target = hostOf(hop.url);
+    aimAt(asking, hop);
     asking.idempotent = IDEMPOTENT_METHODS.includes(hop.method);
     await sender.place?.enter(asking.target, sender.signal);
     const retry = SAFE_METHODS.includes(exchange.request.method);
-    const fields = { id: page.turn.id, ...exchange.attempt.report, retry, target: asking.target };
+    const fields = { id: page.turn.id, ...exchange.attempt.report, retry, target: asking.origin };
     const redirect = asking.target + new URL(hop.url).pathname.slice(0, MAX_PATH_LENGTH);
     page.turn = await this.#asker
       .ask(asking, fields, { redirect })
@@ -297,14 +311,15 @@ export class Turns<R extends PageRequest> {
   async #reportAndAskAgain<T>(page: PageState<R, T>, exchange: Exchange<R, T>, refused: Attempt<T>): Promise<void> {
     const { sender, asking, turn } = page;
     const { browser } = sender;
-    const { host, request, attempt } = exchange;
+    const { request, attempt } = exchange;
     page.next = page.start;
-    asking.target = hostOf((page.start.at(-1) as R).url);
+    aimAt(asking, page.start.at(-1) as R);
     await sender.place?.enter(asking.target, sender.signal);
     const idempotent = IDEMPOTENT_METHODS.includes(request.method);
     const hadNoEffect = refused.hadNoEffect && !sender.followsRedirects;
     const retry = !page.behind && (idempotent || hadNoEffect);
-    const fields = { id: turn.id, ...attempt.report, retry, browser, control: retry && this.#hosts.hasControl(host) };
+    const control = retry && this.#hosts.hasControl(request);
+    const fields = { id: turn.id, ...attempt.report, retry, browser, control };
     const mayBeOutage = !refused.reply && performance.now() < page.outageEnd;
     const newFields = this.#newFieldsOfFailure(sender, exchange);
     const restart = (error: unknown) => this.#restart(page, error, { retry, mayBeOutage });
@@ -360,6 +375,7 @@ export class Turns<R extends PageRequest> {
         const failure = {
           kind: "NoResponse",
           proxy: proxyOf(turn),
+          origin: asking.origin,
           answer: "no response within the deadline",
         } as const;
         crawlLog.fail(asking.target, sendsSince, addressOf(turn, this.forwarder.hasSession), failure);
@@ -369,8 +385,8 @@ export class Turns<R extends PageRequest> {
   }
 
   /** Ends the turn. If this report is lost, the forwarder forgets the turn by itself, so the page does not fail. */
-  #finish<T>({ turn, sender }: PageState<R, T>, report: object = {}): Promise<unknown> {
-    return this.forwarder.turn({ id: turn.id, browser: sender.browser, ...report }).catch(() => {});
+  #finish<T>({ turn, sender }: PageState<R, T>, report: object = {}): Promise<Turn | undefined> {
+    return this.forwarder.turn({ id: turn.id, browser: sender.browser, ...report }).catch(() => undefined);
   }
 
   /** Ends the turn without a report, so that the page is given up with its last refusal. */
@@ -400,7 +416,7 @@ export class Turns<R extends PageRequest> {
    * which is carried out here. The program gets its page in any case.
    */
   async #reportErrorPage<T>(request: R, turn: Turn, report: object, sender: Sender<R, T>, asking: Asking) {
-    const control = this.#hosts.hasControl(hostOf(request.url));
+    const control = this.#hosts.hasControl(request);
     const offered = { idempotent: SAFE_METHODS.includes(request.method), anonymousControl: true, frontPage: true };
     const deadline = new Deadline(asking.target, COMPARISON_SECONDS);
     const comparing = { ...asking, deadline, signal: anySignal(sender.signal, deadline.signal) };
@@ -429,7 +445,7 @@ export class Turns<R extends PageRequest> {
     const { chain } = loaded;
     const request = chain.at(-1) as R;
     const host = hostOf(request.url);
-    const extent = this.#hosts.hasControl(host) && !crawlLog.keepsRefusing(host) ? "somePages" : "everyExit";
+    const extent = this.#hosts.hasControl(request) && !crawlLog.keepsRefusing(host) ? "somePages" : "everyExit";
     if (!isRobotsTxt(request)) warnOfBlock(host, block, wasRetried ? extent : "page", sender.browser);
     if (this.options.raiseRefused) {
       const text = `${host} answers this page with ${block.title} (${block.name})`;

@@ -16,6 +16,10 @@ function findProblem({ hostname, port }: URL): string | undefined {
   return port === "0" ? "its port must be from 1 to 65535" : undefined;
 }
 
+export function originOf({ url }: { url: string }): string {
+  return new URL(url).origin;
+}
+
 /** Returns the host for which a URL needs a lease, and throws if there can be none. */
 export function hostOf(text: string): string {
   const url = new URL(text);

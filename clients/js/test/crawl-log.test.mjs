@@ -26,13 +26,17 @@ for (const { name, steps, lines, words } of [...cases, ...healthCases]) {
         const numberedHost = host.replace("{n}", n);
         const started = now - earlier;
         const exit = exits[n % exits.length];
+        const origin = step.origin ?? `https://${numberedHost}`;
         now += every;
         if (suspect) log.suspect(host, started);
         if (wait !== undefined) log.wait(host, wait);
         else if (step.failedTest) log.noteFailedControl(host, exit);
         else if (step.expired) log.expire(host, started);
-        else if (failure) log.fail(numberedHost, started, exit, failure);
-        else if (host) log.succeed(numberedHost, started, exit, limit, step.isPage ?? true, step.status);
+        else if (failure) log.fail(numberedHost, started, exit, { ...failure, origin });
+        else if (host) {
+          log.succeed(numberedHost, started, exit, limit, step.isPage ?? true, step.status);
+          log.noteOrigin(numberedHost, origin);
+        }
       }
     }
     if (words) assert.ok(written.at(-1).includes(words), name);
