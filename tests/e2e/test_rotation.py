@@ -28,10 +28,14 @@ POOL = "turning"
 EXITS = [f"127.0.{1 + WORKER}.{number}" for number in range(201, 207)]
 
 
+def proxies(web):
+    return [web._proxy(lambda _, exit=exit: exit, exit) for exit in EXITS]
+
+
 @pytest.fixture(scope="module", autouse=True)
 def pool(web):
     """Creates a pool with exits of its own, because a crawl avoids those that the sessions of other tests remember."""
-    with pools(web, {POOL: ([web._proxy(lambda _, exit=exit: exit, exit) for exit in EXITS], {"maxLeases": 1})}):
+    with pools(web, {POOL: (proxies(web), {"maxLeases": 1})}):
         yield
 
 
@@ -95,11 +99,11 @@ def test_the_retries_of_a_bad_page_do_not_move_a_crawl_that_has_logged_in(shop):
 
 
 @pytest.mark.group("slow")
-def test_a_crawl_of_one_host_keeps_the_connections_of_the_exits_that_it_returns_to(shop, monkeypatch):
+def test_a_crawl_of_one_host_keeps_the_connections_of_the_exits_that_it_returns_to(web, shop, monkeypatch):
     """When the crawl returns to its first exit, it must use the same pool of connections as before.
 
     A route is what the client keeps open for one exit. With MAX_ROUTES = 0, only the extra routes for a crawl of few
-    hosts can keep that pool.
+    hosts can keep that pool. It needs one password, because a login for each lease never comes back.
     """
 
     def returns_to_exit():
@@ -113,7 +117,10 @@ def test_a_crawl_of_one_host_keeps_the_connections_of_the_exits_that_it_returns_
 
     monkeypatch.setattr(routes, "MAX_ROUTES", 0)
     connections_by_exit = {}
-    with LeaseSession(POOL, rotate=True, max_leases=1) as session:
+    with (
+        pools(web, {"returning": (proxies(web), {"maxLeases": 1})}, per_lease=False),
+        LeaseSession("returning", rotate=True, max_leases=1) as session,
+    ):
         wait_for("the first exit again", returns_to_exit)
 
 
