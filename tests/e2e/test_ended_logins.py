@@ -73,13 +73,13 @@ def test_an_account_of_scrapy_playwright_keeps_its_cookies_across_leases(one_slo
 
 @pytest.mark.group("browsers")
 @pytest.mark.needs("chromium")
-def test_a_browser_that_may_be_remote_names_the_account_that_has_lost_its_cookies(shop, browser, tmp_path):  # noqa: F811
+def test_an_account_keeps_its_cookies_in_a_browser_that_may_be_remote(shop, browser, tmp_path):  # noqa: F811
+    """With two contexts, Ann's first one has to close before her second one can open."""
     provider = "scrapy_playwright.provider.PlaywrightBrowserProvider"
-    run = crawl(
-        tmp_path, accounts_in_turns(shop), **browser, CRAWL_LEASES_POOL="one", PLAYWRIGHT_BROWSER_PROVIDER=provider
-    )
-    assert len(run.parsed) == 3
-    assert run.log.count("the account ann has lost its cookies") == 1
+    settings = {"CRAWL_LEASES_POOL": "one", "PLAYWRIGHT_BROWSER_PROVIDER": provider, "PLAYWRIGHT_MAX_CONTEXTS": 2}
+    run = crawl(tmp_path, accounts_in_turns(shop), **browser, **settings)
+    assert "your orders" in run.results[f"{shop.https}/ann"]["text"]
+    assert "please log in" in run.results[f"{shop.https}/bob"]["text"]
 
 
 @pytest.mark.group("browsers")

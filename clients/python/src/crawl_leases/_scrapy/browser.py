@@ -22,6 +22,7 @@ from .._pool import Ticket
 from .._private import scrapy_playwright as private
 from .._responses.proxy_errors import TunnelFailure
 from ..errors import ConfigurationError
+from .handover import Handover
 from .relay import ContextRelay
 from .reloads import follow_reloads
 
@@ -31,6 +32,7 @@ log = logging.getLogger("crawl_leases")
 CONTEXT = "playwright_context"
 ARGUMENTS = "playwright_context_kwargs"
 PAGE = "playwright_page"
+INIT_CALLBACK = "playwright_page_init_callback"
 #: With one of these settings, the browser may run on another machine, from which it cannot reach a relay.
 REMOTE_SETTINGS = ("PLAYWRIGHT_CDP_URL", "PLAYWRIGHT_CONNECT_URL", "PLAYWRIGHT_BROWSER_PROVIDER")
 
@@ -58,9 +60,10 @@ class BrowserContexts:
         self._names: dict[tuple[Any, str], str] = {}
         #: The relays of the contexts that have one, by the context's name.
         self._relays: dict[str, ContextRelay] = {}
-        self._remote_setting = next(filter(settings.get, REMOTE_SETTINGS), None)
-        #: Without relays: the first route of each account on each exit, until the warning about a second one.
-        self._first_routes: dict[str, str] | None = {}
+        self._may_be_remote = any(map(settings.get, REMOTE_SETTINGS))
+        #: In a remote browser: the context that each visitor has used last, and what new contexts inherit.
+        self._last_contexts: dict[tuple[Any, str, str], str] = {}
+        self._handovers: dict[str, Handover] = {}
         self._last_number = 0
         self._tasks: set[asyncio.Future[None]] = set()
 
@@ -83,35 +86,45 @@ class BrowserContexts:
                 private.lock_each_context_by_itself(handler)
         name = self._context_name(handler, request, ticket)
         requests = self._requests_in_context.setdefault(handler, {})
+        if ticket.exit.has_own_login and self._may_be_remote:
+            self._inherit_cookies(handler, request, ticket, name)
         requests[name] = requests.pop(name, 0) + 1  # This also moves the context to the end.
         self._close_page_of_other_context(handler, request, name)
         self._close_surplus(handler)
-        return {CONTEXT: name, ARGUMENTS: {**self._arguments_of(request), "proxy": self._proxy_for(name, ticket)}}
+        meta = {CONTEXT: name, ARGUMENTS: {**self._arguments_of(request), "proxy": self._proxy_for(name, ticket)}}
+        if handover := self._handovers.get(name):
+            return {**meta, INIT_CALLBACK: handover.before(request.meta.get(INIT_CALLBACK))}
+        return meta
 
     def uses_relay(self, ticket: Ticket) -> bool:
-        return ticket.exit.has_own_login and self._remote_setting is None
+        return ticket.exit.has_own_login and not self._may_be_remote
 
     def _proxy_for(self, name: str, ticket: Ticket) -> dict[str, str]:
         """Returns Playwright's argument `proxy` for this context, and gives the ticket to its relay if it has one."""
         if not self.uses_relay(ticket):
-            self._warn_of_new_login(ticket)
             return {option: Secret(value) for option, value in ticket.exit.playwright.items()}
         if name not in self._relays:
             self._relays[name] = ContextRelay(ticket, self._crawl)
         self._relays[name].use(ticket)
         return {"server": self._relays[name].url}
 
-    def _warn_of_new_login(self, ticket: Ticket) -> None:
-        if self._first_routes is None or not (ticket.exit.has_own_login and ticket.wanted.session):
+    def _inherit_cookies(self, handler: Any, request: Request, ticket: Ticket, name: str) -> None:
+        """If this context is new, it gets the cookies of the one that its visitor has used last."""
+        visitor = (handler, request.meta.get(CONTEXT, "default"), ticket.visitor)
+        last = self._last_contexts.get(visitor, "")
+        self._last_contexts[visitor] = name
+        requests = self._requests_in_context[handler]
+        old_context = private.open_contexts(handler).get(last)
+        if name in requests or old_context is None:
             return
-        if self._first_routes.setdefault(ticket.visitor, ticket.route) != ticket.route:
-            self._first_routes = None
-            log.warning(
-                "the account %s has lost its cookies, because its new lease has another login at the proxy. To keep "
-                "them, launch the browser without %s, or use a pool without auth.perLease",
-                ticket.wanted.session,
-                self._remote_setting,
-            )
+
+        def free_old_context(_: object) -> None:
+            requests[last] -= 1
+            self._close_surplus(handler)
+
+        self._handovers[name] = Handover()
+        requests[last] += 1  # It must stay open while its cookies are read.
+        self._start(handler, self._handovers[name].read(old_context)).add_done_callback(free_old_context)
 
     def _context_name(self, handler: Any, request: Request, ticket: Ticket) -> str:
         """Returns the name of the request's context on the ticket's exit. It picks a new one if none is open."""
@@ -205,12 +218,14 @@ class BrowserContexts:
                 key, _, _ = name.rpartition("#")
                 del requests[name]
                 del self._names[handler, key]
+                self._handovers.pop(name, None)
+                self._last_contexts = {visitor: last for visitor, last in self._last_contexts.items() if last != name}
                 if relay := self._relays.pop(name, None):
                     relay.end()
                 if context is not None:
                     self._start(handler, context.close())
 
-    def _start(self, handler: Any, work: Coroutine[Any, Any, object]) -> None:
+    def _start(self, handler: Any, work: Coroutine[Any, Any, object]) -> asyncio.Future[None]:
         """Runs `work` in the handler's event loop, and does not wait for it."""
 
         async def run() -> None:
@@ -221,6 +236,7 @@ class BrowserContexts:
         task = asyncio.ensure_future(run())
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
+        return task
 
 
 def is_navigation_error(error: Exception) -> bool:
