@@ -185,6 +185,18 @@ def test_a_response_that_nobody_reads_leaves_its_slot_to_the_next_page(slow_file
         run(forwarder, FETCH + text, file=slow_file.url, page=shop.https)
 
 
+def test_a_file_that_crawlee_skips_keeps_no_lease(slow_file):
+    text = """
+        import { HttpCrawler } from "@crawlee/http";
+        const options = { requestHandler() {}, maxRequestRetries: 0 };
+        assert.equal((await leaseCrawler(HttpCrawler, {}, options).run([url])).requestsFailed, 1);"""
+    with connect("six", "--release-after=1s") as forwarder:
+        with started(forwarder, CRAWLEE + text, url=slow_file.url):
+            wait_for("the download", lambda: slow_file.downloads)
+            slow_file.is_complete.set()
+        wait_for("the release of the lease", lambda: not objects("proxyleases"))
+
+
 def test_a_link_to_a_closed_port_of_a_healthy_host_gets_only_its_retries(shop, either_login, capfd):
     """If the closed port counted as an outage of a host that has worked, the link would wait until its deadline."""
     text = """

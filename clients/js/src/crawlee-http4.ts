@@ -75,7 +75,9 @@ export function wrapClient4(
         isOfCrawler: true,
         followsRedirects: true,
       });
-      return reply.body || reply.download ? toResponse(reply, reply.value.redirected) : reply.value;
+      // Crawlee drops some files unread, and we would not hear of it. So the forwarder has to go by the bytes that arrive.
+      reply.download?.end();
+      return reply.body ? toResponse(reply, reply.value.redirected) : reply.value;
     },
   };
 }

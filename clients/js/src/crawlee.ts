@@ -28,6 +28,7 @@ import {
 import { Renewals } from "./crawlee-renewal.js";
 import { exceptRobotsTxt, RobotsFiles } from "./crawlee-robots.js";
 import { Forwarder } from "./forwarder.js";
+import { downloads } from "./got.js";
 import { check, checkOptions, type LeaseOptions } from "./options.js";
 import type { Place } from "./places.js";
 import { openRelay, type Relay } from "./relay.js";
@@ -135,6 +136,8 @@ export function leaseCrawler<O, C, Configuration = never>(
       throw error;
     } finally {
       clearInterval(lockTimer);
+      // Crawlee neither reads nor closes the stream of a file that it skips.
+      if (context.response) downloads.get(context.response)?.end();
     }
   });
   leaseLists(crawler, get);

@@ -22,6 +22,9 @@ const STREAM_PROPERTIES = [
   "timings",
 ];
 
+/** The download behind each stream whose body is still arriving. */
+export const downloads = new WeakMap<object, Download>();
+
 export interface GotRequest extends HttpRequest {
   /** Where in Crawlee the request was built, so that a retry can build it again. A redirect's request has none. */
   [ORIGIN]?: Origin;
@@ -142,6 +145,7 @@ export function unreadStream(source: Readable, body?: Buffer | string, download?
       done(error);
     },
   });
+  if (download) downloads.set(stream, download);
   source.on("downloadProgress", (progress) => stream.emit("downloadProgress", progress));
   for (const name of STREAM_PROPERTIES) Object.defineProperty(stream, name, { get: () => Reflect.get(source, name) });
   return stream;
