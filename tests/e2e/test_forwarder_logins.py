@@ -17,6 +17,7 @@ import pytest
 from crawling.node import connect
 from crawling.system import TIMEOUT, administer, objects, own_kubeconfig, reserve_port, wait_for
 from crawling.web import self_signed
+from test_fallback import CHEAP, two_pools
 from test_nodejs import CRAWLEE, FETCH, run, started
 
 pytestmark = [pytest.mark.group("node"), pytest.mark.needs("npm")]
@@ -173,6 +174,23 @@ def test_a_lease_stays_until_the_end_of_its_download(slow_file, shop):
             run(forwarder, FORWARDER + page, url=shop.https)
             slow_file.is_complete.set()
         wait_for("the release of all leases", lambda: not objects("proxyleases"))
+
+
+def test_the_forwarder_follows_a_download_through_a_fallback_pool(web, shop):
+    """The package reports the end of a body only if the forwarder's answer shows that it follows the download."""
+    shop.policy = lambda visit: (403, {}, "no") if visit.address in CHEAP else (200, {"Content-Type": "image/png"}, "x")
+    text = """
+        const { turn } = Forwarder.prototype;
+        const end = new Promise((resolve) => {
+            Forwarder.prototype.turn = function (request, ...others) {
+                if (request.stream === false) resolve(true);
+                return turn.call(this, request, ...others);
+            };
+        });
+        assert.equal(await (await leaseFetch({ tls })(url, { stream: true })).text(), "x");
+        await end;"""
+    with two_pools(web) as pool, connect(pool.cheap) as forwarder:
+        run(forwarder, FETCH + FORWARDER + text, url=shop.https)
 
 
 def test_a_response_that_nobody_reads_leaves_its_slot_to_the_next_page(slow_file, shop):

@@ -2,14 +2,18 @@
 //! then stays, because the end of a lease ends its login, and the proxy closes the tunnels of an ended login.
 //!
 //! We cannot see into TLS, so there are two signs. A client of `/turn` says that it *streams* a body, until that has ended.
-//! Any other connection counts as a download while it keeps receiving without sending.
+//! Any other connection counts as a download while it keeps receiving, and sends no request.
 
 use std::time::Duration;
 
 /// How long a connection must have been receiving since it last sent, in order to count as a download.
 const SHORTEST_DOWNLOAD: Duration = Duration::from_secs(2);
-/// The time without a byte after which connections no longer count as downloads.
+/// The time without a byte after which a download no longer counts. A short one may be silent only for as long as it has
+/// lasted, because it is probably a finished page on a connection that is kept alive.
 const LONGEST_SILENCE: Duration = Duration::from_mins(5);
+/// The most bytes that are not taken for a request. While a client of HTTP/2 receives, it sends two `WINDOW_UPDATE`
+/// frames of 13 bytes at a time, to which TLS 1.3 adds 22.
+const LARGEST_ACKNOWLEDGEMENT: usize = 48;
 
 /// What one connection has received since it last sent.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -18,7 +22,14 @@ pub(super) enum Arrival {
     Nothing,
     /// The first bytes came at this time.
     Since(Duration),
-    Download,
+    /// Bytes have been coming since this time, which is long enough for a download.
+    Download(Duration),
+}
+
+impl Arrival {
+    pub(super) fn is_download(self) -> bool {
+        matches!(self, Self::Download(_))
+    }
 }
 
 /// The downloads through one exit.
@@ -28,13 +39,13 @@ pub(super) struct Downloads {
     pub(super) streams: usize,
     /// The number of connections in the state [`Arrival::Download`].
     connections: usize,
-    /// When one of those connections last received something.
-    received_at: Duration,
+    /// When the last of those connections will have been silent for too long.
+    silent_at: Duration,
 }
 
 impl Downloads {
     pub(super) fn is_running(&self, now: Duration) -> bool {
-        self.streams > 0 || (self.connections > 0 && now < self.received_at + LONGEST_SILENCE)
+        self.streams > 0 || (self.connections > 0 && now < self.silent_at)
     }
 
     /// Records that a connection has received bytes.
@@ -42,18 +53,28 @@ impl Downloads {
         match *arrival {
             Arrival::Nothing => *arrival = Arrival::Since(now),
             Arrival::Since(first) if now < first + SHORTEST_DOWNLOAD => {},
-            Arrival::Since(_) => {
-                *arrival = Arrival::Download;
+            Arrival::Since(first) => {
+                *arrival = Arrival::Download(first);
                 self.connections += 1;
-                self.received_at = now;
             },
-            Arrival::Download => self.received_at = now,
+            Arrival::Download(_) => {},
+        }
+        if let Arrival::Download(first) = *arrival {
+            let silence = now.saturating_sub(first).min(LONGEST_SILENCE);
+            self.silent_at = self.silent_at.max(now + silence);
         }
     }
 
-    /// Records that a connection has closed, or has sent something, such as its next request.
+    /// Records that a connection has sent this number of bytes.
+    pub(super) fn send(&mut self, arrival: &mut Arrival, bytes: usize) {
+        if bytes > LARGEST_ACKNOWLEDGEMENT {
+            self.end(arrival);
+        }
+    }
+
+    /// Records that a connection has closed, or has sent its next request.
     pub(super) fn end(&mut self, arrival: &mut Arrival) {
-        if std::mem::take(arrival) == Arrival::Download {
+        if std::mem::take(arrival).is_download() {
             self.connections -= 1;
         }
     }
@@ -81,12 +102,35 @@ mod tests {
     }
 
     #[test]
+    fn the_window_updates_of_http_2_do_not_end_a_download() {
+        // RFC 9113 has a header of 9 bytes and a payload of 4. RFC 8446 adds a header, a type and a tag.
+        let two_window_updates = 2 * (9 + 4) + 5 + 1 + 16;
+        let mut downloads = Downloads::default();
+        let mut arrival = Arrival::default();
+        for second in 0..=10 {
+            downloads.receive(&mut arrival, second * SECOND);
+            downloads.send(&mut arrival, two_window_updates);
+        }
+        assert!(downloads.is_running(10 * SECOND));
+    }
+
+    #[test]
+    fn a_slow_page_on_an_open_connection_soon_stops_counting() {
+        let mut downloads = Downloads::default();
+        let mut arrival = Arrival::default();
+        downloads.receive(&mut arrival, Duration::ZERO);
+        downloads.receive(&mut arrival, 3 * SECOND);
+        assert!(downloads.is_running(5 * SECOND));
+        assert!(!downloads.is_running(6 * SECOND));
+    }
+
+    #[test]
     fn many_pages_on_one_connection_are_no_download() {
         let mut downloads = Downloads::default();
         let mut arrival = Arrival::default();
         for page in 0..10 {
             let sent_at = page * 10 * SECOND;
-            downloads.end(&mut arrival);
+            downloads.send(&mut arrival, 200);
             downloads.receive(&mut arrival, sent_at + 8 * SECOND);
             downloads.receive(&mut arrival, sent_at + 9 * SECOND);
             assert!(!downloads.is_running(sent_at + 9 * SECOND));

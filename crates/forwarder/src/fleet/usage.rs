@@ -232,19 +232,17 @@ impl Usage {
     fn watch_for_download(&self, sent: usize, received: usize) {
         let arrival = &mut *self.arrival.lock();
         let mut downloads = self.exit.downloads.lock();
-        if sent > 0 {
-            downloads.end(arrival);
-        }
+        downloads.send(arrival, sent);
         if received == 0 {
             return;
         }
         let mut turns = self.exit.turns.lock();
         // A client of `/turn` says when its body has ended, whereas its connection would count until it is closed.
         let is_announced = self.is_pinned && (turns.open > 0 || downloads.streams > 0);
-        if !is_announced || *arrival == Arrival::Download {
+        if !is_announced || arrival.is_download() {
             downloads.receive(arrival, self.fleet.clock.elapsed());
         }
-        if self.is_pinned || *arrival == Arrival::Download {
+        if self.is_pinned || arrival.is_download() {
             turns.is_receiving = true;
         }
     }

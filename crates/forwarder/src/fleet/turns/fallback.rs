@@ -120,7 +120,11 @@ impl Attempts {
         let mut waits_since = self.fleet.clock.elapsed();
         loop {
             let last = match self.load(Some(pool)).await? {
-                Ok((_, last)) => last,
+                Ok((turn, last)) => {
+                    let streams = last.attempt.kind == Kind::Ok && last.report.is_streaming;
+                    self.fallback_stream = streams.then_some(turn);
+                    last
+                },
                 Err(refusal) if is_final(&refusal) => return Some(FallbackEnd::Failed),
                 Err(refusal) if !self.client.can_wait => {
                     return self.client.refuse(refusal.with_cause(WAIT_CAUSE));

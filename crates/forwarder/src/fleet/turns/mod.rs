@@ -136,6 +136,7 @@ fn start_page(
             request.own_deadline,
         ),
         first_turn,
+        fallback_stream: None,
         client_port: caller.port,
         selection,
         first: to.clone(),
@@ -177,6 +178,8 @@ struct Attempts {
     client: Client,
     /// The exit of the first attempt, if the forwarder has already sent that attempt itself.
     first_turn: Option<Usage>,
+    /// The turn in which a fallback pool has served the page, if the client is still streaming its body.
+    fallback_stream: Option<Usage>,
     client_port: u16,
     selection: Selection,
     /// The origin of the page's first URL.
@@ -257,7 +260,10 @@ impl Attempts {
         let decision = Box::pin(self.fail(usage, &mut last)).await?;
         if decision.falls_back {
             match Box::pin(self.fall_back(&last)).await? {
-                FallbackEnd::Came => return None,
+                FallbackEnd::Came => {
+                    let turn = self.fallback_stream.take()?;
+                    return Box::pin(self.follow_stream(turn)).await;
+                },
                 FallbackEnd::NoLease => return Some(()),
                 FallbackEnd::Failed => {},
             }
