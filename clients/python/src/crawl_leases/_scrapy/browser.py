@@ -91,7 +91,7 @@ class BrowserContexts:
         requests[name] = requests.pop(name, 0) + 1  # This also moves the context to the end.
         self._close_page_of_other_context(handler, request, name)
         self._close_surplus(handler)
-        meta = {CONTEXT: name, ARGUMENTS: {**self._arguments_of(request), "proxy": self._proxy_for(name, ticket)}}
+        meta = {CONTEXT: name, ARGUMENTS: {**self._arguments_of(request), "proxy": self._proxy_for(handler, name, ticket)}}
         if handover := self._handovers.get(name):
             return {**meta, INIT_CALLBACK: handover.before(request.meta.get(INIT_CALLBACK))}
         return meta
@@ -99,12 +99,13 @@ class BrowserContexts:
     def uses_relay(self, ticket: Ticket) -> bool:
         return ticket.exit.has_own_login and not self._may_be_remote
 
-    def _proxy_for(self, name: str, ticket: Ticket) -> dict[str, str]:
+    def _proxy_for(self, handler: Any, name: str, ticket: Ticket) -> dict[str, str]:
         """Returns Playwright's argument `proxy` for this context, and gives the ticket to its relay if it has one."""
         if not self.uses_relay(ticket):
             return {option: Secret(value) for option, value in ticket.exit.playwright.items()}
         if name not in self._relays:
-            self._relays[name] = ContextRelay(ticket, self._crawl)
+            requests = self._requests_in_context[handler]
+            self._relays[name] = ContextRelay(ticket, self._crawl, lambda: bool(requests.get(name)))
         self._relays[name].use(ticket)
         return {"server": self._relays[name].url}
 

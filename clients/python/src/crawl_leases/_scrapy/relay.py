@@ -13,9 +13,11 @@ from .._pool import Ticket
 class ContextRelay(Relay):
     """A relay whose public methods are called in Scrapy's thread, by code that cannot await anything."""
 
-    def __init__(self, ticket: Ticket, crawl: Callable[[], Crawl]) -> None:
+    def __init__(self, ticket: Ticket, crawl: Callable[[], Crawl], has_requests: Callable[[], bool]) -> None:
         """If a page that the spider keeps connects after its lease has ended, it gets a lease like the last one."""
         super().__init__(lambda _: (self._ticket or ticket).wanted, crawl)
+        #: The sites of an account share the relay, so one of them may still be loading through the lease of another.
+        self._is_loading = lambda: bool(ticket.wanted.session) and has_requests()
         #: The pages that the spider has got open. What they load after their request counts as a download.
         self._pages: list[Any] = []
         self._download = Download(self, ContextRelay._progress)
@@ -39,4 +41,5 @@ class ContextRelay(Relay):
             self._crawl().pool.feedback.keep_for_download(ticket, self._download)
 
     def _progress(self) -> int | None:
-        return None if all(page.is_closed() for page in self._pages) else self.passed_bytes
+        is_in_use = self._is_loading() or not all(page.is_closed() for page in self._pages)
+        return self.passed_bytes if is_in_use else None
