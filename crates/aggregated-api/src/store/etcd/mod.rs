@@ -246,9 +246,21 @@ impl Shared {
                 request: Some(request),
             }
         });
+        let mut success: Vec<_> = success.collect();
+        // A member answers a transaction without operations from its own data, which may be behind that of the cluster
+        // (`IsTxnSerializable` in `server/etcdserver/txn`). A read of any key makes the transaction linearizable.
+        if success.is_empty() {
+            let read = RangeRequest {
+                key: self.keys.meta("nothing"),
+                ..RangeRequest::default()
+            };
+            success.push(RequestOp {
+                request: Some(Request::Range(read)),
+            });
+        }
         TxnRequest {
             compare: compare.collect(),
-            success: success.collect(),
+            success,
         }
     }
 

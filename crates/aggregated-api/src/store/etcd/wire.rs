@@ -76,6 +76,8 @@ pub(super) struct RequestOp {
 
 #[derive(Clone, PartialEq, Eq, prost::Oneof)]
 pub(super) enum Request {
+    #[prost(message, tag = "1")]
+    Range(RangeRequest),
     #[prost(message, tag = "2")]
     Put(PutRequest),
     #[prost(message, tag = "3")]

@@ -198,12 +198,13 @@ async fn a_lagging_or_separated_member_never_returns_old_data() {
     // Without a quorum, reads must fail.
     etcd.signal(0, devcluster::Signal::SIGSTOP);
     etcd.signal(1, devcluster::Signal::SIGSTOP);
-    let (get, revision, txn) = tokio::join!(
+    let (get, revision, comparison, txn) = tokio::join!(
         lagging.get("a"),
         lagging.current_revision(),
+        lagging.txn(vec![Compare::Version("a".into(), 0)], Vec::new()),
         lagging.txn(Vec::new(), vec![put("b", "x")]),
     );
-    let errors_without_quorum = [get.err(), revision.err(), txn.err()];
+    let errors_without_quorum = [get.err(), revision.err(), comparison.err(), txn.err()];
     etcd.signal(0, devcluster::Signal::SIGCONT);
     etcd.signal(1, devcluster::Signal::SIGCONT);
     for error in errors_without_quorum {
