@@ -245,7 +245,11 @@ fn ready(state: &PoolState, failure: Option<&Error>) -> ConditionUpdate {
         .iter()
         .filter(|member| member.readiness == Readiness::Ready)
         .count();
-    let mut message = format!("{ready} of {} ready", members_are(*replicas));
+    let mut message = if ready > *replicas {
+        format!("{ready} of {replicas} members are ready")
+    } else {
+        format!("{ready} of {} ready", members_are(*replicas))
+    };
     if ready < *replicas {
         message += &describe_wait(state, members.len() < *replicas);
     }

@@ -43,6 +43,9 @@ fn a_single_member_is_counted_in_the_singular() {
     let members = [ready_member("a"), ready_member("b")];
     let two = status_of(&pool(2), &members);
     assert_eq!(message(&two, c::READY), "2 of 2 members are ready");
+    let surge = [outdated(ready_member("a")), ready_member("b")];
+    let with_surge = status_of(&pool(1), &surge);
+    assert_eq!(message(&with_surge, c::READY), "2 of 1 members are ready");
 
     let mut limited = pool(1);
     limited.spec.limits = Some(PoolLimits {
