@@ -1,4 +1,4 @@
-//! Opens the store that `--store` names.
+//! Opens the store that `--store` names, and finds out whether it accepts writes.
 
 use std::io::ErrorKind;
 use std::path::Path;
@@ -9,8 +9,9 @@ use aggregated_api::store::etcd::{self, EtcdStore};
 use aggregated_api::store::redb::{OpenProgress, Options, RedbStore};
 use aggregated_api::store::transform::TransformedStore;
 use aggregated_api::store::transform::encryption::Encryption;
-use aggregated_api::store::{Error, Store};
+use aggregated_api::store::{Error, Op, Store};
 use anyhow::Context;
+use bytes::Bytes;
 use runtime_kit::admin::ReadyFlag;
 use runtime_kit::clock::Clock;
 
@@ -21,6 +22,8 @@ const DATABASE_CACHE_BYTES: usize = 4 << 20;
 /// The size of the latest events that the store keeps in memory. It is small, because only the watch cache reads them, and at once.
 const WINDOW_BYTES: usize = 1 << 20;
 const ETCD_RETRY_DELAY: Duration = Duration::from_secs(1);
+/// The key that [`probe`] writes. Nobody reads it.
+const PROBE_KEY: &str = "/internal/space-probe";
 
 pub struct OpenedStore {
     /// Encrypts values as configured.
@@ -57,6 +60,12 @@ pub async fn open(
         store: Arc::new(TransformedStore::new(store, Arc::new(encryption))),
         is_shared,
     })
+}
+
+/// Tries a tiny write, which fails while the store is unavailable or full.
+pub(crate) async fn probe(store: &dyn Store) -> Result<(), Error> {
+    let put = Op::Put(PROBE_KEY.into(), Bytes::new());
+    store.txn(Vec::new(), vec![put]).await.map(drop)
 }
 
 pub(crate) fn encryption(args: &StoreArgs) -> anyhow::Result<Encryption> {

@@ -1,6 +1,8 @@
-//! Asks kube-apiserver regularly for the revision of the cluster, and reacts to two things that no watch reports.
+//! Regularly asks kube-apiserver for the revision of the cluster and tries a write to the store. It reacts to two things
+//! that no watch reports.
 //!
-//! - kube-apiserver does not answer. Renewals come through it, so no lease expires during such an *outage*.
+//! - kube-apiserver does not answer, or the store accepts no write. A renewal needs both, so no lease expires during such
+//!   an *outage*.
 //! - The revision goes back, because the cluster's etcd was restored. Running watches then miss changes, so the process stops.
 //!
 //! After an outage, a lease gets twice the length of the outage, up to its ttl. With a whole new ttl, frequent short
@@ -21,6 +23,7 @@ use runtime_kit::{Classify, ErrorClass};
 use tokio::sync::Notify;
 
 use super::ControllerContext;
+use crate::storage;
 
 /// The shortest time between two requests.
 const INTERVAL: Duration = Duration::from_secs(2);
@@ -41,12 +44,12 @@ pub struct ClusterHeartbeat {
     pub(super) leases_extended: Notify,
 }
 
-/// One round of the heartbeat in which kube-apiserver has answered, or the request was skipped. The times are monotonic.
+/// One round of the heartbeat that kube-apiserver and the store have answered, or that was skipped. The times are monotonic.
 #[derive(Clone, Copy, Debug)]
 struct Beat {
     /// The time of this round.
     at: Duration,
-    /// The time of kube-apiserver's last answer. It is before `at` if the request was skipped.
+    /// The time of the last answer. It is before `at` if the request was skipped.
     last_answer: Duration,
 }
 
@@ -59,7 +62,7 @@ impl Beat {
 }
 
 impl ClusterHeartbeat {
-    /// For how long kube-apiserver has not answered, if that is an outage.
+    /// For how long no round has been answered, if that is an outage.
     pub(super) fn outage(&self, now: Duration) -> Option<Duration> {
         self.last_beat.lock().as_ref()?.outage(now)
     }
@@ -103,7 +106,7 @@ impl ControllerContext {
         let mut has_warned = false;
         self.observe_answer();
         loop {
-            match tokio::time::timeout(TIMEOUT, namespaces.list(&params)).await {
+            let has_answered = match tokio::time::timeout(TIMEOUT, namespaces.list(&params)).await {
                 Ok(Ok(list)) => {
                     let revision = list
                         .metadata
@@ -116,22 +119,40 @@ impl ControllerContext {
                          snapshot, so this process must start again"
                     );
                     highest = revision;
-                    self.observe_answer();
+                    true
                 },
-                Ok(Err(error)) => {
-                    if !is_unavailable(&error) {
-                        self.observe_answer();
-                    }
-                },
-                Err(_timed_out) => {},
+                Ok(Err(error)) => !is_unavailable(&error),
+                Err(_timed_out) => false,
+            };
+            if has_answered {
+                self.beat().await;
             }
             let is_down = self.heartbeat.outage(self.clock.elapsed()).is_some();
             if is_down && !has_warned {
-                tracing::warn!("kube-apiserver does not answer; no lease expires until it does");
+                let cause = if has_answered {
+                    "the store does not accept writes"
+                } else {
+                    "kube-apiserver does not answer"
+                };
+                tracing::warn!("{cause}; no lease expires until it does");
             }
             has_warned = is_down;
             self.wait_for_next_request().await;
         }
+    }
+
+    /// Completes a round in which kube-apiserver has answered. The round counts only if the store accepts a write too.
+    pub async fn beat(&self) {
+        // Without a lease there is nothing to renew, and the store is left alone.
+        let has_leases = self.allocator.next_end().is_some();
+        if !has_leases || self.accepts_writes().await {
+            self.observe_answer();
+        }
+    }
+
+    async fn accepts_writes(&self) -> bool {
+        let written = tokio::time::timeout(TIMEOUT, storage::probe(&*self.store)).await;
+        matches!(written, Ok(Ok(())))
     }
 
     /// Sleeps for one [`INTERVAL`], and for further ones while their requests can be skipped.
@@ -155,10 +176,7 @@ impl ControllerContext {
             self.allocator.extend_leases(outage * 2);
             self.heartbeat.leases_extended.notify_one();
             let seconds = outage.as_secs();
-            tracing::info!(
-                seconds,
-                "kube-apiserver answers again; leases get more time"
-            );
+            tracing::info!(seconds, "leases can be renewed again, and get more time");
         }
         // Only now may leases expire again.
         self.heartbeat.record_answer(now);

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use aggregated_api::error::ApiError;
 use aggregated_api::registry::{TxnExtras, Written};
+use http::StatusCode;
 
 use super::{ControllerContext, next_work};
 use crate::allocator::disposition::LeaseDisposition;
@@ -68,14 +69,22 @@ impl ControllerContext {
         self.update_expires_at(&mut lease);
         status::set_disposition(&mut lease, &disposition, now);
         let leases = &self.collections.leases;
-        match leases.replace(lease, TxnExtras::default()).await? {
-            Written::Committed(_) => {
-                let uid = &tracked.key.uid;
+        let uid = &tracked.key.uid;
+        match leases.replace(lease, TxnExtras::default()).await {
+            Ok(Written::Committed(_)) => {
                 self.allocator
                     .confirm_conditions(uid, disposition, drain_deadline);
                 Ok(true)
             },
-            Written::Conflict => Ok(false),
+            Ok(Written::Conflict) => Ok(false),
+            // A full store keeps the old conditions, but can still delete the lease at the deadline of a drain.
+            Err(error) if error.code() == StatusCode::INSUFFICIENT_STORAGE => {
+                let shown = tracked.shown_disposition.clone();
+                self.allocator
+                    .confirm_conditions(uid, shown, drain_deadline);
+                Err(error)
+            },
+            Err(error) => Err(error),
         }
     }
 }

@@ -13,8 +13,10 @@ const BATCH_SIZE: usize = 256;
 impl ControllerContext {
     pub(super) async fn expire_leases(self) {
         loop {
-            // Holders cannot renew while kube-apiserver is down, so no lease expires then.
-            if self.heartbeat.outage(self.clock.elapsed()).is_some() {
+            // Holders cannot renew during an outage, so only the leases end that no renewal could have kept.
+            if self.is_in_outage() {
+                self.expire_all(self.allocator.past_deadline(BATCH_SIZE))
+                    .await;
                 self.clock.sleep(RETRY_DELAY).await;
                 continue;
             }
@@ -33,13 +35,21 @@ impl ControllerContext {
                 }
                 continue;
             }
-            self.for_each(expired, |context, lease| async move {
-                if let Err(error) = context.expire(&lease).await {
-                    context.back_off("ending a lease", &error).await;
-                }
-            })
-            .await;
+            self.expire_all(expired).await;
         }
+    }
+
+    fn is_in_outage(&self) -> bool {
+        self.heartbeat.outage(self.clock.elapsed()).is_some()
+    }
+
+    async fn expire_all(&self, leases: Vec<TrackedLease>) {
+        self.for_each(leases, |context, lease| async move {
+            if let Err(error) = context.expire(&lease).await {
+                context.back_off("ending a lease", &error).await;
+            }
+        })
+        .await;
     }
 
     /// Ends a lease that [`Allocator::expired`] has returned.
@@ -63,12 +73,20 @@ impl ControllerContext {
             self.allocator.sync_lease(stored);
             return Ok(());
         }
+        let is_in_outage = self.is_in_outage();
+        // During an outage, a lease lasts beyond the end of its ttl.
+        let lasts_until = if is_in_outage {
+            self.clock.elapsed()
+        } else {
+            tracked.expires_at
+        };
         let was_drained = tracked
             .drain_deadline
-            .is_some_and(|deadline| deadline <= tracked.expires_at);
+            .is_some_and(|deadline| deadline <= lasts_until);
         let reason = match status::phase(&lease) {
             LeasePhase::Pending => EndReason::WaitTimedOut,
             _ if was_drained => EndReason::Revoked(REASON_DRAIN_TIMED_OUT),
+            _ if is_in_outage => return Ok(()),
             LeasePhase::Bound | LeasePhase::Expired | LeasePhase::Revoked => EndReason::Expired,
         };
         // After a conflict the next batch has the lease again.

@@ -1,4 +1,4 @@
-//! Updates `expiresAt` of all leases after a restart or an outage of kube-apiserver, when every lease gets more time.
+//! Updates `expiresAt` of all leases after a restart or an outage, when every lease gets more time.
 //!
 //! Otherwise `expiresAt` could be in the past although the lease has not ended.
 

@@ -200,7 +200,20 @@ impl Allocator {
     /// Leases that must end now, at most `limit`.
     pub fn expired(&self, limit: usize) -> Vec<TrackedLease> {
         let now = self.0.clock.elapsed();
-        self.0.read().leases().expired(now, limit)
+        let state = self.0.read();
+        state.leases().expired(now).take(limit).cloned().collect()
+    }
+
+    /// Leases that must end now even if their ttl does not count, at most `limit`. They have waited for too long, or their
+    /// proxy is drained.
+    pub fn past_deadline(&self, limit: usize) -> Vec<TrackedLease> {
+        let now = self.0.clock.elapsed();
+        let is_due = |lease: &&TrackedLease| {
+            lease.proxy.is_none() || lease.drain_deadline.is_some_and(|deadline| deadline <= now)
+        };
+        let state = self.0.read();
+        let due = state.leases().expired(now).filter(is_due);
+        due.take(limit).cloned().collect()
     }
 
     /// Gives each lease that has a proxy more time, but at most its whole ttl from now.

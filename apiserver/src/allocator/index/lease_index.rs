@@ -284,15 +284,12 @@ impl LeaseIndex {
         self.ends.first().map(|(end, _)| *end)
     }
 
-    /// Leases that must end now, at most `limit`.
-    pub(crate) fn expired(&self, now: Duration, limit: usize) -> Vec<TrackedLease> {
+    /// Leases that must end now, earliest first.
+    pub(crate) fn expired(&self, now: Duration) -> impl Iterator<Item = &TrackedLease> {
         self.ends
             .iter()
-            .take_while(|(end, _)| *end <= now)
-            .take(limit)
+            .take_while(move |(end, _)| *end <= now)
             .filter_map(|(_, uid)| self.get(uid))
-            .cloned()
-            .collect()
     }
 
     pub(crate) fn of_pod(&self, pod: &str) -> Vec<LeaseKey> {

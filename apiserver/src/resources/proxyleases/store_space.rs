@@ -4,13 +4,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use aggregated_api::store::{Error, Op, Store};
-use bytes::Bytes;
+use aggregated_api::store::{Error, Store};
 use parking_lot::Mutex;
 use runtime_kit::clock::Clock;
 
-/// Written to find out whether a full store has space again.
-const PROBE_KEY: &str = "/internal/space-probe";
+use crate::storage;
+
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 
 pub struct StoreSpace {
@@ -37,9 +36,7 @@ impl StoreSpace {
         if !self.try_start_probe() {
             return Err(Error::NoSpace);
         }
-        let probe = Op::Put(Arc::from(PROBE_KEY), Bytes::new());
-        self.store.txn(Vec::new(), vec![probe]).await?;
-        Ok(())
+        storage::probe(&*self.store).await
     }
 
     /// Claims the next probe, and returns `true` once per [`PROBE_INTERVAL`]. Deletes have to wait behind each probe,

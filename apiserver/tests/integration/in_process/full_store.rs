@@ -1,5 +1,5 @@
 //! Tests the server on an etcd that has reached its quota. Creates and renewals then get status
-//! 507, but leases can still be deleted and expire.
+//! 507. Leases do not expire meanwhile, but can still end in all other ways.
 
 use std::process::Command;
 use std::sync::Arc;
@@ -14,6 +14,7 @@ use devcluster::{Process, ProcessGroup, wait_for};
 use runtime_kit::SteppedClock;
 use serde_json::{Value, json};
 
+use super::access::SECONDS_TO_REVOKE;
 use super::binding_log::Log;
 use super::{Caller, Server};
 use crate::lease;
@@ -135,7 +136,7 @@ async fn wait_until_gone(server: &Server, name: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn leases_on_a_full_store_can_be_deleted_and_expire_and_free_their_slots() {
+async fn leases_on_a_full_store_do_not_expire_but_can_end_and_free_their_slots() {
     tokio::time::timeout(2 * TIMEOUT, fill_and_empty())
         .await
         .unwrap();
@@ -146,12 +147,20 @@ async fn fill_and_empty() {
     let clock = SteppedClock::default();
     let server = Server::start_on(Arc::new(etcd.store("/leases").await), clock).await;
     let log = Log::of(&server);
-    server.proxy("a", 5);
+    server.proxy("a", 4);
     for n in 0..4 {
         let object = lease(&format!("x{n}"), &json!({"ttlSeconds": 300}));
         let (code, body) = server.create(&ALICE, &object).await;
         assert_eq!(code, 201, "{body}");
     }
+    server.proxy("b", 1);
+    let waits = json!({"waitSeconds": 60, "selector": {"matchLabels": {"of": "no-proxy"}}});
+    let bob = Caller::named("bob");
+    let (code, body) = server.create(&bob, &lease("revoked", &json!({}))).await;
+    assert_eq!(code, 201, "{body}");
+    let (code, body) = server.create(&ALICE, &lease("waiting", &waits)).await;
+    assert_eq!(code, 201, "{body}");
+    server.context.beat().await;
     etcd.fill().await;
     let (code, refused) = server.renew(&ALICE, "x3").await;
     assert_eq!(code, 507, "{refused}");
@@ -160,7 +169,7 @@ async fn fill_and_empty() {
     // A create is refused before it takes a slot. Otherwise deletes would have to wait.
     let (code, refused) = server.create(&ALICE, &lease("x4", &json!({}))).await;
     assert_eq!(code, 507, "{refused}");
-    assert_eq!(server.active(), 4);
+    assert_eq!(server.active(), 5);
 
     // A delete succeeds, although the server cannot update its record of the proxy's grants.
     for name in ["x0", "x1"] {
@@ -168,10 +177,30 @@ async fn fill_and_empty() {
         assert_eq!(code, 200, "{body}");
         assert!(server.get(name).await.is_none());
     }
-    server.clock.advance(Duration::from_secs(301));
-    wait_until_gone(&server, "x2").await;
-    wait_until_gone(&server, "x3").await;
-    let causes = ["x0 Deleted", "x1 Deleted", "x2 NotRenewed", "x3 NotRenewed"];
+    server.allow_users(|user| user.name == "alice");
+    server.pass_seconds(SECONDS_TO_REVOKE).await;
+    wait_until_gone(&server, "revoked").await;
+
+    // The wait of a lease ends, but the leases that nobody could renew outlast their ttl.
+    server.pass_seconds_with_heartbeat(310).await;
+    wait_until_gone(&server, "waiting").await;
+    assert!(server.get("x2").await.is_some());
+
+    // They end at the deadline of a drain, although their conditions cannot announce it.
+    server.drain("a", 2);
+    server.clock.advance(Duration::from_mins(15));
+    let are_drained = async || {
+        server.clock.advance(Duration::from_secs(1));
+        server.list().await.is_empty().then_some(())
+    };
+    server.until("the end of the drain", are_drained).await;
+    let causes = [
+        "revoked AccessLost",
+        "x0 Deleted",
+        "x1 Deleted",
+        "x2 DrainTimedOut",
+        "x3 DrainTimedOut",
+    ];
     log.expect(&server, &causes).await;
 
     // A new process can start on the full etcd.

@@ -29,6 +29,7 @@ mod restored_cluster;
 mod rotation;
 mod sessions;
 mod sites;
+mod store_outage;
 mod stored_data;
 mod targets;
 mod usage;
