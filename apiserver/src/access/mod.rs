@@ -93,12 +93,17 @@ struct Question {
 }
 
 impl State {
-    fn insert(&mut self, mut claim: Claim, now: Duration, storage: Storage) {
-        if let Some(known) = self.users.get(&claim.user) {
-            claim.user = Arc::clone(known);
-        } else {
-            self.users.insert(Arc::clone(&claim.user));
+    /// Returns the one copy of this identity that all leases of its holder use.
+    fn share(&mut self, user: Arc<User>) -> Arc<User> {
+        if let Some(known) = self.users.get(&user) {
+            return Arc::clone(known);
         }
+        self.users.insert(Arc::clone(&user));
+        user
+    }
+
+    fn insert(&mut self, mut claim: Claim, now: Duration, storage: Storage) {
+        claim.user = self.share(claim.user);
         let uid = Arc::clone(&claim.lease.uid);
         let entry = Entry {
             claim,
@@ -317,13 +322,16 @@ impl HolderAccess {
     }
 
     /// Reads the stored identities at the start. Returns them by the uid of the lease, for [`Self::restore`].
-    pub(crate) async fn read(store: &dyn Store) -> Result<HashMap<Arc<str>, User>, store::Error> {
-        record::read_all(store).await
+    pub(crate) async fn read(
+        &self,
+        store: &dyn Store,
+    ) -> Result<HashMap<Arc<str>, Arc<User>>, store::Error> {
+        record::read_all(store, |user| self.state.lock().share(user)).await
     }
 
     /// Adds a lease that was read at the start, with its stored holder.
-    pub(crate) fn restore(&self, lease: &ProxyLease, holder: User) {
-        let claim = Claim::of(lease, Arc::new(holder));
+    pub(crate) fn restore(&self, lease: &ProxyLease, holder: Arc<User>) {
+        let claim = Claim::of(lease, holder);
         self.state
             .lock()
             .insert(claim, self.clock.elapsed(), Storage::Saved);

@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use aggregated_api::auth::User;
+use aggregated_api::store::pages::read_each;
 use aggregated_api::store::{Error, MAX_OPERATIONS, MAX_TRANSACTION_BYTES, Op, Store};
 use serde::{Deserialize, Serialize};
 
@@ -60,10 +61,14 @@ pub(super) async fn write(store: &dyn Store, ops: Vec<Op>) -> Result<(), Error> 
     Ok(())
 }
 
-/// All stored identities, by the uid of the lease.
-pub(super) async fn read_all(store: &dyn Store) -> Result<HashMap<Arc<str>, User>, Error> {
+/// All stored identities, by the uid of the lease. Each passes through `share` as soon as it is decoded, because a copy
+/// for each lease would take more memory than the running server needs.
+pub(super) async fn read_all(
+    store: &dyn Store,
+    share: impl Fn(Arc<User>) -> Arc<User>,
+) -> Result<HashMap<Arc<str>, Arc<User>>, Error> {
     let mut users = HashMap::new();
-    for stored in store.list(KEY_PREFIX, None, None, None).await?.records {
+    read_each(store, KEY_PREFIX, None, |stored| {
         let record: Record<'_> = serde_json::from_slice(&stored.value)
             .map_err(|error| Error::Corrupt(format!("{}: {error}", stored.key)))?;
         let user = User {
@@ -73,7 +78,9 @@ pub(super) async fn read_all(store: &dyn Store) -> Result<HashMap<Arc<str>, User
             extra: record.extra.into_owned(),
         };
         let lease_uid = stored.key.strip_prefix(KEY_PREFIX).unwrap_or_default();
-        users.insert(lease_uid.into(), user);
-    }
+        users.insert(lease_uid.into(), share(Arc::new(user)));
+        Ok(())
+    })
+    .await?;
     Ok(users)
 }

@@ -7,6 +7,7 @@
 //! | end | SHA-256 of everything before it |
 
 use std::fmt;
+use std::io::{self, Read};
 
 use aggregated_api::store::snapshot::Snapshot;
 use aggregated_api::store::{Error, SERVED_PREFIX, Store};
@@ -56,6 +57,21 @@ pub(super) enum UnreadableBackup {
     Truncated(usize),
     #[error("it is damaged: copy it again, or use another backup")]
     Damaged,
+}
+
+/// Reads a file into a buffer of the length that its header names. A buffer that grows would take twice as much memory.
+pub(super) fn read_whole(mut source: impl Read) -> io::Result<Bytes> {
+    let mut file = Vec::new();
+    let header_bytes = u64::try_from(HEADER_BYTES).unwrap_or(u64::MAX);
+    source.by_ref().take(header_bytes).read_to_end(&mut file)?;
+    let mut after_format = file.get(MAGIC.len() + NUMBER_BYTES..).unwrap_or_default();
+    let length = after_format.try_get_u64().unwrap_or(0);
+    if file.starts_with(MAGIC) {
+        // The length of a damaged file may be absurd. Such a file is still read, so that the user gets the right error.
+        let _reserved = file.try_reserve_exact(usize::try_from(length).unwrap_or(0));
+    }
+    source.read_to_end(&mut file)?;
+    Ok(file.into())
 }
 
 impl Backup {

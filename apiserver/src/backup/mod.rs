@@ -159,18 +159,17 @@ fn read(path: Option<&Path>) -> anyhow::Result<Backup> {
         || "standard input".to_owned(),
         |path| format!("--file={}", path.display()),
     );
-    let mut file = Vec::new();
     let result = match path {
-        Some(path) => File::open(path).and_then(|mut opened| opened.read_to_end(&mut file)),
+        Some(path) => File::open(path).and_then(file::read_whole),
         None if std::io::stdin().is_terminal() => {
             bail!(
                 "pass the backup with --file or on standard input, and run kubectl exec without -t"
             )
         },
-        None => std::io::stdin().read_to_end(&mut file),
+        None => file::read_whole(std::io::stdin()),
     };
-    result.with_context(|| name.clone())?;
-    Backup::decode(&file.into()).context(name)
+    let file = result.with_context(|| name.clone())?;
+    Backup::decode(&file).context(name)
 }
 
 /// Checks that a server with these flags could start on the backup.

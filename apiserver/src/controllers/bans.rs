@@ -7,6 +7,7 @@
 
 use aggregated_api::error::ApiError;
 use aggregated_api::store::Error;
+use aggregated_api::store::pages::read_each;
 
 use super::ControllerContext;
 use crate::allocator::ban_record::{BanRecord, KEY_PREFIXES};
@@ -33,11 +34,13 @@ impl ControllerContext {
 
     pub(super) async fn restore_bans(&self) -> Result<(), ApiError> {
         for prefix in KEY_PREFIXES {
-            for stored in self.store.list(prefix, None, None, None).await?.records {
+            read_each(&*self.store, prefix, None, |stored| {
                 let record = BanRecord::decode(&stored.value)
                     .map_err(|error| Error::Corrupt(format!("{}: {error}", stored.key)))?;
                 self.allocator.restore_ban(record);
-            }
+                Ok(())
+            })
+            .await?;
         }
         Ok(())
     }

@@ -1,15 +1,18 @@
 //! Restores the allocator's state from the store when the process starts, along with the daily usage, the
 //! identities of holders and the queue of ended leases.
+//!
+//! Records are read in pages, and objects are decoded one at a time, so that a start needs hardly more memory than the
+//! running server.
 
 use std::sync::Arc;
 
 use aggregated_api::error::ApiError;
+use aggregated_api::store::pages::read_each;
 use aggregated_api::store::{Error, REVISION_SKIP};
 use crawl_api::lease::ProxyLease;
 
 use super::ControllerContext;
 use super::resync::{decode_record, is_kept_by_finalizers};
-use crate::access::HolderAccess;
 use crate::allocator::grants_record::KEY_PREFIX;
 use crate::allocator::host_records::HostNews;
 use crate::allocator::lease::{LeaseKey, StoredLease, StoredState};
@@ -53,8 +56,8 @@ impl ControllerContext {
     }
 
     /// Restores the *grants record* of each proxy, which has its limits and the serial number of its last lease.
-    async fn restore_grants_records(&self) -> Result<(), ApiError> {
-        for stored in self.store.list(KEY_PREFIX, None, None, None).await?.records {
+    async fn restore_grants_records(&self) -> Result<(), Error> {
+        read_each(&*self.store, KEY_PREFIX, None, |stored| {
             let uid: Arc<str> = stored
                 .key
                 .strip_prefix(KEY_PREFIX)
@@ -62,24 +65,29 @@ impl ControllerContext {
                 .into();
             let record = decode_record(&uid, &stored.value)?;
             self.allocator.restore_record(&uid, record, stored.version);
-        }
-        Ok(())
+            Ok(())
+        })
+        .await
     }
 
     /// Restores the cooldowns that are in force, and returns their number.
     fn restore_cooldowns(&self) -> Result<usize, ApiError> {
-        let mut objects = self.collections.cooldowns.try_list()?;
-        objects.retain(cooldown_fields::is_in_force);
-        for object in &objects {
-            let cooldown = cooldown_fields::cooldown(object, &*self.clock);
-            self.allocator.restore_cooldown(cooldown);
+        let mut restored = 0;
+        for object in self.collections.cooldowns.try_iter() {
+            let object = object?;
+            if cooldown_fields::is_in_force(&object) {
+                let cooldown = cooldown_fields::cooldown(&object, &*self.clock);
+                self.allocator.restore_cooldown(cooldown);
+                restored += 1;
+            }
         }
-        Ok(objects.len())
+        Ok(restored)
     }
 
     /// Restores the limits of each site, and what was learned about it.
     fn restore_sites(&self) -> Result<(), ApiError> {
-        for object in self.collections.sites.try_list()? {
+        for object in self.collections.sites.try_iter() {
+            let object = object?;
             let key = site_fields::key(&object);
             let limits = site_fields::limits(&object);
             let state = site_fields::state(&object, &*self.clock);
@@ -89,21 +97,21 @@ impl ControllerContext {
     }
 
     /// Restores the exit of each sticky session.
-    async fn restore_sessions(&self) -> Result<(), ApiError> {
-        let prefix = sessions::KEY_PREFIX;
-        for stored in self.store.list(prefix, None, None, None).await?.records {
+    async fn restore_sessions(&self) -> Result<(), Error> {
+        read_each(&*self.store, sessions::KEY_PREFIX, None, |stored| {
             let record = SessionRecord::decode(&stored.value)
                 .map_err(|error| Error::Corrupt(format!("{}: {error}", stored.key)))?;
             self.allocator.restore_session(record);
-        }
-        Ok(())
+            Ok(())
+        })
+        .await
     }
 
     /// Restores all leases, with the identities of their holders.
     async fn restore_leases(&self) -> Result<LeaseCounts, ApiError> {
         let mut counts = LeaseCounts::default();
         let mut waiting = Vec::new();
-        let mut holders = HolderAccess::read(&*self.store).await?;
+        let mut holders = self.access.read(&*self.store).await?;
         for lease in self.collections.leases.try_iter() {
             let lease = &lease?;
             let stored = status::stored_lease(lease);

@@ -17,6 +17,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use aggregated_api::store::pages::read_each;
 use aggregated_api::store::{Error, Op, Record};
 use futures::StreamExt;
 use serde::Serialize;
@@ -68,26 +69,30 @@ impl Usage {
     /// Reads the sums and the snapshots, and adds what the end records have beyond them. The end records must come
     /// last, because they are compared with the snapshots and added to the sums.
     pub(crate) async fn restore(&self) -> Result<(), Error> {
-        let list = |prefix: &'static str| self.store.list(prefix, None, None, None);
+        let store = &*self.store;
         let now = self.clock.elapsed();
         self.state.lock().restored_at = now;
-        for stored in list(KEY_PREFIX).await?.records {
+        read_each(store, KEY_PREFIX, None, |stored| {
             let key =
                 parse_key(&stored.key).ok_or_else(|| corrupt(&stored, "the key has no day"))?;
             self.state.lock().days.insert(key, decode(&stored)?);
-        }
-        for stored in list(SNAPSHOT_PREFIX).await?.records {
+            Ok(())
+        })
+        .await?;
+        read_each(store, SNAPSHOT_PREFIX, None, |stored| {
             let namespace = stored.key.trim_start_matches(SNAPSHOT_PREFIX).into();
             let ledgers = &mut self.state.lock().ledgers;
             ledgers
                 .entry(namespace)
                 .or_default()
                 .restore(decode(&stored)?);
-        }
-        for stored in list(END_PREFIX).await?.records {
-            self.replay_end_record(stored, now)?;
-        }
-        Ok(())
+            Ok(())
+        })
+        .await?;
+        read_each(store, END_PREFIX, None, |stored| {
+            self.replay_end_record(stored, now)
+        })
+        .await
     }
 
     /// Keeps the store up to date. While it fails, the sums stay in memory and budgets still hold.

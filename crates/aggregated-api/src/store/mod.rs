@@ -18,6 +18,7 @@ pub mod compactor;
 pub mod contract;
 pub mod etcd;
 mod limits;
+pub mod pages;
 pub mod redb;
 pub mod snapshot;
 pub mod testing;

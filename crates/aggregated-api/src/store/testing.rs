@@ -22,6 +22,7 @@ pub struct FaultyStore {
     disk: Arc<Mutex<()>>,
     capacity_bytes: AtomicU64,
     records_listed: AtomicUsize,
+    longest_listing: AtomicUsize,
     watch_delay: parking_lot::Mutex<Duration>,
 }
 
@@ -41,6 +42,7 @@ impl FaultyStore {
             disk: Arc::default(),
             capacity_bytes: AtomicU64::new(u64::MAX),
             records_listed: AtomicUsize::new(0),
+            longest_listing: AtomicUsize::new(0),
             watch_delay: parking_lot::Mutex::default(),
         }))
     }
@@ -74,6 +76,11 @@ impl FaultyStore {
     /// Number of records that all lists have returned.
     pub fn records_listed(&self) -> usize {
         self.records_listed.load(Ordering::SeqCst)
+    }
+
+    /// The most records that a single list has returned.
+    pub fn longest_listing(&self) -> usize {
+        self.longest_listing.load(Ordering::SeqCst)
     }
 
     fn check(&self) -> Result<(), Error> {
@@ -127,6 +134,8 @@ impl Store for FaultyStore {
         let listing = self.store.list(prefix, at, from, limit).await?;
         self.records_listed
             .fetch_add(listing.records.len(), Ordering::SeqCst);
+        self.longest_listing
+            .fetch_max(listing.records.len(), Ordering::SeqCst);
         Ok(listing)
     }
 

@@ -11,8 +11,9 @@ use jiff::Timestamp;
 
 use super::EtcdStore;
 use super::offset::OffsetStore;
+use crate::store::pages::read_each;
 use crate::store::snapshot::{RestoreError, Snapshot, unused_revision};
-use crate::store::{Compare, Error, Op, Outcome, Store};
+use crate::store::{Compare, Error, Op, Outcome, Revision, Store};
 
 const OFFSET: &str = "offset";
 const RESTORED: &str = "restored";
@@ -55,12 +56,27 @@ impl EtcdStore {
             (vec![absent], Op::Put(Arc::clone(key), value.clone()))
         });
         self.write_each(puts).await?;
-        let written = Snapshot::of(self).await?;
-        if written.values != snapshot.values {
-            return Err(written_by_others().into());
-        }
-        self.shared.put_meta(RESTORED, written.revision).await?;
+        let revision = self.current_revision().await?;
+        self.check_content(snapshot, revision).await?;
+        self.shared.put_meta(RESTORED, revision).await?;
         Ok(())
+    }
+
+    /// Fails unless the store has exactly the content of the snapshot at this revision.
+    async fn check_content(&self, snapshot: &Snapshot, revision: Revision) -> Result<(), Error> {
+        let mut expected = snapshot.values.iter();
+        read_each(self, "", Some(revision), |record| {
+            if expected.next() == Some(&(record.key, record.value)) {
+                Ok(())
+            } else {
+                Err(written_by_others())
+            }
+        })
+        .await?;
+        match expected.next() {
+            Some(_missing) => Err(written_by_others()),
+            None => Ok(()),
+        }
     }
 
     /// Commits each operation with its comparisons as a transaction of its own. Fails if a comparison does not hold.

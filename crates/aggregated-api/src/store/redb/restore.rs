@@ -20,6 +20,8 @@ use crate::store::{Error, Revision};
 
 /// Suffix of the new database until it is complete.
 const RESTORING: &str = ".restoring";
+/// The size of redb's cache during a restore. With the default size, it would keep the whole new database in memory.
+const CACHE_BYTES: usize = 4 << 20;
 
 impl RedbStore {
     /// Writes a closed database with the content of a snapshot. Its revisions are above all that the original store may
@@ -86,7 +88,10 @@ fn has_content(path: &Path) -> Result<bool, Error> {
 
 /// Writes a snapshot into a new database. Each key gets a revision of its own, after `revision`.
 fn write_database(path: &Path, snapshot: &Snapshot, mut revision: Revision) -> Result<(), Error> {
-    let database = Database::create(path).map_err(failure)?;
+    let database = Database::builder()
+        .set_cache_size(CACHE_BYTES)
+        .create(path)
+        .map_err(failure)?;
     make_tables(&database)?;
     let write = database.begin_write().map_err(failure)?;
     let mut current = write.open_table(CURRENT).map_err(failure)?;
