@@ -203,6 +203,31 @@ impl HolderAccess {
         self.apply_finding(&claim.lease, finding, began)
     }
 
+    /// Like [`Self::review`], for the background round. All pods of a ServiceAccount share one check, and a pod is checked
+    /// itself only if that does not allow everything, or if its lease waits or is suspended.
+    pub(crate) async fn review_in_background(&self, uid: &str, max_age: Duration) -> Access {
+        if let Some(claim) = self.shared_claim(uid) {
+            let present_pool = self.allocator.pool_of_lease(uid);
+            let oldest = self.clock.elapsed().saturating_sub(max_age);
+            let finding = self.rule.check(&claim, present_pool.as_ref(), oldest).await;
+            if matches!(finding, Finding::Allowed) {
+                return Access::Open;
+            }
+        }
+        self.review(uid, max_age).await
+    }
+
+    /// The claim of the holder's ServiceAccount, if the background round may check that in place of the holder.
+    fn shared_claim(&self, uid: &str) -> Option<Claim> {
+        let is_waiting = self.allocator.lease(uid)?.proxy.is_none();
+        let state = self.state.lock();
+        let entry = state.leases.get(uid)?;
+        if is_waiting || entry.suspension.is_some() {
+            return None;
+        }
+        entry.claim.clone().of_service_account()
+    }
+
     /// Says what a review at `now` must ask. Returns `None` if the holder of the lease is unknown.
     fn question(&self, uid: &str, max_age: Duration, now: Duration) -> Option<Question> {
         let state = self.state.lock();

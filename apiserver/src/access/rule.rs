@@ -23,11 +23,27 @@ use crate::objects::lease::fields;
 
 type Labels = BTreeMap<String, String>;
 
+/// The prefix of the extra attributes that differ between the pods of a ServiceAccount: those of the pod, its node and
+/// its token.
+const POD_ATTRIBUTES: &str = "authentication.kubernetes.io/";
+/// The extra attribute that only the identity of a pod has.
+pub(crate) const EXTRA_POD_UID: &str = "authentication.kubernetes.io/pod-uid";
+
+/// Whom a permission is checked for. An answer for one of these is never reused for the other.
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+enum Subject {
+    /// The holder, with its whole identity.
+    Holder,
+    /// The ServiceAccount of a holder that is a pod.
+    ServiceAccount,
+}
+
 /// A lease and its holder, as far as the rule needs them.
 #[derive(Clone)]
 pub(super) struct Claim {
     pub(super) lease: LeaseKey,
     pub(super) user: Arc<User>,
+    subject: Subject,
     /// The pool in `spec.poolRef`.
     pub(super) pool: Option<PoolKey>,
     /// Whether a server-side apply may have created the lease. A role can allow that for single names.
@@ -55,7 +71,7 @@ pub(crate) struct AccessRule {
     authorizer: Arc<dyn Authorizer>,
     cluster: Arc<ClusterCache>,
     lookup: Arc<dyn ClusterLookup>,
-    permissions: Answers<(Arc<User>, Attributes), Option<bool>>,
+    permissions: Answers<(Subject, Arc<User>, Attributes), Option<bool>>,
     /// By namespace.
     labels: Answers<Arc<str>, Option<Arc<Labels>>>,
 }
@@ -67,11 +83,26 @@ impl Claim {
             pool: fields::pool(&key.namespace, &lease.spec),
             lease: key,
             user,
+            subject: Subject::Holder,
             is_applied: lease
                 .managed_fields()
                 .iter()
                 .any(|it| it.operation.as_deref() == Some("Apply")),
         }
+    }
+
+    /// The same claim without the attributes of the holder's pod. Returns `None` if the holder is no pod.
+    pub(super) fn of_service_account(self) -> Option<Self> {
+        if !self.user.extra.contains_key(EXTRA_POD_UID) {
+            return None;
+        }
+        let mut user = User::clone(&self.user);
+        user.extra.retain(|key, _| !key.starts_with(POD_ATTRIBUTES));
+        Some(Self {
+            user: Arc::new(user),
+            subject: Subject::ServiceAccount,
+            ..self
+        })
     }
 }
 
@@ -215,9 +246,9 @@ impl AccessRule {
 
     /// Whether RBAC allows the holder something. It is `None` if that could not be checked.
     async fn may(&self, claim: &Claim, attributes: Attributes, oldest: Duration) -> Option<bool> {
-        let question = (Arc::clone(&claim.user), attributes);
+        let question = (claim.subject, Arc::clone(&claim.user), attributes);
         let ask = async {
-            let (user, attributes) = &question;
+            let (_, user, attributes) = &question;
             let decision = self.authorizer.authorize_afresh(user, attributes).await;
             if let Err(error) = &decision {
                 warn_of_failure(&error.to_string());

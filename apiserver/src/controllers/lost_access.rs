@@ -41,7 +41,8 @@ impl ControllerContext {
             .into_iter()
             .partition(|key| self.allocator.lease(&key.uid).is_some());
         self.for_each(live, |context, key| async move {
-            if let Access::Lost(why) = context.access.review(&key.uid, MAX_AGE).await
+            let access = context.access.review_in_background(&key.uid, MAX_AGE).await;
+            if let Access::Lost(why) = access
                 && let Err(error) = Box::pin(context.revoke_access(&key, &why)).await
             {
                 tracing::warn!(%error, "a lease that has lost its access cannot be ended");

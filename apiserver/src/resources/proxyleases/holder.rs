@@ -9,11 +9,11 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kube::ResourceExt;
 
 use super::{LeaseStrategy, invalid};
+use crate::access::rule::EXTRA_POD_UID;
 use crate::objects::lease::status;
 use crate::resources::references;
 
 const EXTRA_POD_NAME: &str = "authentication.kubernetes.io/pod-name";
-const EXTRA_POD_UID: &str = "authentication.kubernetes.io/pod-uid";
 const SERVICE_ACCOUNT_PREFIX: &str = "system:serviceaccount:";
 
 /// Kubernetes controllers, which may change and delete all leases.

@@ -6,13 +6,16 @@
 //! *offer* is a report with `rotation`, with which a crawler offers its exit in exchange for another. A
 //! request returns its status code and its body.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use aggregated_api::auth::{Attributes, AuthError, Authorizer, Decision, User};
-use aggregated_api::store::Op;
+use aggregated_api::store::testing::FaultyStore;
+use aggregated_api::store::{Op, Store};
 use async_trait::async_trait;
 use lease_apiserver::allocator::pool_info::PoolKey;
 use parking_lot::Mutex;
+use runtime_kit::SteppedClock;
 use serde_json::{Value, json};
 
 use super::fallback::{add_pool, with_closed_pool, with_pools};
@@ -298,6 +301,107 @@ async fn the_controller_ends_the_leases_of_a_silent_holder_within_a_minute_with_
     };
     server.until("the end of the lease", has_ended).await;
     server.assert_revoked("b", "pool owner/eu").await;
+}
+
+/// The pods of one ServiceAccount. Each has a lease of its own name in [`with_idle_pods`].
+const PODS: [&str; 4] = ["w-0", "w-1", "w-2", "w-3"];
+
+/// The user of a pod whose uid is its name.
+fn in_pod(name: &'static str) -> Caller {
+    Caller::named("system:serviceaccount:crawlers:worker").in_pod(name, name)
+}
+
+fn is_of_pod(user: &User, name: &str) -> bool {
+    user.extra.values().flatten().any(|value| value == name)
+}
+
+async fn with_idle_pods() -> Server {
+    let server = with_pool(1).await;
+    for pod in PODS {
+        server.pod(pod, pod);
+        server
+            .lease_from_pool(&in_pod(pod), pod, &Value::Null)
+            .await;
+    }
+    server
+}
+
+#[tokio::test]
+async fn the_idle_pods_of_a_service_account_share_their_reviews_and_lose_their_pool_together() {
+    let server = with_idle_pods().await;
+    server.pass_seconds(5).await;
+    let reviews = server.permissions.reviews.lock().len();
+    assert_eq!(reviews, 2, "one for each permission");
+
+    server.deny("lease");
+    server.pass_seconds(SECONDS_TO_REVOKE).await;
+    for pod in PODS {
+        server.assert_revoked(pod, "pool owner/eu").await;
+    }
+}
+
+#[tokio::test]
+async fn the_denial_of_one_idle_pod_acts_from_its_next_request() {
+    let server = with_idle_pods().await;
+    server.allow_users(|user| !is_of_pod(user, "w-0"));
+    server.pass_seconds(120).await;
+    server.assert_phase("w-0", "Bound").await;
+
+    // What the ServiceAccount may do neither serves this request, nor ends the suspension.
+    assert_eq!(server.renew(&in_pod("w-0"), "w-0").await.0, 403);
+    server.pass_seconds(30).await;
+    server.assert_revoked("w-0", "may not create").await;
+    server.assert_phase("w-1", "Bound").await;
+}
+
+#[tokio::test]
+async fn a_pod_keeps_its_lease_if_it_may_do_more_than_its_service_account() {
+    let server = with_idle_pods().await;
+    server.allow_users(|user| is_of_pod(user, "w-0"));
+    server.pass_seconds(120).await;
+    server.assert_phase("w-0", "Bound").await;
+    server.assert_revoked("w-1", "may not create").await;
+}
+
+#[tokio::test]
+async fn a_waiting_lease_is_checked_with_the_attributes_of_its_pod() {
+    let server = with_pool(0).await;
+    server.pod("w-0", "w-0");
+    let waits = json!({"waitSeconds": 3600});
+    server.lease_from_pool(&in_pod("w-0"), "a", &waits).await;
+    server.allow_users(|user| !is_of_pod(user, "w-0"));
+    server.pass_seconds(SECONDS_TO_REVOKE).await;
+    server.assert_revoked("a", "may not create").await;
+}
+
+/// All records at once would take more memory than the running server needs.
+#[tokio::test]
+async fn a_start_reads_the_holders_in_pages_and_misses_none() {
+    let store = FaultyStore::in_memory().unwrap();
+    let server = Server::start_on(Arc::<FaultyStore>::clone(&store), SteppedClock::default()).await;
+    add_pool(&server, "eu", 1, json!({}));
+    server.lease_from_pool(&CRAWLER, "a", &Value::Null).await;
+    // These holders belong to no lease, and their keys come before that of the real one.
+    let real = server.stored_holders().await;
+    let record = store.get(&real[0]).await.unwrap().unwrap().value;
+    for hundred in 0..11 {
+        let put = |number| {
+            Op::Put(
+                format!("{HOLDERS}-{hundred}-{number}").into(),
+                record.clone(),
+            )
+        };
+        let puts = (0..100).map(put).collect();
+        store.txn(Vec::new(), puts).await.unwrap();
+    }
+
+    let server = server.restarted(Duration::from_secs(1)).await;
+    assert!(store.longest_listing() <= 1000);
+    assert_eq!(server.stored_holders().await, real);
+    add_pool(&server, "eu", 1, json!({}));
+    server.deny("lease");
+    server.pass_seconds(SECONDS_TO_REVOKE).await;
+    server.assert_revoked("a", "pool owner/eu").await;
 }
 
 #[tokio::test]
