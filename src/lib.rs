@@ -20,6 +20,7 @@ pub mod providers;
 pub mod proxy;
 mod references;
 mod secret_access;
+mod secret_cache;
 pub mod secret_watch;
 #[cfg(test)]
 mod simulation;

@@ -1,4 +1,4 @@
-//! Finds the Proxies and ProxyPools whose Secrets have changed.
+//! Finds the Proxies and ProxyPools whose Secrets have changed, and tells the [`SecretCache`] of these changes.
 //!
 //! It watches only metadata, and only in namespaces whose objects refer to Secrets. If the operator
 //! may not watch Secrets, a changed one takes effect at the next regular reconciliation.
@@ -6,6 +6,7 @@
 use std::collections::{BTreeSet, HashMap};
 use std::fmt::Debug;
 use std::future::ready;
+use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
@@ -18,14 +19,15 @@ use k8s_openapi::api::core::v1::Secret;
 use kube::api::ObjectMeta;
 use kube::core::PartialObjectMeta;
 use kube::runtime::reflector::{ObjectRef, Store};
-use kube::runtime::{WatchStreamExt, watcher};
+use kube::runtime::watcher::{self, Event};
 use kube::{Api, Client, Resource, ResourceExt};
-use runtime_kit::decode::{RawObject, identity};
+use runtime_kit::decode::{Decoded, RawObject, identity};
 use runtime_kit::watch::watch_decoded;
 use runtime_kit::{Classify, ErrorClass};
 use serde::de::DeserializeOwned;
 use tokio::task::coop::unconstrained;
 
+use crate::secret_cache::SecretCache;
 use crate::watch::{Change, SharedWatch};
 
 /// The pause after a forbidden watch. kube-runtime alone would try again every second, because the
@@ -61,23 +63,11 @@ impl RefersToSecrets for ProxyPool {
 }
 
 /// Returns the objects that refer to a Secret, each time that the Secret is created, changed or
-/// deleted.
-pub fn objects_with_changed_secrets<K>(
+/// deleted, and the further ones that `also` returns for that Secret. `cache` learns of each change first.
+pub(crate) fn objects_with_changed_secrets<K, F>(
     client: Client,
     objects: &SharedWatch<K>,
-) -> impl Stream<Item = ObjectRef<K>> + Send + use<K>
-where
-    K: Resource<DynamicType = (), Scope = NamespaceResourceScope> + RefersToSecrets,
-    K: Clone + Debug + DeserializeOwned + Send + Sync + 'static,
-{
-    objects_with_changed_secrets_and(client, objects, |_| Vec::new())
-}
-
-/// Returns the objects that refer to each changed Secret, and the further ones that `also` returns
-/// for that Secret.
-pub(crate) fn objects_with_changed_secrets_and<K, F>(
-    client: Client,
-    objects: &SharedWatch<K>,
+    cache: Option<Arc<SecretCache>>,
     also: F,
 ) -> impl Stream<Item = ObjectRef<K>> + Send + use<K, F>
 where
@@ -94,7 +84,7 @@ where
         while let Poll::Ready(Some(change)) = unconstrained(changes.next()).poll_unpin(context) {
             let new_namespace = references.apply(&change);
             if let Some(namespace) = new_namespace {
-                secrets.push(watch_secrets(client.clone(), namespace).boxed());
+                secrets.push(watch_secrets(client.clone(), namespace, cache.clone()).boxed());
             }
         }
         let Poll::Ready(Some(secret)) = secrets.poll_next_unpin(context) else {
@@ -168,14 +158,28 @@ impl References {
 }
 
 /// Returns the metadata of each existing Secret, then of each one that changes. After a failure it tries again.
-fn watch_secrets(client: Client, namespace: String) -> impl Stream<Item = ObjectMeta> + Send {
+fn watch_secrets(
+    client: Client,
+    namespace: String,
+    cache: Option<Arc<SecretCache>>,
+) -> impl Stream<Item = ObjectMeta> + Send {
     let secrets: Api<RawObject<PartialObjectMeta<Secret>>> = Api::namespaced(client, &namespace);
-    let touched = watch_decoded(secrets, &watcher::Config::default(), &[]).touched_objects();
-    let metadata = touched.then(move |secret| {
+    let events = watch_decoded(secrets, &watcher::Config::default(), &[]);
+    let touched = events.then(move |event| {
+        let event = event.map(with_metadata);
+        if let Some(cache) = &cache {
+            match &event {
+                Ok(event) => cache.record_event(&namespace, event),
+                Err(_) => cache.record_watch_error(&namespace),
+            }
+        }
         let namespace = namespace.clone();
         async move {
-            match secret {
-                Ok(secret) => Some(identity(&secret).clone()),
+            match event {
+                Ok(Event::InitApply(secret) | Event::Apply(secret) | Event::Delete(secret)) => {
+                    Some(secret)
+                },
+                Ok(Event::Init | Event::InitDone) => None,
                 Err(error) => {
                     let text = runtime_kit::chain(&error).to_string();
                     tracing::debug!(namespace, error = text, "cannot watch Secrets");
@@ -187,7 +191,18 @@ fn watch_secrets(client: Client, namespace: String) -> impl Stream<Item = Object
             }
         }
     });
-    metadata.filter_map(ready)
+    touched.filter_map(ready)
+}
+
+/// Replaces the Secret of an event with its metadata, which even an unreadable one has.
+fn with_metadata(event: Event<Decoded<PartialObjectMeta<Secret>>>) -> Event<ObjectMeta> {
+    match event {
+        Event::Init => Event::Init,
+        Event::InitApply(secret) => Event::InitApply(identity(&secret).clone()),
+        Event::InitDone => Event::InitDone,
+        Event::Apply(secret) => Event::Apply(identity(&secret).clone()),
+        Event::Delete(secret) => Event::Delete(identity(&secret).clone()),
+    }
 }
 
 fn is_forbidden(error: &watcher::Error) -> bool {
@@ -201,8 +216,6 @@ fn is_forbidden(error: &watcher::Error) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use crawl_api::proxy::{Auth, CloudInit, ProxySpec, SecretKeyRef, SecretRef};
     use kube::core::Status;
     use kube::runtime::reflector;
@@ -256,7 +269,7 @@ mod tests {
         let mut references = References::default();
         let mut namespaces = Vec::new();
         for proxy in &all {
-            writer.apply_watcher_event(&watcher::Event::Apply(Proxy::clone(proxy)));
+            writer.apply_watcher_event(&Event::Apply(Proxy::clone(proxy)));
             namespaces.extend(references.apply(&Change::Applied(Arc::clone(proxy))));
         }
         assert_eq!(namespaces, ["a", "b"]);
@@ -272,7 +285,7 @@ mod tests {
         assert_eq!(found("s"), ["auth", "boot"]);
         assert_eq!(found("made-proxy-auth"), ["made"]);
         assert!(found("other").is_empty());
-        writer.apply_watcher_event(&watcher::Event::Apply(proxy("a", "auth", |_| {})));
+        writer.apply_watcher_event(&Event::Apply(proxy("a", "auth", |_| {})));
         assert_eq!(found("s"), ["boot"]);
         let with_generated_secret = &all[2];
         let without_secret = &all[3];

@@ -221,7 +221,7 @@ mod tests {
         let opened = open(encrypted(StoreUrl::Redb(path.clone())), ready(), &clock)
             .await
             .unwrap();
-        let put = aggregated_api::store::Op::Put("/a".into(), "swordfish".into());
+        let put = Op::Put("/a".into(), "swordfish".into());
         opened.store.txn(Vec::new(), vec![put]).await.unwrap();
         drop(opened);
         // Without the configuration, the value cannot be read, and the error names the missing key.

@@ -24,7 +24,7 @@ use crate::gc::{self, Collector};
 use crate::health::{Engine, VerdictChanges};
 use crate::lease_api_client::LeaseApi;
 use crate::providers::Providers;
-use crate::secret_watch::{objects_with_changed_secrets, objects_with_changed_secrets_and};
+use crate::secret_watch::objects_with_changed_secrets;
 use crate::watch::SharedWatch;
 use crate::{metrics, pool, provider_credentials_watch, proxy};
 
@@ -172,8 +172,10 @@ impl Fleet {
         let (retry, proxies_to_retry) = mpsc::unbounded_channel();
         let credentials_watch =
             provider_credentials_watch::run(Arc::clone(&proxy_context), providers, clock, retry);
+        let secret_cache = Some(Arc::clone(&proxy_context.secrets));
         let proxy_triggers = select_all([
-            objects_with_changed_secrets(client.clone(), &proxies).boxed(),
+            objects_with_changed_secrets(client.clone(), &proxies, secret_cache, |_| Vec::new())
+                .boxed(),
             UnboundedReceiverStream::new(proxies_to_retry).boxed(),
             ReceiverStream::new(verdicts).boxed(),
         ]);
@@ -182,7 +184,7 @@ impl Fleet {
 
         let context = Arc::clone(&pool_context);
         let pools_with_changed_secrets =
-            objects_with_changed_secrets_and(client, &pools, move |secret| {
+            objects_with_changed_secrets(client, &pools, None, move |secret| {
                 context.record_secret_change(secret)
             });
         let mut pool_triggers = select_all([pools_with_changed_secrets.boxed()]);

@@ -20,6 +20,7 @@ use crate::lease_api_client::LeaseApi;
 use crate::metrics::Replacements;
 use crate::object_state::ObjectStates;
 use crate::providers::{Middleware, Providers};
+use crate::secret_cache::SecretCache;
 
 /// The times between two passes over a Proxy that does not change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -65,6 +66,8 @@ pub struct Context {
     pub(super) in_memory: InMemoryStates,
     /// The failed passes and the last write of each Proxy.
     pub(super) states: ObjectStates,
+    /// The Secrets that earlier passes have read.
+    pub(crate) secrets: Arc<SecretCache>,
     /// The metrics that count replacements.
     pub(crate) replacements: Replacements,
 }
@@ -95,6 +98,7 @@ impl Context {
             health,
             leases,
             events,
+            secrets: Arc::new(SecretCache::new(Arc::clone(&clock))),
             clock,
             settings,
             in_memory: InMemoryStates::default(),

@@ -19,11 +19,13 @@ use super::act::{self, ActionResult, Effect, Ending};
 use super::context::Context;
 use super::failed_creates::CreateFailure;
 use super::failure::Error;
+use super::observed::Observed;
 use super::plan::{self, Action};
 use super::probes::update_probes;
+use super::secret_reader::SecretReader;
 use super::state::ProxyState;
 use super::status::{self, Pass};
-use super::{first_probe, object, own_metadata, read};
+use super::{first_probe, instance, object, own_metadata, read};
 use crate::post_params;
 use crate::watch::exists;
 
@@ -64,8 +66,8 @@ pub fn error_policy(proxy: Arc<Proxy>, error: &Error, ctx: Arc<Context>) -> Next
     Next::requeue(delay)
 }
 
-/// The time until the next pass if the cached Proxy lacks the operator's own last write. Usually
-/// the watch delivers that write sooner, which also starts a pass.
+/// The time until the next pass if the cached Proxy lacks the operator's own last write, or a cached
+/// Secret is outdated. Usually the watch delivers the change sooner, which also starts a pass.
 const CACHE_RETRY: Duration = Duration::from_secs(1);
 
 /// The number of failed passes in a row at which the log gets a warning.
@@ -86,12 +88,16 @@ async fn run_pass(ctx: &Context, proxy: &Proxy) -> Result<Next, Error> {
         return Ok(Next::requeue(CACHE_RETRY));
     }
     let now = ctx.clock.now();
-    let mut observed = read::read(ctx, proxy, now).await;
+    let mut secrets = SecretReader::new(ctx, proxy);
+    let mut observed = read::read(ctx, proxy, &mut secrets, now).await;
     let outcome = if let Some(failure) = observed.read_failure.clone() {
         ActionResult::read_failed(proxy, failure)
     } else {
         let state = ProxyState::new(proxy, &observed, now);
         let action = plan::plan(state);
+        if !is_idle(proxy, &observed, action) && !secrets.confirm().await {
+            return Ok(Next::requeue(CACHE_RETRY));
+        }
         Box::pin(act::act(ctx, proxy, &observed, state, action)).await?
     };
     let uid = proxy.uid().unwrap_or_default();
@@ -150,6 +156,13 @@ async fn run_pass(ctx: &Context, proxy: &Proxy) -> Result<Next, Error> {
         return Ok(Next::requeue(wait));
     }
     Ok(next)
+}
+
+/// Whether a pass has found that the instance and its Secrets stay as they are.
+fn is_idle(proxy: &Proxy, observed: &Observed, action: Action) -> bool {
+    matches!(action, Action::PublishEndpoint | Action::Wait)
+        && observed.auth.is_complete()
+        && instance::has_hash_of_request(proxy, observed)
 }
 
 /// Tells the budgets if the latest create has turned out to be a failure or a success.

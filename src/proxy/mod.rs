@@ -45,12 +45,15 @@ mod observed;
 mod own_metadata;
 mod probes;
 mod secret_permission;
+mod secret_reader;
 mod secrets;
 
 #[cfg(test)]
 mod calls_tests;
 #[cfg(test)]
 mod creates_tests;
+#[cfg(test)]
+mod secret_reader_tests;
 #[cfg(test)]
 mod steady_tests;
 

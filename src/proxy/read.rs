@@ -25,6 +25,7 @@ use super::failure::{ProvisioningFailure, Source};
 use super::in_memory_state::Creates;
 use super::naming::identity_tags;
 use super::observed::{self, Observed, ReconcileMode};
+use super::secret_reader::SecretReader;
 use super::{attempt, instance, instance_credentials, object};
 use crate::providers::{Instance, InstanceState, Lookup, Middleware, Provider, Tags};
 
@@ -42,9 +43,14 @@ async fn read_drain(ctx: &Context, proxy: &Proxy, now: Timestamp) -> Drain {
 }
 
 /// Reads everything that a pass needs. A failure is returned in [`Observed::read_failure`].
-pub(super) async fn read(ctx: &Context, proxy: &Proxy, now: Timestamp) -> Observed {
+pub(super) async fn read(
+    ctx: &Context,
+    proxy: &Proxy,
+    secrets: &mut SecretReader<'_>,
+    now: Timestamp,
+) -> Observed {
     let drain = read_drain(ctx, proxy, now).await;
-    match Box::pin(read_except_drain(ctx, proxy, drain.clone(), now)).await {
+    match Box::pin(read_except_drain(ctx, proxy, secrets, drain.clone(), now)).await {
         Ok(observed) => observed,
         Err(failure) => Observed {
             drain,
@@ -66,6 +72,7 @@ pub(super) async fn read(ctx: &Context, proxy: &Proxy, now: Timestamp) -> Observ
 async fn read_except_drain(
     ctx: &Context,
     proxy: &Proxy,
+    secrets: &mut SecretReader<'_>,
     drain: Drain,
     now: Timestamp,
 ) -> Result<Observed, ProvisioningFailure> {
@@ -75,7 +82,7 @@ async fn read_except_drain(
         auth,
         cloud_init,
         failure: secrets_failure,
-    } = read_secrets(ctx, proxy, now).await?;
+    } = read_secrets(ctx, proxy, secrets, now).await?;
     // A backoff because of a Secret has ended, because the Secrets were just read.
     let backoff = ctx.in_memory.backoff(proxy, ctx.clock.elapsed());
     let backing_off = backoff.is_some_and(|(_, failure)| failure.source == Source::Provider);

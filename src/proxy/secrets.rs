@@ -9,6 +9,8 @@
 //! overwrites the Secret, and what [`write_missing_marks`] writes. Every problem with a Secret
 //! becomes a [`ProvisioningFailure`], which the status shows.
 
+use std::sync::Arc;
+
 use crawl_api::logins::{LoginKind, SigningKey};
 use crawl_api::proxy::{CloudInit, Proxy, SecretVersion};
 use crawl_api::proxy_credentials::Credentials;
@@ -26,6 +28,7 @@ use super::cloud_init::{self, TemplateError, Values};
 use super::failure::{ProvisioningFailure, Source};
 use super::generated_secret::{self, Origin};
 use super::secret_permission::{self, is_controlled_by};
+use super::secret_reader::SecretReader;
 use crate::providers::Provider;
 use crate::{patch_params, post_params, references, secret_access};
 
@@ -70,6 +73,15 @@ impl ProxyAuth {
         }
     }
 
+    /// Whether nothing has to be written into the Secret.
+    pub(super) fn is_complete(&self) -> bool {
+        match self {
+            Self::NoCredentials => true,
+            Self::Credentials(found) => found.missing_marks.is_none(),
+            Self::RotationDue(_) | Self::NotGenerated | Self::Unusable(_) => false,
+        }
+    }
+
     /// Whether credentials have to be generated before the next instance is created.
     pub(super) fn must_be_generated(&self) -> bool {
         matches!(
@@ -81,7 +93,7 @@ impl ProxyAuth {
 
 /// Reads the credentials of a proxy.
 pub(super) async fn read_auth(
-    client: &Client,
+    reader: &mut SecretReader<'_>,
     proxy: &Proxy,
     now: Timestamp,
 ) -> Result<ProxyAuth, ProvisioningFailure> {
@@ -96,7 +108,7 @@ pub(super) async fn read_auth(
     } else {
         "spec.auth.secretRef.name"
     };
-    let Some(secret) = read_secret(client, proxy, field_of_name, &name).await? else {
+    let Some(secret) = read_secret(reader, proxy, field_of_name, &name).await? else {
         if generate && proxy.is_managed() {
             return Ok(ProxyAuth::NotGenerated);
         }
@@ -163,11 +175,11 @@ fn is_rotation_due(proxy: &Proxy, secret: &Secret, now: Timestamp) -> bool {
 /// none. While the credentials do not exist yet, it returns the template unchanged, and no
 /// instance is created from that, because [`ProxyAuth::must_be_generated`] is true.
 pub(super) async fn read_cloud_init(
-    client: &Client,
+    reader: &mut SecretReader<'_>,
     proxy: &Proxy,
     auth: &ProxyAuth,
 ) -> Result<Option<String>, ProvisioningFailure> {
-    let Some(template) = read_template(client, proxy).await? else {
+    let Some(template) = read_template(reader, proxy).await? else {
         return Ok(None);
     };
     let invalid =
@@ -192,7 +204,7 @@ pub(super) async fn read_cloud_init(
 
 /// Returns the cloud-init with its placeholders, from the spec or from the Secret that the spec names.
 async fn read_template(
-    client: &Client,
+    reader: &mut SecretReader<'_>,
     proxy: &Proxy,
 ) -> Result<Option<String>, ProvisioningFailure> {
     let Some(CloudInit { inline, secret_ref }) = &proxy.spec.cloud_init else {
@@ -207,7 +219,7 @@ async fn read_template(
     }
     let name_field = "spec.cloudInit.secretRef.name";
     let name = &reference.name;
-    let Some(secret) = read_secret(client, proxy, name_field, name).await? else {
+    let Some(secret) = read_secret(reader, proxy, name_field, name).await? else {
         return Err(not_found(format!(
             "Secret {name} of cloudInit does not exist: create it{RECREATED}"
         )));
@@ -237,15 +249,15 @@ pub(super) fn check_key_delivery(
 /// Reads a Secret, or returns `None` if it does not exist. `field` is the field of the Proxy from
 /// which the name comes.
 async fn read_secret(
-    client: &Client,
+    reader: &mut SecretReader<'_>,
     proxy: &Proxy,
     field: &str,
     name: &str,
-) -> Result<Option<Secret>, ProvisioningFailure> {
+) -> Result<Option<Arc<Secret>>, ProvisioningFailure> {
     if let Some(problem) = references::secret_name_problem(field, name) {
         return Err(failure(conditions::REASON_INVALID_REFERENCE, problem));
     }
-    let secret = api(client, proxy).get_opt(name).await;
+    let secret = reader.get(name).await;
     secret.map_err(|error| access_failure(proxy, name, &error))
 }
 

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -43,7 +43,10 @@ use crate::providers::{
 #[derive(Default)]
 pub(super) struct Server {
     proxies: Mutex<BTreeMap<String, Value>>,
-    secrets: Mutex<BTreeMap<String, Value>>,
+    /// By a slash and the name.
+    pub(super) secrets: Mutex<BTreeMap<String, Value>>,
+    pub(super) secret_reads: AtomicUsize,
+    pub(super) forbids_secrets: AtomicBool,
     version: AtomicUsize,
     writes: AtomicUsize,
     events: AtomicUsize,
@@ -73,6 +76,10 @@ impl Server {
             let name = sent["metadata"]["name"].as_str().unwrap();
             secrets.insert(format!("/{name}"), sent.clone());
             return (201, sent);
+        }
+        self.secret_reads.fetch_add(1, Ordering::Relaxed);
+        if self.forbids_secrets.load(Ordering::Relaxed) {
+            return error_response(403, "Forbidden");
         }
         match secrets.get(subpath) {
             Some(secret) => (200, secret.clone()),
@@ -171,9 +178,9 @@ pub(super) async fn serve(server: Arc<Server>) -> Client {
 }
 
 /// A cloud with room for one instance.
-struct Cloud {
-    clock: SteppedClock,
-    instance: Mutex<Option<Instance>>,
+pub(super) struct Cloud {
+    pub(super) clock: SteppedClock,
+    pub(super) instance: Mutex<Option<Instance>>,
     /// The number of creates and deletes.
     mutations: AtomicUsize,
     reads: AtomicUsize,
@@ -229,7 +236,7 @@ impl Provider for Cloud {
 }
 
 /// The time between two passes over a Proxy whose instance runs.
-const POLL_INTERVAL: Duration = Duration::from_mins(1);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_mins(1);
 
 /// The context of an operator that has just started.
 fn start(client: &Client, cloud: &Arc<Cloud>, server: &Server) -> Arc<Context> {
@@ -322,6 +329,13 @@ pub(super) fn new_proxy(name: &str) -> Proxy {
 async fn settled() -> (Client, Arc<Server>, Arc<Cloud>, Arc<Context>) {
     let server = Arc::new(Server::default());
     server.put(&new_proxy("p"));
+    settled_on(server).await
+}
+
+/// Like [`settled`], for a server that already has the new Proxy `p`.
+pub(super) async fn settled_on(
+    server: Arc<Server>,
+) -> (Client, Arc<Server>, Arc<Cloud>, Arc<Context>) {
     let client = serve(Arc::clone(&server)).await;
     let cloud = Arc::new(Cloud {
         clock: SteppedClock::new(Timestamp::from_second(1_000_000).unwrap()),

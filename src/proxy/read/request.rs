@@ -12,6 +12,7 @@ use crate::proxy::context::Context;
 use crate::proxy::failure::ProvisioningFailure;
 use crate::proxy::naming::{identity_tags, instance_name, tag_value};
 use crate::proxy::object;
+use crate::proxy::secret_reader::SecretReader;
 use crate::proxy::secrets::{self, ProxyAuth};
 use crate::spec_hash;
 
@@ -31,11 +32,12 @@ pub(super) struct Secrets {
 pub(super) async fn read_secrets(
     ctx: &Context,
     proxy: &Proxy,
+    reader: &mut SecretReader<'_>,
     now: Timestamp,
 ) -> Result<Secrets, ProvisioningFailure> {
-    let (auth, failure) = match read_auth(ctx, proxy, now).await {
+    let (auth, failure) = match read_auth(reader, proxy, now).await {
         Ok(auth) => {
-            let rendered = read_cloud_init(ctx, proxy, &auth).await;
+            let rendered = read_cloud_init(ctx, proxy, reader, &auth).await;
             match rendered {
                 Ok(cloud_init) => {
                     return Ok(Secrets {
@@ -69,7 +71,7 @@ pub(super) fn is_member_with_instance(proxy: &Proxy) -> bool {
 
 /// Reads the credentials that the spec asks for. A Proxy that is being deleted usually needs none.
 async fn read_auth(
-    ctx: &Context,
+    reader: &mut SecretReader<'_>,
     proxy: &Proxy,
     now: Timestamp,
 ) -> Result<ProxyAuth, ProvisioningFailure> {
@@ -79,7 +81,7 @@ async fn read_auth(
     if object::is_deleting(proxy) && !needs_key {
         return Ok(ProxyAuth::NoCredentials);
     }
-    secrets::read_auth(&ctx.client, proxy, now).await
+    secrets::read_auth(reader, proxy, now).await
 }
 
 /// Reads the cloud-init and fills in its placeholders. Returns `None` if the spec has none, or if
@@ -87,6 +89,7 @@ async fn read_auth(
 async fn read_cloud_init(
     ctx: &Context,
     proxy: &Proxy,
+    reader: &mut SecretReader<'_>,
     auth: &ProxyAuth,
 ) -> Result<Option<String>, ProvisioningFailure> {
     let Some(provider) = ctx.provider_of(proxy) else {
@@ -96,7 +99,7 @@ async fn read_cloud_init(
         return Ok(None);
     }
     secrets::check_key_delivery(proxy, provider)?;
-    secrets::read_cloud_init(&ctx.client, proxy, auth).await
+    secrets::read_cloud_init(reader, proxy, auth).await
 }
 
 /// Builds the create request that the spec asks for, or `None` for an external Proxy.
