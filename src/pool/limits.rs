@@ -59,7 +59,7 @@ pub(super) fn compute_headroom(
     expected: usize,
 ) -> Headroom {
     let PoolLimits {
-        creates_per_hour: _, // a budget of instances: see proxy::budget
+        creates_per_hour: _, // an allowance of instances: see proxy::allowance
         replicas,
         price_per_hour,
     } = limits;

@@ -173,14 +173,18 @@ impl Middleware {
     }
 
     /// Checks whether the rate limits allow a create now, without a call. Each Proxy that has to
-    /// wait gets a time of its own to try again, its *turn*. `has_searched` says whether the Proxy
+    /// wait gets a time of its own to try again, its *appointment*. `has_searched` says whether the Proxy
     /// has just searched the cloud for its instance, and so has already waited for the account's
     /// limit on calls.
     ///
     /// # Errors
     /// [`ErrorClass::RateLimited`], with the time to wait.
-    pub fn check_turn_to_create(&self, proxy_uid: &str, has_searched: bool) -> Result<(), Error> {
-        self.rate_limiter.check_turn(proxy_uid, has_searched)
+    pub fn check_appointment_to_create(
+        &self,
+        proxy_uid: &str,
+        has_searched: bool,
+    ) -> Result<(), Error> {
+        self.rate_limiter.check_appointment(proxy_uid, has_searched)
     }
 
     async fn read(&self, id: &str, priority: Priority) -> Result<Option<Instance>, Error> {

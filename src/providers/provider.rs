@@ -187,7 +187,7 @@ pub trait Provider: Send + Sync {
     }
 
     #[deprecated = "the operator calls this method of `Middleware` instead"]
-    fn check_turn_to_create(&self, _: &str, _: bool) -> Result<(), Error> {
+    fn check_appointment_to_create(&self, _: &str, _: bool) -> Result<(), Error> {
         Ok(())
     }
 

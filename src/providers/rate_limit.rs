@@ -8,17 +8,17 @@
 //! | before | call | it fails if |
 //! |---|---|---|
 //! | a read | [`RateLimiter::take`] | the account or the Proxy has no call left |
-//! | preparing a create | [`RateLimiter::check_turn`] | the Proxy has to queue; it takes nothing |
+//! | preparing a create | [`RateLimiter::check_appointment`] | the Proxy has to queue; it takes nothing |
 //! | sending a create | [`RateLimiter::take_create`] | the account has no create left |
 //! | a delete | [`RateLimiter::take_delete`] | never for lack of calls |
 //!
 //! All four also fail during a pause (see [`pauses`]). No method waits: the error says when to try
 //! again. Refused Proxies get different times, so that they do not all come back for the same call.
-//! For a read that time is a *retry time*, and for a create it is a *turn* (see [`turns`]).
+//! For a read that time is a *retry time*, and for a create it is an *appointment* (see [`appointments`]).
 
+mod appointments;
 mod pauses;
 mod rates;
-mod turns;
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -69,8 +69,8 @@ struct Usage {
     /// The latest [`ProxyUsage::retry_at`] of each priority.
     last_retry_low: Duration,
     last_retry_high: Duration,
-    /// The latest [`ProxyUsage::turn_at`].
-    last_turn: Duration,
+    /// The latest [`ProxyUsage::appointment_at`].
+    last_appointment: Duration,
     /// How many Proxies were left when those without recent calls were last removed.
     proxies_kept: usize,
     /// The end of the pause that the provider has asked for.
@@ -87,8 +87,8 @@ struct ProxyUsage {
     /// When to try again after the account had no calls left. Each Proxy gets another time, so that
     /// they do not all wait for the same call. A Proxy that tries earlier keeps its time.
     retry_at: Duration,
-    /// The Proxy's turn to create its instance.
-    turn_at: Duration,
+    /// The Proxy's appointment to create its instance.
+    appointment_at: Duration,
 }
 
 /// A token bucket that counts in time, and stores only when it is full again. If an account regains
@@ -175,7 +175,7 @@ impl RateLimiter {
     }
 
     /// Counts a create or a delete, even if the account has no calls left. The Proxy has waited for
-    /// that limit already, in the read or the turn before this write. If writes had to wait too,
+    /// that limit already, in the read or the appointment before this write. If writes had to wait too,
     /// reads would take each call that becomes available, and no Proxy would get to write.
     fn charge_write(&self, usage: &mut Usage, proxy: Option<&str>) -> Result<(), Error> {
         self.check_pause(usage)?;
@@ -346,7 +346,7 @@ impl Usage {
         if self.proxies.len() >= limit && !self.proxies.contains_key(uid) {
             self.proxies.retain(|_, proxy| {
                 let has_called = !proxy.calls.until_full(now).is_zero();
-                has_called || proxy.retry_at.max(proxy.turn_at) > now
+                has_called || proxy.retry_at.max(proxy.appointment_at) > now
             });
             self.proxies_kept = self.proxies.len();
         }

@@ -1,5 +1,5 @@
 //! Tests the rate limits of a cloud account, and the share of them that each Proxy may use. A
-//! *burst* is the number of calls that can be made without a pause, and a *turn* is the time at
+//! *burst* is the number of calls that can be made without a pause, and an *appointment* is the time at
 //! which a waiting Proxy may create its instance.
 
 use std::collections::BTreeMap;
@@ -8,7 +8,7 @@ use std::error::Error as _;
 use proptest::prelude::*;
 use runtime_kit::{Classify, SteppedClock};
 
-use super::turns::MAX_WAIT_FOR_TURN;
+use super::appointments::MAX_WAIT_FOR_APPOINTMENT;
 use super::*;
 
 const HOUR: Duration = Duration::from_hours(1);
@@ -330,17 +330,22 @@ fn a_proxy_that_could_read_can_also_write() {
     assert!(written > 0);
 }
 
-/// 5,000 Proxies queue for creates. Each gets a later turn than the one before, keeps it if it asks
-/// again, and waits at most `MAX_WAIT_FOR_TURN`. Once the account is idle, the queue starts anew, so a
-/// later Proxy does not wait behind turns that nobody uses.
+/// 5,000 Proxies queue for creates. Each gets a later appointment than the one before, keeps it if it asks
+/// again, and waits at most `MAX_WAIT_FOR_APPOINTMENT`. Once the account is idle, the queue starts anew, so a
+/// later Proxy does not wait behind appointments that nobody uses.
 #[test]
-fn each_proxy_has_its_own_turn_to_create_and_unused_turns_are_given_out_again() {
+fn each_proxy_has_its_own_appointment_to_create_and_unused_appointments_are_given_out_again() {
     let (limiter, clock) = account(Limits {
         calls: Rate::new(3_600, HOUR, u32::MAX),
         creates: Rate::new(60, Duration::from_mins(1), u32::MAX),
     });
     let has_searched = false;
-    let wait = |proxy: &str| limiter.check_turn(proxy, has_searched).err()?.retry_after();
+    let wait = |proxy: &str| {
+        limiter
+            .check_appointment(proxy, has_searched)
+            .err()?
+            .retry_after()
+    };
     let use_up_creates = || {
         while wait("first").is_none() {
             limiter.take_create(None).unwrap();
@@ -350,9 +355,9 @@ fn each_proxy_has_its_own_turn_to_create_and_unused_turns_are_given_out_again() 
     let waits: Vec<_> = (0..5_000).map(|n| wait(&n.to_string()).unwrap()).collect();
     assert!(waits[..100].windows(2).all(|pair| pair[0] < pair[1]));
     assert_eq!(wait("7"), Some(waits[7]));
-    assert_eq!(waits.last(), Some(&MAX_WAIT_FOR_TURN));
-    // None of the waiting Proxies comes back for its turn, as if all were deleted.
-    clock.advance(MAX_WAIT_FOR_TURN);
+    assert_eq!(waits.last(), Some(&MAX_WAIT_FOR_APPOINTMENT));
+    // None of the waiting Proxies comes back for its appointment, as if all were deleted.
+    clock.advance(MAX_WAIT_FOR_APPOINTMENT);
     use_up_creates();
     assert!(wait("later").unwrap() < Duration::from_secs(10));
 }

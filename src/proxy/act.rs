@@ -1,5 +1,5 @@
 //! Carries out the action that was planned for a Proxy in one *pass*, which is one reconciliation.
-//! Creating or replacing an instance needs a *budget*, a limit that the Proxy shares with others.
+//! Creating or replacing an instance needs an *allowance*, a limit that the Proxy shares with others.
 //! If that is used up, the action is *withheld*, and a harmless one takes its place.
 //!
 //! This file has the actions that write only metadata and Secrets. [`withhold`] decides whether the
@@ -25,7 +25,7 @@ use kube::ResourceExt;
 use runtime_kit::{Classify, ErrorClass};
 use serde_json::{Value, json};
 
-use super::budget::Withheld;
+use super::allowance::Withheld;
 use super::context::Context;
 use super::failure::{Error, ProvisioningFailure};
 use super::observed::Observed;
@@ -73,7 +73,7 @@ pub(super) struct ActionResult {
     pub attempt: Option<CreateAttempt>,
     /// Why the action failed, or why the instance that is gone never ran.
     pub failure: Option<ProvisioningFailure>,
-    /// A failed create that the caller records in the budgets after it has written the status.
+    /// A failed create that the caller records in the allowances after it has written the status.
     /// Before that, the pass may be repeated and would count it twice.
     pub ending: Option<Ending>,
     /// The resourceVersion of the object after the action.
@@ -106,7 +106,7 @@ pub(super) async fn act(
     state: ProxyState,
     planned: Action,
 ) -> Result<ActionResult, Error> {
-    let withheld = withhold::reserve_budget(ctx, proxy, observed, state, planned).err();
+    let withheld = withhold::reserve_allowance(ctx, proxy, observed, state, planned).err();
     let action = match withheld {
         Some(_) => plan::fallback(planned),
         None => planned,
@@ -155,7 +155,7 @@ struct Executor<'a> {
 impl Executor<'_> {
     async fn execute(&mut self, action: Action) -> Result<Effect, Error> {
         match action {
-            Action::AwaitBudget | Action::AwaitInstance | Action::AwaitDeletion => {
+            Action::AwaitAllowance | Action::AwaitInstance | Action::AwaitDeletion => {
                 Ok(Effect::Nothing)
             },
             Action::Wait | Action::Drain(_) => {
@@ -168,7 +168,7 @@ impl Executor<'_> {
             Action::AwaitRunning => self.record_instance().await,
             Action::PublishEndpoint => {
                 if self.proxy.endpoint().is_none() {
-                    self.ctx.budgets.record_running(self.proxy);
+                    self.ctx.allowances.record_running(self.proxy);
                 }
                 self.mark_secret().await;
                 self.record_instance().await

@@ -283,7 +283,7 @@ async fn a_member_that_waits_for_a_rate_limit_and_boots_slowly_costs_only_its_cr
 }
 
 #[tokio::test]
-async fn a_member_that_waits_for_a_budget_or_for_quota_costs_only_its_creates() {
+async fn a_member_that_waits_for_an_allowance_or_for_quota_costs_only_its_creates() {
     for has_unique_names in [true, false] {
         let creates_per_hour = Some(2);
         let mut test = Test::new(has_unique_names, Limits::default(), pool(creates_per_hour)).await;

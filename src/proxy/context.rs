@@ -10,7 +10,7 @@ use kube::Client;
 use kube::runtime::reflector::{ObjectRef, Store};
 use runtime_kit::{Clock, ErrorClass};
 
-use super::budget_state::Budgets;
+use super::allowance_state::Allowances;
 use super::failure::ProvisioningFailure;
 use super::in_memory_state::InMemoryStates;
 use crate::abandoned_instances::AbandonedInstances;
@@ -54,7 +54,7 @@ pub struct Context {
     pub(super) abandoned: AbandonedInstances,
     pub(super) proxies: Store<Proxy>,
     /// The limits on creating and replacing instances that several Proxies share.
-    pub(super) budgets: Budgets,
+    pub(super) allowances: Allowances,
     pub(super) providers: Providers,
     /// The engine that probes the proxies.
     pub(super) health: Engine,
@@ -92,7 +92,7 @@ impl Context {
         Self {
             client,
             abandoned,
-            budgets: Budgets::new(proxies.clone(), pools),
+            allowances: Allowances::new(proxies.clone(), pools),
             proxies,
             providers,
             health,
@@ -137,7 +137,7 @@ impl Context {
 
     /// The members that need a pass because their pool has changed.
     pub(crate) fn members_to_wake(&self, pool: &ProxyPool) -> Vec<ObjectRef<Proxy>> {
-        self.budgets.members_to_wake(pool)
+        self.allowances.members_to_wake(pool)
     }
 
     /// Forgets a Proxy that was deleted.

@@ -82,7 +82,7 @@ async fn run_pass(ctx: &Context, proxy: &Proxy) -> Result<Next, Error> {
     if ctx.states.is_outdated(proxy) {
         return Ok(Next::requeue(CACHE_RETRY));
     }
-    ctx.budgets.take_over(&*ctx.clock);
+    ctx.allowances.take_over(&*ctx.clock);
     let has_restored_metadata = Box::pin(own_metadata::restore(ctx, proxy)).await?;
     if has_restored_metadata {
         return Ok(Next::requeue(CACHE_RETRY));
@@ -165,19 +165,19 @@ fn is_idle(proxy: &Proxy, observed: &Observed, action: Action) -> bool {
         && instance::has_hash_of_request(proxy, observed)
 }
 
-/// Tells the budgets if the latest create has turned out to be a failure or a success.
+/// Tells the allowances if the latest create has turned out to be a failure or a success.
 fn record_result_of_create(
     ctx: &Context,
     proxy: &Proxy,
     status: &ProxyStatus,
     ending: Option<Ending>,
 ) {
-    let budgets = &ctx.budgets;
+    let allowances = &ctx.allowances;
     match ending {
         Some(Ending::Refused) => {
-            budgets.record_create_failure(proxy, CreateFailure::Refused, ctx.clock.elapsed());
+            allowances.record_create_failure(proxy, CreateFailure::Refused, ctx.clock.elapsed());
         },
-        Some(Ending::Early) => budgets.record_early_end(proxy, &*ctx.clock),
+        Some(Ending::Early) => allowances.record_early_end(proxy, &*ctx.clock),
         None => {},
     }
     let has_passed = status
@@ -185,7 +185,7 @@ fn record_result_of_create(
         .as_ref()
         .is_some_and(|it| it.state == BootState::Passed);
     if has_passed && proxy.is_unproven() {
-        budgets.record_first_probe(proxy);
+        allowances.record_first_probe(proxy);
     }
 }
 

@@ -17,7 +17,7 @@ use parking_lot::Mutex;
 use prometheus::Registry;
 use runtime_kit::{Clock, ErrorClass, SteppedClock};
 
-use super::budget::Budget;
+use super::allowance::Allowance;
 use super::reconcile;
 use super::steady_tests::{Server, new_proxy, serve, start_on, wrap};
 use crate::providers::{
@@ -302,15 +302,15 @@ async fn after_a_status_conflict_a_create_that_failed_later_is_subtracted_once()
     // Returns the reason for which a create is withheld, if it is.
     let reserve = |proxy: &Proxy| {
         let cloud_init_failed = false;
-        let reserved = ctx
-            .budgets
-            .try_reserve(proxy, Budget::Create, cloud_init_failed, &clock);
+        let reserved =
+            ctx.allowances
+                .try_reserve(proxy, Allowance::Create, cloud_init_failed, &clock);
         reserved.err().map(|withheld| withheld.reason)
     };
     // Two creates use up the pool's limit.
     for _ in 0..2 {
         assert_eq!(reserve(&refused), None);
-        ctx.budgets.record_created(&refused);
+        ctx.allowances.record_created(&refused);
     }
     let other = member("other");
     let another = member("another");

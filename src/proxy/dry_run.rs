@@ -4,7 +4,7 @@
 use crawl_api::conditions;
 use crawl_api::proxy::Proxy;
 
-use super::budget::Withheld;
+use super::allowance::Withheld;
 use super::observed::Observed;
 use super::plan::Action;
 

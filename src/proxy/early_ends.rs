@@ -10,7 +10,7 @@ use crawl_api::conditions as c;
 use crawl_api::proxy::Proxy;
 use jiff::Timestamp;
 
-use super::budget::Withheld;
+use super::allowance::Withheld;
 use super::failed_creates::Place;
 use crate::spec_hash;
 

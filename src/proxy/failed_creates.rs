@@ -10,7 +10,7 @@ use crawl_api::conditions as c;
 use crawl_api::proxy::Proxy;
 use kube::ResourceExt;
 
-use super::budget::Withheld;
+use super::allowance::Withheld;
 
 /// How long a failed create counts.
 const WINDOW: Duration = Duration::from_mins(15);

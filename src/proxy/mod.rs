@@ -22,10 +22,10 @@ mod state;
 mod status;
 
 // Shared by the steps.
+mod allowance;
+mod allowance_state;
 mod attempt;
 mod boot;
-mod budget;
-mod budget_state;
 pub mod cloud_init;
 mod cloud_init_errors;
 mod context;
@@ -57,8 +57,8 @@ mod secret_reader_tests;
 #[cfg(test)]
 mod steady_tests;
 
-pub(crate) use self::budget::recent_failures;
-pub use self::budget_state::withheld_members;
+pub(crate) use self::allowance::recent_failures;
+pub use self::allowance_state::withheld_members;
 pub use self::context::{Context, PollIntervals, Settings};
 pub use self::controller::{error_policy, reconcile};
 pub use self::failure::Error;

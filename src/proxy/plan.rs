@@ -3,13 +3,13 @@
 //! The arms of the `match` in [`plan`] are the rows of the action table in
 //! `docs/contributing/architecture.md`, in the same order. The first that matches applies.
 //!
-//! Creating or replacing an instance needs a *budget*, a limit that the Proxy shares with others.
+//! Creating or replacing an instance needs an *allowance*, a limit that the Proxy shares with others.
 //! While that is used up, the action is *withheld*. The *hash* is that of the request with which
 //! the instance was created, and `drift` says whether it still matches the spec.
 
 use crawl_api::proxy::TerminationCause;
 
-use super::budget::Budget;
+use super::allowance::Allowance;
 use super::instance::{InstanceDrift, ObservedInstance};
 use super::observed::ReconcileMode;
 use super::state::{Lifecycle, Prerequisite, ProviderId, ProxyState};
@@ -25,8 +25,8 @@ pub(super) enum Action {
     GenerateCredentials,
     /// Create the instance; store its id and the hash of the request.
     Create,
-    /// Wait until a budget allows the create.
-    AwaitBudget,
+    /// Wait until an allowance allows the create.
+    AwaitAllowance,
     /// Wait for the instance of a create that had no response.
     AwaitInstance,
     /// Store the id of an instance that was found by its tags.
@@ -46,7 +46,7 @@ pub(super) enum Action {
     RemoveFinalizer,
 }
 
-/// Chooses the action for a state, regardless of budgets.
+/// Chooses the action for a state, regardless of allowances.
 #[expect(
     clippy::match_same_arms,
     reason = "each arm is a row of the action table"
@@ -141,16 +141,16 @@ pub(super) fn plan(state: ProxyState) -> Action {
     }
 }
 
-/// The budget that an action needs. A replacement that has begun (`replacing`) has its budget
+/// The allowance that an action needs. A replacement that has begun (`replacing`) has its allowance
 /// already. `healthy` says whether probes succeed.
-pub(super) fn required_budget(
+pub(super) fn required_allowance(
     state: ProxyState,
     action: Action,
     replacing: bool,
     healthy: bool,
-) -> Option<Budget> {
+) -> Option<Allowance> {
     if action == Action::Create {
-        return Some(Budget::Create);
+        return Some(Allowance::Create);
     }
     if replacing {
         return None;
@@ -159,9 +159,9 @@ pub(super) fn required_budget(
     let works = healthy && matches!(state.instance, ObservedInstance::Running { .. });
     match cause {
         TerminationCause::ProvisioningTimedOut | TerminationCause::UnhealthyTimedOut => {
-            Some(Budget::Remediate)
+            Some(Allowance::Remediate)
         },
-        TerminationCause::SpecChanged if works => Some(Budget::Replace),
+        TerminationCause::SpecChanged if works => Some(Allowance::Replace),
         TerminationCause::SpecChanged
         | TerminationCause::AddressReissued
         | TerminationCause::Preempted
@@ -170,11 +170,11 @@ pub(super) fn required_budget(
     }
 }
 
-/// What a pass does instead of a withheld action. Actions that need no budget are their own
+/// What a pass does instead of a withheld action. Actions that need no allowance are their own
 /// fallback.
 pub(super) fn fallback(action: Action) -> Action {
     if action == Action::Create {
-        return Action::AwaitBudget;
+        return Action::AwaitAllowance;
     }
     match termination_cause(action) {
         Some(TerminationCause::ProvisioningTimedOut) => Action::AwaitRunning,

@@ -1,6 +1,6 @@
 //! Tests which action the controller chooses for each state of a Proxy. There is one test for each
 //! row of the action table in `docs/contributing/architecture.md`, and some properties hold for all
-//! states. A *budget* is a limit on creates or replacements that several Proxies share.
+//! states. An *allowance* is a limit on creates or replacements that several Proxies share.
 
 use std::collections::BTreeSet;
 
@@ -39,12 +39,12 @@ fn plan_with(change: impl FnOnce(&mut ProxyState)) -> Action {
     plan(state)
 }
 
-/// The action for a healthy proxy while all budgets are used up.
+/// The action for a healthy proxy while all allowances are used up.
 fn withheld(state: ProxyState) -> Action {
     let action = plan(state);
     let replacing = false;
     let healthy = true;
-    match required_budget(state, action, replacing, healthy) {
+    match required_allowance(state, action, replacing, healthy) {
         Some(_) => fallback(action),
         None => action,
     }
@@ -117,13 +117,13 @@ fn without_an_instance_the_finalizer_comes_first_then_credentials_then_the_creat
 }
 
 #[test]
-fn a_create_waits_for_its_budget() {
+fn a_create_waits_for_its_allowance() {
     let state = ProxyState {
         id: NoId,
         instance: Missing,
         ..running()
     };
-    assert_eq!(withheld(state), Action::AwaitBudget);
+    assert_eq!(withheld(state), Action::AwaitAllowance);
 }
 
 #[test]
@@ -279,7 +279,7 @@ fn a_changed_spec_drains_deletes_and_waits_until_the_instance_is_gone() {
 }
 
 #[test]
-fn a_changed_spec_waits_for_its_budget_while_the_instance_works() {
+fn a_changed_spec_waits_for_its_allowance_while_the_instance_works() {
     for drained in [false, true] {
         let state = ProxyState {
             drift: InstanceDrift::Changed,
@@ -407,7 +407,7 @@ fn the_rows_in_the_code_are_those_of_the_documented_table() {
         .filter_map(|line| line.trim().strip_prefix("// row: "))
         .collect();
     let section = page.split("## Action table of Proxy").nth(1).unwrap();
-    let table = section.split("**Budgets**").next().unwrap();
+    let table = section.split("**Allowances**").next().unwrap();
     let rows = table.lines().filter(|line| line.starts_with("| "));
     let in_page: Vec<_> = rows
         .filter_map(|line| line.split('|').nth(1))
@@ -440,7 +440,7 @@ proptest! {
             prop_assert_eq!(state.id, NoId);
             prop_assert_eq!(state.lifecycle, Lifecycle::Live);
             prop_assert_eq!(state.missing_prerequisite, None);
-            prop_assert_eq!(withheld(state), Action::AwaitBudget);
+            prop_assert_eq!(withheld(state), Action::AwaitAllowance);
         }
     }
 
@@ -455,10 +455,10 @@ proptest! {
     }
 
     #[test]
-    fn nothing_is_replaced_without_its_budget(mut state in any_state()) {
+    fn nothing_is_replaced_without_its_allowance(mut state in any_state()) {
         state.lifecycle = Lifecycle::Live;
         if let Action::Delete(cause) | Action::Drain(cause) = withheld(state) {
-            // Only an instance that has stopped, or was never in use, is replaced without a budget.
+            // Only an instance that has stopped, or was never in use, is replaced without an allowance.
             let starts = matches!(state.instance, NotVisibleYet | Starting { .. });
             let reused = state.instance == ReissuedAddress;
             let has_bad_address = reused && cause == AddressReissued;

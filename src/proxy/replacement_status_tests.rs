@@ -8,7 +8,7 @@ use crawl_api::proxy::{Auth, Phase};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use runtime_kit::ErrorClass;
 
-use super::super::budget::FleetMember;
+use super::super::allowance::FleetMember;
 use super::super::secrets::{ProxyAuth, secret_credentials};
 use super::tests::{
     NOW, at, failed, instance, new_proxy, ready_proxy, request, seen_healthy, seen_unhealthy,

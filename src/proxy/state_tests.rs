@@ -3,7 +3,7 @@
 //! starting, and 300 for being unhealthy.
 //!
 //! *Drift* means that the spec asks for another instance, which the hash of the create request
-//! shows. A *budget* is a limit on creates or replacements that several Proxies share.
+//! shows. An *allowance* is a limit on creates or replacements that several Proxies share.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ use crawl_api::{conditions, names};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::ResourceExt;
 
-use super::super::budget::Budget;
+use super::super::allowance::Allowance;
 use super::super::instance::{compute_drift, is_expected};
 use super::super::object::{may_become_visible, termination_cause};
 use super::super::plan::{self, Action};
@@ -169,35 +169,38 @@ fn created(hash: Option<&str>) -> Proxy {
 }
 
 /// A create, the replacement of a failing instance, and that of a healthy one each need their own
-/// budget. Once the status shows a termination, the replacement has begun and needs none again. At
+/// allowance. Once the status shows a termination, the replacement has begun and needs none again. At
 /// second 9,999, all timeouts have passed.
 #[test]
-fn a_budget_is_needed_once_for_each_create_and_replacement() {
+fn an_allowance_is_needed_once_for_each_create_and_replacement() {
     let running = observed(InstanceState::Running, Some("127.1.1.1"));
     let starting = observed(InstanceState::Provisioning, None);
     let none = Observed {
         instance: None,
         ..running.clone()
     };
-    let budget = |observed: &Observed, proxy: &Proxy| {
+    let allowance = |observed: &Observed, proxy: &Proxy| {
         let state = ProxyState::new(proxy, observed, at(9_999));
         let replacing = termination_cause(proxy).is_some();
         let action = plan::plan(state);
-        plan::required_budget(state, action, replacing, proxy.is_healthy())
+        plan::required_allowance(state, action, replacing, proxy.is_healthy())
     };
-    assert_eq!(budget(&none, &proxy()), Some(Budget::Create));
-    assert_eq!(budget(&running, &created(None)), None);
-    assert_eq!(budget(&starting, &created(None)), Some(Budget::Remediate));
+    assert_eq!(allowance(&none, &proxy()), Some(Allowance::Create));
+    assert_eq!(allowance(&running, &created(None)), None);
+    assert_eq!(
+        allowance(&starting, &created(None)),
+        Some(Allowance::Remediate)
+    );
 
     let mut unhealthy = created(None);
     unhealthy_since(&mut unhealthy, 0, conditions::REASON_CONNECT_FAILED);
-    assert_eq!(budget(&running, &unhealthy), Some(Budget::Remediate));
+    assert_eq!(allowance(&running, &unhealthy), Some(Allowance::Remediate));
     terminate(&mut unhealthy, TerminationCause::UnhealthyTimedOut);
-    assert_eq!(budget(&running, &unhealthy), None, "it has begun");
+    assert_eq!(allowance(&running, &unhealthy), None, "it has begun");
 
     let mut changed = created(Some("v1:other"));
     assert_eq!(
-        budget(&running, &changed),
+        allowance(&running, &changed),
         None,
         "an instance that does not work is replaced at once"
     );
@@ -209,11 +212,11 @@ fn a_budget_is_needed_once_for_each_create_and_replacement() {
     );
     let list = &mut changed.status.as_mut().unwrap().conditions;
     conditions::set(list, update, None, at(0));
-    assert_eq!(budget(&running, &changed), Some(Budget::Replace));
+    assert_eq!(allowance(&running, &changed), Some(Allowance::Replace));
     terminate(&mut changed, TerminationCause::SpecChanged);
-    assert_eq!(budget(&running, &changed), None, "it has begun");
+    assert_eq!(allowance(&running, &changed), None, "it has begun");
     changed.metadata.deletion_timestamp = Some(Time(at(0)));
-    assert_eq!(budget(&none, &changed), None);
+    assert_eq!(allowance(&none, &changed), None);
 }
 
 #[test]
@@ -278,8 +281,8 @@ fn an_unhealthy_instance_whose_delete_was_sent_is_not_used_again() {
     assert_eq!(plan::plan(state), action);
     let replacing = true;
     let healthy = false;
-    let budget = plan::required_budget(state, action, replacing, healthy);
-    assert_eq!(budget, None, "it has begun");
+    let allowance = plan::required_allowance(state, action, replacing, healthy);
+    assert_eq!(allowance, None, "it has begun");
 }
 
 #[test]

@@ -15,7 +15,7 @@ use crawl_api::proxy_secret::ProxySecret;
 use jiff::Timestamp;
 
 use super::act::Effect;
-use super::budget::{self, Withheld};
+use super::allowance::{self, Withheld};
 use super::drain::{self, Drain};
 use super::failure::ProvisioningFailure;
 use super::instance::InstanceDrift;
@@ -241,7 +241,7 @@ impl Builder<'_> {
             | TerminationCause::SpecChanged
             | TerminationCause::ObjectDeleted => return,
         };
-        let recent = budget::recent_failures(&self.status.instance_failures, now);
+        let recent = allowance::recent_failures(&self.status.instance_failures, now);
         let mut failures: Vec<_> = recent.cloned().collect();
         // The oldest entries make room for the new one.
         let too_many = failures.len().saturating_sub(MAX_INSTANCE_FAILURES - 1);
@@ -273,7 +273,7 @@ impl Builder<'_> {
                 "spec.paused is set: the instance is left alone until it is unset",
             ),
             (_, Some(withheld)) => (withheld.reason, withheld.message.as_str()),
-            // This pass has not checked the budgets.
+            // This pass has not checked the allowances.
             (ReconcileMode::BackingOff, None) => return,
             (_, None) => {
                 self.remove(c::WITHHELD);
@@ -324,7 +324,7 @@ impl Builder<'_> {
             | Action::AddFinalizer
             | Action::GenerateCredentials
             | Action::Create
-            | Action::AwaitBudget
+            | Action::AwaitAllowance
             | Action::AwaitInstance
             | Action::StoreId
             | Action::StoreHash

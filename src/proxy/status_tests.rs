@@ -853,7 +853,7 @@ fn withheld_leaves_the_other_conditions_unchanged_and_is_removed_later() {
     assert_eq!(status.phase, Phase::Ready, "it goes on working");
     proxy.status = Some(status);
 
-    // A pass during a backoff does not check the budgets, so it removes nothing.
+    // A pass during a backoff does not check the allowances, so it removes nothing.
     let backing_off = Observed::empty(ReconcileMode::BackingOff);
     let status = status_after(&proxy, &backing_off, Action::Wait);
     assert_eq!(
@@ -878,7 +878,7 @@ fn a_withheld_create_keeps_the_reason_of_provisioned() {
     };
     let withheld = |proxy: &Proxy| {
         let reason = c::REASON_MASS_EXTERNAL_DELETION;
-        after_withheld(proxy, &none, Action::AwaitBudget, reason)
+        after_withheld(proxy, &none, Action::AwaitAllowance, reason)
     };
     let status = withheld(&proxy);
     assert_eq!(

@@ -22,7 +22,7 @@ use crate::proxy::{attempt, instance};
 use crate::{post_params, spec_hash};
 
 impl Executor<'_> {
-    /// Creates the instance, and records the result in the budgets. If the provider fails, the
+    /// Creates the instance, and records the result in the allowances. If the provider fails, the
     /// error is put into `self.failure`.
     pub(super) async fn create(&mut self) -> Result<Effect, Error> {
         let (Some(request), Some(provider)) =
@@ -31,9 +31,9 @@ impl Executor<'_> {
             return Ok(Effect::Nothing);
         };
         let uid = self.proxy.uid().unwrap_or_default();
-        // Creates queue for the provider's rate limit. Whether it is this Proxy's turn is checked
+        // Creates queue for the provider's rate limit. Whether it is this Proxy's appointment is checked
         // first, or each Proxy that waits would store an attempt in its status again and again.
-        if let Err(error) = provider.check_turn_to_create(&uid, self.observed.has_searched) {
+        if let Err(error) = provider.check_appointment_to_create(&uid, self.observed.has_searched) {
             self.record_failed_create(error);
             return Ok(Effect::Nothing);
         }
@@ -56,7 +56,7 @@ impl Executor<'_> {
                 return Ok(Effect::Nothing);
             },
         };
-        self.ctx.budgets.record_created(self.proxy);
+        self.ctx.allowances.record_created(self.proxy);
         if let Some(warning) = provider.warning(request) {
             tracing::warn!(target: LOG_TARGET, warning, "the new instance will probably not work");
             let reason = conditions::REASON_PROVIDER_WARNING;
@@ -76,10 +76,10 @@ impl Executor<'_> {
         })
     }
 
-    /// Records a failed create in the budgets and in `self.failure`.
+    /// Records a failed create in the allowances and in `self.failure`.
     fn record_failed_create(&mut self, error: providers::Error) {
         let failure = ProvisioningFailure::from(error);
-        self.ctx.budgets.record_create_failure(
+        self.ctx.allowances.record_create_failure(
             self.proxy,
             classify_create_failure(failure.class),
             self.ctx.clock.elapsed(),
@@ -149,7 +149,7 @@ impl Executor<'_> {
         let Some(instance) = &self.observed.instance else {
             return Ok(Effect::Nothing);
         };
-        self.ctx.budgets.record_created(self.proxy);
+        self.ctx.allowances.record_created(self.proxy);
         if let Some(hash) = instance::tagged_hash(instance) {
             self.write_hash(&hash).await?;
         }

@@ -1,7 +1,7 @@
 //! The actions at the end of an instance: deleting it, forgetting one that is gone, and removing
 //! the finalizer of its Proxy. Each takes a *pass* of its own, which is one reconciliation.
 //!
-//! The *budgets* limit creates and replacements, and are told about lost instances and failed creates.
+//! The *allowances* limit creates and replacements, and are told about lost instances and failed creates.
 
 use crawl_api::proxy::{DeletionPolicy, Proxy, TerminationCause};
 use crawl_api::{conditions, names};
@@ -38,15 +38,17 @@ impl Executor<'_> {
     }
 
     /// Records why an instance is gone: somebody else may have deleted it, or its create may have
-    /// failed. The budgets count both. `Effect::InstanceGone` then removes its id from the status.
+    /// failed. The allowances count both. `Effect::InstanceGone` then removes its id from the status.
     pub(super) async fn handle_gone_instance(&mut self) -> Effect {
         let cause = object::termination_cause(self.proxy);
         if self.was_deleted_by_others() || cause == Some(TerminationCause::InstanceLost) {
-            self.ctx.budgets.record_lost(self.proxy, &*self.ctx.clock);
+            self.ctx
+                .allowances
+                .record_lost(self.proxy, &*self.ctx.clock);
         }
         self.failure = self.read_operation_error().await;
         self.ctx
-            .budgets
+            .allowances
             .record_gone(self.proxy, self.ctx.clock.elapsed());
         let class = self.failure.as_ref().map(|failure| failure.class);
         let creates = if class == Some(ErrorClass::Quota) {
@@ -96,7 +98,7 @@ impl Executor<'_> {
     pub(super) async fn remove_finalizer(&mut self) -> Result<Effect, Error> {
         let abandoned = self.proxy.spec.deletion_policy == DeletionPolicy::Abandon;
         if !abandoned {
-            self.ctx.budgets.cancel_create(self.proxy);
+            self.ctx.allowances.cancel_create(self.proxy);
         }
         if !object::has_finalizer(self.proxy) {
             return Ok(Effect::FinalizerRemoved);
@@ -119,7 +121,7 @@ impl Executor<'_> {
         // deleted Proxy, so the failed create is counted here.
         if boot::had_ended_early_when_deleted(self.proxy, self.observed) {
             let clock = &*self.ctx.clock;
-            self.ctx.budgets.record_early_end(self.proxy, clock);
+            self.ctx.allowances.record_early_end(self.proxy, clock);
         }
         Ok(Effect::FinalizerRemoved)
     }

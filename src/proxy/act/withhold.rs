@@ -1,32 +1,32 @@
 //! Decides whether the action that was planned for a Proxy may run now, or is *withheld*. Creating
-//! or replacing an instance needs a *budget*, a limit that the Proxy shares with others.
+//! or replacing an instance needs an *allowance*, a limit that the Proxy shares with others.
 
 use crawl_api::conditions;
 use crawl_api::proxy::{Proxy, TerminationCause};
 
-use crate::proxy::budget::Withheld;
+use crate::proxy::allowance::Withheld;
 use crate::proxy::context::Context;
 use crate::proxy::observed::Observed;
 use crate::proxy::plan::{self, Action};
 use crate::proxy::state::ProxyState;
 use crate::proxy::{dry_run, object};
 
-/// Reserves the budget that an action needs, if it needs one.
+/// Reserves the allowance that an action needs, if it needs one.
 ///
 /// # Errors
-/// The action is withheld, because a Secret cannot be used, this is a dry run, or the budget is
-/// used up. The budget comes last, so that a withheld action reserves nothing.
-pub(super) fn reserve_budget(
+/// The action is withheld, because a Secret cannot be used, this is a dry run, or the allowance is
+/// used up. The allowance comes last, so that a withheld action reserves nothing.
+pub(super) fn reserve_allowance(
     ctx: &Context,
     proxy: &Proxy,
     observed: &Observed,
     state: ProxyState,
     planned: Action,
 ) -> Result<(), Withheld> {
-    // Once the status shows a replacement, the budgets count it without its reservation.
+    // Once the status shows a replacement, the allowances count it without its reservation.
     let replacing = object::termination_cause(proxy).is_some();
     if replacing {
-        ctx.budgets.confirm_replacement(proxy);
+        ctx.allowances.confirm_replacement(proxy);
     }
     if let Some(failure) = &observed.secrets_failure {
         return Err(Withheld {
@@ -35,16 +35,18 @@ pub(super) fn reserve_budget(
             retry_after: failure.retry_after,
         });
     }
-    let budget = plan::required_budget(state, planned, replacing, probably_works(proxy));
+    let allowance = plan::required_allowance(state, planned, replacing, probably_works(proxy));
     let removes_instance = matches!(planned, Action::Delete(_))
         || matches!(planned, Action::Drain(cause) if cause != TerminationCause::ObjectDeleted);
-    if ctx.settings.dry_run && (removes_instance || budget.is_some()) {
+    if ctx.settings.dry_run && (removes_instance || allowance.is_some()) {
         return Err(dry_run::withhold(proxy, observed, planned));
     }
-    let Some(budget) = budget else { return Ok(()) };
+    let Some(allowance) = allowance else {
+        return Ok(());
+    };
     let cloud_init_failed = observed.cloud_init_error.is_some();
-    ctx.budgets
-        .try_reserve(proxy, budget, cloud_init_failed, &*ctx.clock)
+    ctx.allowances
+        .try_reserve(proxy, allowance, cloud_init_failed, &*ctx.clock)
 }
 
 /// Whether the proxy is healthy, or has worked before and is unhealthy only because the target of

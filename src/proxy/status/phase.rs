@@ -56,7 +56,7 @@ impl Builder<'_> {
             Action::AddFinalizer
             | Action::GenerateCredentials
             | Action::ClearId
-            | Action::AwaitBudget => match &self.status.termination {
+            | Action::AwaitAllowance => match &self.status.termination {
                 Some(termination) if termination.cause == TerminationCause::SpecChanged => {
                     Phase::Replacing
                 },

@@ -72,7 +72,7 @@ impl Builder<'_> {
                     });
                 }
             },
-            Action::AwaitBudget => {
+            Action::AwaitAllowance => {
                 if !self.has(c::PROVISIONED) {
                     let message = "the instance is requested when the condition Withheld is gone";
                     self.set_requested(c::REASON_PENDING, message);

@@ -1,7 +1,7 @@
 //! The result of choosing a proxy for a lease: the proxy, and the step of the choice that has found it.
 //!
 //! An exit *pauses* for a while after a site has refused it, and is *bad* if it was last found banned,
-//! refused, failing or slow there. A *crawl* is a set of leases that rotate through a pool. A proxy is *spare* if a
+//! refused, failing or slow there. A *crawl* is a set of leases that rotate through a pool. A proxy is *rotatable* if a
 //! crawl may move to it: it is not a gateway, its health does not flap, and no session has its exit.
 
 use crate::allocator::model::proxy_info::ProxyId;
@@ -35,8 +35,8 @@ pub(super) enum Ground {
     /// It ranks first, and the search has found no exit that does not pause.
     BestOfPaused,
     /// It ranks first among the proxies to which a crawl may move.
-    BestSpare,
-    /// It ranks first among the spare proxies, and the pool no longer needs the present proxy of the lease.
+    BestRotatable,
+    /// It ranks first among the rotatable proxies, and the pool no longer needs the present proxy of the lease.
     InsteadOfSurplus,
     /// A crawl tries whether its bad exit has recovered.
     Trial,
@@ -65,12 +65,12 @@ impl Ground {
 
     /// Whether the proxy was chosen for its rank among the others, and not for a special reason such as a session.
     pub(super) fn is_ranking(self) -> bool {
-        matches!(self, Self::Best | Self::BestUnpaused | Self::BestOfPaused) || self.is_spare()
+        matches!(self, Self::Best | Self::BestUnpaused | Self::BestOfPaused) || self.is_rotatable()
     }
 
     /// Whether the choice was among the proxies to which a crawl may move.
-    pub(super) fn is_spare(self) -> bool {
-        matches!(self, Self::BestSpare | Self::InsteadOfSurplus)
+    pub(super) fn is_rotatable(self) -> bool {
+        matches!(self, Self::BestRotatable | Self::InsteadOfSurplus)
     }
 
     /// The ground in words, for the debug log.
@@ -96,7 +96,7 @@ impl Ground {
             Self::BestOfPaused => {
                 "all free exits that were searched pause for the site, so the ranking alone decides"
             },
-            Self::BestSpare => {
+            Self::BestRotatable => {
                 "the crawl rotates, and it ranks first among the good proxies that the site does not refuse"
             },
             Self::InsteadOfSurplus => {

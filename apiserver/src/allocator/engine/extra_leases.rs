@@ -32,7 +32,7 @@ impl State {
             .sites
             .refusal_states(&request.namespace, domain, self.now);
         due + self.proxies.count_wanted(&facts, most - due, |it| {
-            it.is_spare && it.leases == 0 && refusal_state(it.exit) == RefusalState::Open
+            it.is_rotatable && it.leases == 0 && refusal_state(it.exit) == RefusalState::Open
         })
     }
 

@@ -11,7 +11,7 @@
 //!
 //! [`super::exchange`] carries out a move to another proxy. A *visit* is the time that a lease spends on one exit.
 //!
-//! An exit is *bad* if it was last found banned, refused, failing or slow for the site. A proxy is *spare* if it is not
+//! An exit is *bad* if it was last found banned, refused, failing or slow for the site. A proxy is *rotatable* if it is not
 //! a gateway, its health does not flap, and no session has its exit.
 
 use std::time::Duration;
@@ -190,7 +190,7 @@ impl State {
             }
         }
         if is_surplus {
-            let next = self.choose_spare(facts, |_| true)?;
+            let next = self.choose_rotatable(facts, |_| true)?;
             return Some(Plan::Exchange(Ground::InsteadOfSurplus.of(next)));
         }
         let can_rotate = spreads && !is_gateway;
@@ -291,12 +291,12 @@ impl State {
         if is_trial_due && let Some(bad) = self.choose_bad(facts) {
             return Some(Ground::Trial.of(bad));
         }
-        let spare = self.choose_spare(facts, |it| !it.is_bad && it.leases < on_present_exit)?;
-        Some(Ground::BestSpare.of(spare))
+        let spare = self.choose_rotatable(facts, |it| !it.is_bad && it.leases < on_present_exit)?;
+        Some(Ground::BestRotatable.of(spare))
     }
 
-    /// The best spare proxy that `is_wanted` accepts, and whose exit the site does not refuse.
-    fn choose_spare(
+    /// The best rotatable proxy that `is_wanted` accepts, and whose exit the site does not refuse.
+    fn choose_rotatable(
         &mut self,
         facts: &LeaseFacts<'_>,
         is_wanted: impl Fn(Candidate<'_>) -> bool,
@@ -306,7 +306,7 @@ impl State {
             self.sites
                 .refusal_states(&request.namespace, request.target.as_ref()?, self.now);
         self.proxies.choose(facts, Search::Short, |it| {
-            it.is_spare && is_wanted(it) && refusal_state(it.exit) == RefusalState::Open
+            it.is_rotatable && is_wanted(it) && refusal_state(it.exit) == RefusalState::Open
         })
     }
 

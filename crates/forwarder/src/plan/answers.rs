@@ -20,7 +20,7 @@ use super::choice::is_held_back;
 use super::lease::{ExitIdentity, ExitStatus, Lease, LeaseId, SiteCooldown};
 use super::request::{Purpose, Request, Step, Wait, WaiterId};
 use super::route::{RequestId, RouteId, Visit};
-use super::speed::VisitTimes;
+use super::speed::StayTimes;
 use super::state::State;
 use crate::refusal::ForwarderRefusal;
 
@@ -62,7 +62,7 @@ impl State {
             backoff: request.backoff,
             replaces: request.replaces,
             has_worked: false,
-            times: VisitTimes::default(),
+            times: StayTimes::default(),
             had_single_attempt: false,
             refused_at: None,
             began_as_spare: request.purpose == Purpose::Spare,

@@ -12,7 +12,7 @@ use crawl_api::lease::LeasedProxy;
 use crawl_api::lease_report::LeaseBinding;
 use lease_client::Outlook;
 
-use super::speed::VisitTimes;
+use super::speed::StayTimes;
 use crate::destination::Destination;
 use crate::refusal::ForwarderRefusal;
 use crate::retry::LeaseBackoff;
@@ -128,7 +128,7 @@ pub(super) struct Lease {
     /// Whether a client of `/turn` has loaded a page through it.
     pub(super) has_worked: bool,
     /// How long its pages have taken.
-    pub(super) times: VisitTimes,
+    pub(super) times: StayTimes,
     /// Whether it has carried a turn that could not have been repeated through another exit.
     pub(super) had_single_attempt: bool,
     /// When a client has reported a refusal, if that was its last report.

@@ -1,7 +1,7 @@
 //! Decides when a lease *offers* its exit to the server. The server then exchanges it for another exit, gives it to a
 //! waiting lease, or lets the lease keep it. That spreads a crawl over the whole pool.
 //!
-//! A *route* is the set of leases that the connections of one user name use. A *visit* is the time that a lease spends on
+//! A *route* is the set of leases that the connections of one user name use. A *stay* is the time that a lease spends on
 //! one exit, and a *turn* is the moment at which its pace allows a request. A *spare* lease is one that its route could do
 //! without.
 //!
@@ -23,15 +23,15 @@ use super::room::is_spare;
 use super::route::Route;
 use super::state::State;
 
-/// A lease wants another exit once it has had `VISIT_CONNECTIONS` connections and `SHORTEST_VISIT` has passed.
-const VISIT_CONNECTIONS: u64 = 10;
-const SHORTEST_VISIT: Duration = Duration::from_secs(5);
+/// A lease wants another exit once it has had `STAY_CONNECTIONS` connections and `SHORTEST_STAY` has passed.
+const STAY_CONNECTIONS: u64 = 10;
+const SHORTEST_STAY: Duration = Duration::from_secs(5);
 /// The time after which it wants another exit, however few connections it has had.
-const LONGEST_VISIT: Duration = Duration::from_mins(1);
+const LONGEST_STAY: Duration = Duration::from_mins(1);
 /// The time that a lease stays on its exit before it may ask for another one, if it was requested as a spare. This is less
-/// than `SHORTEST_VISIT`, because the leases for a burst of connections are granted together, but must change their exits
+/// than `SHORTEST_STAY`, because the leases for a burst of connections are granted together, but must change their exits
 /// one after the other.
-const SHORTEST_VISIT_OF_SPARE: Duration = Duration::from_secs(3);
+const SHORTEST_STAY_OF_SPARE: Duration = Duration::from_secs(3);
 /// The wait for its next turn above which a lease wants another exit, if connections wait for the pace.
 const LONG_WAIT: Duration = Duration::from_millis(500);
 /// While exchanges succeed, a route wants other exits when fewer than one lease in `READY_SHARE` could send at once, even
@@ -148,9 +148,9 @@ fn continue_offer(state: &State, route: &Route, now: Duration) -> Option<Action>
         }
         // A route's last lease waits longer for its next offer, because emptying it holds up new connections.
         let time = if is_spare(state, id, route, now) {
-            SHORTEST_VISIT
+            SHORTEST_STAY
         } else {
-            LONGEST_VISIT
+            LONGEST_STAY
         };
         (now >= until).then_some(Action::Stay(id, time))
     })
@@ -255,26 +255,26 @@ fn is_far_from_next_turn(route: &Route, lease: &Lease, now: Duration) -> bool {
     is_far && is_idle(route, lease, now) && lease.total_connections > 0
 }
 
-/// Whether a lease has been on its exit for the shortest time of a visit.
+/// Whether a lease has been on its exit for the shortest time of a stay.
 fn has_stayed_enough(lease: &Lease, now: Duration) -> bool {
-    let shortest_visit = if lease.began_as_spare {
-        SHORTEST_VISIT_OF_SPARE
+    let shortest_stay = if lease.began_as_spare {
+        SHORTEST_STAY_OF_SPARE
     } else {
-        SHORTEST_VISIT
+        SHORTEST_STAY
     };
-    now >= lease.granted_at + shortest_visit
+    now >= lease.granted_at + shortest_stay
 }
 
 /// Returns why a lease wants another exit, if it does.
 fn find_wish(candidate: &Candidate<'_>, is_spare: bool, now: Duration) -> Option<Wish> {
     let lease = candidate.lease;
     let holds_up_nobody = is_spare || lease.open_connections <= 1;
-    let has_had_connections = lease.total_connections >= VISIT_CONNECTIONS && holds_up_nobody;
+    let has_had_connections = lease.total_connections >= STAY_CONNECTIONS && holds_up_nobody;
     if lease.times.is_slow {
         Some(Wish::SlowPages)
     } else if candidate.skips_wait {
         Some(Wish::LongWait)
-    } else if has_had_connections || now >= lease.granted_at + LONGEST_VISIT {
+    } else if has_had_connections || now >= lease.granted_at + LONGEST_STAY {
         Some(Wish::UsedUp)
     } else {
         None
@@ -322,7 +322,7 @@ impl State {
             route.next_offer = now + pause.unwrap_or(MAX_PAUSE).clamp(MIN_PAUSE, MAX_PAUSE);
             if let Some(lease) = self.lease_mut(offer.lease) {
                 lease.offer = None;
-                lease.next_offer = now + SHORTEST_VISIT;
+                lease.next_offer = now + SHORTEST_STAY;
             }
         } else if offer.is_dry_run {
             // The server would take the exit, so the lease is emptied for the real offer.
@@ -332,7 +332,7 @@ impl State {
                     until: last_turn.clamp(now, now + wait) + EMPTYING_TIME,
                     only_if_needed: offer.request.only_if_needed,
                 });
-                lease.next_offer = now + SHORTEST_VISIT;
+                lease.next_offer = now + SHORTEST_STAY;
             }
         } else {
             // The lease has left its exit.

@@ -29,9 +29,9 @@ pub(super) struct PageTimes {
     latest: VecDeque<f64>,
 }
 
-/// How long the requests of a lease have taken on its present exit. Its stay there is called a *visit*.
+/// How long the requests of a lease have taken on its present exit.
 #[derive(Default)]
-pub(super) struct VisitTimes {
+pub(super) struct StayTimes {
     pages: usize,
     fastest_page: Option<f64>,
     /// The total time of first attempts that got no response. Retries do not count, because their page may be what hangs.
@@ -41,34 +41,31 @@ pub(super) struct VisitTimes {
 
 impl PageTimes {
     /// Records a page that has come, and judges its exit anew.
-    pub(super) fn add_page(&mut self, visit: &mut VisitTimes, seconds: f64) {
-        visit.pages += 1;
-        visit.fastest_page = Some(visit.fastest_page.map_or(seconds, |it| it.min(seconds)));
-        visit.is_slow = self.is_slow(visit);
+    pub(super) fn add_page(&mut self, stay: &mut StayTimes, seconds: f64) {
+        stay.pages += 1;
+        stay.fastest_page = Some(stay.fastest_page.map_or(seconds, |it| it.min(seconds)));
+        stay.is_slow = self.is_slow(stay);
         self.latest.truncate(COMPARED_PAGES - 1);
         self.latest.push_front(seconds);
     }
 
     /// Records a request that has got no response, and judges its exit anew.
-    pub(super) fn add_loss(&self, visit: &mut VisitTimes, seconds: f64) {
-        visit.lost_seconds += seconds;
-        visit.is_slow = self.is_slow(visit);
+    pub(super) fn add_loss(&self, stay: &mut StayTimes, seconds: f64) {
+        stay.lost_seconds += seconds;
+        stay.is_slow = self.is_slow(stay);
     }
 
-    fn is_slow(&self, visit: &VisitTimes) -> bool {
+    fn is_slow(&self, stay: &StayTimes) -> bool {
         // One slow page may just be a large one, so even the fastest of several must be slow.
-        let fastest = visit
-            .fastest_page
-            .filter(|_| visit.pages > 1)
-            .unwrap_or(0.0);
+        let fastest = stay.fastest_page.filter(|_| stay.pages > 1).unwrap_or(0.0);
         // Most exits are below both minimums, which saves sorting the times.
-        let may_be_slow = fastest > SHORTEST_SLOW_PAGE || visit.lost_seconds > SHORTEST_LOSS;
+        let may_be_slow = fastest > SHORTEST_SLOW_PAGE || stay.lost_seconds > SHORTEST_LOSS;
         if !may_be_slow || self.latest.len() < FEWEST_PAGES {
             return false;
         }
         let slow_page = self.slow_page_seconds();
         let large_loss = SHORTEST_LOSS.max(LOST_PAGES * slow_page);
-        fastest > slow_page || visit.lost_seconds > large_loss
+        fastest > slow_page || stay.lost_seconds > large_loss
     }
 
     /// Returns the seconds above which a page is slow. At least one page must have come.
@@ -90,25 +87,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn visits_are_judged_as_in_the_shared_cases() {
+    fn stays_are_judged_as_in_the_shared_cases() {
         let cases = include_str!("../../../../testing/speed-cases.json");
         for case in serde_json::from_str::<Vec<Value>>(cases).unwrap() {
             let seconds = |field: &str| from_value::<Vec<f64>>(case[field].clone()).unwrap();
             let others: Vec<(usize, f64)> = from_value(case["others"].clone()).unwrap();
             let mut times = PageTimes::default();
-            let mut visit = VisitTimes::default();
+            let mut stay = StayTimes::default();
             for (count, seconds) in others {
                 for _ in 0..count {
-                    times.add_page(&mut VisitTimes::default(), seconds);
+                    times.add_page(&mut StayTimes::default(), seconds);
                 }
             }
             for seconds in seconds("pages") {
-                times.add_page(&mut visit, seconds);
+                times.add_page(&mut stay, seconds);
             }
             for seconds in seconds("lost") {
-                times.add_loss(&mut visit, seconds);
+                times.add_loss(&mut stay, seconds);
             }
-            assert_eq!(case["slow"], visit.is_slow, "{case}");
+            assert_eq!(case["slow"], stay.is_slow, "{case}");
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Explains for the debug log why a lease does not get each of the proxies that were not chosen. In a large pool,
 //! only a sample of the proxies is explained.
 //!
-//! Proxies are ordered by a *ranking*, whose criteria are those of [`Criterion`]. A proxy is *spare* if a lease that
+//! Proxies are ordered by a *ranking*, whose criteria are those of [`Criterion`]. A proxy is *rotatable* if a lease that
 //! rotates may move to it.
 
 use std::collections::HashSet;
@@ -42,7 +42,7 @@ enum Cause {
     /// The site has refused its exit, which has not worked since.
     RefusedBySite,
     /// It is a gateway, it flaps, or a session has its exit.
-    NotSpare,
+    NotRotatable,
     /// This is the first criterion in which it is worse than the chosen proxy.
     Outranked(Criterion),
     /// It ranks the same as the chosen proxy.
@@ -128,16 +128,16 @@ impl State {
             .refusal_states(&request.namespace, site, self.now);
         let is_refused = match refusal_state_of(candidate.exit) {
             RefusalState::Open => false,
-            RefusalState::Doubtful => choice.ground.is_spare(),
+            RefusalState::Doubtful => choice.ground.is_rotatable(),
             RefusalState::Paused => {
-                choice.ground.is_spare() || choice.ground == Ground::BestUnpaused
+                choice.ground.is_rotatable() || choice.ground == Ground::BestUnpaused
             },
         };
         if is_refused {
             return Some(Cause::RefusedBySite);
         }
-        if choice.ground.is_spare() && !candidate.is_spare {
-            return Some(Cause::NotSpare);
+        if choice.ground.is_rotatable() && !candidate.is_rotatable {
+            return Some(Cause::NotRotatable);
         }
         let chosen = self.proxies.rank(request, choice.proxy)?;
         let passed = self.proxies.rank(request, id)?;
@@ -188,7 +188,7 @@ impl State {
             Cause::Excluded(_)
             | Cause::Unsettled
             | Cause::RefusedBySite
-            | Cause::NotSpare
+            | Cause::NotRotatable
             | Cause::Equal
             | Cause::NotReached => None,
         }
@@ -256,7 +256,7 @@ fn describe_cause(cause: Cause) -> String {
         Cause::Excluded(reason) => return describe_exclusion(reason),
         Cause::Unsettled => UNSETTLED,
         Cause::RefusedBySite => "the site has refused their exit, which has not worked since",
-        Cause::NotSpare => {
+        Cause::NotRotatable => {
             "a crawl does not move to a gateway, a flapping proxy or the exit of a session"
         },
         Cause::Outranked(Criterion::Flapping) => "flapping proxies come last",

@@ -42,9 +42,9 @@ pub(crate) struct Candidate<'a> {
     pub(crate) is_bad: bool,
     /// The leases that its exit has for the site.
     pub(crate) leases: usize,
-    /// Whether a crawl may rotate to it. Three kinds of proxies are not spare: one with the exit of a session, because
+    /// Whether a crawl may rotate to it. Three kinds of proxies are not rotatable: one with the exit of a session, because
     /// the session would have to move, one whose health flaps, and a gateway, because its traffic costs money.
-    pub(crate) is_spare: bool,
+    pub(crate) is_rotatable: bool,
 }
 
 /// What a choice has found.
@@ -105,7 +105,7 @@ impl ProxyIndex {
         number
     }
 
-    /// A spare proxy with this exit that the rules allow, if nobody uses the exit for the site.
+    /// A rotatable proxy with this exit that the rules allow, if nobody uses the exit for the site.
     pub(crate) fn choose_with_exit(
         &mut self,
         lease: &LeaseFacts<'_>,
@@ -116,7 +116,7 @@ impl ProxyIndex {
         self.proxies_with_exit(exit).find(|id| {
             let is_free = |it: &TrackedProxy| it.groups.contains(&group) && it.has_free_slot();
             self.get(*id).is_some_and(is_free)
-                && self.can_take(lease, *id, |it| it.is_spare && it.leases == 0)
+                && self.can_take(lease, *id, |it| it.is_rotatable && it.leases == 0)
         })
     }
 
@@ -138,7 +138,7 @@ impl ProxyIndex {
             exit: &proxy.exit,
             is_bad: bad_exits.is_some_and(|it| it.get(&proxy.exit).is_some()),
             leases: self.limits.exits.leases(&proxy.exit, target),
-            is_spare: proxy.sessions_for(target) == 0 && !info.flapping && !info.is_gateway(),
+            is_rotatable: proxy.sessions_for(target) == 0 && !info.flapping && !info.is_gateway(),
         })
     }
 

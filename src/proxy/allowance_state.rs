@@ -1,12 +1,12 @@
-//! Keeps account of the *budgets*, which limit how many instances may be created or replaced. A
-//! budget is shared by a *fleet*: the members of a pool, or the proxies of a namespace that are in
-//! no pool. An action whose budget is used up is *withheld*. [`budget`] has the rules.
+//! Keeps account of the *allowances*, which limit how many instances may be created or replaced. An
+//! allowance is shared by a *fleet*: the members of a pool, or the proxies of a namespace that are in
+//! no pool. An action whose allowance is used up is *withheld*. [`allowance`] has the rules.
 //!
-//! This module reserves budgets, and records the recent creates, replacements and losses that the
+//! This module reserves allowances, and records the recent creates, replacements and losses that the
 //! objects do not show. The records are only in memory. After a restart, one more replacement per
 //! fleet may begin. [`creates`] counts the creates for `createsPerHour`.
 //!
-//! A replacement is in `BudgetState::replacing` from `try_reserve` until `confirm_replacement`.
+//! A replacement is in `AllowanceState::replacing` from `try_reserve` until `confirm_replacement`.
 //! [`waking`] chooses the members that ask again after their pool has changed.
 
 mod creates;
@@ -28,8 +28,8 @@ use runtime_kit::Clock;
 use self::creates::RecentCreates;
 use self::waking::PoolSettings;
 pub use self::waking::withheld_members;
+use super::allowance::{self, Allowance, Fleet, FleetMember, Withheld};
 use super::boot;
-use super::budget::{self, Budget, Fleet, FleetMember, Withheld};
 use super::early_ends::{EarlyEnds, Recipe};
 use super::failed_creates::{CreateFailure, FailedCreates, Place};
 
@@ -39,10 +39,10 @@ const RESERVATION_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a member that has lost its machine leaves its pool to take back a paid one instead.
 const TIME_FOR_SPARE: Duration = Duration::from_secs(30);
 
-/// The largest fleet whose members are counted anew for each request for a budget. In a larger
+/// The largest fleet whose members are counted anew for each request for an allowance. In a larger
 /// fleet that would take too long, so a denial is reused for [`DENIAL_LASTS`].
 const SMALL_FLEET: usize = 100;
-/// How long a large fleet reuses the result that a budget is used up, unless its pool changes.
+/// How long a large fleet reuses the result that an allowance is used up, unless its pool changes.
 const DENIAL_LASTS: Duration = Duration::from_secs(1);
 /// The reasons of the condition `Withheld` that depend on the state of the other members.
 const BECAUSE_OF_OTHERS: [&str; 3] = [
@@ -51,16 +51,16 @@ const BECAUSE_OF_OTHERS: [&str; 3] = [
     c::REASON_MASS_EXTERNAL_DELETION,
 ];
 
-/// The budgets of all fleets.
-pub(super) struct Budgets {
+/// The allowances of all fleets.
+pub(super) struct Allowances {
     proxies: Store<Proxy>,
     pools: Store<ProxyPool>,
-    states: Mutex<HashMap<FleetKey, BudgetState>>,
+    states: Mutex<HashMap<FleetKey, AllowanceState>>,
     /// When this process began to act.
     took_over: OnceLock<Timestamp>,
 }
 
-/// Which proxies share a budget: the members of a pool, or all proxies of a namespace that are in
+/// Which proxies share an allowance: the members of a pool, or all proxies of a namespace that are in
 /// no pool.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct FleetKey {
@@ -71,7 +71,7 @@ struct FleetKey {
 
 /// The recent events of a fleet, by the UID of the proxy. Times are monotonic.
 #[derive(Debug, Default)]
-struct BudgetState {
+struct AllowanceState {
     /// Reserved replacements that the objects do not show yet.
     replacing: BTreeMap<String, Duration>,
     /// Instances that something other than the operator has deleted.
@@ -83,7 +83,7 @@ struct BudgetState {
     early_ends: HashMap<Recipe, EarlyEnds>,
     /// Since when each of these members waits for its pool to take back a surplus one.
     awaiting_spare: BTreeMap<String, Duration>,
-    /// The last denial of each budget in a large fleet.
+    /// The last denial of each allowance in a large fleet.
     denials: Vec<FleetDenial>,
     /// The settings that the pool had when all its waiting members were last woken.
     woken_for: Option<PoolSettings>,
@@ -97,17 +97,17 @@ struct Loss {
     wall: Timestamp,
 }
 
-/// A budget that was denied because of the other members of a large fleet.
+/// An allowance that was denied because of the other members of a large fleet.
 #[derive(Debug)]
 struct FleetDenial {
-    budget: Budget,
+    allowance: Allowance,
     at: Duration,
     /// The resourceVersion of the pool.
     pool_version: Option<String>,
     withheld: Withheld,
 }
 
-impl Budgets {
+impl Allowances {
     pub(super) fn new(proxies: Store<Proxy>, pools: Store<ProxyPool>) -> Self {
         Self {
             proxies,
@@ -132,15 +132,15 @@ impl Budgets {
         });
     }
 
-    /// Reserves room in a budget, so that no other proxy can get the same room. `cloud_init_failed`
+    /// Reserves room in an allowance, so that no other proxy can get the same room. `cloud_init_failed`
     /// says whether cloud-init failed on the instance that would be replaced.
     ///
     /// # Errors
-    /// The budget is used up.
+    /// The allowance is used up.
     pub(super) fn try_reserve(
         &self,
         proxy: &Proxy,
-        budget: Budget,
+        allowance: Allowance,
         cloud_init_failed: bool,
         clock: &dyn Clock,
     ) -> Result<(), Withheld> {
@@ -159,45 +159,45 @@ impl Budgets {
         if let Some(pool) = pool
             && !boot::may_have_served(proxy)
         {
-            budget::check_pool_buys(pool)?;
+            allowance::check_pool_buys(pool)?;
         }
-        match budget {
-            Budget::Replace => {
-                self.check_fleet(state, &key, pool, budget, elapsed, |fleet, state| {
-                    budget::check_disruption(fleet, &uid, &state.reserved_replacements())
+        match allowance {
+            Allowance::Replace => {
+                self.check_fleet(state, &key, pool, allowance, elapsed, |fleet, state| {
+                    allowance::check_disruption(fleet, &uid, &state.reserved_replacements())
                 })?;
                 state.replacing.insert(uid, elapsed);
             },
-            Budget::Remediate => {
+            Allowance::Remediate => {
                 let status = proxy.status.as_ref();
                 let failures = status.map_or(&[][..], |status| status.instance_failures.as_slice());
                 if cloud_init_failed {
                     let generation = proxy.metadata.generation;
-                    budget::check_cloud_init(failures, generation, resumed_at)?;
+                    allowance::check_cloud_init(failures, generation, resumed_at)?;
                 }
                 let now = clock.now();
                 match resumed_at.filter(|at| self.ends_pause(proxy, *at, now)) {
-                    Some(at) => budget::check_resumed_remediation(proxy, failures, at, now)?,
+                    Some(at) => allowance::check_resumed_remediation(proxy, failures, at, now)?,
                     None => {
-                        self.check_fleet(state, &key, pool, budget, elapsed, |fleet, state| {
+                        self.check_fleet(state, &key, pool, allowance, elapsed, |fleet, state| {
                             let in_flight = state.reserved_replacements();
-                            budget::check_remediation(fleet, &uid, &in_flight, failures, now)
+                            allowance::check_remediation(fleet, &uid, &in_flight, failures, now)
                         })?;
                     },
                 }
                 state.replacing.insert(uid, elapsed);
             },
-            Budget::Create => {
+            Allowance::Create => {
                 state.creates.record_none_found(&uid);
                 if FleetMember::new(proxy, resumed_at).lost {
-                    self.check_fleet(state, &key, pool, budget, elapsed, |fleet, state| {
-                        budget::check_recreation(fleet, &self.recreated(state, pool))
+                    self.check_fleet(state, &key, pool, allowance, elapsed, |fleet, state| {
+                        allowance::check_recreation(fleet, &self.recreated(state, pool))
                     })?;
                 }
                 let limits = pool.and_then(|pool| pool.spec.limits.as_ref());
                 if let Some(limit) = limits.and_then(|limits| limits.creates_per_hour) {
                     let ages = state.creates.ages(&uid, elapsed);
-                    budget::check_create_limit(&key.without_members(pool), limit, &ages)?;
+                    allowance::check_create_limit(&key.without_members(pool), limit, &ages)?;
                 }
                 // These come after the limits, because they record the try.
                 if let Some(ends) = state.early_ends.get_mut(&Recipe::of(proxy, resumed_at)) {
@@ -219,26 +219,30 @@ impl Budgets {
     fn ends_pause(&self, proxy: &Proxy, resumed_at: Timestamp, now: Timestamp) -> bool {
         let is_news = self.took_over.get().is_some_and(|at| *at <= resumed_at);
         (is_news || proxy.boot().is_some())
-            && budget::is_remediation_resumed(proxy, resumed_at, now)
+            && allowance::is_remediation_resumed(proxy, resumed_at, now)
     }
 
-    /// Runs a check that needs all members. A large fleet that has just been denied this budget
+    /// Runs a check that needs all members. A large fleet that has just been denied this allowance
     /// gets the same answer again.
     fn check_fleet(
         &self,
-        state: &mut BudgetState,
+        state: &mut AllowanceState,
         key: &FleetKey,
         pool: Option<&ProxyPool>,
-        budget: Budget,
+        allowance: Allowance,
         elapsed: Duration,
-        check: impl FnOnce(&Fleet, &BudgetState) -> Result<(), Withheld>,
+        check: impl FnOnce(&Fleet, &AllowanceState) -> Result<(), Withheld>,
     ) -> Result<(), Withheld> {
         let pool_version = pool.and_then(ResourceExt::resource_version);
         let applies = |last: &FleetDenial| {
             last.pool_version == pool_version && elapsed < last.at + DENIAL_LASTS
         };
         state.denials.retain(applies);
-        if let Some(last) = state.denials.iter().find(|last| last.budget == budget) {
+        if let Some(last) = state
+            .denials
+            .iter()
+            .find(|last| last.allowance == allowance)
+        {
             return Err(last.withheld.clone());
         }
         let fleet = self.fleet(key, pool);
@@ -248,7 +252,7 @@ impl Budgets {
             && BECAUSE_OF_OTHERS.contains(&withheld.reason)
         {
             state.denials.push(FleetDenial {
-                budget,
+                allowance,
                 at: elapsed,
                 pool_version,
                 withheld: withheld.clone(),
@@ -359,7 +363,7 @@ impl Budgets {
     }
 
     /// Calls `change` with the state of this proxy's fleet and with the proxy's UID.
-    fn edit(&self, proxy: &Proxy, change: impl FnOnce(&mut BudgetState, String)) {
+    fn edit(&self, proxy: &Proxy, change: impl FnOnce(&mut AllowanceState, String)) {
         let mut states = self.states.lock();
         let state = states.entry(FleetKey::of(proxy)).or_default();
         change(state, proxy.uid().unwrap_or_default());
@@ -382,7 +386,7 @@ impl Budgets {
 
     /// The proxies that lost an instance and have a new one. Losses before the last `kubectl px
     /// resume` do not count.
-    fn recreated(&self, state: &BudgetState, pool: Option<&ProxyPool>) -> Vec<String> {
+    fn recreated(&self, state: &AllowanceState, pool: Option<&ProxyPool>) -> Vec<String> {
         let proxies = self.proxies.state();
         let resumed: HashMap<_, _> = proxies
             .iter()
@@ -424,17 +428,17 @@ impl FleetKey {
     }
 }
 
-impl BudgetState {
+impl AllowanceState {
     fn remove_expired(&mut self, elapsed: Duration) {
         let within = |at: Duration, window: Duration| elapsed.saturating_sub(at) < window;
         self.replacing
             .retain(|_, at| within(*at, RESERVATION_TIMEOUT));
         self.lost
-            .retain(|_, loss| within(loss.monotonic, budget::LOSS_WINDOW));
+            .retain(|_, loss| within(loss.monotonic, allowance::LOSS_WINDOW));
         self.creates.remove_expired(elapsed);
         self.early_ends.retain(|_, ends| !ends.is_expired(elapsed));
         self.awaiting_spare
-            .retain(|_, at| within(*at, budget::CREATES_WINDOW));
+            .retain(|_, at| within(*at, allowance::CREATES_WINDOW));
         self.failed
             .retain(|_, failed| failed.remove_expired(elapsed));
     }
@@ -492,5 +496,5 @@ fn last_resume(proxy: &Proxy, pool: Option<&ProxyPool>) -> Option<Timestamp> {
 }
 
 #[cfg(test)]
-#[path = "budget_state_tests.rs"]
+#[path = "allowance_state_tests.rs"]
 mod tests;

@@ -17,7 +17,7 @@ use jiff::Timestamp;
 use kube::ResourceExt;
 use runtime_kit::Clock;
 
-use crate::proxy::budget::CREATES_WINDOW;
+use crate::proxy::allowance::CREATES_WINDOW;
 use crate::proxy::object::has_finalizer;
 
 /// How long a member counts as a create while it is unknown whether an earlier process has sent one for it. Its

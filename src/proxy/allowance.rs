@@ -1,10 +1,10 @@
 //! The rules that decide whether the instance of a Proxy may be created or replaced now. Each such
-//! limit is a *budget*, and is shared by a *fleet*: the members of a pool, or the proxies of a
+//! limit is an *allowance*, and is shared by a *fleet*: the members of a pool, or the proxies of a
 //! namespace that are in no pool. To *remediate* is to replace an instance that does not work.
 //!
-//! The functions here do no I/O, and [`budget_state`](super::budget_state) provides their input.
+//! The functions here do no I/O, and [`allowance_state`](super::allowance_state) provides their input.
 //!
-//! An action that a budget holds back is shown in its own condition, `Withheld`, because a reason
+//! An action that an allowance holds back is shown in its own condition, `Withheld`, because a reason
 //! in `Provisioned` or `Healthy` would hide why the instance is in its state.
 //!
 //! After a mass deletion or a mass failure, the user lets the operator continue with `kubectl px resume`. That
@@ -40,9 +40,9 @@ pub(super) const FAILURE_WINDOW: SignedDuration = SignedDuration::from_hours(1);
 /// The window of `limits.createsPerHour`.
 pub(super) const CREATES_WINDOW: Duration = Duration::from_hours(1);
 
-/// A budget that an action needs before it begins.
+/// An allowance that an action needs before it begins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Budget {
+pub(super) enum Allowance {
     Create,
     /// To replace an instance that works.
     Replace,
@@ -62,7 +62,7 @@ pub(super) struct Withheld {
     pub retry_after: Option<Duration>,
 }
 
-/// A proxy as the budgets see it.
+/// A proxy as the allowances see it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct FleetMember {
     pub uid: String,
@@ -75,7 +75,7 @@ pub(super) struct FleetMember {
     pub lost: bool,
 }
 
-/// The proxies that share a budget.
+/// The proxies that share an allowance.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Fleet {
     /// For messages: `pool eu` or `namespace crawlers`.
@@ -351,5 +351,5 @@ pub(super) fn check_create_limit(
 }
 
 #[cfg(test)]
-#[path = "budget_tests.rs"]
+#[path = "allowance_tests.rs"]
 mod tests;

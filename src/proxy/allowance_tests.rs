@@ -1,4 +1,4 @@
-//! Tests each *budget* just below and just above its limit. Budgets limit how many instances a
+//! Tests each *allowance* just below and just above its limit. Allowances limit how many instances a
 //! *fleet*, such as the members of a pool, may create or replace. To *remediate* is to replace an
 //! instance that does not work.
 

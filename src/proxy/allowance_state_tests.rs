@@ -1,5 +1,5 @@
-//! Tests the accounting of *budgets*, which limit how many instances the proxies of a pool or a
-//! namespace may create or replace. An action whose budget is used up is *withheld* with a reason.
+//! Tests the accounting of *allowances*, which limit how many instances the proxies of a pool or a
+//! namespace may create or replace. An action whose allowance is used up is *withheld* with a reason.
 //! The tests cover reservations, recorded creates and losses, and what `kubectl px resume` changes.
 
 use crawl_api::conditions::ConditionUpdate;
@@ -62,29 +62,29 @@ fn lost(name: &str) -> Proxy {
     proxy
 }
 
-fn budgets(pool: &ProxyPool, proxies: &[Proxy]) -> Budgets {
+fn allowances(pool: &ProxyPool, proxies: &[Proxy]) -> Allowances {
     let (reader, mut writer) = reflector::store();
     for proxy in proxies {
         writer.apply_watcher_event(&watcher::Event::Apply(proxy.clone()));
     }
     let (pools, mut pool_writer) = reflector::store();
     pool_writer.apply_watcher_event(&watcher::Event::Apply(pool.clone()));
-    Budgets::new(reader, pools)
+    Allowances::new(reader, pools)
 }
 
 fn reason(verdict: Result<(), Withheld>) -> Option<&'static str> {
     verdict.err().map(|withheld| withheld.reason)
 }
 
-/// Tries to reserve a budget for a proxy. Returns the reason for which it is withheld, if it is.
+/// Tries to reserve an allowance for a proxy. Returns the reason for which it is withheld, if it is.
 fn try_reserve(
-    budgets: &Budgets,
+    allowances: &Allowances,
     proxy: &Proxy,
-    budget: Budget,
+    allowance: Allowance,
     clock: &SteppedClock,
 ) -> Option<&'static str> {
     let cloud_init_failed = false;
-    reason(budgets.try_reserve(proxy, budget, cloud_init_failed, clock))
+    reason(allowances.try_reserve(proxy, allowance, cloud_init_failed, clock))
 }
 
 fn clock() -> SteppedClock {
@@ -94,9 +94,10 @@ fn clock() -> SteppedClock {
 #[test]
 fn two_passes_cannot_reserve_the_same_place_and_a_reservation_expires() {
     let members = ["a", "b", "c"].map(member);
-    let budgets = budgets(&pool(None), &members);
+    let allowances = allowances(&pool(None), &members);
     let clock = clock();
-    let reserve = |index: usize| try_reserve(&budgets, &members[index], Budget::Replace, &clock);
+    let reserve =
+        |index: usize| try_reserve(&allowances, &members[index], Allowance::Replace, &clock);
     assert_eq!(reserve(0), None);
     // In a pool of three, only one member may be replaced at a time.
     assert_eq!(reserve(1), Some("DisruptionBudget"));
@@ -104,12 +105,12 @@ fn two_passes_cannot_reserve_the_same_place_and_a_reservation_expires() {
     clock.advance(RESERVATION_TIMEOUT);
     assert_eq!(reserve(1), None);
     // From now on, only the object in the store counts.
-    budgets.confirm_replacement(&members[1]);
+    allowances.confirm_replacement(&members[1]);
     assert_eq!(reserve(2), None);
 }
 
 #[test]
-fn a_pool_shares_a_budget_and_so_do_the_other_proxies_of_a_namespace() {
+fn a_pool_shares_an_allowance_and_so_do_the_other_proxies_of_a_namespace() {
     let mut single = member("single");
     single.metadata.owner_references = None;
     let mut elsewhere = single.clone();
@@ -117,9 +118,9 @@ fn a_pool_shares_a_budget_and_so_do_the_other_proxies_of_a_namespace() {
     elsewhere.metadata.uid = Some("elsewhere".into());
     elsewhere.metadata.namespace = Some("other".into());
     let all = [member("a"), single, elsewhere];
-    let budgets = budgets(&pool(None), &all);
+    let allowances = allowances(&pool(None), &all);
     for proxy in &all {
-        let withheld = try_reserve(&budgets, proxy, Budget::Replace, &clock());
+        let withheld = try_reserve(&allowances, proxy, Allowance::Replace, &clock());
         assert_eq!(withheld, None, "{}", proxy.name_any());
     }
 }
@@ -127,14 +128,15 @@ fn a_pool_shares_a_budget_and_so_do_the_other_proxies_of_a_namespace() {
 #[test]
 fn a_mass_deletion_stops_creates_until_the_pool_is_resumed() {
     let members = ["a", "b", "c", "d"].map(lost);
-    let stopped = budgets(&pool(None), &members);
-    let reserve = |budgets: &Budgets| try_reserve(budgets, &members[0], Budget::Create, &clock());
+    let stopped = allowances(&pool(None), &members);
+    let reserve =
+        |allowances: &Allowances| try_reserve(allowances, &members[0], Allowance::Create, &clock());
     assert_eq!(reserve(&stopped), Some("MassExternalDeletion"));
     let resumed = |text: &str| {
         let mut pool = pool(None);
         let annotations = pool.annotations_mut();
         annotations.insert(names::ANNOTATION_RESUME.into(), text.into());
-        reserve(&budgets(&pool, &members))
+        reserve(&allowances(&pool, &members))
     };
     // 00:01:40 is second 100, when the instances were lost.
     assert_eq!(resumed("1970-01-01T00:01:40Z"), None);
@@ -149,15 +151,15 @@ fn a_mass_deletion_stops_creates_until_the_pool_is_resumed() {
 #[test]
 fn a_loss_counts_for_ten_minutes_after_a_new_instance_was_created() {
     let members = [lost("a"), member("b"), member("c"), member("d")];
-    let budgets = budgets(&pool(None), &members);
+    let allowances = allowances(&pool(None), &members);
     let clock = clock();
-    let reserve = || try_reserve(&budgets, &members[0], Budget::Create, &clock);
+    let reserve = || try_reserve(&allowances, &members[0], Allowance::Create, &clock);
     assert_eq!(reserve(), None);
     // With these two, three members have lost an instance, which is the least that stops creates.
-    budgets.record_lost(&members[1], &clock);
-    budgets.record_lost(&members[2], &clock);
+    allowances.record_lost(&members[1], &clock);
+    allowances.record_lost(&members[2], &clock);
     assert_eq!(reserve(), Some("MassExternalDeletion"));
-    clock.advance(budget::LOSS_WINDOW);
+    clock.advance(allowance::LOSS_WINDOW);
     assert_eq!(reserve(), None);
 }
 
@@ -165,9 +167,9 @@ fn a_loss_counts_for_ten_minutes_after_a_new_instance_was_created() {
 fn a_new_member_is_created_after_a_mass_deletion() {
     let mut all = ["a", "b", "c", "d"].map(lost).to_vec();
     all.push(member("new"));
-    let budgets = budgets(&pool(None), &all);
+    let allowances = allowances(&pool(None), &all);
     assert_eq!(
-        try_reserve(&budgets, &all[4], Budget::Create, &clock()),
+        try_reserve(&allowances, &all[4], Allowance::Create, &clock()),
         None
     );
 }
@@ -175,13 +177,14 @@ fn a_new_member_is_created_after_a_mass_deletion() {
 #[test]
 fn creates_of_a_pool_are_counted_against_its_limit() {
     let members = ["a", "b", "c"].map(member);
-    let budgets = budgets(&pool(Some(2)), &members);
+    let allowances = allowances(&pool(Some(2)), &members);
     let clock = clock();
-    let reserve = |index: usize| try_reserve(&budgets, &members[index], Budget::Create, &clock);
+    let reserve =
+        |index: usize| try_reserve(&allowances, &members[index], Allowance::Create, &clock);
     assert_eq!(reserve(0), None);
     assert_eq!(reserve(1), None);
     assert_eq!(reserve(2), Some("CreateLimit"));
-    clock.advance(budget::CREATES_WINDOW);
+    clock.advance(allowance::CREATES_WINDOW);
     assert_eq!(reserve(2), None);
 }
 
@@ -189,17 +192,18 @@ fn creates_of_a_pool_are_counted_against_its_limit() {
 #[test]
 fn a_refused_create_does_not_count() {
     let members = ["a", "b"].map(member);
-    let budgets = budgets(&pool(Some(1)), &members);
+    let allowances = allowances(&pool(Some(1)), &members);
     let clock = clock();
-    let reserve = |index: usize| try_reserve(&budgets, &members[index], Budget::Create, &clock);
-    let fail = |failure| budgets.record_create_failure(&members[0], failure, clock.elapsed());
+    let reserve =
+        |index: usize| try_reserve(&allowances, &members[index], Allowance::Create, &clock);
+    let fail = |failure| allowances.record_create_failure(&members[0], failure, clock.elapsed());
     assert_eq!(reserve(0), None);
     assert_eq!(reserve(1), Some("CreateLimit"));
     // The create is refused at once, which frees the one create that the limit allows.
     fail(CreateFailure::Refused);
     assert_eq!(reserve(0), None);
     // The next create is accepted, and refused later.
-    budgets.record_created(&members[0]);
+    allowances.record_created(&members[0]);
     assert_eq!(reserve(1), Some("CreateLimit"));
     fail(CreateFailure::Refused);
     assert_eq!(reserve(0), None);
@@ -212,12 +216,13 @@ fn a_refused_create_does_not_count() {
 fn failed_creates_delay_those_of_a_placement_or_of_a_single_proxy() {
     // Four creates of the first proxy fail. Then both proxies ask, at once and five minutes later.
     let ask_after_failures = |members: [Proxy; 2]| {
-        let budgets = budgets(&pool(None), &members);
+        let allowances = allowances(&pool(None), &members);
         let clock = clock();
         for _ in 0..4 {
-            budgets.record_create_failure(&members[0], CreateFailure::Refused, clock.elapsed());
+            allowances.record_create_failure(&members[0], CreateFailure::Refused, clock.elapsed());
         }
-        let reserve = |index: usize| try_reserve(&budgets, &members[index], Budget::Create, &clock);
+        let reserve =
+            |index: usize| try_reserve(&allowances, &members[index], Allowance::Create, &clock);
         let at_once = [reserve(0), reserve(1)];
         clock.advance(Duration::from_mins(5));
         (at_once, [reserve(0), reserve(1)])
@@ -272,16 +277,16 @@ fn a_new_status_of_a_large_pool_wakes_few_members_and_a_new_spec_wakes_all() {
     ] {
         let mut pool = pool(None);
         let members = waiting_members(reason);
-        let budgets = budgets(&pool, &members);
+        let allowances = allowances(&pool, &members);
         // The first call sees a new generation of the pool. The second one stands for a new status.
         for generation in 1..3 {
             pool.metadata.generation = Some(generation);
-            assert_eq!(budgets.members_to_wake(&pool).len(), members.len());
-            assert_eq!(budgets.members_to_wake(&pool).len(), woken);
+            assert_eq!(allowances.members_to_wake(&pool).len(), members.len());
+            assert_eq!(allowances.members_to_wake(&pool).len(), woken);
         }
         pool.annotations_mut()
             .insert(names::ANNOTATION_RESUME.into(), clock().now().to_string());
-        assert_eq!(budgets.members_to_wake(&pool).len(), members.len());
+        assert_eq!(allowances.members_to_wake(&pool).len(), members.len());
     }
 }
 
@@ -289,22 +294,22 @@ fn a_new_status_of_a_large_pool_wakes_few_members_and_a_new_spec_wakes_all() {
 fn the_members_of_a_large_fleet_are_counted_once_for_many_refusals() {
     let mut pool = pool(None);
     let members = waiting_members(c::REASON_DISRUPTION_BUDGET);
-    let budgets = budgets(&pool, &members);
+    let allowances = allowances(&pool, &members);
     let key = FleetKey::of(&members[0]);
-    let mut state = BudgetState::default();
+    let mut state = AllowanceState::default();
     // Lets each member ask, and returns how often the members were counted for that.
     let mut times_counted = |pool: &ProxyPool, elapsed| {
         let mut counts = 0;
         for _ in &members {
-            let refused = budgets.check_fleet(
+            let refused = allowances.check_fleet(
                 &mut state,
                 &key,
                 Some(pool),
-                Budget::Replace,
+                Allowance::Replace,
                 elapsed,
                 |fleet, _| {
                     counts += 1;
-                    budget::check_disruption(fleet, "0", &[])
+                    allowance::check_disruption(fleet, "0", &[])
                 },
             );
             assert_eq!(reason(refused), Some(c::REASON_DISRUPTION_BUDGET));

@@ -7,7 +7,7 @@ use crawl_api::{conditions as c, names};
 use kube::ResourceExt;
 use kube::runtime::reflector::{ObjectRef, Store};
 
-use super::{BECAUSE_OF_OTHERS, Budgets, FleetKey, SMALL_FLEET};
+use super::{Allowances, BECAUSE_OF_OTHERS, FleetKey, SMALL_FLEET};
 
 /// What shows that a user has changed a pool, as opposed to its status.
 #[derive(Debug, PartialEq, Eq)]
@@ -17,7 +17,7 @@ pub(super) struct PoolSettings {
     resume: Option<String>,
 }
 
-impl Budgets {
+impl Allowances {
     /// The withheld members that should be reconciled after a change of their pool.
     ///
     /// A new spec or `kubectl px resume` wakes all withheld members. A new status of the pool only

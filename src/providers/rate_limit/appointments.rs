@@ -1,8 +1,8 @@
-//! The queue of Proxies that wait to create an instance. Each gets a *turn*, which is a time of its
+//! The queue of Proxies that wait to create an instance. Each gets an *appointment*, which is a time of its
 //! own at which it should ask again.
 //!
-//! There is no list of them. Each Proxy has its `turn_at`, and `Usage::last_turn` is the end of the
-//! queue. A turn only spreads the retries: whoever asks while the limits have room may create.
+//! There is no list of them. Each Proxy has its `appointment_at`, and `Usage::last_appointment` is the end of the
+//! queue. An appointment only spreads the retries: whoever asks while the limits have room may create.
 
 use std::time::Duration;
 
@@ -14,9 +14,9 @@ use crate::providers::Error;
 const NOT_FOR_CREATES_SHARE: u32 = 10;
 /// The largest number of calls that a new Proxy costs.
 const CALLS_PER_CREATE: u32 = 2;
-/// The longest time until a Proxy asks again for its turn to create. Its turn may come early, if
+/// The longest time until a Proxy asks again for its appointment to create. Its appointment may come early, if
 /// the Proxies ahead of it have been deleted.
-pub(super) const MAX_WAIT_FOR_TURN: Duration = Duration::from_mins(5);
+pub(super) const MAX_WAIT_FOR_APPOINTMENT: Duration = Duration::from_mins(5);
 
 /// A limit that is used up, and the time until it allows a create again.
 struct Shortage {
@@ -30,9 +30,9 @@ impl RateLimiter {
     /// instance just now, and so has waited for that limit already.
     ///
     /// # Errors
-    /// `RateLimited` with the time until the Proxy's turn. The turns differ, because
+    /// `RateLimited` with the time until the Proxy's appointment. The appointments differ, because
     /// each create would otherwise wake all waiting Proxies for a reconciliation.
-    pub(in crate::providers) fn check_turn(
+    pub(in crate::providers) fn check_appointment(
         &self,
         proxy: &str,
         has_searched: bool,
@@ -51,17 +51,27 @@ impl RateLimiter {
         let Some(Shortage { wait, why }) = usage.shortage_for_create(limits_to_wait_for, now)
         else {
             if self.is_idle(&usage, has_searched, now) {
-                // Nobody uses the turns that were given out, so the queue starts anew.
-                usage.last_turn = now;
+                // Nobody uses the appointments that were given out, so the queue starts anew.
+                usage.last_appointment = now;
             }
             return Ok(());
         };
-        let turn_at = usage.give_turn(proxy_usage.turn_at, now + wait, limits_to_wait_for, now);
-        usage.proxy_entry(proxy, now).turn_at = turn_at;
-        Err(self.refuse(turn_at.saturating_sub(now).min(MAX_WAIT_FOR_TURN), why))
+        let appointment_at = usage.give_appointment(
+            proxy_usage.appointment_at,
+            now + wait,
+            limits_to_wait_for,
+            now,
+        );
+        usage.proxy_entry(proxy, now).appointment_at = appointment_at;
+        Err(self.refuse(
+            appointment_at
+                .saturating_sub(now)
+                .min(MAX_WAIT_FOR_APPOINTMENT),
+            why,
+        ))
     }
 
-    /// Whether the account is used so little that no Proxy can still be waiting for a turn. A Proxy
+    /// Whether the account is used so little that no Proxy can still be waiting for an appointment. A Proxy
     /// that `has_searched` skips the limit on calls, so it cannot show that nobody waits for it.
     fn is_idle(&self, usage: &Usage, has_searched: bool, now: Duration) -> bool {
         let has_spare_calls = !has_searched && !self.is_short(usage);
@@ -70,7 +80,7 @@ impl RateLimiter {
             (Some(_), Some(_)) => has_spare_calls && has_all_creates,
             (Some(_), None) => has_spare_calls,
             (None, Some(_)) => has_all_creates,
-            // Without limits, no turns are given out.
+            // Without limits, no appointments are given out.
             (None, None) => false,
         }
     }
@@ -98,29 +108,29 @@ impl Usage {
         None
     }
 
-    /// Chooses the turn of a Proxy, which is not before `soonest`. The Proxy keeps its `previous`
-    /// turn if that is still to come, or else joins the end of the queue.
-    fn give_turn(
+    /// Chooses the appointment of a Proxy, which is not before `soonest`. The Proxy keeps its `previous`
+    /// appointment if that is still to come, or else joins the end of the queue.
+    fn give_appointment(
         &mut self,
         previous: Duration,
         soonest: Duration,
         limits: Limits,
         now: Duration,
     ) -> Duration {
-        // A turn after `last_turn` is from before the queue started anew.
-        let is_still_queued = now < previous && previous <= self.last_turn;
-        let turn_at = if is_still_queued {
+        // An appointment after `last_appointment` is from before the queue started anew.
+        let is_still_queued = now < previous && previous <= self.last_appointment;
+        let appointment_at = if is_still_queued {
             previous.max(soonest)
         } else {
-            soonest.max(self.last_turn + time_between_turns(limits))
+            soonest.max(self.last_appointment + time_between_appointments(limits))
         };
-        self.last_turn = self.last_turn.max(turn_at);
-        turn_at
+        self.last_appointment = self.last_appointment.max(appointment_at);
+        appointment_at
     }
 }
 
-/// The time between the turns of two Proxies, in which the account regains what a create costs.
-fn time_between_turns(limits: Limits) -> Duration {
+/// The time between the appointments of two Proxies, in which the account regains what a create costs.
+fn time_between_appointments(limits: Limits) -> Duration {
     let call_interval = limits.calls.map_or(Duration::ZERO, Rate::interval);
     let create_interval = limits.creates.map_or(Duration::ZERO, Rate::interval);
     create_interval.max(call_interval * CALLS_PER_CREATE)
