@@ -173,7 +173,7 @@ fn apply_crd_without_rules(cluster: &Cluster, plural: &str) -> Value {
                 fields.values_mut().for_each(remove_rules);
             },
             Value::Array(items) => items.iter_mut().for_each(remove_rules),
-            _ => {},
+            Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => {},
         }
     }
     let mut crd = read_yaml(&format!("config/crd/crawl.example.com_{plural}.yaml"));

@@ -94,6 +94,9 @@ class Site:
         self._spares = Spares()
         self._last_demand = monotonic()
 
+    def note_download_slot(self, now: float) -> None:
+        self.got_download_slot_at = now
+
     def plan(self, forecast: Forecast) -> Plan:
         """Assigns leases with room to waiting requests, and says which leases to release and whether to add one."""
         supply = self.supply

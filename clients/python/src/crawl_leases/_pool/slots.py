@@ -321,7 +321,7 @@ def _claim_slot(without_exit: list[Site], holder: Site, download: Member, now: f
     """Returns whether one of the sites takes the slot of a download. It then waits again before it takes another."""
     for site in without_exit:
         if now >= site.got_download_slot_at + DOWNLOAD_SLOT_SECONDS and _may_use_slot(site, holder, download):
-            site.got_download_slot_at = now
+            site.note_download_slot(now)
             return True
     return False
 

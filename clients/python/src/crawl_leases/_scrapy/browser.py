@@ -91,7 +91,8 @@ class BrowserContexts:
         requests[name] = requests.pop(name, 0) + 1  # This also moves the context to the end.
         self._close_page_of_other_context(handler, request, name)
         self._close_surplus(handler)
-        meta = {CONTEXT: name, ARGUMENTS: {**self._arguments_of(request), "proxy": self._proxy_for(handler, name, ticket)}}
+        arguments = {**self._arguments_of(request), "proxy": self._proxy_for(handler, name, ticket)}
+        meta = {CONTEXT: name, ARGUMENTS: arguments}
         if handover := self._handovers.get(name):
             return {**meta, INIT_CALLBACK: handover.before(request.meta.get(INIT_CALLBACK))}
         return meta

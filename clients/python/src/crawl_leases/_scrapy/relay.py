@@ -17,7 +17,7 @@ class ContextRelay(Relay):
         """If a page that the spider keeps connects after its lease has ended, it gets a lease like the last one."""
         super().__init__(lambda _: (self._ticket or ticket).wanted, crawl)
         #: The sites of an account share the relay, so one of them may still be loading through the lease of another.
-        self._is_loading = lambda: bool(ticket.wanted.session) and has_requests()
+        self._is_loading: Callable[[], bool] = lambda: bool(ticket.wanted.session) and has_requests()
         #: The pages that the spider has got open. What they load after their request counts as a download.
         self._pages: list[Any] = []
         self._download = Download(self, ContextRelay._progress)
