@@ -58,3 +58,15 @@ def test_a_closed_port_is_no_outage_in_scrapy(shop, dead_link, tmp_path):
     _, _, summary = run.log.partition("Summary of")
     assert "1 page failed" in summary
     assert "No proxy gets a page" not in summary
+
+
+def test_a_502_for_a_closed_port_without_tls_is_no_outage(shop, caplog, monkeypatch):
+    """The proxies of `eu` answer like this, and do not name themselves. An earlier crawl shows that the host works."""
+    caplog.set_level(logging.INFO, "crawl_leases")
+    monkeypatch.setattr(breaker, "START_SECONDS", 1)
+    with client("requests", "eu") as fetch:
+        assert fetch(pages(shop.https, 10)) == [200] * 10
+    with client("requests", "eu", deadline=40) as fetch:
+        assert fetch(shop.https) == 200
+        assert fetch(pages(f"http://{shop.host}:{reserve_port(shop.host)}", 8)) == [502] * 8
+    assert "deadline" not in caplog.messages[-1]

@@ -226,3 +226,17 @@ def test_a_link_to_a_closed_port_of_a_healthy_host_gets_only_its_retries(shop, e
     with connect(either_login) as forwarder:
         run(forwarder, FETCH + text, good=shop.http, dead=f"https://{shop.host}:{reserve_port(shop.host)}/")
     assert "No proxy gets a page" not in capfd.readouterr().err
+
+
+def test_a_502_for_a_closed_port_without_tls_is_no_outage(shop, capfd):
+    """The proxies of `eu` answer like this, and do not name themselves. An earlier crawl shows that the host works."""
+    earlier = "const fetch = leaseFetch({ tls }); for (let page = 0; page < 10; page++) await fetch(good);"
+    later = """
+        const fetch = leaseFetch({ tls, deadline: 90 });
+        assert.equal((await fetch(good)).status, 200);
+        assert.equal((await fetch(dead)).status, 502);"""
+    with connect("eu", "--release-after=2s") as forwarder:
+        run(forwarder, FETCH + earlier, good=shop.https)
+        wait_for("the release of all leases", lambda: not objects("proxyleases"))
+        run(forwarder, FETCH + later, good=shop.https, dead=f"http://{shop.host}:{reserve_port(shop.host)}/")
+    assert "1 page failed" in capfd.readouterr().err

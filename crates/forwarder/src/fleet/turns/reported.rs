@@ -237,6 +237,9 @@ impl Attempts {
         };
         let has_rate = pacer.is_some_and(Pacer::has_learned_rate);
         let is_own_host = usage.exit.spec.target.as_ref() == Some(&self.to.host);
+        let is_known_host = has_rate || (grant.host_has_worked && is_own_host);
+        // Without TLS, a proxy may answer like this for a closed port, of which the server knows nothing.
+        let may_be_closed = self.to.is_plain && matches!(outcome.status, Some(502 | 504));
         Attempt {
             exit: exit_name,
             kind: outcome.kind,
@@ -258,7 +261,7 @@ impl Attempts {
             has_login: response.is_challenge && self.fleet.config.keeps_one_exit(),
             can_omit_login: response.can_compare_exits(),
             has_rate,
-            host_has_worked: has_rate || (grant.host_has_worked && is_own_host),
+            host_has_worked: is_known_host && !may_be_closed,
             has_control_page: response.has_control_page,
             has_fallback: grant.pool.is_some() && !grant.fallback_pools.is_empty(),
             may_repeat: !response.is_last_attempt,
