@@ -5,7 +5,7 @@ The pools have one slot. So a request for another account or site ends the prese
 
 import pytest
 from crawling import gate
-from crawling.run import crawl, pages
+from crawling.run import Run, crawl, pages
 from crawling.system import pools, wait_for
 from crawling.usage import usage
 from playwright.sync_api import sync_playwright
@@ -13,7 +13,9 @@ from released_sites import has_cookie, set_cookie
 from test_adapters import client, each_library
 from test_browsers import launch_arguments
 from test_crawls import IN_BROWSER, browser  # noqa: F401
+from test_ended_leases import end_lease
 
+from crawl_leases._lease.holding import Holding
 from crawl_leases.playwright import lease_context
 
 pytestmark = pytest.mark.filterwarnings("ignore:Unverified HTTPS")
@@ -115,6 +117,62 @@ def test_a_tab_keeps_its_connection_while_another_tab_visits_another_host(web, s
         context.new_page().goto(other.http)
         assert page.evaluate("window.slow") == 200
     assert [visit.path for visit in shop.visits].count("/slow") == 1
+
+
+@pytest.mark.group("browsers")
+@pytest.mark.needs("chromium")
+@pytest.mark.parametrize("connection", ["http-kept", "http-new", "https-new"])
+def test_a_page_returns_to_its_exit_if_its_lease_has_ended_unnoticed(web, shop, connection, monkeypatch):
+    """A click, the page's own requests and a `goto` are each the first to use an ended login."""
+    # Otherwise the answer to a report could tell the client of the end before the proxy does.
+    monkeypatch.setattr(Holding, "check_lease", lambda *_: None)
+    scheme, _, age = connection.partition("-")
+    url = getattr(shop, scheme)
+    headers = {"Connection": "close"} if age == "new" else {}
+    shop.page = (200, headers, '<link rel="icon" href="data:,"><form method="post" action="/order"><button>Buy')
+    other = web.site()
+    uploads = """Promise.all([1, 2, 3].map(async () => {
+        const options = {method: "PUT", body: "x".repeat(1e5), signal: AbortSignal.timeout(30_000)};
+        return (await fetch("/upload", options)).status;
+    }))"""
+    with (
+        sync_playwright() as playwright,
+        lease_context(playwright.chromium.launch(**launch_arguments()), "six", ignore_https_errors=True) as context,
+    ):
+        page = context.new_page()
+        page.goto(url)
+        end_lease(other)
+        with page.expect_navigation() as navigation:
+            page.get_by_role("button").click()
+        assert navigation.value.status == 200
+        end_lease(other)
+        assert page.evaluate(uploads) == [200, 200, 200]
+        end_lease(other)
+        assert page.goto(f"{url}/last").status == 200
+    assert [visit.path for visit in shop.visits] == ["/", "/order", "/upload", "/upload", "/upload", "/last"]
+    assert [len(visit.body) for visit in shop.visits if visit.path == "/upload"] == [100_000] * 3
+    assert len(shop.addresses()) == 1
+
+
+@pytest.mark.group("browsers")
+@pytest.mark.needs("chromium")
+def test_a_page_that_a_spider_keeps_works_if_its_lease_has_ended_unnoticed(web, shop, browser, tmp_path):  # noqa: F811
+    """The script waits for /wait, whose tunnel is cut when the lease has ended."""
+    shop.page = (200, {"Connection": "close"}, "page")
+    slow = web.site()
+    slow.delay = 60
+    script = f"""async () => {{
+        await fetch("{slow.https}/wait").catch(() => {{}});
+        return (await fetch("/orders")).status;
+    }}"""
+    meta = IN_BROWSER | {"lease_account": "ann", "script": script}
+    with Run(tmp_path, [(f"{shop.https}/login", meta)], **browser, CRAWL_LEASES_POOL="six") as run:
+        wait_for("the script", lambda: slow.visits)
+        # Otherwise the answer to a report would tell the client of the end before the proxy does.
+        wait_for("the last report", lambda: usage(shop)["bytes"] >= shop.bytes.total() + slow.bytes.total())
+        end_lease(web.site())
+    assert run.results["script"]["text"] == 200
+    assert len({*shop.addresses(), *slow.addresses()}) == 1
 
 
 @pytest.mark.group("more-crawls")

@@ -57,7 +57,7 @@ class LeasedContext(Adapter[Navigation, SiteResponse, None]):
         self._may_change_exit = not named_session
         #: Whether a challenge that the browser does not pass is retried like other blocks, because nobody wants it.
         self._retries_challenges = not named_session and bool(options["raise_refused"])
-        self._relay = Relay(self._wanted_for_relay, self._crawl)
+        self._relay = Relay(self._wanted_for_relay, self._crawl, lambda: self._loading_tabs > 0)
         library_class = BlockingBrowser if blocks else Browser
         library = library_class(self._relay.failures, has_rule=options.get("rule") is not None)
         super().__init__(library, pool, **options)

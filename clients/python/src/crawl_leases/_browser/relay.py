@@ -10,6 +10,7 @@ import re
 from asyncio import StreamReader, StreamWriter
 from collections.abc import Callable
 from contextlib import closing, suppress
+from dataclasses import dataclass
 from urllib.parse import urlsplit
 
 from .._lease.wanted import Wanted
@@ -27,18 +28,42 @@ log = logging.getLogger("crawl_leases")
 CHUNK_BYTES = 65_536
 #: Chromium accepts headers of up to this size.
 MAX_HEAD_BYTES = 256 * 1024
+#: The largest body that is held in memory, so that its request can be repeated with another login.
+MAX_REPEATED_BYTES = 16 * 2**20
 END_OF_HEAD = b"\r\n\r\n"
 REQUEST_LINE = re.compile(rb"CONNECT (?P<tunnel>\S+) |[A-Z]+ (?:http|ws)://(?P<server>[^/\s]+)")
 CONTENT_LENGTH = re.compile(rb"(?im)^content-length: *(\d+)")
+LOGIN_REFUSED = re.compile(rb"HTTP/\S+ 407")
 #: After a request with one of these headers, the connection is no longer read as HTTP.
 OPEN_ENDED = re.compile(rb"(?im)^(upgrade|transfer-encoding):")
 #: The errors that mean that a connection has broken, or has sent something that is not HTTP.
 BROKEN = (OSError, EOFError, ValueError, asyncio.LimitOverrunError)
 
 
+@dataclass
+class Connection:
+    """One connection of the browser, with its first request."""
+
+    from_browser: StreamReader
+    browser: StreamWriter
+    host: str
+    is_tunnel: bool
+    head: bytes
+    #: This is None if the body is too large to keep, or has no known length. The request then cannot be repeated.
+    body: bytes | None
+    #: Whether a further request has left over plain HTTP, and no byte of its answer has come.
+    awaits_answer: bool = False
+
+
 class Relay:
-    def __init__(self, wanted_for: Callable[[str], Wanted], crawl: Callable[[], Crawl]) -> None:
-        """`wanted_for` describes the lease for a host, in case the browser connects while the relay has none."""
+    def __init__(
+        self, wanted_for: Callable[[str], Wanted], crawl: Callable[[], Crawl], is_navigating: Callable[[], bool]
+    ) -> None:
+        """`wanted_for` describes the lease for a host, in case the browser connects while the relay has none.
+
+        `is_navigating` says whether an attempt of a `Page` is using the relay.
+        """
+        self._is_navigating = is_navigating
         self._wanted_for = wanted_for
         self._crawl = crawl
         self._ticket: Ticket | None = None
@@ -97,39 +122,60 @@ class Relay:
         task.add_done_callback(forget)
 
     async def _serve(self, from_browser: StreamReader, browser: StreamWriter) -> None:
-        """Connects one connection of the browser to the exit, and keeps `failures` up to date at each step."""
-        head = await from_browser.readuntil(END_OF_HEAD)
-        line = REQUEST_LINE.match(head)
-        if line is None:
+        """Serves one connection of the browser. It starts again if its lease turns out to have ended."""
+        connection = await _read_first_request(from_browser, browser)
+        if connection is None:
             return
-        authority = (line["tunnel"] or line["server"]).decode()
-        host = urlsplit(f"//{authority}").hostname or ""
-        ticket = await self._exit_for(host)
-        if ticket is None:
-            return
-        self._tickets[browser] = ticket
+        while ticket := await self._exit_for(connection.host):
+            self._tickets[browser] = ticket
+            needs_new_login = await self._connect(connection, ticket)
+            if not needs_new_login:
+                return
+            del self._tickets[browser]
+
+    async def _connect(self, connection: Connection, ticket: Ticket) -> bool:
+        """Connects the browser to the exit, and keeps `failures` up to date at each step.
+
+        Returns True if the lease has ended before the first request could pass, and that can be sent again.
+        """
+        host = connection.host
         self.failures[host] = TunnelFailure(None)  # The proxy has not been reached yet.
         exit = ticket.present_exit or ticket.exit  # Its password may be newer.
         from_proxy, proxy = await connect_to_proxy(exit, limit=MAX_HEAD_BYTES)
-        is_tunnel = line["tunnel"] is not None
-        if is_tunnel:
+        if connection.is_tunnel:
             self.failures[host] = TunnelFailure(b"")  # The proxy has not answered the CONNECT yet.
         else:
             self.failures.pop(host, None)
         with closing(proxy):
-            upload = asyncio.create_task(self._upload(ticket, exit.authorization, head, from_browser, proxy))
+            if ticket.present_exit is None:
+                return not self._is_navigating()
+            self._write(ticket, _with_login(connection.head, exit.authorization) + (connection.body or b""), proxy)
+            upload = asyncio.create_task(self._upload(ticket, exit.authorization, connection, proxy))
             try:
                 answer = await from_proxy.readuntil(END_OF_HEAD)
-                if _is_refusal_of_proxy(answer, is_tunnel=is_tunnel):
-                    self.failures[host] = TunnelFailure(answer)
-                    # The browser does not get the proxy's refusal, because after a 407 it would ask for a password.
-                    browser.write(b"HTTP/1.1 503 No Tunnel" + END_OF_HEAD if is_tunnel else b"")
-                    return
-                self.failures.pop(host, None)
-                await self._send(ticket, answer, browser)
-                await self._pass_on_all(ticket, from_proxy, browser)
+                if not _is_refusal_of_proxy(answer, is_tunnel=connection.is_tunnel):
+                    self.failures.pop(host, None)
+                    await self._send(ticket, answer, connection.browser)
+                    await self._pass_on_answers(ticket, connection, from_proxy)
+                    return False
             finally:
                 upload.cancel()
+        self.failures[host] = TunnelFailure(answer)
+        if await self._has_login_ended(ticket, answer) and connection.body is not None:
+            return True
+        # The browser does not get the proxy's refusal, because after a 407 it would ask for a password.
+        if connection.is_tunnel:
+            connection.browser.write(b"HTTP/1.1 503 No Tunnel" + END_OF_HEAD)
+        return False
+
+    async def _has_login_ended(self, ticket: Ticket, refusal: bytes) -> bool:
+        """Whether the proxy has refused a request because its lease has ended.
+
+        A navigation finds that out by itself. It must give up its place on the lease before the relay could get one.
+        """
+        if self._is_navigating() or not (ticket.exit.has_own_login and LOGIN_REFUSED.match(refusal)):
+            return False
+        return await asyncio.wrap_future(self._crawl().pool.has_lost_exit(ticket))
 
     async def _exit_for(self, host: str) -> Ticket | None:
         """Returns the present ticket, or a new one if its lease has left the exit, or None without a proxy."""
@@ -172,18 +218,34 @@ class Relay:
         self._crawl().pool.feedback.keep_for_browser(ticket, is_held)
 
     async def _upload(
-        self, ticket: Ticket, authorization: str | None, head: bytes, from_browser: StreamReader, proxy: StreamWriter
+        self, ticket: Ticket, authorization: str | None, connection: Connection, proxy: StreamWriter
     ) -> None:
-        """Passes the browser's data on to the proxy. Over plain HTTP, it adds the password to each request."""
-        login = f"\r\nProxy-Authorization: {authorization}".encode() if authorization else b""
+        """Passes on what follows the connection's `head` and `body`. It adds the password to each further request."""
+        from_browser = connection.from_browser
+        head = connection.head
+        has_sent_body = connection.body is not None
         with closing(proxy), suppress(*BROKEN):
-            while (line := REQUEST_LINE.match(head)) is not None:
-                await self._send(ticket, head.removesuffix(END_OF_HEAD) + login + END_OF_HEAD, proxy)
-                if line["tunnel"] or OPEN_ENDED.search(head):
-                    await self._pass_on_all(ticket, from_browser, proxy)
-                    return
-                await self._pass_on_body(ticket, head, from_browser, proxy)
+            while not (connection.is_tunnel or OPEN_ENDED.search(head)):
+                if not has_sent_body:
+                    await self._pass_on_body(ticket, head, from_browser, proxy)
                 head = await from_browser.readuntil(END_OF_HEAD)
+                if not REQUEST_LINE.match(head):
+                    return
+                has_sent_body = False
+                connection.awaits_answer = True
+                await self._send(ticket, _with_login(head, authorization), proxy)
+            await self._pass_on_all(ticket, from_browser, proxy)
+
+    async def _pass_on_answers(self, ticket: Ticket, connection: Connection, from_proxy: StreamReader) -> None:
+        """Passes the proxy's data on to the browser, until it ends or a further request gets a 407.
+
+        If a connection that has worked ends without an answer, the browser repeats the request on a new one.
+        """
+        while chunk := await from_proxy.read(CHUNK_BYTES):
+            if connection.awaits_answer and LOGIN_REFUSED.match(chunk):
+                return
+            connection.awaits_answer = False
+            await self._send(ticket, chunk, connection.browser)
 
     async def _pass_on_all(self, ticket: Ticket, reader: StreamReader, writer: StreamWriter) -> None:
         """Copies data until the reader's side ends."""
@@ -192,20 +254,46 @@ class Relay:
 
     async def _pass_on_body(self, ticket: Ticket, head: bytes, reader: StreamReader, writer: StreamWriter) -> None:
         """Copies as many bytes as the Content-Length in this head announces."""
-        found = CONTENT_LENGTH.search(head)
-        length = int(found[1]) if found else 0
+        length = _content_length(head)
         for sent in range(0, length, CHUNK_BYTES):
             chunk = await reader.readexactly(min(CHUNK_BYTES, length - sent))
             await self._send(ticket, chunk, writer)
 
     async def _send(self, ticket: Ticket, data: bytes, writer: StreamWriter) -> None:
+        self._write(ticket, data, writer)
+        await writer.drain()
+
+    def _write(self, ticket: Ticket, data: bytes, writer: StreamWriter) -> None:
         """Writes the data, and counts it for the ticket's lease."""
         if ticket.present_exit is None:
             raise ConnectionAbortedError("the lease has left this exit")
         self._crawl().pool.reports.count(ticket, bytes=len(data))
         self.passed_bytes += len(data)
         writer.write(data)
-        await writer.drain()
+
+
+async def _read_first_request(from_browser: StreamReader, browser: StreamWriter) -> Connection | None:
+    """Returns None if the browser has sent something that is not meant for a proxy."""
+    head = await from_browser.readuntil(END_OF_HEAD)
+    line = REQUEST_LINE.match(head)
+    if line is None:
+        return None
+    authority = (line["tunnel"] or line["server"]).decode()
+    host = urlsplit(f"//{authority}").hostname or ""
+    length = _content_length(head)
+    can_keep_body = length <= MAX_REPEATED_BYTES and not OPEN_ENDED.search(head)
+    body = await from_browser.readexactly(length) if can_keep_body else None
+    return Connection(from_browser, browser, host, line["tunnel"] is not None, head, body)
+
+
+def _content_length(head: bytes) -> int:
+    found = CONTENT_LENGTH.search(head)
+    return int(found[1]) if found else 0
+
+
+def _with_login(head: bytes, authorization: str | None) -> bytes:
+    login = f"\r\nProxy-Authorization: {authorization}".encode() if authorization else b""
+    return head.removesuffix(END_OF_HEAD) + login + END_OF_HEAD
 
 
 def _is_refusal_of_proxy(answer: bytes, *, is_tunnel: bool) -> bool:

@@ -15,7 +15,7 @@ class ContextRelay(Relay):
 
     def __init__(self, ticket: Ticket, crawl: Callable[[], Crawl], has_requests: Callable[[], bool]) -> None:
         """If a page that the spider keeps connects after its lease has ended, it gets a lease like the last one."""
-        super().__init__(lambda _: (self._ticket or ticket).wanted, crawl)
+        super().__init__(lambda _: (self._ticket or ticket).wanted, crawl, has_requests)
         #: The sites of an account share the relay, so one of them may still be loading through the lease of another.
         self._is_loading: Callable[[], bool] = lambda: bool(ticket.wanted.session) and has_requests()
         #: The pages that the spider has got open. What they load after their request counts as a download.
