@@ -19,6 +19,7 @@ from crawling.proxy_sites import apply_site, site_status
 from crawling.run import Run, pages
 from crawling.system import cooldowns, kubectl, pools, reserve_port, wait_for
 from crawling.web import CAPTCHA, DIRECT, EXITS, FORBIDDEN, Site, self_signed
+from released_sites import require_login, set_cookie
 from test_docs import code_blocks
 from test_forwarder import installed_chromium, run_forwarder
 
@@ -472,6 +473,36 @@ def test_a_browser_of_crawlee_retries_through_another_exit_and_keeps_that_for_it
     urls = [f"{shop.https}/1#top", f"{shop.http}/2", f"{shop.https}/forbidden"]
     run(forwarder, CRAWLEE + text, urls=urls, cdn=cdn.https, launchOptions=launch_options())
     assert cooldowns(shop) <= {shop.addresses()[0]}
+
+
+@pytest.mark.group("browsers")
+@pytest.mark.needs("chromium")
+def test_the_pages_of_an_account_share_their_cookies_in_a_browser_of_crawlee(either_login, shop):
+    """Ann gets her cookie with a page, and Bob gets his with a click in the handler. He must not start with hers."""
+    require_login(shop)
+    forms = shop.policy
+    shop.policy = lambda visit: (200, set_cookie(visit), "Welcome") if visit.path == "/link" else forms(visit)
+    text = """
+        import { PlaywrightCrawler } from "@crawlee/playwright";
+        async function crawl(session, first) {
+            const texts = [];
+            await leaseCrawler(PlaywrightCrawler, { session }, {
+                launchContext: { launchOptions },
+                maxConcurrency: 1,
+                async requestHandler({ page, request, addRequests }) {
+                    texts.push((await page.innerText("body")).split(",")[0]);
+                    if (request.url !== site + first) return;
+                    if (texts[0] === "Log in") await Promise.all([page.click("button"), page.waitForURL("**/mail")]);
+                    await addRequests([`${site}/mail/${session}`]);
+                },
+            }).run([site + first]);
+            return texts;
+        }
+        assert.deepEqual(await crawl("ann", "/link"), ["Welcome", "Hello"]);
+        assert.deepEqual(await crawl("bob", "/mail/form"), ["Log in", "Hello"]);"""
+    with connect(either_login) as forwarder:
+        run(forwarder, CRAWLEE + text, site=shop.http, launchOptions=launch_options())
+    assert "cookie" not in requests_for(shop, "/mail/form")[0].headers
 
 
 @pytest.mark.group("browsers")

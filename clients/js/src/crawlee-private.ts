@@ -54,6 +54,15 @@ export function setOuterTimeouts(crawler: object, milliseconds: number): void {
     Object.assign(crawler, timeouts);
 }
 
+/**
+ * Adds defaults to the `sessionPoolOptions` of Crawlee 3. We cannot pass them as an option, because only the finished
+ * crawler shows its version.
+ */
+export function setSessionPoolDefaults(crawler: object, defaults: object): void {
+  if (has(crawler, ["sessionPoolOptions"], "the pages of a session do not share their cookies"))
+    Object.assign(crawler, { sessionPoolOptions: { ...defaults, ...Reflect.get(crawler, "sessionPoolOptions") } });
+}
+
 /** Returns the method of Crawlee 3 that runs the hooks, adds the cookies and calls the HTTP client. */
 export function findNavigation<Context>(crawler: object): ((context: Context) => Promise<void>) | undefined {
   if (!has(crawler, ["_handleNavigation"], "preNavigationHooks do not run again for a retry")) return undefined;

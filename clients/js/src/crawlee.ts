@@ -12,6 +12,7 @@
 import { type EventEmitter, setMaxListeners } from "node:events";
 import { type BrowserPage, type Navigation, takeTurns } from "./browser.js";
 import { BrowserCache } from "./browser-cache.js";
+import { AccountCookies, type AccountOptions } from "./crawlee-account.js";
 import { type Context, type Hooks, hooks, proxyInfoOf, RUN_ENDED, UNLIMITED_MS } from "./crawlee-hooks.js";
 import { type Crawl, exceptStatuses, type LeasedClient } from "./crawlee-http.js";
 import { type Client3, wrapClient3 } from "./crawlee-http3.js";
@@ -45,11 +46,10 @@ const USE_ANOTHER = "Use CheerioCrawler, HttpCrawler or PlaywrightCrawler of Cra
 const leasedPools = new WeakSet<BrowserPool>();
 
 // These types have the parts of Crawlee 3 and 4 that the adapter uses.
-interface Options extends Hooks {
+interface Options extends Hooks, AccountOptions {
   browserPool?: unknown;
   ignoreHttpErrorStatusCodes?: number[];
   ignoreTlsErrors?: boolean;
-  launchContext?: { useIncognitoPages?: boolean };
   maxRequestsPerCrawl?: number;
   navigationTimeoutSecs?: number;
   proxyConfiguration?: unknown;
@@ -97,6 +97,8 @@ export function leaseCrawler<O, C, Configuration = never>(
   const robots = respect ? new RobotsFiles(get, options.rule, userAgent) : undefined;
   const renewals = new Renewals();
   const allOptions = { ...given, ...launch, ...hooks(given, timeoutMs, renewals, robots) };
+  const account = new AccountCookies();
+  allOptions.postNavigationHooks?.push((context) => account.afterNavigation(context));
   const crawler = new type(allOptions as O, configuration) as C & Crawler;
   const ruleForPages = robots ? exceptRobotsTxt(options.rule) : options.rule;
   const rule = exceptStatuses(ruleForPages, given.ignoreHttpErrorStatusCodes);
@@ -118,6 +120,7 @@ export function leaseCrawler<O, C, Configuration = never>(
   if (isCrawlee3) setOuterTimeouts(crawler, UNLIMITED_MS);
   if (isCrawlee3 && !crawler.browserPool) renewals.navigate = findNavigation(crawler);
   if (isBrowser || crawler.browserPool) leasePages(crawler.browserPool, new Turns(options, MAX_WAITING_TABS), newPlace);
+  if (isCrawlee3 && crawler.browserPool && options.session) account.share(crawler, given);
   if (robots) replaceRobotsFiles(crawler, (url) => robots.find(url));
 
   // Wrap the handling of each request, the download of URL lists, and the whole run.
@@ -130,6 +133,7 @@ export function leaseCrawler<O, C, Configuration = never>(
       // A request that skips its navigation runs no hooks, but its handler may fetch the page.
       if (request.skipNavigation || given.streamHandler) await robots?.beforeRequest(request);
       await handle();
+      await account.afterHandler(context);
     } catch (error) {
       // Crawlee counts a retry for every error, but the end of the run must not use one up.
       if (error === RUN_ENDED) request.retryCount--;
