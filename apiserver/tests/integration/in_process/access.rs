@@ -358,9 +358,10 @@ async fn the_denial_of_one_idle_pod_acts_from_its_next_request() {
 async fn a_pod_keeps_its_lease_if_it_may_do_more_than_its_service_account() {
     let server = with_idle_pods().await;
     server.allow_users(|user| is_of_pod(user, "w-0"));
-    server.pass_seconds(120).await;
-    server.assert_phase("w-0", "Bound").await;
+    server.pass_seconds(SECONDS_TO_REVOKE).await;
     server.assert_revoked("w-1", "may not create").await;
+    server.pass_seconds(60).await;
+    server.assert_phase("w-0", "Bound").await;
 }
 
 #[tokio::test]

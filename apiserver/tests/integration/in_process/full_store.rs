@@ -190,7 +190,8 @@ async fn fill_and_empty() {
     server.drain("a", 2);
     server.clock.advance(Duration::from_mins(15));
     let are_drained = async || {
-        server.clock.advance(Duration::from_secs(1));
+        // With a faster clock, each release would stop waiting for etcd before that has answered.
+        server.clock.advance(Duration::from_millis(10));
         server.list().await.is_empty().then_some(())
     };
     server.until("the end of the drain", are_drained).await;
