@@ -68,7 +68,7 @@ STAND_IN = """
 
     function serveAsForwarder(fields, response) {
         // Of the BAD_URLS, this is the one that only the forwarder refuses.
-        if (fields.target === "refused.test") {
+        if (fields.target === "https://refused.test") {
             response.writeHead(400, { "proxy-status": 'kubectl-px; details="InvalidRequest: no"' }).end();
             return;
         }
