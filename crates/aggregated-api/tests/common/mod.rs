@@ -11,6 +11,7 @@
 )]
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use aggregated_api::admission::StaticNamespaces;
@@ -27,7 +28,7 @@ use aggregated_api::store::redb::{Options, RedbStore};
 use async_trait::async_trait;
 use axum::body::Body;
 use futures::StreamExt;
-use http::{Request, Response};
+use http::{Request, Response, StatusCode};
 use http_body_util::BodyExt;
 use kube::CustomResource;
 use runtime_kit::clock::{Clock, SystemClock};
@@ -114,10 +115,12 @@ pub(crate) enum Volume {
     High,
 }
 
-/// The server's own rules for flunders. Three values of `spec.reference` are special in a create:
-/// `bad` is invalid, `warn` causes a warning, and `secret` gets a response with a status that is
-/// not stored. A poke writes its word into the flunder's status.
+/// The server's own rules for flunders. Four values of `spec.reference` are special in a create:
+/// `bad` is invalid, `warn` causes a warning, `secret` gets a response with a status that is
+/// not stored, and `race` finds its name taken the first time. A poke writes its word into the flunder's status.
 pub(crate) struct FlunderStrategy;
+
+static HAS_RACED: AtomicBool = AtomicBool::new(false);
 
 #[async_trait]
 impl CreateStrategy<Flunder> for FlunderStrategy {
@@ -153,6 +156,10 @@ impl CreateStrategy<Flunder> for FlunderStrategy {
                     response,
                 },
             });
+        }
+        if object.spec.reference == "race" && !HAS_RACED.swap(true, Ordering::Relaxed) {
+            let error = ApiError::new(StatusCode::CONFLICT, "AlreadyExists", "it is taken");
+            return Err(error);
         }
         if object.spec.reference == "warn" {
             ctx.warn("take \"care\"");

@@ -537,6 +537,15 @@ async fn the_server_generates_names_and_returns_both_fields() {
     assert_eq!(answer["metadata"]["name"].as_str().unwrap().len(), 7);
 }
 
+/// kube-apiserver tries another name after any `AlreadyExists`. A strategy can know of a create that is not stored yet.
+#[tokio::test]
+async fn a_generated_name_that_a_concurrent_create_has_taken_is_replaced() {
+    let server = Server::start().await;
+    let body = json!({"metadata": {"generateName": "g-"}, "spec": {"reference": "race"}});
+    let (status, answer) = server.call("POST", COLLECTION, Some(body)).await;
+    assert_eq!(status, 201, "{answer}");
+}
+
 #[tokio::test]
 async fn pages_are_one_snapshot() {
     let server = Server::start().await;

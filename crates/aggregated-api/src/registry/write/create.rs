@@ -230,6 +230,13 @@ impl<T: Object> Operation<T> for Create<'_, T> {
             decision = self.strategy.plan(write.ctx, new.clone(), None).await;
         }
 
+        // The strategy can know that a name is taken before the cache does, as when another create is being stored.
+        if let NameSource::Generated { attempts } = self.name_source
+            && decision.as_ref().is_err_and(is_already_exists)
+        {
+            return self.retry_with_other_name(new, resource, &name, attempts);
+        }
+
         let reword = |error| reword_already_exists(error, resource, new.meta(), is_being_deleted);
         let transaction = match decision.map_err(reword)? {
             CreatePlan::Existing { object, response } => {
@@ -329,6 +336,10 @@ fn generate_name(meta: &mut ObjectMeta) {
     }
 }
 
+fn is_already_exists(error: &ApiError) -> bool {
+    error.reason() == "AlreadyExists"
+}
+
 /// Replaces `AlreadyExists` by kube-apiserver's error for an object with `generateName`, or for one that is being deleted.
 fn reword_already_exists(
     error: ApiError,
@@ -336,7 +347,7 @@ fn reword_already_exists(
     meta: &ObjectMeta,
     is_being_deleted: bool,
 ) -> ApiError {
-    if error.reason() != "AlreadyExists" {
+    if !is_already_exists(&error) {
         return error;
     }
     let error = match meta.generate_name.as_deref().unwrap_or_default() {
