@@ -99,7 +99,7 @@ pub(super) fn object(
             Ok(json_bytes(status, with_newline(&entry.body)))
         },
         View::Metadata(MetaVersion::V1) if is_compact_json(representation) => {
-            Ok(json_bytes(status, with_newline(entry.metadata_body())))
+            Ok(json_bytes(status, with_newline(&entry.metadata_body())))
         },
         View::Whole => value(status, &entry.value(), representation),
         View::Metadata(version) => {
@@ -150,8 +150,8 @@ pub(super) fn list(
             let mut list =
                 json!({"kind": kind, "apiVersion": info.api_version, "metadata": metadata});
             if is_compact_json(representation) {
-                let items: Vec<&Bytes> = entries.map(|entry| &entry.body).collect();
-                return Ok(json_bytes(StatusCode::OK, join_items(&list, &items)));
+                let body = join_items(&list, page, |entry| &entry.body);
+                return Ok(json_bytes(StatusCode::OK, body));
             }
             list["items"] = entries.map(|entry| entry.value()).collect();
             value(StatusCode::OK, &list, representation)
@@ -161,8 +161,8 @@ pub(super) fn list(
             let api_version = version.api_version();
             let mut list = json!({"kind": kind, "apiVersion": api_version, "metadata": metadata});
             if is_compact_json(representation) && version == MetaVersion::V1 {
-                let items: Vec<&Bytes> = entries.map(|entry| entry.metadata_body()).collect();
-                return Ok(json_bytes(StatusCode::OK, join_items(&list, &items)));
+                let body = join_items(&list, page, Entry::metadata_body);
+                return Ok(json_bytes(StatusCode::OK, body));
             }
             list["items"] = entries
                 .map(|entry| partial_metadata(&entry.value(), version))
@@ -194,19 +194,24 @@ fn list_metadata(revision: Revision) -> Value {
     }
 }
 
-/// Encodes a list whose items are already JSON. `list` has all other fields, and `items` is spliced in before its closing brace.
-fn join_items(list: &Value, items: &[&Bytes]) -> Bytes {
-    // The capacity is an estimate: a comma for each item, and 256 bytes for the other fields.
-    let size: usize = items.iter().map(|item| item.len() + 1).sum();
+/// Encodes a list. `json_of` returns the JSON of an item, and `list` has all other fields. The items are spliced in before its
+/// closing brace.
+fn join_items<'a, J: AsRef<[u8]>>(
+    list: &Value,
+    page: &'a Page,
+    json_of: impl Fn(&'a Entry) -> J,
+) -> Bytes {
+    // The capacity is an estimate: each whole object with a comma, and 256 bytes for the other fields.
+    let size: usize = page.entries.iter().map(|entry| entry.body.len() + 1).sum();
     let mut text = BytesMut::with_capacity(size + 256);
     let head = list.to_string();
     text.put_slice(head.strip_suffix('}').unwrap_or(&head).as_bytes());
     text.put_slice(br#","items":["#);
-    for (index, item) in items.iter().enumerate() {
+    for (index, entry) in page.entries.iter().enumerate() {
         if index > 0 {
             text.put_u8(b',');
         }
-        text.put_slice(item);
+        text.put_slice(json_of(entry).as_ref());
     }
     text.put_slice(b"]}\n");
     text.freeze()

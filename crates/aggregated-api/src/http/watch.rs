@@ -135,7 +135,7 @@ impl EventEncoder {
         match self.representation.view {
             // All versions of an object have the same metadata.
             View::Metadata(MetaVersion::V1) if self.representation.format == Format::Json => {
-                self.add_json(event, entry.metadata_body());
+                self.add_json(event, &entry.metadata_body());
             },
             View::Metadata(version) => self.add_metadata(event, version, &entry.body)?,
             View::Whole => {

@@ -52,17 +52,12 @@ pub(crate) struct Entry {
     labels: Labels,
     /// Whether it was deleted, and finalizers keep it.
     pub(super) is_terminating: bool,
-    /// The forms that are computed on demand. They are boxed, because most objects never need them.
-    other_forms: OnceLock<Box<OtherForms>>,
+    /// The list is boxed, because most objects are never converted.
+    other_versions: OnceLock<Box<OtherVersions>>,
 }
 
-/// Forms of an object that are computed when a client first asks for them.
-#[derive(Debug, Default)]
-struct OtherForms {
-    metadata_body: OnceLock<Bytes>,
-    /// The same object in other versions, by the index of the version.
-    versions: Mutex<Vec<(usize, Arc<Entry>)>>,
-}
+/// The same object in the other versions that clients have asked for, by the index of the version.
+type OtherVersions = Mutex<Vec<(usize, Arc<Entry>)>>;
 
 /// The labels of an object, sorted by key. A `BTreeMap` would take over 500 bytes for a single label.
 #[derive(Clone, Debug)]
@@ -121,7 +116,7 @@ impl Entry {
             name: metadata.name.unwrap_or_default().into(),
             labels: Labels::new(metadata.labels),
             is_terminating: metadata.deletion_timestamp.is_some(),
-            other_forms: OnceLock::new(),
+            other_versions: OnceLock::new(),
         })
     }
 
@@ -144,7 +139,7 @@ impl Entry {
             name: metadata.name.unwrap_or_default().into(),
             labels: Labels::new(metadata.labels),
             is_terminating: metadata.deletion_timestamp.is_some(),
-            other_forms: OnceLock::new(),
+            other_versions: OnceLock::new(),
         })
     }
 
@@ -172,12 +167,8 @@ impl Entry {
             name: self.name.clone(),
             labels: self.labels.clone(),
             is_terminating: self.is_terminating,
-            other_forms: OnceLock::new(),
+            other_versions: OnceLock::new(),
         }
-    }
-
-    fn other_forms(&self) -> &OtherForms {
-        self.other_forms.get_or_init(Box::default)
     }
 
     /// The object in the version with this index. Only the first call converts it.
@@ -186,7 +177,7 @@ impl Entry {
         index: usize,
         convert: impl FnOnce() -> Result<Arc<Self>, E>,
     ) -> Result<Arc<Self>, E> {
-        let mut versions = self.other_forms().versions.lock();
+        let mut versions = self.other_versions.get_or_init(Box::default).lock();
         if let Some((_, entry)) = versions.iter().find(|(other, _)| *other == index) {
             return Ok(Arc::clone(entry));
         }
@@ -242,8 +233,9 @@ impl Entry {
         tracing::error!(key = %self.key, %error, "a stored object cannot be read");
     }
 
-    /// The object as `PartialObjectMetadata` in JSON. Only the first call encodes it.
-    pub(crate) fn metadata_body(&self) -> &Bytes {
+    /// The object as `PartialObjectMetadata` in JSON. It is not kept, because the garbage collector of Kubernetes asks for
+    /// every object in this form, and the copies would take over half as much memory as the objects.
+    pub(crate) fn metadata_body(&self) -> Bytes {
         #[derive(Deserialize)]
         struct Object<'a> {
             #[serde(borrow)]
@@ -256,19 +248,17 @@ impl Entry {
             api_version: &'static str,
             metadata: &'a RawValue,
         }
-        self.other_forms().metadata_body.get_or_init(|| {
-            serde_json::from_slice::<Object<'_>>(&self.body)
-                .and_then(|object| {
-                    serde_json::to_vec(&PartialObjectMetadata {
-                        kind: "PartialObjectMetadata",
-                        api_version: "meta.k8s.io/v1",
-                        metadata: object.metadata,
-                    })
+        serde_json::from_slice::<Object<'_>>(&self.body)
+            .and_then(|object| {
+                serde_json::to_vec(&PartialObjectMetadata {
+                    kind: "PartialObjectMetadata",
+                    api_version: "meta.k8s.io/v1",
+                    metadata: object.metadata,
                 })
-                .map(Bytes::from)
-                .inspect_err(|error| self.log_unreadable(error))
-                .unwrap_or_default()
-        })
+            })
+            .map(Bytes::from)
+            .inspect_err(|error| self.log_unreadable(error))
+            .unwrap_or_default()
     }
 }
 
@@ -350,7 +340,7 @@ mod tests {
         assert_eq!(&*entry.namespace, "s");
         assert_eq!(&*entry.name, "n");
         assert_eq!(entry.labels.get("a"), Some("b"));
-        let partial: Value = serde_json::from_slice(entry.metadata_body()).unwrap();
+        let partial: Value = serde_json::from_slice(&entry.metadata_body()).unwrap();
         assert_eq!(partial["kind"], "PartialObjectMetadata");
         assert_eq!(partial["metadata"]["resourceVersion"], "42");
         assert!(partial.get("spec").is_none());
