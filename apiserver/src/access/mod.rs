@@ -9,10 +9,11 @@
 //! the first check after a restart finds them again.
 
 mod answers;
+pub(crate) mod identity;
 mod record;
 pub(crate) mod rule;
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -23,6 +24,7 @@ use crawl_api::lease::ProxyLease;
 use parking_lot::Mutex;
 use runtime_kit::clock::Clock;
 
+use self::identity::{Identities, Identity};
 use self::rule::{AccessRule, Claim, Finding, Requirement};
 use crate::allocator::Allocator;
 use crate::allocator::lease::LeaseKey;
@@ -58,8 +60,7 @@ pub struct HolderAccess {
 struct State {
     /// By the uid of the lease. A lease from an older store is missing until its holder sends a request.
     leases: HashMap<Arc<str>, Entry>,
-    /// The leases of one holder share its identity, which can be large.
-    users: HashSet<Arc<User>>,
+    identities: Identities,
 }
 
 /// Whether the store has the identity of a holder.
@@ -93,17 +94,7 @@ struct Question {
 }
 
 impl State {
-    /// Returns the one copy of this identity that all leases of its holder use.
-    fn share(&mut self, user: Arc<User>) -> Arc<User> {
-        if let Some(known) = self.users.get(&user) {
-            return Arc::clone(known);
-        }
-        self.users.insert(Arc::clone(&user));
-        user
-    }
-
-    fn insert(&mut self, mut claim: Claim, now: Duration, storage: Storage) {
-        claim.user = self.share(claim.user);
+    fn insert(&mut self, claim: Claim, now: Duration, storage: Storage) {
         let uid = Arc::clone(&claim.lease.uid);
         let entry = Entry {
             claim,
@@ -225,7 +216,7 @@ impl HolderAccess {
         if is_waiting || entry.suspension.is_some() {
             return None;
         }
-        entry.claim.clone().of_service_account()
+        entry.claim.of_service_account()
     }
 
     /// Says what a review at `now` must ask. Returns `None` if the holder of the lease is unknown.
@@ -324,10 +315,16 @@ impl HolderAccess {
 /// The identities, in memory and in the store.
 impl HolderAccess {
     /// What the create of a lease must contain, so that the identity of its holder is stored with it.
-    pub(crate) fn add(self: &Arc<Self>, lease: &ProxyLease, holder: &Arc<User>) -> TxnExtras {
-        let claim = Claim::of(lease, Arc::clone(holder));
+    pub(crate) fn add(
+        self: &Arc<Self>,
+        key: LeaseKey,
+        lease: &ProxyLease,
+        holder: &User,
+    ) -> TxnExtras {
+        let holder = self.state.lock().identities.share(holder);
+        let claim = Claim::of(key, lease, holder);
         TxnExtras {
-            ops: vec![record::put(&claim.lease.uid, holder)],
+            ops: vec![record::put(&claim.lease.uid, &claim.holder)],
             ..TxnExtras::with_hook(PendingEntry {
                 access: Arc::clone(self),
                 claim,
@@ -336,12 +333,12 @@ impl HolderAccess {
     }
 
     /// Takes the identity from a request of the holder, whose groups may have changed since the create.
-    pub(crate) fn observe_holder(&self, lease: &ProxyLease, holder: &Arc<User>) {
+    pub(crate) fn observe_holder(&self, lease: &ProxyLease, holder: &User) {
         let uid = fields::uid(lease);
         let mut state = self.state.lock();
         let known = state.leases.get(uid);
-        if known.is_none_or(|entry| entry.claim.user != *holder) {
-            let claim = Claim::of(lease, Arc::clone(holder));
+        if known.is_none_or(|entry| !entry.claim.holder.is(holder)) {
+            let claim = Claim::of(fields::key(lease), lease, state.identities.share(holder));
             state.insert(claim, self.clock.elapsed(), Storage::Unsaved);
         }
     }
@@ -350,13 +347,13 @@ impl HolderAccess {
     pub(crate) async fn read(
         &self,
         store: &dyn Store,
-    ) -> Result<HashMap<Arc<str>, Arc<User>>, store::Error> {
-        record::read_all(store, |user| self.state.lock().share(user)).await
+    ) -> Result<HashMap<Arc<str>, Arc<Identity>>, store::Error> {
+        record::read_all(store, |user| self.state.lock().identities.share(user)).await
     }
 
     /// Adds a lease that was read at the start, with its stored holder.
-    pub(crate) fn restore(&self, lease: &ProxyLease, holder: Arc<User>) {
-        let claim = Claim::of(lease, holder);
+    pub(crate) fn restore(&self, key: LeaseKey, lease: &ProxyLease, holder: Arc<Identity>) {
+        let claim = Claim::of(key, lease, holder);
         self.state
             .lock()
             .insert(claim, self.clock.elapsed(), Storage::Saved);
@@ -375,21 +372,20 @@ impl HolderAccess {
             state.leases.remove(uid);
         }
         self.rule.forget_old_answers();
-        // Drops the identities that no lease refers to any more.
-        state.users.retain(|user| Arc::strong_count(user) > 1);
+        state.identities.drop_unused();
         Ok(())
     }
 
     /// Stores the identities that have changed since the create.
     pub(crate) async fn save(&self, store: &dyn Store) -> Result<(), store::Error> {
         let unsaved = self.unsaved();
-        let put = |claim: &Claim| record::put(&claim.lease.uid, &claim.user);
+        let put = |claim: &Claim| record::put(&claim.lease.uid, &claim.holder);
         let puts: Vec<Op> = unsaved.iter().map(put).collect();
         record::write(store, puts).await?;
         let mut state = self.state.lock();
         for saved in unsaved {
             if let Some(entry) = state.leases.get_mut(&saved.lease.uid) {
-                entry.is_saved = entry.claim.user == saved.user;
+                entry.is_saved = entry.claim.holder == saved.holder;
             }
         }
         Ok(())

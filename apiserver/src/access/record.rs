@@ -4,42 +4,27 @@
 //!
 //! Each lease has its own record, because two credentials can have the same user name and different groups.
 
-use std::borrow::Cow;
-use std::collections::{BTreeMap, HashMap};
+use std::collections::HashMap;
 use std::sync::Arc;
 
 use aggregated_api::auth::User;
 use aggregated_api::store::pages::read_each;
 use aggregated_api::store::{Error, MAX_OPERATIONS, MAX_TRANSACTION_BYTES, Op, Store};
-use serde::{Deserialize, Serialize};
+use bytes::Bytes;
+
+use super::identity::{self, Identity};
 
 /// The key of a record is this prefix and the uid of the lease.
 const KEY_PREFIX: &str = "/internal/holders/";
 /// The most bytes that the values of one transaction may have. The other half is left for keys and encryption.
 const MAX_VALUE_BYTES: usize = MAX_TRANSACTION_BYTES / 2;
 
-#[derive(Deserialize, Serialize)]
-struct Record<'a> {
-    name: Cow<'a, str>,
-    uid: Cow<'a, str>,
-    groups: Cow<'a, [String]>,
-    extra: Cow<'a, BTreeMap<String, Vec<String>>>,
-}
-
 fn key(lease_uid: &str) -> Arc<str> {
     format!("{KEY_PREFIX}{lease_uid}").into()
 }
 
-#[expect(clippy::expect_used, reason = "strings always have a JSON form")]
-pub(super) fn put(lease_uid: &str, user: &User) -> Op {
-    let record = Record {
-        name: Cow::Borrowed(user.name.as_str()),
-        uid: Cow::Borrowed(user.uid.as_str()),
-        groups: Cow::Borrowed(user.groups.as_slice()),
-        extra: Cow::Borrowed(&user.extra),
-    };
-    let json = serde_json::to_vec(&record).expect("an identity has a JSON form");
-    Op::Put(key(lease_uid), json.into())
+pub(super) fn put(lease_uid: &str, holder: &Identity) -> Op {
+    Op::Put(key(lease_uid), Bytes::copy_from_slice(holder.json()))
 }
 
 pub(super) fn delete(lease_uid: &str) -> Op {
@@ -65,22 +50,16 @@ pub(super) async fn write(store: &dyn Store, ops: Vec<Op>) -> Result<(), Error> 
 /// for each lease would take more memory than the running server needs.
 pub(super) async fn read_all(
     store: &dyn Store,
-    share: impl Fn(Arc<User>) -> Arc<User>,
-) -> Result<HashMap<Arc<str>, Arc<User>>, Error> {
-    let mut users = HashMap::new();
+    share: impl Fn(&User) -> Arc<Identity>,
+) -> Result<HashMap<Arc<str>, Arc<Identity>>, Error> {
+    let mut holders = HashMap::new();
     read_each(store, KEY_PREFIX, None, |stored| {
-        let record: Record<'_> = serde_json::from_slice(&stored.value)
+        let user = identity::decode(&stored.value)
             .map_err(|error| Error::Corrupt(format!("{}: {error}", stored.key)))?;
-        let user = User {
-            name: record.name.into_owned(),
-            uid: record.uid.into_owned(),
-            groups: record.groups.into_owned(),
-            extra: record.extra.into_owned(),
-        };
         let lease_uid = stored.key.strip_prefix(KEY_PREFIX).unwrap_or_default();
-        users.insert(lease_uid.into(), share(Arc::new(user)));
+        holders.insert(lease_uid.into(), share(&user));
         Ok(())
     })
     .await?;
-    Ok(users)
+    Ok(holders)
 }

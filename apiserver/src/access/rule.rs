@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use aggregated_api::auth::{Attributes, Authorizer, Decision, User};
+use aggregated_api::auth::{Attributes, Authorizer, Decision};
 use crawl_api::lease::{LEASE_GROUP, LEASE_VERSION, ProxyLease, VERB_LEASE};
 use crawl_api::names::{GROUP, VERSION};
 use crawl_api::pool::ProxyPool;
@@ -15,6 +15,7 @@ use kube::ResourceExt;
 use runtime_kit::clock::Clock;
 
 use super::answers::Answers;
+use super::identity::Identity;
 use crate::allocator::lease::LeaseKey;
 use crate::allocator::pool_info::PoolKey;
 use crate::cluster::cache::ClusterCache;
@@ -22,12 +23,6 @@ use crate::cluster::lookup::ClusterLookup;
 use crate::objects::lease::fields;
 
 type Labels = BTreeMap<String, String>;
-
-/// The prefix of the extra attributes that differ between the pods of a ServiceAccount: those of the pod, its node and
-/// its token.
-const POD_ATTRIBUTES: &str = "authentication.kubernetes.io/";
-/// The extra attribute that only the identity of a pod has.
-pub(crate) const EXTRA_POD_UID: &str = "authentication.kubernetes.io/pod-uid";
 
 /// Whom a permission is checked for. An answer for one of these is never reused for the other.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
@@ -42,7 +37,7 @@ enum Subject {
 #[derive(Clone)]
 pub(super) struct Claim {
     pub(super) lease: LeaseKey,
-    pub(super) user: Arc<User>,
+    pub(super) holder: Arc<Identity>,
     subject: Subject,
     /// The pool in `spec.poolRef`.
     pub(super) pool: Option<PoolKey>,
@@ -71,18 +66,18 @@ pub(crate) struct AccessRule {
     authorizer: Arc<dyn Authorizer>,
     cluster: Arc<ClusterCache>,
     lookup: Arc<dyn ClusterLookup>,
-    permissions: Answers<(Subject, Arc<User>, Attributes), Option<bool>>,
+    permissions: Answers<(Subject, Arc<Identity>, Attributes), Option<bool>>,
     /// By namespace.
     labels: Answers<Arc<str>, Option<Arc<Labels>>>,
 }
 
 impl Claim {
-    pub(super) fn of(lease: &ProxyLease, user: Arc<User>) -> Self {
-        let key = fields::key(lease);
+    /// `key` is that of `lease`. Callers pass the one that the allocator gets, so that both share its strings.
+    pub(super) fn of(key: LeaseKey, lease: &ProxyLease, holder: Arc<Identity>) -> Self {
         Self {
             pool: fields::pool(&key.namespace, &lease.spec),
             lease: key,
-            user,
+            holder,
             subject: Subject::Holder,
             is_applied: lease
                 .managed_fields()
@@ -92,16 +87,11 @@ impl Claim {
     }
 
     /// The same claim without the attributes of the holder's pod. Returns `None` if the holder is no pod.
-    pub(super) fn of_service_account(self) -> Option<Self> {
-        if !self.user.extra.contains_key(EXTRA_POD_UID) {
-            return None;
-        }
-        let mut user = User::clone(&self.user);
-        user.extra.retain(|key, _| !key.starts_with(POD_ATTRIBUTES));
+    pub(super) fn of_service_account(&self) -> Option<Self> {
         Some(Self {
-            user: Arc::new(user),
+            holder: self.holder.service_account.clone()?,
             subject: Subject::ServiceAccount,
-            ..self
+            ..self.clone()
         })
     }
 }
@@ -109,7 +99,7 @@ impl Claim {
 impl Requirement {
     pub(super) fn describe_denial(&self, claim: &Claim) -> String {
         let namespace = &claim.lease.namespace;
-        let user = &claim.user.name;
+        let user = &claim.holder.user().name;
         match self {
             Self::Create => {
                 format!("user {user:?} may not create proxyleases in namespace {namespace:?}")
@@ -246,10 +236,11 @@ impl AccessRule {
 
     /// Whether RBAC allows the holder something. It is `None` if that could not be checked.
     async fn may(&self, claim: &Claim, attributes: Attributes, oldest: Duration) -> Option<bool> {
-        let question = (claim.subject, Arc::clone(&claim.user), attributes);
+        let question = (claim.subject, Arc::clone(&claim.holder), attributes);
         let ask = async {
-            let (_, user, attributes) = &question;
-            let decision = self.authorizer.authorize_afresh(user, attributes).await;
+            let (_, holder, attributes) = &question;
+            let user = holder.user();
+            let decision = self.authorizer.authorize_afresh(&user, attributes).await;
             if let Err(error) = &decision {
                 warn_of_failure(&error.to_string());
             }

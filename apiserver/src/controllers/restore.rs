@@ -116,7 +116,7 @@ impl ControllerContext {
             let lease = &lease?;
             let stored = status::stored_lease(lease);
             if let Some(holder) = holders.remove(&stored.key.uid) {
-                self.access.restore(lease, holder);
+                self.access.restore(stored.key.clone(), lease, holder);
             }
             if matches!(stored.state, StoredState::Ended) {
                 counts.ended += 1;

@@ -23,10 +23,11 @@ impl ControllerContext {
         let leases = self.collections.leases.try_iter().flatten();
         let mut ends: Vec<_> = leases
             .filter(|lease| status::phase(lease) == LeasePhase::Bound)
-            .map(|lease| {
-                let key = fields::key(&lease);
+            .filter_map(|lease| {
+                // A clone of the allocator's key shares its strings, which saves memory.
+                let key = self.allocator.lease(fields::uid(&lease))?.key;
                 let end = lease.status.and_then(|status| status.expires_at);
-                (end.map(|time| time.0), key)
+                Some((end.map(|time| time.0), key))
             })
             .collect();
         ends.sort_unstable();

@@ -162,7 +162,7 @@ impl LeaseStrategy {
             };
             self.warn_of_ceiling(ctx, &lease);
             // This hook runs first, so that the holder's identity is known before a waiting lease gets a slot.
-            let identity = self.context.access.add(&lease, &ctx.user);
+            let identity = self.context.access.add(new.key, &lease, &ctx.user);
             return Ok(CreatePlan::Write {
                 object: lease,
                 extras: joined(identity, extras),

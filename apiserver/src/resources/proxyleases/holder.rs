@@ -9,7 +9,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kube::ResourceExt;
 
 use super::{LeaseStrategy, invalid};
-use crate::access::rule::EXTRA_POD_UID;
+use crate::access::identity::EXTRA_POD_UID;
 use crate::objects::lease::status;
 use crate::resources::references;
 

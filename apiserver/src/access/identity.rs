@@ -1,0 +1,104 @@
+//! The identities of holders in memory. Each is kept once, however many leases its holder has.
+//!
+//! An identity stays in the JSON form that the store has. A decoded [`User`] takes three times as much memory, and is only
+//! needed to ask kube-apiserver.
+
+use std::borrow::Cow;
+use std::collections::{BTreeMap, HashSet};
+use std::sync::Arc;
+
+use aggregated_api::auth::User;
+use serde::{Deserialize, Serialize};
+
+/// The prefix of the extra attributes that differ between the pods of a ServiceAccount: those of the pod, its node and
+/// its token.
+const POD_ATTRIBUTES: &str = "authentication.kubernetes.io/";
+/// The extra attribute that only the identity of a pod has.
+pub(crate) const EXTRA_POD_UID: &str = "authentication.kubernetes.io/pod-uid";
+
+#[derive(PartialEq, Eq, Hash)]
+pub(crate) struct Identity {
+    json: Box<[u8]>,
+    /// For a pod, this is its identity without the attributes of the pod.
+    pub(super) service_account: Option<Arc<Identity>>,
+}
+
+/// All identities that are in use.
+#[derive(Default)]
+pub(super) struct Identities(HashSet<Arc<Identity>>);
+
+#[derive(Deserialize, Serialize)]
+struct Fields<'a> {
+    name: Cow<'a, str>,
+    uid: Cow<'a, str>,
+    groups: Cow<'a, [String]>,
+    extra: Cow<'a, BTreeMap<String, Vec<String>>>,
+}
+
+impl Identity {
+    pub(super) fn json(&self) -> &[u8] {
+        &self.json
+    }
+
+    #[expect(clippy::expect_used, reason = "`encode` has written the JSON")]
+    pub(super) fn user(&self) -> User {
+        decode(&self.json).expect("an identity can be decoded")
+    }
+
+    pub(super) fn is(&self, user: &User) -> bool {
+        *self.json == *encode(user)
+    }
+}
+
+impl Identities {
+    /// Returns the one copy of this user's identity.
+    pub(super) fn share(&mut self, user: &User) -> Arc<Identity> {
+        let identity = Identity {
+            json: encode(user).as_slice().into(),
+            service_account: service_account(user).map(|account| self.share(&account)),
+        };
+        if let Some(known) = self.0.get(&identity) {
+            return Arc::clone(known);
+        }
+        let identity = Arc::new(identity);
+        self.0.insert(Arc::clone(&identity));
+        identity
+    }
+
+    pub(super) fn drop_unused(&mut self) {
+        self.0.retain(|identity| Arc::strong_count(identity) > 1);
+    }
+}
+
+/// The user without the attributes of its pod. Returns `None` if the user is no pod.
+fn service_account(user: &User) -> Option<User> {
+    if !user.extra.contains_key(EXTRA_POD_UID) {
+        return None;
+    }
+    let mut account = user.clone();
+    account
+        .extra
+        .retain(|key, _| !key.starts_with(POD_ATTRIBUTES));
+    Some(account)
+}
+
+#[expect(clippy::expect_used, reason = "strings always have a JSON form")]
+fn encode(user: &User) -> Vec<u8> {
+    let fields = Fields {
+        name: Cow::Borrowed(user.name.as_str()),
+        uid: Cow::Borrowed(user.uid.as_str()),
+        groups: Cow::Borrowed(user.groups.as_slice()),
+        extra: Cow::Borrowed(&user.extra),
+    };
+    serde_json::to_vec(&fields).expect("an identity has a JSON form")
+}
+
+pub(super) fn decode(json: &[u8]) -> serde_json::Result<User> {
+    let fields: Fields<'_> = serde_json::from_slice(json)?;
+    Ok(User {
+        name: fields.name.into_owned(),
+        uid: fields.uid.into_owned(),
+        groups: fields.groups.into_owned(),
+        extra: fields.extra.into_owned(),
+    })
+}
