@@ -17,8 +17,9 @@ use runtime_kit::clock::Clock;
 
 use crate::args::{StoreArgs, StoreUrl};
 
-/// The size of redb's own cache. It is small, because reads of objects are served from the watch cache.
-const DATABASE_CACHE_BYTES: usize = 4 << 20;
+/// The size of redb's own cache. Half of it can hold changed pages, which is enough for the creates between two checkpoints.
+/// With less, redb writes such pages early and reads them back. More is not needed, because the watch cache serves reads.
+const DATABASE_CACHE_BYTES: usize = 16 << 20;
 /// The size of the latest events that the store keeps in memory. It is small, because only the watch cache reads them, and at once.
 const WINDOW_BYTES: usize = 1 << 20;
 const ETCD_RETRY_DELAY: Duration = Duration::from_secs(1);
