@@ -62,7 +62,7 @@ pub(super) struct Withheld {
     pub retry_after: Option<Duration>,
 }
 
-/// A proxy as the allowances see it.
+/// The facts about a proxy that decide what its fleet is allowed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct FleetMember {
     pub uid: String,

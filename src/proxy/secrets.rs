@@ -112,9 +112,13 @@ pub(super) async fn read_auth(
         if generate && proxy.is_managed() {
             return Ok(ProxyAuth::NotGenerated);
         }
-        let price = if proxy.is_managed() { RECREATED } else { "" };
+        let advice = if proxy.is_managed() {
+            RESTORE_ADVICE
+        } else {
+            ""
+        };
         return Err(not_found(format!(
-            "Secret {name} does not exist: create it with {}{price}",
+            "Secret {name} does not exist: create it with {}{advice}",
             kind.describe_keys()
         )));
     };
@@ -221,7 +225,7 @@ async fn read_template(
     let name = &reference.name;
     let Some(secret) = read_secret(reader, proxy, name_field, name).await? else {
         return Err(not_found(format!(
-            "Secret {name} of cloudInit does not exist: create it{RECREATED}"
+            "Secret {name} of cloudInit does not exist: create it{RESTORE_ADVICE}"
         )));
     };
     secret_permission::check_cloud_init(proxy, &secret)?;
@@ -229,7 +233,7 @@ async fn read_template(
 }
 
 /// Follows the advice to create a missing Secret of a managed proxy.
-const RECREATED: &str =
+const RESTORE_ADVICE: &str =
     ". If machines were made from it, give it its old content, because any other replaces them";
 
 /// Fails if the operator is to generate a key, but has no way to give it to the instance.

@@ -21,7 +21,7 @@ pub(crate) struct Destination {
     pub(crate) domain: String,
     /// The host and the port, in the form in which the proxy is asked for them.
     pub(crate) target: Target,
-    /// Whether a turn is for plain HTTP. Only [`Self::origin`] depends on it.
+    /// Whether a turn is for plain HTTP.
     pub(crate) is_plain: bool,
 }
 

@@ -375,7 +375,7 @@ async fn a_waiting_lease_is_checked_with_the_attributes_of_its_pod() {
     server.assert_revoked("a", "may not create").await;
 }
 
-/// All records at once would take more memory than the running server needs.
+/// If a start read all holders at once, it would need more memory than the running server.
 #[tokio::test]
 async fn a_start_reads_the_holders_in_pages_and_misses_none() {
     let store = FaultyStore::in_memory().unwrap();

@@ -226,7 +226,7 @@ async fn fail_over<A: ConnectAttempt>(
         } else {
             ATTEMPTS
         };
-        // An exit that its lease has left was not really tried. After a laptop's sleep, that is so for all our leases.
+        // If the lease has ended or moved, the exit is not at fault. After a laptop's sleep, all our leases may have ended.
         let has_failed = blame != Blame::Lease;
         let is_last_exit = has_failed && (usage.is_pinned || tried_exits >= limit);
         if retry.is_none() || is_last_exit || !attempt.may_repeat() {
