@@ -106,8 +106,7 @@ async fn benchmark(flags: &Flags) -> Result<()> {
     let env = Environment::start(cluster, client, &folder, &clock).await?;
     let _operator = env.start_operator(&["--controllers", "autoscalers"])?;
     for name in POOLS {
-        env.create_pool(name, MIN_PROXIES.into(), MAX_LEASES, json!({}))
-            .await?;
+        create_pool(&env, name).await?;
     }
     wait_for_first_proxies(&env).await?;
     // The first proxies are ready. Every further machine needs the boot time.
@@ -159,6 +158,20 @@ async fn benchmark(flags: &Flags) -> Result<()> {
     table::write(&rows, &folder.join("closed-loop.json"))?;
     table::print(&rows);
     Ok(())
+}
+
+async fn create_pool(env: &Environment, name: &str) -> Result<()> {
+    let pool = json!({
+        "apiVersion": "crawl.example.com/v1alpha1",
+        "kind": "ProxyPool",
+        "metadata": {"name": name},
+        "spec": {
+            "replicas": MIN_PROXIES,
+            "maxLeasesPerTarget": MAX_LEASES,
+            "template": {"spec": {"mode": "Managed", "provider": "local", "maxLeases": MAX_LEASES}},
+        },
+    });
+    prepare::create(&env.pools(), pool).await
 }
 
 /// Waits until each pool has its [`MIN_PROXIES`] ready.

@@ -5,7 +5,7 @@
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
@@ -16,9 +16,8 @@ use devcluster::{Cluster, Process, wait_for};
 use kube::api::ListParams;
 use kube::{Api, Client, ResourceExt};
 use runtime_kit::Clock;
-use serde_json::{Value, json};
 
-use crate::prepare::{self, NAMESPACE, OPERATOR};
+use crate::prepare::{NAMESPACE, OPERATOR};
 use crate::scrape::{self, Scrape};
 
 const TIMEOUT: Duration = Duration::from_mins(1);
@@ -29,7 +28,9 @@ pub(crate) struct Environment {
     pub(crate) client: Client,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) cloud: mock_cloud::client::Client,
-    pub(crate) lease_apiserver: Process,
+    first_lease_apiserver: Process,
+    restarted_lease_apiserver: OnceLock<Process>,
+    lease_flags: Vec<String>,
     pub(crate) lease_port: u16,
     /// The processes of mock-cloud and of the echo target.
     others: Vec<Process>,
@@ -77,7 +78,16 @@ impl Environment {
         })
         .await?;
 
-        let (lease_apiserver, lease_port) = start_lease_apiserver(&cluster, folder).await?;
+        let lease_port = cluster.free_port()?;
+        let lease_flags = prepare_lease_apiserver(&cluster, folder, lease_port).await?;
+        let first_lease_apiserver = spawn_lease_apiserver(&cluster, &lease_flags)?;
+        let available = cluster
+            .wait_apiservice_available(LEASE_GROUP, LEASE_VERSION)
+            .await;
+        // If the process has exited, its log says more than the aggregator's error.
+        first_lease_apiserver.check_running()?;
+        available?;
+
         let providers = folder.join("providers.yaml");
         let text = format!(
             "providers:\n- name: local\n  type: mock\n  mock: {{url: 'http://{cloud_address}'}}\n"
@@ -104,7 +114,9 @@ impl Environment {
             client,
             clock: Arc::clone(clock),
             cloud: mock_cloud::client::Client::new(cloud_address),
-            lease_apiserver,
+            first_lease_apiserver,
+            restarted_lease_apiserver: OnceLock::new(),
+            lease_flags,
             lease_port,
             others: vec![cloud, echo],
             flags,
@@ -129,10 +141,25 @@ impl Environment {
         })
     }
 
+    pub(crate) fn lease_apiserver(&self) -> &Process {
+        let restarted = self.restarted_lease_apiserver.get();
+        restarted.unwrap_or(&self.first_lease_apiserver)
+    }
+
+    /// Kills lease-apiserver, and starts it again on the same store. Does not wait until it is ready.
+    pub(crate) fn restart_lease_apiserver(&self) -> Result<()> {
+        self.first_lease_apiserver.kill9()?;
+        let process = spawn_lease_apiserver(&self.cluster, &self.lease_flags)?;
+        let restarted = self.restarted_lease_apiserver.set(process);
+        restarted
+            .ok()
+            .context("lease-apiserver was restarted before")
+    }
+
     /// Returns an error if a process has exited.
     pub(crate) fn check_running(&self) -> Result<()> {
         self.cluster.check_running()?;
-        self.lease_apiserver.check_running()?;
+        self.lease_apiserver().check_running()?;
         for process in &self.others {
             process.check_running()?;
         }
@@ -141,7 +168,7 @@ impl Environment {
 
     /// Returns all processes except the operator.
     pub(crate) fn processes(&self) -> impl Iterator<Item = &Process> {
-        let ours = std::iter::once(&self.lease_apiserver).chain(&self.others);
+        let ours = std::iter::once(self.lease_apiserver()).chain(&self.others);
         ours.chain(self.cluster.processes())
     }
 
@@ -153,47 +180,26 @@ impl Environment {
         Api::namespaced(self.client.clone(), NAMESPACE)
     }
 
-    /// Creates a pool of mock instances. `max_leases` limits the leases of a proxy, both in total and for one site.
-    pub(crate) async fn create_pool(
-        &self,
-        name: &str,
-        replicas: usize,
-        max_leases: u16,
-        health_check: Value,
-    ) -> Result<()> {
-        let pool = json!({
-            "apiVersion": "crawl.example.com/v1alpha1",
-            "kind": "ProxyPool",
-            "metadata": {"name": name},
-            "spec": {
-                "replicas": replicas,
-                "maxLeasesPerTarget": max_leases,
-                "template": {"spec": {
-                    "mode": "Managed",
-                    "provider": "local",
-                    "maxLeases": max_leases,
-                    "healthCheck": health_check,
-                }},
-            },
-        });
-        prepare::create(&self.pools(), pool).await
-    }
-
     pub(crate) async fn read_proxies(&self) -> Result<Vec<Proxy>> {
         let mut proxies = self.proxies().list(&ListParams::default()).await?.items;
         proxies.sort_by_key(ResourceExt::name_any);
         Ok(proxies)
     }
 
-    /// Counts all writes to Proxies, ProxyPools and events, by any client.
-    pub(crate) async fn object_writes(&self) -> Result<f64> {
+    /// Reads the metric `apiserver_request_total` of kube-apiserver.
+    pub(crate) async fn kube_requests(&self) -> Result<Scrape> {
         let request = http::Request::get("/metrics").body(Vec::new())?;
         let text = self.client.request_text(request).await?;
         // Other metrics have label values that [`Scrape::parse`] does not support.
         let lines = text
             .lines()
             .filter(|line| line.starts_with("apiserver_request_total{"));
-        let scrape = Scrape::parse(&lines.collect::<Vec<_>>().join("\n"))?;
+        Scrape::parse(&lines.collect::<Vec<_>>().join("\n"))
+    }
+
+    /// Counts all writes to Proxies, ProxyPools and events, by any client.
+    pub(crate) async fn object_writes(&self) -> Result<f64> {
+        let scrape = self.kube_requests().await?;
         Ok(scrape.sum("apiserver_request_total", |labels| {
             let label = |name: &str| labels.get(name).map_or("", String::as_str);
             let writes = [
@@ -228,35 +234,33 @@ impl Operator {
     }
 }
 
-/// Starts lease-apiserver with the rights of an administrator. Returns the process and its port.
-async fn start_lease_apiserver(cluster: &Cluster, folder: &Path) -> Result<(Process, u16)> {
-    let port = cluster.free_port()?;
+/// Registers the lease API on this port. Returns the flags with which lease-apiserver serves it as an administrator.
+async fn prepare_lease_apiserver(
+    cluster: &Cluster,
+    folder: &Path,
+    port: u16,
+) -> Result<Vec<String>> {
     let registered = cluster
         .register_apiservice(LEASE_GROUP, LEASE_VERSION, port)
         .await?;
     let kubeconfig = cluster.user_kubeconfig("lease-apiserver", &["system:masters"])?;
-    let admin = format!("127.0.0.1:{}", cluster.free_port()?);
-    let store = format!("redb://{}", folder.join("leases.redb").display());
-    let mut command = Command::new(program("lease-apiserver"));
-    command
-        .args(["--bind-address", "127.0.0.1", "--admin-address", &admin])
-        .args(["--secure-port", &port.to_string(), "--store", &store])
+    Ok(vec![
+        "--bind-address=127.0.0.1".to_owned(),
+        format!("--admin-address=127.0.0.1:{}", cluster.free_port()?),
+        format!("--secure-port={port}"),
+        format!("--store=redb://{}", folder.join("leases.redb").display()),
         // All leases of a benchmark are in one namespace.
-        .args(["--max-leases-per-namespace", "1000000"])
-        .arg("--kubeconfig")
-        .arg(kubeconfig)
-        .arg("--tls-cert-file")
-        .arg(&registered.files.cert)
-        .arg("--tls-private-key-file")
-        .arg(&registered.files.key);
-    let process = cluster.spawn("lease-apiserver", command)?;
-    let available = cluster
-        .wait_apiservice_available(LEASE_GROUP, LEASE_VERSION)
-        .await;
-    // If the process has exited, its log says more than the aggregator's error.
-    process.check_running()?;
-    available?;
-    Ok((process, port))
+        "--max-leases-per-namespace=1000000".to_owned(),
+        format!("--kubeconfig={}", kubeconfig.display()),
+        format!("--tls-cert-file={}", registered.files.cert.display()),
+        format!("--tls-private-key-file={}", registered.files.key.display()),
+    ])
+}
+
+fn spawn_lease_apiserver(cluster: &Cluster, flags: &[String]) -> Result<Process> {
+    let mut command = Command::new(program("lease-apiserver"));
+    command.args(flags);
+    Ok(cluster.spawn("lease-apiserver", command)?)
 }
 
 /// The operator that cargo has built for this benchmark. The other programs are beside it.

@@ -1,8 +1,11 @@
 //! The flags of the benchmark `fleet`, and the [`Plan`] that they give for each kind and size of pool.
 
+use std::num::NonZeroUsize;
 use std::time::Duration;
 
 use clap::{Parser, ValueEnum};
+
+const DEFAULT_LEASES: u16 = 10;
 
 /// Measure proxy-operator and lease-apiserver with large pools on a real control plane.
 #[derive(Debug, Parser)]
@@ -27,8 +30,11 @@ pub(crate) struct Flags {
     #[arg(long, env = "FLEET_BENCH_PHASES", value_delimiter = ',')]
     phases: Vec<Phase>,
     /// Leases on each proxy.
-    #[arg(long, env = "FLEET_BENCH_LEASES", default_value_t = 10, value_parser = clap::value_parser!(u16).range(1..=100))]
+    #[arg(long, env = "FLEET_BENCH_LEASES", default_value_t = DEFAULT_LEASES, value_parser = clap::value_parser!(u16).range(1..=100))]
     leases: u16,
+    /// Pods that hold the leases [default: one for every 50 leases].
+    #[arg(long, env = "FLEET_BENCH_PODS")]
+    pods: Option<NonZeroUsize>,
     /// How long each state is measured, in seconds.
     #[arg(long, env = "FLEET_BENCH_SECONDS", value_parser = clap::value_parser!(u16).range(5..=3600))]
     seconds: Option<u16>,
@@ -60,14 +66,16 @@ pub(crate) enum Phase {
     Startup,
     /// Nothing happens but probes.
     Rest,
-    /// Create the leases, all for one site.
+    /// Create the leases, all for one site, and renew each once.
     Leases,
+    /// Restart lease-apiserver, and then the operator.
+    Restart,
     /// Create as many ProxySites as proxies, each with a ceiling and a lease.
     Sites,
+    /// Leave the machines and the leases alone for ten minutes, and count the requests.
+    Quiet,
     /// Delete the leases and sites, and see whether their memory is returned.
     Release,
-    /// Restart the operator.
-    Restart,
     /// Break four of five proxies.
     Failures,
     /// Delete the pool.
@@ -112,7 +120,8 @@ impl Plan<'_> {
     /// Whether this pool goes through the phase.
     pub(crate) fn has(&self, phase: Phase) -> bool {
         if self.flags.phases.is_empty() {
-            self.is_first || phase <= Phase::Sites
+            let is_too_long = self.flags.quick && phase == Phase::Quiet;
+            (self.is_first && !is_too_long) || phase <= Phase::Sites
         } else {
             self.flags.phases.contains(&phase)
         }
@@ -124,6 +133,21 @@ impl Plan<'_> {
 
     pub(crate) fn leases_per_proxy(&self) -> u16 {
         self.flags.leases
+    }
+
+    pub(crate) fn pods(&self) -> usize {
+        let leases = self.proxies() * usize::from(self.flags.leases);
+        let pods = self.flags.pods.map(NonZeroUsize::get);
+        pods.unwrap_or(leases.div_ceil(50))
+    }
+
+    /// Whether the run has the settings with which the counts were recorded.
+    pub(crate) fn has_default_settings(&self) -> bool {
+        let flags = self.flags;
+        !flags.quick
+            && flags.leases == DEFAULT_LEASES
+            && flags.pods.is_none()
+            && flags.operator_args.is_none()
     }
 
     pub(crate) fn operator_flags(&self) -> Vec<&str> {

@@ -11,6 +11,7 @@ mod phases;
 mod pool;
 #[path = "../common/prepare.rs"]
 mod prepare;
+mod quiet;
 #[path = "../common/scrape.rs"]
 mod scrape;
 mod span;
@@ -25,6 +26,7 @@ use std::sync::Arc;
 
 use anyhow::{Context as _, Result};
 use bench_support::progress::Progress;
+use bench_support::recorded::Recorded;
 use bench_support::table::{Goal, Row};
 use bench_support::{machine, run, table};
 use clap::Parser as _;
@@ -74,6 +76,8 @@ async fn benchmark(flags: &Flags) -> Result<()> {
     };
     // The peer is a client that only creates the objects. It is measured once for each size.
     let mut peers = BTreeMap::new();
+    // The counts of all pools are checked at the end, so that one high count hides no other figure.
+    let mut all_counts = Vec::new();
     for pool in &flags.pools {
         // The size and the cost of the first pool of this kind, which the larger ones are compared with.
         let mut first: Option<(usize, Cost)> = None;
@@ -91,8 +95,11 @@ async fn benchmark(flags: &Flags) -> Result<()> {
             progress.say(&format!("{name}: starting the processes"));
             let work = work_folder()?;
             let peer = peers.get(&count).copied();
-            let Measured { mut rows, cost } =
-                measure(&plan, peer, work.path(), &clock, &progress).await?;
+            let Measured {
+                mut rows,
+                cost,
+                recorded,
+            } = measure(&plan, peer, work.path(), &clock, &progress).await?;
             if let (Some((first_count, small)), Ok(large)) = (&first, &cost) {
                 progress.say(&format!("{name}: compared with {first_count} proxies"));
                 let growth = growth(small, large, number(count) / number(*first_count));
@@ -102,12 +109,16 @@ async fn benchmark(flags: &Flags) -> Result<()> {
             let file = results_folder.join(format!("fleet-{name}.json"));
             table::write(&rows, &file)?;
             progress.say(&format!("written to {}", file.display()));
+            all_counts.push((name, recorded));
             // An error ends the benchmark only here, so that the rows before it are saved.
             let cost = cost?;
             if first.is_none() {
                 first = Some((count, cost));
             }
         }
+    }
+    for (name, recorded) in all_counts {
+        recorded.check().context(name)?;
     }
     Ok(())
 }
@@ -144,6 +155,7 @@ struct Measured {
     rows: Vec<Row>,
     /// The pool's cost, or the error that has ended the measurement early.
     cost: Result<Cost>,
+    recorded: Recorded,
 }
 
 /// Measures one pool on a new control plane. Only a failure to start the processes is returned as an error.
@@ -165,6 +177,11 @@ async fn measure(
         rows: Vec::new(),
         printed: 0,
         cost: Cost::new(),
+        recorded: if plan.has_default_settings() {
+            Recorded::of(&format!("fleet-{}", plan.name()))?
+        } else {
+            Recorded::default()
+        },
     };
     let outcome = tokio::select! {
         outcome = Box::pin(bench.run(peer)) => outcome,
@@ -173,6 +190,7 @@ async fn measure(
     bench.print_new_rows();
     Ok(Measured {
         rows: bench.rows,
+        recorded: bench.recorded,
         cost: outcome.map(|()| bench.cost),
     })
 }

@@ -1,58 +1,145 @@
-//! The phases of the benchmark `fleet` that create and delete leases and sites. They measure the memory that the
-//! operator and lease-apiserver need for these objects.
+//! The phases of the benchmark `fleet` that create and delete leases and sites, and the restart of lease-apiserver with
+//! them. They measure the memory that the operator and lease-apiserver need for these objects.
 
 use std::time::Duration;
 
-use anyhow::Result;
-use bench_support::machine;
+use anyhow::{Result, ensure};
 use bench_support::table::{Goal, Row};
+use bench_support::{machine, process};
+use crawl_api::lease::ProxyLease;
+use http::HeaderMap;
+use kube::Api;
+use kube::api::{ListMeta, ListParams};
 
 use crate::environment::Operator;
 use crate::flags::Phase;
-use crate::leases::Objects;
+use crate::leases::{self, Created, Objects};
 use crate::phases::{Bench, QUIET_PERIOD, number};
+use crate::prepare::NAMESPACE;
 use crate::span::Measurement;
+use crate::usage::LEASE_APISERVER;
 
-/// The goal for both servers together, with 1,000 proxies and 10,000 leases.
-const MEMORY_MIB: f64 = 90.0;
+/// The chart's memory limit for each of the two servers.
+const LIMIT_MIB: f64 = 512.0;
+/// The goal for the peak of a server's start, as a multiple of its peak before.
+const START_FACTOR: f64 = 1.15;
 /// The wait between the last delete and the measurement. lease-apiserver keeps changes in memory for up to a minute.
 const AFTER_BURST: Duration = Duration::from_secs(70);
 
 impl Bench<'_> {
-    /// Runs those of the phases `Leases`, `Sites` and `Release` that the plan has.
-    pub(crate) async fn measure_leases(&mut self, operator: &Operator) -> Result<()> {
+    pub(crate) async fn measure_leases(
+        &mut self,
+        pods: &[HeaderMap],
+        operator: &Operator,
+    ) -> Result<Created> {
+        let count = self.plan.proxies() * usize::from(self.plan.leases_per_proxy());
+        let span = Measurement::begin(self.env, operator).await?;
+        let leases = Objects::leases_of_one_site(count, pods);
+        let created = leases.create(self.env).await?;
+        let took = span.elapsed();
+        // A server that handles renewals needs more memory, because it keeps the older versions for watches.
+        created.renew(self.env, pods).await?;
+        self.end_creates("leases", count, took, span).await?;
+        Ok(created)
+    }
+
+    pub(crate) async fn measure_sites(
+        &mut self,
+        pods: &[HeaderMap],
+        operator: &Operator,
+    ) -> Result<[Created; 2]> {
         let count = self.plan.proxies();
-        let before = self.resident_mib(operator)?;
-        let mut created = Vec::new();
-        if self.begin_if_planned(Phase::Leases) {
-            let wanted = count * usize::from(self.plan.leases_per_proxy());
-            let leases = [Objects::leases_of_one_site(wanted)];
-            self.measure_creates("leases", wanted, &leases, operator)
-                .await?;
-            created.extend(leases);
-            let name = format!("leases: resident memory, both, with {wanted} leases");
-            let row = Row::new(name, "MiB", Some(self.resident_mib(operator)?));
-            let has_size_of_goal = count == 1000 && wanted == 10_000;
-            self.row(if has_size_of_goal {
-                row.beside(Some(MEMORY_MIB), "the goal", Some(Goal::AtMost(1.0)))
-            } else {
-                row
-            });
-        }
-        if self.begin_if_planned(Phase::Sites) {
-            let sites = [Objects::sites(count), Objects::leases_of_sites(count)];
-            self.measure_creates("sites", count, &sites, operator)
-                .await?;
-            created.extend(sites);
-        }
-        let measures_release = self.begin_if_planned(Phase::Release);
-        // These later phases need a pool without leases.
-        let without_leases = [
-            Phase::Release,
-            Phase::Restart,
-            Phase::Failures,
-            Phase::Deletion,
+        let span = Measurement::begin(self.env, operator).await?;
+        let administrator = [leases::administrator()];
+        let sites = Objects::sites(count, &administrator);
+        let leases = Objects::leases_of_sites(count, pods);
+        let created = [
+            sites.create(self.env).await?,
+            leases.create(self.env).await?,
         ];
+        self.end_creates("sites", count, span.elapsed(), span)
+            .await?;
+        Ok(created)
+    }
+
+    /// Adds the rows of a phase that has created `count` objects. The figures of the processes include a short wait after
+    /// the last request.
+    async fn end_creates(
+        &mut self,
+        phase: &str,
+        count: usize,
+        took: Duration,
+        span: Measurement<'_>,
+    ) -> Result<()> {
+        self.env.clock.sleep(QUIET_PERIOD).await;
+        let span = span.end().await?;
+        let seconds = took.as_secs_f64();
+        self.figure(&format!("{phase}: {count} created after"), "s", seconds);
+        self.figure(&format!("{phase}: created"), "1/s", number(count) / seconds);
+        self.usage(phase, &span);
+        Ok(())
+    }
+
+    /// Kills lease-apiserver, and measures its next start until it has given all leases their new time.
+    pub(crate) async fn measure_restart_of_lease_apiserver(&mut self) -> Result<()> {
+        let before = self.list_first_lease().await?;
+        let running = process::peak_mib(self.env.lease_apiserver().pid())?;
+        let begin = self.env.clock.elapsed();
+        self.env.restart_lease_apiserver()?;
+        self.wait_until("lease-apiserver to serve again", async || {
+            Ok(self.list_first_lease().await.is_ok())
+        })
+        .await?;
+        let took = self.env.clock.elapsed().saturating_sub(begin);
+        let name = "restart: lease-apiserver answers through kube-apiserver after";
+        self.figure(name, "s", took.as_secs_f64());
+
+        let mut latest = ListMeta::default();
+        self.wait_until("lease-apiserver to write no more", async || {
+            self.env.clock.sleep(QUIET_PERIOD).await;
+            let earlier = std::mem::replace(&mut latest, self.list_first_lease().await?);
+            Ok(earlier.resource_version == latest.resource_version)
+        })
+        .await?;
+        ensure!(
+            latest.remaining_item_count == before.remaining_item_count,
+            "the restart has changed the number of leases"
+        );
+        self.peak_of_start(LEASE_APISERVER, self.env.lease_apiserver().pid(), running)
+    }
+
+    /// The metadata of this list has the store's revision, and the number of the other leases.
+    async fn list_first_lease(&self) -> Result<ListMeta> {
+        let leases = Api::<ProxyLease>::namespaced(self.env.client.clone(), NAMESPACE);
+        let first = ListParams::default().limit(1);
+        Ok(leases.list_metadata(&first).await?.metadata)
+    }
+
+    /// Adds the rows for the memory of a server that has just started. `running` is the peak of its last process.
+    pub(crate) fn peak_of_start(&mut self, server: &str, pid: i32, running: f64) -> Result<()> {
+        let name = format!("restart: peak memory, {server}");
+        let peak = process::peak_mib(pid)?;
+        self.count(&name, "MiB", peak);
+        for (other, what, factor) in [
+            (running, "the running server", START_FACTOR),
+            (LIMIT_MIB, "the chart's limit", 1.0),
+        ] {
+            let row = Row::new(name.clone(), "MiB", Some(peak));
+            self.row(row.beside(Some(other), what, Some(Goal::AtMost(factor))));
+        }
+        Ok(())
+    }
+
+    /// Deletes the leases and sites if a later phase needs that, and runs the phase `Release` if the plan has it.
+    /// `before` is the memory of both servers without these objects.
+    pub(crate) async fn measure_release(
+        &mut self,
+        created: &[Created],
+        before: f64,
+        operator: &Operator,
+    ) -> Result<()> {
+        let measures_release = self.begin_if_planned(Phase::Release);
+        let without_leases = [Phase::Release, Phase::Failures, Phase::Deletion];
         if without_leases.iter().any(|phase| self.plan.has(*phase)) {
             for objects in created.iter().rev() {
                 objects.delete(self.env).await?;
@@ -67,31 +154,9 @@ impl Bench<'_> {
         Ok(())
     }
 
-    /// Creates the objects, and adds the rows of this phase. The figures of the processes include a short wait after
-    /// the last create.
-    async fn measure_creates(
-        &mut self,
-        phase: &str,
-        count: usize,
-        all: &[Objects],
-        operator: &Operator,
-    ) -> Result<()> {
-        let span = Measurement::begin(self.env, operator).await?;
-        for objects in all {
-            objects.create(self.env).await?;
-        }
-        let seconds = span.elapsed().as_secs_f64();
-        self.env.clock.sleep(QUIET_PERIOD).await;
-        let span = span.end().await?;
-        self.figure(&format!("{phase}: {count} created after"), "s", seconds);
-        self.figure(&format!("{phase}: created"), "1/s", number(count) / seconds);
-        self.usage(phase, &span);
-        Ok(())
-    }
-
     /// Returns the memory of both servers together.
     pub(crate) fn resident_mib(&self, operator: &Operator) -> Result<f64> {
-        let both = [&operator.process, &self.env.lease_apiserver];
+        let both = [&operator.process, self.env.lease_apiserver()];
         both.iter()
             .map(|server| machine::resident_mib(server.pid()))
             .sum()

@@ -1,19 +1,21 @@
 //! The phases in which the benchmark `fleet` measures one pool, in this order: create the proxies, stay idle,
-//! lease them, restart the operator, break most proxies, and delete all.
+//! lease them, restart both servers, stay idle again, break most proxies, and delete all.
 //!
 //! A [`Span`] has what the processes did between two moments. A *pass* is one reconcile, and the *lag* is how late
 //! a probe starts.
 //!
-//! [`Bench::run`] is the place to start. The first phase is in `startup.rs`, and those with leases are in `memory.rs`.
-//! All phases work on the same pool, so each begins with what the one before has left. The broken proxies are never
-//! repaired, which is why only the deletion follows that phase. The helpers that all phases share come last.
+//! [`Bench::run`] is the place to start. The first phase is in `startup.rs`, and those with leases are in `memory.rs` and
+//! `quiet.rs`. All phases work on the same pool, so each begins with what the one before has left. The broken proxies
+//! are never repaired, which is why only the deletion follows that phase. The helpers that all phases share come last.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
+use bench_support::process;
 use bench_support::progress::Progress;
+use bench_support::recorded::Recorded;
 use bench_support::table::{self, Goal, Row};
 use crawl_api::conditions;
 use crawl_api::proxy::Proxy;
@@ -26,6 +28,7 @@ use mock_cloud::model::ListInstances;
 
 use crate::environment::{Environment, Operator};
 use crate::flags::{Phase, Plan, Pool};
+use crate::leases;
 use crate::peer::PeerResult;
 use crate::pool::{self, CALLERS, POOL};
 use crate::span::{Measurement, Span};
@@ -54,14 +57,13 @@ pub(crate) struct Bench<'a> {
     pub(crate) printed: usize,
     /// The processor time and memory of our servers, which are compared between the sizes of a pool.
     pub(crate) cost: Cost,
+    pub(crate) recorded: Recorded,
 }
 
 impl Bench<'_> {
     /// Runs all phases of the plan. `peer` is the result of a client that has only created as many Proxies.
     pub(crate) async fn run(&mut self, peer: Option<PeerResult>) -> Result<()> {
-        if self.plan.pool == Pool::List {
-            pool::create_list(self.env, self.plan.proxies()).await?;
-        }
+        pool::create_secret(self.env, self.plan).await?;
         let mut operator = self.start_operator()?;
         self.wait_until("the operator to lead", async || {
             operator.process.check_running()?;
@@ -77,10 +79,24 @@ impl Bench<'_> {
         if self.begin_if_planned(Phase::Rest) {
             self.measure_idle(&operator).await?;
         }
-        self.measure_leases(&operator).await?;
+        let without_leases = self.resident_mib(&operator)?;
+        let pods = leases::create_pods(self.env, self.plan.pods()).await?;
+        let mut created = Vec::new();
+        if self.begin_if_planned(Phase::Leases) {
+            created.push(self.measure_leases(&pods, &operator).await?);
+        }
         if self.begin_if_planned(Phase::Restart) {
+            self.measure_restart_of_lease_apiserver().await?;
             operator = self.measure_restarts(operator).await?;
         }
+        if self.begin_if_planned(Phase::Sites) {
+            created.extend(self.measure_sites(&pods, &operator).await?);
+        }
+        if self.begin_if_planned(Phase::Quiet) {
+            self.measure_quiet().await?;
+        }
+        self.measure_release(&created, without_leases, &operator)
+            .await?;
         if self.begin_if_planned(Phase::Failures) {
             self.measure_failures(&operator).await?;
         }
@@ -155,11 +171,6 @@ impl Bench<'_> {
             span.writes() * per_hour,
         );
         self.figure(
-            "at rest: kube reads per proxy and hour",
-            "1/h",
-            span.reads() * per_proxy,
-        );
-        self.figure(
             "at rest: provider calls per proxy and hour",
             "1/h",
             span.provider_calls() * per_proxy,
@@ -194,6 +205,7 @@ impl Bench<'_> {
         self.wait_until_idle().await?;
         let before = self.env.read_proxies().await?;
         let writes = self.env.object_writes().await?;
+        let running = process::peak_mib(operator.process.pid())?;
 
         operator
             .process
@@ -223,6 +235,8 @@ impl Bench<'_> {
             "one interval",
             None,
         ));
+
+        self.peak_of_start(OPERATOR, operator.process.pid(), running)?;
 
         operator.process.kill9()?;
         let operator = self.start_again("kill -9, restart").await?;
@@ -479,6 +493,12 @@ impl Bench<'_> {
     /// Adds a row with a single value.
     pub(crate) fn figure(&mut self, name: &str, unit: &'static str, value: f64) {
         self.row(Row::new(name.to_owned(), unit, Some(value)));
+    }
+
+    /// Adds a row with a value that must not be much higher than the recorded one.
+    pub(crate) fn count(&mut self, name: &str, unit: &'static str, value: f64) {
+        let row = self.recorded.row(name, unit, value);
+        self.row(row);
     }
 
     pub(crate) fn row(&mut self, row: Row) {

@@ -4,14 +4,15 @@
 use std::fmt::Write as _;
 
 use anyhow::{Context as _, Result};
-use crawl_api::pool::ProxyPoolStatus;
+use crawl_api::names::LABEL_CLOUD_INIT;
+use crawl_api::pool::{ProxyPool, ProxyPoolStatus};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use k8s_openapi::api::core::v1::Secret;
 use k8s_openapi::api::rbac::v1::RoleBinding;
 use kube::Api;
 use mock_cloud::Settings;
 use mock_cloud::model::{CreateInstance, Labels, ListInstances, ProxyAuth};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::environment::Environment;
 use crate::flags::{Plan, Pool};
@@ -20,6 +21,9 @@ use crate::prepare::{self, NAMESPACE, OPERATOR};
 pub(crate) const POOL: &str = "eu";
 /// Number of concurrent calls of mock-cloud.
 pub(crate) const CALLERS: usize = 16;
+const SAMPLE_POOL: &str = include_str!("../../config/samples/proxypool.yaml");
+const CLOUD_INIT: &str = include_str!("../../config/cloud-init/squid-per-lease.yaml");
+const CLOUD_INIT_SECRET: &str = "squid-per-lease";
 const LIST_SECRET: &str = "vendor";
 const USERNAME: &str = "customer";
 
@@ -33,38 +37,72 @@ pub(crate) async fn ready(env: &Environment) -> Result<usize> {
     Ok(status(env).await?.ready_replicas.try_into()?)
 }
 
-/// Creates the pool. One of the kind [`Pool::List`] needs [`create_list`] first.
-pub(crate) async fn create(env: &Environment, plan: &Plan<'_>) -> Result<()> {
-    let health_check = json!({
-        "intervalSeconds": plan.interval().as_secs(),
-        "timeoutSeconds": plan.timeout().as_secs(),
+/// Creates the Secret that the pool refers to, and lets the operator use the Secrets of the namespace.
+pub(crate) async fn create_secret(env: &Environment, plan: &Plan<'_>) -> Result<()> {
+    let secret = match plan.pool {
+        Pool::Managed => json!({
+            "metadata": {"name": CLOUD_INIT_SECRET, "labels": {LABEL_CLOUD_INIT: "true"}},
+            "stringData": {"cloud-init": CLOUD_INIT},
+        }),
+        Pool::List => json!({
+            "metadata": {"name": LIST_SECRET},
+            "stringData": {"proxies": start_list(env, plan.proxies()).await?},
+        }),
+    };
+    let secrets = Api::<Secret>::namespaced(env.client.clone(), NAMESPACE);
+    prepare::create(&secrets, secret).await?;
+    let role = "proxy-operator-secrets";
+    let binding = json!({
+        "metadata": {"name": role},
+        "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": role},
+        "subjects": [{"kind": "ServiceAccount", "namespace": OPERATOR, "name": OPERATOR}],
     });
+    let bindings = Api::<RoleBinding>::namespaced(env.client.clone(), NAMESPACE);
+    prepare::create(&bindings, binding).await
+}
+
+/// Creates the pool, which needs [`create_secret`] first.
+pub(crate) async fn create(env: &Environment, plan: &Plan<'_>) -> Result<()> {
     // The phase with many sites adds one lease for each proxy.
     let max_leases = plan.leases_per_proxy() + 1;
-    if plan.pool == Pool::Managed {
-        return env
-            .create_pool(POOL, plan.proxies(), max_leases, health_check)
-            .await;
-    }
+    let mut spec = match plan.pool {
+        Pool::Managed => json!({"replicas": plan.proxies(), "template": sample_template()?}),
+        Pool::List => json!({
+            "external": {"listFrom": {"secretRef": {"name": LIST_SECRET}}},
+            "template": {"spec": {"mode": "External"}},
+        }),
+    };
+    let changes = json!({
+        "maxLeasesPerTarget": max_leases,
+        "template": {"spec": {
+            "maxLeases": max_leases,
+            "healthCheck": {
+                "intervalSeconds": plan.interval().as_secs(),
+                "timeoutSeconds": plan.timeout().as_secs(),
+            },
+        }},
+    });
+    json_patch::merge(&mut spec, &changes);
     let pool = json!({
         "apiVersion": "crawl.example.com/v1alpha1",
         "kind": "ProxyPool",
         "metadata": {"name": POOL},
-        "spec": {
-            "external": {"listFrom": {"secretRef": {"name": LIST_SECRET}}},
-            "maxLeasesPerTarget": max_leases,
-            "template": {"spec": {
-                "mode": "External",
-                "maxLeases": max_leases,
-                "healthCheck": health_check,
-            }},
-        },
+        "spec": spec,
     });
     prepare::create(&env.pools(), pool).await
 }
 
-/// Starts proxies at mock-cloud, as a vendor would, and stores their list in a Secret that the operator may read.
-pub(crate) async fn create_list(env: &Environment, count: usize) -> Result<()> {
+/// The template of the sample pool, with the cloud-init that it needs on a real cloud.
+fn sample_template() -> Result<Value> {
+    let sample: ProxyPool = serde_saphyr::from_str(SAMPLE_POOL)?;
+    let mut template = serde_json::to_value(sample.spec.template)?;
+    let cloud_init = json!({"spec": {"cloudInit": {"secretRef": {"name": CLOUD_INIT_SECRET}}}});
+    json_patch::merge(&mut template, &cloud_init);
+    Ok(template)
+}
+
+/// Starts proxies at mock-cloud, as a vendor would, and returns their list.
+async fn start_list(env: &Environment, count: usize) -> Result<String> {
     let at_once = Settings {
         provision_delay_milliseconds: 0,
         ..Settings::default()
@@ -98,17 +136,7 @@ pub(crate) async fn create_list(env: &Environment, count: usize) -> Result<()> {
         let password = password(&instance.name);
         writeln!(list, "{ip}:{port}:{USERNAME}:{password}")?;
     }
-    let secret = json!({"metadata": {"name": LIST_SECRET}, "stringData": {"proxies": list}});
-    let secrets = Api::<Secret>::namespaced(env.client.clone(), NAMESPACE);
-    prepare::create(&secrets, secret).await?;
-    let role = "proxy-operator-secrets";
-    let binding = json!({
-        "metadata": {"name": role},
-        "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": role},
-        "subjects": [{"kind": "ServiceAccount", "namespace": OPERATOR, "name": OPERATOR}],
-    });
-    let bindings = Api::<RoleBinding>::namespaced(env.client.clone(), NAMESPACE);
-    prepare::create(&bindings, binding).await
+    Ok(list)
 }
 
 fn password(instance: &str) -> String {

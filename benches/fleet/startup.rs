@@ -44,18 +44,21 @@ impl Bench<'_> {
             span.writes() / span.seconds(),
         );
         if let Some(peer) = peer {
-            ready = ready.beside(Some(peer.seconds), PEER, Some(Goal::AtMost(3.0)));
+            ready = ready.beside(Some(peer.seconds), PEER, None);
             rate = rate.beside(Some(peer.writes), PEER, None);
         }
-        // The goal is at most five writes for each proxy.
-        let writes = row("kube writes per proxy", "", span.writes() / proxies);
+        let [writes, reads] =
+            [("writes", span.writes()), ("reads", span.reads())].map(|(kind, all)| {
+                let name = format!("{PHASE}: kube {kind} per proxy");
+                self.recorded.row(&name, "", all / proxies)
+            });
         let events = self.count_events().await?;
         self.rows.extend([
             ready,
             rate,
-            writes.beside(Some(5.0), "the goal", Some(Goal::AtMost(1.0))),
+            writes,
             row("of these, events", "", events / proxies),
-            row("kube reads per proxy", "", span.reads() / proxies),
+            reads,
             row("reconciles", "1/s", span.passes() / span.seconds()),
             row("reconciles per proxy", "", span.passes() / proxies),
             row("mean time of a reconcile", "ms", span.pass_milliseconds()),
@@ -89,8 +92,7 @@ impl Bench<'_> {
             self.figure(&name, "", calls / proxies);
         }
         let name = format!("{PHASE}: cloud calls per proxy, all of these");
-        let row = Row::new(name, "", Some(all / proxies));
-        self.row(row.beside(Some(2.0), "the goal", Some(Goal::AtMost(1.0))));
+        self.count(&name, "", all / proxies);
         let name = format!("{PHASE}: shared lists of the account");
         self.figure(&name, "", span.cloud_calls("list") - by_proxy);
     }

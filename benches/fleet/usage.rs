@@ -94,7 +94,12 @@ impl Bench<'_> {
                 ("peak memory", "MiB", usage.peak_mib),
             ] {
                 let name = format!("{phase}: {figure}, {process}");
-                self.figure(&name, unit, value);
+                let is_ours = [OPERATOR, LEASE_APISERVER].contains(&process);
+                if is_ours && figure == "peak memory" {
+                    self.count(&name, unit, value);
+                } else {
+                    self.figure(&name, unit, value);
+                }
                 // While leases and sites are created, the operator only probes, so its time says nothing
                 // about their cost.
                 let only_probes = unit == "s" && ["leases", "sites"].contains(&phase);

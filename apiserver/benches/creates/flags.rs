@@ -112,6 +112,11 @@ impl Plan {
         self.max_leases.unwrap_or(if self.quick { 100 } else { 40 })
     }
 
+    /// Whether the fleet is the one with which the counts were recorded.
+    pub(crate) fn has_default_fleet(&self) -> bool {
+        !self.quick && self.proxies.is_none() && self.max_leases.is_none()
+    }
+
     /// Whether this number of clients is measured.
     pub(crate) fn includes(&self, clients: usize) -> bool {
         self.clients.is_empty() || self.clients.contains(&clients)

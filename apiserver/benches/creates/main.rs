@@ -6,6 +6,7 @@
 //! subjects          list what is measured: servers, routes and requests
 //! instant           is the "instant peer", a server that stores nothing, and so shows the highest possible rate
 //! rounds            measure each subject in each round
+//! traffic           measures the bytes that the store writes and reads for a create
 //! memory, sync      measure resident memory and the time of a sync to disk
 //! report            compares the results, and writes target/bench/creates.json
 //! ```
@@ -19,6 +20,7 @@ mod servers;
 mod setup;
 mod subjects;
 mod sync;
+mod traffic;
 
 use std::path::Path;
 use std::process::ExitCode;
@@ -27,6 +29,8 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use bench_support::progress::Progress;
+use bench_support::recorded::Recorded;
+use bench_support::table::Row;
 use bench_support::{load, machine, run, table};
 use clap::Parser as _;
 use devcluster::{Cluster, Options};
@@ -66,16 +70,30 @@ async fn benchmark(plan: &Plan) -> Result<ExitCode> {
         .durable()
         .dir(work.path().join("cluster"));
     let cluster = Cluster::start(options).await?;
-    let (measured, memory) =
-        measure_on_cluster(plan, &cluster, work.path(), &clock, &progress).await?;
+    let mut recorded = if plan.has_default_fleet() {
+        Recorded::of("creates")?
+    } else {
+        Recorded::default()
+    };
+    let (measured, memory, traffic) = measure_on_cluster(
+        plan,
+        &cluster,
+        work.path(),
+        &mut recorded,
+        &clock,
+        &progress,
+    )
+    .await?;
     drop(cluster);
 
-    let rows = report::rows(&measured, &memory);
+    let mut rows = report::rows(&measured, &memory);
+    rows.extend(traffic);
     let file = results_folder.join("creates.json");
     table::write(&rows, &file)?;
     table::print(&rows);
     report::print(&measured);
     progress.say(&format!("written to {}", file.display()));
+    recorded.check()?;
     Ok(if measured.failures.is_empty() {
         ExitCode::SUCCESS
     } else {
@@ -83,15 +101,16 @@ async fn benchmark(plan: &Plan) -> Result<ExitCode> {
     })
 }
 
-/// Starts the servers on the control plane, and measures them. Returns the results of the rounds, and the figures of
-/// memory.
+/// Starts the servers on the control plane, and measures them. Returns the results of the rounds, the figures of
+/// memory, and the rows of the store's traffic.
 async fn measure_on_cluster(
     plan: &Plan,
     cluster: &Cluster,
     folder: &Path,
+    recorded: &mut Recorded,
     clock: &Arc<dyn Clock>,
     progress: &Progress,
-) -> Result<(rounds::Measured, Vec<Resident>)> {
+) -> Result<(rounds::Measured, Vec<Resident>, [Row; 2])> {
     let client = cluster.client().await?;
     setup::install_definitions(&client).await?;
     let groups = [
@@ -116,14 +135,12 @@ async fn measure_on_cluster(
     let with_fleet = format!("with {} proxies", plan.proxies());
     memory.push(memory::resident(&lease_server.process, &with_fleet, clock).await?);
 
-    let token = cluster
-        .service_account_token(setup::NAMESPACE, setup::ACCOUNT)
-        .await?;
-    let account = setup::account_headers(&client).await?;
+    let pod_headers = setup::create_pod(&client).await?;
+    let token = cluster.pod_token(setup::NAMESPACE, setup::POD).await?;
     let parts = Parts {
         cluster,
         token: &token,
-        account: &account,
+        pod_headers: &pod_headers,
         lease_port: lease_server.port,
         instant_port: instant.port,
         sample: &sample,
@@ -135,6 +152,7 @@ async fn measure_on_cluster(
     let direct = subject(&subjects, ServerKind::Leases, Route::Direct)?;
     memory
         .extend(memory::with_leases(cluster, folder, direct, &lease_server.process, clock).await?);
+    let traffic = traffic::measure(direct, &lease_server.process, recorded, clock).await?;
     progress.say("waiting for kube-controller-manager to watch everything");
     servers::prepare_instant_peer(cluster, &instant, answer).await?;
     if let Some(only) = &plan.only {
@@ -146,25 +164,27 @@ async fn measure_on_cluster(
     for process in [&lease_server.process, &instant.process, &sample.process] {
         process.check_running()?;
     }
-    Ok((measured, memory))
+    Ok((measured, memory, traffic))
 }
 
 /// Returns a real response of lease-apiserver to a create. The instant peer sends it too, so that both responses have
 /// the same size.
 async fn real_answer(subjects: &[Subject], clock: &Arc<dyn Clock>) -> Result<String> {
     let direct = subject(subjects, ServerKind::Leases, Route::Direct)?;
-    let name = "the-real-answer";
-    let mut created = load::create_one(&direct.target, name).await;
+    let mut created = load::create_one(&direct.target).await;
     // kube-apiserver takes a moment to apply a new role, so try again for ten seconds.
     for _ in 0..50 {
         if created.is_ok() {
             break;
         }
         clock.sleep(Duration::from_millis(200)).await;
-        created = load::create_one(&direct.target, name).await;
+        created = load::create_one(&direct.target).await;
     }
     let answer = String::from_utf8(created.context("cannot create a lease")?.to_vec())?;
-    direct.cleanup.clean(vec![name.to_owned()]).await?;
+    direct
+        .cleanup
+        .clean(vec![load::name_in(answer.as_bytes())?])
+        .await?;
     Ok(answer.replacen(crawl_api::lease::LEASE_GROUP, instant::GROUP, 1))
 }
 

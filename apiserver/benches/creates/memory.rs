@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
-use bench_support::load::{self, Load};
+use bench_support::load;
 use bench_support::machine;
 use devcluster::{Cluster, Process};
 use runtime_kit::Clock;
@@ -69,18 +69,10 @@ pub(crate) async fn with_leases(
     lease_server: &Process,
     clock: &Arc<dyn Clock>,
 ) -> Result<Vec<Resident>> {
-    let load = Load {
-        clients: 16,
-        warm_up: Duration::ZERO,
-        measured: Duration::from_mins(1),
-        limit: LEASES.min(subject.limit),
-        prefix: "memory".to_owned(),
-    };
-    let outcome = load::run(&subject.target, &load, clock).await?;
-    outcome.sample.context("cannot create leases")?;
+    let names = load::create_many(&subject.target, 16, LEASES.min(subject.limit), clock).await?;
     let state = "with the fleet and 1,000 leases";
     let mut figures = vec![resident(lease_server, state, clock).await?];
     figures.extend(resident_operator(cluster, folder, state, clock).await?);
-    subject.cleanup.clean(outcome.names).await?;
+    subject.cleanup.clean(names).await?;
     Ok(figures)
 }

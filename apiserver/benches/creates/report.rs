@@ -6,13 +6,11 @@ use bench_support::table::{Goal, Row, number};
 
 use crate::memory::Resident;
 use crate::rounds::{Cell, Measured};
-use crate::subjects::{CLIENTS, Route, ServerKind};
+use crate::subjects::{CLIENTS, MOST_CLIENTS, Route, ServerKind};
 
 /// The milliseconds by which a create may be slower than at the instant peer, in addition to one
 /// sync to disk.
 const ALLOWANCE: f64 = 0.15;
-/// The number of clients at which the rates have goals.
-const MOST_CLIENTS: usize = 64;
 
 /// Returns all rows: the rates beside each peer, the rate with many users, the latencies, and the
 /// memory.

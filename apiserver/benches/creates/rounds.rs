@@ -33,8 +33,6 @@ pub(crate) struct Measured {
 
 /// The longest wait for a quiet machine before a measurement.
 const QUIET_TIMEOUT: Duration = Duration::from_millis(700);
-/// The longest time for the warm-up in which each user of a subject sends one request.
-const USER_WARM_UP: Duration = Duration::from_secs(10);
 
 /// Runs all rounds. `disk` is the folder in which each round measures the time of a sync to disk.
 pub(crate) async fn run(
@@ -63,7 +61,7 @@ pub(crate) async fn run(
                 order.rotate_left(shift);
                 for subject in order {
                     cluster.check_running()?;
-                    measure(plan, subject, clients, round, clock, &mut measured).await?;
+                    measure(plan, subject, clients, clock, &mut measured).await?;
                 }
             }
         }
@@ -77,7 +75,6 @@ async fn measure(
     plan: &Plan,
     subject: &Subject,
     clients: usize,
-    round: u16,
     clock: &Arc<dyn Clock>,
     measured: &mut Measured,
 ) -> Result<()> {
@@ -86,30 +83,18 @@ async fn measure(
         return Ok(());
     }
     let label = format!("{}, {clients} clients", subject.label());
-    let route_letter = match subject.route {
-        Route::Aggregator => "a",
-        Route::Direct => "d",
-    };
     let load = Load {
         clients,
         warm_up: plan.warm_up(),
         measured: plan.measured(),
         limit: subject.limit,
-        prefix: format!("r{round}-{route_letter}{clients}"),
     };
     // Each user creates one object first, so that the server has all users in its caches.
     if let Some(users) = subject.known_users {
-        let user_warm_up = Load {
-            warm_up: Duration::ZERO,
-            measured: USER_WARM_UP,
-            limit: users,
-            prefix: format!("i{round}"),
-            ..load.clone()
-        };
-        let outcome = load::run(&subject.target, &user_warm_up, clock).await?;
+        let names = load::create_many(&subject.target, clients, users, clock).await?;
         subject
             .cleanup
-            .clean(outcome.names)
+            .clean(names)
             .await
             .with_context(|| label.clone())?;
     }

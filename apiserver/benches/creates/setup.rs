@@ -1,18 +1,21 @@
-//! Creates objects for the measurements: a user with its roles, a CRD to compare with, and a pool of proxies.
+//! Creates objects for the measurements: a pod with its roles, a CRD to compare with, and a pool of proxies.
 //!
-//! The proxies are External and have the status that the operator writes after successful probes. Nothing connects to
-//! them.
+//! The proxies are External, and have a password and the status that the operator writes after successful probes. Nothing
+//! connects to them.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
+use bench_support::pods;
 use crawl_api::lease::ProxyLease;
+use crawl_api::names::ANNOTATION_ALLOWED_HOSTS;
 use crawl_api::pool::ProxyPool;
 use crawl_api::proxy::Proxy;
 use devcluster::{Cluster, wait_for};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
-use k8s_openapi::api::core::v1::{Namespace, ServiceAccount};
+use http::HeaderMap;
+use k8s_openapi::api::core::v1::{Namespace, Secret, ServiceAccount};
 use k8s_openapi::api::rbac::v1::{ClusterRole, ClusterRoleBinding};
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
 use kube::api::{Patch, PatchParams, PostParams};
@@ -24,7 +27,9 @@ use serde_json::{Value, json};
 /// Namespace of everything that is measured.
 pub(crate) const NAMESPACE: &str = "bench";
 /// The ServiceAccount all clients use.
-pub(crate) const ACCOUNT: &str = "crawler";
+const ACCOUNT: &str = "crawler";
+/// The pod of all clients.
+pub(crate) const POD: &str = "crawler-7d9c6b58f4-x2x7k";
 /// A group with the same rights, for the run with many users.
 pub(crate) const CRAWLERS: &str = "bench:crawlers";
 /// Pool that leases are taken from.
@@ -32,6 +37,8 @@ pub(crate) const POOL: &str = "eu";
 /// Group of the CRD to compare with.
 pub(crate) const CRD_GROUP: &str = "crd.bench.example.com";
 
+/// The Secret with the password of the proxies.
+const PASSWORD: &str = "vendor";
 const TIMEOUT: Duration = Duration::from_mins(1);
 /// The number of proxies that are created at the same time.
 const WRITERS: usize = 16;
@@ -120,6 +127,7 @@ pub(crate) async fn create_fleet(client: &Client, proxies: usize, max_leases: u1
         json!({
             "mode": "External",
             "endpoint": { "scheme": "http", "host": host, "port": 9 },
+            "auth": { "secretRef": { "name": PASSWORD } },
             "maxLeases": max_leases,
             // proxy-operator sends no probes during the benchmark.
             "healthCheck": {
@@ -146,6 +154,7 @@ pub(crate) async fn create_fleet(client: &Client, proxies: usize, max_leases: u1
     let owner = pool
         .controller_owner_ref(&())
         .context("the pool has no uid")?;
+    let password = create_password(client).await?;
     let api = Api::<Proxy>::namespaced(client.clone(), NAMESPACE);
     stream::iter(0..proxies)
         .map(|number| {
@@ -159,7 +168,7 @@ pub(crate) async fn create_fleet(client: &Client, proxies: usize, max_leases: u1
                 },
                 "spec": spec("127.0.0.1"),
             });
-            create_proxy(api.clone(), object, number)
+            create_proxy(api.clone(), object, number, &password)
         })
         .buffer_unordered(WRITERS)
         .try_collect()
@@ -167,7 +176,12 @@ pub(crate) async fn create_fleet(client: &Client, proxies: usize, max_leases: u1
 }
 
 /// Creates a proxy, and writes the status of a healthy one. `number` decides its exit IP.
-async fn create_proxy(api: Api<Proxy>, object: Value, number: usize) -> Result<()> {
+async fn create_proxy(
+    api: Api<Proxy>,
+    object: Value,
+    number: usize,
+    password: &Value,
+) -> Result<()> {
     let created = api
         .create(&PostParams::default(), &serde_json::from_value(object)?)
         .await
@@ -191,6 +205,7 @@ async fn create_proxy(api: Api<Proxy>, object: Value, number: usize) -> Result<(
     let status = json!({
         "phase": "Ready",
         "endpoint": created.spec.endpoint,
+        "credentialsSecret": password,
         "exitIP": exit,
         "latencyMilliseconds": 40,
         "observedGeneration": generation,
@@ -212,30 +227,26 @@ async fn create_proxy(api: Api<Proxy>, object: Value, number: usize) -> Result<(
     Ok(())
 }
 
-/// Headers with which kube-apiserver would forward a request of the ServiceAccount.
-pub(crate) async fn account_headers(client: &Client) -> Result<Vec<(&'static str, String)>> {
-    let accounts = Api::<ServiceAccount>::namespaced(client.clone(), NAMESPACE);
-    let account = accounts
+/// Creates the pod of the clients. Returns the headers with which kube-apiserver would forward its requests.
+pub(crate) async fn create_pod(client: &Client) -> Result<HeaderMap> {
+    let account = Api::<ServiceAccount>::namespaced(client.clone(), NAMESPACE)
         .get(ACCOUNT)
         .await
         .context("cannot read the ServiceAccount")?;
-    Ok(vec![
-        (
-            "x-remote-user",
-            format!("system:serviceaccount:{NAMESPACE}:{ACCOUNT}"),
-        ),
-        ("x-remote-uid", account.uid().unwrap_or_default()),
-        ("x-remote-group", "system:serviceaccounts".to_owned()),
-        (
-            "x-remote-group",
-            format!("system:serviceaccounts:{NAMESPACE}"),
-        ),
-        ("x-remote-group", "system:authenticated".to_owned()),
-        (
-            "x-remote-extra-authentication.kubernetes.io%2fcredential-id",
-            "JTI=00000000-0000-4000-8000-000000000000".to_owned(),
-        ),
-    ])
+    pods::create(client, &account, POD).await
+}
+
+/// Creates the Secret with the password of all proxies. Returns what their status says about it.
+async fn create_password(client: &Client) -> Result<Value> {
+    let secret = json!({
+        "metadata": { "name": PASSWORD, "annotations": { ANNOTATION_ALLOWED_HOSTS: "127.0.0.1" } },
+        "stringData": { "username": "customer", "password": "made-up-password-of-32-letters-x" },
+    });
+    let created = Api::<Secret>::namespaced(client.clone(), NAMESPACE)
+        .create(&PostParams::default(), &serde_json::from_value(secret)?)
+        .await
+        .context("cannot create the password of the proxies")?;
+    Ok(json!({ "name": PASSWORD, "resourceVersion": created.resource_version() }))
 }
 
 /// Waits until lease-apiserver shows that every proxy of the pool accepts leases.

@@ -4,7 +4,7 @@
 
 use anyhow::{Context as _, Result};
 use bench_support::connect::Server;
-use bench_support::load::{self, Connections, NAME, Target};
+use bench_support::load::{self, Connections, Target};
 use devcluster::{Cluster, SampleApiserver};
 use http::header::AUTHORIZATION;
 use http::{HeaderMap, HeaderName, HeaderValue};
@@ -17,7 +17,9 @@ use crate::setup::{CRAWLERS, CRD_GROUP, NAMESPACE, POOL};
 /// observed with 1 to 64 clients.
 const AGGREGATOR_CONNECTIONS: usize = 1;
 /// Numbers of clients that every subject is measured with.
-pub(crate) const CLIENTS: [usize; 3] = [1, 16, 64];
+pub(crate) const CLIENTS: [usize; 3] = [1, 16, MOST_CLIENTS];
+/// The number of clients at which the rates have goals.
+pub(crate) const MOST_CLIENTS: usize = 64;
 /// Users in the run with many users.
 const USERS: usize = 1000;
 /// The API version in which sample-apiserver stores its objects, so that it has to convert nothing.
@@ -72,10 +74,10 @@ pub(crate) struct Subject {
 /// What the subjects are built from.
 pub(crate) struct Parts<'a> {
     pub(crate) cluster: &'a Cluster,
-    /// The token of the clients' ServiceAccount.
+    /// The token of the clients' pod.
     pub(crate) token: &'a str,
-    /// The headers with which kube-apiserver would name that ServiceAccount.
-    pub(crate) account: &'a [(&'static str, String)],
+    /// The headers with which kube-apiserver would name that pod.
+    pub(crate) pod_headers: &'a HeaderMap,
     pub(crate) lease_port: u16,
     pub(crate) instant_port: u16,
     pub(crate) sample: &'a SampleApiserver,
@@ -131,7 +133,7 @@ impl Parts<'_> {
         let flunder = json!({
             "apiVersion": format!("{}/{SAMPLE_VERSION}", devcluster::SAMPLE_GROUP),
             "kind": "Flunder",
-            "metadata": { "name": NAME },
+            "metadata": { "generateName": "crawler-" },
             "spec": {},
         })
         .to_string();
@@ -192,8 +194,7 @@ impl Parts<'_> {
             ),
             subject(ServerKind::Leases, Route::Direct, one_user, &lease_cleanup),
             Subject {
-                // This subject is measured only with the most clients.
-                clients: &CLIENTS[2..],
+                clients: &[MOST_CLIENTS],
                 known_users: Some(USERS),
                 ..subject(
                     ServerKind::LeasesManyUsers,
@@ -234,7 +235,7 @@ impl Parts<'_> {
         port.parse().with_context(|| format!("no port in {url}"))
     }
 
-    /// A target that sends `body` to kube-apiserver, with the token of the clients' ServiceAccount.
+    /// A target that sends `body` to kube-apiserver, with the token of the clients' pod.
     fn through_aggregator(&self, path: &str, body: &str) -> Result<Target> {
         let server = Server::new(port_of(self.cluster)?, self.cluster.client_ca().pem(), None)?;
         let bearer = format!("Bearer {}", self.token);
@@ -244,19 +245,13 @@ impl Parts<'_> {
             path: path.to_owned(),
             headers: headers(&[(AUTHORIZATION.as_str(), &bearer)])?,
             identities: Vec::new(),
-            body: body.to_owned(),
+            body: body.to_owned().into(),
         })
     }
 
-    /// A target that sends `body` directly to the server at `port`, in the name of that
-    /// ServiceAccount.
+    /// A target that sends `body` directly to the server at `port`, in the name of that pod.
     fn direct(&self, port: u16, path: &str, body: &str) -> Result<Target> {
-        let account: Vec<_> = self
-            .account
-            .iter()
-            .map(|(name, value)| (*name, value.as_str()))
-            .collect();
-        self.as_front_proxy(port, path, body, headers(&account)?)
+        self.as_front_proxy(port, path, body, self.pod_headers.clone())
     }
 
     /// A target that deletes objects directly at a server, as an administrator.
@@ -265,7 +260,7 @@ impl Parts<'_> {
             ("x-remote-user", "bench:cleaner"),
             ("x-remote-group", "system:masters"),
         ])?;
-        self.as_front_proxy(port, path, NAME, administrator)
+        self.as_front_proxy(port, path, "", administrator)
     }
 
     /// A target that reaches a server directly, with the client certificate of kube-apiserver.
@@ -283,7 +278,7 @@ impl Parts<'_> {
             path: path.to_owned(),
             headers,
             identities: Vec::new(),
-            body: body.to_owned(),
+            body: body.to_owned().into(),
         })
     }
 
@@ -294,7 +289,7 @@ impl Parts<'_> {
         Ok(Target {
             server: Server::new(port_of(self.cluster)?, ca.pem(), Some(&pair))?,
             headers: HeaderMap::new(),
-            ..self.through_aggregator(path, NAME)?
+            ..self.through_aggregator(path, "")?
         })
     }
 }
@@ -304,7 +299,7 @@ fn lease_body(group: &str) -> String {
     json!({
         "apiVersion": format!("{group}/v1alpha1"),
         "kind": "ProxyLease",
-        "metadata": { "name": NAME },
+        "metadata": { "generateName": "crawler-" },
         "spec": { "poolRef": { "name": POOL }, "target": "shop.example.com", "ttlSeconds": 3600 },
     })
     .to_string()

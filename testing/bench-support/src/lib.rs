@@ -3,7 +3,9 @@
 pub mod connect;
 pub mod load;
 pub mod machine;
+pub mod pods;
 pub mod process;
 pub mod progress;
+pub mod recorded;
 pub mod run;
 pub mod table;

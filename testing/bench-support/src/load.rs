@@ -49,12 +49,9 @@ pub struct Target {
     pub headers: HeaderMap,
     /// Values of `X-Remote-User` that requests take in turn. Without any, `headers` name the user.
     pub identities: Vec<HeaderValue>,
-    /// The object, with [`NAME`] where the name goes.
-    pub body: String,
+    /// The object, which has a `generateName`.
+    pub body: Bytes,
 }
-
-/// Stands for the name in [`Target::body`].
-pub const NAME: &str = "$NAME";
 
 /// The size and the duration of one measurement.
 #[derive(Debug, Clone)]
@@ -67,8 +64,6 @@ pub struct Load {
     pub measured: Duration,
     /// The greatest number of creates, including those of the warm-up.
     pub limit: usize,
-    /// What all names begin with. Each measurement needs another prefix.
-    pub prefix: String,
 }
 
 /// The figures of one measurement.
@@ -86,7 +81,7 @@ pub struct Sample {
 pub struct Measurement {
     /// The figure, or why there is none.
     pub sample: Result<Sample>,
-    /// Names of everything that may have been created.
+    /// The names of the created objects.
     pub names: Vec<String>,
 }
 
@@ -94,10 +89,6 @@ struct Client {
     sender: SendRequest<Full<Bytes>>,
     target: Arc<Target>,
     uri: Uri,
-    /// The part of the body before the name.
-    before: String,
-    /// The part of the body after the name.
-    after: String,
 }
 
 /// What all clients of one measurement share. Its times are those of `clock`.
@@ -129,7 +120,7 @@ struct CountedCreate {
 /// What one client has sent, and how it was answered.
 #[derive(Default)]
 struct Tally {
-    sent: usize,
+    names: Vec<String>,
     answered: Vec<CountedCreate>,
     failed: usize,
     first_failure: Option<anyhow::Error>,
@@ -139,30 +130,21 @@ impl Client {
     fn new(sender: SendRequest<Full<Bytes>>, target: &Arc<Target>) -> Result<Self> {
         let port = target.server.port;
         let uri = format!("https://localhost:{port}{}", target.path).parse()?;
-        let (before, after) = target
-            .body
-            .split_once(NAME)
-            .context("the body has no name")?;
         Ok(Self {
             sender,
             target: Arc::clone(target),
             uri,
-            before: before.to_owned(),
-            after: after.to_owned(),
         })
     }
 
-    /// Creates the object `name`. `number` chooses the user, if the target has several identities.
-    async fn create(&mut self, name: &str, number: usize) -> Result<Bytes> {
+    /// Creates an object. `number` chooses the user, if the target has several identities.
+    async fn create(&mut self, number: usize) -> Result<Bytes> {
         let Self {
             sender,
             target,
             uri,
-            before,
-            after,
         } = self;
-        let body = [before.as_str(), name, after.as_str()].concat();
-        let mut request = Request::new(Full::new(Bytes::from(body)));
+        let mut request = Request::new(Full::new(target.body.clone()));
         *request.method_mut() = Method::POST;
         *request.uri_mut() = uri.clone();
         request.headers_mut().clone_from(&target.headers);
@@ -195,10 +177,30 @@ pub async fn ask(server: &Server, method: Method, path: &str, body: Bytes) -> Re
 }
 
 /// Creates one object and returns the answer.
-pub async fn create_one(target: &Target, name: &str) -> Result<Bytes> {
+pub async fn create_one(target: &Target) -> Result<Bytes> {
     let target = Arc::new(target.clone());
     let sender = target.server.connect().await?;
-    Client::new(sender, &target)?.create(name, 0).await
+    Client::new(sender, &target)?.create(0).await
+}
+
+/// Lets `clients` create `count` objects, however long that takes. Returns their names.
+pub async fn create_many(
+    target: &Target,
+    clients: usize,
+    count: usize,
+    clock: &Arc<dyn Clock>,
+) -> Result<Vec<String>> {
+    let load = Load {
+        clients,
+        warm_up: Duration::ZERO,
+        measured: Duration::from_hours(1),
+        limit: count,
+    };
+    let Measurement { sample, names } = run(target, &load, clock).await?;
+    if names.len() < count {
+        sample.context("cannot create the objects")?;
+    }
+    Ok(names)
 }
 
 /// Lets the clients of `load` create objects at `target`, and measures their rate and latency.
@@ -234,10 +236,7 @@ pub async fn run(target: &Target, load: &Load, clock: &Arc<dyn Clock>) -> Result
     let tallies = try_join_all(clients).await?;
     let names = tallies
         .iter()
-        .enumerate()
-        .flat_map(|(index, tally)| {
-            (0..tally.sent).map(move |number| name_of(&load.prefix, index, number))
-        })
+        .flat_map(|tally| tally.names.clone())
         .collect();
     Ok(Measurement {
         sample: sample_of(tallies, counted_from),
@@ -245,8 +244,12 @@ pub async fn run(target: &Target, load: &Load, clock: &Arc<dyn Clock>) -> Result
     })
 }
 
-fn name_of(prefix: &str, client: usize, number: usize) -> String {
-    format!("{prefix}-{client}-{number}")
+/// Finds the name in the answer to a create. It does not parse the answer, because that would slow the clients down.
+pub fn name_in(answer: &[u8]) -> Result<String> {
+    let (_, rest) = str::from_utf8(answer)?
+        .split_once(r#""name":""#)
+        .context("the answer has no name")?;
+    Ok(rest.chars().take_while(|letter| *letter != '"').collect())
 }
 
 /// Creates objects one after the other, until the schedule has no time or no creates left.
@@ -262,11 +265,11 @@ async fn run_client(mut client: Client, index: usize, schedule: Arc<Schedule>) -
         if !schedule.take_create() {
             return tally;
         }
-        let name = name_of(&load.prefix, index, tally.sent);
-        let number = index + tally.sent * load.clients;
-        tally.sent += 1;
-        match client.create(&name, number).await {
-            Ok(_) => {
+        let number = index + tally.names.len() * load.clients;
+        let created = client.create(number).await;
+        match created.and_then(|answer| name_in(&answer)) {
+            Ok(name) => {
+                tally.names.push(name);
                 let answered_at = clock.elapsed();
                 if sent_at >= schedule.counted_from {
                     tally.answered.push(CountedCreate {

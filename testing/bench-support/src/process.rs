@@ -44,3 +44,34 @@ pub fn processor_time(pid: i32) -> Result<Duration> {
     // A tick is 10 ms, because Linux has a USER_HZ of 100 on x86 and ARM.
     Ok(Duration::from_millis(ticks * 10))
 }
+
+/// The bytes that a thread has passed to system calls so far.
+pub struct Traffic {
+    /// To calls such as `read` and `pread`.
+    pub read: f64,
+    /// To calls such as `write` and `pwrite`.
+    pub written: f64,
+}
+
+/// Returns the traffic of the thread with this name.
+pub fn thread_traffic(pid: i32, name: &str) -> Result<Traffic> {
+    let has_name = |thread: &PathBuf| {
+        std::fs::read_to_string(thread.join("comm")).is_ok_and(|found| found.trim() == name)
+    };
+    let thread = std::fs::read_dir(format!("/proc/{pid}/task"))?
+        .flatten()
+        .map(|entry| entry.path())
+        .find(has_name)
+        .with_context(|| format!("process {pid} has no thread {name}"))?;
+    let io = std::fs::read_to_string(thread.join("io"))?;
+    let bytes = |field: &str| {
+        let value = io.lines().find_map(|line| line.strip_prefix(field));
+        value
+            .and_then(|value| value.trim().parse().ok())
+            .with_context(|| format!("no {field} in /proc io"))
+    };
+    Ok(Traffic {
+        read: bytes("rchar:")?,
+        written: bytes("wchar:")?,
+    })
+}

@@ -19,6 +19,9 @@ use crate::subjects::{Launcher, PAGE, Running, ServerKind};
 
 /// The number of objects in the store.
 pub(crate) const OBJECTS: u32 = 10_000;
+/// The number of objects that the gets ask for. The peer checks the permission for each name, and sends at most 200 such
+/// checks a second. With more names, that limit would decide its rate.
+const NAMES_OF_GETS: u32 = 50;
 /// Every object in a response has more bytes than this. A shorter response is incomplete.
 const MIN_OBJECT_BYTES: usize = 1000;
 /// Longest wait for an answer.
@@ -239,8 +242,7 @@ impl Client<'_> {
         let path = self.running.collection();
         match read {
             Read::Get => {
-                // The step is a prime, so the client visits all objects, and not in their order.
-                self.number = (self.number + 7919) % OBJECTS;
+                self.number = (self.number + 1) % NAMES_OF_GETS;
                 let path = format!("{path}/{}", objects::name(self.number));
                 let object = self.ask(&path, Encoding::Plain).await?;
                 ensure!(object.bytes > MIN_OBJECT_BYTES, "a short object");
