@@ -249,8 +249,9 @@ async fn prepare_lease_apiserver(
         format!("--admin-address=127.0.0.1:{}", cluster.free_port()?),
         format!("--secure-port={port}"),
         format!("--store=redb://{}", folder.join("leases.redb").display()),
-        // All leases of a benchmark are in one namespace.
+        // All leases of a benchmark are in one namespace, and may belong to few pods.
         "--max-leases-per-namespace=1000000".to_owned(),
+        "--max-leases-per-pod=1000000".to_owned(),
         format!("--kubeconfig={}", kubeconfig.display()),
         format!("--tls-cert-file={}", registered.files.cert.display()),
         format!("--tls-private-key-file={}", registered.files.key.display()),

@@ -25,8 +25,8 @@ pub(crate) struct Flags {
     /// The sizes of the pools, separated by commas. Each is compared with the first [default: 1000,10000].
     #[arg(long, env = "FLEET_BENCH_PROXIES", value_delimiter = ',', value_parser = clap::value_parser!(u16).range(10..=10_000))]
     proxies: Vec<u16>,
-    /// What is measured, separated by commas. By default, the first pool goes through all phases, and the others end
-    /// after `sites`.
+    /// What is measured, separated by commas. By default, a managed pool of up to 1,000 proxies goes through all phases,
+    /// and the others end after `sites`.
     #[arg(long, env = "FLEET_BENCH_PHASES", value_delimiter = ',')]
     phases: Vec<Phase>,
     /// Leases on each proxy.
@@ -88,8 +88,6 @@ pub(crate) struct Plan<'a> {
     flags: &'a Flags,
     pub(crate) pool: Pool,
     proxies: u16,
-    /// Whether this is the first size of the first kind of pool, which by default goes through all phases.
-    is_first: bool,
 }
 
 impl Flags {
@@ -101,13 +99,12 @@ impl Flags {
         } else {
             &self.proxies
         };
-        let plan = |(index, proxies): (usize, &u16)| Plan {
+        let plan = |proxies: &u16| Plan {
             flags: self,
             pool,
             proxies: *proxies,
-            is_first: index == 0 && self.pools.first() == Some(&pool),
         };
-        sizes.iter().enumerate().map(plan).collect()
+        sizes.iter().map(plan).collect()
     }
 }
 
@@ -119,12 +116,14 @@ impl Plan<'_> {
 
     /// Whether this pool goes through the phase.
     pub(crate) fn has(&self, phase: Phase) -> bool {
-        if self.flags.phases.is_empty() {
-            let is_too_long = self.flags.quick && phase == Phase::Quiet;
-            (self.is_first && !is_too_long) || phase <= Phase::Sites
-        } else {
-            self.flags.phases.contains(&phase)
+        if !self.flags.phases.is_empty() {
+            return self.flags.phases.contains(&phase);
         }
+        if self.flags.quick && phase == Phase::Quiet {
+            return false;
+        }
+        let has_all_phases = self.pool == Pool::Managed && self.proxies <= 1000;
+        has_all_phases || phase <= Phase::Sites
     }
 
     pub(crate) fn proxies(&self) -> usize {
@@ -146,6 +145,7 @@ impl Plan<'_> {
         let flags = self.flags;
         !flags.quick
             && flags.leases == DEFAULT_LEASES
+            && flags.phases.is_empty()
             && flags.pods.is_none()
             && flags.operator_args.is_none()
     }

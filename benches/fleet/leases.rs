@@ -1,6 +1,8 @@
 //! Creates, renews and deletes the leases and `ProxySite` objects of the benchmark `fleet`. The requests go to
 //! lease-apiserver directly, with the headers that kube-apiserver would send. The leases belong to pods.
 
+use std::collections::BTreeMap;
+
 use anyhow::{Context as _, Result};
 use bench_support::connect::{Server, send};
 use bench_support::{load, pods};
@@ -38,8 +40,8 @@ pub(crate) struct Objects<'a> {
 /// A batch of objects that exist.
 pub(crate) struct Created {
     resource: &'static str,
-    /// In the order of their numbers.
-    names: Vec<String>,
+    /// By the number of each object.
+    names: BTreeMap<usize, String>,
 }
 
 /// Creates pods whose ServiceAccount may take leases. Returns the headers of each.
@@ -64,15 +66,7 @@ pub(crate) async fn create_pods(env: &Environment, count: usize) -> Result<Vec<H
     .await?;
     prepare::create(&accounts, json!({"metadata": metadata})).await?;
     let account = accounts.get(ACCOUNT).await?;
-    let create = async |number| {
-        let name = format!("crawler-7d9c6b58f4-{number:05}");
-        pods::create(&env.client, &account, &name).await
-    };
-    stream::iter(0..count)
-        .map(create)
-        .buffer_unordered(CLIENTS)
-        .try_collect()
-        .await
+    pods::create(&env.client, &account, count).await
 }
 
 pub(crate) fn administrator() -> HeaderMap {
@@ -121,11 +115,11 @@ impl<'a> Objects<'a> {
             let body = self.body.replace(NUMBER, &number.to_string());
             let request = post(&url, body, creator)?;
             let answer = send(&mut sender.clone(), request, &[StatusCode::CREATED]).await?;
-            load::name_in(&answer)
+            anyhow::Ok((number, load::name_in(&answer)?))
         };
         let names = stream::iter((0..self.count).zip(self.creators.iter().cycle()))
             .map(create)
-            .buffered(CLIENTS)
+            .buffer_unordered(CLIENTS)
             .try_collect()
             .await
             .with_context(|| format!("cannot create {}", self.resource))?;
@@ -146,7 +140,7 @@ impl Created {
             let good = [StatusCode::OK, StatusCode::CREATED];
             send(&mut sender.clone(), request, &good).await.map(drop)
         };
-        stream::iter(self.names.iter().zip(pods.iter().cycle()))
+        stream::iter(self.names.values().zip(pods.iter().cycle()))
             .map(renew)
             .buffer_unordered(CLIENTS)
             .try_collect()
@@ -163,7 +157,7 @@ impl Created {
             let good = [StatusCode::OK, StatusCode::ACCEPTED];
             send(&mut sender.clone(), request, &good).await.map(drop)
         };
-        stream::iter(&self.names)
+        stream::iter(self.names.values())
             .map(delete)
             .buffer_unordered(CLIENTS)
             .try_collect()

@@ -21,7 +21,7 @@ use crate::usage::LEASE_APISERVER;
 
 /// The chart's memory limit for each of the two servers.
 const LIMIT_MIB: f64 = 512.0;
-/// The goal for the peak of a server's start, as a multiple of its peak before.
+/// The goal for the peak of a server's start, as a multiple of the peak before the restart.
 const START_FACTOR: f64 = 1.15;
 /// The wait between the last delete and the measurement. lease-apiserver keeps changes in memory for up to a minute.
 const AFTER_BURST: Duration = Duration::from_secs(70);
@@ -108,25 +108,25 @@ impl Bench<'_> {
         self.peak_of_start(LEASE_APISERVER, self.env.lease_apiserver().pid(), running)
     }
 
-    /// The metadata of this list has the store's revision, and the number of the other leases.
+    /// Lists one lease. The metadata of the list has the store's revision, and `remainingItemCount` counts the other leases.
     async fn list_first_lease(&self) -> Result<ListMeta> {
         let leases = Api::<ProxyLease>::namespaced(self.env.client.clone(), NAMESPACE);
         let first = ListParams::default().limit(1);
         Ok(leases.list_metadata(&first).await?.metadata)
     }
 
-    /// Adds the rows for the memory of a server that has just started. `running` is the peak of its last process.
+    /// Adds the rows for the memory of a server that has just started. `running` is the peak of the process before the
+    /// restart, while the leases were created and renewed.
     pub(crate) fn peak_of_start(&mut self, server: &str, pid: i32, running: f64) -> Result<()> {
-        let name = format!("restart: peak memory, {server}");
         let peak = process::peak_mib(pid)?;
-        self.count(&name, "MiB", peak);
-        for (other, what, factor) in [
-            (running, "the running server", START_FACTOR),
-            (LIMIT_MIB, "the chart's limit", 1.0),
-        ] {
-            let row = Row::new(name.clone(), "MiB", Some(peak));
-            self.row(row.beside(Some(other), what, Some(Goal::AtMost(factor))));
-        }
+        self.count(&format!("restart: peak memory, {server}"), "MiB", peak);
+        let name = format!("restart: against the chart's limit, {server}");
+        let limited = self.recorded.limited_row(name, "MiB", peak, LIMIT_MIB);
+        self.row(limited);
+        let name = format!("restart: against the running server, {server}");
+        let row = Row::new(name, "MiB", Some(peak));
+        let goal = Some(Goal::AtMost(START_FACTOR));
+        self.row(row.beside(Some(running), "its peak under load", goal));
         Ok(())
     }
 

@@ -7,7 +7,8 @@ use anyhow::Result;
 use crate::phases::{Bench, number};
 use crate::scrape::Scrape;
 
-/// The operator reads each Secret again within this time, so a shorter one could miss all these reads.
+/// The length of the phase. It begins soon after a start of the operator, which reads each Secret again after eight or nine
+/// minutes. So it includes one read of each.
 const DURATION: Duration = Duration::from_mins(10);
 
 impl Bench<'_> {
@@ -22,7 +23,7 @@ impl Bench<'_> {
             grown("GET", "secrets") / number(self.plan.proxies()),
         );
         self.count(
-            "ten idle minutes: permission checks for all pods",
+            "ten idle minutes: permission checks in the cluster",
             "",
             grown("POST", "subjectaccessreviews"),
         );

@@ -47,11 +47,10 @@ impl Bench<'_> {
             ready = ready.beside(Some(peer.seconds), PEER, None);
             rate = rate.beside(Some(peer.writes), PEER, None);
         }
-        let [writes, reads] =
-            [("writes", span.writes()), ("reads", span.reads())].map(|(kind, all)| {
-                let name = format!("{PHASE}: kube {kind} per proxy");
-                self.recorded.row(&name, "", all / proxies)
-            });
+        let name = format!("{PHASE}: kube writes per proxy");
+        let writes = self.recorded.row(&name, "", span.writes() / proxies);
+        let name = format!("{PHASE}: kube reads per proxy");
+        let reads = self.recorded.row(&name, "", span.reads() / proxies);
         let events = self.count_events().await?;
         self.rows.extend([
             ready,

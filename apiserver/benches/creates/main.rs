@@ -28,10 +28,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
+use bench_support::process::Traffic;
 use bench_support::progress::Progress;
 use bench_support::recorded::Recorded;
-use bench_support::table::Row;
-use bench_support::{load, machine, run, table};
+use bench_support::{load, machine, pods, run, table};
 use clap::Parser as _;
 use devcluster::{Cluster, Options};
 use runtime_kit::Clock;
@@ -70,24 +70,28 @@ async fn benchmark(plan: &Plan) -> Result<ExitCode> {
         .durable()
         .dir(work.path().join("cluster"));
     let cluster = Cluster::start(options).await?;
+    let (measured, memory, traffic) =
+        measure_on_cluster(plan, &cluster, work.path(), &clock, &progress).await?;
+    drop(cluster);
+
     let mut recorded = if plan.has_default_fleet() {
         Recorded::of("creates")?
     } else {
         Recorded::default()
     };
-    let (measured, memory, traffic) = measure_on_cluster(
-        plan,
-        &cluster,
-        work.path(),
-        &mut recorded,
-        &clock,
-        &progress,
-    )
-    .await?;
-    drop(cluster);
-
     let mut rows = report::rows(&measured, &memory);
-    rows.extend(traffic);
+    rows.extend([
+        recorded.row(
+            "written by the store for a create",
+            "kB",
+            traffic.written / 1000.0,
+        ),
+        recorded.row(
+            "read by the store for a create",
+            "kB",
+            traffic.read / 1000.0,
+        ),
+    ]);
     let file = results_folder.join("creates.json");
     table::write(&rows, &file)?;
     table::print(&rows);
@@ -102,15 +106,14 @@ async fn benchmark(plan: &Plan) -> Result<ExitCode> {
 }
 
 /// Starts the servers on the control plane, and measures them. Returns the results of the rounds, the figures of
-/// memory, and the rows of the store's traffic.
+/// memory, and the store's traffic for a create.
 async fn measure_on_cluster(
     plan: &Plan,
     cluster: &Cluster,
     folder: &Path,
-    recorded: &mut Recorded,
     clock: &Arc<dyn Clock>,
     progress: &Progress,
-) -> Result<(rounds::Measured, Vec<Resident>, [Row; 2])> {
+) -> Result<(rounds::Measured, Vec<Resident>, Traffic)> {
     let client = cluster.client().await?;
     setup::install_definitions(&client).await?;
     let groups = [
@@ -135,12 +138,12 @@ async fn measure_on_cluster(
     let with_fleet = format!("with {} proxies", plan.proxies());
     memory.push(memory::resident(&lease_server.process, &with_fleet, clock).await?);
 
-    let pod_headers = setup::create_pod(&client).await?;
-    let token = cluster.pod_token(setup::NAMESPACE, setup::POD).await?;
+    let pods = setup::create_pods(&client).await?;
+    let token = cluster.pod_token(setup::NAMESPACE, &pods::name(0)).await?;
     let parts = Parts {
         cluster,
         token: &token,
-        pod_headers: &pod_headers,
+        pods: &pods,
         lease_port: lease_server.port,
         instant_port: instant.port,
         sample: &sample,
@@ -152,7 +155,7 @@ async fn measure_on_cluster(
     let direct = subject(&subjects, ServerKind::Leases, Route::Direct)?;
     memory
         .extend(memory::with_leases(cluster, folder, direct, &lease_server.process, clock).await?);
-    let traffic = traffic::measure(direct, &lease_server.process, recorded, clock).await?;
+    let traffic = traffic::measure(direct, &lease_server.process, clock).await?;
     progress.say("waiting for kube-controller-manager to watch everything");
     servers::prepare_instant_peer(cluster, &instant, answer).await?;
     if let Some(only) = &plan.only {

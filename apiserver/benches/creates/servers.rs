@@ -40,7 +40,7 @@ pub(crate) async fn start_lease_apiserver(cluster: &Cluster, folder: &Path) -> R
         .arg(kubeconfig)
         .args(["--bind-address", "127.0.0.1"])
         .args(["--secure-port", &port.to_string()])
-        // All leases belong to one pod.
+        // Most measurements create all their leases for one pod.
         .args(["--max-leases-per-namespace", "1000000"])
         .args(["--max-leases-per-pod", "1000000"])
         .args([

@@ -1,4 +1,4 @@
-//! Creates objects for the measurements: a pod with its roles, a CRD to compare with, and a pool of proxies.
+//! Creates objects for the measurements: pods with their role, a CRD to compare with, and a pool of proxies.
 //!
 //! The proxies are External, and have a password and the status that the operator writes after successful probes. Nothing
 //! connects to them.
@@ -28,10 +28,10 @@ use serde_json::{Value, json};
 pub(crate) const NAMESPACE: &str = "bench";
 /// The ServiceAccount all clients use.
 const ACCOUNT: &str = "crawler";
-/// The pod of all clients.
-pub(crate) const POD: &str = "crawler-7d9c6b58f4-x2x7k";
-/// A group with the same rights, for the run with many users.
-pub(crate) const CRAWLERS: &str = "bench:crawlers";
+/// The number of pods. Only the run with many users uses more than the first.
+const PODS: usize = 1000;
+/// The name of the clients' role.
+const CRAWLERS: &str = "bench:crawlers";
 /// Pool that leases are taken from.
 pub(crate) const POOL: &str = "eu";
 /// Group of the CRD to compare with.
@@ -70,10 +70,7 @@ pub(crate) async fn create_caller(client: &Client, groups: &[&str]) -> Result<()
         "apiVersion": "rbac.authorization.k8s.io/v1",
         "kind": "ClusterRoleBinding",
         "roleRef": { "apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": CRAWLERS },
-        "subjects": [
-            { "kind": "ServiceAccount", "namespace": NAMESPACE, "name": ACCOUNT },
-            { "apiGroup": "rbac.authorization.k8s.io", "kind": "Group", "name": CRAWLERS },
-        ],
+        "subjects": [{ "kind": "ServiceAccount", "namespace": NAMESPACE, "name": ACCOUNT }],
     });
     apply(
         &Api::<ClusterRoleBinding>::all(client.clone()),
@@ -227,13 +224,13 @@ async fn create_proxy(
     Ok(())
 }
 
-/// Creates the pod of the clients. Returns the headers with which kube-apiserver would forward its requests.
-pub(crate) async fn create_pod(client: &Client) -> Result<HeaderMap> {
+/// Creates the pods of the clients. Returns the headers with which kube-apiserver would forward the requests of each.
+pub(crate) async fn create_pods(client: &Client) -> Result<Vec<HeaderMap>> {
     let account = Api::<ServiceAccount>::namespaced(client.clone(), NAMESPACE)
         .get(ACCOUNT)
         .await
         .context("cannot read the ServiceAccount")?;
-    pods::create(client, &account, POD).await
+    pods::create(client, &account, PODS).await
 }
 
 /// Creates the Secret with the password of all proxies. Returns what their status says about it.

@@ -11,7 +11,7 @@ use http::{HeaderMap, HeaderName, HeaderValue};
 use serde_json::json;
 
 use crate::instant;
-use crate::setup::{CRAWLERS, CRD_GROUP, NAMESPACE, POOL};
+use crate::setup::{CRD_GROUP, NAMESPACE, POOL};
 
 /// The number of connections of a direct route. kube-apiserver also uses only one for each backend, as
 /// observed with 1 to 64 clients.
@@ -20,16 +20,14 @@ const AGGREGATOR_CONNECTIONS: usize = 1;
 pub(crate) const CLIENTS: [usize; 3] = [1, 16, MOST_CLIENTS];
 /// The number of clients at which the rates have goals.
 pub(crate) const MOST_CLIENTS: usize = 64;
-/// Users in the run with many users.
-const USERS: usize = 1000;
 /// The API version in which sample-apiserver stores its objects, so that it has to convert nothing.
 const SAMPLE_VERSION: &str = "v1alpha1";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum ServerKind {
-    /// lease-apiserver, with one user.
+    /// lease-apiserver, with one pod.
     Leases,
-    /// lease-apiserver, with a thousand users.
+    /// lease-apiserver, with a thousand pods.
     LeasesManyUsers,
     /// A server that stores nothing and answers at once, while kube-controller-manager watches it.
     Instant,
@@ -74,10 +72,10 @@ pub(crate) struct Subject {
 /// What the subjects are built from.
 pub(crate) struct Parts<'a> {
     pub(crate) cluster: &'a Cluster,
-    /// The token of the clients' pod.
+    /// The token of the first pod.
     pub(crate) token: &'a str,
-    /// The headers with which kube-apiserver would name that pod.
-    pub(crate) pod_headers: &'a HeaderMap,
+    /// The headers with which kube-apiserver would name each pod.
+    pub(crate) pods: &'a [HeaderMap],
     pub(crate) lease_port: u16,
     pub(crate) instant_port: u16,
     pub(crate) sample: &'a SampleApiserver,
@@ -147,13 +145,7 @@ impl Parts<'_> {
 
         let one_user = direct(self.lease_port, &lease_path, &lease_json)?;
         let mut many_users = one_user.clone();
-        many_users.headers = headers(&[
-            ("x-remote-group", CRAWLERS),
-            ("x-remote-group", "system:authenticated"),
-        ])?;
-        many_users.identities = (0..USERS)
-            .map(|number| HeaderValue::from_str(&format!("bench:crawler-{number:04}")))
-            .collect::<Result<_, _>>()?;
+        many_users.identities = self.pods.to_vec();
         let lease_cleanup = Cleanup::DeleteEach(self.cleaner(self.lease_port, &lease_path)?);
         let sample_cleanup = Cleanup::DeleteEach(self.cleaner(sample_port, &sample_path)?);
         let delete_all = Cleanup::DeleteAll(self.cleaner(self.instant_port, &instant_path)?);
@@ -195,7 +187,7 @@ impl Parts<'_> {
             subject(ServerKind::Leases, Route::Direct, one_user, &lease_cleanup),
             Subject {
                 clients: &[MOST_CLIENTS],
-                known_users: Some(USERS),
+                known_users: Some(self.pods.len()),
                 ..subject(
                     ServerKind::LeasesManyUsers,
                     Route::Direct,
@@ -235,7 +227,7 @@ impl Parts<'_> {
         port.parse().with_context(|| format!("no port in {url}"))
     }
 
-    /// A target that sends `body` to kube-apiserver, with the token of the clients' pod.
+    /// A target that sends `body` to kube-apiserver, with the token of the first pod.
     fn through_aggregator(&self, path: &str, body: &str) -> Result<Target> {
         let server = Server::new(port_of(self.cluster)?, self.cluster.client_ca().pem(), None)?;
         let bearer = format!("Bearer {}", self.token);
@@ -251,7 +243,8 @@ impl Parts<'_> {
 
     /// A target that sends `body` directly to the server at `port`, in the name of that pod.
     fn direct(&self, port: u16, path: &str, body: &str) -> Result<Target> {
-        self.as_front_proxy(port, path, body, self.pod_headers.clone())
+        let first_pod = self.pods.first().context("there is no pod")?;
+        self.as_front_proxy(port, path, body, first_pod.clone())
     }
 
     /// A target that deletes objects directly at a server, as an administrator.

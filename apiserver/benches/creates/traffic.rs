@@ -5,9 +5,7 @@ use std::sync::Arc;
 
 use anyhow::Result;
 use bench_support::load;
-use bench_support::process;
-use bench_support::recorded::Recorded;
-use bench_support::table::Row;
+use bench_support::process::{self, Traffic};
 use devcluster::Process;
 use runtime_kit::Clock;
 
@@ -16,26 +14,20 @@ use crate::subjects::{MOST_CLIENTS, Subject};
 const CREATES: usize = 16_000;
 const STORE_THREAD: &str = "store-writer";
 
-/// Creates leases with the requests of `subject`, and deletes them again. Returns the rows of the written and the read
-/// bytes.
+/// Creates leases with the requests of `subject`, and deletes them again. Returns the traffic of one create.
 pub(crate) async fn measure(
     subject: &Subject,
     lease_server: &Process,
-    recorded: &mut Recorded,
     clock: &Arc<dyn Clock>,
-) -> Result<[Row; 2]> {
+) -> Result<Traffic> {
     let count = CREATES.min(subject.limit);
     let before = process::thread_traffic(lease_server.pid(), STORE_THREAD)?;
     let names = load::create_many(&subject.target, MOST_CLIENTS, count, clock).await?;
     let after = process::thread_traffic(lease_server.pid(), STORE_THREAD)?;
     subject.cleanup.clean(names).await?;
     let creates = f64::from(u32::try_from(count)?);
-    Ok([
-        ("writes", after.written - before.written),
-        ("reads", after.read - before.read),
-    ]
-    .map(|(verb, bytes)| {
-        let name = format!("bytes that the store {verb} for a create");
-        recorded.row(&name, "kB", bytes / creates / 1000.0)
-    }))
+    Ok(Traffic {
+        written: (after.written - before.written) / creates,
+        read: (after.read - before.read) / creates,
+    })
 }

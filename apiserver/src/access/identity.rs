@@ -4,10 +4,11 @@
 //! needed to ask kube-apiserver.
 
 use std::borrow::Cow;
-use std::collections::{BTreeMap, HashSet};
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use aggregated_api::auth::User;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 /// The prefix of the extra attributes that differ between the pods of a ServiceAccount: those of the pod, its node and
@@ -16,16 +17,17 @@ const POD_ATTRIBUTES: &str = "authentication.kubernetes.io/";
 /// The extra attribute that only the identity of a pod has.
 pub(crate) const EXTRA_POD_UID: &str = "authentication.kubernetes.io/pod-uid";
 
+/// The user name, groups and extra attributes of a holder.
 #[derive(PartialEq, Eq, Hash)]
 pub(crate) struct Identity {
-    json: Box<[u8]>,
-    /// For a pod, this is its identity without the attributes of the pod.
+    json: Arc<[u8]>,
+    /// The same identity without the attributes of its pod. It is `None` if the holder is no pod.
     pub(super) service_account: Option<Arc<Identity>>,
 }
 
-/// All identities that are in use.
+/// All identities that are in use, by their JSON.
 #[derive(Default)]
-pub(super) struct Identities(HashSet<Arc<Identity>>);
+pub(super) struct Identities(Mutex<HashMap<Arc<[u8]>, Arc<Identity>>>);
 
 #[derive(Deserialize, Serialize)]
 struct Fields<'a> {
@@ -44,29 +46,26 @@ impl Identity {
     pub(super) fn user(&self) -> User {
         decode(&self.json).expect("an identity can be decoded")
     }
-
-    pub(super) fn is(&self, user: &User) -> bool {
-        *self.json == *encode(user)
-    }
 }
 
 impl Identities {
     /// Returns the one copy of this user's identity.
-    pub(super) fn share(&mut self, user: &User) -> Arc<Identity> {
-        let identity = Identity {
-            json: encode(user).as_slice().into(),
-            service_account: service_account(user).map(|account| self.share(&account)),
-        };
-        if let Some(known) = self.0.get(&identity) {
+    pub(super) fn share(&self, user: &User) -> Arc<Identity> {
+        let json = encode(user);
+        if let Some(known) = self.0.lock().get(json.as_slice()) {
             return Arc::clone(known);
         }
-        let identity = Arc::new(identity);
-        self.0.insert(Arc::clone(&identity));
-        identity
+        let identity = Arc::new(Identity {
+            json: json.into(),
+            service_account: service_account(user).map(|account| self.share(&account)),
+        });
+        let json = Arc::clone(&identity.json);
+        Arc::clone(self.0.lock().entry(json).or_insert(identity))
     }
 
-    pub(super) fn drop_unused(&mut self) {
-        self.0.retain(|identity| Arc::strong_count(identity) > 1);
+    pub(super) fn drop_unused(&self) {
+        let mut all = self.0.lock();
+        all.retain(|_, identity| Arc::strong_count(identity) > 1);
     }
 }
 

@@ -53,6 +53,7 @@ pub struct HolderAccess {
     rule: AccessRule,
     allocator: Allocator,
     clock: Arc<dyn Clock>,
+    identities: Identities,
     state: Mutex<State>,
 }
 
@@ -60,7 +61,6 @@ pub struct HolderAccess {
 struct State {
     /// By the uid of the lease. A lease from an older store is missing until its holder sends a request.
     leases: HashMap<Arc<str>, Entry>,
-    identities: Identities,
 }
 
 /// Whether the store has the identity of a holder.
@@ -76,7 +76,8 @@ struct Entry {
     /// The monotonic time at which this identity was seen first. An older denial may be outdated.
     known_since: Duration,
     is_saved: bool,
-    suspension: Option<Suspension>,
+    /// This is boxed, because few leases are suspended.
+    suspension: Option<Box<Suspension>>,
 }
 
 struct Suspension {
@@ -128,17 +129,17 @@ impl Entry {
             Finding::Allowed => None,
             Finding::Denied(unmet) => {
                 let deadline = self.deadline().unwrap_or(now + GRACE_PERIOD);
-                Some(Suspension {
+                Some(Box::new(Suspension {
                     unmet,
                     deadline: Some(deadline),
-                })
+                }))
             },
             Finding::Failed(unchecked) => match self.suspension.take() {
                 // The missing permission could not be checked, so the suspension stays, but its grace period stops.
-                Some(Suspension { unmet, .. }) if unchecked.contains(&unmet) => Some(Suspension {
-                    unmet,
-                    deadline: None,
-                }),
+                Some(mut suspension) if unchecked.contains(&suspension.unmet) => {
+                    suspension.deadline = None;
+                    Some(suspension)
+                },
                 Some(_) | None => None,
             },
         };
@@ -164,6 +165,7 @@ impl HolderAccess {
             rule,
             allocator,
             clock,
+            identities: Identities::default(),
             state: Mutex::default(),
         })
     }
@@ -321,8 +323,7 @@ impl HolderAccess {
         lease: &ProxyLease,
         holder: &User,
     ) -> TxnExtras {
-        let holder = self.state.lock().identities.share(holder);
-        let claim = Claim::of(key, lease, holder);
+        let claim = Claim::of(key, lease, self.identities.share(holder));
         TxnExtras {
             ops: vec![record::put(&claim.lease.uid, &claim.holder)],
             ..TxnExtras::with_hook(PendingEntry {
@@ -335,10 +336,11 @@ impl HolderAccess {
     /// Takes the identity from a request of the holder, whose groups may have changed since the create.
     pub(crate) fn observe_holder(&self, lease: &ProxyLease, holder: &User) {
         let uid = fields::uid(lease);
+        let holder = self.identities.share(holder);
         let mut state = self.state.lock();
         let known = state.leases.get(uid);
-        if known.is_none_or(|entry| !entry.claim.holder.is(holder)) {
-            let claim = Claim::of(fields::key(lease), lease, state.identities.share(holder));
+        if known.is_none_or(|entry| entry.claim.holder != holder) {
+            let claim = Claim::of(fields::key(lease), lease, holder);
             state.insert(claim, self.clock.elapsed(), Storage::Unsaved);
         }
     }
@@ -348,7 +350,7 @@ impl HolderAccess {
         &self,
         store: &dyn Store,
     ) -> Result<HashMap<Arc<str>, Arc<Identity>>, store::Error> {
-        record::read_all(store, |user| self.state.lock().identities.share(user)).await
+        record::read_all(store, |user| self.identities.share(user)).await
     }
 
     /// Adds a lease that was read at the start, with its stored holder.
@@ -372,7 +374,7 @@ impl HolderAccess {
             state.leases.remove(uid);
         }
         self.rule.forget_old_answers();
-        state.identities.drop_unused();
+        self.identities.drop_unused();
         Ok(())
     }
 

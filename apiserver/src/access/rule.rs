@@ -72,7 +72,7 @@ pub(crate) struct AccessRule {
 }
 
 impl Claim {
-    /// `key` is that of `lease`. Callers pass the one that the allocator gets, so that both share its strings.
+    /// `key` is that of `lease`. A clone of the allocator's key saves memory, because both then share its strings.
     pub(super) fn of(key: LeaseKey, lease: &ProxyLease, holder: Arc<Identity>) -> Self {
         Self {
             pool: fields::pool(&key.namespace, &lease.spec),

@@ -35,11 +35,10 @@ impl ControllerContext {
     /// Checks the permissions of all holders once, and ends the leases whose grace period is over. It only logs
     /// errors, because the next round tries again.
     pub async fn review_holders(&self) {
-        let (live, untracked): (Vec<_>, Vec<_>) = self
-            .access
-            .leases()
-            .into_iter()
-            .partition(|key| self.allocator.lease(&key.uid).is_some());
+        let mut live = self.access.leases();
+        let untracked = live
+            .extract_if(.., |key| self.allocator.lease(&key.uid).is_none())
+            .collect();
         self.for_each(live, |context, key| async move {
             let access = context.access.review_in_background(&key.uid, MAX_AGE).await;
             if let Access::Lost(why) = access

@@ -2,12 +2,19 @@
 //!
 //! Otherwise `expiresAt` could be in the past although the lease has not ended.
 
+use std::time::Duration;
+
 use aggregated_api::error::ApiError;
 use aggregated_api::registry::{TxnExtras, Written};
 use crawl_api::lease::{LeasePhase, ProxyLease};
 
 use super::ControllerContext;
+use crate::allocator::lease::LeaseKey;
 use crate::objects::lease::{fields, status};
+
+/// The most leases that are updated in a second. After a restart, the garbage collector of Kubernetes lists all leases, and
+/// each lease that changes during such a list is in memory twice.
+const LEASES_PER_SECOND: usize = 2000;
 
 impl ControllerContext {
     pub(super) async fn extend_restored_leases(self) {
@@ -31,19 +38,26 @@ impl ControllerContext {
             })
             .collect();
         ends.sort_unstable();
-        self.for_each(ends, |context, (_, key)| async move {
-            let Some(mut lease) = context.collections.leases.get(&key.namespace, &key.name) else {
-                return;
-            };
-            loop {
-                match context.extend_lease(lease.clone()).await {
-                    Ok(None) => return,
-                    Ok(Some(changed)) => lease = changed,
-                    Err(error) => context.back_off("extending a lease", &error).await,
-                }
+        for (index, part) in ends.chunks(LEASES_PER_SECOND).enumerate() {
+            if index > 0 {
+                self.clock.sleep(Duration::from_secs(1)).await;
             }
-        })
-        .await;
+            let keys = part.iter().map(|(_, key)| key.clone()).collect();
+            self.for_each(keys, Self::extend_until_stored).await;
+        }
+    }
+
+    async fn extend_until_stored(self, key: LeaseKey) {
+        let Some(mut lease) = self.collections.leases.get(&key.namespace, &key.name) else {
+            return;
+        };
+        loop {
+            match self.extend_lease(lease.clone()).await {
+                Ok(None) => return,
+                Ok(Some(changed)) => lease = changed,
+                Err(error) => self.back_off("extending a lease", &error).await,
+            }
+        }
     }
 
     /// Writes the new `expiresAt` of one lease. After a conflict it returns the latest state, with which the caller

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
 use bytes::Bytes;
 use futures::future::try_join_all;
 use http::{HeaderMap, HeaderValue, Method, Request, StatusCode, Uri};
@@ -47,8 +47,8 @@ pub struct Target {
     pub path: String,
     /// The credentials, which every request sends.
     pub headers: HeaderMap,
-    /// Values of `X-Remote-User` that requests take in turn. Without any, `headers` name the user.
-    pub identities: Vec<HeaderValue>,
+    /// The headers of users, which the requests take in turn. Without any, `headers` name the user.
+    pub identities: Vec<HeaderMap>,
     /// The object, which has a `generateName`.
     pub body: Bytes,
 }
@@ -147,8 +147,10 @@ impl Client {
         let mut request = Request::new(Full::new(target.body.clone()));
         *request.method_mut() = Method::POST;
         *request.uri_mut() = uri.clone();
-        request.headers_mut().clone_from(&target.headers);
+        let turn = number.checked_rem(target.identities.len());
+        let identity = turn.and_then(|turn| target.identities.get(turn));
         let headers = request.headers_mut();
+        headers.clone_from(identity.unwrap_or(&target.headers));
         headers.insert(
             http::header::CONTENT_TYPE,
             HeaderValue::from_static("application/json"),
@@ -157,12 +159,6 @@ impl Client {
             http::header::ACCEPT,
             HeaderValue::from_static("application/json"),
         );
-        if !target.identities.is_empty() {
-            let identity = target.identities.get(number % target.identities.len());
-            if let Some(identity) = identity {
-                headers.insert("x-remote-user", identity.clone());
-            }
-        }
         send(sender, request, &[StatusCode::CREATED]).await
     }
 }
@@ -183,7 +179,7 @@ pub async fn create_one(target: &Target) -> Result<Bytes> {
     Client::new(sender, &target)?.create(0).await
 }
 
-/// Lets `clients` create `count` objects, however long that takes. Returns their names.
+/// Lets `clients` create `count` objects. Returns their names.
 pub async fn create_many(
     target: &Target,
     clients: usize,
@@ -199,6 +195,7 @@ pub async fn create_many(
     let Measurement { sample, names } = run(target, &load, clock).await?;
     if names.len() < count {
         sample.context("cannot create the objects")?;
+        bail!("only {} objects were created in an hour", names.len());
     }
     Ok(names)
 }

@@ -1,6 +1,7 @@
 //! Creates the pods in whose name a benchmark takes leases. Nothing runs in them, because the control plane has no nodes.
 
 use anyhow::{Context as _, Result};
+use futures::{StreamExt as _, TryStreamExt as _, stream};
 use http::{HeaderMap, HeaderName, HeaderValue};
 use k8s_openapi::api::core::v1::{Pod, ServiceAccount};
 use kube::api::PostParams;
@@ -9,10 +10,28 @@ use serde_json::json;
 
 const NODE_NAME: &str = "ip-10-0-12-34.eu-central-1.compute.internal";
 const NODE_UID: &str = "0b5a8f0e-7c1d-4e0a-9d53-2f6a4c8e1b77";
+/// The number of pods that are created at the same time.
+const WRITERS: usize = 16;
 
-/// Creates a pod of this ServiceAccount. Returns the headers with which kube-apiserver would forward the requests of that
-/// pod, if it ran on a node.
-pub async fn create(client: &Client, account: &ServiceAccount, name: &str) -> Result<HeaderMap> {
+pub fn name(number: usize) -> String {
+    format!("crawler-7d9c6b58f4-{number:05}")
+}
+
+/// Creates pods of this ServiceAccount. Returns the headers with which kube-apiserver would forward the requests of each,
+/// if it ran on a node.
+pub async fn create(
+    client: &Client,
+    account: &ServiceAccount,
+    count: usize,
+) -> Result<Vec<HeaderMap>> {
+    stream::iter(0..count)
+        .map(async |number| create_one(client, account, &name(number)).await)
+        .buffered(WRITERS)
+        .try_collect()
+        .await
+}
+
+async fn create_one(client: &Client, account: &ServiceAccount, name: &str) -> Result<HeaderMap> {
     let namespace = account.namespace().unwrap_or_default();
     let account_name = account.name_any();
     let pod = json!({

@@ -53,6 +53,15 @@ impl Recorded {
         row.beside(recorded, "the recorded count", Some(Goal::AtMost(MARGIN)))
     }
 
+    /// Returns the row of a count that must stay below a limit, whatever was recorded.
+    pub fn limited_row(&mut self, name: String, unit: &'static str, value: f64, limit: f64) -> Row {
+        if self.counts.is_some() && value > limit {
+            let problem = format!("{name:?} is {value:.2}, above the limit of {limit}");
+            self.problems.push(problem);
+        }
+        Row::new(name, unit, Some(value)).beside(Some(limit), "the limit", Some(Goal::AtMost(1.0)))
+    }
+
     /// Fails if a count was too high, or had no recorded one.
     pub fn check(&self) -> Result<()> {
         ensure!(

@@ -90,11 +90,8 @@ impl LeaseIndex {
             self.ends.insert((lease.ends_at(), Arc::clone(&uid)));
         }
         self.tokens.extend(lease.proxy.zip(lease.token));
-        if let Some(pod) = &lease.pod_uid {
-            self.pods
-                .entry(Arc::clone(pod))
-                .or_default()
-                .insert(Arc::clone(&uid));
+        if let Some(pod) = &mut lease.pod_uid {
+            entry_of(&mut self.pods, pod).insert(Arc::clone(&uid));
         }
         if let Some(request) = &lease.request {
             self.requests.insert(request.clone(), Arc::clone(&uid));

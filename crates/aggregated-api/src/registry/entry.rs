@@ -52,7 +52,7 @@ pub(crate) struct Entry {
     labels: Labels,
     /// Whether it was deleted, and finalizers keep it.
     pub(super) is_terminating: bool,
-    /// The list is boxed, because most objects are never converted.
+    /// The conversions of this object. They are boxed, because most objects have none.
     other_versions: OnceLock<Box<OtherVersions>>,
 }
 

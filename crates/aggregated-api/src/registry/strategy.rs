@@ -147,7 +147,8 @@ pub trait CreateStrategy<T: Object>: Send + Sync + 'static {
     }
 
     /// Decides what to store. `existing` is the stored object of the same name. May reserve something in memory, but must
-    /// not change anything else.
+    /// not change anything else. If the name was generated and this fails with `AlreadyExists`, it is called again with
+    /// another name.
     async fn plan(
         &self,
         ctx: &RequestCtx,
