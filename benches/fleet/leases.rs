@@ -33,7 +33,7 @@ pub(crate) struct Objects<'a> {
     /// A template with [`NUMBER`].
     body: String,
     count: usize,
-    /// The headers of the users, who create the objects in turn.
+    /// The headers of the users, who create the objects.
     creators: &'a [HeaderMap],
 }
 
@@ -117,7 +117,7 @@ impl<'a> Objects<'a> {
             let answer = send(&mut sender.clone(), request, &[StatusCode::CREATED]).await?;
             anyhow::Ok((number, load::name_in(&answer)?))
         };
-        let names = stream::iter((0..self.count).zip(self.creators.iter().cycle()))
+        let names = stream::iter((0..self.count).zip(spread(self.creators, self.count)))
             .map(create)
             .buffer_unordered(CLIENTS)
             .try_collect()
@@ -140,7 +140,7 @@ impl Created {
             let good = [StatusCode::OK, StatusCode::CREATED];
             send(&mut sender.clone(), request, &good).await.map(drop)
         };
-        stream::iter(self.names.values().zip(pods.iter().cycle()))
+        stream::iter(self.names.values().zip(spread(pods, self.names.len())))
             .map(renew)
             .buffer_unordered(CLIENTS)
             .try_collect()
@@ -164,6 +164,11 @@ impl Created {
             .await
             .with_context(|| format!("cannot delete {}", self.resource))
     }
+}
+
+/// Returns the user of each of `count` requests. Those of one user follow each other, like those of a crawler that starts.
+fn spread(users: &[HeaderMap], count: usize) -> impl Iterator<Item = &HeaderMap> {
+    (0..count).filter_map(move |number| users.get(number * users.len() / count))
 }
 
 fn post(url: &str, body: String, user: &HeaderMap) -> Result<Request<Full<Bytes>>> {
