@@ -137,7 +137,7 @@ impl Plan<'_> {
     pub(crate) fn pods(&self) -> usize {
         let leases = self.proxies() * usize::from(self.flags.leases);
         let pods = self.flags.pods.map(NonZeroUsize::get);
-        pods.unwrap_or(leases.div_ceil(50))
+        pods.unwrap_or_else(|| leases.div_ceil(50))
     }
 
     /// Whether the run has the settings with which the counts were recorded.

@@ -22,7 +22,7 @@ pub(crate) const EXTRA_POD_UID: &str = "authentication.kubernetes.io/pod-uid";
 pub(crate) struct Identity {
     json: Arc<[u8]>,
     /// The same identity without the attributes of its pod. It is `None` if the holder is no pod.
-    pub(super) service_account: Option<Arc<Identity>>,
+    pub(super) service_account: Option<Arc<Self>>,
 }
 
 /// All identities that are in use, by their JSON.
