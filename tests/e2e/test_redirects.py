@@ -163,7 +163,8 @@ def test_scrapy_gets_all_pages_past_a_block_page_with_429(shop, tmp_path, locati
     urls = pages(shop.https, 60)
     run = crawl(tmp_path, urls)
     assert run.parsed == set(run.results) == set(urls)
-    assert sum(visit.path.startswith("/page") and visit.was_refused for visit in shop.visits) < len(urls)
+    # Nearly all pages can start before an exit is known to be banned, and each redirected one costs a control request.
+    assert sum(visit.path.startswith("/page") and visit.was_refused for visit in shop.visits) < 2 * len(urls)
     # Each hop has three retries.
     assert sum(visit.path.startswith("/limited") for visit in shop.visits) < 4 * len(urls)
     assert_no_rate(shop)
