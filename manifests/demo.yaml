@@ -4166,7 +4166,7 @@ spec:
           timeoutSeconds: 20
         resources:
           limits:
-            memory: 512Mi
+            memory: 768Mi
           requests:
             cpu: 100m
             memory: 128Mi

@@ -19,8 +19,9 @@ use crate::prepare::NAMESPACE;
 use crate::span::Measurement;
 use crate::usage::LEASE_APISERVER;
 
-/// The chart's memory limit for each of the two servers.
-const LIMIT_MIB: f64 = 512.0;
+/// The chart's memory limits.
+const OPERATOR_LIMIT_MIB: f64 = 512.0;
+const LEASE_APISERVER_LIMIT_MIB: f64 = 768.0;
 /// The goal for the peak of a server's start, as a multiple of the peak before the restart.
 const START_FACTOR: f64 = 1.15;
 /// The wait between the last delete and the measurement. lease-apiserver keeps changes in memory for up to a minute.
@@ -121,7 +122,12 @@ impl Bench<'_> {
         let peak = process::peak_mib(pid)?;
         self.count(&format!("restart: peak memory, {server}"), "MiB", peak);
         let name = format!("restart: against the chart's limit, {server}");
-        let limited = self.recorded.limited_row(name, "MiB", peak, LIMIT_MIB);
+        let limit = if server == LEASE_APISERVER {
+            LEASE_APISERVER_LIMIT_MIB
+        } else {
+            OPERATOR_LIMIT_MIB
+        };
+        let limited = self.recorded.limited_row(name, "MiB", peak, limit);
         self.row(limited);
         let name = format!("restart: against the running server, {server}");
         let row = Row::new(name, "MiB", Some(peak));

@@ -82,7 +82,7 @@ leaseApiserver:
   # The request is for 1,000 proxies with 10,000 leases, and the limit for ten times as many.
   resources:
     requests: {cpu: 100m, memory: 128Mi}
-    limits: {memory: 512Mi}
+    limits: {memory: 768Mi}
   # The cluster's ValidatingAdmissionPolicies and validating webhooks, see docs/leases/admission.md.
   admission:
     # Check leases and cooldowns by them. Before you set it, kubectl px doctor names those that match.
