@@ -19,8 +19,9 @@ use crate::prepare::NAMESPACE;
 use crate::span::Measurement;
 use crate::usage::LEASE_APISERVER;
 
-/// The chart's memory limits.
+/// The operator's memory limit in the Helm chart.
 const OPERATOR_LIMIT_MIB: f64 = 512.0;
+/// The memory limit of lease-apiserver in the Helm chart.
 const LEASE_APISERVER_LIMIT_MIB: f64 = 768.0;
 /// The goal for the peak of a server's start, as a multiple of the peak before the restart.
 const START_FACTOR: f64 = 1.15;

@@ -60,7 +60,7 @@ fn the_values_of_earlier_releases_get_the_defaults_of_today() {
         "serviceMonitor.enabled=true",
         "networkPolicy.enabled=true",
         "operator.livenessProbe.timeoutSeconds=3",
-        // A template cannot tell the earlier default from a user's choice, so docs/operate/upgrade.md asks for these values.
+        // Earlier releases had lower memory limits. Helm's --reuse-values keeps those, so users set the new ones themselves.
         r#"operator.resources.limits.memory="512Mi""#,
         r#"leaseApiserver.resources.limits.memory="768Mi""#,
     ];
