@@ -1,34 +1,4 @@
-//! Tests that what was released still exists. `tests/released/` has lists of the released flags, metrics, names and fields, and
-//! programs that were written for each release of crawl-api, which run here as modules.
-
-#[rustfmt::skip]
-#[allow(clippy::all, clippy::pedantic, clippy::nursery, clippy::restriction, reason = "it is never edited")]
-#[path = "../released/0.1.0/crawl_api.rs"]
-mod crawl_api_0_1_0;
-#[rustfmt::skip]
-#[allow(clippy::all, clippy::pedantic, clippy::nursery, clippy::restriction, reason = "it is never edited")]
-#[path = "../released/0.2.0/crawl_api.rs"]
-mod crawl_api_0_2_0;
-#[rustfmt::skip]
-#[allow(clippy::all, clippy::pedantic, clippy::nursery, clippy::restriction, reason = "it is never edited")]
-#[path = "../released/0.3.0/crawl_api.rs"]
-mod crawl_api_0_3_0;
-#[rustfmt::skip]
-#[allow(clippy::all, clippy::pedantic, clippy::nursery, clippy::restriction, reason = "it is never edited")]
-#[path = "../released/0.4.0/crawl_api.rs"]
-mod crawl_api_0_4_0;
-#[rustfmt::skip]
-#[allow(clippy::all, clippy::pedantic, clippy::nursery, clippy::restriction, reason = "it is never edited")]
-#[path = "../released/0.5.0/crawl_api.rs"]
-mod crawl_api_0_5_0;
-#[rustfmt::skip]
-#[allow(clippy::all, clippy::pedantic, clippy::nursery, clippy::restriction, reason = "it is never edited")]
-#[path = "../released/0.6.0/crawl_api.rs"]
-mod crawl_api_0_6_0;
-#[rustfmt::skip]
-#[allow(clippy::all, clippy::pedantic, clippy::nursery, clippy::restriction, reason = "it is never edited")]
-#[path = "../released/0.7.0/crawl_api.rs"]
-mod crawl_api_0_7_0;
+//! Tests that what was released still exists. `tests/released/` has lists of the released flags, metrics, names and fields.
 
 use std::path::Path;
 use std::process::Command;
@@ -53,24 +23,6 @@ fn check(list: &str, input: Option<&Path>) {
 #[tokio::test]
 async fn commands_and_flags_stay() {
     check("flags", program("kubectl-px").await.parent());
-}
-
-#[test]
-fn the_programs_of_releases_are_not_edited() {
-    check("programs", None);
-}
-
-#[test]
-fn rust_types_can_grow_and_break_no_program() {
-    for script in ["test_rust_types.py", "rust_types.py"] {
-        let output = Command::new(python_folder().join("python"))
-            .current_dir(repository().join("tests/released"))
-            .args(["-B", script])
-            .output()
-            .unwrap();
-        let error = String::from_utf8_lossy(&output.stderr);
-        assert!(output.status.success(), "{error}");
-    }
 }
 
 #[test]

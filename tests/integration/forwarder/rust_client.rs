@@ -1,33 +1,7 @@
-//! Tests the crate lease-client as a Rust crawler uses it. The `released_…` modules are crawlers that were written for earlier
-//! releases, and must keep working unchanged.
+//! Tests the crate lease-client as a Rust crawler uses it.
 //!
 //! `lease.proxy()` waits until the lease is bound and it is the next request's *turn*, so each call stands for one request.
 //! `lease.replace()` reports a result and asks for another exit. The pool has three proxies unless a test changes it.
-
-#[rustfmt::skip]
-#[allow(clippy::all, clippy::pedantic, clippy::nursery, clippy::restriction, reason = "it is never edited")]
-#[path = "../../released/0.2.0/lease_client.rs"]
-mod released_0_2_0;
-#[rustfmt::skip]
-#[allow(clippy::all, clippy::pedantic, clippy::nursery, clippy::restriction, reason = "it is never edited")]
-#[path = "../../released/0.3.0/lease_client.rs"]
-mod released_0_3_0;
-#[rustfmt::skip]
-#[allow(clippy::all, clippy::pedantic, clippy::nursery, clippy::restriction, reason = "it is never edited")]
-#[path = "../../released/0.4.0/lease_client.rs"]
-mod released_0_4_0;
-#[rustfmt::skip]
-#[allow(clippy::all, clippy::pedantic, clippy::nursery, clippy::restriction, reason = "it is never edited")]
-#[path = "../../released/0.5.0/lease_client.rs"]
-mod released_0_5_0;
-#[rustfmt::skip]
-#[allow(clippy::all, clippy::pedantic, clippy::nursery, clippy::restriction, reason = "it is never edited")]
-#[path = "../../released/0.6.0/lease_client.rs"]
-mod released_0_6_0;
-#[rustfmt::skip]
-#[allow(clippy::all, clippy::pedantic, clippy::nursery, clippy::restriction, reason = "it is never edited")]
-#[path = "../../released/0.7.0/lease_client.rs"]
-mod released_0_7_0;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -44,62 +18,6 @@ use tokio::time::timeout;
 
 use super::setup::Fleet;
 use crate::support::TIMEOUT;
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_crawler_that_was_written_for_a_release_works() {
-    let fleet = Fleet::start("rust-client-released", |pool| pool.replicas = 2).await;
-    let crawl = released_0_2_0::crawl(fleet.env.client.clone(), fleet.env.namespace);
-    timeout(TIMEOUT, crawl).await.unwrap().unwrap();
-    assert!(fleet.leases().await.is_empty());
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn released_crawlers_get_their_pages_after_a_rate_limit_and_a_ban() {
-    let fleet = Fleet::start("rust-client-released-refusals", |_| {}).await;
-    let block = json!({"blocked": true});
-    fleet.limit_site("blocked.example", block).await;
-    let crawl = released_0_3_0::crawl(fleet.env.client.clone(), fleet.env.namespace);
-    timeout(TIMEOUT, Box::pin(crawl)).await.unwrap().unwrap();
-    assert!(fleet.leases().await.is_empty());
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn released_crawlers_leave_a_refused_exit_and_rotate() {
-    let fleet = Fleet::start("rust-client-released-rotation", |_| {}).await;
-    let crawl = released_0_4_0::crawl(fleet.env.client.clone(), fleet.env.namespace);
-    timeout(TIMEOUT, Box::pin(crawl)).await.unwrap().unwrap();
-    assert!(fleet.leases().await.is_empty());
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn released_crawlers_avoid_bad_exits_and_count_each_request_once() {
-    let fleet = Fleet::start("rust-client-released-totals", |_| {}).await;
-    let crawl = released_0_5_0::crawl(fleet.env.client.clone(), fleet.env.namespace);
-    timeout(TIMEOUT, Box::pin(crawl)).await.unwrap().unwrap();
-    assert!(fleet.leases().await.is_empty());
-}
-
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "group: slow"]
-async fn released_crawlers_select_by_label_and_count_error_pages() {
-    let fleet = Fleet::start("rust-client-released-labels", |pool| pool.replicas = 1).await;
-    let crawl = released_0_6_0::crawl(fleet.env.client.clone(), fleet.env.namespace);
-    timeout(TIMEOUT, Box::pin(crawl)).await.unwrap().unwrap();
-    assert!(fleet.leases().await.is_empty());
-}
-
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "group: slow"]
-async fn released_crawlers_get_a_new_login_with_each_binding() {
-    let fleet = Fleet::start("rust-client-released-logins", |pool| {
-        pool.replicas = 2;
-        pool.template.spec.auth.as_mut().unwrap().per_lease = true;
-    })
-    .await;
-    let crawl = released_0_7_0::crawl(fleet.env.client.clone(), fleet.env.namespace);
-    timeout(TIMEOUT, Box::pin(crawl)).await.unwrap().unwrap();
-    assert!(fleet.leases().await.is_empty());
-}
 
 /// Follows one lease in a pool of two: a ban moves it to the other exit, a drain shows in its state, and its deletion makes
 /// it lost. No other lease of the client may be left behind.

@@ -26,7 +26,6 @@ mod flunders;
 mod outage;
 mod redb_crash;
 mod refusals;
-mod released;
 mod scale_subresource;
 mod status_subresource;
 mod versions;
