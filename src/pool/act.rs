@@ -21,7 +21,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kube::api::{DeleteParams, Patch, Preconditions};
 use kube::runtime::reflector::ObjectRef;
 use kube::{Api, Resource, ResourceExt};
-use proxy_dial::list::ListedEndpoint;
+use proxy_list::ListedEndpoint;
 use runtime_kit::{Classify, ErrorClass, plural};
 use serde_json::{Value, json};
 

@@ -12,7 +12,7 @@ use kube::ResourceExt;
 use super::placement::{self, PlacementState};
 
 /// The size up to which pools are tested. More `replicas` are not refused, because released versions have accepted them.
-pub(crate) const SUPPORTED_MEMBERS: usize = proxy_dial::list::DEFAULT_MAX_PROXIES;
+pub(crate) const SUPPORTED_MEMBERS: usize = proxy_list::DEFAULT_MAX_PROXIES;
 
 /// A price per hour, in millionths.
 pub(crate) type Price = u64;

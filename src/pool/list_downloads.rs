@@ -16,7 +16,7 @@ use crawl_api::conditions as c;
 use crawl_api::endpoint::Scheme;
 use futures::FutureExt;
 use parking_lot::Mutex;
-use proxy_dial::list::Unused;
+use proxy_list::Unused;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::kept_members::{Download, History};

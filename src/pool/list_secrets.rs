@@ -18,7 +18,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kube::api::{ObjectMeta, Patch, PatchParams};
 use kube::{Api, Resource, ResourceExt};
 use parking_lot::Mutex;
-use proxy_dial::list::{self, ListedEndpoint, UnusedLine};
+use proxy_list::{ListedEndpoint, UnusedLine};
 use runtime_kit::shell;
 
 use super::context::Context;
@@ -47,12 +47,12 @@ pub(super) struct ListData {
 impl ListData {
     /// Parses a file. `scheme` is for proxies that have none.
     pub(super) fn parse(file: &[u8], scheme: Scheme) -> Self {
-        let (endpoints, unused) = list::parse(file, scheme);
+        let (endpoints, unused) = proxy_list::parse(file, scheme);
         let has_login = endpoints.iter().any(|line| line.credentials.is_some());
         let ignored_columns = if has_login {
             Vec::new()
         } else {
-            list::columns_that_may_have_login(file)
+            proxy_list::columns_that_may_have_login(file)
         };
         Self {
             endpoints: endpoints.into(),

@@ -13,7 +13,6 @@ use crawl_api::endpoint::Scheme;
 use crawl_api::pool::ListSecretRef;
 use http::HeaderValue;
 use k8s_openapi::ByteString;
-use proxy_dial::list;
 use runtime_kit::text_file;
 use url::Url;
 
@@ -55,7 +54,7 @@ pub(super) fn parse<'a>(
     };
     let text = |key: &str| Some(text_file::decode(&data.get(key)?.0).trim().to_owned());
     let scheme = match text(SCHEME) {
-        Some(written) => list::parse_scheme(&written)
+        Some(written) => proxy_list::parse_scheme(&written)
             .map_err(|_| invalid(SCHEME, "must be http, https or socks5"))?,
         None => Scheme::Http,
     };

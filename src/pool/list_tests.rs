@@ -18,7 +18,7 @@ use kube::ResourceExt;
 use kube::runtime::reflector;
 use kube::runtime::watcher::Event;
 use proptest::prelude::*;
-use proxy_dial::list::ListedEndpoint;
+use proxy_list::ListedEndpoint;
 use serde_json::json;
 
 use super::expectations::Expectations;

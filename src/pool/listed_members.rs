@@ -19,7 +19,7 @@ use std::sync::Arc;
 use crawl_api::conditions as c;
 use crawl_api::pool::ProxyPool;
 use crawl_api::proxy::Proxy;
-use proxy_dial::list::ListedEndpoint;
+use proxy_list::ListedEndpoint;
 use runtime_kit::plural::count_with;
 use sha2::{Digest, Sha256};
 

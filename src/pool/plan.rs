@@ -14,7 +14,7 @@
 
 use crawl_api::pool::PoolPlacement;
 use jiff::Timestamp;
-use proxy_dial::list::ListedEndpoint;
+use proxy_list::ListedEndpoint;
 
 use super::deletion_order::{self, Purpose};
 use super::failed_boots;

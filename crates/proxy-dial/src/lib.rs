@@ -4,14 +4,11 @@
 //! one: [`connect_tcp`], [`Connection::start`], [`Connection::open_tunnel`].
 //!
 //! Nothing here has a timeout: drop the future to give up. The proxy resolves the name of the target.
-//!
-//! [`list`] reads the addresses and logins of proxies from a vendor's file, for the operator and the kubectl plugin.
 
 mod answer;
 mod connection;
 mod error;
 mod http_connect;
-pub mod list;
 mod socks5;
 mod target;
 #[cfg(test)]

@@ -8,7 +8,7 @@ use crawl_api::proxy::{Proxy, SecretRef};
 use crawl_api::replace_request;
 use kube::ResourceExt;
 use kube::api::ObjectMeta;
-use proxy_dial::list::ListedEndpoint;
+use proxy_list::ListedEndpoint;
 
 use crate::pool::template::{Template, owner_reference};
 use crate::pool::{member, placement};

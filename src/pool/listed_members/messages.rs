@@ -1,7 +1,7 @@
 //! The messages about the lines and columns of a pool's list of proxies that are not used.
 
 use crawl_api::conditions as c;
-use proxy_dial::list::UnusedLine;
+use proxy_list::UnusedLine;
 
 use crate::pool::list_secrets::ListData;
 

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use crawl_api::endpoint::Endpoint;
 use crawl_api::pool::ProxyPool;
 use crawl_api::proxy::{Proxy, generated_secret_name};
-use proxy_dial::list::ListedEndpoint;
+use proxy_list::ListedEndpoint;
 
 use super::{member_name, works};
 use crate::pool::list_secrets::ListData;

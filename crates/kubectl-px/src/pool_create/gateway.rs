@@ -2,7 +2,7 @@
 //! vendor's gateway with many exits. This module also advises users to set it.
 
 use crawl_api::proxy::{Exit, ExitMode, ExitSession};
-use proxy_dial::list::ListedEndpoint;
+use proxy_list::ListedEndpoint;
 use serde_json::{Value, json};
 
 use crate::error::Error;

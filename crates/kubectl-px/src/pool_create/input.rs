@@ -6,7 +6,7 @@ use std::io::Read;
 use std::path::Path;
 
 use crawl_api::endpoint::Scheme;
-use proxy_dial::list::{self, DEFAULT_MAX_PROXIES, ListedEndpoint, Unused};
+use proxy_list::{DEFAULT_MAX_PROXIES, ListedEndpoint, Unused};
 use runtime_kit::names::subdomain_errors;
 use runtime_kit::plural::count;
 use runtime_kit::shortened;
@@ -48,7 +48,7 @@ pub(super) fn read_list(
             "is larger than the 1 MiB that a Secret can hold: split it among several pools",
         ));
     }
-    let (listed, unused) = list::parse(&content, scheme);
+    let (listed, unused) = proxy_list::parse(&content, scheme);
     let (repeated, invalid): (Vec<_>, Vec<_>) = unused
         .into_iter()
         .partition(|line| matches!(line.reason, Unused::Repeats(_)));
@@ -70,7 +70,7 @@ pub(super) fn read_list(
     for line in repeated.iter().take(MAX_LINES) {
         print_warning(&format!("the pool skips {line}"));
     }
-    let ignored: Vec<_> = list::ignored_columns(&content)
+    let ignored: Vec<_> = proxy_list::ignored_columns(&content)
         .into_iter()
         .map(|name| format!("{:?}", shortened(&name, MAX_COLUMN_BYTES)))
         .collect();

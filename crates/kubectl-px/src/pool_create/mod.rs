@@ -21,7 +21,7 @@ use crawl_api::pool::ProxyPool;
 use crawl_api::proxy::{Exit, Proxy};
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
-use proxy_dial::list::ListedEndpoint;
+use proxy_list::ListedEndpoint;
 use runtime_kit::plural::count;
 use serde_json::json;
 

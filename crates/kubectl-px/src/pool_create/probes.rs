@@ -10,7 +10,7 @@ use crawl_api::pool::ProxyPool;
 use crawl_api::proxy::Proxy;
 use crawl_api::text::single_line;
 use kube::api::ListParams;
-use proxy_dial::list::ListedEndpoint;
+use proxy_list::ListedEndpoint;
 use runtime_kit::plural::count;
 use tokio::time::{Instant, sleep};
 

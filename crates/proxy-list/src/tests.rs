@@ -28,7 +28,7 @@ fn read(file: impl AsRef<[u8]>) -> Vec<String> {
 
 #[test]
 fn each_sample_file_has_its_two_proxies() {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/list/samples");
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/samples");
     let files: Vec<_> = folder
         .read_dir()
         .unwrap()

@@ -5,7 +5,7 @@ use crawl_api::proxy_credentials::Credentials;
 use percent_encoding::percent_decode_str;
 
 use super::{is_separator, mentions_proxy};
-use crate::list::{Unused, fields};
+use crate::{Unused, fields};
 
 /// One way to split a proxy into its parts.
 pub(super) struct Reading<'a> {
