@@ -6,7 +6,6 @@ of the repository begin with SOURCE_URL, such as https://github.com/OWNER/NAME/b
 this checkout.
 """
 
-import csv
 import json
 import os
 import re
@@ -25,8 +24,6 @@ README = REPOSITORY / "README.md"
 DOCS = REPOSITORY / "docs"
 #: The table of contents, which is also the site's navigation.
 CONTENTS = DOCS / "README.md"
-#: The table that says where each link of an earlier release leads today.
-MOVED_PAGES = DOCS / "moved-pages.tsv"
 #: The files of the site.
 FILES = {README, REPOSITORY / "CONTRIBUTING.md", CONTENTS, *filter(Path.is_file, DOCS.glob("*/**/*"))}
 #: The target of a link, with its anchor. Code in backticks also matches, so that nothing in it is taken for a link.
@@ -100,46 +97,6 @@ def navigation() -> list[dict[str, object]]:
     return sections
 
 
-def moved_links() -> dict[str, str]:
-    """The new link for each old one. Both begin at the root of the repository, and may have an anchor."""
-    rows = csv.DictReader(MOVED_PAGES.read_text().splitlines(), delimiter="\t")
-    return {row["old link"]: row["new link"] for row in rows}
-
-
-def split_link(link: str) -> tuple[Path, str]:
-    """The path of a link, and its anchor with the #. The anchor is empty if the link has none."""
-    path, mark, anchor = link.partition("#")
-    return Path(path), mark + anchor
-
-
-def site_url(link: str, folder: Path) -> str:
-    """The URL with which a page in `folder` of the site reaches a link of the repository."""
-    path, anchor = split_link(link)
-    if REPOSITORY / path not in FILES:
-        return f"{SOURCE_URL}/{link}"
-    return os.path.relpath(path.with_suffix(".html"), folder) + anchor
-
-
-def redirects() -> dict[Path, dict[str, str]]:
-    """For each moved page, the new URL of each of its anchors. The empty anchor stands for the page itself."""
-    pages: dict[Path, dict[str, str]] = {}
-    for old, new in moved_links().items():
-        page, anchor = split_link(old)
-        pages.setdefault(page, {})[anchor] = site_url(new, page.parent)
-    return pages
-
-
-def write_redirects(site: Path) -> None:
-    for page, urls in redirects().items():
-        file = site / page.with_suffix(".html")
-        file.parent.mkdir(parents=True, exist_ok=True)
-        file.write_text(
-            '<!doctype html><meta charset="utf-8"><title>This page has moved</title>\n'
-            f"<script>const urls = {json.dumps(urls)}; location.replace(urls[location.hash] ?? urls['']);</script>\n"
-            f'<a href="{urls[""]}">This page has moved.</a>\n'
-        )
-
-
 def write_search_script(site: Path) -> None:
     """Writes a script that makes the search work when the site is opened from disk.
 
@@ -170,7 +127,6 @@ def main() -> None:
         sys.exit("error: the site was not built; mend the links that are named above")
     for page in BUILD.glob("site/**/*.html"):
         page.write_text(page.read_text().replace(SOURCE_PLACEHOLDER, SOURCE_URL))
-    write_redirects(BUILD / "site")
     write_search_script(BUILD / "site")
     print(f"Open {(BUILD / 'site/index.html').as_uri()}")
 
