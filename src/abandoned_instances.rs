@@ -3,13 +3,12 @@
 
 use std::collections::BTreeMap;
 
+use controller_kit::{patch_params, post_params};
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::api::{ObjectMeta, Patch};
 use kube::{Api, Client};
 use runtime_kit::{Classify, ErrorClass};
 use serde_json::json;
-
-use crate::{patch_params, post_params};
 
 /// The name of the ConfigMap.
 const NAME: &str = "proxy-operator-abandoned-instances";

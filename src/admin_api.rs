@@ -15,13 +15,11 @@ use crawl_api::proxy::Proxy;
 use futures::future::join_all;
 use kube::ResourceExt;
 use kube::runtime::reflector::{ObjectRef, Store};
+use providers::{AccountState, Instance, InstanceState, Middleware, Provider, Providers};
 use runtime_kit::{Classify, Clock};
 
 use crate::gc::Collector;
 use crate::health::{Engine, HealthVerdict};
-use crate::providers::{
-    self, AccountState, Instance, InstanceState, Middleware, Provider, Providers,
-};
 use crate::proxy::identity_tags;
 
 /// The state behind the routes.

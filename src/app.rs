@@ -13,9 +13,14 @@ mod fleet;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use autoscaler::Autoscaling;
+use controller_kit::controllers::Controllers;
+use controller_kit::events::Events;
+use controller_kit::reconcile_metrics::ReconcileMetrics;
 use k8s_openapi::api::core::v1::Namespace;
 use kube::{Api, Client, ResourceExt};
 use prometheus::{IntGauge, Registry};
+use providers::{Providers, ProvidersFile, RequestMetrics};
 use runtime_kit::admin::{AdminServer, Health, ReadyFlag};
 use runtime_kit::api_requests::ApiRequests;
 use runtime_kit::kubeconfig::{self, Connection};
@@ -29,10 +34,6 @@ use tokio::sync::mpsc;
 use self::fleet::Fleet;
 use crate::admin_api::{AdminApi, Cluster};
 use crate::args::{Args, Command, Controller, EchoCommand, OperatorArgs};
-use crate::autoscale::Autoscaling;
-use crate::controllers::Controllers;
-use crate::events::Events;
-use crate::providers::{Providers, ProvidersFile, RequestMetrics};
 use crate::proxy::{PollIntervals, Settings};
 use crate::{echo, metrics};
 
@@ -161,7 +162,7 @@ impl Startup {
         } = &self;
         let events = Events::new(client.clone(), args.identity.clone(), Arc::clone(clock));
         let controllers = Controllers {
-            metrics: metrics::ReconcileMetrics::register(registry, Arc::clone(clock))?,
+            metrics: ReconcileMetrics::register(registry, Arc::clone(clock))?,
             concurrency: args.max_concurrent_reconciles,
             shutdown,
         };

@@ -9,7 +9,7 @@ use runtime_kit::duration::parse_nonzero;
 use runtime_kit::kubeconfig::KubeArgs;
 use runtime_kit::logging::LogArgs;
 
-use crate::{autoscale, echo, gc, health};
+use crate::{echo, gc, health};
 
 /// Runs fleets of crawling proxies as Kubernetes objects.
 ///
@@ -148,7 +148,7 @@ pub struct OperatorArgs {
     pub health: health::Args,
 
     #[command(flatten)]
-    pub autoscale: autoscale::Args,
+    pub autoscale: autoscaler::Args,
 
     #[command(flatten)]
     pub kube: KubeArgs,

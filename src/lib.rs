@@ -5,18 +5,14 @@ pub mod abandoned_instances;
 pub mod admin_api;
 pub mod app;
 pub mod args;
-pub mod autoscale;
-pub mod controllers;
+mod controllers;
 pub mod echo;
-pub mod events;
 pub mod gc;
 pub mod health;
 mod lease_api_client;
 pub mod metrics;
-pub mod object_state;
 pub mod pool;
 pub mod provider_credentials_watch;
-pub mod providers;
 pub mod proxy;
 mod references;
 mod secret_access;
@@ -25,22 +21,3 @@ pub mod secret_watch;
 #[cfg(test)]
 mod simulation;
 mod spec_hash;
-mod unreadable;
-pub mod watch;
-
-/// The name of the operator in the managedFields of objects.
-const FIELD_MANAGER: &str = "proxy-operator";
-
-fn post_params() -> kube::api::PostParams {
-    kube::api::PostParams {
-        field_manager: Some(FIELD_MANAGER.into()),
-        ..Default::default()
-    }
-}
-
-fn patch_params() -> kube::api::PatchParams {
-    kube::api::PatchParams {
-        field_manager: Some(FIELD_MANAGER.into()),
-        ..Default::default()
-    }
-}

@@ -8,11 +8,11 @@ use std::time::Duration;
 
 use crawl_api::proxy::Proxy;
 use kube::runtime::reflector::ObjectRef;
+use providers::{Middleware, Provider, Providers};
 use runtime_kit::Clock;
 use runtime_kit::reloading_file::Fingerprint;
 use tokio::sync::mpsc;
 
-use crate::providers::{Middleware, Provider, Providers};
 use crate::proxy::Context;
 
 /// The time between two reads of the files.

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
+use controller_kit::watch::{Change, SharedWatch};
 use crawl_api::pool::ProxyPool;
 use crawl_api::proxy::Proxy;
 use futures::stream::{self, SelectAll};
@@ -28,7 +29,6 @@ use serde::de::DeserializeOwned;
 use tokio::task::coop::unconstrained;
 
 use crate::secret_cache::SecretCache;
-use crate::watch::{Change, SharedWatch};
 
 /// The pause after a forbidden watch. kube-runtime alone would try again every second, because the
 /// event at the start of each attempt resets its backoff.

@@ -11,10 +11,9 @@
 
 use crawl_api::logins::LoginKind;
 use crawl_api::proxy::{Placement, ProxySpec};
+use providers::InstanceRequest;
 use serde::Serialize;
 use sha2::{Digest, Sha256};
-
-use crate::providers::InstanceRequest;
 
 /// How a stored hash compares with the hash of the spec.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -124,9 +123,9 @@ pub(crate) fn from_tag(tag: &str) -> String {
 #[cfg(test)]
 mod tests {
     use crawl_api::proxy::SecretRef;
+    use crawl_api::proxy_credentials::Credentials;
 
     use super::*;
-    use crawl_api::proxy_credentials::Credentials;
 
     // If one of these has to change, change its version too. Otherwise the upgrade replaces every
     // instance.

@@ -9,7 +9,7 @@ failed=0
 own_dependencies() {
     cargo tree --quiet --locked --package "$1" --edges normal --prefix none --format '{p}' |
         awk '{print $1}' | sort -u |
-        grep -xE 'aggregated-api|bench-support|crawl-api|devcluster|fake-clouds|forwarder|kubectl-px|lease-apiserver|lease-client|mock-cloud|proxy-dial|proxy-list|proxy-operator|replay|runtime-kit|scaling' |
+        grep -xE 'aggregated-api|autoscaler|bench-support|controller-kit|providers|crawl-api|devcluster|fake-clouds|forwarder|kubectl-px|lease-apiserver|lease-client|mock-cloud|proxy-dial|proxy-list|proxy-operator|replay|runtime-kit|scaling' |
         grep -vx "$1" || true
 }
 
@@ -40,8 +40,11 @@ allow replay crawl-api runtime-kit scaling
 allow lease-client crawl-api runtime-kit scaling
 allow forwarder crawl-api lease-client proxy-dial runtime-kit scaling
 allow kubectl-px crawl-api forwarder lease-client proxy-dial proxy-list replay runtime-kit scaling
+allow controller-kit crawl-api runtime-kit scaling
+allow providers crawl-api mock-cloud runtime-kit scaling
+allow autoscaler controller-kit crawl-api runtime-kit scaling
 allow lease-apiserver aggregated-api crawl-api runtime-kit scaling
-allow proxy-operator crawl-api mock-cloud proxy-dial proxy-list replay runtime-kit scaling
+allow proxy-operator autoscaler controller-kit crawl-api mock-cloud providers proxy-dial proxy-list replay runtime-kit scaling
 
 # A module of aggregated-api uses only itself and those before it in this list.
 modules=(error names shares options codec schema store auth admission registry replicas http server)
@@ -102,7 +105,7 @@ direct_features() {
 # it uses kube without the client, and so is lease-client, which uses runtime-kit without the server. `make test-all`
 # compiles these two alone.
 workspace_features=$(direct_features --workspace)
-for package in aggregated-api bench-support devcluster fake-clouds forwarder kubectl-px lease-apiserver mock-cloud proxy-dial proxy-list proxy-operator replay runtime-kit; do
+for package in aggregated-api autoscaler bench-support controller-kit providers devcluster fake-clouds forwarder kubectl-px lease-apiserver mock-cloud proxy-dial proxy-list proxy-operator replay runtime-kit; do
     different=$(comm -23 <(direct_features --package "$package") <(echo "$workspace_features"))
     while read -r name version features; do
         [ -n "$name" ] || continue

@@ -4,12 +4,16 @@
 
 use std::sync::Arc;
 
+use controller_kit::controllers::Controllers;
+use controller_kit::events::Events;
+use controller_kit::watch::SharedWatch;
 use crawl_api::autoscale::auto_scaler::AutoScaler;
 use crawl_api::pool::ProxyPool;
 use crawl_api::proxy::Proxy;
 use futures::StreamExt;
 use futures::stream::select_all;
 use kube::Client;
+use providers::Providers;
 use runtime_kit::Clock;
 use runtime_kit::tasks::Spawner;
 use tokio::sync::mpsc;
@@ -18,14 +22,11 @@ use tokio_stream::wrappers::{ReceiverStream, UnboundedReceiverStream};
 use super::{Startup, settings, spawn_until_shutdown};
 use crate::abandoned_instances::AbandonedInstances;
 use crate::admin_api::Cluster;
-use crate::controllers::Controllers;
-use crate::events::Events;
+use crate::controllers::{run_pools, run_proxies};
 use crate::gc::{self, Collector};
 use crate::health::{Engine, VerdictChanges};
 use crate::lease_api_client::LeaseApi;
-use crate::providers::Providers;
 use crate::secret_watch::objects_with_changed_secrets;
-use crate::watch::SharedWatch;
 use crate::{metrics, pool, provider_credentials_watch, proxy};
 
 /// The controllers' state, watches and services for Proxies and ProxyPools. Every replica runs the
@@ -180,7 +181,7 @@ impl Fleet {
             ReceiverStream::new(verdicts).boxed(),
         ]);
         let proxy_controller =
-            controllers.run_proxies(&proxies, &pools, proxy_context, proxy_triggers);
+            run_proxies(controllers, &proxies, &pools, proxy_context, proxy_triggers);
 
         let context = Arc::clone(&pool_context);
         let pools_with_changed_secrets =
@@ -194,7 +195,7 @@ impl Fleet {
                 |scaler: Arc<AutoScaler>| std::future::ready(pool::pool_of_scaler(&scaler));
             pool_triggers.push(scalers.touched_objects().filter_map(pool_of).boxed());
         }
-        let pool_controller = controllers.run_pools(&proxies, &pools, pool_context, pool_triggers);
+        let pool_controller = run_pools(controllers, &proxies, &pools, pool_context, pool_triggers);
         let shutdown = tasks.shutdown();
 
         let warnings = proxies.unreadable().publish_events(events.clone());

@@ -1,10 +1,10 @@
 //! The metrics of the garbage collector, which deletes *orphans*: instances that no Proxy owns.
 
 use prometheus::{IntCounterVec, IntGaugeVec, Opts, Registry};
+use providers::Providers;
 
 use super::RunResult;
 use super::plan::ProviderInstance;
-use crate::providers::Providers;
 
 pub(super) struct Metrics {
     orphans: IntGaugeVec,

@@ -26,6 +26,7 @@ use jiff::SignedDuration;
 use kube::api::ListParams;
 use kube::{Api, Client, ResourceExt};
 use prometheus::Registry;
+use providers::{Listing, Provider, Providers, Tags, UnreadableZone};
 use runtime_kit::Clock;
 use runtime_kit::decode::RawObject;
 use runtime_kit::duration::parse_nonzero;
@@ -35,7 +36,6 @@ use tokio_util::sync::CancellationToken;
 use self::metrics::Metrics;
 use self::plan::{Orphans, OwnedInstances, ProviderInstance};
 use crate::abandoned_instances::AbandonedInstances;
-use crate::providers::{Listing, Provider, Providers, Tags, UnreadableZone};
 
 /// How many Proxies one list request returns.
 const PAGE_SIZE: u32 = 500;

@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crawl_api::names;
 use jiff::{SignedDuration, Timestamp};
+use providers::{Instance, InstanceState, Tags};
 
 use super::successors::Successors;
-use crate::providers::{Instance, InstanceState, Tags};
 
 /// A safety limit: at most one in this many instances may be an orphan, but a single orphan is
 /// always allowed. More orphans probably mean another problem, so none is deleted. Orphans that a

@@ -9,8 +9,8 @@ use crawl_api::pool::ProxyPool;
 use crawl_api::proxy::{DeletionPolicy, Proxy, ProxySpec};
 use jiff::Timestamp;
 use kube::ResourceExt;
+use providers::Instance;
 
-use crate::providers::Instance;
 use crate::proxy::tag_value;
 
 /// When objects were created, by namespace and name as the tags of instances have them.

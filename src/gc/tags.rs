@@ -2,10 +2,10 @@
 //! its own, which remains after its instance has been deleted.
 
 use crawl_api::names;
+use providers::{Error, Provider, UnusedTag};
 
 use super::Collector;
 use super::plan::OwnedInstances;
-use crate::providers::{Error, Provider, UnusedTag};
 
 /// The unused tags of each provider, by its name.
 pub(super) type UnusedTags<'a> = Vec<(&'a str, Vec<UnusedTag>)>;
@@ -81,8 +81,9 @@ fn is_obsolete(tag: &UnusedTag, owned: &OwnedInstances, cluster_id: &str) -> boo
 
 #[cfg(test)]
 mod tests {
+    use providers::Tags;
+
     use super::*;
-    use crate::providers::Tags;
 
     #[test]
     fn a_tag_is_obsolete_if_it_is_ours_and_its_proxy_is_gone_or_has_a_later_instance() {

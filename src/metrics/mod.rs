@@ -4,12 +4,9 @@
 mod placements;
 pub(crate) mod probes;
 mod proxies;
-mod reconcile;
 mod replacements;
-pub(crate) mod series;
 
 pub(crate) use self::placements::register_placements;
 pub use self::proxies::register_proxy_count;
 pub(crate) use self::proxies::{register_pool_conditions, register_proxy_warnings};
-pub use self::reconcile::ReconcileMetrics;
 pub(crate) use self::replacements::Replacements;

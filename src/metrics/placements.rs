@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use controller_kit::series::{self, Label};
 use crawl_api::pool::ProxyPool;
 use crawl_api::proxy::Proxy;
 use kube::ResourceExt;
@@ -11,7 +12,6 @@ use prometheus::Registry;
 use prometheus::core::{Collector, Desc, Number};
 use prometheus::proto::{MetricFamily, MetricType};
 
-use super::series::{self, Label};
 use crate::pool::{ONE_UNIT, Price, price_of};
 
 const LABELS: [&str; 6] = [

@@ -2,11 +2,10 @@
 
 use std::time::Duration;
 
+use controller_kit::series::{Label, counter, describe, family, gauge, labelled};
 use jiff::Timestamp;
 use prometheus::core::Desc;
 use prometheus::proto::{Bucket, Histogram, Metric, MetricFamily, MetricType};
-
-use super::series::{Label, counter, describe, family, gauge, labelled};
 
 /// The upper bounds of the buckets for the duration of a probe, in seconds.
 const BUCKETS: [f64; 8] = [0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0];

@@ -27,6 +27,8 @@ use serde_json::{Value, json};
 
 use self::new_member::random_name;
 pub(super) use self::new_member::{build_listed_member, build_member};
+use controller_kit::{patch_params, post_params};
+
 use super::context::Context;
 use super::error::Error;
 use super::list_secrets;
@@ -34,7 +36,6 @@ use super::member::Member;
 use super::plan::{Action, DeletionReason};
 use super::template::owner_reference;
 use super::writes::{create_all, write_all};
-use crate::{patch_params, post_params};
 
 /// The longest wait for the probe that tries a new password. It is short, because the pass occupies
 /// a worker that other pools need.

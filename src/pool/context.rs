@@ -3,6 +3,9 @@
 
 use std::sync::{Arc, OnceLock};
 
+use controller_kit::events::Events;
+use controller_kit::object_state::ObjectStates;
+use controller_kit::unreadable::UnreadableObjects;
 use crawl_api::autoscale::auto_scaler::AutoScaler;
 use crawl_api::pool::ProxyPool;
 use crawl_api::proxy::Proxy;
@@ -19,12 +22,9 @@ use super::list_downloads::ListDownloads;
 use super::list_secrets::ParsedLists;
 use super::member_secrets::MemberSecrets;
 use super::placement::ExhaustedPlacements;
-use crate::events::Events;
 use crate::health::Engine;
 use crate::lease_api_client::LeaseApi;
 use crate::metrics::Replacements;
-use crate::object_state::ObjectStates;
-use crate::unreadable::UnreadableObjects;
 
 /// The shared state of the pool controller.
 pub struct Context {

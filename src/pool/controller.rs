@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
+use controller_kit::post_params;
 use crawl_api::conditions as c;
 use crawl_api::pool::{ProxyPool, ProxyPoolStatus};
 use crawl_api::proxy::Proxy;
@@ -23,7 +24,6 @@ use super::plan::{self, Action};
 use super::read::Observed;
 use super::state::PoolState;
 use super::{act, banned, cooldown_growth, fallback, list_downloads, member_secrets, read, status};
-use crate::post_params;
 
 /// The time until the next pass if this one found an outdated cache. A pass also starts as soon as
 /// the missing change reaches the cache.

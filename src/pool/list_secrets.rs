@@ -7,11 +7,13 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use controller_kit::FIELD_MANAGER;
 use crawl_api::conditions as c;
 use crawl_api::endpoint::Scheme;
 use crawl_api::names;
 use crawl_api::pool::{ListSecretRef, ProxyPool};
 use crawl_api::proxy::{Proxy, generated_secret_name};
+use crawl_api::proxy_credentials::Credentials;
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
@@ -26,8 +28,7 @@ use super::kept_members::Download;
 use super::list_permission;
 use super::list_source::{self, Source};
 use super::member_secrets::CredentialsBySecret;
-use crate::{FIELD_MANAGER, references, secret_access};
-use crawl_api::proxy_credentials::Credentials;
+use crate::{references, secret_access};
 
 /// A pool's list of proxies, and the credentials that its members have now. Clones share the large
 /// parts.

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use axum::body::Bytes;
 use axum::response::IntoResponse;
+use controller_kit::events::Events;
 use crawl_api::conditions as c;
 use crawl_api::endpoint::Scheme;
 use crawl_api::pool::ProxyPool;
@@ -29,7 +30,6 @@ use super::member_secrets::{MemberSecrets, RESYNC};
 use super::plan::{Action, batch_size, plan};
 use super::tests::{at, member, pool, state_at};
 use super::{Context, act, status};
-use crate::events::Events;
 use crate::health::File;
 use crate::lease_api_client::LeaseApi;
 

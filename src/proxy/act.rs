@@ -22,6 +22,7 @@ use std::collections::BTreeMap;
 use crawl_api::names;
 use crawl_api::proxy::{CreateAttempt, Proxy};
 use kube::ResourceExt;
+use providers::Instance;
 use runtime_kit::{Classify, ErrorClass};
 use serde_json::{Value, json};
 
@@ -32,7 +33,6 @@ use super::observed::Observed;
 use super::plan::{self, Action};
 use super::state::ProxyState;
 use super::{instance, instance_credentials, object, own_metadata, secrets};
-use crate::providers::Instance;
 use crate::spec_hash;
 
 /// The target of log lines. The submodules use it too, so that one filter selects all their lines.

@@ -14,8 +14,7 @@ use crawl_api::conditions::api_time;
 use crawl_api::names;
 use crawl_api::proxy::{CreateAttempt, Proxy};
 use jiff::Timestamp;
-
-use crate::providers::{Instance, InstanceRequest};
+use providers::{Instance, InstanceRequest};
 
 pub(super) fn last(proxy: &Proxy) -> Option<&CreateAttempt> {
     proxy.status.as_ref()?.create_attempt.as_ref()

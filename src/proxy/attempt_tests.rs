@@ -15,12 +15,12 @@ use crawl_api::{conditions as c, names};
 use kube::runtime::{reflector, watcher};
 use kube::{Client, ResourceExt};
 use parking_lot::Mutex;
-use runtime_kit::{Clock, ErrorClass, SteppedClock};
-
-use crate::providers::{
+use providers::{
     Created, Error, GoneCause, Instance, InstanceRequest, InstanceState, Limits, Listing, Provider,
     Rate, RateLimiter, Tags,
 };
+use runtime_kit::{Clock, ErrorClass, SteppedClock};
+
 use crate::proxy::steady_tests::{Server, new_proxy, serve, start_on, wrap};
 use crate::proxy::{Context, reconcile};
 

@@ -3,11 +3,11 @@
 use crawl_api::conditions::api_time;
 use crawl_api::proxy::{Boot, BootState, Proxy, TerminationCause};
 use jiff::Timestamp;
+use providers::{GoneCause, Instance, InstanceState};
 
 use super::instance::{ObservedInstance, has_other_cause, is_time_up, observe_instance};
 use super::object::{termination_cause, unhealthy_time_left};
 use super::observed::Observed;
-use crate::providers::{GoneCause, Instance, InstanceState};
 
 /// The boot of an instance that was just created, or found by its tags. One that has been running for long may have
 /// been in use before its Proxy lost track of it.

@@ -20,6 +20,10 @@ use kube::runtime::watcher::Event;
 use kube::{Client, Resource, ResourceExt};
 use parking_lot::Mutex;
 use prometheus::Registry;
+use providers::{
+    Created, Error, Instance, InstanceRequest, InstanceState, Limits, Listing, Middleware,
+    Provider, Rate, RateLimiter, RequestMetrics, Tags,
+};
 use runtime_kit::{Clock, ErrorClass, SteppedClock};
 
 use super::creates_tests::pool;
@@ -27,10 +31,6 @@ use super::observed::{Observed, ReconcileMode};
 use super::probes::update_probes;
 use super::steady_tests::{Server, new_proxy, serve, start_on};
 use super::{Context, reconcile};
-use crate::providers::{
-    Created, Error, Instance, InstanceRequest, InstanceState, Limits, Listing, Middleware,
-    Provider, Rate, RateLimiter, RequestMetrics, Tags,
-};
 
 /// The time between two rounds of passes.
 const STEP: Duration = Duration::from_secs(20);

@@ -4,22 +4,22 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use controller_kit::events::Events;
+use controller_kit::object_state::ObjectStates;
 use crawl_api::pool::ProxyPool;
 use crawl_api::proxy::Proxy;
 use kube::Client;
 use kube::runtime::reflector::{ObjectRef, Store};
+use providers::{Middleware, Providers};
 use runtime_kit::{Clock, ErrorClass};
 
 use super::allowance_state::Allowances;
 use super::failure::ProvisioningFailure;
 use super::in_memory_state::InMemoryStates;
 use crate::abandoned_instances::AbandonedInstances;
-use crate::events::Events;
 use crate::health::Engine;
 use crate::lease_api_client::LeaseApi;
 use crate::metrics::Replacements;
-use crate::object_state::ObjectStates;
-use crate::providers::{Middleware, Providers};
 use crate::secret_cache::SecretCache;
 
 /// The times between two passes over a Proxy that does not change.

@@ -8,6 +8,8 @@ mod schedule;
 use std::sync::Arc;
 use std::time::Duration;
 
+use controller_kit::post_params;
+use controller_kit::watch::exists;
 use crawl_api::conditions;
 use crawl_api::proxy::{BootState, Proxy, ProxyStatus};
 use kube::runtime::controller::Action as Next;
@@ -26,8 +28,6 @@ use super::secret_reader::SecretReader;
 use super::state::ProxyState;
 use super::status::{self, Pass};
 use super::{first_probe, instance, object, own_metadata, read};
-use crate::post_params;
-use crate::watch::exists;
 
 /// Runs one pass over a Proxy.
 ///

@@ -15,15 +15,15 @@ use kube::Resource;
 use kube::runtime::{reflector, watcher};
 use parking_lot::Mutex;
 use prometheus::Registry;
+use providers::{
+    Created, Error as ProviderError, Instance, InstanceRequest, InstanceState, Limits, Listing,
+    Middleware, Provider, Rate, RateLimiter, RequestMetrics, Tags,
+};
 use runtime_kit::{Clock, ErrorClass, SteppedClock};
 
 use super::allowance::Allowance;
 use super::reconcile;
 use super::steady_tests::{Server, new_proxy, serve, start_on, wrap};
-use crate::providers::{
-    Created, Error as ProviderError, Instance, InstanceRequest, InstanceState, Limits, Listing,
-    Middleware, Provider, Rate, RateLimiter, RequestMetrics, Tags,
-};
 
 /// A fake cloud that creates every instance, but may lose its responses.
 struct Cloud {

@@ -5,8 +5,6 @@ use std::time::Duration;
 
 use runtime_kit::{Classify, ErrorClass};
 
-use crate::providers;
-
 /// A write to the API server failed. The controller repeats the pass.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {

@@ -10,12 +10,12 @@ use crawl_api::proxy::{DeletionPolicy, InstanceFailure, Proxy, TerminationCause}
 use crawl_api::{conditions, names};
 use jiff::{SignedDuration, Timestamp};
 use kube::ResourceExt;
+use providers::{Instance, InstanceState};
 
 use super::attempt;
 use super::object::{provider_id, termination_cause, unhealthy_time_left};
 use super::observed::Observed;
 use super::secrets::ProxyAuth;
-use crate::providers::{Instance, InstanceState};
 use crate::spec_hash::{self, Drift};
 
 /// The instance as the provider shows it.

@@ -8,6 +8,7 @@
 //! memory. A finalizer on the Secret would block the deletion of its namespace, which takes away the operator's permission to
 //! remove it.
 
+use controller_kit::{patch_params, post_params};
 use crawl_api::names;
 use crawl_api::proxy::{Proxy, SecretVersion};
 use crawl_api::proxy_credentials;
@@ -20,7 +21,7 @@ use super::context::Context;
 use super::observed::Observed;
 use super::secret_permission::is_controlled_by;
 use super::{instance, object, secrets};
-use crate::{patch_params, post_params, spec_hash};
+use crate::spec_hash;
 
 /// The credentials that an instance was created with.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -5,9 +5,8 @@ use crawl_api::names;
 use crawl_api::proxy::Proxy;
 use data_encoding::BASE32_NOPAD;
 use kube::ResourceExt;
+use providers::Tags;
 use sha2::{Digest, Sha256};
-
-use crate::providers::Tags;
 
 /// The tags by which the instance of a Proxy is found.
 pub(crate) fn identity_tags(cluster_id: &str, proxy: &Proxy) -> Tags {

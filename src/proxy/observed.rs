@@ -4,13 +4,13 @@
 use std::time::Duration;
 
 use crawl_api::proxy::{Proxy, WholeHours};
+use providers::{GoneCause, Instance, InstanceRequest};
 
 use super::drain::Drain;
 use super::failure::ProvisioningFailure;
 use super::instance_credentials::InstanceCredentials;
 use super::secrets::ProxyAuth;
 use crate::health::HealthVerdict;
-use crate::providers::{GoneCause, Instance, InstanceRequest};
 
 /// Whether the operator may act on the instance.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

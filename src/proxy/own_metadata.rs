@@ -6,17 +6,17 @@
 //! `deletionPolicy`. Without the hash, nobody would know whether its instance is outdated. So
 //! restoring them comes before everything else, and also happens while the Proxy is paused.
 
+use controller_kit::patch_params;
 use crawl_api::names;
 use crawl_api::proxy::Proxy;
 use kube::api::Patch;
 use kube::{Api, ResourceExt};
+use providers::Provider;
 use serde_json::{Value, json};
 
 use super::context::Context;
 use super::failure::Error;
 use super::{instance, object};
-use crate::patch_params;
-use crate::providers::Provider;
 
 /// Whether this Proxy has an instance that its deletion would leave behind.
 pub(crate) fn has_lost_finalizer(proxy: &Proxy) -> bool {

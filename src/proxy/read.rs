@@ -16,6 +16,7 @@ use crawl_api::names;
 use crawl_api::proxy::{DeletionPolicy, Proxy};
 use jiff::Timestamp;
 use kube::ResourceExt;
+use providers::{Instance, InstanceState, Lookup, Middleware, Provider, Tags};
 
 use self::console::read_cloud_init_error;
 use self::request::{Secrets, build_request, is_member_with_instance, read_secrets};
@@ -27,7 +28,6 @@ use super::naming::identity_tags;
 use super::observed::{self, Observed, ReconcileMode};
 use super::secret_reader::SecretReader;
 use super::{attempt, instance, instance_credentials, object};
-use crate::providers::{Instance, InstanceState, Lookup, Middleware, Provider, Tags};
 
 /// The target of log lines. The submodules use it, so that their lines have the name of this step.
 const LOG_TARGET: &str = module_path!();

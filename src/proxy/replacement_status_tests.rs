@@ -6,6 +6,7 @@
 use crawl_api::endpoint::Scheme;
 use crawl_api::proxy::{Auth, Phase};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use providers::InstanceRequest;
 use runtime_kit::ErrorClass;
 
 use super::super::allowance::FleetMember;
@@ -15,7 +16,6 @@ use super::tests::{
     seen_unprobed, set_created_with, status_after, status_and_reason, with_effect,
 };
 use super::*;
-use crate::providers::InstanceRequest;
 
 #[test]
 fn a_replaced_instance_has_its_cause_from_the_drain_on_and_counts_once() {

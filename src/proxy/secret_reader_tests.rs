@@ -6,11 +6,11 @@ use std::sync::atomic::Ordering;
 use crawl_api::proxy::{Auth, Phase, Proxy};
 use kube::api::ObjectMeta;
 use kube::runtime::watcher::Event;
+use providers::InstanceState;
 use serde_json::json;
 
 use super::steady_tests::{Cloud, POLL_INTERVAL, Server, new_proxy, settled_on};
 use super::{Context, reconcile};
-use crate::providers::InstanceState;
 
 const NAMESPACE: &str = "fleet";
 /// The Secret with the generated password of the Proxy.

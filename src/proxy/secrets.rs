@@ -11,6 +11,7 @@
 
 use std::sync::Arc;
 
+use controller_kit::{patch_params, post_params};
 use crawl_api::logins::{LoginKind, SigningKey};
 use crawl_api::proxy::{CloudInit, Proxy, SecretVersion};
 use crawl_api::proxy_credentials::Credentials;
@@ -20,6 +21,7 @@ use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Secret;
 use kube::api::{ObjectMeta, Patch};
 use kube::{Api, Client, ResourceExt};
+use providers::Provider;
 use rand::RngExt;
 use runtime_kit::{Classify, ErrorClass};
 use serde_json::json;
@@ -29,8 +31,7 @@ use super::failure::{ProvisioningFailure, Source};
 use super::generated_secret::{self, Origin};
 use super::secret_permission::{self, is_controlled_by};
 use super::secret_reader::SecretReader;
-use crate::providers::Provider;
-use crate::{patch_params, post_params, references, secret_access};
+use crate::{references, secret_access};
 
 /// The credentials that clients of the proxy need.
 #[derive(Clone, Debug)]

@@ -15,6 +15,7 @@ use crawl_api::proxy::{
 use crawl_api::{conditions, names};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::ResourceExt;
+use providers::{Instance, InstanceRequest, InstanceState, Tags};
 
 use super::super::allowance::Allowance;
 use super::super::instance::{compute_drift, is_expected};
@@ -23,7 +24,6 @@ use super::super::plan::{self, Action};
 use super::super::secrets::{ProxyAuth, secret_credentials};
 use super::*;
 use crate::health::{CorrelatedFailure, HealthVerdict};
-use crate::providers::{Instance, InstanceRequest, InstanceState, Tags};
 use crate::spec_hash;
 
 /// A running instance that stays.

@@ -13,6 +13,7 @@ use crawl_api::proxy::{
 };
 use crawl_api::proxy_secret::ProxySecret;
 use jiff::Timestamp;
+use providers::Instance;
 
 use super::act::Effect;
 use super::allowance::{self, Withheld};
@@ -23,7 +24,6 @@ use super::observed::{Observed, ReconcileMode};
 use super::plan::Action;
 use super::progress::compute_progress;
 use super::{attempt, boot, instance, object};
-use crate::providers::Instance;
 use crate::references;
 
 /// The largest number of entries in `status.instanceFailures`. Entries are kept for an hour, and the pauses between

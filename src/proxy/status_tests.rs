@@ -8,12 +8,12 @@ use crawl_api::logins::LoginKind;
 use crawl_api::names;
 use crawl_api::proxy::{Phase, ProxySpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use providers::{InstanceRequest, InstanceState, Tags};
 use runtime_kit::ErrorClass;
 
 use super::super::failure::Source;
 use super::*;
 use crate::health::{CorrelatedFailure, ExitLocation, HealthVerdict};
-use crate::providers::{InstanceRequest, InstanceState, Tags};
 use crate::spec_hash;
 
 /// The second at which every pass of these tests runs.

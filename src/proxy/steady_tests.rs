@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use controller_kit::events::Events;
 use crawl_api::conditions::{self as c, ConditionUpdate};
 use crawl_api::pool::ProxyPool;
 use crawl_api::proxy::{Phase, Proxy, ProxySpec};
@@ -27,17 +28,14 @@ use kube::runtime::{reflector, watcher};
 use kube::{Client, ResourceExt};
 use parking_lot::Mutex;
 use prometheus::Registry;
+use providers::{Created, Instance, InstanceRequest, InstanceState, Listing, Provider, Tags};
 use runtime_kit::{Clock, SteppedClock};
 use serde_json::{Value, json};
 
 use super::{Context, PollIntervals, Settings, reconcile};
 use crate::abandoned_instances::AbandonedInstances;
-use crate::events::Events;
 use crate::health::{self, Engine};
 use crate::lease_api_client::LeaseApi;
-use crate::providers::{
-    self, Created, Instance, InstanceRequest, InstanceState, Listing, Provider, Tags,
-};
 
 /// A fake API server. Counts writes and events.
 #[derive(Default)]

@@ -20,6 +20,7 @@ use futures::FutureExt;
 use mock_cloud::client::Client;
 use mock_cloud::faults::{FailWith, Fault};
 use mock_cloud::model::Labels;
+use providers::{Created, Error, Instance, InstanceRequest, Listing, Provider, Tags};
 use runtime_kit::{Clock, ErrorClass};
 
 use super::history::{
@@ -30,7 +31,6 @@ use super::promises;
 use super::world::SharedWorld;
 use crate::health::MonitoredProxy;
 use crate::health::imitation::Reaction;
-use crate::providers::{self, Created, Error, Instance, InstanceRequest, Listing, Provider, Tags};
 
 /// The time that a call or its response travels.
 const LATENCY: Duration = Duration::from_millis(100);

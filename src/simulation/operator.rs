@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Parser;
+use controller_kit::events::Events;
 use crawl_api::pool::ProxyPool;
 use crawl_api::proxy::Proxy;
 use jiff::SignedDuration;
@@ -19,6 +20,7 @@ use kube::runtime::reflector::ObjectRef;
 use kube::runtime::reflector::store::Writer;
 use kube::runtime::watcher::Event;
 use prometheus::Registry;
+use providers::{Limits, Middleware, Providers, RateLimiter, RequestMetrics};
 use runtime_kit::Clock;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
@@ -30,11 +32,9 @@ use super::world::{POOL, SharedWorld, World};
 use super::{api_server, promises};
 use crate::abandoned_instances::AbandonedInstances;
 use crate::args::Args;
-use crate::events::Events;
 use crate::gc::Collector;
 use crate::health::{Engine, VerdictChanges};
 use crate::lease_api_client::LeaseApi;
-use crate::providers::{Limits, Middleware, Providers, RateLimiter, RequestMetrics};
 use crate::secret_watch::RefersToSecrets;
 use crate::{app, pool, proxy};
 

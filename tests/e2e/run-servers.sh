@@ -22,7 +22,7 @@ start_servers() {
     operator_wrapper=(env "SSL_CERT_FILE=$dir/echo/ca.crt")
     # Only one test waits for the drift poll, which costs processor time during all the others.
     start_operator --no-leader-elect --controllers proxies,autoscalers --namespaces "$namespaces" \
-        --allow-proxy-cidrs 127.0.0.0/8 --log-level info,proxy_operator=debug --drift-poll 5s "${mock_cloud_flags[@]}"
+        --allow-proxy-cidrs 127.0.0.0/8 --log-level info,proxy_operator=debug,providers=debug,controller_kit=debug --drift-poll 5s "${mock_cloud_flags[@]}"
 }
 
 trap stop_processes EXIT

@@ -7,19 +7,20 @@
 //! 4. Send the create.
 //! 5. Store the hash of its request. The caller then writes the instance's ID into the status.
 
+use controller_kit::post_params;
 use crawl_api::conditions;
 use crawl_api::proxy::{CreateAttempt, Proxy};
 use kube::{Api, ResourceExt};
+use providers::{Created, InstanceRequest, Provider};
 use runtime_kit::{Classify, ErrorClass};
 
 use super::{Effect, Executor, LOG_TARGET};
-use crate::providers::{self, Created, InstanceRequest, Provider};
 use crate::proxy::failed_creates::CreateFailure;
 use crate::proxy::failure::{Error, ProvisioningFailure};
 use crate::proxy::in_memory_state::Creates;
 use crate::proxy::instance_credentials::{self, InstanceCredentials};
 use crate::proxy::{attempt, instance};
-use crate::{post_params, spec_hash};
+use crate::spec_hash;
 
 impl Executor<'_> {
     /// Creates the instance, and records the result in the allowances. If the provider fails, the

@@ -6,11 +6,11 @@
 use crawl_api::proxy::{DeletionPolicy, Proxy, TerminationCause};
 use crawl_api::{conditions, names};
 use kube::ResourceExt;
+use providers::{GoneCause, Provider};
 use runtime_kit::{Classify, ErrorClass};
 use serde_json::json;
 
 use super::{Effect, Ending, Executor, LOG_TARGET};
-use crate::providers::{GoneCause, Provider};
 use crate::proxy::context::Context;
 use crate::proxy::failure::{Error, ProvisioningFailure};
 use crate::proxy::in_memory_state::Creates;

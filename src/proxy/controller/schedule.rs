@@ -10,10 +10,10 @@ use crawl_api::conditions;
 use crawl_api::proxy::Proxy;
 use jiff::Timestamp;
 use kube::runtime::controller::Action as Next;
+use providers::Middleware;
 use runtime_kit::ErrorClass;
 
 use super::{FAILURES_UNTIL_WARNING, LOG_TARGET};
-use crate::providers::Middleware;
 use crate::proxy::act::ActionResult;
 use crate::proxy::context::Context;
 use crate::proxy::drain::Drain;

@@ -5,10 +5,10 @@ use crawl_api::conditions;
 use crawl_api::proxy::Proxy;
 use crawl_api::proxy_credentials::Credentials;
 use jiff::Timestamp;
+use providers::{InstanceRequest, Middleware, Provider};
 use runtime_kit::{Classify, ErrorClass};
 
 use super::LOG_TARGET;
-use crate::providers::{InstanceRequest, Middleware, Provider};
 use crate::proxy::context::Context;
 use crate::proxy::in_memory_state::ConsoleResult;
 use crate::proxy::observed::Observed;

@@ -6,8 +6,8 @@ use crawl_api::names;
 use crawl_api::proxy::{ManagedFields, Proxy};
 use jiff::Timestamp;
 use kube::ResourceExt;
+use providers::InstanceRequest;
 
-use crate::providers::InstanceRequest;
 use crate::proxy::context::Context;
 use crate::proxy::failure::ProvisioningFailure;
 use crate::proxy::naming::{identity_tags, instance_name, tag_value};

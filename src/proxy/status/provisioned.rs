@@ -8,10 +8,10 @@
 use crawl_api::conditions::{self as c, ConditionUpdate};
 use crawl_api::endpoint::Endpoint;
 use crawl_api::proxy::{Termination, TerminationCause};
+use providers::{GoneCause, Instance};
 use runtime_kit::ErrorClass;
 
 use super::{Builder, Pass};
-use crate::providers::{GoneCause, Instance};
 use crate::proxy::failure::ProvisioningFailure;
 use crate::proxy::observed::ReconcileMode;
 use crate::proxy::plan::Action;

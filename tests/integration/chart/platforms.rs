@@ -1,6 +1,6 @@
 //! Tests the chart's values that fit the pods to a platform, such as OpenShift or EKS.
 
-use proxy_operator::providers::ProvidersFile;
+use providers::ProvidersFile;
 use serde_json::{Value, json};
 
 use super::{ETCD, chart, find, printed, render, template};

@@ -10,7 +10,7 @@ use crawl_api::names;
 use crawl_api::proxy::{Proxy, ProxySpec};
 use http::Method;
 use kube::ResourceExt;
-use proxy_operator::providers::Provider;
+use providers::Provider;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 

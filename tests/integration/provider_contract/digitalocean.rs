@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use proxy_operator::providers::{Instance, Provider};
+use providers::{Instance, Provider};
 use regex::Regex;
 use runtime_kit::{Classify, ErrorClass};
 use serde_json::{Value, json};

@@ -3,7 +3,7 @@
 
 use async_trait::async_trait;
 use jiff::Timestamp;
-use proxy_operator::providers::{
+use providers::{
     Created, Error, Instance, InstanceRequest, InstanceState, Listing, Provider, Tags,
 };
 

@@ -7,7 +7,7 @@ use crawl_api::proxy_credentials::Credentials;
 use data_encoding::BASE64;
 use fake_clouds::ec2::{ACCESS_KEY, CLOSED_GROUP, FOREIGN_GROUP, GROUP, OPEN_GROUP, subnet};
 use http::Method;
-use proxy_operator::providers::{GoneCause, Instance, InstanceState, Provider};
+use providers::{GoneCause, Instance, InstanceState, Provider};
 use runtime_kit::{Classify, ErrorClass};
 use serde_json::{Value, json};
 use tempfile::TempDir;

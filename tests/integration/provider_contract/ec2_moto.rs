@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::{Child, Command};
 use std::time::Duration;
 
-use proxy_operator::providers::{Error, GoneCause, InstanceState};
+use providers::{Error, GoneCause, InstanceState};
 use runtime_kit::{Classify, ErrorClass};
 use serde_json::{Value, json};
 

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use proxy_operator::providers::{Instance, InstanceState, Provider};
+use providers::{Instance, InstanceState, Provider};
 use runtime_kit::{Classify, ErrorClass};
 use serde_json::json;
 use tempfile::TempDir;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use mock_cloud::faults::{FailWith, Fault, FaultRule, Op};
 use mock_cloud::model::Labels;
 use mock_cloud::{Config, Running};
-use proxy_operator::providers::{Instance, Provider};
+use providers::{Instance, Provider};
 use runtime_kit::SystemClock;
 
 use crate::provider_contract::suite::{Fixture, InjectedFault, RefusedCall, build};

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::{Child, Command};
 use std::time::Duration;
 
-use proxy_operator::providers::{InstanceState, Tags};
+use providers::{InstanceState, Tags};
 use regex::Regex;
 use serde_json::json;
 
@@ -77,7 +77,7 @@ macro_rules! answered {
     };
 }
 
-fn is_late(error: &proxy_operator::providers::Error) -> bool {
+fn is_late(error: &providers::Error) -> bool {
     let text = runtime_kit::chain(error).to_string();
     text.contains("no response within") || text.contains("not answer")
 }

@@ -14,7 +14,7 @@ use std::time::Duration;
 use crawl_api::proxy::Placement;
 use crawl_api::{names, stock};
 use prometheus::Registry;
-use proxy_operator::providers::{
+use providers::{
     GoneCause, Instance, InstanceRequest, InstanceState, Provider, Providers, ProvidersFile,
     RequestMetrics, Tags,
 };
