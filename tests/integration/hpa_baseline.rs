@@ -1,4 +1,4 @@
-//! Tests that the simulated HorizontalPodAutoscaler (HPA) of `scaling::simulation` goes through the same numbers of replicas
+//! Tests that the simulated HorizontalPodAutoscaler (HPA) of `replay::simulation` goes through the same numbers of replicas
 //! as the real controller of Kubernetes.
 //!
 //! Both get the same metric. The controller gets it from an external metrics API that this test serves.
@@ -12,7 +12,7 @@ use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscaler;
 use kube::Api;
 use kube::api::{ApiResource, DynamicObject};
 use parking_lot::Mutex;
-use scaling::simulation::{Autoscaler, Hpa, HpaBehavior, HpaSettings};
+use replay::simulation::{Autoscaler, Hpa, HpaBehavior, HpaSettings};
 use scaling::{Amount, Behavior, Measurement, MetricFailure, Sample};
 use serde_json::json;
 

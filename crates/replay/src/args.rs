@@ -8,7 +8,8 @@ use anyhow::{Context as _, ensure};
 use crawl_api::autoscale::quantity;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use runtime_kit::duration::parse;
-use scaling::simulation::MetricDelay;
+
+use crate::simulation::MetricDelay;
 
 #[derive(Debug, clap::Args)]
 pub struct Args {

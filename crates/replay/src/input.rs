@@ -15,9 +15,9 @@ use jiff::{SignedDuration, Timestamp};
 use kube::ResourceExt;
 use scaling::Policy;
 use scaling::forecast::ForecastSettings;
-use scaling::simulation::{Trace, Workload};
 
 use crate::args::Args;
+use crate::simulation::{Trace, Workload};
 use crate::trace_file::{self, Metric, Recording};
 
 /// The size of the largest file that is read. JSON needs up to 40 times its size in memory.

@@ -1,7 +1,7 @@
 //! Shows on recorded load how an AutoScaler would have scaled, without a cluster. For `proxy-operator replay`, and for
 //! `kubectl px autoscaler import`.
 //!
-//! `input` reads the files, `scaling::simulation` replays it, `table` and `plot` show the results, `tuning` searches
+//! `input` reads the files, `simulation` replays it, `table` and `plot` show the results, `tuning` searches
 //! for better settings, and `recommendation` writes them as YAML. Without `--tune`, this file itself compares the
 //! AutoScaler with a HorizontalPodAutoscaler (HPA).
 
@@ -9,6 +9,7 @@ mod args;
 mod input;
 mod plot;
 mod recommendation;
+pub mod simulation;
 mod table;
 mod time_axis;
 mod trace_file;
@@ -22,14 +23,14 @@ use anyhow::Context as _;
 use crawl_api::autoscale::auto_scaler::AutoScaler;
 use crawl_api::autoscale::metric_profile::MetricProfile;
 use jiff::SignedDuration;
-use scaling::simulation::{
-    Autoscaler, Engine, ForecastingEngine, Hpa, HpaBehavior, HpaSettings, Interval, MetricDelay,
-    Scenario,
-};
 
 pub use self::args::{Args, Capacity, ModelArgs};
 use self::input::Input;
 use self::plot::Panel;
+use self::simulation::{
+    Autoscaler, Engine, ForecastingEngine, Hpa, HpaBehavior, HpaSettings, Interval, MetricDelay,
+    Scenario,
+};
 
 /// Values that are further apart than this hide peaks that an autoscaler would have to follow.
 const COARSE_STEP: SignedDuration = SignedDuration::from_mins(1);

@@ -3,10 +3,10 @@
 //! An *interval* is the time from one scaling decision to the next. A *column* is one pixel of the time axis.
 
 use jiff::Timestamp;
-use scaling::simulation::{Interval, Score};
 
 use super::table::duration;
 use super::time_axis;
+use crate::simulation::{Interval, Score};
 
 /// A replay to draw.
 pub(super) struct Panel {

@@ -4,9 +4,9 @@ use crawl_api::autoscale::behavior::ScalingBehavior;
 use crawl_api::autoscale::policy::build_scaling_behavior;
 use runtime_kit::shell;
 use scaling::Policy;
-use scaling::simulation::{ForecastingEngine, Hpa};
 
 use super::input::Input;
+use crate::simulation::{ForecastingEngine, Hpa};
 
 /// What to write into the AutoScaler.
 pub(super) fn autoscaler(input: &Input, tuned: &ForecastingEngine) -> anyhow::Result<String> {

@@ -1,6 +1,6 @@
 //! Writes the results of replays as text tables.
 
-use scaling::simulation::Score;
+use crate::simulation::Score;
 
 /// A row of the table: its title, and the function that formats its cell from the score of a replay.
 type Row = (&'static str, fn(&Score) -> String);

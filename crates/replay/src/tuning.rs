@@ -1,15 +1,15 @@
 //! `proxy-operator replay --tune`: tunes the AutoScaler and a HorizontalPodAutoscaler (HPA), and says which settings to use.
 //!
-//! The search is `scaling::simulation::Contest`. It divides the load into quarters, and measures in each how much capacity was
+//! The search is `simulation::Contest`. It divides the load into quarters, and measures in each how much capacity was
 //! missing with settings that were tuned on the quarters before. This file turns its results into text and plots.
 
 use anyhow::ensure;
 use jiff::SignedDuration;
-use scaling::simulation::{Contest, Hpa, HpaSettings, MetricDelay, Missing, Scenario, Verdict};
 
 use super::input::Input;
 use super::plot::Panel;
 use super::{recommendation, replay, table};
+use crate::simulation::{Contest, Hpa, HpaSettings, MetricDelay, Missing, Scenario, Verdict};
 
 /// The shortest load that can be tuned. Each quarter of it must be longer than the windows that are
 /// tried.

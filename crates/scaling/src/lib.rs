@@ -4,8 +4,6 @@
 //! evaluations, and the time. It does no I/O and reads no clock. [`stages`] has its steps, one function each.
 //!
 //! [`forecast`] predicts the load, so that replicas are ready when it comes.
-//!
-//! [`simulation`] replays recorded load with this engine and with the algorithm of the HorizontalPodAutoscaler.
 
 #![warn(missing_docs)]
 
@@ -16,7 +14,6 @@ mod memory;
 mod metric_memory;
 mod policy;
 mod sample;
-pub mod simulation;
 pub mod stages;
 mod window;
 

@@ -6,11 +6,11 @@
 use anyhow::{Context as _, bail};
 use jiff::SignedDuration;
 use runtime_kit::shell;
-use scaling::simulation::Point;
 use scaling::{Measurement, MetricFailure};
 
 use super::spacing::Spacing;
 use super::{Metric, Sample, Series};
+use crate::simulation::Point;
 
 /// One series of a file. It has at least one value, and its values are sorted by time.
 pub(super) struct Part {

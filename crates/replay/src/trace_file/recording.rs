@@ -8,11 +8,11 @@ use std::collections::BTreeSet;
 
 use anyhow::anyhow;
 use jiff::{SignedDuration, Timestamp};
-use scaling::simulation::Trace;
 
 use super::joined::{Joined, Part, join};
 use super::load_checks::{check_length, check_overlap};
 use super::{Export, list, quoted, summary, times};
+use crate::simulation::Trace;
 
 /// A metric of the AutoScaler.
 pub(crate) struct Metric {

@@ -19,8 +19,8 @@ pub use self::decrease::{limit_decrease_interval, stabilize_decrease};
 pub use self::failures::{choose_largest, limit_to_valid_metrics};
 pub(crate) use self::forecast::with_forecasts;
 pub use self::forecast::{raise_to_forecast, recommend_ahead};
-pub use self::recommend::{delay_increase, recommend, stabilize_increase};
-pub(crate) use self::recommend::{needed, to_replicas};
+pub(crate) use self::recommend::needed;
+pub use self::recommend::{delay_increase, recommend, stabilize_increase, to_replicas};
 pub use self::steps::limit_step;
 
 #[cfg(test)]

@@ -36,7 +36,7 @@ pub(crate) fn needed(metric: &MetricPolicy, load: f64) -> f64 {
     clippy::cast_sign_loss,
     reason = "the value is clamped first"
 )]
-pub(crate) fn to_replicas(value: f64) -> u32 {
+pub fn to_replicas(value: f64) -> u32 {
     value.clamp(0.0, f64::from(i32::MAX)) as u32
 }
 

@@ -8,13 +8,31 @@
 
 use jiff::{SignedDuration, Timestamp};
 use scaling::{
-    Amount, Decision, Direction, FailureFloor, Measurement, Memory, MetricFailure, Now, Policy,
-    Reading, Reason, Sample, Target, evaluate,
+    Amount, Behavior, Decision, Direction, FailureFloor, Measurement, Memory, MetricFailure,
+    MetricPolicy, Now, Policy, Reading, Reason, Sample, Target, evaluate,
 };
 
-use crate::goldens::policy;
-
 const TIMEOUT: Sample = Err(MetricFailure::TimedOut);
+
+/// One metric with the default behavior, 100 per replica, and 2 to 20 replicas.
+fn policy() -> Policy {
+    Policy {
+        revision: 1,
+        min_replicas: 2,
+        max_replicas: 20,
+        poll_interval: SignedDuration::from_secs(15),
+        metrics: vec![MetricPolicy {
+            target_per_replica: 100.0,
+            advisory: false,
+            behavior: Behavior::default(),
+        }],
+        on_failure: None,
+        floor: None,
+        converge: false,
+        paused_direction: None,
+        wake_from_zero: false,
+    }
+}
 
 fn load(value: f64) -> Sample {
     Measurement::Total(value).reading()

@@ -1,4 +1,4 @@
-//! Whole decisions over time: goldens for typical load, and properties for any load.
+//! Whole decisions over time: forecasts, faults of other autoscalers, and properties for any load.
 
 #![allow(
     clippy::unwrap_used,
@@ -6,8 +6,6 @@
     reason = "a test fails by panicking"
 )]
 
-mod faults;
 mod forecast;
-mod goldens;
 mod known_faults;
 mod properties;

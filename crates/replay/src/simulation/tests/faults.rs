@@ -5,10 +5,10 @@
 use jiff::SignedDuration;
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
-use scaling::simulation::{Autoscaler, Engine};
 use scaling::{Amount, Measurement, Memory, MetricFailure, Policy, Reading, Sample};
 
-use crate::goldens::policy;
+use super::policy;
+use crate::simulation::{Autoscaler, Engine};
 
 const POLL_SECONDS: i64 = 15;
 

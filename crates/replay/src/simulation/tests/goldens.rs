@@ -5,28 +5,10 @@ use std::fmt::Write as _;
 use std::path::Path;
 
 use jiff::SignedDuration;
-use scaling::simulation::{Engine, Point, Simulation, Trace, Workload};
-use scaling::{Behavior, Memory, MetricFailure, MetricPolicy, Policy};
+use scaling::{Memory, MetricFailure};
 
-/// One metric with the default behavior, 100 per replica, and 2 to 20 replicas.
-pub(crate) fn policy() -> Policy {
-    Policy {
-        revision: 1,
-        min_replicas: 2,
-        max_replicas: 20,
-        poll_interval: SignedDuration::from_secs(15),
-        metrics: vec![MetricPolicy {
-            target_per_replica: 100.0,
-            advisory: false,
-            behavior: Behavior::default(),
-        }],
-        on_failure: None,
-        floor: None,
-        converge: false,
-        paused_direction: None,
-        wake_from_zero: false,
-    }
-}
+use super::policy;
+use crate::simulation::{Engine, Point, Simulation, Trace, Workload};
 
 /// The replicas after one decision.
 struct Step {

@@ -15,6 +15,8 @@ mod score;
 mod search;
 mod settings;
 mod simulate;
+#[cfg(test)]
+mod tests;
 mod trace;
 mod tune;
 

@@ -2,8 +2,7 @@
 //! time.
 
 use jiff::SignedDuration;
-
-use crate::sample::{Measurement, MetricFailure, Sample};
+use scaling::{Measurement, MetricFailure, Sample};
 
 /// The recorded values of all metrics, in the order of the policy. Each has at least one value.
 #[derive(Clone, Debug, Default, PartialEq)]

@@ -2,13 +2,13 @@
 //! recorded load, the workload, and the delay of the metrics.
 
 use jiff::SignedDuration;
+use scaling::forecast::ForecastSettings;
 
 use super::autoscaler::Autoscaler;
 use super::delay::MetricDelay;
 use super::score::Score;
 use super::simulate::{Simulation, Workload};
 use super::trace::Trace;
-use crate::forecast::ForecastSettings;
 
 /// The range of the factor for the targets that [`Scenario::at_cost`] searches.
 const LOWEST_TARGET_FACTOR: f64 = 0.05;

@@ -4,12 +4,11 @@
 use std::collections::VecDeque;
 
 use jiff::SignedDuration;
+use scaling::{Direction, Policy, Sample};
 
 use super::autoscaler::Autoscaler;
 use super::score::Score;
 use super::trace::{Cursor, Trace};
-use crate::policy::{Direction, Policy};
-use crate::sample::Sample;
 
 /// How the simulated replicas behave.
 #[derive(Clone, Debug, PartialEq)]

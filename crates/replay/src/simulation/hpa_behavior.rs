@@ -2,10 +2,9 @@
 //! (`pkg/controller/podautoscaler/horizontal.go` of Kubernetes 1.36).
 
 use jiff::SignedDuration;
+use scaling::stages::to_replicas;
+use scaling::{Amount, Behavior, Direction, DirectionBehavior};
 use serde::Serialize;
-
-use crate::policy::{Amount, Behavior, Direction, DirectionBehavior};
-use crate::stages::to_replicas;
 
 /// The longest `periodSeconds` that the API server accepts.
 const LONGEST_PERIOD: u32 = 1800;
@@ -213,10 +212,11 @@ impl ScaleEvents {
 
 #[cfg(test)]
 mod tests {
+    use scaling::Measurement;
+
     use super::*;
-    use crate::sample::Measurement;
+    use crate::simulation::tests::policy;
     use crate::simulation::{Autoscaler, Hpa, HpaSettings};
-    use crate::stages::tests::policy;
 
     fn behavior() -> HpaBehavior {
         HpaBehavior::like(&Behavior::default(), SignedDuration::from_secs(15))

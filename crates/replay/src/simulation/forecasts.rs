@@ -2,11 +2,11 @@
 //! replays of a search for settings can share them.
 
 use jiff::{SignedDuration, Timestamp};
+use scaling::forecast::{Basis, Forecast, ForecastSettings, Forecaster};
+use scaling::{Measurement, Sample};
 
 use super::autoscaler::{Autoscaler, Engine};
 use super::trace::{Point, Trace};
-use crate::forecast::{Basis, Forecast, ForecastSettings, Forecaster};
-use crate::sample::{Measurement, Sample};
 
 /// The forecasts of all polls of a recorded load.
 #[derive(Debug)]
@@ -102,8 +102,8 @@ impl Autoscaler for WithForecasts<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::simulation::tests::policy;
     use crate::simulation::{ForecastingEngine, MetricDelay, Scenario, Workload};
-    use crate::stages::tests::policy;
 
     #[test]
     fn stored_forecasts_lead_to_the_same_decisions_as_fresh_ones() {

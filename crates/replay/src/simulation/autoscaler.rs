@@ -4,13 +4,8 @@
 use std::collections::BTreeMap;
 
 use jiff::{SignedDuration, Timestamp};
-
-use crate::decision::{Decision, Reason};
-use crate::evaluate::{Target, evaluate_with_forecasts};
-use crate::forecast::{Forecast, ForecastSettings, Forecaster};
-use crate::memory::{Memory, Now};
-use crate::policy::Policy;
-use crate::sample::Sample;
+use scaling::forecast::{Forecast, ForecastSettings, Forecaster};
+use scaling::{Decision, Memory, Now, Policy, Reason, Sample, Target, evaluate_with_forecasts};
 
 /// Decides about the replicas of a simulated workload.
 pub trait Autoscaler {

@@ -128,6 +128,6 @@ fn interpolate(budget: f64, margin: Margin, cheaper: Option<Trial>, dearer: Opti
 /// Estimates by how much a margin must change to get from `cost` to `budget`. One percent of margin adds about one percent to the
 /// cost.
 fn estimate_step(cost: f64, budget: f64, least_step: Margin) -> Margin {
-    let percent = crate::stages::to_replicas((budget / cost - 1.0).abs() * 100.0);
+    let percent = scaling::stages::to_replicas((budget / cost - 1.0).abs() * 100.0);
     Margin::try_from(percent).map_or(1, |step| step.clamp(least_step, LARGEST_MARGIN_STEP))
 }

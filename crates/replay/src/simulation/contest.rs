@@ -214,8 +214,8 @@ fn judge(splits: &[Missing], missed_by_last: &[f64]) -> Verdict {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::simulation::tests::policy;
     use crate::simulation::{MetricDelay, Point, Trace, Workload};
-    use crate::stages::tests::policy;
 
     const MINUTE: SignedDuration = SignedDuration::from_mins(1);
 

@@ -5,12 +5,12 @@
 use std::ops::RangeInclusive;
 
 use jiff::SignedDuration;
+use scaling::forecast::ForecastSettings;
+use scaling::{Amount, Behavior, Policy};
 
 use super::autoscaler::ForecastingEngine;
 use super::hpa::{Hpa, HpaSettings};
 use super::hpa_behavior::HpaBehavior;
-use crate::forecast::ForecastSettings;
-use crate::policy::{Amount, Behavior, Policy};
 
 const UP_TOLERANCES: [f64; 4] = [0.0, 0.02, 0.05, 0.1];
 /// The windows for scaling up, in seconds.

@@ -7,6 +7,8 @@
 use std::collections::VecDeque;
 
 use jiff::SignedDuration;
+use scaling::stages::to_replicas;
+use scaling::{Policy, Sample};
 
 use super::autoscaler::Autoscaler;
 use super::delay::MetricDelay;
@@ -15,9 +17,6 @@ use super::scenario::Scenario;
 use super::score::Score;
 use super::simulate::Workload;
 use super::trace::Trace;
-use crate::policy::Policy;
-use crate::sample::Sample;
-use crate::stages::to_replicas;
 
 /// The settings of an HPA, and the flags of kube-controller-manager that matter.
 #[derive(Clone, Debug, PartialEq)]
@@ -236,8 +235,9 @@ pub fn hpa_at_cost(
 
 #[cfg(test)]
 mod tests {
+    use scaling::{Measurement, MetricFailure};
+
     use super::*;
-    use crate::sample::{Measurement, MetricFailure};
 
     fn hpa(min_replicas: u32, max_replicas: u32) -> Hpa {
         Hpa::new(HpaSettings {

@@ -4,6 +4,7 @@
 //! To reach that cost, each candidate gets a *margin*, which is a percentage of additional replicas.
 
 use jiff::SignedDuration;
+use scaling::{Behavior, Policy};
 
 use super::autoscaler::ForecastingEngine;
 use super::delay::MetricDelay;
@@ -12,7 +13,6 @@ use super::score::Score;
 use super::search::{Contender, NO_MARGIN, QUARTERS, Search};
 use super::simulate::Workload;
 use super::trace::Trace;
-use crate::policy::{Behavior, Policy};
 
 /// The result of a search.
 #[derive(Clone, Debug, PartialEq)]
@@ -92,7 +92,7 @@ fn frontier(mut all: Vec<Candidate>) -> Vec<Candidate> {
 mod tests {
     use super::*;
     use crate::simulation::Point;
-    use crate::stages::tests::policy;
+    use crate::simulation::tests::policy;
 
     /// An hour that repeats: the load rises in steps, and falls at once.
     fn saw() -> Trace {

@@ -66,8 +66,9 @@ fn average(mut cursor: Cursor<'_>, from: SignedDuration, to: SignedDuration) -> 
 
 #[cfg(test)]
 mod tests {
+    use scaling::MetricFailure;
+
     use super::*;
-    use crate::sample::MetricFailure;
 
     /// The answers at every 10 s from 90 s on, for load that jumps from 0 to 400 at 100 s, and fails from 170 s on.
     fn answers(scrape_interval: i64, rate_window: i64) -> Vec<Option<f64>> {
