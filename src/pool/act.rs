@@ -31,7 +31,7 @@ use controller_kit::{patch_params, post_params};
 
 use super::context::Context;
 use super::error::Error;
-use super::list_secrets;
+use super::list;
 use super::member::Member;
 use super::plan::{Action, DeletionReason};
 use super::template::owner_reference;
@@ -358,7 +358,7 @@ async fn create_listed(
         write_secret(ctx, pool, name, line, owner).await?;
     }
     let member = create(ctx, pool, api, member).await?;
-    let owner = list_secrets::owner(name, &member.uid().unwrap_or_default());
+    let owner = list::secrets::owner(name, &member.uid().unwrap_or_default());
     write_secret(ctx, pool, name, line, owner).await
 }
 
@@ -384,7 +384,7 @@ async fn write_secrets(
     members: &[(Member, ListedEndpoint)],
 ) -> Result<(), Error> {
     let writes = write_all(ctx, pool, members, |(member, line)| {
-        let owner = list_secrets::owner(&member.name, &member.uid);
+        let owner = list::secrets::owner(&member.name, &member.uid);
         write_secret(ctx, pool, &member.name, line, owner)
     });
     writes.await.result
@@ -397,7 +397,7 @@ async fn write_secret(
     line: &ListedEndpoint,
     owner: OwnerReference,
 ) -> Result<(), Error> {
-    let written = list_secrets::write(ctx, pool, member, line, owner).await;
+    let written = list::secrets::write(ctx, pool, member, line, owner).await;
     written.map_err(|source| Error::WriteSecret {
         name: member.to_owned(),
         source,

@@ -19,11 +19,12 @@ use tracing::Instrument;
 use super::context::Context;
 use super::error::Error;
 use super::lease_counts::{self, LeaseCounts};
-use super::list_secrets::{self, ListData};
+use super::list;
+use super::list::secrets::ListData;
 use super::plan::{self, Action};
 use super::read::Observed;
 use super::state::PoolState;
-use super::{act, banned, cooldown_growth, fallback, list_downloads, member_secrets, read, status};
+use super::{act, banned, cooldown_growth, fallback, read, status};
 
 /// The time until the next pass if this one found an outdated cache. A pass also starts as soon as
 /// the missing change reaches the cache.
@@ -98,7 +99,7 @@ async fn run_pass(ctx: &Context, pool: &ProxyPool, pause: &mut Duration) -> Resu
     // Read. What needs a request comes before the members, so that those are as fresh as possible.
     // The list is pending during its first download.
     let Poll::Ready(list) = Box::pin(read::read_list(ctx, pool)).await else {
-        return Ok(Next::requeue(list_downloads::POLL));
+        return Ok(Next::requeue(list::downloads::POLL));
     };
     let ban_view = Box::pin(read::read_bans(ctx, pool)).await;
     // The unreadable Proxies are collected before and after the members are read, because the watch can change them in between.
@@ -160,7 +161,7 @@ async fn run_pass(ctx: &Context, pool: &ProxyPool, pause: &mut Duration) -> Resu
 fn observe(
     ctx: &Context,
     pool: &ProxyPool,
-    list: Option<Result<ListData, list_secrets::Unreadable>>,
+    list: Option<Result<ListData, list::secrets::Unreadable>>,
     now: Timestamp,
     elapsed: Duration,
 ) -> Observed {
@@ -200,7 +201,7 @@ fn until_next_read_of_list(observed: &Observed, action: &Action) -> Option<Durat
         Some(Err(_)) => Some(LIST_RETRY),
         // More may be left to do, and an action that wrote only Secrets starts no further pass.
         Some(Ok(_)) if *action != Action::Nothing => Some(CACHE_RETRY),
-        Some(Ok(_)) => Some(member_secrets::RESYNC),
+        Some(Ok(_)) => Some(list::member_secrets::RESYNC),
         None => None,
     }
 }

@@ -39,13 +39,7 @@ mod template;
 mod writes;
 
 // Members from a list of endpoints.
-mod kept_members;
-mod list_downloads;
-mod list_permission;
-mod list_secrets;
-mod list_source;
-mod listed_members;
-mod member_secrets;
+mod list;
 
 // State in memory between passes.
 mod expectations;
@@ -55,8 +49,6 @@ mod lease_counts;
 mod banned_tests;
 #[cfg(test)]
 mod fleet_tests;
-#[cfg(test)]
-mod list_tests;
 #[cfg(test)]
 mod machine_type_tests;
 #[cfg(test)]

@@ -19,7 +19,7 @@ use proxy_list::ListedEndpoint;
 use super::deletion_order::{self, Purpose};
 use super::failed_boots;
 use super::lease_counts::LeaseCounts;
-use super::listed_members::ListState;
+use super::list::members::ListState;
 use super::member::{Member, Readiness};
 use super::placement::PlacementState;
 use super::rollout::{Rollout, Step, failing_successors, moves_elsewhere};

@@ -16,7 +16,8 @@ use kube::runtime::reflector::{ObjectRef, Store};
 use super::context::Context;
 use super::expectations::{Expectations, Expected};
 use super::failed_boots::Trials;
-use super::list_secrets::{self, ListData, Unreadable};
+use super::list;
+use super::list::secrets::{ListData, Unreadable};
 use super::membership;
 use super::placement::{ExhaustedPlacements, PlacementState};
 use crate::lease_api_client::BanView;
@@ -60,7 +61,7 @@ pub(super) async fn read_list(
         let reason = REASON_INVALID_REFERENCE;
         return Poll::Ready(Some(Err(Unreadable { reason, message })));
     }
-    match list_secrets::read(ctx, pool, secret).await {
+    match list::secrets::read(ctx, pool, secret).await {
         Ok(Some(list)) => Poll::Ready(Some(Ok(list))),
         Ok(None) => Poll::Pending,
         Err(problem) => Poll::Ready(Some(Err(problem))),

@@ -24,9 +24,9 @@ use tokio_util::sync::CancellationToken;
 
 use super::expectations::Expectations;
 use super::limits::SUPPORTED_MEMBERS;
-use super::list_downloads::parse_download;
-use super::list_secrets::{ListData, Unreadable};
-use super::member_secrets::{MemberSecrets, RESYNC};
+use super::list::downloads::parse_download;
+use super::list::member_secrets::{MemberSecrets, RESYNC};
+use super::list::secrets::{ListData, Unreadable};
 use super::plan::{Action, batch_size, plan};
 use super::tests::{at, member, pool, state_at};
 use super::{Context, act, status};

@@ -18,7 +18,7 @@ use super::expectations::Expected;
 use super::failed_boots::Trials;
 use super::lease_counts::LeaseCounts;
 use super::limits::{self, Headroom};
-use super::listed_members::ListState;
+use super::list::members::ListState;
 use super::member::{self, Member};
 use super::paid_time::EarlyDeletion;
 use super::placement::PlacementState;

@@ -18,7 +18,7 @@ use super::error::Error;
 use super::failed_boots::compute_stopped;
 use super::lease_counts::LeaseCounts;
 use super::limits::{LimitedBy, SUPPORTED_MEMBERS};
-use super::listed_members::ListState;
+use super::list::members::ListState;
 use super::member::{Member, Readiness};
 use super::obstacles::{
     compute_overdue_passwords, compute_paused, describe_wait, withheld_by_pause,

@@ -145,7 +145,7 @@ fn a_pool_adopts_only_its_former_members_and_does_so_before_it_creates_any() {
         |proxy| proxy.metadata.namespace = Some("other".into()),
         |proxy| proxy.metadata.labels = None,
         |proxy| proxy.metadata.deletion_timestamp = Some(Time(at(2))),
-        |proxy| proxy.metadata.owner_references = Some(vec![super::list_secrets::owner("x", "x")]),
+        |proxy| proxy.metadata.owner_references = Some(vec![super::list::secrets::owner("x", "x")]),
     ];
     for change in not_adoptable {
         assert_eq!(plan_with(change), Action::Create(2, None));

@@ -3,7 +3,7 @@
 use crawl_api::conditions as c;
 use proxy_list::UnusedLine;
 
-use crate::pool::list_secrets::ListData;
+use crate::pool::list::secrets::ListData;
 
 /// The largest number of lines or columns that a condition names.
 const MAX_LINES: usize = 10;

@@ -16,7 +16,7 @@ use crawl_api::proxy::{Proxy, generated_secret_name};
 use proxy_list::ListedEndpoint;
 
 use super::{member_name, works};
-use crate::pool::list_secrets::ListData;
+use crate::pool::list::secrets::ListData;
 use crate::pool::member::Member;
 
 /// A member, with the facts by which it is matched with a line.

@@ -23,17 +23,17 @@ use parking_lot::Mutex;
 use proxy_list::{ListedEndpoint, UnusedLine};
 use runtime_kit::shell;
 
-use super::context::Context;
 use super::kept_members::Download;
-use super::list_permission;
-use super::list_source::{self, Source};
 use super::member_secrets::CredentialsBySecret;
+use super::permission;
+use super::source::{self, Source};
+use crate::pool::context::Context;
 use crate::{references, secret_access};
 
 /// A pool's list of proxies, and the credentials that its members have now. Clones share the large
 /// parts.
 #[derive(Clone, Debug, Default)]
-pub(super) struct ListData {
+pub(in crate::pool) struct ListData {
     pub endpoints: Arc<[ListedEndpoint]>,
     /// The lines that are invalid or repeat another one.
     pub unused: Arc<[UnusedLine]>,
@@ -47,7 +47,7 @@ pub(super) struct ListData {
 
 impl ListData {
     /// Parses a file. `scheme` is for proxies that have none.
-    pub(super) fn parse(file: &[u8], scheme: Scheme) -> Self {
+    pub(in crate::pool) fn parse(file: &[u8], scheme: Scheme) -> Self {
         let (endpoints, unused) = proxy_list::parse(file, scheme);
         let has_login = endpoints.iter().any(|line| line.credentials.is_some());
         let ignored_columns = if has_login {
@@ -65,7 +65,7 @@ impl ListData {
 
     /// Refuses a list with more than `limit` proxies, unless the pool is above the limit already.
     /// Earlier releases had no limit, and the pools that they created have to keep working.
-    pub(super) fn within_limit(
+    pub(in crate::pool) fn within_limit(
         self,
         limit: usize,
         members: &[Arc<Proxy>],
@@ -89,7 +89,7 @@ impl ListData {
 
 /// The lists that are in Secrets, by the UID of their pool. Each is parsed again only when its file has changed.
 #[derive(Default)]
-pub(super) struct ParsedLists(Mutex<HashMap<String, ParsedList>>);
+pub(in crate::pool) struct ParsedLists(Mutex<HashMap<String, ParsedList>>);
 
 struct ParsedList {
     file: Vec<u8>,
@@ -115,14 +115,14 @@ impl ParsedLists {
         list
     }
 
-    pub(super) fn forget(&self, pool_uid: &str) {
+    pub(in crate::pool) fn forget(&self, pool_uid: &str) {
         self.0.lock().remove(pool_uid);
     }
 }
 
 /// Why the list cannot be read, as the reason and the message of the condition ListValid.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Unreadable {
+pub(in crate::pool) struct Unreadable {
     pub reason: &'static str,
     pub message: String,
 }
@@ -131,7 +131,7 @@ impl Unreadable {
     /// The error for a missing Secret or key. It has `message`, unless `key` is not a valid name for
     /// a key, in which case it says that instead. The key is not validated earlier, because it is
     /// not used if the Secret has the URL of a list.
-    pub(super) fn missing(key: &str, message: String) -> Self {
+    pub(in crate::pool) fn missing(key: &str, message: String) -> Self {
         match references::secret_key_problem("spec.external.listFrom.secretRef.key", key) {
             Some(message) => Self {
                 reason: c::REASON_INVALID_REFERENCE,
@@ -146,7 +146,7 @@ impl Unreadable {
 }
 
 /// Reads the list, and the credentials of the members. `None` during the first download of the list.
-pub(super) async fn read(
+pub(in crate::pool) async fn read(
     ctx: &Context,
     pool: &ProxyPool,
     list: &ListSecretRef,
@@ -172,12 +172,12 @@ pub(super) async fn read(
             Unreadable::missing(key, message)
         })?;
     let uid = pool.uid().unwrap_or_default();
-    let permission = Box::pin(list_permission::check(&ctx.client, pool, &secret)).await;
+    let permission = Box::pin(permission::check(&ctx.client, pool, &secret)).await;
     if let Err(denial) = permission {
         ctx.forget_list(&uid);
         return Err(denial);
     }
-    let parsed = match list_source::parse(list, &secret.data.unwrap_or_default())? {
+    let parsed = match source::parse(list, &secret.data.unwrap_or_default())? {
         Source::File(file, scheme) => {
             ctx.downloads.forget(&uid);
             ctx.parsed_lists.parse(&uid, file, scheme)
@@ -196,7 +196,7 @@ pub(super) async fn read(
 }
 
 /// Writes the Secret with the credentials of a member.
-pub(super) async fn write(
+pub(in crate::pool) async fn write(
     ctx: &Context,
     pool: &ProxyPool,
     member: &str,
@@ -240,7 +240,7 @@ pub(super) async fn write(
 }
 
 /// The owner reference to a member.
-pub(super) fn owner(name: &str, uid: &str) -> OwnerReference {
+pub(in crate::pool) fn owner(name: &str, uid: &str) -> OwnerReference {
     OwnerReference {
         api_version: Proxy::api_version(&()).into_owned(),
         kind: Proxy::kind(&()).into_owned(),

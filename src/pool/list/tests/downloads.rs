@@ -14,7 +14,7 @@ use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 
 use super::{Cluster, list_valid};
-use crate::pool::kept_members::History;
+use crate::pool::list::kept_members::History;
 
 fn line(port: u8) -> String {
     format!("http://me:secret@h:{port}")

@@ -23,18 +23,18 @@ use proxy_list::ListedEndpoint;
 use runtime_kit::plural::count_with;
 use sha2::{Digest, Sha256};
 
-pub(super) use self::messages::describe;
+pub(in crate::pool) use self::messages::describe;
 use self::messages::{describe_ignored, problem};
 use self::pairing::{Candidate, Pairing, without_password};
-use super::expectations::Expected;
 use super::kept_members::{Counts, Doubt, Download, History, Kept};
-use super::list_secrets::{ListData, Unreadable};
-use super::member::{self, Member, Readiness};
-use super::plan::batch_size;
+use super::secrets::{ListData, Unreadable};
+use crate::pool::expectations::Expected;
+use crate::pool::member::{self, Member, Readiness};
+use crate::pool::plan::batch_size;
 
 /// A pool's list, compared with its members.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct ListState {
+pub(in crate::pool) struct ListState {
     /// The reason and the message of the condition ListValid; `None` if every line is used.
     pub problem: Option<(&'static str, String)>,
     /// How many members the pool should have: one for each valid line, and those that stay without
@@ -70,7 +70,7 @@ impl ListState {
     /// Compares the list with the members. Returns the result, and the members that stay.
     ///
     /// `taken_names` has the names of all Proxies in the namespace.
-    pub(super) fn new(
+    pub(in crate::pool) fn new(
         pool: &ProxyPool,
         list: &Result<ListData, Unreadable>,
         members: Vec<(Arc<Proxy>, Member)>,

@@ -20,14 +20,14 @@ use proxy_list::Unused;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::kept_members::{Download, History};
-use super::limits::SUPPORTED_MEMBERS;
-use super::list_secrets::{ListData, Unreadable};
-use super::list_source::RemoteList;
-use super::listed_members::describe;
+use super::members::describe;
+use super::secrets::{ListData, Unreadable};
+use super::source::RemoteList;
 use crate::health::{DownloadError, Downloader, File};
+use crate::pool::limits::SUPPORTED_MEMBERS;
 
 /// How often a pool looks whether its download has ended.
-pub(super) const POLL: Duration = Duration::from_secs(1);
+pub(in crate::pool) const POLL: Duration = Duration::from_secs(1);
 /// The longest wait for the next download if the last one has failed, if its list has to be
 /// confirmed before members are removed, or if its proxies have stopped working.
 const RETRY: Duration = Duration::from_mins(1);
@@ -39,7 +39,7 @@ type Downloaded = Result<ListData, Unreadable>;
 
 /// The downloads of all pools.
 #[derive(Default)]
-pub(super) struct ListDownloads {
+pub(in crate::pool) struct ListDownloads {
     pub downloader: Downloader,
     /// By the UID of the pool.
     pools: Mutex<HashMap<String, PoolDownload>>,
@@ -116,7 +116,12 @@ impl PoolDownload {
 
 impl ListDownloads {
     /// The result of the last download, or `None` during the first. Starts the next one when it is due.
-    pub(super) fn latest(&self, uid: &str, list: RemoteList, now: Duration) -> Option<Downloaded> {
+    pub(in crate::pool) fn latest(
+        &self,
+        uid: &str,
+        list: RemoteList,
+        now: Duration,
+    ) -> Option<Downloaded> {
         let mut pools = self.pools.lock();
         let is_new_source = pools.get(uid).is_none_or(|state| state.list != list);
         if is_new_source {
@@ -133,7 +138,7 @@ impl ListDownloads {
     }
 
     /// Stores what a pass has learned from the last download. With `repeat_soon`, the next one is due as after a failure.
-    pub(super) fn record(&self, uid: &str, history: History, repeat_soon: bool) {
+    pub(in crate::pool) fn record(&self, uid: &str, history: History, repeat_soon: bool) {
         let mut pools = self.pools.lock();
         let Some(state) = pools.get_mut(uid) else {
             return;
@@ -146,7 +151,7 @@ impl ListDownloads {
     }
 
     /// Records that the new passwords of the last download do not work, so that they are not tried again.
-    pub(super) fn record_failed_passwords(&self, uid: &str) {
+    pub(in crate::pool) fn record_failed_passwords(&self, uid: &str) {
         let mut pools = self.pools.lock();
         if let Some(download) = pools.get_mut(uid).and_then(PoolDownload::last_success) {
             download.passwords_failed = true;
@@ -155,7 +160,7 @@ impl ListDownloads {
 
     /// The time until [`Self::latest`] should be called again. Only a pass that has called it gets
     /// an answer, so that a pool whose Secret has become unreadable does not poll.
-    pub(super) fn take_next_check(&self, uid: &str) -> Option<Duration> {
+    pub(in crate::pool) fn take_next_check(&self, uid: &str) -> Option<Duration> {
         let mut pools = self.pools.lock();
         let state = pools.get_mut(uid)?;
         let now = state.asked_at.take()?;
@@ -163,7 +168,7 @@ impl ListDownloads {
         Some(state.due().saturating_sub(now).max(POLL))
     }
 
-    pub(super) fn forget(&self, uid: &str) {
+    pub(in crate::pool) fn forget(&self, uid: &str) {
         self.pools.lock().remove(uid);
     }
 }
@@ -178,7 +183,7 @@ async fn download(downloader: Downloader, list: RemoteList) -> Downloaded {
 }
 
 /// Parses a response, unless it is too long or not a list.
-pub(super) fn parse_download(file: &File, scheme: Scheme) -> Downloaded {
+pub(in crate::pool) fn parse_download(file: &File, scheme: Scheme) -> Downloaded {
     let separators = file.content.iter().filter(|byte| b"\n,[{".contains(*byte));
     if separators.count() > MAX_FIELDS {
         return Err(too_long(&format!(

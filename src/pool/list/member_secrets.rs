@@ -25,11 +25,11 @@ use kube::runtime::reflector::ObjectRef;
 use kube::{Api, ResourceExt};
 use parking_lot::Mutex;
 
-use super::plan::batch_size;
+use crate::pool::plan::batch_size;
 
 /// How often a pool reads its list of proxies and all Secrets of its members, in case the watch has
 /// missed a change or is forbidden.
-pub(super) const RESYNC: Duration = Duration::from_mins(5);
+pub(in crate::pool) const RESYNC: Duration = Duration::from_mins(5);
 
 /// How many Secrets one response has. A decoded Secret is many times larger than what is kept of it.
 const PAGE_SIZE: u32 = 250;
@@ -39,11 +39,11 @@ const PAGE_SIZE: u32 = 250;
 const UNKNOWN_VERSION: u64 = u64::MAX;
 
 /// The credentials of a pool's members, by the name of their Secret.
-pub(super) type CredentialsBySecret = HashMap<String, StoredCredentials>;
+pub(in crate::pool) type CredentialsBySecret = HashMap<String, StoredCredentials>;
 
 /// What the cache keeps of one member's Secret.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct StoredCredentials {
+pub(in crate::pool) struct StoredCredentials {
     pub credentials: Credentials,
     /// The UID of the Secret's owner.
     pub owner: Option<String>,
@@ -55,7 +55,7 @@ pub(super) struct StoredCredentials {
 
 /// The Secrets of the members of all pools, by the pool's UID.
 #[derive(Default)]
-pub(super) struct MemberSecrets(Mutex<HashMap<String, PoolSecrets>>);
+pub(in crate::pool) struct MemberSecrets(Mutex<HashMap<String, PoolSecrets>>);
 
 /// The Secrets of the members of one pool.
 struct PoolSecrets {
@@ -107,7 +107,7 @@ impl PoolSecrets {
 
 impl MemberSecrets {
     /// Returns the credentials of a pool's members, after it has read the Secrets that have changed. `now` is monotonic time.
-    pub(super) async fn read(
+    pub(in crate::pool) async fn read(
         &self,
         api: &Api<Secret>,
         pool: &ProxyPool,
@@ -187,7 +187,12 @@ impl MemberSecrets {
 
     /// Records that the pool has tried to write the Secret `name`. `written` is the Secret that the API
     /// server has returned, or `None` if the request has failed.
-    pub(super) fn record_write(&self, pool: &ProxyPool, name: &str, written: Option<&Secret>) {
+    pub(in crate::pool) fn record_write(
+        &self,
+        pool: &ProxyPool,
+        name: &str,
+        written: Option<&Secret>,
+    ) {
         self.edit(pool, |secrets| {
             if written.is_some() {
                 secrets.store(name, written);
@@ -199,7 +204,7 @@ impl MemberSecrets {
     }
 
     /// Records that a Secret was created, changed or deleted. Returns the pools that have to read it.
-    pub(super) fn record_change(&self, secret: &ObjectMeta) -> Vec<ObjectRef<ProxyPool>> {
+    pub(in crate::pool) fn record_change(&self, secret: &ObjectMeta) -> Vec<ObjectRef<ProxyPool>> {
         let name = secret.name.as_deref().unwrap_or_default();
         let version = version_of(secret).unwrap_or(UNKNOWN_VERSION);
         let mut affected = Vec::new();
@@ -216,7 +221,7 @@ impl MemberSecrets {
     }
 
     /// Forgets a pool that was deleted, or has no list of proxies.
-    pub(super) fn forget(&self, pool_uid: &str) {
+    pub(in crate::pool) fn forget(&self, pool_uid: &str) {
         self.0.lock().remove(pool_uid);
     }
 

@@ -12,14 +12,14 @@
 use std::time::Duration;
 
 /// The number of downloads that must return a shorter list before the pool believes it.
-pub(super) const CONFIRMATIONS: usize = 3;
+pub(in crate::pool) const CONFIRMATIONS: usize = 3;
 /// If responses may have been cut off, two of them count as separate confirmations only if they are
 /// at least this far apart, because a fault that cuts them off tends to last for a while.
 const CUT_OFF_INTERVAL: Duration = Duration::from_mins(1);
 
 /// The last download of a list.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Download {
+pub(in crate::pool) struct Download {
     /// When it ended, in monotonic time.
     pub ended: Duration,
     /// Whether the response gave no way to tell that it was complete.
@@ -32,7 +32,7 @@ pub(super) struct Download {
 /// What a pool remembers from earlier downloads. A restart or a failed download
 /// loses it, which only makes members stay longer.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct History {
+pub(in crate::pool) struct History {
     /// How many working members the pool keeps. It is their number from before the list lost lines.
     size: Option<usize>,
     /// The downloads that had fewer lines than `size`, and at least one line that worked.
@@ -52,7 +52,7 @@ struct ShorterDownload {
 
 /// A list, compared with the members of its pool.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Counts {
+pub(in crate::pool) struct Counts {
     pub lines: usize,
     /// Members that have a line and work.
     pub working: usize,
@@ -64,14 +64,14 @@ pub(super) struct Counts {
 
 /// How many working members stay although they have lost their line, and why.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Kept {
+pub(in crate::pool) struct Kept {
     pub members: usize,
     pub doubt: Doubt,
 }
 
 /// Why a downloaded list is not followed yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub(super) enum Doubt {
+pub(in crate::pool) enum Doubt {
     #[error(
         "no proxy of the list has passed a probe. If that lasts, check what the vendor's URL returns"
     )]
@@ -90,12 +90,12 @@ impl Download {
     /// Whether no member with a line works, or half of those that worked since this download have failed. The
     /// vendor has then probably changed addresses or passwords, and has a newer list. Call [`Self::record_working`]
     /// first, or the peak may be that of an earlier download.
-    pub(super) fn has_stopped_working(&self, working: usize) -> bool {
+    pub(in crate::pool) fn has_stopped_working(&self, working: usize) -> bool {
         working * 2 <= self.history.peak_working
     }
 
     /// Records how many members with a line work now.
-    pub(super) fn record_working(&mut self, working: usize) {
+    pub(in crate::pool) fn record_working(&mut self, working: usize) {
         let history = &mut self.history;
         if history.peak_since != self.ended {
             history.peak_since = self.ended;
@@ -109,7 +109,7 @@ impl Download {
     ///
     /// Every reconciliation of the pool calls this with the latest download, so it sees the same one many times.
     /// Each download is still at most one confirmation.
-    pub(super) fn record_and_decide(&mut self, counts: Counts) -> Kept {
+    pub(in crate::pool) fn record_and_decide(&mut self, counts: Counts) -> Kept {
         let Counts {
             lines,
             working,

@@ -19,7 +19,7 @@ use k8s_openapi::api::core::v1::Secret;
 use kube::{Api, Client, ResourceExt};
 use runtime_kit::{Classify, ErrorClass};
 
-use super::list_secrets::Unreadable;
+use super::secrets::Unreadable;
 
 /// The name of the policy and of its binding.
 const POLICY: &str = "proxy-operator-list-secrets";
@@ -44,7 +44,7 @@ enum LabelRequired {
 }
 
 /// Checks that the pool may use the Secret. An error never reveals the Secret's content.
-pub(super) async fn check(
+pub(in crate::pool) async fn check(
     client: &Client,
     pool: &ProxyPool,
     secret: &Secret,

@@ -21,15 +21,15 @@ use proptest::prelude::*;
 use proxy_list::ListedEndpoint;
 use serde_json::json;
 
-use super::expectations::Expectations;
 use super::kept_members::Download;
-use super::list_secrets::{ListData, Unreadable};
 use super::member_secrets::StoredCredentials;
-use super::placement::ExhaustedPlacements;
-use super::plan::{Action, MIN_BATCH, plan};
-use super::read::read;
-use super::state::PoolState;
-use super::{act, status};
+use super::secrets::{ListData, Unreadable};
+use crate::pool::expectations::Expectations;
+use crate::pool::placement::ExhaustedPlacements;
+use crate::pool::plan::{Action, MIN_BATCH, plan};
+use crate::pool::read::read;
+use crate::pool::state::PoolState;
+use crate::pool::{act, status};
 
 mod downloads;
 
@@ -495,7 +495,7 @@ fn a_created_member_that_the_cache_does_not_show_is_not_created_again() {
     };
     let none: Vec<(Arc<Proxy>, _)> = Vec::new();
     let (state, _) =
-        super::listed_members::ListState::new(&pool(), &Ok(list), none, &[].into(), &expected);
+        super::members::ListState::new(&pool(), &Ok(list), none, &[].into(), &expected);
     assert_eq!(state.missing, missing[1..]);
 }
 

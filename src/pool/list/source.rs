@@ -16,7 +16,7 @@ use k8s_openapi::ByteString;
 use runtime_kit::text_file;
 use url::Url;
 
-use super::list_secrets::Unreadable;
+use super::secrets::Unreadable;
 
 // The keys of the Secret that have a fixed meaning.
 const URL: &str = "list-url";
@@ -28,7 +28,7 @@ const DEFAULT_REFRESH_SECONDS: u64 = 600;
 const REFRESH_SECONDS: RangeInclusive<u64> = 5..=86_400;
 
 /// Where a list comes from.
-pub(super) enum Source<'a> {
+pub(in crate::pool) enum Source<'a> {
     /// The list itself, and the scheme for proxies that name none.
     File(&'a [u8], Scheme),
     Remote(RemoteList),
@@ -36,7 +36,7 @@ pub(super) enum Source<'a> {
 
 /// Where and how a list is downloaded. It has no debug format, because vendors put API keys into the URL.
 #[derive(Clone, PartialEq, Eq)]
-pub(super) struct RemoteList {
+pub(in crate::pool) struct RemoteList {
     pub url: Url,
     pub authorization: Option<HeaderValue>,
     pub refresh: Duration,
@@ -44,7 +44,7 @@ pub(super) struct RemoteList {
 }
 
 /// Finds the source of the list in the `data` of a Secret. Errors never quote a value.
-pub(super) fn parse<'a>(
+pub(in crate::pool) fn parse<'a>(
     ListSecretRef { name, key }: &ListSecretRef,
     data: &'a BTreeMap<String, ByteString>,
 ) -> Result<Source<'a>, Unreadable> {
