@@ -47,7 +47,7 @@ impl Error {
         matches!(self, Self::Request(kube::Error::Api(status)) if is_object_missing(status))
     }
 
-    /// Whether the server does not have the kind at all, for example because it is older.
+    /// Whether the server does not have the kind at all, because that part is not installed.
     pub(crate) fn is_resource_missing(&self) -> bool {
         self.has_code(404) && !self.is_object_missing()
     }

@@ -272,7 +272,7 @@ async fn submit(
         dry_run: dry_run == DryRun::Server,
         ..patch_params()
     };
-    let written = loop {
+    loop {
         let members = session.list::<Proxy>(&members_of(name)).await?.readable;
         let pool: ProxyPool = session.get(name).await?;
         let mut requests = pool.spec.replace_requests;
@@ -292,18 +292,9 @@ async fn submit(
         let patched = session.request("patch", async || api.patch(name, &params, &patch).await);
         match patched.await {
             Err(Error::Request(kube::Error::Api(status))) if status.is_conflict() => {},
-            result => break result?,
+            result => return result.map(drop),
         }
-    };
-    // With an older CRD, the API server silently drops the field.
-    if written.spec.replace_requests.contains(request) {
-        return Ok(());
     }
-    Err(Error::Usage(
-        "the cluster's ProxyPools have no field spec.replaceRequests: upgrade the CustomResourceDefinitions and the operator \
-         to 0.6.0 or newer"
-            .to_owned(),
-    ))
 }
 
 #[cfg(test)]

@@ -97,8 +97,7 @@ impl SiteLimits {
             if evidence.activity.leases <= 0 {
                 evidence.has_speed = false;
             }
-            let is_expected = error.is_resource_missing() || error.is_forbidden();
-            if !is_expected {
+            if !error.is_forbidden() {
                 limits
                     .notes
                     .push(format!("Today's usage cannot be read: {error}"));
@@ -219,7 +218,6 @@ async fn read_sites(
             .await
         {
             Ok(site) => sites.extend(site),
-            Err(error) if error.is_resource_missing() => {},
             Err(error) => notes.push(describe_unreadable_site(namespace, &name, &error)),
         }
     }

@@ -88,8 +88,8 @@ impl Snapshot {
     }
 
     /// Whether the user could read each resource that lease-apiserver serves.
-    pub(super) fn lease_parts(&self) -> Vec<(&'static str, &Access)> {
-        let mut parts = vec![
+    pub(super) fn lease_parts(&self) -> [(&'static str, &Access); 7] {
+        [
             ("leasedemands", &self.demands.access),
             ("proxyendpoints", &self.endpoints.access),
             ("proxymetrics", &self.metrics.access),
@@ -97,9 +97,7 @@ impl Snapshot {
             ("proxysites", &self.sites.access),
             ("proxyusages", &self.today.leased.access),
             ("proxyleases", &self.pending.access),
-        ];
-        parts.retain(|(_, access)| **access != Access::NotServed);
-        parts
+        ]
     }
 }
 
@@ -160,7 +158,7 @@ impl Cluster {
             endpoints: Source::all(),
             metrics: Source::all(),
             cooldowns: Source::all(),
-            sites: Source::optional(),
+            sites: Source::all(),
             pending: Source::all().with_fields(|_| "status.phase=Pending".to_owned()),
             leases: Source::all(),
             api_service: Cached::new(),

@@ -177,7 +177,7 @@ fn outage_message(resources: &[(&str, &Access)]) -> Option<String> {
     }
     resources.iter().find_map(|(_, access)| match access {
         Access::Unavailable { message } => Some(message.clone()),
-        Access::Read { .. } | Access::Forbidden { .. } | Access::NotServed => None,
+        Access::Read { .. } | Access::Forbidden { .. } => None,
     })
 }
 

@@ -84,7 +84,7 @@ pub(super) fn problems(sites: &[ProxySite]) -> Vec<Problem> {
         let title = format!("Leases escape the ceilings of {}", count(more, "more site"));
         let cause = "Their holders keep no pace.";
         Problem::new(Level::Warn, title, cause)
-            .remedy("Upgrade their clients, or switch their pacing on")
+            .remedy("Switch their pacing on, or use a client that keeps the pace")
             .view("rates", "unpaced")
     })
 }

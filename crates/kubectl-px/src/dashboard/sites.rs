@@ -85,7 +85,7 @@ pub(super) fn rows(proxies: &[ProxyRow]) -> Vec<SiteRow> {
 
 /// Returns the cards for sites for which more than half of a pool is in cooldown, unless the site's
 /// summary already reports the bans. A summary may not if the crawl has ended, has a worse problem
-/// or belongs to another namespace, or if the server is too old. `rows` has the worst first.
+/// or belongs to another namespace. `rows` has the worst first.
 pub(super) fn problems(
     rows: &[SiteRow],
     summaries: &[SiteSummary],

@@ -54,8 +54,6 @@ pub(super) enum Access {
     Unavailable {
         message: String,
     },
-    /// The server is older than the resource, which is no fault.
-    NotServed,
 }
 
 impl Access {
@@ -116,8 +114,6 @@ impl<T> Cached<T> {
 pub(super) struct Source<K> {
     /// Returns the field selector for a list at this time.
     fields: Option<fn(Timestamp) -> String>,
-    /// Whether it is normal that an older server does not have the resource.
-    is_optional: bool,
     last: Cached<Part<K>>,
     /// Until this time, only the user's namespace is listed, because a list of all namespaces was
     /// forbidden.
@@ -131,21 +127,12 @@ where
         + Debug
         + DeserializeOwned,
 {
-    /// Creates the source of all objects of a resource that every server has.
+    /// Creates the source of all objects of the resource.
     pub(super) fn all() -> Self {
         Self {
             fields: None,
-            is_optional: false,
             last: Cached::new(),
             all_forbidden_until: Cell::default(),
-        }
-    }
-
-    /// Creates the source of a resource that older servers do not have.
-    pub(super) fn optional() -> Self {
-        Self {
-            is_optional: true,
-            ..Self::all()
         }
     }
 
@@ -163,11 +150,7 @@ where
     pub(super) async fn get(&self, reader: &Reader) -> Rc<Part<K>> {
         let read = Box::pin(async {
             self.read(reader).await.unwrap_or_else(|error| Part {
-                access: if self.is_optional && error.is_resource_missing() {
-                    Access::NotServed
-                } else {
-                    Access::of_error(&error)
-                },
+                access: Access::of_error(&error),
                 objects: Vec::new(),
                 unreadable: Vec::new(),
             })

@@ -326,15 +326,6 @@ fn a_limit_is_no_problem_unless_leases_escape_a_ceiling() {
 }
 
 #[test]
-fn a_server_without_proxysites_is_no_problem() {
-    let mut snapshot = fleet();
-    snapshot.sites = unread(&Access::NotServed);
-    let page = page(&snapshot);
-    assert_eq!(page["problems"], json!([]));
-    assert_eq!(page["access"].get("proxysites"), None);
-}
-
-#[test]
 fn a_steady_crawl_gives_a_steady_line_that_survives_an_empty_list() {
     let time = |second| at(0) + SignedDuration::from_secs(second);
     let mut snapshot = fleet();
@@ -431,7 +422,7 @@ fn an_outage_is_told_once_and_names_what_is_down() {
     snapshot.demands = unread(&down);
     snapshot.endpoints = unread(&down);
     snapshot.cooldowns = unread(&down);
-    snapshot.sites = unread(&Access::NotServed);
+    snapshot.sites = unread(&down);
     snapshot.today.leased = unread(&down);
     snapshot.pending = unread(&Access::Forbidden {
         message: String::new(),

@@ -37,15 +37,15 @@ impl Days {
 impl Usage {
     pub(super) fn of_today() -> Self {
         Self {
-            leased: Source::optional().with_fields(today_selector),
-            owned: Source::optional().with_fields(today_selector),
+            leased: Source::all().with_fields(today_selector),
+            owned: Source::all().with_fields(today_selector),
         }
     }
 
     pub(super) fn of_all_days() -> Self {
         Self {
-            leased: Source::optional().read_seldom(),
-            owned: Source::optional().read_seldom(),
+            leased: Source::all().read_seldom(),
+            owned: Source::all().read_seldom(),
         }
     }
 

@@ -118,7 +118,7 @@ pub(super) async fn check_orphans(admin_api: &AdminApi) -> Vec<Finding> {
     match admin_api.get("/orphans").await {
         Ok(view) => describe_orphans(&view),
         Err(error) => vec![failed_search(&format!(
-            "the operator does not answer, or is older than this plugin: {error}"
+            "the operator does not answer: {error}"
         ))],
     }
 }

@@ -15,7 +15,7 @@ pub(crate) async fn read(session: &Session) -> Vec<Finding> {
     let api: Api<LeaseAdmission> = Api::all(session.client.clone());
     let why = match api.get(NAME).await {
         Ok(admission) => return findings_of(admission),
-        // lease-apiserver is too old for this resource, or it is down, which another check reports.
+        // lease-apiserver is not installed, or it is down, which another check reports.
         Err(kube::Error::Api(status)) if matches!(status.code, 404 | 503) => return Vec::new(),
         Err(kube::Error::Api(status)) if status.code == 403 => {
             return vec![not_allowed(SUBJECT, "get leaseadmissions")];
@@ -44,7 +44,7 @@ fn findings_of(admission: LeaseAdmission) -> Vec<Finding> {
         } else {
             Finding::new(Level::Note, SUBJECT, format!("not enforced, and {why}"))
         };
-        return vec![finding.remedy("upgrade the roles of lease-apiserver, see docs/operate/upgrade.md. If the message names an object, correct that object")];
+        return vec![finding.remedy("check that lease-apiserver has the roles that come with it in the chart or the manifests. If the message names an object, correct that object")];
     }
     let names = status
         .checks
@@ -121,11 +121,9 @@ fn refuses(check: &AdmissionCheck) -> bool {
     check.impact == Some(AdmissionImpact::Refuses)
 }
 
-/// Whether a problem of the check can refuse any lease. An older lease-apiserver does not report the impact.
+/// Whether a problem of the check can refuse any lease.
 fn may_refuse(check: &AdmissionCheck) -> bool {
-    check.problem.is_some()
-        && !check.ignores_failures
-        && check.impact != Some(AdmissionImpact::NoRefusal)
+    refuses(check) || check.impact == Some(AdmissionImpact::MayRefuse)
 }
 
 #[cfg(test)]
@@ -151,7 +149,8 @@ mod tests {
 
     #[test]
     fn a_failure_that_is_ignored_is_shown() {
-        let check = json!({"kind": "webhook", "name": "a/b", "ignoresFailures": true, "problem": "timeout"});
+        let check = json!({"kind": "webhook", "name": "a/b", "ignoresFailures": true, "problem": "timeout",
+            "impact": "NoRefusal"});
         let failure = "webhook a/b fails, and has the failurePolicy Ignore: timeout";
         assert_eq!(
             findings(true, &json!({"checks": [check]})),

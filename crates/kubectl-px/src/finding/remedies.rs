@@ -58,7 +58,7 @@ pub(crate) fn open_remedy(proxy: &Proxy) -> &'static str {
 /// The remedy for a reason of `LoginsOutdated=True`.
 pub(crate) fn logins_remedy(reason: &str) -> &'static str {
     if reason == c::REASON_LEASE_API_UNAVAILABLE {
-        "check that lease-apiserver runs and has version 0.7.0 or newer, and that the operator may list proxyendpoints"
+        "check that lease-apiserver runs, and that the operator may list proxyendpoints"
     } else if reason == c::REASON_LIST_NOT_ACCEPTED {
         "if the machine cannot save the list, free space on its disk, or replace it and lose its address. If it has another key, repeat \
          `lease-logins.py install` with the key in the Secret of spec.auth. Otherwise check that its service lease-logins runs"

@@ -101,7 +101,10 @@ impl List {
         } else {
             session.api()
         };
-        let params = ListParams::default();
+        let params = ListParams {
+            field_selector: self.holder.as_deref().map(holder_selector),
+            ..ListParams::default()
+        };
         let list = session.request_for(PLURAL, "list", async || api.list(&params).await);
         let mut leases = Listing::of(list.await?).skip_unreadable();
         if let Some(pool) = pool {
@@ -114,17 +117,6 @@ impl List {
         }
         if self.domain.is_some() {
             leases.retain(|lease| domain_of(lease) == self.domain);
-        }
-        // The holder is filtered here, because a server before 0.7.0 would refuse a field selector
-        // for it.
-        if let Some(wanted) = &self.holder {
-            leases.retain(|lease| {
-                let holder = lease
-                    .status
-                    .as_ref()
-                    .and_then(|status| status.holder.as_ref());
-                holder.is_some_and(|holder| holder.username == *wanted)
-            });
         }
         Ok(leases)
     }
@@ -152,6 +144,16 @@ impl List {
         }
         Ok(())
     }
+}
+
+/// The field selector for the leases of a user. Its name may have the separators of a selector, as
+/// in `CN=jane,O=shop`.
+fn holder_selector(username: &str) -> String {
+    let escaped = username
+        .replace('\\', r"\\")
+        .replace(',', r"\,")
+        .replace('=', r"\=");
+    format!("status.holder.username={escaped}")
 }
 
 fn full_name(pool: &PoolRef, default_namespace: &str) -> String {
@@ -216,5 +218,14 @@ mod tests {
             let text = render(&[serde_json::from_value(lease).unwrap()], false);
             assert!(text.contains(cell), "{text}");
         }
+    }
+
+    /// The escapes are those of `EscapeValue` in `k8s.io/apimachinery/pkg/fields`.
+    #[test]
+    fn the_name_of_a_holder_stays_one_value_of_the_selector() {
+        assert_eq!(
+            holder_selector(r"CN=shop\jane,O=a"),
+            r"status.holder.username=CN\=shop\\jane\,O\=a"
+        );
     }
 }

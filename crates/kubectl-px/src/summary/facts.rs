@@ -222,7 +222,7 @@ pub(crate) fn escaped_ceiling(site: &ProxySite) -> Option<Finding> {
     let namespace = site.namespace().unwrap_or_default();
     let name = site.name_any();
     let message = format!("{namespace}/{name} has a ceiling, but {phrase}");
-    let remedy = "these are browsers, or leases that lack spec.keepsPace. Upgrade the clients of those, or switch their pacing \
-                  on. Clients of the forwarder must report each HTTPS response, see docs/reference/protocol.md";
+    let remedy = "these are browsers, or leases that lack spec.keepsPace. Switch the pacing of their clients on, or use ones that \
+                  keep the pace. Clients of the forwarder must report each HTTPS response, see docs/reference/protocol.md";
     Some(Finding::new(Level::Warn, "sites", message).remedy(remedy))
 }

@@ -164,8 +164,8 @@ impl<'a> Sources<'a> {
     }
 }
 
-/// Estimates the activity from a `ProxySite`. That is needed for the crawl of a tenant, and for any
-/// crawl on a server before 0.5.0.
+/// Estimates the activity from a `ProxySite`. That is needed if the crawler's `ProxyUsage` was not
+/// read, as for the crawl of a tenant.
 fn estimate(status: &ProxySiteStatus) -> SiteActivity {
     let rate = status.requests_per_second.0;
     let refused_share = status.refused_percent / 100.0;

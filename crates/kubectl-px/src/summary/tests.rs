@@ -14,7 +14,7 @@ pub(crate) fn site(namespace: &str, spec: &Value, status: &Value) -> ProxySite {
 }
 
 /// Today's usage of namespace `n`, in which example.com has cost 0.5. `changes` alter the activity of a healthy crawl, and
-/// null stands for a server that has none.
+/// null leaves the activity out.
 pub(crate) fn usage(changes: &Value) -> ProxyUsage {
     let mut activity = json!({"site": "example.com", "poolNamespace": "fleet", "pool": "eu", "pagesPerSecond": 6.5,
         "secondsSincePage": 1, "leases": 20, "proxies": 20, "workingProxies": 20});
@@ -229,15 +229,19 @@ fn a_blocked_site_is_a_warning_only_while_a_lease_wants_it() {
 }
 
 #[test]
-fn an_old_server_gives_the_speed_only_for_a_site_that_has_an_object() {
-    // An old server has no activity, so the speed is estimated from the ProxySite if there is one.
-    // 10 requests a second, of which 2% are refused, are 9.8 pages.
-    let unknown = summary(&Value::Null, &Value::Null);
+fn the_owner_of_a_pool_knows_the_speed_of_a_tenant_only_from_a_proxysite() {
+    // The owner's PoolUsage has the tenant's cost, but no activity.
+    let owned = json!({"metadata": {"namespace": "fleet"}, "spec": {"day": "1970-01-01"},
+        "status": usage(&Value::Null).status});
+    let owned: [PoolUsage; 1] = [from_value(owned).unwrap()];
+    let unknown = summarize(&[], &owned, &[], NOW).sites.remove(0);
     assert_eq!(unknown.state, State::Unknown);
     assert_eq!(unknown.pages_per_second, None);
     assert_eq!(unknown.cost_today, Some(0.5));
+    // 10 requests a second, of which 2% are refused, are 9.8 pages.
     let status = json!({"leases": 2, "requestsPerSecond": 10, "refusedPercent": 2, "successes": 9, "limitedBy": "SitePerExit"});
-    let limited = summary(&Value::Null, &status);
+    let sites = [site("fleet", &json!({}), &status)];
+    let limited = summarize(&[], &owned, &sites, NOW).sites.remove(0);
     assert_eq!(limited.state, State::AtSiteLimit);
     assert_eq!(limited.pages_per_second, Some(9.8));
     assert_eq!(limited.exits, None);

@@ -89,7 +89,7 @@ impl Evidence<'_> {
             ),
             State::Healthy => self.explain_health(),
             State::Unknown => format!(
-                "The speed of the crawl of {site} is unknown, because that needs lease-apiserver 0.5.0 and the permission to list proxyusages in the crawler's namespace."
+                "The speed of the crawl of {site} is unknown, because only the proxyusages of the crawler's namespace show it, so ask in that namespace as a user who may list them."
             ),
             State::Idle => format!(
                 "No crawler of namespace {namespace} has reported a request to {site} in the last minute."

@@ -85,8 +85,7 @@ impl Top {
         Ok(sites)
     }
 
-    /// Lists a resource in the session's namespace, or in all with `-A`. The list is empty if the
-    /// server is older than the resource.
+    /// Lists a resource in the session's namespace, or in all with `-A`.
     async fn list<K>(&self, session: &Session, params: &ListParams) -> Result<Vec<K>, Error>
     where
         K: Resource<Scope = NamespaceResourceScope, DynamicType = ()>
@@ -100,13 +99,8 @@ impl Top {
             session.api()
         };
         let plural = K::plural(&());
-        match session
-            .request_for(&plural, "list", async || api.list(params).await)
-            .await
-        {
-            Err(error) if error.is_resource_missing() => Ok(Vec::new()),
-            list => Ok(Listing::of(list?).skip_unreadable()),
-        }
+        let list = session.request_for(&plural, "list", async || api.list(params).await);
+        Ok(Listing::of(list.await?).skip_unreadable())
     }
 }
 

@@ -113,13 +113,7 @@ impl Top {
         let owner = pool
             .and_then(|pool| pool.namespace.as_deref())
             .unwrap_or(&session.namespace);
-        let (leased, owned) = match Box::pin(self.read_days(&session, owner)).await {
-            Err(error) if error.is_resource_missing() => {
-                let text = "the server has no daily sums: install lease-apiserver 0.4.0 or newer";
-                return Err(Error::Usage(text.to_owned()));
-            },
-            read => read?,
-        };
+        let (leased, owned) = Box::pin(self.read_days(&session, owner)).await?;
         let mut rows = rows_since(&leased, &owned, since);
         rows.retain(|(_, row)| {
             let is_from_pool = |pool: &PoolRef| {

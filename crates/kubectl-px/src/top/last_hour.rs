@@ -17,7 +17,7 @@ use crate::session::Session;
 use crate::terminal::{print, print_to_stderr, print_warning};
 
 /// The columns that follow the proxy or the site in each row. Some numbers appear twice, because a
-/// table has the same order as the daily sums, whereas CSV keeps that of earlier releases.
+/// table has the same order as the daily sums, whereas scripts rely on the positions in CSV.
 /// [`cells`] fills them in this order.
 const RESULTS: [Column; 11] = [
     Column::new("PAGES", "ok"),
@@ -78,9 +78,9 @@ impl Top {
         let session = self.kube.session().await?;
         match Box::pin(self.crawls(&session, pool)).await {
             Ok(crawls) => print(&crawls::render_running(crawls)),
-            // Older roles may allow only the table of proxies.
+            // A role may allow only the table of proxies.
             Err(error) if error.is_forbidden() => Ok(()),
-            Err(error) if error.is_outage() => Err(error),
+            Err(error) if error.is_outage() || error.is_resource_missing() => Err(error),
             Err(error) => {
                 print_warning(&format!("the state of the crawls is unknown: {error}"));
                 Ok(())

@@ -26,10 +26,7 @@ export function overview(data, histories) {
 const runningCrawls = (data) => data.summary.sites.filter((row) => row.level !== "idle");
 
 /** Whether the sums can be trusted. Without any site, a zero is true only if the user could read the usage. */
-function areSumsKnown({ summary, access }) {
-  if (summary.sites.length > 0) return true;
-  return Boolean(access.proxyusages) && isRead(access.proxyusages);
-}
+const areSumsKnown = ({ summary, access }) => summary.sites.length > 0 || isRead(access.proxyusages);
 
 /** Whether proxies are in use although no crawl is running, because leases without a site are in no summary. */
 function hasOnlyLeasesWithoutSite(data) {
@@ -161,9 +158,8 @@ function updateProgress({ update: { updated, isHalted, message }, desired }) {
 }
 
 /** Draws a badge for each reason why leases of a pool have no proxy. The argument is the pool's LeaseDemand. */
-function unserved({ forScaling, needOwnExit = 0, fitNoProxy = 0, atSiteLimit = 0, spare = 0, ...topLevel }) {
-  // Servers before version 0.3.0 have these numbers at the top level.
-  const { waiting, denied, deniedInCooldown } = forScaling ?? topLevel;
+function unserved({ forScaling, needOwnExit = 0, fitNoProxy = 0, atSiteLimit = 0, spare = 0 }) {
+  const { waiting, denied, deniedInCooldown } = forScaling;
   // A spare lease waits only to make a crawl faster that already has exits.
   const groups = [
     { leases: waiting - spare, text: "waiting" },
@@ -210,11 +206,9 @@ function pools(data) {
     if (!cost) return h("span.muted", { title: "Set placements[].pricePerHour in the pool" }, "no price");
     return [cost.amount, cost.isPartial && note("some have no price")];
   };
-  // An older server has no daily sums, and an owner may see the cost without the permission for proxyusages.
-  const traffic = ({ trafficCostToday: cost, namespace }) => {
-    if (!proxyusages) return none();
-    return cost > 0 || covers(proxyusages, namespace) ? money(cost) : missing(proxyusages, namespace);
-  };
+  // An owner may see the cost without the permission for proxyusages.
+  const traffic = ({ trafficCostToday: cost, namespace }) =>
+    cost > 0 || covers(proxyusages, namespace) ? money(cost) : missing(proxyusages, namespace);
   const columns = [
     { title: "Pool", kind: "name", cell: (pool) => link("proxies", fullName(pool), fullName(pool)) },
     { title: "Ready proxies", cell: members },

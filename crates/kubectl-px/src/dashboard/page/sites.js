@@ -93,7 +93,7 @@ export function sites(data, histories) {
   const all = allRows(data);
   const rows = matching(data);
   const failed = notices(data, "proxyusages", "proxysites");
-  if (!all.length) return card("Sites", failed, empty("Crawlers have reported no requests today", data.access.proxyusages ?? data.access.proxymetrics));
+  if (!all.length) return card("Sites", failed, empty("Crawlers have reported no requests today", data.access.proxyusages));
   // If only one site matches, it is open unless the URL says otherwise.
   const open = route().params.open ?? (rows.length === 1 && siteKey(rows[0]));
   const shownColumns = columns(data, histories, open);

@@ -38,7 +38,6 @@ function daily({ dates: kept, days }) {
 export function usage(data, sums) {
   if (!sums) return card("Usage", h("p.empty", "Reading the daily sums …"));
   const { access, days, rows, maxRows } = sums;
-  if (access.state === "notServed") return card("Usage", h("p.empty", "Upgrade lease-apiserver to see the daily sums."));
   const notice = !isRead(access) && refusal("proxyusages", access);
   if (!days.length) return card("Usage", notice, empty("Crawlers have reported no requests", access));
   const names = (row) => [row.site, row.pool, row.namespace];

@@ -1,8 +1,7 @@
 // What several views share: links, formats, tables, and the words for data that is missing.
 //
 // A "tone" is the CSS class for a colour, such as good, warn or bad. An "access" says whether the user could read a
-// resource: its `state` is read, forbidden, unavailable or notServed, and `only` names the one namespace that was
-// allowed.
+// resource: its `state` is read, forbidden or unavailable, and `only` names the one namespace that was allowed.
 
 import { h } from "./dom.js";
 
@@ -128,9 +127,9 @@ export function refusal(what, access) {
   return h(`p.notice.${access.state}`, h("strong", `${what}: ${access.state}.`), " ", access.message);
 }
 
-/** A notice for each of these resources that could not be read. An older server does not have all of them. */
+/** A notice for each of these resources that could not be read. */
 export function notices(data, ...resources) {
-  const failed = resources.filter((resource) => data.access[resource] && !isRead(data.access[resource]));
+  const failed = resources.filter((resource) => !isRead(data.access[resource]));
   return h("div", failed.map((resource) => refusal(resource, data.access[resource])));
 }
 

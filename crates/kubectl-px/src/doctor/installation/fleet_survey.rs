@@ -34,8 +34,8 @@ pub(super) async fn examine_fleet(
     };
     let listed_proxies = lister.list::<Proxy>().await;
     let listed_pools = lister.list::<ProxyPool>().await;
-    // Errors of these two lists are ignored. An older server has no ProxySites, and the finding
-    // "store" already reports a server that fails.
+    // Errors of these two lists are ignored. The user need not be allowed to read them, and the
+    // finding "store" already reports a server that fails.
     let endpoints = lister.list::<ProxyEndpoint>().await.ok();
     let sites = lister.list::<ProxySite>().await.unwrap_or_default();
     let mut findings = lister.findings;
