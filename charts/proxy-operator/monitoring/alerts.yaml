@@ -68,13 +68,10 @@ groups:
       summary: The serving certificate of lease-apiserver expires in {{ $value | humanizeDuration }}.
       runbook_url: docs/operate/runbook.md#leaseapicertificateexpiring
   - alert: ProxyPoolExhausted
-    # A spare lease belongs to a crawler that has exits. Servers before 0.4.0 lack that series.
+    # A spare lease belongs to a crawler that has exits.
     expr: |
-      (
-        sum by (namespace, pool) (max by (namespace, pool, state) (lease_apiserver_pool_scaling_leases{state=~"waiting|denied"}))
-          - max by (namespace, pool) (lease_apiserver_pool_spare_leases)
-        or sum by (namespace, pool) (max by (namespace, pool, state) (lease_apiserver_pool_scaling_leases{state=~"waiting|denied"}))
-      ) > 0
+      sum by (namespace, pool) (max by (namespace, pool, state) (lease_apiserver_pool_scaling_leases{state=~"waiting|denied"}))
+        - max by (namespace, pool) (lease_apiserver_pool_spare_leases) > 0
     for: 15m
     labels: {severity: warning}
     annotations:

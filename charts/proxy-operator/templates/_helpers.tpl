@@ -1,8 +1,8 @@
 {{- /*
 A parent chart shares the names of templates with its subcharts, hence the prefix.
 
-`helm upgrade --reuse-values` renders with the values.yaml of the installed version. So a value that 0.1.0 lacks may be
-absent, and its default belongs in a template.
+`helm upgrade --reuse-values` renders with the values.yaml of the installed version. So a value that was added later may be
+absent for good, and its default belongs in a template.
 
 No value is called just `securityContext`, which means the pod in some charts and the container in others. The names of objects
 do not depend on the Helm release, because a cluster can have only one APIService for leases anyway.

@@ -134,6 +134,9 @@ tests:
   - {series: 'lease_apiserver_pool_scaling_leases{namespace="a", pool="small", state="denied"}', values: 0x9 2x10}
   - {series: 'lease_apiserver_pool_scaling_leases{namespace="a", pool="full", state="active"}', values: 50x20}
   - {series: 'lease_apiserver_pool_scaling_leases{namespace="a", pool="burst", state="waiting"}', values: 9x9 0x10}
+  - {series: 'lease_apiserver_pool_spare_leases{namespace="a", pool="small"}', values: 0x20}
+  - {series: 'lease_apiserver_pool_spare_leases{namespace="a", pool="full"}', values: 0x20}
+  - {series: 'lease_apiserver_pool_spare_leases{namespace="a", pool="burst"}', values: 0x20}
   promql_expr_test:
   - {expr: *firing, eval_time: 10m, exp_samples: []}
   - expr: *firing
