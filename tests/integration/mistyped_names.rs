@@ -80,11 +80,10 @@ async fn a_name_that_does_not_exist_is_an_error() {
         }
         let line = command.replace("POOL", "--pool mistpyed/eu");
         check(&line, FAILS, "The cluster has these namespaces: ");
-        let line = command.replace("POOL", "--pool a/eu --pool-namespace b");
-        check(&line, FAILS, "name different pools");
     }
     for (command, expected) in [
         ("px why ue", POOLS),
+        ("px why a/eu --pool b/eu", "name different pools"),
         ("px resume ue", POOLS),
         ("px resume --proxy a", "Namespace mistyped has no proxies."),
         ("px drain a", "Namespace mistyped has no proxies."),

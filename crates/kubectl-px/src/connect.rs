@@ -61,7 +61,7 @@ pub(crate) struct Connect {
     session: Option<String>,
 
     /// Site of clients that name none. All hosts use the lease for this site.
-    #[arg(long, alias = "target", env = "PX_SITE", value_name = "HOST")]
+    #[arg(long, env = "PX_SITE", value_name = "HOST")]
     site: Option<String>,
 
     /// Loopback address for clients that send a user name. Port 0 chooses a free one.

@@ -28,7 +28,7 @@ pub(crate) struct Cool {
     selection: Selection,
 
     /// Site, as a host name or URL. Default: all sites.
-    #[arg(long = "site", alias = "target", value_name = "HOST", value_parser = check_site)]
+    #[arg(long = "site", value_name = "HOST", value_parser = check_site)]
     target: Option<String>,
 
     /// How long the cooldown lasts, for example 30m or 12h.
@@ -45,7 +45,7 @@ pub(crate) struct Forgive {
     selection: Selection,
 
     /// Site, as a host name or URL. Default: every site for which the exits are in cooldown.
-    #[arg(long = "site", alias = "target", value_name = "HOST", value_parser = check_site)]
+    #[arg(long = "site", value_name = "HOST", value_parser = check_site)]
     target: Option<String>,
 
     #[command(flatten)]

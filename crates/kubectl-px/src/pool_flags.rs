@@ -2,7 +2,6 @@
 
 use crawl_api::lease::PoolRef;
 use runtime_kit::names::{dns_label_errors, subdomain_errors};
-use runtime_kit::shell;
 
 use crate::error::Error;
 use crate::session::{KubeFlags, Session};
@@ -12,10 +11,6 @@ pub(crate) struct PoolFlags {
     /// Pool to lease from, as NAME or NAMESPACE/NAME.
     #[arg(long, value_name = "POOL")]
     pool: Option<String>,
-
-    /// An older way to write --pool NAMESPACE/NAME.
-    #[arg(long, value_name = "NAME", hide = true)]
-    pool_namespace: Option<String>,
 }
 
 impl PoolFlags {
@@ -28,43 +23,24 @@ impl PoolFlags {
         self.resolve_with(None)
     }
 
-    /// Returns the pool that the flags and the command's `argument` name. Fails if they contradict
+    /// Returns the pool that `--pool` or the command's `argument` names. Fails if they contradict
     /// each other.
     pub(crate) fn resolve_with(&self, argument: Option<&str>) -> Result<Option<PoolRef>, Error> {
-        // A pool can be named in up to three ways. Collect each as the user wrote it, and as
-        // parsed.
-        let mut spellings = Vec::new();
-        let mut pools = Vec::new();
-        for (flag, text) in [("", argument), ("--pool ", self.text())] {
-            if let Some(text) = text {
-                spellings.push(format!("{flag}{text}"));
-                pools.push(parse_pool(text)?);
-            }
-        }
-        if let Some(namespace) = &self.pool_namespace {
-            let Some(PoolRef { name, .. }) = pools.first() else {
-                return Err(Error::Usage(format!(
-                    "--pool-namespace needs a pool: write --pool {}/NAME",
-                    shell::word(namespace)
-                )));
-            };
-            spellings.push(format!("--pool-namespace {namespace}"));
-            pools.push(parse_pool(&format!("{namespace}/{name}"))?);
-        }
-        // Prefer a spelling that has a namespace. All others must agree with it.
-        let Some(pool) = pools.iter().max_by_key(|pool| pool.namespace.is_some()) else {
-            return Ok(None);
+        let (Some(argument), Some(flag)) = (argument, self.text()) else {
+            return argument.or(self.text()).map(parse_pool).transpose();
         };
-        let agrees = |other: &PoolRef| {
-            other.name == pool.name && (other.namespace.is_none() || other == pool)
-        };
-        if !pools.iter().all(agrees) {
+        let first = parse_pool(argument)?;
+        let second = parse_pool(flag)?;
+        let has_two_namespaces = first.namespace.is_some() && second.namespace.is_some();
+        if first.name != second.name || (has_two_namespaces && first != second) {
             return Err(Error::Usage(format!(
-                "{} name different pools: write only --pool NAME or --pool NAMESPACE/NAME",
-                spellings.join(" and ")
+                "{argument} and --pool {flag} name different pools: write only --pool NAME or --pool NAMESPACE/NAME"
             )));
         }
-        Ok(Some(pool.clone()))
+        Ok(Some(PoolRef {
+            name: first.name,
+            namespace: first.namespace.or(second.namespace),
+        }))
     }
 }
 
@@ -129,10 +105,8 @@ mod tests {
         for line in [
             "--pool fleet/eu",
             "fleet/eu",
-            "--pool eu --pool-namespace fleet",
-            "eu --pool-namespace fleet",
             "fleet/eu --pool eu",
-            "eu --pool fleet/eu --pool-namespace fleet",
+            "eu --pool fleet/eu",
         ] {
             let expected = forwarder::parse_pool("fleet/eu").ok();
             assert_eq!(resolve(line).expect(line), expected, "{line}");
@@ -146,14 +120,12 @@ mod tests {
         for (line, problem) in [
             ("eu --pool us", "eu and --pool us name different pools"),
             ("a/eu --pool b/eu", "different pools"),
-            ("--pool a/eu --pool-namespace b", "different pools"),
-            ("--pool-namespace fleet", "write --pool fleet/NAME"),
             ("--pool=", "must be NAME or NAMESPACE/NAME"),
             ("--pool EU", "in lower case"),
             ("--pool a/b/c", "must be NAME"),
             ("--pool ../eu", "must be NAME"),
             ("--pool eu,geo=us", "must be NAME"),
-            ("--pool eu --pool-namespace a.b", "must be NAME"),
+            ("--pool a.b/eu", "must be NAME"),
         ] {
             let error = resolve(line).expect_err(line).to_string();
             assert!(error.contains(problem), "{line}: {error}");

@@ -64,7 +64,7 @@ pub(crate) struct Top {
     pool: PoolFlags,
 
     /// Only the requests to this site, as a host name or URL.
-    #[arg(long = "site", alias = "target", value_name = "HOST", value_parser = target::registrable)]
+    #[arg(long = "site", value_name = "HOST", value_parser = target::registrable)]
     domain: Option<String>,
 
     #[command(flatten)]

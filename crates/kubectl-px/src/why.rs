@@ -40,7 +40,7 @@ pub(crate) struct Why {
     selector: Option<String>,
 
     /// Site that you want to crawl, as a host name or URL.
-    #[arg(long = "site", alias = "target", value_name = "HOST", value_parser = check_site)]
+    #[arg(long = "site", value_name = "HOST", value_parser = check_site)]
     target: Option<String>,
 
     /// Schemes of proxies that your client supports, separated by commas.

@@ -153,7 +153,7 @@ async fn a_cooldown_moves_new_connections_to_its_site_and_no_others() {
         let proxy = fleet.proxy_with(&open.exit).await.name_any();
         let target = shop.ip().to_string();
         fleet
-            .px(&["cool", &proxy, "--target", &target, "--for=1h"])
+            .px(&["cool", &proxy, "--site", &target, "--for=1h"])
             .await;
         forwarder.wait_for_other_exit(user, shop, &open.exit).await;
         assert!(open.works().await);

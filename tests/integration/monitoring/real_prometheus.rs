@@ -194,7 +194,7 @@ async fn a_stopped_server_counts_as_one_replacement(cloud: &FakeHetzner, prometh
 
 /// The leases `a` and `b` take both slots and keep them, and `c` is denied.
 async fn the_pool_is_too_small(env: &Environment, prometheus: &Prometheus, show_demand: &str) {
-    let lease = "kubectl create lease -n NAMESPACE --pool eu --target shop.example.com";
+    let lease = "kubectl create lease -n NAMESPACE --pool eu --site shop.example.com";
     let fill = format!("{lease} a --wait 1m; {lease} b --wait 1m; {lease} c --wait 0 || true");
     run(env, &fill).await;
     prometheus.wait_for_alert("ProxyPoolExhausted", POOL).await;

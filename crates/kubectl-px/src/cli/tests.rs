@@ -52,7 +52,7 @@ fn proxies_are_named_or_selected_and_not_both() {
         parse(&["cordon", "a", "--wait"]).is_err(),
         "there is nothing to wait for"
     );
-    let cool = ["cool", "a", "--target", "shop.example.com", "--for", "2h"];
+    let cool = ["cool", "a", "--site", "shop.example.com", "--for", "2h"];
     assert!(parse(&cool).is_ok());
     assert!(parse(&["cool", "a"]).is_err(), "without a duration");
     assert!(parse(&["forgive", "--pool", "eu"]).is_ok());
@@ -61,7 +61,7 @@ fn proxies_are_named_or_selected_and_not_both() {
     assert!(parse(&["resume", "--proxy", "eu-1"]).is_ok());
     assert!(parse(&["doctor"]).is_ok());
     assert!(parse(&["top", "--pool", "eu", "--by", "site"]).is_ok());
-    assert!(parse(&["why", "eu", "--target", "shop.example.com"]).is_ok());
+    assert!(parse(&["why", "eu", "--site", "shop.example.com"]).is_ok());
     assert!(parse(&["why"]).is_ok());
     assert!(parse(&["why", "eu", "-l", "geo=eu"]).is_err());
     assert!(parse(&["lease", "renew", "a", "b"]).is_ok());
@@ -129,7 +129,7 @@ fn commands_flags_values_and_names_are_completed() {
     assert_eq!(px(&["lease", "renew", ""]), "LEASE\n:4\n");
     assert_eq!(px(&["lease", "release", ""]), "LEASE\n:4\n");
     assert_eq!(px(&["lease", "list", "--pool", ""]), "POOL\n:4\n");
-    assert_eq!(px(&["why", "--target", ""]), "HOST\n:4\n");
+    assert_eq!(px(&["why", "--site", ""]), "HOST\n:4\n");
     assert!(px(&["v"]).starts_with("version\t"));
     assert_eq!(px(&["why", ""]), "POOL\n:4\n");
     assert_eq!(px(&["as", "why", ""]), "AUTOSCALER\n:4\n");
@@ -159,20 +159,13 @@ fn all_commands() -> Vec<Command> {
 }
 
 #[test]
-fn pool_and_site_are_written_the_same_way_everywhere() {
+fn a_command_that_takes_a_pool_as_an_argument_also_takes_the_flag() {
     for command in all_commands() {
         let name = command.get_name();
-        // Two spellings are the same flag if they lead to the same ID.
-        let id = |flag| completion::find_flag(&command, flag).map(Arg::get_id);
-        assert_eq!(id("--site"), id("--target"), "{name}");
-        assert_eq!(
-            id("--pool").is_some(),
-            id("--pool-namespace").is_some(),
-            "{name}"
-        );
+        let has_flag = completion::find_flag(&command, "--pool").is_some();
         let placeholders = command.get_positionals().filter_map(Arg::get_value_names);
         let takes_pool = placeholders.flatten().any(|text| text.contains("POOL"));
-        assert!(!takes_pool || id("--pool").is_some(), "{name}");
+        assert!(!takes_pool || has_flag, "{name}");
     }
 }
 

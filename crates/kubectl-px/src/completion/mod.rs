@@ -124,8 +124,7 @@ fn value_candidates(
 pub(crate) fn find_flag<'a>(command: &'a Command, word: &str) -> Option<&'a Arg> {
     let mut flags = command.get_arguments();
     if let Some(long) = word.strip_prefix("--") {
-        let is_alias = |flag: &Arg| flag.get_all_aliases().unwrap_or_default().contains(&long);
-        return flags.find(|flag| flag.get_long() == Some(long) || is_alias(flag));
+        return flags.find(|flag| flag.get_long() == Some(long));
     }
     let short = word.strip_prefix('-')?.chars().next_back()?;
     flags.find(|flag| flag.get_short() == Some(short))

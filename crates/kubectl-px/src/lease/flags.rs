@@ -27,7 +27,7 @@ pub(crate) struct LeaseFlags {
     selector: Option<LabelSelector>,
 
     /// Site that you crawl, as a host name or URL.
-    #[arg(long = "site", alias = "target", value_name = "HOST")]
+    #[arg(long = "site", value_name = "HOST")]
     target: Option<String>,
 
     /// Identity of your crawler, such as an account. The same session gets the same exit IP again.
@@ -181,10 +181,8 @@ mod tests {
         let flags = flags(&[
             "shop-0",
             "--pool",
-            "eu",
-            "--pool-namespace",
-            "fleet",
-            "--target",
+            "fleet/eu",
+            "--site",
             "shop.example.com",
             "--session",
             "account-7",
@@ -233,7 +231,7 @@ mod tests {
     fn contradicting_and_malformed_flags_are_refused() {
         for args in [
             &["--pool", "eu", "--selector", "geo=eu"][..],
-            &["--site", "a.example", "--target", "b.example"],
+            &["--site", "a.example", "--site", "b.example"],
             &["--ttl", "5s"],
             &["--wait", "never"],
             &["--scheme", "ftp"],

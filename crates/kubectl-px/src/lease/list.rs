@@ -39,7 +39,7 @@ pub(crate) struct List {
     pool: PoolFlags,
 
     /// Only the leases for this site, as a host name or URL.
-    #[arg(long = "site", alias = "target", value_name = "HOST", value_parser = target::registrable)]
+    #[arg(long = "site", value_name = "HOST", value_parser = target::registrable)]
     domain: Option<String>,
 
     /// Only the leases of this user, such as jane or system:serviceaccount:NAMESPACE:NAME.

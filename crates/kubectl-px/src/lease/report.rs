@@ -20,7 +20,7 @@ pub(crate) struct Report {
     result: ResultFlag,
 
     /// Site that answered, as a host name or URL. Default: the site of the lease.
-    #[arg(long = "site", alias = "target", value_name = "HOST")]
+    #[arg(long = "site", value_name = "HOST")]
     target: Option<String>,
 
     /// Status code of the answer.

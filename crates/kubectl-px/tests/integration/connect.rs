@@ -475,7 +475,7 @@ async fn hold_gives_its_command_a_forwarder_with_a_password() {
     let flags = [
         "--pool",
         "eu",
-        "--target",
+        "--site",
         "shop.example.com",
         "--forward",
         "--",

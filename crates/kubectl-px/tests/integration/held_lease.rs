@@ -141,7 +141,7 @@ async fn with_a_server_that_knows_no_pace_a_refusal_for_rate_replaces_the_exit()
 async fn a_lease_for_a_command_announces_no_pace() {
     // The plugin does not see the command's requests, so it cannot promise to throttle them.
     let fake = FakeLeaseApi::start(Behaviour::default()).await;
-    let held = finish(fake.hold(&["--target=shop.example.com", "--", "true"])).await;
+    let held = finish(fake.hold(&["--site=shop.example.com", "--", "true"])).await;
     assert_eq!(held.code, Some(0), "{held:?}");
     assert_eq!(
         fake.api.lock().creates[0].lease["spec"].get("keepsPace"),
