@@ -17,7 +17,7 @@ use crawl_api::pool::ProxyPool;
 use crawl_api::proxy::Proxy;
 use crawl_api::proxy_endpoint::ProxyEndpoint;
 use crawl_api::proxy_metrics::ProxyMetrics;
-use crawl_api::site::{self, ProxySite};
+use crawl_api::site::ProxySite;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Event;
 use runtime_kit::{Clock, SystemClock};
@@ -27,10 +27,10 @@ use url::form_urlencoded;
 use super::dry_runs::{DryRunResults, DryRuns};
 use super::history::History;
 use super::leases::{self, Question};
+use super::overview;
 use super::source::{Access, Cached, Part, Reader, Source};
 use super::trend::Trend;
 use super::usage::{Days, Usage};
-use super::{key, overview};
 use crate::doctor::{lease_groups, read_api_service, read_leader};
 use crate::error::Error;
 use crate::finding::remedies::denial_remedy;
@@ -191,15 +191,13 @@ impl Cluster {
         self.usage.read(&self.reader, days).await
     }
 
-    /// The traffic over time of the sites that the query names, each as `NAMESPACE/SITE` or by the UID of its `ProxySite`.
-    pub(super) async fn rates(&self, query: &str) -> Value {
-        let sites = self.sites.get(&self.reader).await;
+    /// The traffic over time of the sites that the query names, each as `NAMESPACE/SITE`.
+    pub(super) fn rates(&self, query: &str) -> Value {
         let trend = self.trend.borrow();
         let mut samples_by_site = BTreeMap::new();
-        for (requested, _) in form_urlencoded::parse(query.as_bytes()) {
-            let name = trend_name(&requested, &sites.objects);
-            let samples: Vec<_> = trend.sites.get(&name).into_iter().flatten().collect();
-            samples_by_site.insert(requested, samples);
+        for (name, _) in form_urlencoded::parse(query.as_bytes()) {
+            let samples: Vec<_> = trend.sites.get(&*name).into_iter().flatten().collect();
+            samples_by_site.insert(name, samples);
         }
         json!(samples_by_site)
     }
@@ -310,18 +308,6 @@ impl Cluster {
             leader,
         }
     }
-}
-
-/// Returns `NAMESPACE/SITE` for a site that a query has named in that way, or by its UID.
-fn trend_name(requested: &str, sites: &[ProxySite]) -> String {
-    let with_uid = sites
-        .iter()
-        .find(|site| site.metadata.uid.as_deref() == Some(requested));
-    let Some(object) = with_uid else {
-        return requested.to_owned();
-    };
-    let (namespace, name) = key(object);
-    format!("{namespace}/{}", site::domain_of(&name))
 }
 
 fn summarize_parts(today: &Days, sites: &Part<ProxySite>, now: Timestamp) -> Summaries {

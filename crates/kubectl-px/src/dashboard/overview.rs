@@ -19,7 +19,7 @@ pub(super) fn render(snapshot: &Snapshot, history: &History) -> Value {
     let summary = snapshot.summarize();
     let proxies = proxies::rows(snapshot);
     let sites = sites::rows(&proxies);
-    let rates = rates::rows(&snapshot.sites.objects, &summary.sites);
+    let rates: Vec<_> = snapshot.sites.objects.iter().map(rates::row).collect();
     let pools = pools::rows(snapshot, &proxies, &waiters, &sites);
     let access = snapshot
         .kubernetes_parts()

@@ -59,6 +59,7 @@ pub(super) struct Members {
     ready: i32,
     pub(super) desired: i32,
     /// Whether the members come from a list of proxies, so that the pool cannot be scaled.
+    #[serde(skip)]
     pub(super) listed: bool,
     machine_cost: Option<MachineCost>,
     /// How many members each zone has, without those that are surplus or being deleted.

@@ -57,6 +57,7 @@ pub(super) struct ProxyRow {
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 struct Health {
+    #[serde(skip)]
     phase: Phase,
     /// The condition that explains the phase.
     condition: Option<Condition>,
@@ -87,31 +88,16 @@ struct Slots {
     refusal: Option<String>,
 }
 
-/// Reported requests.
-#[derive(Debug, Default, Serialize)]
-pub(super) struct Requests {
-    #[serde(flatten)]
-    pub(super) totals: RequestTotals,
-    /// The percentage of requests that succeeded.
-    success: Option<i64>,
-}
-
-impl Requests {
-    pub(super) fn add(&mut self, more: RequestTotals) {
-        self.totals.add(more);
-        self.totals.refusals = self.totals.refused();
-        self.success = success_percent(self.totals);
-    }
-}
-
 /// How one site treats one exit. It is a cell in the page's grid of exits.
 #[derive(Debug, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct Cell {
     #[serde(flatten)]
-    pub(super) requests: Requests,
+    pub(super) totals: RequestTotals,
+    /// The percentage of requests that succeeded.
+    success: Option<i64>,
     /// The name of the last block page.
-    pub(super) block: Option<String>,
+    block: Option<String>,
     /// The status of the last refusal.
     refusal_status: Option<i32>,
     /// The cooldown that ends last. One for all namespaces takes precedence over one for a single
@@ -212,7 +198,8 @@ impl ProxyRow {
         for site in &status.sites {
             let name = site.target.as_deref().unwrap_or(OTHER_SITES);
             let cell = self.sites.entry(name.to_owned()).or_default();
-            cell.requests.add(site.requests);
+            cell.totals.add(site.requests);
+            cell.success = success_percent(cell.totals);
             cell.block.clone_from(&site.block);
             cell.refusal_status = site.refusal_status;
         }

@@ -127,7 +127,7 @@ impl Server {
         match path {
             "api/overview" => json(&self.cluster.overview().await),
             "api/leases" => json(&self.cluster.leases().await),
-            "api/rates" => json(&self.cluster.rates(query).await),
+            "api/rates" => json(&self.cluster.rates(query)),
             "api/usage" => json(&self.cluster.usage(query.parse().unwrap_or(0)).await),
             "api/why" => match Question::of_query(query) {
                 Ok(question) => json(&self.cluster.why(question).await),

@@ -12,32 +12,35 @@ use super::causes::{Family, Link, Role};
 use super::count;
 use super::leases::Question;
 use super::problems::{Problem, first_few};
-use super::proxies::{ALL_SITES, ProxyRow, Requests, time_left};
+use super::proxies::{ALL_SITES, ProxyRow, time_left};
 use crate::finding::{Level, Remedy, Scope};
 use crate::summary::{SiteSummary, State};
 use crate::top::OTHER_SITES;
 
 #[derive(Debug, Default, Serialize)]
-#[serde(rename_all = "camelCase")]
 pub(super) struct SiteRow {
     pub(super) site: String,
     pub(super) namespace: String,
     /// `None` for the proxies of the namespace that belong to no pool.
     pub(super) pool: Option<String>,
-    #[serde(flatten)]
-    requests: Requests,
-    /// How many exits have got each block page.
-    blocks: BTreeMap<String, i32>,
+    #[serde(skip)]
+    requests: i64,
     /// All exits of the pool.
+    #[serde(skip)]
     pub(super) exits: i32,
+    #[serde(skip)]
     pub(super) in_cooldown: i32,
     /// The number of exits whose cooldown follows a ban.
+    #[serde(skip)]
     banned_exits: i32,
     /// The number of exits whose cooldown follows a rate limit.
+    #[serde(skip)]
     rate_limited_exits: i32,
     /// When the first of the cooldowns ends.
+    #[serde(skip)]
     first_return: Option<Timestamp>,
     /// The other namespaces to which some of the cooldowns are limited.
+    #[serde(skip)]
     only_for: BTreeSet<String>,
     /// What the button "Why no proxy?" asks for this row.
     why: Option<Question>,
@@ -53,10 +56,7 @@ pub(super) fn rows(proxies: &[ProxyRow]) -> Vec<SiteRow> {
         *exits.entry(pool).or_default() += 1;
         for (site, cell) in &proxy.sites {
             let row = rows.entry((pool, site)).or_default();
-            row.requests.add(cell.requests.totals);
-            if let Some(block) = &cell.block {
-                *row.blocks.entry(block.clone()).or_default() += 1;
-            }
+            row.requests = row.requests.saturating_add(cell.totals.requests());
             let Some(cooldown) = &cell.cooldown else {
                 continue;
             };
@@ -79,7 +79,7 @@ pub(super) fn rows(proxies: &[ProxyRow]) -> Vec<SiteRow> {
             row
         })
         .collect();
-    rows.sort_by_key(|row| Reverse((row.in_cooldown, row.requests.totals.requests())));
+    rows.sort_by_key(|row| Reverse((row.in_cooldown, row.requests)));
     rows
 }
 

@@ -146,7 +146,7 @@ fn problems(snapshot: &Snapshot) -> Vec<String> {
         .collect()
 }
 
-/// Two of the four exits report a block page, which is counted but makes no card. A card appears once the server
+/// Two of the four exits report a block page, which is shown but makes no card. A card appears once the server
 /// lists the host as failing with that block.
 #[test]
 fn a_block_is_named_for_its_exits_and_is_a_problem_if_every_exit_gets_it() {
@@ -157,7 +157,6 @@ fn a_block_is_named_for_its_exits_and_is_a_problem_if_every_exit_gets_it() {
     snapshot.metrics =
         part(["eu-1", "eu-2"].map(|name| object(name, &json!({"proxyUID": "u"}), &status)));
     let page = page(&snapshot);
-    assert_eq!(page["sites"][0]["blocks"], json!({"aws-waf": 2}));
     assert_eq!(
         page["proxies"][0]["sites"]["shop.example"]["block"],
         "aws-waf"
@@ -341,7 +340,7 @@ fn a_steady_crawl_gives_a_steady_line_that_survives_an_empty_list() {
     }
     let line = |successes: f64| {
         json!([0, 6, 21].map(|second| {
-            json!({"time": time(second), "rate": successes + 1.0, "successes": successes, "refusals": 1.0})
+            json!({"time": time(second), "successes": successes, "refusals": 1.0})
         }))
     };
     trend.record(&fleet().summarize(), time(30));

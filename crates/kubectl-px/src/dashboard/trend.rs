@@ -20,8 +20,6 @@ const FORGET_AFTER: SignedDuration = SignedDuration::from_mins(10);
 #[derive(Debug, Serialize)]
 pub(super) struct Sample {
     time: Timestamp,
-    /// The successes and the refusals together.
-    rate: f64,
     successes: f64,
     refusals: f64,
 }
@@ -65,7 +63,6 @@ fn add_sample(samples: &mut Samples, time: Timestamp, pages: Option<f64>, refusa
     }
     samples.push_back(Sample {
         time,
-        rate: rounded(pages + refusals),
         successes: rounded(pages),
         refusals: rounded(refusals),
     });

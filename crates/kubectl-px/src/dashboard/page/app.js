@@ -26,11 +26,11 @@ const VIEWS = new Map([
   ["scalers", { title: "AutoScalers", render: scalers }],
   ["why", { title: "Why no proxy?", render: why, request: whyRequest }],
 ]);
-// These two addresses have no tab. They show the table of sites without the rest of the overview.
-const ONLY_SITES = ["sites", "rates"];
+
 function currentView() {
   const { view } = route();
-  if (ONLY_SITES.includes(view)) return { ...VIEWS.get("overview"), render: sites };
+  // This address has no tab. It shows the table of sites without the rest of the overview.
+  if (view === "sites") return { ...VIEWS.get("overview"), render: sites };
   return VIEWS.get(view) ?? VIEWS.get("overview");
 }
 

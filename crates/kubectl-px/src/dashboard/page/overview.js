@@ -11,7 +11,7 @@ const MAX_UNCHECKED_NOTICES = 3;
 /** The chart of the refused share has a scale of at least 20 %, so that a few refusals look small. */
 const FEW_REFUSALS = 0.2;
 // The text of a problem's button for each view that it can lead to.
-const DETAILS = { proxies: "Proxies", sites: "Details", rates: "Details", leases: "Leases", scalers: "AutoScaler" };
+const DETAILS = { proxies: "Proxies", sites: "Details", leases: "Leases", scalers: "AutoScaler" };
 
 /** Draws the view. `histories` is the response of `api/rates`, with the samples for the charts of the sites. */
 export function overview(data, histories) {
