@@ -418,8 +418,8 @@ def check_overview_leads_to_capped_site(page: Page, url: str) -> None:
 def check_chart_shows_the_crawl(page: Page, url: str) -> None:
     """The chart of capped.example has a rate other than 0, and so has the last sample of its data."""
     expect(page.get_by_role("img", name=re.compile(r"now (?!0 )[\d.]+ pages and 0 refusals"))).to_be_visible()
-    uid = administer("GET", "proxysites/capped.example")["metadata"]["uid"]
-    samples = requests.get(f"{url}api/rates?{uid}").json()[uid]
+    key = f"{namespace()}/capped.example"
+    samples = requests.get(f"{url}api/rates?{key}").json()[key]
     assert samples[-1]["successes"] > 0
 
 
@@ -432,7 +432,7 @@ def check_why_blames_the_ceiling(page: Page, url: str) -> None:
     """Checks both the view "Why no proxy?" and the command `kubectl px why`."""
     page.goto(f"{url}#why?namespace={namespace()}&pool=eu&site=capped.example")
     expect(row(page, "maxLeasesPerTarget leases")).to_contain_text("More proxies would not make this crawl faster")
-    why = subprocess.check_output(["kubectl", "px", "why", "eu", "--target", "www.capped.example"], text=True)
+    why = subprocess.check_output(["kubectl", "px", "why", "eu", "--site", "www.capped.example"], text=True)
     assert "The ceiling is 2 requests a second" in why
     assert "add proxies" not in why.lower()
 
@@ -565,7 +565,7 @@ def test_a_large_fleet_is_usable_by_keyboard(page, url, cleanup):
     change_responses(page, COPIES)
     page.set_viewport_size({"width": 390, "height": 800})
     # The table of sites has 20 rows a page, so its second page begins with copy-20.
-    page.goto(f"{url}#rates?page=2")
+    page.goto(f"{url}#sites?page=2")
     page.get_by_role("link", name="copy-20", exact=True).press("Enter")
     expect(site_row(page, "copy-20").get_by_role("heading", name="Exits")).to_be_visible()
     assert page.evaluate("document.documentElement.scrollWidth") == 390

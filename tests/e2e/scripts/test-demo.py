@@ -106,8 +106,9 @@ def check_dashboard(url: str) -> None:
 
     def read_complete_overview() -> object | None:
         with browser.open(f"{url}api/overview", timeout=DEADLINE_SECONDS) as response:
-            overview: dict[str, list[dict[str, object]]] = json.load(response)
-        has_ban = any(row["site"] == SITE and row["pool"] == "eu" and row["bannedExits"] for row in overview["sites"])
+            overview = json.load(response)
+        cells = [proxy["sites"].get(SITE) for proxy in overview["proxies"] if proxy["pool"] == "eu"]
+        has_ban = any(cell["cooldown"]["reason"] == "Banned" for cell in cells if cell and cell["cooldown"])
         # On a busy machine, the tutorial's short crawl may stay below the limit. Then only the demo's site has a rate.
         return overview if has_ban and overview["rates"] else None
 
