@@ -255,7 +255,7 @@ impl Simulation {
         let forecasts = self
             .forecasters
             .observe(&self.metric.scaler, &measured, now.wall);
-        let decision = scaling::evaluate_with_forecasts(
+        let decision = scaling::evaluate(
             policy,
             target,
             &[value.sample],

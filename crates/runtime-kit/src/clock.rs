@@ -114,12 +114,6 @@ impl SteppedClock {
         });
     }
 
-    /// Advances monotonic time only.
-    pub fn advance_monotonic(&self, by: Duration) {
-        self.time
-            .send_modify(|reading| reading.elapsed = reading.elapsed.saturating_add(by));
-    }
-
     /// Steps wall time only, in either direction, as NTP does.
     pub fn step_wall(&self, by: SignedDuration) {
         self.time
@@ -184,15 +178,6 @@ mod tests {
         clock.step_wall(SignedDuration::from_hours(-2));
         assert_eq!(clock.elapsed(), Duration::ZERO);
         assert_eq!(clock.now(), before - SignedDuration::from_hours(2));
-    }
-
-    #[test]
-    fn advance_monotonic_does_not_change_wall_time() {
-        let clock = SteppedClock::default();
-        let before = clock.now();
-        clock.advance_monotonic(Duration::from_secs(7));
-        assert_eq!(clock.elapsed(), Duration::from_secs(7));
-        assert_eq!(clock.now(), before);
     }
 
     #[test]

@@ -18,22 +18,12 @@ pub struct Target<'a> {
     pub replicas: u32,
 }
 
-/// Decides how many replicas the target should have. `samples` has one entry for each metric of the policy.
+/// Decides how many replicas the target should have. `samples` has one entry for each metric of the policy. So has
+/// `forecasts`, which adds replicas for the load that is expected, unless it is empty.
 ///
 /// The caller changes the target, and then calls [`Memory::record_write`]. Evaluating again at the same time gives the
 /// same result, also after the write.
 pub fn evaluate(
-    policy: &Policy,
-    target: Target<'_>,
-    samples: &[Sample],
-    memory: &mut Memory,
-    now: &Now,
-) -> Decision {
-    evaluate_with_forecasts(policy, target, samples, &[], memory, now)
-}
-
-/// Like [`evaluate()`], and adds replicas for the load that is expected. `forecasts` has one entry for each metric, or none.
-pub fn evaluate_with_forecasts(
     policy: &Policy,
     target: Target<'_>,
     samples: &[Sample],

@@ -18,11 +18,9 @@ pub mod stages;
 mod window;
 
 pub use self::decision::{Decision, MetricDecision, Reason, Stage, StageResult};
-pub use self::evaluate::{Target, evaluate, evaluate_with_forecasts};
+pub use self::evaluate::{Target, evaluate};
 pub use self::memory::{Memory, Now};
 pub use self::policy::{
     Amount, Behavior, Direction, DirectionBehavior, FailureFloor, MetricPolicy, Policy, Rate,
 };
-/// Another name for [`MetricFailure`], which is kept because it has been released.
-pub use self::sample::MetricFailure as Failure;
 pub use self::sample::{Measurement, MetricFailure, Reading, Sample};

@@ -186,7 +186,7 @@ fn run_engine(
         uid: &target.uid,
         replicas: target.replicas,
     };
-    let decision = scaling::evaluate_with_forecasts(
+    let decision = scaling::evaluate(
         subject.policy,
         engine_target,
         &samples,

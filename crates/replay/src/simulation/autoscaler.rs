@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use jiff::{SignedDuration, Timestamp};
 use scaling::forecast::{Forecast, ForecastSettings, Forecaster};
-use scaling::{Decision, Memory, Now, Policy, Reason, Sample, Target, evaluate_with_forecasts};
+use scaling::{Decision, Memory, Now, Policy, Reason, Sample, Target, evaluate};
 
 /// Decides about the replicas of a simulated workload.
 pub trait Autoscaler {
@@ -68,7 +68,7 @@ impl Engine {
             clock_id: self.clock_id,
             wall: self.started + now,
         };
-        let decision = evaluate_with_forecasts(
+        let decision = evaluate(
             &self.policy,
             target,
             samples,

@@ -95,7 +95,7 @@ impl Contest {
         let policy = &present.engine.policy;
         let look_ahead = scenario.look_ahead();
         let forecasts = look_ahead.map(|look_ahead| Forecasts::new(&scenario.answers, look_ahead));
-        let mut search = Search::new(present, scenario, Contender::Present, change_cost);
+        let mut search = Search::new(present, scenario, change_cost);
         search.forecasts = look_ahead.zip(forecasts.as_ref());
         let mut splits = Vec::new();
         let mut run_split = |unseen_quarter: usize| {

@@ -11,12 +11,7 @@ use scaling::stages::to_replicas;
 use scaling::{Policy, Sample};
 
 use super::autoscaler::Autoscaler;
-use super::delay::MetricDelay;
 use super::hpa_behavior::{HpaBehavior, ScaleEvents};
-use super::scenario::Scenario;
-use super::score::Score;
-use super::simulate::Workload;
-use super::trace::Trace;
 
 /// The settings of an HPA, and the flags of kube-controller-manager that matter.
 #[derive(Clone, Debug, PartialEq)]
@@ -217,20 +212,6 @@ impl Autoscaler for Hpa {
         }
         desired
     }
-}
-
-/// Replays an HPA with default behavior, without a delay of the metrics, whose targets are changed until it costs
-/// `replica_hours`.
-pub fn hpa_at_cost(
-    policy: &Policy,
-    trace: &Trace,
-    workload: &Workload,
-    replica_hours: f64,
-) -> Score {
-    let scenario = Scenario::new(trace, workload, MetricDelay::default());
-    scenario.at_cost(replica_hours, |factor| {
-        Hpa::new(HpaSettings::of(policy, factor))
-    })
 }
 
 #[cfg(test)]

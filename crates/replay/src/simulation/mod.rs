@@ -18,15 +18,13 @@ mod simulate;
 #[cfg(test)]
 mod tests;
 mod trace;
-mod tune;
 
 pub use self::autoscaler::{Autoscaler, Engine, ForecastingEngine};
 pub use self::contest::{Contest, Missing, Verdict};
 pub use self::delay::MetricDelay;
-pub use self::hpa::{Hpa, HpaSettings, hpa_at_cost};
+pub use self::hpa::{Hpa, HpaSettings};
 pub use self::hpa_behavior::{HpaBehavior, HpaPolicy, HpaPolicyKind, HpaRules, HpaSelectPolicy};
 pub use self::scenario::Scenario;
 pub use self::score::Score;
 pub use self::simulate::{Interval, Simulation, Workload};
 pub use self::trace::{Point, Trace};
-pub use self::tune::{Candidate, Tuning, tune};

@@ -23,24 +23,20 @@ use super::autoscaler::ForecastingEngine;
 use super::forecasts::Forecasts;
 use super::scenario::Scenario;
 use super::score::Score;
-use super::settings::{Choice, MARGINS, Margin};
+use super::settings::{Choice, Margin};
 
 /// The margin that leaves the targets of a contender as they are, and adds no replicas.
 pub(super) const NO_MARGIN: Margin = 0;
 
 /// Compares contenders on one recorded load, and keeps their replays for later comparisons.
 ///
-/// Set `least_margin` and `forecasts` before the first comparison, because a replay keeps the forecasts that it began with.
+/// Set `forecasts` before the first comparison, because a replay keeps the forecasts that it began with.
 pub(super) struct Search<'a> {
     /// The AutoScaler as it is, before any tuning.
     present: &'a ForecastingEngine,
     scenario: &'a Scenario<'a>,
-    /// The contender whose cost the others may have.
-    baseline: Contender,
     /// Each change of the replicas costs as much as one replica for this time.
     change_cost: SignedDuration,
-    /// The smallest margin that is tried.
-    pub(super) least_margin: Margin,
     /// How far a forecast looks ahead, and the stored forecasts. Without them, no forecast is
     /// tried.
     pub(super) forecasts: Option<(SignedDuration, &'a Forecasts)>,
@@ -52,23 +48,15 @@ impl<'a> Search<'a> {
     pub(super) fn new(
         present: &'a ForecastingEngine,
         scenario: &'a Scenario<'a>,
-        baseline: Contender,
         change_cost: SignedDuration,
     ) -> Self {
         Self {
             present,
             scenario,
-            baseline,
             change_cost,
-            least_margin: *MARGINS.start(),
             forecasts: None,
             replays: BTreeMap::new(),
         }
-    }
-
-    /// Each contender and margin that has been replayed so far.
-    pub(super) fn tried(&self) -> Vec<(Contender, Margin)> {
-        self.replays.keys().copied().collect()
     }
 
     /// Returns the best settings that [`Self::improve`] finds from the defaults of an AutoScaler
@@ -126,7 +114,7 @@ impl<'a> Search<'a> {
         quarters: &Range<usize>,
         guess: Margin,
     ) -> Vec<Fit> {
-        // The budget is computed here, because the threads do not have the replay of the baseline.
+        // The budget is computed here, because the threads do not have the replay of the present AutoScaler.
         let budget = self.budget(quarters);
         let results: Vec<_> = thread::scope(|scope| {
             let start = |contender: &Contender| {
@@ -165,9 +153,9 @@ impl<'a> Search<'a> {
         self.fit_to(budget, contender, quarters, guess)
     }
 
-    /// What the baseline costs in these quarters.
+    /// What the present AutoScaler costs in these quarters.
     fn budget(&mut self, quarters: &Range<usize>) -> f64 {
-        self.score(self.baseline, NO_MARGIN, quarters)
+        self.score(Contender::Present, NO_MARGIN, quarters)
             .cost(self.change_cost)
     }
 
@@ -179,8 +167,7 @@ impl<'a> Search<'a> {
         quarters: &Range<usize>,
         guess: Margin,
     ) -> Fit {
-        let least_margin = self.least_margin;
-        fit_margin(budget, least_margin, guess, |margin| {
+        fit_margin(budget, guess, |margin| {
             let score = self.score(contender, margin, quarters);
             Trial {
                 cost: score.cost(self.change_cost),

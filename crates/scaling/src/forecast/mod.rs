@@ -1,6 +1,6 @@
 //! Predicts the load of a metric for the time at which a replica that is added now would be ready.
 //!
-//! A [`Forecaster`] gets each sample, and returns a [`Forecast`] for [`evaluate_with_forecasts`](crate::evaluate_with_forecasts).
+//! A [`Forecaster`] gets each sample, and returns a [`Forecast`] for [`evaluate`](crate::evaluate()).
 //! `history` keeps a week of load, `methods` predicts from it and from the trend, and `accuracy` checks the predictions.
 //! Nothing here reads a clock.
 //!

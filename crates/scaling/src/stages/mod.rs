@@ -20,7 +20,7 @@ pub use self::failures::{choose_largest, limit_to_valid_metrics};
 pub(crate) use self::forecast::with_forecasts;
 pub use self::forecast::{raise_to_forecast, recommend_ahead};
 pub(crate) use self::recommend::needed;
-pub use self::recommend::{delay_increase, recommend, stabilize_increase, to_replicas};
+pub use self::recommend::{recommend, stabilize_increase, to_replicas};
 pub use self::steps::limit_step;
 
 #[cfg(test)]

@@ -66,7 +66,7 @@ pub fn stabilize_increase(
 }
 
 /// Delays an increase until all recommendations of the window for scaling up ask for it. `lowest` is their smallest.
-pub fn delay_increase(recommended: u32, lowest: Option<u32>, current: u32) -> u32 {
+fn delay_increase(recommended: u32, lowest: Option<u32>, current: u32) -> u32 {
     match lowest {
         Some(lowest) if recommended > current => lowest.max(current),
         Some(_) | None => recommended,

@@ -7,7 +7,7 @@ use proptest::test_runner::RngSeed;
 use scaling::forecast::{Basis, Forecast, ForecastSettings, Forecaster};
 use scaling::{
     Behavior, Measurement, Memory, MetricFailure, MetricPolicy, Now, Policy, Reading, Sample,
-    Target, evaluate, evaluate_with_forecasts,
+    Target, evaluate,
 };
 
 /// The minutes of a day. All times in this file are minutes.
@@ -186,8 +186,8 @@ proptest! {
             let samples = [valid(load).map(|reading| Reading { may_decrease, ..reading })];
             let forecasts = [Forecast::On { expected, with_margin: expected, error: 0.0, basis: Basis::Trend }];
             let target = Target { uid: "uid", replicas };
-            let without = evaluate(&policy, target, &samples, &mut memory.clone(), &now).desired;
-            let with = evaluate_with_forecasts(&policy, target, &samples, &forecasts, &mut memory, &now).desired;
+            let without = evaluate(&policy, target, &samples, &[], &mut memory.clone(), &now).desired;
+            let with = evaluate(&policy, target, &samples, &forecasts, &mut memory, &now).desired;
             prop_assert!((without..=20).contains(&with), "{with} {without}");
             let has_complete_value = may_decrease && load >= 0.0;
             let may_add = has_complete_value && expected > load;

@@ -79,7 +79,7 @@ impl Workload {
             uid: "uid",
             replicas: self.replicas,
         };
-        let decision = evaluate(&self.policy, target, &samples, &mut self.memory, &now);
+        let decision = evaluate(&self.policy, target, &samples, &[], &mut self.memory, &now);
         if decision.desired != self.replicas {
             self.memory
                 .record_write(&now, self.replicas, decision.desired);

@@ -122,7 +122,7 @@ fn decide(
         uid: "uid",
         replicas,
     };
-    let desired = evaluate(policy, target, samples, memory, &now(second)).desired;
+    let desired = evaluate(policy, target, samples, &[], memory, &now(second)).desired;
     if desired != replicas {
         memory.record_write(&now(second), replicas, desired);
     }

@@ -53,15 +53,14 @@ struct Bound {
 }
 
 /// Narrows the margin down from both sides, until one within the `budget` is next to one that is too expensive. It begins
-/// at `guess`, and tries none below `least_margin`. `try_margin` replays the autoscaler with a margin.
+/// at `guess`. `try_margin` replays the autoscaler with a margin.
 pub(super) fn fit_margin(
     budget: f64,
-    least_margin: Margin,
     guess: Margin,
     mut try_margin: impl FnMut(Margin) -> Trial,
 ) -> Fit {
     let mut affordable = Bound {
-        margin: least_margin - 1,
+        margin: MARGINS.start() - 1,
         trial: None,
     };
     let mut too_expensive = Bound {
@@ -92,7 +91,7 @@ pub(super) fn fit_margin(
             margin -= step.min((too_expensive.margin - affordable.margin) / 2);
         }
     }
-    let fitted_margin = affordable.margin.max(least_margin);
+    let fitted_margin = affordable.margin.max(*MARGINS.start());
     interpolate(budget, fitted_margin, affordable.trial, too_expensive.trial)
 }
 
