@@ -32,7 +32,7 @@ async fn run(invocation: Invocation) -> anyhow::Result<()> {
             start_log(&args.log)?;
             // kube-apiserver opens a connection for each watch over a WebSocket, and a container may start with a soft limit
             // of only 1,024 files.
-            open_files::raise_limit(None);
+            open_files::raise_limit();
             Box::pin(app::run(args)).await
         },
         Invocation::Maintenance(args) => {

@@ -14,6 +14,7 @@ use anyhow::Context;
 use bytes::Bytes;
 use runtime_kit::admin::ReadyFlag;
 use runtime_kit::clock::Clock;
+use runtime_kit::text_file;
 
 use crate::args::{StoreArgs, StoreUrl};
 
@@ -73,8 +74,8 @@ pub(crate) fn encryption(args: &StoreArgs) -> anyhow::Result<Encryption> {
     let Some(path) = &args.encryption_provider_config else {
         return Ok(Encryption::none());
     };
-    let text = std::fs::read_to_string(path).context("it cannot be read");
-    text.and_then(|text| Ok(Encryption::from_yaml(&text)?))
+    let file = std::fs::read(path).context("it cannot be read");
+    file.and_then(|file| Ok(Encryption::from_yaml(&text_file::decode_yaml(&file)?)?))
         .with_context(|| format!("--encryption-provider-config={}", path.display()))
 }
 

@@ -7,6 +7,7 @@ use std::time::Duration;
 use http::header::{AUTHORIZATION, CONTENT_TYPE};
 use http::{HeaderValue, StatusCode};
 use runtime_kit::reloading_file::ReloadingFile;
+use runtime_kit::text_file;
 use scaling::MetricFailure;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
@@ -63,6 +64,11 @@ pub(super) enum CredentialsError {
     },
     #[error("{path} must have one line of printable ASCII characters")]
     Malformed { path: String },
+    #[error("{path}: {problem}")]
+    Encoding {
+        path: String,
+        problem: text_file::Error,
+    },
 }
 
 impl Prometheus {
@@ -204,10 +210,14 @@ fn open_credentials(config: &SourceConfig) -> Result<Option<Credentials>, Creden
         let path = path.clone();
         move || {
             let shown = path.display().to_string();
+            let file = std::fs::read(&path).map_err(|source| CredentialsError::Read {
+                path: shown.clone(),
+                source,
+            })?;
             let secret =
-                std::fs::read_to_string(&path).map_err(|source| CredentialsError::Read {
+                text_file::decode_value(&file).map_err(|problem| CredentialsError::Encoding {
                     path: shown.clone(),
-                    source,
+                    problem,
                 })?;
             build_authorization(username.as_deref(), secret.trim())
                 .ok_or(CredentialsError::Malformed { path: shown })

@@ -13,6 +13,7 @@ use std::path::{Path, PathBuf};
 
 use http::header::{AUTHORIZATION, CONTENT_LENGTH, CONTENT_TYPE};
 use http::{HeaderMap, HeaderName, HeaderValue};
+use runtime_kit::text_file;
 use serde::Deserialize;
 use url::Url;
 
@@ -130,14 +131,16 @@ pub(super) enum Error {
 }
 
 pub(super) fn read(path: &Path) -> Result<Vec<SourceConfig>, Error> {
-    let text = std::fs::read_to_string(path).map_err(|source| Error::Read {
+    let file = std::fs::read(path).map_err(|source| Error::Read {
         path: path.into(),
         source,
     })?;
-    parse(&text).map_err(|problem| Error::Content {
+    let invalid = |problem| Error::Content {
         path: path.into(),
         problem,
-    })
+    };
+    let text = text_file::decode_yaml(&file).map_err(|error| invalid(error.to_string()))?;
+    parse(&text).map_err(invalid)
 }
 
 /// Parses the YAML and checks each source. The error tells the administrator what to change.

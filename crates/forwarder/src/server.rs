@@ -183,7 +183,7 @@ pub async fn serve<T>(
 /// Raises the limit of open files, and returns how many connections it allows. Each needs two files.
 fn allow_connections(wanted: usize) -> usize {
     let wanted = wanted.min(Semaphore::MAX_PERMITS);
-    let Some(files) = open_files::raise_limit(Some(2 * wanted + SPARE_FILES)) else {
+    let Some(files) = open_files::raise_limit() else {
         return wanted;
     };
     let files_for_tunnels = files - SPARE_FILES.min(files / 2);

@@ -1,5 +1,6 @@
 //! A file with the credentials of an account, usually in a mounted Secret.
 
+use std::borrow::Cow;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -42,7 +43,11 @@ impl<T: Send + Sync + 'static> CredentialsFile<T> {
                     let error = Error::new(ErrorClass::Unauthenticated, message).caused_by(error);
                     FileError::Unreadable(error)
                 })?;
-                parse(&text_file::decode(&file)).map_err(FileError::Malformed)
+                let text = decode(&file).map_err(|problem| {
+                    let message = format!("cannot use the {what} {}: {problem}", path.display());
+                    FileError::Malformed(Error::new(ErrorClass::Unauthenticated, message))
+                })?;
+                parse(&text).map_err(FileError::Malformed)
             }
         };
         match ReloadingFile::open(vec![path.to_owned()], load) {
@@ -66,4 +71,15 @@ impl<T: Send + Sync + 'static> CredentialsFile<T> {
             Ok(_) | Err(_) => Ok(self.0.current()),
         }
     }
+}
+
+/// Decodes the file, in which each line holds a value, except the comments and the headers of profiles that AWS allows.
+fn decode(file: &[u8]) -> Result<Cow<'_, str>, text_file::Error> {
+    let text = text_file::decode(file)?;
+    for (line, number) in text.lines().zip(1..) {
+        if !line.trim_start().starts_with(['#', ';', '[']) {
+            text_file::check_value(line, number)?;
+        }
+    }
+    Ok(text)
 }

@@ -20,6 +20,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use runtime_kit::text_file;
 use serde::Deserialize;
 use serde_saphyr::Spanned;
 
@@ -87,15 +88,19 @@ pub enum Error {
         problem: String,
         remedy: String,
     },
+    #[error("{}: {problem}", path.display())]
+    Encoding {
+        path: PathBuf,
+        problem: text_file::Error,
+    },
 }
 
 #[expect(
     clippy::wildcard_enum_match_arm,
-    reason = "only three of many kinds have a remedy of their own"
+    reason = "only two of many kinds have a remedy of their own"
 )]
 fn remedy(error: &std::io::Error) -> &'static str {
     match error.kind() {
-        ErrorKind::InvalidData => "save it as UTF-8 text",
         ErrorKind::IsADirectory => "name a file in it with --providers-config",
         ErrorKind::PermissionDenied => "let the operator read it",
         _ => "create it, or name another with --providers-config",
@@ -106,9 +111,13 @@ impl ProvidersFile {
     /// # Errors
     /// The file cannot be read or is invalid.
     pub fn read(path: &Path) -> Result<Self, Error> {
-        let text = std::fs::read_to_string(path).map_err(|source| Error::Read {
+        let file = std::fs::read(path).map_err(|source| Error::Read {
             path: path.into(),
             source,
+        })?;
+        let text = text_file::decode_yaml(&file).map_err(|problem| Error::Encoding {
+            path: path.into(),
+            problem,
         })?;
         parse(&text).map_err(|Problem { line, what, remedy }| Error::Content {
             path: path.into(),

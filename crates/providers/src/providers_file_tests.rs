@@ -349,7 +349,7 @@ fn a_directory_and_a_binary_file_have_remedies_of_their_own() {
     let message = ProvidersFile::read(dir.path()).unwrap_err().to_string();
     assert!(message.contains("name a file in it"), "{message}");
     let path = dir.path().join("providers.yaml");
-    std::fs::write(&path, [0xff, 0xfe]).unwrap();
+    std::fs::write(&path, b"PK\x03\x04\0").unwrap();
     let message = ProvidersFile::read(&path).unwrap_err().to_string();
-    assert!(message.contains("UTF-8 text"), "{message}");
+    assert!(message.contains("it is not text"), "{message}");
 }

@@ -31,6 +31,7 @@ pub mod reloading_file;
 pub mod shell;
 pub mod tables;
 pub mod tasks;
+#[cfg(feature = "server")]
 pub mod text_file;
 pub mod tls;
 pub mod watch;

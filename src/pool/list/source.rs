@@ -52,13 +52,17 @@ pub(in crate::pool) fn parse<'a>(
         reason: c::REASON_LIST_SOURCE_INVALID,
         message: format!("key {key} of Secret {name} {problem}"),
     };
-    let text = |key: &str| Some(text_file::decode(&data.get(key)?.0).trim().to_owned());
-    let scheme = match text(SCHEME) {
+    let text = |key: &str| match data.get(key).map(|file| text_file::decode_value(&file.0)) {
+        Some(Ok(text)) => Ok(Some(text.trim().to_owned())),
+        Some(Err(problem)) => Err(invalid(key, &format!("cannot be used, because {problem}"))),
+        None => Ok(None),
+    };
+    let scheme = match text(SCHEME)? {
         Some(written) => proxy_list::parse_scheme(&written)
             .map_err(|_| invalid(SCHEME, "must be http, https or socks5"))?,
         None => Scheme::Http,
     };
-    let Some(url_text) = text(URL) else {
+    let Some(url_text) = text(URL)? else {
         let file = data.get(key).ok_or_else(|| {
             let message =
                 format!("Secret {name} has no key {key}: add it, or {URL} to download the list");
@@ -73,14 +77,14 @@ pub(in crate::pool) fn parse<'a>(
         return Err(invalid(other, &problem));
     }
     let url = parse_url(&url_text).map_err(|problem| invalid(URL, problem))?;
-    let authorization = match text(AUTHORIZATION) {
+    let authorization = match text(AUTHORIZATION)? {
         Some(written) => Some(
             parse_authorization(written, &url)
                 .map_err(|problem| invalid(AUTHORIZATION, problem))?,
         ),
         None => None,
     };
-    let refresh = match text(REFRESH) {
+    let refresh = match text(REFRESH)? {
         Some(written) => parse_refresh(&written).map_err(|problem| invalid(REFRESH, &problem))?,
         None => Duration::from_secs(DEFAULT_REFRESH_SECONDS),
     };
@@ -95,7 +99,7 @@ pub(in crate::pool) fn parse<'a>(
 /// Parses the URL of a list. The error says what is wrong with it.
 fn parse_url(text: &str) -> Result<Url, &'static str> {
     // `Url::parse` drops line breaks, and would join two URLs into one.
-    let is_one_line = !text.contains('\n');
+    let is_one_line = !text.contains(['\n', '\r']);
     match Url::parse(text) {
         Ok(url) if is_one_line && matches!(url.scheme(), "http" | "https") => Ok(url),
         Ok(_) | Err(_) => Err("must be one http:// or https:// URL"),
@@ -143,6 +147,7 @@ mod tests {
                 "https://vendor.example/1\nhttps://vendor.example/hunter2",
             ),
             (AUTHORIZATION, "Token\nhunter2"),
+            (AUTHORIZATION, "Token hunter2\u{fffd}"),
             (REFRESH, "10m"),
             (REFRESH, "0"),
             (SCHEME, "hunter2"),

@@ -135,6 +135,19 @@ fn only_the_default_profile_of_a_file_counts() {
     }
 }
 
+#[test]
+fn another_encoding_is_refused_in_a_key_and_harmless_in_a_comment() {
+    let open = |secret: &[u8]| {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let start = b"# J\xfcrgen\n[default]\naws_access_key_id = a\naws_secret_access_key = ";
+        std::fs::write(&file, [start.as_slice(), secret].concat()).unwrap();
+        CredentialsFile::open(file.path(), "file", "key", parse_file).map(drop)
+    };
+    open(b"b").unwrap();
+    let message = open(b"\xfc").unwrap_err().to_string();
+    assert!(message.contains("line 4 has bytes"), "{message}");
+}
+
 #[tokio::test]
 async fn a_file_from_windows_is_read_and_an_error_names_what_is_wrong() {
     let text = "\u{feff}[default]\r\nAWS_ACCESS_KEY_ID = a\r\naws_secret_access_key = b\r\n";

@@ -19,7 +19,7 @@ pub(super) fn parse<K>(file: &[u8]) -> anyhow::Result<Vec<K>>
 where
     K: Resource<DynamicType = ()> + CustomResourceExt + DeserializeOwned + Serialize,
 {
-    let text = text_file::decode_or_windows_1252(file);
+    let text = text_file::decode_yaml(file)?;
     let documents: Vec<Value> = serde_saphyr::from_str_multiple(&text)?;
     let kind = K::kind(&());
     let objects = documents

@@ -78,10 +78,8 @@ type Cell<'a> = (Position, &'a str);
 
 /// Reads the series of a file. Its content decides whether it is JSON or CSV.
 pub(crate) fn parse(file: &[u8]) -> anyhow::Result<Export> {
-    let text = text_file::decode_or_windows_1252(file);
-    if let Some(kind) = text_file::other_file_type(file, &text) {
-        bail!("it is {kind}, not CSV or JSON: save or unpack the values as CSV");
-    }
+    let text = text_file::decode(file)?;
+    let text = text.replace("\r\n", "\n").replace('\r', "\n");
     if text.lines().count() > MAX_LINES {
         bail!("it has more than {MAX_LINES} lines: export a shorter time, or with a larger step");
     }
