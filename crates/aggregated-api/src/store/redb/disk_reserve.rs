@@ -214,13 +214,13 @@ pub(super) struct PreallocatingBackend {
 }
 
 impl StorageBackend for PreallocatingBackend {
-    fn len(&self) -> io::Result<u64> {
+    fn len(&self) -> Result<u64, BackendError> {
         self.inner.len()
     }
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         self.inner.read(offset, out)
     }
-    fn set_len(&self, len: u64) -> io::Result<()> {
+    fn set_len(&self, len: u64) -> Result<(), BackendError> {
         let shrinks = len < self.inner.len()?;
         self.inner.set_len(len)?;
         if shrinks {
@@ -232,18 +232,18 @@ impl StorageBackend for PreallocatingBackend {
         }
         Ok(())
     }
-    fn sync_data(&self) -> io::Result<()> {
+    fn sync_data(&self) -> Result<(), BackendError> {
         self.inner
             .sync_data()
             .inspect_err(|_| self.space.sync_failed.store(true, Ordering::Relaxed))
     }
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
         let length = u64::try_from(data.len()).map_err(io::Error::other)?;
         self.space
             .before_write(offset, offset.saturating_add(length))?;
         self.inner.write(offset, data)
     }
-    fn close(&self) -> io::Result<()> {
+    fn close(&self) -> Result<(), BackendError> {
         self.inner.close()
     }
     fn try_lock_range(&self, start: Bound<u64>, end: Bound<u64>) -> Result<bool, BackendError> {

@@ -142,7 +142,7 @@ impl PageRequest<'_> {
     fn read_latest(&self, read: &ReadTransaction) -> Result<Listing, Error> {
         let current = read.open_table(CURRENT).map_err(failure)?;
         let mut listing = self.empty_listing();
-        for entry in current.range::<&str>(self.start..).map_err(failure)? {
+        for entry in current.range(self.start..).map_err(failure)? {
             let (key, bytes) = entry.map_err(failure)?;
             if !key.value().starts_with(self.prefix) {
                 break;
@@ -164,10 +164,8 @@ impl PageRequest<'_> {
     fn read_past(&self, read: &ReadTransaction) -> Result<Listing, Error> {
         let current = read.open_table(CURRENT).map_err(failure)?;
         let undo = read.open_table(UNDO).map_err(failure)?;
-        let mut current_entries = current.range::<&str>(self.start..).map_err(failure)?;
-        let mut undo_entries = undo
-            .range::<(&str, u64)>((self.start, 0)..)
-            .map_err(failure)?;
+        let mut current_entries = current.range(self.start..).map_err(failure)?;
+        let mut undo_entries = undo.range((self.start, 0)..).map_err(failure)?;
         // For each table, the first entry that is not consumed yet.
         let mut next_current = current_entries.next().transpose().map_err(failure)?;
         let mut next_undo = undo_entries.next().transpose().map_err(failure)?;
@@ -305,7 +303,7 @@ fn first_record_after(
 ) -> Result<Option<Record>, Error> {
     let name: &str = key;
     let next_change = undo
-        .range::<(&str, u64)>((name, revision.saturating_add(1))..=(name, u64::MAX))
+        .range((name, revision.saturating_add(1))..=(name, u64::MAX))
         .map_err(failure)?
         .next()
         .transpose()

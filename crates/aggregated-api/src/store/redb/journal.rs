@@ -76,7 +76,7 @@ impl Journal {
         }
         let end = self.next_block + blocks_for(&entry.bytes);
         let written = self.write(self.next_block, previous_revision, &entry.bytes);
-        if let Err(err) = written.and_then(|()| self.file.sync_data()) {
+        if let Err(err) = written.and_then(|()| Ok(self.file.sync_data()?)) {
             // The caller now commits the transactions to the database. Erase them here, so that no replay repeats them.
             (self.next_block..end)
                 .try_for_each(|number| self.write(number, previous_revision, &[]))?;
@@ -108,8 +108,8 @@ impl Journal {
 
     /// Writes an entry that begins at the block `first`, without syncing it. An empty `body` marks that block as unused.
     fn write(&self, first: usize, previous_revision: Revision, body: &[u8]) -> io::Result<()> {
-        self.file
-            .write(offset(first)?, &self.encode(first, previous_revision, body))
+        let blocks = self.encode(first, previous_revision, body);
+        Ok(self.file.write(offset(first)?, &blocks)?)
     }
 
     /// The blocks of an entry that begins at the block `first`.

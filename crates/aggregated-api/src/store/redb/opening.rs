@@ -9,7 +9,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ::redb::{Database, ReadableDatabase, StorageBackend};
+use ::redb::{Database, ReadableDatabase, ReadableTable, StorageBackend};
 
 use super::disk_reserve::{DiskSpace, JOURNAL, PreallocatingBackend, RESERVE};
 use super::overlay::Overlay;
@@ -86,7 +86,7 @@ pub(super) fn open(
     // The database file itself has no suffix.
     let existed = space.has_file("");
     let backend = space.open().map_err(cannot_open)?;
-    if backend.len().map_err(cannot_open)? > 0 {
+    if backend.len().map_err(|err| cannot_open(err.into()))? > 0 {
         return open_checked(space, backend, cache_bytes, report);
     }
     let recovery = plan_new(space, existed)?;

@@ -58,7 +58,7 @@ impl Overlay {
 
     /// Reads `inner`, without the changes.
     pub(super) fn read_original(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
-        self.0.inner.read(offset, out)
+        Ok(self.0.inner.read(offset, out)?)
     }
 
     /// Writes all changes to `inner`. Later calls go to `inner` directly. Can be called again after an error. The
@@ -164,21 +164,21 @@ fn out_of_bounds() -> io::Error {
 }
 
 impl StorageBackend for Overlay {
-    fn len(&self) -> io::Result<u64> {
+    fn len(&self) -> Result<u64, BackendError> {
         if self.0.is_written_back() {
             return self.0.inner.len();
         }
         Ok(self.0.changes.lock().len)
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         if self.0.is_written_back() {
             return self.0.inner.read(offset, out);
         }
         let changes = self.0.changes.lock();
         let length = u64::try_from(out.len()).map_err(io::Error::other)?;
         if offset.saturating_add(length) > changes.len {
-            return Err(out_of_bounds());
+            return Err(out_of_bounds().into());
         }
         let end = offset.saturating_add(length);
         let mut changed_pages = changes.pages.range(offset / PAGE..end.div_ceil(PAGE));
@@ -205,7 +205,7 @@ impl StorageBackend for Overlay {
         Ok(())
     }
 
-    fn set_len(&self, len: u64) -> io::Result<()> {
+    fn set_len(&self, len: u64) -> Result<(), BackendError> {
         if self.0.is_written_back() {
             return self.0.inner.set_len(len);
         }
@@ -228,14 +228,14 @@ impl StorageBackend for Overlay {
         Ok(())
     }
 
-    fn sync_data(&self) -> io::Result<()> {
+    fn sync_data(&self) -> Result<(), BackendError> {
         if self.0.is_written_back() {
             return self.0.inner.sync_data();
         }
         Ok(())
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
         if self.0.is_written_back() {
             return self.0.inner.write(offset, data);
         }
@@ -260,7 +260,7 @@ impl StorageBackend for Overlay {
         Ok(())
     }
 
-    fn close(&self) -> io::Result<()> {
+    fn close(&self) -> Result<(), BackendError> {
         self.0.inner.close()
     }
 

@@ -95,27 +95,25 @@ struct ReadOnlyFile(FileBackend);
 
 impl ReadOnlyFile {
     fn open(path: &Path) -> io::Result<Self> {
-        FileBackend::new(File::open(path)?)
-            .map(Self)
-            .map_err(io::Error::other)
+        Ok(Self(FileBackend::new(File::open(path)?)))
     }
 }
 
 impl StorageBackend for ReadOnlyFile {
-    fn len(&self) -> io::Result<u64> {
+    fn len(&self) -> Result<u64, BackendError> {
         self.0.len()
     }
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         self.0.read(offset, out)
     }
-    fn set_len(&self, _: u64) -> io::Result<()> {
-        Err(ErrorKind::ReadOnlyFilesystem.into())
+    fn set_len(&self, _: u64) -> Result<(), BackendError> {
+        Err(io::Error::from(ErrorKind::ReadOnlyFilesystem).into())
     }
-    fn sync_data(&self) -> io::Result<()> {
+    fn sync_data(&self) -> Result<(), BackendError> {
         Ok(())
     }
-    fn write(&self, _: u64, _: &[u8]) -> io::Result<()> {
-        Err(ErrorKind::ReadOnlyFilesystem.into())
+    fn write(&self, _: u64, _: &[u8]) -> Result<(), BackendError> {
+        Err(io::Error::from(ErrorKind::ReadOnlyFilesystem).into())
     }
     fn try_lock_range(&self, _: Bound<u64>, _: Bound<u64>) -> Result<bool, BackendError> {
         Ok(true)

@@ -11,7 +11,7 @@
 
 use std::sync::Arc;
 
-use ::redb::{Database, ReadableDatabase};
+use ::redb::{Database, ReadableDatabase, ReadableTable};
 use runtime_kit::clock::SystemClock;
 
 use super::disk_reserve::{DiskSpace, JOURNAL};

@@ -57,11 +57,6 @@ fn open_file(path: &Path) -> io::Result<File> {
         .open(path)
 }
 
-fn backend(file: File) -> io::Result<Box<dyn StorageBackend>> {
-    let backend = FileBackend::new(file).map_err(io::Error::other)?;
-    Ok(Box::new(backend))
-}
-
 /// Removes a file. It is no error if there is none.
 pub(in crate::store::redb) fn remove_file(path: &Path) -> io::Result<()> {
     match std::fs::remove_file(path) {
@@ -83,13 +78,13 @@ impl Disk for FileDisk {
     fn backend(&self) -> io::Result<Box<dyn StorageBackend>> {
         let file = self.file()?;
         self.sync_folder()?;
-        backend(file)
+        Ok(Box::new(FileBackend::new(file)))
     }
 
     fn journal(&self) -> io::Result<Option<Box<dyn StorageBackend>>> {
         let file = open_file(&self.path_with(JOURNAL))?;
         self.sync_folder()?;
-        backend(file).map(Some)
+        Ok(Some(Box::new(FileBackend::new(file))))
     }
 
     fn remove_journal(&self) -> io::Result<()> {

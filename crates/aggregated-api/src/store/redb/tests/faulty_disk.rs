@@ -155,7 +155,7 @@ impl Disk for FaultyDisk {
         Ok(Some(Box::new(self.journal.clone())))
     }
     fn remove_journal(&self) -> io::Result<()> {
-        self.journal.set_len(0)
+        Ok(self.journal.set_len(0)?)
     }
     fn allocate(&self, from: u64, to: u64) -> io::Result<()> {
         self.database.allocate_blocks(from, to)
@@ -182,13 +182,13 @@ impl Disk for FaultyDisk {
 }
 
 impl StorageBackend for FaultyFile {
-    fn len(&self) -> io::Result<u64> {
+    fn len(&self) -> Result<u64, BackendError> {
         self.state.content.len()
     }
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         self.state.content.read(offset, out)
     }
-    fn set_len(&self, len: u64) -> io::Result<()> {
+    fn set_len(&self, len: u64) -> Result<(), BackendError> {
         self.state.content.set_len(len)?;
         self.state.blocks.lock().split_off(&len.div_ceil(BLOCK));
         // As on a journaling file system, a new length is durable at once.
@@ -199,9 +199,9 @@ impl StorageBackend for FaultyFile {
             .resize(usize::try_from(len).map_err(io::Error::other)?, 0);
         Ok(())
     }
-    fn sync_data(&self) -> io::Result<()> {
+    fn sync_data(&self) -> Result<(), BackendError> {
         if self.state.sync_fails.load(Ordering::Relaxed) {
-            return Err(io::Error::other("the device is gone"));
+            return Err(io::Error::other("the device is gone").into());
         }
         let mut durable = self.state.durable.lock();
         let SyncedAndPendingWrites {
@@ -215,7 +215,7 @@ impl StorageBackend for FaultyFile {
         }
         Ok(())
     }
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
         let length = u64::try_from(data.len()).map_err(io::Error::other)?;
         self.allocate_blocks(offset, offset + length)?;
         self.state.content.write(offset, data)?;

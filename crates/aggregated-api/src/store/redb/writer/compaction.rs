@@ -200,7 +200,7 @@ fn remove_oldest_revisions(write: &WriteTransaction, boundary: Revision) -> Resu
     let mut removed_revisions = 0;
     // The iterator removes each entry that it yields.
     for entry in log
-        .extract_from_if(..=boundary, |_, _| true)
+        .extract_if(..=boundary, |_, _| true)
         .map_err(failure)?
         .take(REVISIONS_PER_PIECE)
     {

@@ -19,6 +19,8 @@
 
 use std::sync::atomic::Ordering;
 
+use ::redb::CompactionMode;
+
 use super::catch_up::catch_up_with_journal;
 use super::{LOG_TARGET, Submission, Writer, compaction};
 use crate::store::redb::history::revision_range;
@@ -175,7 +177,7 @@ impl Writer {
     pub(super) fn shrink_file(&mut self) -> Result<(), Error> {
         // redb calls this compacting, but it has nothing to do with the history.
         let shrunk = match self.shared.database.write().as_mut() {
-            Some(database) => database.compact().map_err(failure),
+            Some(database) => database.compact(CompactionMode::Balanced).map_err(failure),
             None => return Err(self.shared.closed_error()),
         };
         match shrunk {
