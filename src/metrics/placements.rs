@@ -12,7 +12,7 @@ use prometheus::Registry;
 use prometheus::core::{Collector, Desc, Number};
 use prometheus::proto::{MetricFamily, MetricType};
 
-use crate::pool::{ONE_UNIT, Price, price_of};
+use crate::placement::prices::{ONE_UNIT, Price, price_of};
 
 const LABELS: [&str; 6] = [
     "machine_type",

@@ -21,7 +21,7 @@ use super::limits::SUPPORTED_MEMBERS;
 use super::list::downloads::ListDownloads;
 use super::list::member_secrets::MemberSecrets;
 use super::list::secrets::ParsedLists;
-use super::placement::ExhaustedPlacements;
+use crate::brakes::exhaustion::ExhaustedPlacements;
 use crate::health::Engine;
 use crate::lease_api_client::LeaseApi;
 use crate::metrics::Replacements;

@@ -8,10 +8,10 @@ use std::cmp::Reverse;
 
 use jiff::{SignedDuration, Timestamp};
 
-use super::limits::Price;
 use super::member::{Member, Outdated, Readiness};
-use super::placement;
 use super::state::PoolState;
+use crate::placement;
+use crate::placement::prices::Price;
 
 /// Members that fall due within this time after the first one count as equally urgent, so that the
 /// later rules decide their order. Members notice a changed Secret one after the other, and that

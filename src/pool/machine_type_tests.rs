@@ -19,12 +19,13 @@ use kube::ResourceExt;
 use serde_json::{Value, json};
 
 use super::deletion_order::{self, Purpose};
-use super::placement::{ExhaustedPlacements, index_of};
 use super::plan::{Action, DeletionReason, plan};
 use super::rollout::Rollout;
 use super::state::PoolState;
 use super::status::compute_status;
 use super::tests::{member_at, pool, provisioned, set_not_provisioned, state_with_placements};
+use crate::brakes::exhaustion::ExhaustedPlacements;
+use crate::placement::index_of;
 
 /// Changes the template, so that all existing members have to be replaced.
 fn outdate_members(pool: &mut ProxyPool) {

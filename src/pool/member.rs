@@ -24,9 +24,11 @@ use sha2::{Digest, Sha256};
 use self::health::{age, failure, is_booting, obstacle, readiness, until_available, until_late};
 pub(super) use self::naming::build_name;
 pub(crate) use self::naming::pool_in_name;
-use super::limits::{self, Price};
 use super::template::{Difference, MemberPatch, Template};
-use super::{failed_boots, paid_time, placement, requests};
+use super::{paid_time, requests};
+use crate::brakes::failed_boots;
+use crate::placement;
+use crate::placement::prices::{self, Price};
 use crate::proxy::has_lost_finalizer;
 
 /// How often a pool looks again at a member that fails or has an old password. After an hour, the
@@ -199,7 +201,7 @@ impl Member {
             outdated: reasons.main_reason(),
             due_since: reasons.earliest(),
             has_old_password,
-            price: limits::price_of(pool, proxy).unwrap_or_default(),
+            price: prices::price_of(pool, proxy).unwrap_or_default(),
             paid_until: paid_time::paid_until(pool, proxy, now),
             has_lost_finalizer: has_lost_finalizer(proxy),
             later_requests: later_requests(pool, proxy),

@@ -21,7 +21,6 @@ mod context;
 mod cooldown_growth;
 mod deletion_order;
 mod error;
-mod failed_boots;
 mod fallback;
 mod last_applied;
 mod limits;
@@ -29,13 +28,13 @@ mod member;
 mod membership;
 mod obstacles;
 mod paid_time;
-mod placement;
 mod placement_status;
 mod requests;
 mod rollout;
 mod spread;
 mod surplus;
 mod template;
+mod trials;
 mod writes;
 
 // Members from a list of endpoints.
@@ -60,13 +59,13 @@ mod status_tests;
 #[cfg(test)]
 mod surplus_tests;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 
 pub use self::context::Context;
 pub use self::controller::{error_policy, reconcile};
 pub(crate) use self::cooldown_growth::pool_of_scaler;
 pub use self::error::Error;
 pub(crate) use self::fallback::pools_falling_back_to;
-pub(crate) use self::limits::{ONE_UNIT, Price, SUPPORTED_MEMBERS, price_of};
+pub(crate) use self::limits::SUPPORTED_MEMBERS;
 pub(crate) use self::member::pool_in_name;
 pub use self::membership::pool_of;

@@ -5,11 +5,11 @@
 use crawl_api::conditions::{self as c, ConditionUpdate};
 use jiff::{SignedDuration, Timestamp};
 
-use super::failed_boots::describe_avoided;
 use super::limits::LimitedBy;
 use super::member::Member;
 use super::rollout::{Rollout, Step};
 use super::state::PoolState;
+use super::trials::describe_avoided;
 
 /// How long a member with an old password may wait for its replacement before the pool reports it,
 /// even if the rolling update makes progress.

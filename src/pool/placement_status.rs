@@ -10,12 +10,12 @@ use std::collections::BTreeMap;
 use crawl_api::conditions::{self as c, ConditionUpdate};
 use runtime_kit::plural::count;
 
-use super::limits::{self, Price};
 use super::member::{Member, Readiness};
 use super::obstacles::first_few;
-use super::placement;
 use super::rollout::Rollout;
 use super::state::PoolState;
+use crate::placement;
+use crate::placement::prices::{self, Price};
 
 /// Computes the condition. Returns `None` if the members are where they belong.
 pub(super) fn compute_placements_met(
@@ -63,8 +63,8 @@ fn describe_later_placements(state: &PoolState) -> Option<(&'static str, String)
     }
     let elsewhere = list_by_placement(state, &displaced);
     let surcharge = if preferred.placement.price_per_hour.is_some() {
-        let price = limits::sum(displaced.iter().map(|it| it.member.price));
-        let preferred_price = limits::sum(std::iter::repeat_n(preferred.price(), displaced.len()));
+        let price = prices::sum(displaced.iter().map(|it| it.member.price));
+        let preferred_price = prices::sum(std::iter::repeat_n(preferred.price(), displaced.len()));
         describe_surcharge(price, preferred_price)
     } else {
         None
@@ -143,9 +143,9 @@ fn describe_surcharge(price: Price, intended_price: Price) -> Option<String> {
     let surcharge = price.checked_sub(intended_price).filter(|it| *it > 0)?;
     Some(format!(
         "That costs {} more a day ({} an hour instead of {}). ",
-        limits::format_price(surcharge.saturating_mul(HOURS_PER_DAY)),
-        limits::format_price(price),
-        limits::format_price(intended_price)
+        prices::format_price(surcharge.saturating_mul(HOURS_PER_DAY)),
+        prices::format_price(price),
+        prices::format_price(intended_price)
     ))
 }
 
@@ -200,7 +200,7 @@ fn describe_uneven(state: &PoolState, rollout: &Rollout) -> Option<String> {
 
 /// The price of a spread, in which each entry has the index of a placement and its number of members.
 fn price_of_spread(state: &PoolState, spread: &[(usize, usize)]) -> Price {
-    limits::sum(spread.iter().map(|(index, members)| {
+    prices::sum(spread.iter().map(|(index, members)| {
         let members = Price::try_from(*members).unwrap_or(Price::MAX);
         state.placements[*index].price().saturating_mul(members)
     }))

@@ -17,15 +17,15 @@ use jiff::Timestamp;
 use proxy_list::ListedEndpoint;
 
 use super::deletion_order::{self, Purpose};
-use super::failed_boots;
 use super::lease_counts::LeaseCounts;
 use super::list::members::ListState;
 use super::member::{Member, Readiness};
-use super::placement::PlacementState;
 use super::rollout::{Rollout, Step, failing_successors, moves_elsewhere};
 use super::spread::Spread;
 use super::state::PoolState;
 use super::surplus::plan_surplus;
+use super::trials;
+use crate::placement::PlacementState;
 
 /// The number of members that one pass may create, change or delete, even in a small pool.
 pub(super) const MIN_BATCH: usize = 50;
@@ -141,7 +141,7 @@ pub(super) fn plan(state: &PoolState) -> Action {
     if !relocated.is_empty() {
         return Action::Delete(DeletionReason::NoCapacity, relocated); // row: no capacity where they are
     }
-    let moved = failed_boots::members_to_move(state);
+    let moved = trials::members_to_move(state);
     if !moved.is_empty() {
         return Action::Delete(DeletionReason::FailedBoot, moved); // row: failed boots
     }

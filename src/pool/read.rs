@@ -15,12 +15,13 @@ use kube::runtime::reflector::{ObjectRef, Store};
 
 use super::context::Context;
 use super::expectations::{Expectations, Expected};
-use super::failed_boots::Trials;
 use super::list;
 use super::list::secrets::{ListData, Unreadable};
 use super::membership;
-use super::placement::{ExhaustedPlacements, PlacementState};
+use crate::brakes::exhaustion::ExhaustedPlacements;
+use crate::brakes::failed_boots::Trials;
 use crate::lease_api_client::BanView;
+use crate::placement::PlacementState;
 use crate::references;
 
 /// What a pass has read.

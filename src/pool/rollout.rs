@@ -22,11 +22,11 @@ use crawl_api::pool::ProxyPool;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 
 use super::deletion_order::{self, Purpose};
-use super::failed_boots::describe_avoided;
 use super::limits::LimitedBy;
 use super::member::{Member, Outdated, Readiness};
-use super::placement::PlacementState;
 use super::state::PoolState;
+use super::trials::describe_avoided;
+use crate::placement::PlacementState;
 
 /// What a rollout does next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

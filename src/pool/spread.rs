@@ -12,10 +12,10 @@
 
 use crawl_api::pool::{PlacementPolicy, ProxyPool};
 
-use super::limits::{self, Price};
 use super::member::Member;
-use super::placement;
 use super::state::PoolState;
+use crate::placement;
+use crate::placement::prices::{self, Price};
 
 /// How full a placement is for its weight. A new member goes to the placement whose load is then
 /// lowest, and a pool that shrinks takes a member from the placement with the highest load.
@@ -133,7 +133,7 @@ impl Spread {
             .unwrap_or_default();
         let staying: Vec<_> = state.members.iter().filter(|it| !it.is_leaving()).collect();
         let surplus = state.surplus.iter().map(|it| &it.member);
-        let spent = limits::sum(staying.iter().copied().chain(surplus).map(|it| it.price));
+        let spent = prices::sum(staying.iter().copied().chain(surplus).map(|it| it.price));
         let mut money = limit.saturating_sub(spent);
         let mut planned = Vec::new();
         while staying.len() + planned.len() < state.replicas {

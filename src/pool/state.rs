@@ -15,19 +15,20 @@ use jiff::Timestamp;
 use kube::ResourceExt;
 
 use super::expectations::Expected;
-use super::failed_boots::Trials;
 use super::lease_counts::LeaseCounts;
 use super::limits::{self, Headroom};
 use super::list::members::ListState;
 use super::member::{self, Member};
 use super::paid_time::EarlyDeletion;
-use super::placement::PlacementState;
 use super::plan::batch_size;
 use super::read::Observed;
 use super::requests;
 use super::spread::Spread;
 use super::surplus::SurplusMember;
 use super::template::Template;
+use crate::brakes::failed_boots::Trials;
+use crate::placement::PlacementState;
+use crate::placement::prices;
 
 /// How often a pool is reconciled while a placement is exhausted, because no event reports the end of that state.
 const PLACEMENT_RECHECK: Duration = Duration::from_mins(1);
@@ -116,7 +117,7 @@ impl PoolState {
         // Terminating members count too, because their instances still cost money.
         let prices: Vec<_> = proxies
             .iter()
-            .map(|proxy| limits::price_of(pool, proxy))
+            .map(|proxy| prices::price_of(pool, proxy))
             .collect();
         let expected_creates = expected.created.len();
         let limits = pool.spec.limits.clone().unwrap_or_default();

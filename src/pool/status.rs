@@ -15,7 +15,6 @@ use runtime_kit::plural::{count, count_with};
 
 use super::cooldown_growth::grows_for_cooldowns;
 use super::error::Error;
-use super::failed_boots::compute_stopped;
 use super::lease_counts::LeaseCounts;
 use super::limits::{LimitedBy, SUPPORTED_MEMBERS};
 use super::list::members::ListState;
@@ -31,6 +30,7 @@ use super::requests::compute_requests_valid;
 use super::rollout::Rollout;
 use super::state::PoolState;
 use super::surplus::compute_shrinking;
+use super::trials::compute_stopped;
 use crate::references;
 
 /// How many failing members a condition describes.

@@ -21,11 +21,11 @@ use kube::runtime::watcher;
 use super::expectations::Expectations;
 use super::lease_counts::LeaseCounts;
 use super::member::{Outdated, Readiness};
-use super::placement::ExhaustedPlacements;
 use super::plan::{Action, DeletionReason, plan};
 use super::read::read;
 use super::state::PoolState;
 use super::{Error, act, pool_of, status};
+use crate::brakes::exhaustion::ExhaustedPlacements;
 use crate::lease_api_client::LeaseView;
 
 /// The active leases of members that accept more, by their UIDs.
@@ -40,12 +40,12 @@ pub(super) fn known_leases(leases: impl IntoIterator<Item = (String, i32)>) -> L
 }
 
 /// The time that is this number of seconds after the Unix epoch.
-pub(super) fn at(second: i64) -> Timestamp {
+pub(crate) fn at(second: i64) -> Timestamp {
     Timestamp::from_second(second).unwrap()
 }
 
 /// The pool `fleet/eu`, whose members are managed by the provider `local`.
-pub(super) fn pool(replicas: i32) -> ProxyPool {
+pub(crate) fn pool(replicas: i32) -> ProxyPool {
     let labels = [("geo".to_owned(), "eu".to_owned())].into();
     let metadata = TemplateMetadata {
         labels,
@@ -68,7 +68,7 @@ pub(super) fn pool(replicas: i32) -> ProxyPool {
 }
 
 /// A member of [`pool`] without a status, which was created at the second `created`.
-pub(super) fn member(name: &str, created: i64) -> Proxy {
+pub(crate) fn member(name: &str, created: i64) -> Proxy {
     let mut proxy = act::build_member(&pool(1), None);
     proxy.metadata.name = Some(name.into());
     proxy.metadata.uid = Some(format!("uid-{name}"));
@@ -401,7 +401,7 @@ fn a_member_at_another_provider_gets_nothing_of_the_placement_of_the_template() 
     pool.spec.placements = vec![at("aws"), at("ocean")];
     for (index, provider, machine_type) in [(0, "aws", Some("t4g.nano")), (1, "ocean", None)] {
         let member = act::build_member(&pool, Some(&pool.spec.placements[index]));
-        assert_eq!(super::placement::index_of(&pool, &member), Some(index));
+        assert_eq!(crate::placement::index_of(&pool, &member), Some(index));
         assert_eq!(member.spec.provider.as_deref(), Some(provider));
         let placement = member.spec.placement.unwrap();
         assert_eq!(placement.machine_type.as_deref(), machine_type);
@@ -428,14 +428,14 @@ fn on_demand_in(zone: &str) -> PoolPlacement {
 }
 
 /// A pool with spot in zone a, then spot in b, then on demand in b.
-pub(super) fn placed(replicas: i32) -> ProxyPool {
+pub(crate) fn placed(replicas: i32) -> ProxyPool {
     let mut pool = pool(replicas);
     pool.spec.placements = vec![spot_in("a"), spot_in("b"), on_demand_in("b")];
     pool
 }
 
 /// A member without a status, in the pool's placement with this index.
-pub(super) fn member_at(pool: &ProxyPool, name: &str, index: usize) -> Proxy {
+pub(crate) fn member_at(pool: &ProxyPool, name: &str, index: usize) -> Proxy {
     let mut proxy = act::build_member(pool, Some(&pool.spec.placements[index]));
     proxy.metadata.name = Some(name.into());
     proxy.metadata.uid = Some(format!("uid-{name}"));

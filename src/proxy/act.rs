@@ -26,13 +26,13 @@ use providers::Instance;
 use runtime_kit::{Classify, ErrorClass};
 use serde_json::{Value, json};
 
-use super::allowance::Withheld;
 use super::context::Context;
 use super::failure::{Error, ProvisioningFailure};
 use super::observed::Observed;
 use super::plan::{self, Action};
 use super::state::ProxyState;
 use super::{instance, instance_credentials, object, own_metadata, secrets};
+use crate::brakes::allowance::Withheld;
 use crate::spec_hash;
 
 /// The target of log lines. The submodules use it too, so that one filter selects all their lines.

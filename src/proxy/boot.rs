@@ -5,9 +5,11 @@ use crawl_api::proxy::{Boot, BootState, Proxy, TerminationCause};
 use jiff::Timestamp;
 use providers::{GoneCause, Instance, InstanceState};
 
-use super::instance::{ObservedInstance, has_other_cause, is_time_up, observe_instance};
-use super::object::{termination_cause, unhealthy_time_left};
+use super::instance::{ObservedInstance, has_other_cause, observe_instance};
+use super::object::unhealthy_time_left;
 use super::observed::Observed;
+use crate::instance_facts::is_time_up;
+use crate::instance_facts::termination_cause;
 
 /// The boot of an instance that was just created, or found by its tags. One that has been running for long may have
 /// been in use before its Proxy lost track of it.
@@ -48,21 +50,6 @@ pub(super) fn next_state(
     } else {
         BootState::Pending
     }
-}
-
-/// Whether the instance has never passed a probe, and `provisioningTimeoutSeconds` had run out by `time`.
-pub(super) fn had_timed_out_by(proxy: &Proxy, time: Timestamp) -> bool {
-    let unproven = proxy.boot().filter(|_| proxy.is_unproven());
-    unproven.is_some_and(|boot| is_time_up(proxy, boot.since.0, time))
-}
-
-/// Whether the latest instance has passed a probe. One of 0.7.0 or earlier has no `status.boot`, and may have.
-pub(super) fn may_have_served(proxy: &Proxy) -> bool {
-    has_had_instance(proxy) && !proxy.is_unproven()
-}
-
-pub(super) fn has_had_instance(proxy: &Proxy) -> bool {
-    proxy.has_instance() || proxy.boot().is_some() || termination_cause(proxy).is_some()
 }
 
 /// Whether the instance of a deleted Proxy counts as a failed create. It counts only if it had ended before the Proxy was

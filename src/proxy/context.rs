@@ -13,10 +13,10 @@ use kube::runtime::reflector::{ObjectRef, Store};
 use providers::{Middleware, Providers};
 use runtime_kit::{Clock, ErrorClass};
 
-use super::allowance_state::Allowances;
 use super::failure::ProvisioningFailure;
 use super::in_memory_state::InMemoryStates;
 use crate::abandoned_instances::AbandonedInstances;
+use crate::brakes::allowance_state::Allowances;
 use crate::health::Engine;
 use crate::lease_api_client::LeaseApi;
 use crate::metrics::Replacements;

@@ -19,7 +19,6 @@ use tracing::Instrument;
 
 use super::act::{self, ActionResult, Effect, Ending};
 use super::context::Context;
-use super::failed_creates::CreateFailure;
 use super::failure::Error;
 use super::observed::Observed;
 use super::plan::{self, Action};
@@ -28,6 +27,8 @@ use super::secret_reader::SecretReader;
 use super::state::ProxyState;
 use super::status::{self, Pass};
 use super::{first_probe, instance, object, own_metadata, read};
+use crate::brakes::failed_creates::CreateFailure;
+use crate::instance_facts;
 
 /// Runs one pass over a Proxy.
 ///
@@ -208,7 +209,7 @@ async fn write_status(
         .map_err(Error::Write)?;
     ctx.states
         .record_write(proxy, written.resource_version().as_deref());
-    let was_terminating = object::termination_cause(proxy).is_some();
+    let was_terminating = instance_facts::termination_cause(proxy).is_some();
     if !was_terminating && let Some(termination) = &status.termination {
         ctx.replacements.count(proxy, termination.cause);
     }

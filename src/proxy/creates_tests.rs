@@ -21,9 +21,9 @@ use providers::{
 };
 use runtime_kit::{Clock, ErrorClass, SteppedClock};
 
-use super::allowance::Allowance;
 use super::reconcile;
 use super::steady_tests::{Server, new_proxy, serve, start_on, wrap};
+use crate::brakes::allowance::Allowance;
 
 /// A fake cloud that creates every instance, but may lose its responses.
 struct Cloud {

@@ -4,9 +4,9 @@
 use crawl_api::conditions;
 use crawl_api::proxy::Proxy;
 
-use super::allowance::Withheld;
 use super::observed::Observed;
 use super::plan::Action;
+use crate::brakes::allowance::Withheld;
 
 /// Withholds an action. Logs it when the condition does not show it yet.
 pub(super) fn withhold(proxy: &Proxy, observed: &Observed, action: Action) -> Withheld {

@@ -27,6 +27,7 @@ use parking_lot::Mutex;
 use super::failure::ProvisioningFailure;
 use super::instance_credentials::InstanceCredentials;
 use super::object;
+use crate::instance_facts;
 
 /// The time for which an accepted delete is not repeated. Some clouds show the instance unchanged until it is gone.
 const DELETE_PAUSE: Duration = Duration::from_mins(1);
@@ -260,7 +261,7 @@ impl InMemoryStates {
     /// create, so for a Proxy without it, this also changes `Inherited` to `NoneAccepted`.
     pub(super) fn creates(&self, proxy: &Proxy) -> Creates {
         self.edit(proxy, |state| {
-            if state.creates == Creates::Inherited && !object::has_finalizer(proxy) {
+            if state.creates == Creates::Inherited && !instance_facts::has_finalizer(proxy) {
                 state.creates = Creates::NoneAccepted;
             }
             state.creates

@@ -13,9 +13,11 @@ use kube::ResourceExt;
 use providers::{Instance, InstanceState};
 
 use super::attempt;
-use super::object::{provider_id, termination_cause, unhealthy_time_left};
+use super::object::{provider_id, unhealthy_time_left};
 use super::observed::Observed;
 use super::secrets::ProxyAuth;
+use crate::instance_facts::is_time_up;
+use crate::instance_facts::termination_cause;
 use crate::spec_hash::{self, Drift};
 
 /// The instance as the provider shows it.
@@ -134,11 +136,6 @@ pub(super) fn may_be_outdated(proxy: &Proxy, observed: &Observed) -> bool {
 pub(super) fn tagged_hash(instance: &Instance) -> Option<String> {
     let tag = instance.tags.get(names::TAG_SPEC_HASH)?;
     Some(spec_hash::from_tag(tag))
-}
-
-/// Whether an instance that was created at `created` has used up `provisioningTimeoutSeconds`.
-pub(super) fn is_time_up(proxy: &Proxy, created: Timestamp, now: Timestamp) -> bool {
-    now.duration_since(created) >= proxy.spec.provisioning_timeout()
 }
 
 /// Classifies the instance that was read from the provider, or its absence.

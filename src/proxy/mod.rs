@@ -22,8 +22,6 @@ mod state;
 mod status;
 
 // Shared by the steps.
-mod allowance;
-mod allowance_state;
 mod attempt;
 mod boot;
 pub mod cloud_init;
@@ -31,8 +29,6 @@ mod cloud_init_errors;
 mod context;
 mod drain;
 mod dry_run;
-mod early_ends;
-mod failed_creates;
 mod failure;
 mod first_probe;
 mod generated_secret;
@@ -57,8 +53,6 @@ mod secret_reader_tests;
 #[cfg(test)]
 mod steady_tests;
 
-pub(crate) use self::allowance::recent_failures;
-pub use self::allowance_state::withheld_members;
 pub use self::context::{Context, PollIntervals, Settings};
 pub use self::controller::{error_policy, reconcile};
 pub use self::failure::Error;

@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
-use crawl_api::proxy::{Proxy, TerminationCause};
+use crawl_api::proxy::Proxy;
 use crawl_api::{conditions, names};
 use jiff::{SignedDuration, Timestamp};
 use kube::ResourceExt;
 
 use super::attempt;
+use crate::instance_facts::{has_finalizer, termination_cause};
 
 pub(super) fn is_deleting(proxy: &Proxy) -> bool {
     proxy.metadata.deletion_timestamp.is_some()
@@ -15,19 +16,6 @@ pub(super) fn is_deleting(proxy: &Proxy) -> bool {
 
 pub(super) fn provider_id(proxy: &Proxy) -> Option<&str> {
     proxy.status.as_ref()?.provider_id.as_deref()
-}
-
-pub(super) fn has_finalizer(proxy: &Proxy) -> bool {
-    proxy
-        .finalizers()
-        .iter()
-        .any(|finalizer| finalizer == names::FINALIZER_INSTANCE)
-}
-
-/// Why the instance is being drained or deleted, if it is.
-pub(super) fn termination_cause(proxy: &Proxy) -> Option<TerminationCause> {
-    let termination = proxy.status.as_ref()?.termination.as_ref()?;
-    Some(termination.cause)
 }
 
 /// Whether the instance is being created, replaced or deleted, according to the object.

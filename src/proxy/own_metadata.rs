@@ -17,10 +17,11 @@ use serde_json::{Value, json};
 use super::context::Context;
 use super::failure::Error;
 use super::{instance, object};
+use crate::instance_facts;
 
 /// Whether this Proxy has an instance that its deletion would leave behind.
 pub(crate) fn has_lost_finalizer(proxy: &Proxy) -> bool {
-    proxy.has_instance() && !object::is_deleting(proxy) && !object::has_finalizer(proxy)
+    proxy.has_instance() && !object::is_deleting(proxy) && !instance_facts::has_finalizer(proxy)
 }
 
 /// Restores a lost finalizer, or else a lost hash, and returns whether it has written anything. The

@@ -9,10 +9,10 @@
 
 use crawl_api::proxy::TerminationCause;
 
-use super::allowance::Allowance;
 use super::instance::{InstanceDrift, ObservedInstance};
 use super::observed::ReconcileMode;
 use super::state::{Lifecycle, Prerequisite, ProviderId, ProxyState};
+use crate::brakes::allowance::Allowance;
 
 /// What one pass does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

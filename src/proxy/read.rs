@@ -28,6 +28,7 @@ use super::naming::identity_tags;
 use super::observed::{self, Observed, ReconcileMode};
 use super::secret_reader::SecretReader;
 use super::{attempt, instance, instance_credentials, object};
+use crate::instance_facts;
 
 /// The target of log lines. The submodules use it, so that their lines have the name of this step.
 const LOG_TARGET: &str = module_path!();
@@ -149,7 +150,8 @@ async fn read_provider(
     }
     // While a cloud deletes an instance, it may show it as running or as stopped. Treat both as
     // stopping, so that the instance is neither used again nor taken for preempted.
-    let is_terminating = proxy.endpoint().is_none() && object::termination_cause(proxy).is_some();
+    let is_terminating =
+        proxy.endpoint().is_none() && instance_facts::termination_cause(proxy).is_some();
     let is_visible = observed.instance.is_some();
     if let Some(instance) = &mut observed.instance
         && is_terminating
@@ -222,7 +224,7 @@ async fn needs_search(ctx: &Context, proxy: &Proxy, provider: &Middleware) -> bo
     // The finalizer is added before the first create, so a deleted Proxy without it has no instance.
     // A live Proxy without the finalizer still asks the provider. That way it gets its finalizer only if
     // the provider answers, and can be deleted while the provider is down.
-    if deleting && !object::has_finalizer(proxy) {
+    if deleting && !instance_facts::has_finalizer(proxy) {
         return false;
     }
     let creates = ctx.in_memory.creates(proxy);
@@ -230,7 +232,7 @@ async fn needs_search(ctx: &Context, proxy: &Proxy, provider: &Middleware) -> bo
     let may_have_been_requested = provider.has_unique_names() || attempt::last(proxy).is_some();
     let may_have_instance = creates == Creates::Sent
         || attempt::is_pending(proxy)
-        || object::termination_cause(proxy).is_some();
+        || instance_facts::termination_cause(proxy).is_some();
     if may_have_instance || (deleting && may_have_been_requested) {
         return true;
     }

@@ -9,13 +9,13 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use providers::InstanceRequest;
 use runtime_kit::ErrorClass;
 
-use super::super::allowance::FleetMember;
 use super::super::secrets::{ProxyAuth, secret_credentials};
 use super::tests::{
     NOW, at, failed, instance, new_proxy, ready_proxy, request, seen_healthy, seen_unhealthy,
     seen_unprobed, set_created_with, status_after, status_and_reason, with_effect,
 };
 use super::*;
+use crate::brakes::allowance::FleetMember;
 
 #[test]
 fn a_replaced_instance_has_its_cause_from_the_drain_on_and_counts_once() {

@@ -7,8 +7,9 @@ use jiff::Timestamp;
 
 use super::drain::Drain;
 use super::instance::{InstanceDrift, ObservedInstance, compute_drift, observe_instance};
-use super::object::{has_finalizer, is_deleting, provider_id};
+use super::object::{is_deleting, provider_id};
 use super::observed::{Observed, ReconcileMode};
+use crate::instance_facts::has_finalizer;
 
 /// Whether the Proxy object is being deleted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

@@ -17,13 +17,14 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::ResourceExt;
 use providers::{Instance, InstanceRequest, InstanceState, Tags};
 
-use super::super::allowance::Allowance;
 use super::super::instance::{compute_drift, is_expected};
-use super::super::object::{may_become_visible, termination_cause};
+use super::super::object::may_become_visible;
 use super::super::plan::{self, Action};
 use super::super::secrets::{ProxyAuth, secret_credentials};
 use super::*;
+use crate::brakes::allowance::Allowance;
 use crate::health::{CorrelatedFailure, HealthVerdict};
+use crate::instance_facts::termination_cause;
 use crate::spec_hash;
 
 /// A running instance that stays.

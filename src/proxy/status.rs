@@ -16,7 +16,6 @@ use jiff::Timestamp;
 use providers::Instance;
 
 use super::act::Effect;
-use super::allowance::{self, Withheld};
 use super::drain::{self, Drain};
 use super::failure::ProvisioningFailure;
 use super::instance::InstanceDrift;
@@ -24,6 +23,8 @@ use super::observed::{Observed, ReconcileMode};
 use super::plan::Action;
 use super::progress::compute_progress;
 use super::{attempt, boot, instance, object};
+use crate::brakes::allowance::{self, Withheld};
+use crate::instance_facts;
 use crate::references;
 
 /// The largest number of entries in `status.instanceFailures`. Entries are kept for an hour, and the pauses between
@@ -226,7 +227,7 @@ impl Builder<'_> {
         let Some(cause) = termination.map(|termination| termination.cause) else {
             return;
         };
-        if object::termination_cause(proxy) == Some(cause) {
+        if instance_facts::termination_cause(proxy) == Some(cause) {
             return;
         }
         let reason = match cause {

@@ -10,8 +10,9 @@ use kube::ResourceExt;
 use kube::api::ObjectMeta;
 use proxy_list::ListedEndpoint;
 
+use crate::placement;
+use crate::pool::member;
 use crate::pool::template::{Template, owner_reference};
-use crate::pool::{member, placement};
 
 /// Builds a new member with a random name. `placement` is the entry of the pool's `placements` in which it runs, if
 /// the pool has any.

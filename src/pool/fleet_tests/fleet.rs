@@ -14,8 +14,8 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use kube::ResourceExt;
 use serde_json::{Value, json};
 
+use crate::brakes::exhaustion::ExhaustedPlacements;
 use crate::pool::expectations::Expectations;
-use crate::pool::placement::ExhaustedPlacements;
 use crate::pool::plan::{Action, plan};
 use crate::pool::state::PoolState;
 use crate::pool::tests::{at, cache, known_leases, pool, provisioned};

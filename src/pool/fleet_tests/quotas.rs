@@ -11,8 +11,8 @@ use crawl_api::proxy::{Phase, ProxySpec};
 use serde_json::json;
 
 use super::fleet::Fleet;
+use crate::brakes::exhaustion::ExhaustedPlacements;
 use crate::pool::deletion_order::{self, Purpose};
-use crate::pool::placement::ExhaustedPlacements;
 use crate::pool::tests::at;
 
 /// A pool of four ready members in two clouds, neither of which gives it a further machine:

@@ -13,7 +13,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::ResourceExt;
 
 use super::Readiness;
-use crate::proxy::recent_failures;
+use crate::brakes::allowance::recent_failures;
 
 /// The time for which a member that is not Ready counts as simply starting. Some clouds accept a create before they
 /// refuse it, so a refused member would otherwise seem to start again with each attempt.

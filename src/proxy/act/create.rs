@@ -15,7 +15,7 @@ use providers::{Created, InstanceRequest, Provider};
 use runtime_kit::{Classify, ErrorClass};
 
 use super::{Effect, Executor, LOG_TARGET};
-use crate::proxy::failed_creates::CreateFailure;
+use crate::brakes::failed_creates::CreateFailure;
 use crate::proxy::failure::{Error, ProvisioningFailure};
 use crate::proxy::in_memory_state::Creates;
 use crate::proxy::instance_credentials::{self, InstanceCredentials};

@@ -11,6 +11,7 @@ use runtime_kit::{Classify, ErrorClass};
 use serde_json::json;
 
 use super::{Effect, Ending, Executor, LOG_TARGET};
+use crate::instance_facts;
 use crate::proxy::context::Context;
 use crate::proxy::failure::{Error, ProvisioningFailure};
 use crate::proxy::in_memory_state::Creates;
@@ -40,7 +41,7 @@ impl Executor<'_> {
     /// Records why an instance is gone: somebody else may have deleted it, or its create may have
     /// failed. The allowances count both. `Effect::InstanceGone` then removes its id from the status.
     pub(super) async fn handle_gone_instance(&mut self) -> Effect {
-        let cause = object::termination_cause(self.proxy);
+        let cause = instance_facts::termination_cause(self.proxy);
         if self.was_deleted_by_others() || cause == Some(TerminationCause::InstanceLost) {
             self.ctx
                 .allowances
@@ -100,7 +101,7 @@ impl Executor<'_> {
         if !abandoned {
             self.ctx.allowances.cancel_create(self.proxy);
         }
-        if !object::has_finalizer(self.proxy) {
+        if !instance_facts::has_finalizer(self.proxy) {
             return Ok(Effect::FinalizerRemoved);
         }
         // The record comes first, because without the finalizer no pass could repeat it.

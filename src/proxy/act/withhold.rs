@@ -4,7 +4,8 @@
 use crawl_api::conditions;
 use crawl_api::proxy::{Proxy, TerminationCause};
 
-use crate::proxy::allowance::Withheld;
+use crate::brakes::allowance::Withheld;
+use crate::instance_facts;
 use crate::proxy::context::Context;
 use crate::proxy::observed::Observed;
 use crate::proxy::plan::{self, Action};
@@ -24,7 +25,7 @@ pub(super) fn reserve_allowance(
     planned: Action,
 ) -> Result<(), Withheld> {
     // Once the status shows a replacement, the allowances count it without its reservation.
-    let replacing = object::termination_cause(proxy).is_some();
+    let replacing = instance_facts::termination_cause(proxy).is_some();
     if replacing {
         ctx.allowances.confirm_replacement(proxy);
     }

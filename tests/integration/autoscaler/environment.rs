@@ -138,7 +138,10 @@ impl Environment {
             .args(flags)
             .args(["--namespaces", self.namespace, "--bind-address"])
             .arg(admin.to_string())
-            .args(["--log-level", "info,proxy_operator=debug"])
+            .args([
+                "--log-level",
+                "info,proxy_operator=debug,autoscaler=debug,controller_kit=debug",
+            ])
             .arg("--kubeconfig")
             .arg(kubeconfig.await.unwrap())
             .arg("--metric-sources")

@@ -139,7 +139,10 @@ impl Environment {
             ("--probe-ca-file", path(&echo.ca_file())),
             // External proxies of the tests are on loopback.
             ("--allow-proxy-cidrs", "127.0.0.0/8".into()),
-            ("--log-level", "info,proxy_operator=debug".into()),
+            (
+                "--log-level",
+                "info,proxy_operator=debug,providers=debug,controller_kit=debug".into(),
+            ),
         ];
         let flags = flags_and_values
             .into_iter()

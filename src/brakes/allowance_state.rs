@@ -27,11 +27,10 @@ use runtime_kit::Clock;
 
 use self::creates::RecentCreates;
 use self::waking::PoolSettings;
-pub use self::waking::withheld_members;
 use super::allowance::{self, Allowance, Fleet, FleetMember, Withheld};
-use super::boot;
 use super::early_ends::{EarlyEnds, Recipe};
 use super::failed_creates::{CreateFailure, FailedCreates, Place};
+use crate::instance_facts;
 
 /// How long a reserved replacement counts if the object never shows it.
 const RESERVATION_TIMEOUT: Duration = Duration::from_secs(30);
@@ -52,7 +51,7 @@ const BECAUSE_OF_OTHERS: [&str; 3] = [
 ];
 
 /// The allowances of all fleets.
-pub(super) struct Allowances {
+pub(crate) struct Allowances {
     proxies: Store<Proxy>,
     pools: Store<ProxyPool>,
     states: Mutex<HashMap<FleetKey, AllowanceState>>,
@@ -108,7 +107,7 @@ struct FleetDenial {
 }
 
 impl Allowances {
-    pub(super) fn new(proxies: Store<Proxy>, pools: Store<ProxyPool>) -> Self {
+    pub(crate) fn new(proxies: Store<Proxy>, pools: Store<ProxyPool>) -> Self {
         Self {
             proxies,
             pools,
@@ -119,7 +118,7 @@ impl Allowances {
 
     /// Counts the creates of earlier processes, as far as the objects show them. Only the first call has an effect, and it
     /// has to come before this process acts.
-    pub(super) fn take_over(&self, clock: &dyn Clock) {
+    pub(crate) fn take_over(&self, clock: &dyn Clock) {
         self.took_over.get_or_init(|| {
             let proxies = self.proxies.state();
             for member in proxies
@@ -137,7 +136,7 @@ impl Allowances {
     ///
     /// # Errors
     /// The allowance is used up.
-    pub(super) fn try_reserve(
+    pub(crate) fn try_reserve(
         &self,
         proxy: &Proxy,
         allowance: Allowance,
@@ -157,7 +156,7 @@ impl Allowances {
         let pool = pool.as_deref();
         // A machine that has served is replaced as ever. Otherwise a bad update would let the old members die out.
         if let Some(pool) = pool
-            && !boot::may_have_served(proxy)
+            && !instance_facts::may_have_served(proxy)
         {
             allowance::check_pool_buys(pool)?;
         }
@@ -263,14 +262,14 @@ impl Allowances {
 
     /// Ends the reservation of a replacement. The status of the Proxy shows the replacement by now,
     /// so it counts without a reservation.
-    pub(super) fn confirm_replacement(&self, proxy: &Proxy) {
+    pub(crate) fn confirm_replacement(&self, proxy: &Proxy) {
         self.edit(proxy, |state, uid| {
             state.replacing.remove(&uid);
         });
     }
 
     /// Records that the requested instance exists.
-    pub(super) fn record_created(&self, proxy: &Proxy) {
+    pub(crate) fn record_created(&self, proxy: &Proxy) {
         self.edit(proxy, |state, uid| {
             if let Some(failed) = state.failed.get_mut(&Place::of(proxy)) {
                 failed.record_found(&uid);
@@ -280,7 +279,7 @@ impl Allowances {
     }
 
     /// Records that a new instance runs.
-    pub(super) fn record_running(&self, proxy: &Proxy) {
+    pub(crate) fn record_running(&self, proxy: &Proxy) {
         self.edit(proxy, |state, _| {
             if let Some(failed) = state.failed.get_mut(&Place::of(proxy)) {
                 failed.record_running();
@@ -289,7 +288,7 @@ impl Allowances {
     }
 
     /// Records a failed create. Releases its reservation if there is no instance.
-    pub(super) fn record_create_failure(
+    pub(crate) fn record_create_failure(
         &self,
         proxy: &Proxy,
         failure: CreateFailure,
@@ -312,7 +311,7 @@ impl Allowances {
     }
 
     /// Records that an instance has ended before it passed a probe. One from before `kubectl px resume` does not count.
-    pub(super) fn record_early_end(&self, proxy: &Proxy, clock: &dyn Clock) {
+    pub(crate) fn record_early_end(&self, proxy: &Proxy, clock: &dyn Clock) {
         let resumed_at = last_resume(proxy, self.pool_of(proxy).as_deref());
         let lifetime = proxy.boot().map(|boot| boot.since.0..=clock.now());
         if lifetime
@@ -328,7 +327,7 @@ impl Allowances {
     }
 
     /// Forgets the instances that have ended early, because one like them has passed its first probe.
-    pub(super) fn record_first_probe(&self, proxy: &Proxy) {
+    pub(crate) fn record_first_probe(&self, proxy: &Proxy) {
         let resumed_at = last_resume(proxy, self.pool_of(proxy).as_deref());
         self.edit(proxy, |state, _| {
             state.early_ends.remove(&Recipe::of(proxy, resumed_at));
@@ -336,7 +335,7 @@ impl Allowances {
     }
 
     /// Releases the reservation of a create, because the Proxy is deleted and has no instance.
-    pub(super) fn cancel_create(&self, proxy: &Proxy) {
+    pub(crate) fn cancel_create(&self, proxy: &Proxy) {
         self.edit(proxy, |state, uid| {
             state.creates.release(&uid);
         });
@@ -344,7 +343,7 @@ impl Allowances {
 
     /// Records that the instance is gone, before the status shows it. Afterwards the pool may already have taken its spare
     /// back, and not have deleted this member yet.
-    pub(super) fn record_gone(&self, proxy: &Proxy, elapsed: Duration) {
+    pub(crate) fn record_gone(&self, proxy: &Proxy, elapsed: Duration) {
         let pool = self.pool_of(proxy);
         self.edit(proxy, |state, _| {
             state.begin_wait_for_spare(proxy, pool.as_deref(), elapsed);
@@ -352,7 +351,7 @@ impl Allowances {
     }
 
     /// Records that something other than the operator deleted the instance.
-    pub(super) fn record_lost(&self, proxy: &Proxy, clock: &dyn Clock) {
+    pub(crate) fn record_lost(&self, proxy: &Proxy, clock: &dyn Clock) {
         let loss = Loss {
             monotonic: clock.elapsed(),
             wall: clock.now(),
@@ -460,7 +459,7 @@ impl AllowanceState {
             let surplus = pool.status.as_ref().and_then(|it| it.surplus_replicas);
             pool.spec.use_paid_time && surplus.is_some()
         });
-        if keeps_paid_machines && boot::has_had_instance(member) {
+        if keeps_paid_machines && instance_facts::has_had_instance(member) {
             let uid = member.uid().unwrap_or_default();
             self.awaiting_spare.entry(uid).or_insert(elapsed);
         }

@@ -3,11 +3,10 @@
 //!
 //! A *placement* is an entry of the pool's `placements`: a provider, zone and machine type, on spot
 //! or on demand. It is identified by its index in that list. It is *exhausted* if it has recently
-//! given a member no machine, or keeps losing spot instances. New members then avoid it for
-//! [`EXHAUSTED_FOR`], and [`exhaustion`] remembers that. In this file, a *refusal* always comes from
-//! the cloud.
+//! given a member no machine, or keeps losing spot instances. New members then avoid it for a
+//! while. In this file, a *refusal* always comes from the cloud.
 
-mod exhaustion;
+pub(crate) mod prices;
 
 use crawl_api::pool::{PoolPlacement, ProxyPool};
 use crawl_api::proxy::{Placement, Proxy, ProxySpec};
@@ -15,15 +14,14 @@ use crawl_api::{conditions as c, names};
 use jiff::{SignedDuration, Timestamp};
 use kube::ResourceExt;
 
-pub(super) use self::exhaustion::{EXHAUSTED_FOR, ExhaustedPlacements};
-use super::limits::{self, Price};
+use self::prices::Price;
 
 /// The time after which a member without an instance counts as refused, if its provider answers with an error or not at all.
 const PROVIDER_TIMEOUT: SignedDuration = SignedDuration::from_mins(2);
 
 /// A placement of a pool.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct PlacementState {
+pub(crate) struct PlacementState {
     pub placement: PoolPlacement,
     /// It has given a member no machine recently.
     pub exhausted: bool,
@@ -35,18 +33,18 @@ pub(super) struct PlacementState {
 
 impl PlacementState {
     /// Whether new members may go there.
-    pub(super) fn is_usable(&self) -> bool {
+    pub(crate) fn is_usable(&self) -> bool {
         !self.placement.paused && !self.exhausted
     }
 
-    pub(super) fn price(&self) -> Price {
-        limits::price_in(&self.placement).unwrap_or_default()
+    pub(crate) fn price(&self) -> Price {
+        prices::price_in(&self.placement).unwrap_or_default()
     }
 }
 
 /// The placements for new members, in order of preference: those that are usable. If all are exhausted, it is the
 /// first that is not paused, and if possible one whose machines have not failed.
-pub(super) fn candidates(placements: &[PlacementState]) -> Vec<usize> {
+pub(crate) fn candidates(placements: &[PlacementState]) -> Vec<usize> {
     let usable: Vec<_> = (0..placements.len())
         .filter(|index| placements[*index].is_usable())
         .collect();
@@ -61,7 +59,7 @@ pub(super) fn candidates(placements: &[PlacementState]) -> Vec<usize> {
 
 /// The provider and the placement of a member that the template creates in one of the pool's
 /// placements.
-pub(super) fn merge(template: &ProxySpec, chosen: &PoolPlacement) -> (Option<String>, Placement) {
+pub(crate) fn merge(template: &ProxySpec, chosen: &PoolPlacement) -> (Option<String>, Placement) {
     let PoolPlacement {
         provider,
         zone,
@@ -88,7 +86,7 @@ pub(super) fn merge(template: &ProxySpec, chosen: &PoolPlacement) -> (Option<Str
 }
 
 /// Which of the pool's placements a member is in.
-pub(super) fn index_of(pool: &ProxyPool, member: &Proxy) -> Option<usize> {
+pub(crate) fn index_of(pool: &ProxyPool, member: &Proxy) -> Option<usize> {
     let requested = member.spec.placement.as_ref();
     let zone = requested.and_then(|it| it.zone.as_deref());
     // A member that has asked for no zone runs in its provider's default zone, which a placement may name.
@@ -97,7 +95,7 @@ pub(super) fn index_of(pool: &ProxyPool, member: &Proxy) -> Option<usize> {
 }
 
 /// The placement of a member, and any others that ask for the same machines.
-pub(super) fn indices_of(pool: &ProxyPool, member: &Proxy) -> Vec<usize> {
+pub(crate) fn indices_of(pool: &ProxyPool, member: &Proxy) -> Vec<usize> {
     let placements = &pool.spec.placements;
     let place = |index: usize| merge(&pool.spec.template.spec, &placements[index]);
     let Some(own) = index_of(pool, member).map(place) else {
@@ -166,7 +164,7 @@ impl TypeFit {
 }
 
 /// Says where a member runs, in the words of the flags of `kubectl px replace`.
-pub(super) fn describe_place(member: &Proxy) -> String {
+pub(crate) fn describe_place(member: &Proxy) -> String {
     let place = PoolPlacement {
         provider: member.spec.provider.clone(),
         zone: member.zone().map(str::to_owned),
@@ -178,13 +176,13 @@ pub(super) fn describe_place(member: &Proxy) -> String {
 }
 
 /// Whether a member should leave its placement if that is exhausted: it gets no instance there, or its instance was preempted.
-pub(super) fn is_relocatable(member: &Proxy, now: Timestamp) -> bool {
+pub(crate) fn is_relocatable(member: &Proxy, now: Timestamp) -> bool {
     is_refused(member, now) || reason(member, c::PROVISIONED) == Some(c::REASON_PREEMPTED)
 }
 
 /// Whether a member gets no instance in its placement. Its provider has refused it, or still fails after [`PROVIDER_TIMEOUT`], or
 /// its create is withheld with the reason `CreatesFailing`.
-fn is_refused(member: &Proxy, now: Timestamp) -> bool {
+pub(crate) fn is_refused(member: &Proxy, now: Timestamp) -> bool {
     let is_create_withheld = reason(member, c::WITHHELD) == Some(c::REASON_CREATES_FAILING);
     let has_clear_refusal = matches!(
         reason(member, c::PROVISIONED),
@@ -201,7 +199,7 @@ fn is_refused(member: &Proxy, now: Timestamp) -> bool {
 }
 
 /// If the member's provider fails, returns the time from which the member counts as refused.
-pub(super) fn provider_deadline(member: &Proxy) -> Option<Timestamp> {
+pub(crate) fn provider_deadline(member: &Proxy) -> Option<Timestamp> {
     let provisioned = member.condition(c::PROVISIONED);
     let failing = provisioned.filter(|it| it.reason == c::REASON_PROVIDER_ERROR)?;
     let since = failing.last_transition_time.0;
@@ -214,13 +212,13 @@ fn reason<'a>(member: &'a Proxy, type_: &str) -> Option<&'a str> {
 }
 
 /// Whether a member has no instance because the provider has no quota or capacity for it.
-pub(super) fn lacks_capacity(member: &Proxy) -> bool {
+pub(crate) fn lacks_capacity(member: &Proxy) -> bool {
     let provisioned = member.condition(c::PROVISIONED);
     provisioned.is_some_and(|it| it.reason == c::REASON_QUOTA_EXCEEDED) && !member.has_instance()
 }
 
 /// Names a placement for a message, such as `placement b (spot)`.
-pub(super) fn describe(placement: &PoolPlacement) -> String {
+pub(crate) fn describe(placement: &PoolPlacement) -> String {
     describe_as("placement", placement)
 }
 

@@ -10,34 +10,31 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crawl_api::conditions::{self as c, ConditionUpdate};
+use crawl_api::conditions as c;
 use crawl_api::names;
 use crawl_api::pool::{FailedBoots, FailedPlacement, ProxyPool};
 use crawl_api::proxy::{BootState, DeletionPolicy, Proxy};
 use jiff::Timestamp;
 use kube::ResourceExt;
 
-use super::limits;
-use super::member::{Member, Readiness};
-use super::obstacles::first_few;
-use super::placement::{self, EXHAUSTED_FOR, PlacementState};
-use super::state::PoolState;
+use super::exhaustion::EXHAUSTED_FOR;
+use crate::placement::{self, PlacementState, prices};
 use crate::spec_hash;
 
 /// What a pool knows about its failed boots in one pass.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Trials {
+pub(crate) struct Trials {
     /// The value for `status.failedBoots`.
     pub record: FailedBoots,
     /// Whether members may move. They need a placement to go to, and the status must have stored `record`.
-    may_move: bool,
+    pub may_move: bool,
     /// The number of members with a failed boot, including those that are being deleted.
-    failed_members: usize,
+    pub failed_members: usize,
 }
 
 /// When the machine of a member was created, if its boot has failed and the pool may move the member. With the policy
 /// Abandon, the machine would keep running.
-pub(super) fn failed_since(member: &Proxy) -> Option<Timestamp> {
+pub(crate) fn failed_since(member: &Proxy) -> Option<Timestamp> {
     let boot = member.boot().filter(|it| it.state == BootState::Failed)?;
     let has_to_stay = member.spec.paused || member.spec.deletion_policy == DeletionPolicy::Abandon;
     (!has_to_stay).then_some(boot.since.0)
@@ -46,7 +43,7 @@ pub(super) fn failed_since(member: &Proxy) -> Option<Timestamp> {
 impl Trials {
     /// Brings the pool's record up to date, and marks the placements that new members have to avoid as exhausted. Returns
     /// `None` if there is nothing to remember.
-    pub(super) fn update(
+    pub(crate) fn update(
         pool: &ProxyPool,
         members: &[Arc<Proxy>],
         placements: &mut [PlacementState],
@@ -81,7 +78,7 @@ impl Trials {
     }
 
     /// A message for each placement whose failure the status does not have yet.
-    pub(super) fn announce(&self, pool: &ProxyPool) -> Vec<String> {
+    pub(crate) fn announce(&self, pool: &ProxyPool) -> Vec<String> {
         let is_new = |index| !stored(pool).is_some_and(|it| has_failed(it, index));
         let indices = self.record.placements.iter().map(|it| it.index);
         let announce = |index: usize| {
@@ -99,7 +96,7 @@ fn stored(pool: &ProxyPool) -> Option<&FailedBoots> {
     pool.status.as_ref()?.failed_boots.as_ref()
 }
 
-fn has_failed(record: &FailedBoots, index: usize) -> bool {
+pub(crate) fn has_failed(record: &FailedBoots, index: usize) -> bool {
     record.placements.iter().any(|it| it.index == index)
 }
 
@@ -196,79 +193,19 @@ fn money_for_trial(
     pool: &ProxyPool,
     members: &[Arc<Proxy>],
     failed: &[(&Proxy, Timestamp)],
-) -> limits::Price {
-    let price = |member: &Proxy| limits::price_of(pool, member).unwrap_or_default();
-    let Some(limit) = pool.spec.limits.as_ref().and_then(limits::price_limit) else {
-        return limits::Price::MAX;
+) -> prices::Price {
+    let price = |member: &Proxy| prices::price_of(pool, member).unwrap_or_default();
+    let Some(limit) = pool.spec.limits.as_ref().and_then(prices::price_limit) else {
+        return prices::Price::MAX;
     };
-    let spent = limits::sum(members.iter().map(|it| price(it)));
-    let freed = limits::sum(failed.iter().map(|(member, _)| price(member)));
+    let spent = prices::sum(members.iter().map(|it| price(it)));
+    let freed = prices::sum(failed.iter().map(|(member, _)| price(member)));
     limit.saturating_sub(spent.saturating_sub(freed))
-}
-
-/// The members with a failed boot that the pool deletes now, so that they are created again elsewhere. Outdated ones are
-/// left to the rolling update.
-pub(super) fn members_to_move(state: &PoolState) -> Vec<Member> {
-    let Some(trials) = &state.trials else {
-        return Vec::new();
-    };
-    if !trials.may_move || state.headroom.exceeded {
-        return Vec::new();
-    }
-    let is_in_good_placement = |member: &&Member| {
-        let index = member.placement;
-        index.is_some_and(|index| !has_failed(&trials.record, index))
-    };
-    let elsewhere = state.members.iter().filter(is_in_good_placement);
-    let ready = elsewhere
-        .clone()
-        .filter(|it| it.readiness == Readiness::Ready);
-    let latest_success = ready.map(|it| it.created).max();
-    let failed = state
-        .members
-        .iter()
-        .filter(|it| it.failed_boot.is_some() && !it.is_leaving());
-    let followers: Vec<_> = failed
-        .clone()
-        .filter(|it| it.failed_boot < latest_success)
-        .cloned()
-        .collect();
-    if !followers.is_empty() {
-        return state.first_batch(&followers);
-    }
-    let staying = state.live_members().filter(|it| it.failed_boot.is_some());
-    let is_one_moving = staying.count() < trials.failed_members || state.expected > 0;
-    let is_one_booting = elsewhere
-        .into_iter()
-        .any(|it| it.is_booting && !it.is_paused);
-    if is_one_moving || is_one_booting {
-        return Vec::new();
-    }
-    // Move the oldest member, because `is_forgiven` accepts only the recovery of the newest failed machine.
-    let oldest = failed.min_by_key(|it| it.failed_boot);
-    oldest.cloned().into_iter().collect()
-}
-
-/// Names the placements that the pool avoids because of failed boots, and says how to end that.
-pub(super) fn describe_avoided(state: &PoolState) -> Option<String> {
-    let avoided = state.placements.iter().filter(|it| it.has_failed_boots);
-    let names = first_few(avoided.map(|it| placement::describe(&it.placement)))?;
-    Some(format!(
-        "new machines have passed no probe in {names}, where kubectl px resume lets the pool try again"
-    ))
-}
-
-/// The condition `Withheld` of a pool that has stopped.
-pub(super) fn compute_stopped(state: &PoolState) -> Option<ConditionUpdate> {
-    let message = "new machines have failed to pass a probe in every placement, so the pool buys no more. Check that the \
-                   firewall admits the cluster and that cloud-init works, and then edit the pool or run kubectl px resume, \
-                   which replaces the machines that still fail";
-    let is_stopped = state.trials.as_ref()?.record.stopped;
-    is_stopped.then(|| ConditionUpdate::new(c::WITHHELD, true, c::REASON_BOOTS_FAILING, message))
 }
 
 #[cfg(test)]
 mod tests {
+    use crawl_api::conditions::ConditionUpdate;
     use crawl_api::proxy::Boot;
 
     use super::*;

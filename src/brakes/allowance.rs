@@ -20,7 +20,7 @@ use jiff::{SignedDuration, Timestamp};
 use kube::ResourceExt;
 use runtime_kit::plural::count;
 
-use super::boot;
+use crate::instance_facts;
 
 /// While working instances are replaced, one in `DISRUPTION_SHARE` proxies of a fleet may be
 /// unavailable, and always at least one.
@@ -34,15 +34,15 @@ const LOSS_SHARE: usize = 5;
 /// The smallest number of losses that can stop new creates.
 const LOSS_MINIMUM: usize = 3;
 /// How long a loss still counts against [`LOSS_SHARE`] if the proxy already has a new instance.
-pub(super) const LOSS_WINDOW: Duration = Duration::from_mins(10);
+pub(crate) const LOSS_WINDOW: Duration = Duration::from_mins(10);
 /// How long an entry of `status.instanceFailures` is kept, and delays the next replacement.
-pub(super) const FAILURE_WINDOW: SignedDuration = SignedDuration::from_hours(1);
+pub(crate) const FAILURE_WINDOW: SignedDuration = SignedDuration::from_hours(1);
 /// The window of `limits.createsPerHour`.
-pub(super) const CREATES_WINDOW: Duration = Duration::from_hours(1);
+pub(crate) const CREATES_WINDOW: Duration = Duration::from_hours(1);
 
 /// An allowance that an action needs before it begins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Allowance {
+pub(crate) enum Allowance {
     Create,
     /// To replace an instance that works.
     Replace,
@@ -52,7 +52,7 @@ pub(super) enum Allowance {
 
 /// Why an action is withheld.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Withheld {
+pub(crate) struct Withheld {
     /// The reason of the condition Withheld.
     pub reason: &'static str,
     /// The message of that condition. It must not vary between reconciliations, because each change
@@ -64,7 +64,7 @@ pub(super) struct Withheld {
 
 /// The facts about a proxy that decide what its fleet is allowed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct FleetMember {
+pub(crate) struct FleetMember {
     pub uid: String,
     /// It can be leased.
     pub available: bool,
@@ -77,7 +77,7 @@ pub(super) struct FleetMember {
 
 /// The proxies that share an allowance.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Fleet {
+pub(crate) struct Fleet {
     /// For messages: `pool eu` or `namespace crawlers`.
     pub name: String,
     pub members: Vec<FleetMember>,
@@ -85,7 +85,7 @@ pub(super) struct Fleet {
 
 impl FleetMember {
     /// Reads the member's state from the status of its Proxy. Losses up to `resumed_at` do not count.
-    pub(super) fn new(proxy: &Proxy, resumed_at: Option<Timestamp>) -> Self {
+    pub(crate) fn new(proxy: &Proxy, resumed_at: Option<Timestamp>) -> Self {
         let has_status = |type_, status| {
             proxy
                 .condition(type_)
@@ -126,7 +126,7 @@ fn lost_at(proxy: &Proxy) -> Option<Timestamp> {
 
 /// Checks whether a working instance may be replaced. `in_flight` has the UIDs of proxies whose
 /// replacement the objects do not show yet.
-pub(super) fn check_disruption(
+pub(crate) fn check_disruption(
     fleet: &Fleet,
     uid: &str,
     in_flight: &[String],
@@ -154,7 +154,7 @@ pub(super) fn check_disruption(
 
 /// Checks whether an instance on which cloud-init failed may be replaced: once for each generation
 /// of the spec. Failures up to `resumed_at` do not count.
-pub(super) fn check_cloud_init(
+pub(crate) fn check_cloud_init(
     failures: &[InstanceFailure],
     generation: Option<i64>,
     resumed_at: Option<Timestamp>,
@@ -180,7 +180,7 @@ pub(super) fn check_cloud_init(
 /// Checks whether an instance that does not work may be replaced. If many proxies fail at once,
 /// none is replaced, because their instances are rarely the cause. Repeated replacements for one
 /// proxy wait longer each time.
-pub(super) fn check_remediation(
+pub(crate) fn check_remediation(
     fleet: &Fleet,
     uid: &str,
     in_flight: &[String],
@@ -214,19 +214,19 @@ pub(super) fn check_remediation(
 
 /// Whether the user has run `kubectl px resume` while this proxy was failing and its replacement was withheld. A time
 /// in the future does not count yet, so that it cannot turn the protection off.
-pub(super) fn is_remediation_resumed(proxy: &Proxy, resumed_at: Timestamp, now: Timestamp) -> bool {
+pub(crate) fn is_remediation_resumed(proxy: &Proxy, resumed_at: Timestamp, now: Timestamp) -> bool {
     let began_before = |type_| {
         let condition = proxy.condition(type_);
         condition.is_some_and(|it| it.last_transition_time.0 <= resumed_at)
     };
     let was_paused = began_before(c::WITHHELD) && began_before(c::HEALTHY);
     // When the operator restarts, both conditions get a later transition time, whereas `status.boot` keeps its time.
-    resumed_at <= now && (was_paused || boot::had_timed_out_by(proxy, resumed_at))
+    resumed_at <= now && (was_paused || instance_facts::had_timed_out_by(proxy, resumed_at))
 }
 
 /// Checks whether an instance that does not work may be replaced after `kubectl px resume`. The user has probably just
 /// removed the cause, so the instance first gets the time to pass its probes again and keep its address.
-pub(super) fn check_resumed_remediation(
+pub(crate) fn check_resumed_remediation(
     proxy: &Proxy,
     failures: &[InstanceFailure],
     resumed_at: Timestamp,
@@ -250,7 +250,7 @@ pub(super) fn check_resumed_remediation(
 }
 
 /// Checks that the pool has not stopped buying machines.
-pub(super) fn check_pool_buys(pool: &ProxyPool) -> Result<(), Withheld> {
+pub(crate) fn check_pool_buys(pool: &ProxyPool) -> Result<(), Withheld> {
     let failed_boots = pool.status.as_ref().and_then(|it| it.failed_boots.as_ref());
     if !failed_boots.is_some_and(|it| it.stopped) {
         return Ok(());
@@ -308,7 +308,7 @@ pub(crate) fn recent_failures(
 
 /// Checks whether a proxy that lost its instance may get a new one. `recreated` has the UIDs of
 /// proxies that lost theirs within [`LOSS_WINDOW`] and have a new one already.
-pub(super) fn check_recreation(fleet: &Fleet, recreated: &[String]) -> Result<(), Withheld> {
+pub(crate) fn check_recreation(fleet: &Fleet, recreated: &[String]) -> Result<(), Withheld> {
     let total = fleet.members.len();
     // A proxy that its pool has deleted since, in favour of a spare, is only in `recreated`.
     let waiting = fleet.members.iter().filter(|member| member.lost);
@@ -330,7 +330,7 @@ pub(super) fn check_recreation(fleet: &Fleet, recreated: &[String]) -> Result<()
 }
 
 /// Checks `limits.createsPerHour`. `ages` are those of the creates within [`CREATES_WINDOW`] that succeeded or had no response.
-pub(super) fn check_create_limit(
+pub(crate) fn check_create_limit(
     fleet: &Fleet,
     limit: u32,
     ages: &[Duration],

@@ -25,14 +25,14 @@ const MEMORY: Duration = Duration::from_hours(2);
 /// Which instances share a record. So an edit that asks for other instances begins a new record, and so does
 /// `kubectl px resume`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(super) struct Recipe {
+pub(crate) struct Recipe {
     place: Place,
     spec_hash: String,
     resumed_at: Option<Timestamp>,
 }
 
 impl Recipe {
-    pub(super) fn of(proxy: &Proxy, resumed_at: Option<Timestamp>) -> Self {
+    pub(crate) fn of(proxy: &Proxy, resumed_at: Option<Timestamp>) -> Self {
         Self {
             place: Place::of(proxy),
             spec_hash: spec_hash::of_template(&proxy.spec),
@@ -43,7 +43,7 @@ impl Recipe {
 
 /// The instances of a [`Recipe`] that have ended early since one last passed a probe.
 #[derive(Debug, Default)]
-pub(super) struct EarlyEnds {
+pub(crate) struct EarlyEnds {
     count: usize,
     latest: Duration,
     /// The UID of the Proxy that has the present try. It may repeat its create until it has had an instance.
@@ -54,18 +54,18 @@ pub(super) struct EarlyEnds {
 }
 
 impl EarlyEnds {
-    pub(super) fn is_expired(&self, elapsed: Duration) -> bool {
+    pub(crate) fn is_expired(&self, elapsed: Duration) -> bool {
         elapsed >= self.latest + MEMORY
     }
 
-    pub(super) fn record(&mut self, uid: &str, elapsed: Duration) {
+    pub(crate) fn record(&mut self, uid: &str, elapsed: Duration) {
         self.count += 1;
         self.latest = elapsed;
         self.trying.take_if(|trying| trying == uid);
     }
 
     /// Lets this Proxy send a create, unless the pause after the latest try still lasts.
-    pub(super) fn begin_create(&mut self, uid: &str, elapsed: Duration) -> Result<(), Withheld> {
+    pub(crate) fn begin_create(&mut self, uid: &str, elapsed: Duration) -> Result<(), Withheld> {
         if self.trying.as_deref() == Some(uid) {
             return Ok(());
         }

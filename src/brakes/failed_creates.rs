@@ -22,7 +22,7 @@ const PAUSE: Duration = Duration::from_mins(5);
 
 /// Where instances are created. The members of a pool that have the same place share a record.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(super) enum Place {
+pub(crate) enum Place {
     Placement {
         provider: Option<String>,
         zone: Option<String>,
@@ -34,7 +34,7 @@ pub(super) enum Place {
 }
 
 impl Place {
-    pub(super) fn of(proxy: &Proxy) -> Self {
+    pub(crate) fn of(proxy: &Proxy) -> Self {
         if proxy.pool().is_none() {
             return Self::Single(proxy.uid());
         }
@@ -50,7 +50,7 @@ impl Place {
 
 /// Why a create did not lead to an instance.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum CreateFailure {
+pub(crate) enum CreateFailure {
     /// No request was made: a rate limit, or rejected credentials.
     NotSent,
     /// The provider refused it, immediately or after it had accepted it.
@@ -70,7 +70,7 @@ struct Failure {
 
 /// The recent failed creates of a place.
 #[derive(Debug, Default)]
-pub(super) struct FailedCreates {
+pub(crate) struct FailedCreates {
     failures: Vec<Failure>,
     /// When the last create was allowed, and the UID of its Proxy.
     last_try: Option<(Duration, String)>,
@@ -78,13 +78,13 @@ pub(super) struct FailedCreates {
 
 impl FailedCreates {
     /// Forgets the failures that are older than [`WINDOW`]. Returns whether any is left.
-    pub(super) fn remove_expired(&mut self, elapsed: Duration) -> bool {
+    pub(crate) fn remove_expired(&mut self, elapsed: Duration) -> bool {
         self.failures.retain(|it| elapsed < it.at + WINDOW);
         !self.failures.is_empty()
     }
 
     /// Lets this Proxy send a create, unless the place keeps failing and has been tried lately.
-    pub(super) fn begin_create(&mut self, uid: &str, elapsed: Duration) -> Result<(), Withheld> {
+    pub(crate) fn begin_create(&mut self, uid: &str, elapsed: Duration) -> Result<(), Withheld> {
         let next_try = self.latest_failure_or_try(uid) + PAUSE;
         let wait = next_try.saturating_sub(elapsed);
         if self.failures.len() <= MAX_FAILURES || wait.is_zero() {
@@ -115,7 +115,7 @@ impl FailedCreates {
     }
 
     /// Records a failed create. One that was never sent does not count, and lets another Proxy try.
-    pub(super) fn record(&mut self, uid: &str, kind: CreateFailure, elapsed: Duration) {
+    pub(crate) fn record(&mut self, uid: &str, kind: CreateFailure, elapsed: Duration) {
         if kind == CreateFailure::NotSent {
             self.last_try.take_if(|(_, by)| by == uid);
             return;
@@ -128,20 +128,20 @@ impl FailedCreates {
     }
 
     /// Whether a create of this Proxy had no response, so that it may have an instance.
-    pub(super) fn is_unanswered(&self, uid: &str) -> bool {
+    pub(crate) fn is_unanswered(&self, uid: &str) -> bool {
         self.failures
             .iter()
             .any(|it| it.is_unanswered_create_of(uid))
     }
 
     /// Forgets this Proxy's creates that had no response. Its instance was found, so they have not failed.
-    pub(super) fn record_found(&mut self, uid: &str) {
+    pub(crate) fn record_found(&mut self, uid: &str) {
         self.failures.retain(|it| !it.is_unanswered_create_of(uid));
     }
 
     /// Forgets the failures, because a new instance runs in this place. Only creates without a
     /// response are kept, because each of them may still have made an instance.
-    pub(super) fn record_running(&mut self) {
+    pub(crate) fn record_running(&mut self) {
         self.failures
             .retain(|it| it.kind == CreateFailure::NoResponse);
     }

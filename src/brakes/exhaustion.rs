@@ -18,10 +18,10 @@ use jiff::{SignedDuration, Timestamp};
 use kube::ResourceExt;
 use parking_lot::Mutex;
 
-use super::{PlacementState, describe, index_of, is_refused, lacks_capacity};
+use crate::placement::{PlacementState, describe, index_of, is_refused, lacks_capacity};
 
 /// How long new members avoid a placement that has given a member no machine.
-pub(in crate::pool) const EXHAUSTED_FOR: Duration = Duration::from_mins(15);
+pub(crate) const EXHAUSTED_FOR: Duration = Duration::from_mins(15);
 
 /// A spot placement is exhausted if it has had more preemptions than this within
 /// [`PREEMPTION_WINDOW`].
@@ -117,12 +117,12 @@ impl PoolMemory {
 /// The exhausted placements by the pool's UID. They are only in memory, so after a restart a pool
 /// tries each of them once more.
 #[derive(Debug, Default)]
-pub(in crate::pool) struct ExhaustedPlacements(Mutex<HashMap<String, PoolMemory>>);
+pub(crate) struct ExhaustedPlacements(Mutex<HashMap<String, PoolMemory>>);
 
 impl ExhaustedPlacements {
     /// Finds out from the members which placements are exhausted. Returns the pool's placements,
     /// and a message for each newly exhausted one.
-    pub(in crate::pool) fn update(
+    pub(crate) fn update(
         &self,
         pool: &ProxyPool,
         members: &[Arc<Proxy>],
@@ -151,7 +151,7 @@ impl ExhaustedPlacements {
     }
 
     /// Forgets a pool that was deleted.
-    pub(in crate::pool) fn forget(&self, pool_uid: &str) {
+    pub(crate) fn forget(&self, pool_uid: &str) {
         self.0.lock().remove(pool_uid);
     }
 }

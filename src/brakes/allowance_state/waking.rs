@@ -23,7 +23,7 @@ impl Allowances {
     /// A new spec or `kubectl px resume` wakes all withheld members. A new status of the pool only
     /// helps members that wait for other members, and only a few can then proceed. So a large pool
     /// wakes at most [`SMALL_FLEET`] of these, and the rest try again at their next poll.
-    pub(in crate::proxy) fn members_to_wake(&self, pool: &ProxyPool) -> Vec<ObjectRef<Proxy>> {
+    pub(crate) fn members_to_wake(&self, pool: &ProxyPool) -> Vec<ObjectRef<Proxy>> {
         let has_new_settings = self.record_settings(pool);
         let mut members = withheld_members(&self.proxies, pool);
         if !has_new_settings && members.len() > SMALL_FLEET {
@@ -61,7 +61,7 @@ impl Allowances {
 }
 
 /// The members of a pool whose action is withheld.
-pub fn withheld_members(proxies: &Store<Proxy>, pool: &ProxyPool) -> Vec<ObjectRef<Proxy>> {
+pub(super) fn withheld_members(proxies: &Store<Proxy>, pool: &ProxyPool) -> Vec<ObjectRef<Proxy>> {
     let uid = pool.uid();
     let is_withheld = |proxy: &Proxy| {
         proxy.condition(c::WITHHELD).is_some() && proxy.pool().map(|pool| &pool.uid) == uid.as_ref()

@@ -10,6 +10,7 @@ use kube::Resource;
 use kube::runtime::{reflector, watcher};
 use runtime_kit::SteppedClock;
 
+use super::waking::withheld_members;
 use super::*;
 
 /// The pool `eu`, with this value of `limits.createsPerHour`.

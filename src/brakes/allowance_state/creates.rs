@@ -17,8 +17,8 @@ use jiff::Timestamp;
 use kube::ResourceExt;
 use runtime_kit::Clock;
 
-use crate::proxy::allowance::CREATES_WINDOW;
-use crate::proxy::object::has_finalizer;
+use crate::brakes::allowance::CREATES_WINDOW;
+use crate::instance_facts::has_finalizer;
 
 /// How long a member counts as a create while it is unknown whether an earlier process has sent one for it. Its
 /// first pass normally finds that out much sooner.
