@@ -201,7 +201,7 @@ pub fn log_with_environment(flags: &LogArgs) -> LogArgs {
 
 /// Appends to `--log-level` the directives that name this crate. If they replaced it, asking for the debug lines of one
 /// module would switch off the log of ended leases. Other directives, such as a plain `warn`, are left out, because
-/// releases up to 0.6.0 ignored the variable, and a manifest that sets it must keep its meaning.
+/// manifests often set the variable for all their programs, and that must not override `--log-level`.
 fn with_directives(flags: &LogArgs, rust_log: &str) -> LogArgs {
     let mut log = flags.clone();
     for directive in rust_log.split(',').map(str::trim) {
