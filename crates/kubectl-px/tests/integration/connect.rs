@@ -334,17 +334,11 @@ async fn a_tunnel_counts_as_a_success_whose_response_nobody_has_seen() {
     }
     let api = Arc::clone(&forwarder.fake.api);
     forwarder.stop(Signal::SIGTERM).await;
-    let counts = api.lock().counts.clone();
-    let sum = |field: &str| -> u64 {
-        counts
-            .iter()
-            .filter_map(|renewal| renewal.pointer(field)?.as_u64())
-            .sum()
-    };
+    let totals = api.lock().totals.clone();
     // The tunnel, the 204 and the 401 are successes, and the 503 is a refusal.
-    assert_eq!(sum("/spec/ok"), 3, "{counts:?}");
-    assert_eq!(sum("/tunnels"), 1, "{counts:?}");
-    assert_eq!(sum("/refusals"), 1, "{counts:?}");
+    assert_eq!(totals["ok"], 3, "{totals}");
+    assert_eq!(totals["tunnels"], 1, "{totals}");
+    assert_eq!(totals["refusals"], 1, "{totals}");
 }
 
 #[tokio::test]

@@ -46,9 +46,9 @@ pub(crate) struct Behaviour {
     pub(crate) creates: Vec<CreateRequest>,
     /// How many renewals have arrived outside an outage, including those that have failed.
     pub(crate) renewals: usize,
-    /// The bodies of the renewals that have also reported numbers of requests.
-    pub(crate) counts: Vec<Value>,
-    /// The `spec` of each accepted report.
+    /// The running totals of the latest report that had any.
+    pub(crate) totals: Value,
+    /// The `spec` of each accepted report, without its `sender`.
     pub(crate) reports: Vec<Value>,
     /// The names of the deleted leases.
     pub(crate) deleted: Vec<String>,
@@ -137,9 +137,6 @@ async fn create(
     lease["metadata"]["uid"] = json!(format!("uid-{number}"));
     lease["metadata"]["resourceVersion"] = json!(number.to_string());
     lease["spec"]["schemes"] = json!(["http"]);
-    // This fake knows no pacing, like the servers before 0.3.0.
-    let spec = lease["spec"].as_object_mut().expect("a spec");
-    spec.remove("keepsPace");
     if api.ttl_seconds > 0 {
         lease["spec"]["ttlSeconds"] = json!(api.ttl_seconds);
     }
@@ -215,6 +212,10 @@ async fn watch(State(api): State<Shared>, Query(query): Query<WatchQuery>) -> Re
     }
 }
 
+fn binding_of(lease: &Value) -> Value {
+    json!({"proxyUID": "u", "token": lease["status"]["lastToken"]})
+}
+
 async fn renew(
     State(api): State<Shared>,
     Path((_namespace, name)): Path<(String, String)>,
@@ -224,9 +225,6 @@ async fn renew(
     let lease = find(&api, &name);
     let mut api = api.lock();
     api.renewals += 1;
-    if !renewal["spec"].is_null() {
-        api.counts.push(renewal.clone());
-    }
     if let Some(code) = api.renewal_fails_with {
         return status(code, "Test", "set by the test");
     }
@@ -238,7 +236,7 @@ async fn renew(
     }
     renewal["status"] = json!({
         "expiresAt": "2030-01-01T00:00:00Z", "remainingSeconds": api.ttl_seconds.max(1),
-        "binding": {"proxyUID": "u", "token": lease["status"]["lastToken"]},
+        "binding": binding_of(&lease),
     });
     (StatusCode::CREATED, Json(renewal)).into_response()
 }
@@ -261,16 +259,26 @@ async fn report(
     Path((_namespace, name)): Path<(String, String)>,
     Json(mut report): Json<Value>,
 ) -> Response {
-    // Like the servers before 0.5.0, this fake knows no batch and no sender.
-    let Some(spec) = report["spec"].as_object_mut() else {
-        return status(400, "BadRequest", "the body is no LeaseReport");
-    };
-    spec.remove("sender");
-    assert_eq!(report["kind"], "LeaseReport");
-    if find(&api, &name).is_none() {
-        return status(404, "NotFound", "no such lease");
+    if name == "_batch" {
+        return status(403, "Forbidden", "the role allows only single requests");
     }
-    api.lock().reports.push(report["spec"].clone());
+    assert_eq!(report["kind"], "LeaseReport");
+    let Some(lease) = find(&api, &name) else {
+        return status(404, "NotFound", "no such lease");
+    };
+    let mut spec = report["spec"].clone();
+    let sender = spec.as_object_mut().expect("a spec").remove("sender");
+    let sender = sender.unwrap_or_default();
+    report["status"] = json!({"counted": true, "phase": "Pending", "sequence": sender["sequence"]});
+    if spec["then"] != "Replace" && lease["status"]["phase"] == "Bound" {
+        report["status"]["phase"] = json!("Bound");
+        report["status"]["binding"] = binding_of(&lease);
+    }
+    let mut api = api.lock();
+    if !sender["totals"].is_null() {
+        api.totals = sender["totals"].clone();
+    }
+    api.reports.push(spec);
     (StatusCode::CREATED, Json(report)).into_response()
 }
 

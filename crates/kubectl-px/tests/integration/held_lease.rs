@@ -117,12 +117,12 @@ async fn a_replaced_lease_waits_for_as_long_as_the_server_lets_it() {
 }
 
 #[tokio::test]
-async fn with_a_server_that_knows_no_pace_a_refusal_for_rate_replaces_the_exit() {
-    // The fake drops `keepsPace` from each lease, as servers before 0.3.0 do. No pace will slow
-    // the client down then, so it asks for another exit.
+async fn without_a_pace_a_refusal_for_rate_replaces_the_exit() {
+    // No pace will slow the client down, so it asks for another exit.
     let fake = FakeLeaseApi::start(Behaviour::default()).await;
     let spec = ProxyLeaseSpec {
         target: Some("shop.example.com".to_owned()),
+        keeps_pace: Some(false),
         ..ProxyLeaseSpec::default()
     };
     let lease = fake.client().hold(spec).await.unwrap();
@@ -131,7 +131,6 @@ async fn with_a_server_that_knows_no_pace_a_refusal_for_rate_replaces_the_exit()
     replaced.await.unwrap();
     lease.release().await;
     let api = fake.api.lock();
-    assert_eq!(api.creates[0].lease["spec"]["keepsPace"], true);
     let binding = json!({"proxyUID": "u", "token": 1});
     let report = json!({"result": "RateLimited", "then": "Replace", "binding": binding});
     assert_eq!(api.reports, [report]);
