@@ -17,13 +17,12 @@ import sys
 import time
 import traceback
 from concurrent.futures import ThreadPoolExecutor, as_completed
-from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
 from crawling import REPOSITORY
 from crawling.failures.cases import Case, draw
-from crawling.failures.crawl import SOURCE, Crawl, read_last_status, with_our_client, with_round_robin
+from crawling.failures.crawl import Crawl, read_last_status, with_our_client, with_round_robin
 from crawling.failures.gates import judge
 
 FOLDER = REPOSITORY / (os.environ.get("FAILURES_BENCH_DIR") or "target/bench/failures")
@@ -73,9 +72,7 @@ def _measure(case: Case) -> Row:
 
 
 def _measure_release(case: Case) -> Row:
-    """Crawls the case with the last release. If that has no adapter for curl_cffi, the one for requests stands in."""
-    if "curl_cffi" in case.client and not (SOURCE / "crawl_leases/curl_cffi.py").exists():
-        case = replace(case, client="requests")
+    """Crawls the case with the last release."""
     return {"release": _figures(with_our_client(case, FOLDER / str(case.seed) / "release", case.time_limit))}
 
 

@@ -8,10 +8,9 @@ import os
 import time
 from collections import Counter
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field, replace
 from pathlib import Path
-from subprocess import CalledProcessError
 
 from crawling.endless import ADAPTERS, NODE_LIBRARIES, Crawler
 from crawling.limits import (
@@ -278,9 +277,7 @@ def _idle_seconds() -> float:
 def _with_status(result: Result, site: Site) -> Result:
     """Adds the site's cooldowns and its learned rate to the result."""
     result.cooldowns = len(cooldowns(site))
-    # An earlier release of the server has no ProxySites.
-    with suppress(CalledProcessError):
-        status = site_status(site)
-        result.learned = status.get("learnedRequestsPerSecond")
-        result.learned_for_all = status.get("learnedFor") == "AllExits"
+    status = site_status(site)
+    result.learned = status.get("learnedRequestsPerSecond")
+    result.learned_for_all = status.get("learnedFor") == "AllExits"
     return result

@@ -95,7 +95,7 @@ walk_through() {
     wait_until 120 "the acceptance of leases" three_endpoints_accept
 
     step "A crawler's pod takes a lease"
-    run KUBECONFIG=$dir/crawler.kubeconfig kubectl create lease shop-0 --pool eu --target shop.example.com
+    run KUBECONFIG=$dir/crawler.kubeconfig kubectl create lease shop-0 --pool eu --site shop.example.com
     run kubectl get proxyleases -n crawlers -o wide
     # The count changes up to five seconds later.
     wait_until 120 "the count of the lease" one_lease_is_counted
@@ -112,7 +112,7 @@ walk_through() {
 
     step "Send an HTTPS request through the leased proxy; the target returns the exit IP"
     run "kubectl get pxl shop-0 -n crawlers -o jsonpath='{.status.exitIP}{\"\\n\"}'"
-    seen=$(run "curl --silent --show-error --fail --cacert $dir/echo/ca.crt -x \"\$(KUBECONFIG=$dir/crawler.kubeconfig kubectl create lease shop-0 --pool eu --target shop.example.com -o url)\" https://127.0.0.1:$echo_port/ip" | tee >(cat >&2) | tail -n 1)
+    seen=$(run "curl --silent --show-error --fail --cacert $dir/echo/ca.crt -x \"\$(KUBECONFIG=$dir/crawler.kubeconfig kubectl create lease shop-0 --pool eu --site shop.example.com -o url)\" https://127.0.0.1:$echo_port/ip" | tee >(cat >&2) | tail -n 1)
     [ "$seen" = "$(kubectl get pxl shop-0 -n crawlers -o jsonpath='{.status.exitIP}')" ] ||
         fail "the target saw $seen, which is not the exit IP of the lease"
     echo "(the second create with the same name returned the same lease)"
@@ -176,7 +176,7 @@ scale_a_pool() {
     wait_until 120 "the replacement of the deleted proxy" pool_has 3
     local crawlers=() n
     for n in 1 2 3 4 5; do
-        KUBECONFIG=$dir/crawler.kubeconfig kubectl create lease "shop-$n" --pool eu --target shop.example.com \
+        KUBECONFIG=$dir/crawler.kubeconfig kubectl create lease "shop-$n" --pool eu --site shop.example.com \
             --wait 5m -o name >/dev/null &
         crawlers+=("$!")
     done
