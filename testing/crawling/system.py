@@ -162,6 +162,16 @@ def own_kubeconfig() -> dict:
     )
 
 
+def write_kubeconfig(folder: Path, token: str) -> str:
+    """Writes a kubeconfig with this token for the crawler's namespace, and returns its path."""
+    config = own_kubeconfig()
+    config["contexts"][0]["context"]["namespace"] = namespace()
+    config["users"][0]["user"] = {"token": token}
+    file = folder / "kubeconfig"
+    file.write_text(json.dumps(config))
+    return str(file)
+
+
 @contextmanager
 def pod(in_namespace=None):
     """Creates a pod of the ServiceAccount `crawler`, and yields a kubeconfig with its token. No kubelet runs it."""

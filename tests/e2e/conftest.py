@@ -9,7 +9,6 @@ mark `alone`. Such tests run one after the other, when all other tests have ende
 
 import asyncio
 import os
-import re
 import shutil
 import subprocess
 import sys
@@ -33,8 +32,6 @@ from crawl_leases._kube.api import Api
 pytest.register_assert_rewrite("login_machines", "ordinary.compare")
 
 T = TypeVar("T")
-#: The first release that had `auth.perLease`.
-FIRST_WITH_LOGINS = (0, 7, 0)
 
 
 def pytest_sessionstart(session: pytest.Session) -> None:
@@ -132,19 +129,6 @@ def web():
 def either_login(request: pytest.FixtureRequest) -> str:
     """Runs a test with two pools of the same exits: `six` has a login for each lease, and `listed` one password."""
     return request.param
-
-
-@pytest.fixture
-def per_lease(request: pytest.FixtureRequest) -> bool:
-    """For a program of tests/released: whether the release in the test's ID had a login for each lease."""
-    release = re.search(r"(\d+)\.(\d+)\.(\d+)", request.node.name)
-    return tuple(map(int, release.groups())) >= FIRST_WITH_LOGINS
-
-
-@pytest.fixture
-def six(per_lease: bool) -> str:
-    """For such a program: the name of the pool of six exits that has its release's kind of login."""
-    return "six" if per_lease else "listed"
 
 
 @pytest.fixture

@@ -22,9 +22,9 @@ from crawling.usage import usage
 from crawling.web import DIRECT, EXITS, SECRETS
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
+from login_sites import has_cookie, require_login, require_pass
 from playwright.async_api import async_playwright
 from playwright.sync_api import Error, sync_playwright
-from released_sites import has_cookie, require_login, require_pass
 from test_docs import code_blocks
 from test_forwarder import installed_chromium, with_installed_chromium
 from test_nodejs import CRAWLEE, launch_options, requests_for, run

@@ -10,10 +10,9 @@ from contextlib import asynccontextmanager
 import httpx
 import pytest
 from crawling.run import crawl, pages
-from crawling.system import administer, kubectl, wait_for
+from crawling.system import administer, kubectl, wait_for, write_kubeconfig
 from crawling.usage import usage
 from test_adapters import SYNC_LIBRARIES, TOO_MANY, each_library
-from test_released import write_kubeconfig
 
 from crawl_leases import Client, lease
 from crawl_leases.aiohttp import LeaseMiddleware, lease_session

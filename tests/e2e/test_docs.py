@@ -1,4 +1,4 @@
-"""Runs the code blocks of the guides for Python, and the example for Go.
+"""Runs the code blocks of the guides for Python and the example for Go, and submits the manifests of the manual.
 
 shop.example.com is replaced by TEST_TARGET, an HTTPS URL with a certificate of TEST_TARGET_CA. TEST_ACCOUNT is a folder
 like the one that a pod has, and TEST_SERVER the URL of the API server.
@@ -13,8 +13,11 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+import yaml
 from conftest import Leases
 from crawling import REPOSITORY
+from crawling.system import cooldowns, kubectl, wait_for
+from crawling.web import Site
 
 GO_EXAMPLE = REPOSITORY / "examples/crawlers/go"
 #: A code block is skipped if the HTML comment before it has this text.
@@ -55,13 +58,6 @@ def in_test(text: str) -> str:
         .replace("/var/run/secrets/kubernetes.io/serviceaccount", os.environ["TEST_ACCOUNT"])
         .replace("https://kubernetes.default.svc", os.environ["TEST_SERVER"])
     )
-
-
-def build_go_example(folder: Path, example: Path) -> None:
-    shutil.copytree(example, folder, dirs_exist_ok=True)
-    for file in folder.glob("*.go"):
-        file.write_text(in_test(file.read_text()))
-    build_go(folder, ".")
 
 
 def prepare_command(language: str, text: str, folder: Path) -> list[str]:
@@ -106,10 +102,53 @@ def test_a_code_block_works(heading: str, language: str, text: str, leases: Leas
     assert run_block(language, text, tmp_path), "each block prints something"
 
 
+def run_on_site(text: str, site: Site, folder: Path) -> str:
+    """Runs a block in Python on a site with an address of its own, whose cooldowns affect no other test."""
+    text = text.replace("https://shop.example.com", site.http).replace("shop.example.com", site.host)
+    return run_block("python", text.replace('"eu"', '"six"'), folder)
+
+
+@pytest.mark.group("slow")
+@pytest.mark.parametrize(("status", "headers"), [(403, {}), (429, {"Retry-After": "3600"})], ids=["ban", "quota"])
+def test_the_recipe_for_bans_gets_its_page_through_another_exit(
+    status: int, headers: dict[str, str], shop: Site, tmp_path: Path
+) -> None:
+    (recipe,) = (text for heading, _, text in BLOCKS if heading == "Report bans")
+    shop.ban_first(response=(status, headers, "Not for you"))
+    assert run_on_site(recipe, shop, tmp_path) == "200 after 1 bans\n"
+    assert cooldowns(shop) == {shop.visits[0].address}
+
+
+def test_the_example_in_the_readme_of_the_package_reports_a_ban(shop: Site, tmp_path: Path) -> None:
+    _, _, example = next(code_blocks(REPOSITORY / "clients/python/README.md"))
+    shop.ban_first()
+    run_on_site(example, shop, tmp_path)
+    wait_for("the cooldown", lambda: cooldowns(shop) == {shop.visits[0].address})
+
+
+def test_the_servers_accept_the_manifests_of_our_kinds() -> None:
+    manifests = [
+        manifest
+        for page in sorted(REPOSITORY.glob("docs/*/*.md"))
+        for _, language, text in code_blocks(page)
+        if language == "yaml" and re.match(r"apiVersion: \S+\.example\.com/", text)
+        for manifest in yaml.safe_load_all(text)
+    ]
+    assert {manifest["kind"] for manifest in manifests} >= {"AutoScaler", "Proxy", "ProxyPool", "ProxySite"}
+    for manifest in manifests:
+        # The test's namespace already has a pool `eu`.
+        manifest["metadata"]["name"] = f"manual-{manifest['metadata']['name']}"
+        manifest["metadata"].pop("namespace", None)
+    kubectl("create", "--dry-run=server", "--filename=-", input=yaml.safe_dump_all(manifests))
+
+
 @pytest.mark.group("other-clients")
 @pytest.mark.needs("go")
 def test_go_example_works(leases: Leases, tmp_path: Path) -> None:
-    build_go_example(tmp_path, GO_EXAMPLE)
+    shutil.copytree(GO_EXAMPLE, tmp_path, dirs_exist_ok=True)
+    for file in tmp_path.glob("*.go"):
+        file.write_text(in_test(file.read_text()))
+    build_go(tmp_path, ".")
     assert re.fullmatch(r"net/http: 200 .*\nColly: 200\n", run_block("bash", "./crawler", tmp_path))
 
 

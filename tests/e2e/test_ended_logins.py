@@ -8,8 +8,8 @@ from crawling import gate
 from crawling.run import Run, crawl, pages
 from crawling.system import pools, wait_for
 from crawling.usage import usage
+from login_sites import has_cookie, set_cookie
 from playwright.sync_api import sync_playwright
-from released_sites import has_cookie, set_cookie
 from test_adapters import client, each_library
 from test_browsers import launch_arguments
 from test_crawls import IN_BROWSER, browser  # noqa: F401

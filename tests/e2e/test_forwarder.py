@@ -12,12 +12,13 @@ import socket
 import subprocess
 from contextlib import contextmanager
 from functools import partial
+from pathlib import Path
 
 import pytest
 from crawling import REPOSITORY
 from crawling.run import pages
 from crawling.system import cooldowns, objects, reserve_port, wait_for
-from crawling.web import EXITS
+from crawling.web import EXITS, Site, Web
 from test_docs import FORWARDER_BLOCKS, prepare_command
 
 START, CURL, REQUESTS, SCRAPY, PLAYWRIGHT = FORWARDER_BLOCKS
@@ -27,6 +28,21 @@ UNDICI, CRAWLEE, AXIOS = re.findall(r"^```js\n(.*?)^```$", OTHER_CLIENTS, re.MUL
 (GO,) = re.findall(r"^```go\n(.*?)^```$", OTHER_CLIENTS, re.MULTILINE | re.DOTALL)
 GO_LOOP = (REPOSITORY / "examples/crawlers/go/turns/main.go").read_text()
 SITE = "shop.example.com"
+#: The page describes this program only in words, and gives its flags.
+JAVA = """
+import java.net.*;
+
+public class Crawler {
+    public static void main(String[] arguments) throws Exception {
+        Authenticator.setDefault(new Authenticator() {
+            protected PasswordAuthentication getPasswordAuthentication() {
+                return new PasswordAuthentication("account-7", "x".toCharArray());
+            }
+        });
+        System.out.print(new String(URI.create(arguments[0]).toURL().openStream().readAllBytes()));
+    }
+}
+"""
 
 
 def installed_chromium():
@@ -172,6 +188,31 @@ def test_the_loop_in_go_gets_every_page_that_is_not_forbidden(web, other_forward
     assert [line.split()[0] for line in other_forwarder.run(*command, *urls).splitlines()] == [urls[0], *good]
     assert cooldowns(shop) <= {shop.addresses()[0]}
     assert sum(not visit.was_refused for visit in shop.visits) > len(good), "it makes control requests"
+
+
+@pytest.mark.group("other-clients")
+@pytest.mark.needs("java")
+@pytest.mark.parametrize("session", [None, "account-7"])
+def test_java_uses_the_forwarder_with_the_flags_of_the_manual(
+    session: str | None, web: Web, shop: Site, tmp_path: Path
+) -> None:
+    proxy_flags, login_flag = re.findall(r"`(-D.*?)`", OTHER_CLIENTS)
+    web.name(shop, [SITE])
+    forwarder = Forwarder(web, tmp_path)
+    without_auth = reserve_port()
+    if session:
+        flags = [*proxy_flags.replace("3129", forwarder.address.partition(":")[2]).split(), login_flag]
+    else:
+        flags = proxy_flags.replace("3129", str(without_auth)).split()
+    forwarder.run_block("bash", "keytool -importcert -noprompt -file ca.crt -keystore trusted -storepass changeit")
+    flags += ["-Djavax.net.ssl.trustStore=trusted", "-Djavax.net.ssl.trustStorePassword=changeit"]
+    (tmp_path / "Crawler.java").write_text(JAVA)
+    with forwarder.running("kubectl", "px", "connect", "--pool", "six", without_auth=f"127.0.0.1:{without_auth}"):
+        output = forwarder.run("java", *flags, "Crawler.java", f"https://{SITE}/")
+        assert {lease["spec"].get("session") for lease in objects("proxyleases")} == {session}
+    (exit,) = shop.addresses()
+    assert exit in EXITS
+    assert output == f"Hello, {exit}."
 
 
 @pytest.fixture

@@ -11,6 +11,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from typing import Any
 
+import aiohttp
 import pytest
 import requests
 from conftest import Leases, wait_for, wait_for_async
@@ -268,6 +269,31 @@ def test_asyncio_is_never_blocked(leases: Leases, monkeypatch: pytest.MonkeyPatc
 
     asyncio.run(crawl())
     assert not blocked
+
+
+@pytest.mark.group("slow")
+@pytest.mark.parametrize("status", [403, 429])
+def test_a_throttled_program_in_asyncio_gets_its_page_after_a_refusal(shop: Site, status: int) -> None:
+    """A ban moves the lease to another exit, whereas a short rate limit only pauses it."""
+    shop.policy = lambda _: (status, {"Retry-After": "1"}, "Not now") if len(shop.visits) == 1 else None
+
+    async def crawl() -> None:
+        async with alease("six", target=shop.host, pace=True) as proxy, aiohttp.ClientSession() as session:
+
+            async def fetch() -> int:
+                await proxy.ready()
+                async with session.get(shop.http, **proxy.aiohttp) as response:
+                    return response.status
+
+            assert await fetch() == status
+            if status == 403:
+                await proxy.banned(status=403)
+            else:
+                await proxy.rate_limited("1", status=429)
+            assert await fetch() == 200
+
+    asyncio.run(crawl())
+    assert len(shop.addresses()) == (2 if status == 403 else 1)
 
 
 def test_a_cancelled_wait_leaves_no_lease(leases: Leases) -> None:

@@ -15,9 +15,8 @@ from contextlib import suppress
 import pytest
 from crawling import REPOSITORY
 from crawling.system import kubectl as kubectl_at_pools
-from crawling.system import namespace, wait_for
+from crawling.system import namespace, wait_for, write_kubeconfig
 from test_docs import code_blocks
-from test_released import write_kubeconfig
 
 pytestmark = pytest.mark.group("slow")
 

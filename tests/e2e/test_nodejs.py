@@ -19,7 +19,7 @@ from crawling.proxy_sites import apply_site, site_status
 from crawling.run import Run, pages
 from crawling.system import cooldowns, kubectl, pools, reserve_port, wait_for
 from crawling.web import CAPTCHA, DIRECT, EXITS, FORBIDDEN, Site, self_signed
-from released_sites import require_login, set_cookie
+from login_sites import require_login, set_cookie
 from test_docs import code_blocks
 from test_forwarder import installed_chromium, run_forwarder
 

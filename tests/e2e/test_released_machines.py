@@ -13,24 +13,24 @@ from typing import Any
 
 import pytest
 import yaml
-from crawling import logins
+from crawling import REPOSITORY, logins
 from crawling.squid_pools import API_VERSION, Machine, create_proxy, machine
 from crawling.system import administer, kubectl, wait_for
 from crawling.web import Site, Web
 from test_logins import Holder, release, status, wait_until_refused
-from test_released import RELEASED, programs
 
 pytestmark = [pytest.mark.group("slow"), pytest.mark.needs("squid")]
 
 PROGRAM = "usr/local/lib/lease-logins/lease-logins.py"
 PROXY = "released"
+TEMPLATES = sorted(REPOSITORY.glob("tests/released/*/squid-per-lease.yaml"))
 
 
-@pytest.fixture(params=programs("squid-per-lease.yaml"))
+@pytest.fixture(params=TEMPLATES, ids=lambda template: template.parent.name)
 def old_machine(
     request: pytest.FixtureRequest, shop: Site, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> Iterator[Machine]:
-    files = yaml.safe_load((RELEASED / request.param).read_text())["write_files"]
+    files = yaml.safe_load(request.param.read_text())["write_files"]
     (packed,) = (file["content"] for file in files if file["path"] == f"/{PROGRAM}")
     program = tmp_path / "lease-logins.py"
     program.write_bytes(gzip.decompress(b64decode(packed)))

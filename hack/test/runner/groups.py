@@ -16,7 +16,7 @@ GROUPS = [
     "browsers",
     # The npm package, and the recipes for Node.js.
     "node",
-    # The recipes for Go, Java and Redis.
+    # The recipes for Go and Java.
     "other-clients",
     # Real proxy servers with our cloud-init templates, and real rate limiters.
     "proxy-servers",

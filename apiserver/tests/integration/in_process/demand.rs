@@ -8,7 +8,7 @@
 mod activity;
 mod blocks;
 mod failures;
-mod released_queries;
+mod gauges;
 mod unneeded;
 
 use std::time::Duration;
@@ -165,38 +165,6 @@ async fn demands_are_unavailable_until_the_proxies_are_listed() {
     assert_eq!(code, 503);
     let message = refused["message"].as_str().unwrap();
     assert!(message.contains("has not listed the proxies"), "{message}");
-}
-
-/// Returns the metric and the labels of a query such as `sum(name{a="x", b=~"y|z"})`. Of several values, it takes
-/// the first.
-fn parse_query(query: &str) -> (&str, Vec<(&str, &str)>) {
-    let (name, rest) = query
-        .trim()
-        .trim_start_matches("sum(")
-        .split_once('{')
-        .unwrap();
-    let (matchers, _) = rest.split_once('}').unwrap();
-    let labels = matchers.split(", ").map(|matcher| {
-        let (label, values) = matcher.split_once('=').unwrap();
-        let first = values.trim_matches(['~', '"']).split('|').next().unwrap();
-        (label, first)
-    });
-    (name, labels.collect())
-}
-
-/// The metrics that the example uses exist with these labels, also for a pool without leases.
-#[tokio::test]
-async fn the_queries_of_the_autoscaling_example_select_metrics() {
-    let server = Server::start().await;
-    server.pool("eu");
-    let example = include_str!("../../../../examples/scale-pool-keda.yaml");
-    let queries: Vec<_> = example.lines().filter(|line| line.contains('{')).collect();
-    assert_eq!(queries.len(), 2);
-    for query in queries {
-        let (name, labels) = parse_query(query);
-        let metric = server.metric(name, &labels);
-        assert!(metric.is_some(), "{name} {labels:?}");
-    }
 }
 
 #[tokio::test]

@@ -1,2 +1,0 @@
-DOWNLOADER_MIDDLEWARES = {"crawl_leases.scrapy.LeaseMiddleware": 740}
-CRAWL_LEASES_POOL = "eu"

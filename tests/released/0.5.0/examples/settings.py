@@ -1,3 +1,0 @@
-DOWNLOADER_MIDDLEWARES = {"crawl_leases.scrapy.LeaseMiddleware": 740}
-CRAWL_LEASES_POOL = "eu"
-CRAWL_LEASES_RAISE_REFUSED = True
