@@ -188,6 +188,7 @@ pub(crate) fn is_refused(member: &Proxy, now: Timestamp) -> bool {
         reason(member, c::PROVISIONED),
         Some(
             c::REASON_QUOTA_EXCEEDED
+                | c::REASON_OUT_OF_STOCK
                 | c::REASON_FORBIDDEN
                 | c::REASON_INVALID_SPEC
                 | c::REASON_CREDENTIALS_REJECTED
@@ -211,10 +212,23 @@ fn reason<'a>(member: &'a Proxy, type_: &str) -> Option<&'a str> {
     Some(&member.condition(type_)?.reason)
 }
 
-/// Whether a member has no instance because the provider has no quota or capacity for it.
+/// Whether a member has no instance because the provider has no quota or stock for it.
 pub(crate) fn lacks_capacity(member: &Proxy) -> bool {
-    let provisioned = member.condition(c::PROVISIONED);
-    provisioned.is_some_and(|it| it.reason == c::REASON_QUOTA_EXCEEDED) && !member.has_instance()
+    let is_short = matches!(
+        reason(member, c::PROVISIONED),
+        Some(c::REASON_QUOTA_EXCEEDED | c::REASON_OUT_OF_STOCK)
+    );
+    is_short && !member.has_instance()
+}
+
+/// The provider's refusal with its remedy, if the member's machine type is out of stock.
+pub(crate) fn stock_message(member: &Proxy) -> Option<&str> {
+    let refusal = member.condition(c::PROVISIONED)?;
+    // Operators up to 0.8.0 have stored a lack of stock as `QuotaExceeded`. Until such a member is
+    // tried again, its pool would delete a working machine to free that quota.
+    let is_stored_as_quota = refusal.reason == c::REASON_QUOTA_EXCEEDED
+        && refusal.message.contains("is out of stock in");
+    (refusal.reason == c::REASON_OUT_OF_STOCK || is_stored_as_quota).then_some(&refusal.message)
 }
 
 /// Names a placement for a message, such as `placement b (spot)`.

@@ -13,12 +13,14 @@ use std::time::Duration;
 
 use crawl_api::pool::{PoolPlacement, ProxyPool};
 use crawl_api::proxy::Proxy;
-use crawl_api::{conditions as c, names, stock};
+use crawl_api::{conditions as c, names};
 use jiff::{SignedDuration, Timestamp};
 use kube::ResourceExt;
 use parking_lot::Mutex;
 
-use crate::placement::{PlacementState, describe, index_of, is_refused, lacks_capacity};
+use crate::placement::{
+    PlacementState, describe, index_of, is_refused, lacks_capacity, stock_message,
+};
 
 /// How long new members avoid a placement that has given a member no machine.
 pub(crate) const EXHAUSTED_FOR: Duration = Duration::from_mins(15);
@@ -86,8 +88,7 @@ impl PoolMemory {
         let Some(refused) = staying.find(|it| is_refused(it, now)) else {
             return;
         };
-        let is_out_of_stock = stock::remedy_for(refused).is_some();
-        exhaustion.quota = if lacks_capacity(refused) && !is_out_of_stock {
+        exhaustion.quota = if lacks_capacity(refused) && stock_message(refused).is_none() {
             Some(count_instances(members))
         } else {
             None

@@ -2,8 +2,8 @@
 //! the cloud has sold out the one that it prefers. `cx23`, `cx33` and `cpx12` are types, and `fsn1`
 //! is a zone.
 //!
-//! A cloud refuses a member with the reason `QuotaExceeded` in two cases, which only the message
-//! tells apart. If the account is at its *quota*, deleting an old member makes room for a new one.
+//! A cloud refuses a member in two cases. If the account is at its *quota*, deleting an old member
+//! makes room for a new one.
 //! If the type is *out of stock*, that does not help, and the pool could not buy the machine again.
 //!
 //! `state_with_placements` lets `exhausted` remember the placements whose members were refused. Its
@@ -13,9 +13,9 @@ use crawl_api::conditions as c;
 use crawl_api::names::ANNOTATION_SURPLUS_SINCE;
 use crawl_api::pool::{PlacementPolicy, ProxyPool};
 use crawl_api::proxy::{Phase, Proxy};
-use crawl_api::stock::OutOfStock;
 use jiff::Timestamp;
 use kube::ResourceExt;
+use providers::OutOfStock;
 use serde_json::{Value, json};
 
 use super::deletion_order::{self, Purpose};
@@ -60,7 +60,7 @@ fn running(pool: &ProxyPool, index: usize, machine_type: Option<&str>) -> Proxy 
 /// A member of the first placement that gets no instance, because `cx23` is out of stock.
 fn sold_out(pool: &ProxyPool) -> Proxy {
     let mut member = member_at(pool, "refused", 0);
-    set_not_provisioned(&mut member, c::REASON_QUOTA_EXCEEDED);
+    set_not_provisioned(&mut member, c::REASON_OUT_OF_STOCK);
     let stock = OutOfStock::new("fsn1", Some("cx23"));
     member.status.as_mut().unwrap().conditions[0].message =
         format!("cannot create it: {stock}: request 17");
@@ -113,7 +113,7 @@ fn a_pool_without_an_alternative_has_the_remedy_and_moves_once_its_placement_nam
     assert!(!is_moved(&pool, &refused));
     let ready = message(&pool, &refused, c::READY).unwrap();
     assert!(
-        ready.ends_with(
+        ready.contains(
             "cx23 is out of stock in fsn1, so name another zone or machineType in a placement"
         ),
         "{ready}"
@@ -196,8 +196,8 @@ fn a_member_with_the_type_of_an_earlier_template_stays_in_its_placement() {
     assert_eq!(member_at(&pool, "other", 1).machine_type(), Some("cpx12"));
 }
 
-/// The successor gets no machine because its type is out of stock, so the old member stays. When
-/// the refusal loses its message about stock, it means a quota, and the update deletes first.
+/// The successor gets no machine because its type is out of stock, so the old member stays. If a
+/// quota refuses it instead, the update deletes first.
 #[test]
 fn an_update_gives_up_no_machine_of_a_type_that_is_out_of_stock() {
     let mut pool = default_or_dearer(1);
@@ -208,6 +208,10 @@ fn an_update_gives_up_no_machine_of_a_type_that_is_out_of_stock() {
     assert_eq!(plan(&state(&pool, &members)), Action::Nothing);
     let progress = message(&pool, &members, c::PROGRESSING).unwrap();
     assert!(progress.contains("out of stock"), "{progress}");
+
+    // This is how 0.8.0 has stored the same refusal.
+    members[1].status.as_mut().unwrap().conditions[0].reason = c::REASON_QUOTA_EXCEEDED.into();
+    assert_eq!(plan(&state(&pool, &members)), Action::Nothing);
 
     set_not_provisioned(&mut members[1], c::REASON_QUOTA_EXCEEDED);
     assert!(Rollout::of(&state(&pool, &members)).delete_first);

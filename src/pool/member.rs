@@ -213,7 +213,7 @@ impl Member {
             placement,
             outside: is_outside.then(|| placement::describe_place(proxy)),
             lacks_capacity: placement::lacks_capacity(proxy),
-            stock_remedy: crawl_api::stock::remedy_for(proxy).map(str::to_owned),
+            stock_remedy: placement::stock_message(proxy).map(str::to_owned),
             relocatable: placement::is_relocatable(proxy, now),
             is_booting: is_booting(proxy),
             failed_boot: failed_boots::failed_since(proxy),

@@ -179,6 +179,9 @@ async fn errors_of_the_cloud_are_in_the_status_until_the_spec_changes() {
     let at_once = cloud.fail_next_creates(1, FailWith::Quota);
     at_once.await.unwrap();
     create(&proxies, &proxy("quota", ProxySpec::managed("local"))).await;
+    let sold_out = provisioned("OutOfStock");
+    let waiting = wait_until(&proxies, "quota", "the lack of stock", sold_out).await;
+    assert_eq!(waiting.phase(), Phase::Pending);
     let short = wait_until(
         &proxies,
         "quota",

@@ -26,7 +26,7 @@ pub struct ProviderView {
     pub account: String,
     /// When the operator checked the account.
     pub checked_at: Timestamp,
-    /// Why the account cannot be used, or that its default machine type is [out of stock](crate::stock).
+    /// Why the account cannot be used, or that its default machine type is out of stock.
     pub error: Option<ProviderError>,
     /// A warning with its remedy, if a provider of another cloud names the same credentials file.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -158,8 +158,10 @@ pub const REASON_CLOUD_INIT_INVALID: &str = "CloudInitInvalid";
 pub const REASON_ADDRESS_REISSUED: &str = "AddressReissued";
 /// `spec.paused` is set.
 pub const REASON_PAUSED: &str = "Paused";
-/// The provider has no quota or stock left.
+/// The account has reached a quota of its provider.
 pub const REASON_QUOTA_EXCEEDED: &str = "QuotaExceeded";
+/// The provider cannot deliver the machine type in that zone at present.
+pub const REASON_OUT_OF_STOCK: &str = "OutOfStock";
 /// The provider limits the rate of requests.
 pub const REASON_RATE_LIMITED: &str = "RateLimited";
 /// The provider rejected the operator's credentials.

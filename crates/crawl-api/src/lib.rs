@@ -45,7 +45,6 @@ pub mod proxy_secret;
 pub mod replace_request;
 pub mod rotation;
 pub mod site;
-pub mod stock;
 pub mod target;
 pub mod text;
 pub mod usage;

@@ -4,13 +4,13 @@
 use std::time::Duration;
 
 use crawl_api::conditions;
-use crawl_api::stock::OutOfStock;
 use data_encoding::BASE64;
 use jiff::Timestamp;
 use jiff::fmt::rfc2822::DateTimeParser;
 use runtime_kit::{Classify, ErrorClass};
 
 use super::InstanceRequest;
+use crate::OutOfStock;
 
 #[derive(Debug, thiserror::Error)]
 #[error("{message}")]
@@ -19,6 +19,7 @@ pub struct Error {
     message: String,
     retry_after: Option<Duration>,
     exhausted_zone: Option<String>,
+    is_out_of_stock: bool,
     #[source]
     source: Option<Box<dyn std::error::Error + Send + Sync>>,
 }
@@ -31,6 +32,7 @@ impl Error {
             message: message.into(),
             retry_after: None,
             exhausted_zone: None,
+            is_out_of_stock: false,
             source: None,
         }
     }
@@ -62,7 +64,15 @@ impl Error {
     /// Marks an error of the class [`ErrorClass::Quota`] as a lack of stock: the cloud has no such
     /// machine in that zone. Adds the zone, and appends `stock` to the message.
     pub fn out_of_stock(self, stock: &OutOfStock) -> Self {
-        self.with_remedy(stock).exhausted_in(&stock.zone)
+        Self {
+            is_out_of_stock: true,
+            ..self.with_remedy(stock).exhausted_in(&stock.zone)
+        }
+    }
+
+    /// Whether the cloud lacks the machine, so that a higher quota would not help.
+    pub fn is_out_of_stock(&self) -> bool {
+        self.is_out_of_stock
     }
 
     pub(super) fn with_remedy(self, remedy: impl std::fmt::Display) -> Self {
@@ -99,6 +109,15 @@ impl Error {
     }
 }
 
+impl From<OutOfStock> for Error {
+    fn from(stock: OutOfStock) -> Self {
+        Self {
+            is_out_of_stock: true,
+            ..Self::new(ErrorClass::Quota, stock.to_string())
+        }
+    }
+}
+
 impl Classify for Error {
     fn class(&self) -> ErrorClass {
         self.class
@@ -109,6 +128,7 @@ impl Classify for Error {
             ErrorClass::NotFound | ErrorClass::AlreadyExists | ErrorClass::Transient => {
                 conditions::REASON_PROVIDER_ERROR
             },
+            ErrorClass::Quota if self.is_out_of_stock => conditions::REASON_OUT_OF_STOCK,
             ErrorClass::Quota => conditions::REASON_QUOTA_EXCEEDED,
             ErrorClass::RateLimited => conditions::REASON_RATE_LIMITED,
             ErrorClass::Unauthenticated => conditions::REASON_CREDENTIALS_REJECTED,
@@ -187,10 +207,10 @@ pub(super) fn parse_retry_after(value: &str, now: Timestamp) -> Option<Duration>
 #[cfg(test)]
 mod tests {
     use crawl_api::proxy::Placement;
+    use crawl_api::proxy_credentials::Credentials;
 
     use super::*;
     use crate::Tags;
-    use crawl_api::proxy_credentials::Credentials;
 
     #[test]
     fn an_error_that_quotes_secrets_of_the_request_is_not_shown() {

@@ -26,11 +26,11 @@ mod providers_file;
 mod rate_limit;
 mod request_checks;
 mod shared_credentials;
+mod stock;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crawl_api::stock;
 use runtime_kit::{Classify, Clock};
 
 pub use self::error::Error;
@@ -43,6 +43,7 @@ pub use self::provider::{
 pub use self::providers_file::{ProviderEntry, ProvidersFile};
 pub use self::rate_limit::{CallRefused, Limits, Priority, Rate, RateLimiter};
 use self::shared_credentials::FileUser;
+pub use self::stock::OutOfStock;
 
 /// The providers of this installation by name.
 #[derive(Clone, Default)]
@@ -140,7 +141,7 @@ impl Providers {
             }
             match provider.check().await {
                 Ok(()) => tracing::info!(provider = name, "the account accepts the credentials"),
-                Err(error) if stock::find_remedy(&error.to_string()).is_some() => {
+                Err(error) if error.is_out_of_stock() => {
                     tracing::warn!(
                         provider = name,
                         "the account accepts the credentials, but {error}"

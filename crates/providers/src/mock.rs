@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use crawl_api::stock::OutOfStock;
+use crawl_api::proxy_credentials::Credentials;
 use mock_cloud::client::{self, Client};
 use mock_cloud::model::{
     self, CreateInstance, ErrorBody, ErrorCode, LeaseKey, ListInstances, ProxyAuth,
@@ -17,7 +17,7 @@ use super::{
     BuildContext, Created, Error, Instance, InstanceRequest, InstanceState, Listing, Provider,
     ProviderConfig, Tags,
 };
-use crawl_api::proxy_credentials::Credentials;
+use crate::OutOfStock;
 
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]

@@ -8,15 +8,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use crawl_api::logins::SigningKey;
 use crawl_api::names;
 use crawl_api::proxy::{Placement, WholeHours};
+use crawl_api::proxy_credentials::Credentials;
+use crawl_api::proxy_secret::ProxySecret;
 use jiff::Timestamp;
 use runtime_kit::{Clock, ErrorClass};
 
 use super::{Error, Limits, Lookup, RateLimiter};
-use crawl_api::logins::SigningKey;
-use crawl_api::proxy_credentials::Credentials;
-use crawl_api::proxy_secret::ProxySecret;
 
 /// The configuration of a provider: the block in the providers file that has the name of its type.
 /// The struct derives `Deserialize` with `deny_unknown_fields`.
@@ -118,7 +118,7 @@ pub trait Provider: Send + Sync {
     async fn operation_error(&self, operation: &str) -> Result<Option<Error>, Error>;
 
     /// Checks whether the account can be used, with a few calls that change nothing. The error names the remedy.
-    /// If all is well except that the default machine type is out of stock, its message is a [`crawl_api::stock::OutOfStock`].
+    /// If all is well except that the default machine type is out of stock, the error is an [`OutOfStock`](crate::OutOfStock).
     async fn check(&self) -> Result<(), Error>;
 
     /// Whether the cloud keeps the tag of an instance as an object after the instance is gone. The garbage

@@ -9,7 +9,6 @@ use crawl_api::conditions::{self as c, ConditionUpdate};
 use crawl_api::names::ANNOTATION_SURPLUS_SINCE;
 use crawl_api::pool::{PoolPlacement, ProxyPool};
 use crawl_api::proxy::{Phase, Proxy, ProxyStatus};
-use crawl_api::stock::OutOfStock;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use kube::ResourceExt;
 use serde_json::{Value, json};
@@ -64,10 +63,10 @@ pub(super) fn fail(proxy: &mut Proxy) {
     );
 }
 
-/// Lets the cloud refuse the instance of a member. Only the message tells a lack of stock from a quota.
-fn refuse(proxy: &mut Proxy, message: String) {
+/// Lets the cloud refuse the instance of a member.
+fn refuse(proxy: &mut Proxy, reason: &'static str) {
     let mut status = ProxyStatus::default();
-    let refused = ConditionUpdate::new(c::PROVISIONED, false, c::REASON_QUOTA_EXCEEDED, message);
+    let refused = ConditionUpdate::new(c::PROVISIONED, false, reason, "cannot create it");
     c::set(&mut status.conditions, refused, None, at(0));
     proxy.status = Some(status);
 }
@@ -212,10 +211,9 @@ impl Fleet {
         };
         let zone = proxy.zone().unwrap_or_default().to_owned();
         if self.sold_out.contains(zone.as_str()) {
-            let stock = OutOfStock::new(&zone, Some("small"));
-            refuse(proxy, format!("cannot create it: {stock}: request 17"));
+            refuse(proxy, c::REASON_OUT_OF_STOCK);
         } else if zones_at_quota.contains_key(zone.as_str()) {
-            refuse(proxy, "the quota is used up".into());
+            refuse(proxy, c::REASON_QUOTA_EXCEEDED);
         } else if self.creates_left == 0 {
             return false;
         } else {

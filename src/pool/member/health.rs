@@ -87,7 +87,7 @@ pub(super) fn obstacle(proxy: &Proxy, is_failing: bool, now: Timestamp) -> Optio
 /// Why a member that is not Ready is unlikely to become Ready: the reason of a False condition,
 /// unless it is temporary.
 pub(super) fn failure(proxy: &Proxy, now: Timestamp) -> Option<String> {
-    const TEMPORARY: [&str; 11] = [
+    const TEMPORARY: [&str; 12] = [
         c::REASON_PENDING,
         c::REASON_PROVISIONING,
         c::REASON_REPLACING,
@@ -96,6 +96,7 @@ pub(super) fn failure(proxy: &Proxy, now: Timestamp) -> Option<String> {
         c::REASON_DELETING,
         c::REASON_PAUSED,
         c::REASON_QUOTA_EXCEEDED,
+        c::REASON_OUT_OF_STOCK,
         c::REASON_RATE_LIMITED,
         c::REASON_PROVIDER_ERROR,
         c::REASON_SECRET_UNREADABLE,

@@ -11,8 +11,8 @@ use std::error::Error as _;
 use std::sync::Arc;
 use std::time::Duration;
 
+use crawl_api::names;
 use crawl_api::proxy::Placement;
-use crawl_api::{names, stock};
 use prometheus::Registry;
 use providers::{
     GoneCause, Instance, InstanceRequest, InstanceState, Provider, Providers, ProvidersFile,
@@ -421,7 +421,8 @@ async fn check_failed_operation<F: Fixture>(fixture: &F, fault: InjectedFault) {
     let tells_cause = F::FAILED_OPERATION_CLASS == ErrorClass::Quota;
     let is_stockout = fault == InjectedFault::StockoutInOperation;
     let text = error.to_string();
-    let has_remedy = stock::find_remedy(&text).is_some();
+    let has_remedy = text.contains("is out of stock in");
+    assert_eq!(error.reason() == "OutOfStock", tells_cause && is_stockout);
     if !tells_cause {
         assert_eq!(error.exhausted_zone(), None);
         assert!(!has_remedy, "{text}");
@@ -443,7 +444,6 @@ pub(crate) async fn a_quota_error_of_a_create_names_the_zone<F: Fixture>(fixture
     assert_eq!(error.class(), ErrorClass::Quota);
     assert_eq!(error.reason(), "QuotaExceeded");
     assert_eq!(error.exhausted_zone(), F::QUOTA_NAMES_ZONE.then_some(zone));
-    assert_eq!(stock::find_remedy(&error.to_string()), None);
     provider.create(&request_in("a", zone)).await.unwrap();
     assert_eq!(fixture.count_created().await, 1);
 }

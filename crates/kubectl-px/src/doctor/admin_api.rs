@@ -7,7 +7,6 @@ use crawl_api::admin_api::{
     InstanceView, OrphansView, ProbeView, ProviderView, ProvidersView, ProxyView,
 };
 use crawl_api::conditions as c;
-use crawl_api::stock;
 use crawl_api::text::single_line;
 use kube::{Client, Config};
 use runtime_kit::chain;
@@ -84,7 +83,7 @@ fn check_account(view: &ProviderView) -> Finding {
     let subject = format!("account of {name}");
     if let Some(error) = error {
         // A machine type that is out of stock is no fault of the account, so it is only a warning.
-        if stock::find_remedy(&error.message).is_some() {
+        if error.reason == c::REASON_OUT_OF_STOCK {
             let message = format!("{account} accepts the credentials, but {}", error.message);
             return Finding::new(Level::Warn, subject, message);
         }

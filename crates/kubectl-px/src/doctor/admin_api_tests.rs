@@ -87,7 +87,7 @@ fn a_shared_credentials_file_and_a_lack_of_stock_are_warnings() {
     };
     let sold_out = ProviderView {
         error: Some(ProviderError {
-            reason: "QuotaExceeded".into(),
+            reason: "OutOfStock".into(),
             message: "cx23 is out of stock in fsn1".into(),
         }),
         ..sharing.clone()

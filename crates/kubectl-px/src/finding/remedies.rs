@@ -6,7 +6,6 @@ use crawl_api::conditions as c;
 use crawl_api::lease::denial::Reason;
 use crawl_api::logins::LoginKind;
 use crawl_api::proxy::Proxy;
-use crawl_api::stock;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use runtime_kit::shell;
 
@@ -196,10 +195,6 @@ pub(crate) fn withheld_remedy(reason: &str, scope: &Scope) -> Remedy {
 /// cloud that does not answer.
 const NO_ANSWER: &str = "the provider does not answer";
 
-/// Our own name for a `QuotaExceeded` whose real cause is that the cloud has no such machine in
-/// stock.
-const OUT_OF_STOCK: &str = "OutOfStock";
-
 /// The operator adds these words to a `CredentialsRejected` if providers of different clouds name one credentials file.
 const SAME_FILE: &str = "read the same file";
 /// Our own name for a `CredentialsRejected` whose real cause is such a shared file.
@@ -216,8 +211,6 @@ pub(crate) const LIMITED_TOKEN: &str = "LimitedToken";
 pub(crate) fn failure_cause<'a>(reason: &'a str, message: &str) -> &'a str {
     if message.contains(NO_ANSWER) {
         c::REASON_PROVIDER_ERROR
-    } else if stock::find_remedy(message).is_some() {
-        OUT_OF_STOCK
     } else if reason == c::REASON_CREDENTIALS_REJECTED && message.contains(SAME_FILE) {
         SHARED_CREDENTIALS
     } else if reason == c::REASON_FORBIDDEN && message.contains(INSUFFICIENT_SCOPES) {
@@ -248,7 +241,7 @@ pub(crate) fn provisioning_remedy(reason: &str) -> &'static str {
             "raise the quota, or add another zone to the pool's spec.placements. Changing the zone in its template instead \
              replaces all of its machines. The operator tries again every few minutes"
         },
-        OUT_OF_STOCK => {
+        c::REASON_OUT_OF_STOCK => {
             "the cloud lacks stock, so a higher limit would not help. Let the pool's spec.placements list the present place \
              and then another zone or machineType, or change spec.placement of a single Proxy. The operator tries again every few minutes"
         },

@@ -188,8 +188,10 @@ pub(super) fn describe_awaited(members: &[Proxy]) -> Option<String> {
 /// Says what a member waits for: the remedy if its machine type is out of stock, or else the reason
 /// of the condition that holds it up.
 fn describe_delay(member: &Proxy, with_message: bool) -> String {
-    if let Some(remedy) = crawl_api::stock::remedy_for(member) {
-        return remedy.to_owned();
+    if let Some(provisioned) = member.condition(c::PROVISIONED)
+        && provisioned.reason == c::REASON_OUT_OF_STOCK
+    {
+        return provisioned.message.clone();
     }
     let cause = [STALLED, RECONCILING, c::WITHHELD]
         .into_iter()

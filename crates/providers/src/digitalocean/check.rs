@@ -4,7 +4,6 @@
 //! The API has no dry run and does not list the scopes of a token. So the check tries each write
 //! with a request that cannot succeed, and looks only at whether it is forbidden.
 
-use crawl_api::stock::OutOfStock;
 use runtime_kit::{Classify, ErrorClass};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
@@ -13,6 +12,7 @@ use serde_json::json;
 use super::config::DigitalOceanConfig;
 use super::{DigitalOcean, sizes, tags};
 use crate::Error;
+use crate::OutOfStock;
 
 #[derive(Deserialize)]
 struct ImageResponse {
@@ -189,7 +189,7 @@ impl AccountCheck<'_> {
             return Err(Error::new(ErrorClass::Invalid, self.problems.join("; ")));
         }
         match self.lack_of_stock {
-            Some(stock) => Err(Error::new(ErrorClass::Quota, stock.to_string())),
+            Some(stock) => Err(stock.into()),
             None => Ok(()),
         }
     }

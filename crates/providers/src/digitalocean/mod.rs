@@ -18,9 +18,10 @@ use std::time::Duration;
 use async_trait::async_trait;
 use crawl_api::names;
 use crawl_api::proxy::WholeHours;
-use crawl_api::stock::OutOfStock;
 use runtime_kit::ErrorClass;
 use serde::de::DeserializeOwned;
+
+use crate::OutOfStock;
 
 pub(super) use self::config::DigitalOceanConfig;
 use self::droplet::{ActionResponse, CreatedDroplet, Droplet, DropletResponse, PREFIX, Page};

@@ -2,10 +2,10 @@
 //!
 //! The API lists the regions in which a size can be created now, and does not say why another region lacks it.
 
-use crawl_api::stock::OutOfStock;
 use serde::Deserialize;
 
 use super::config::DigitalOceanConfig;
+use crate::OutOfStock;
 
 #[derive(Deserialize)]
 pub(super) struct Size {

@@ -5,12 +5,12 @@
 use std::error::Error as _;
 use std::time::Duration;
 
-use crawl_api::stock::OutOfStock;
 use runtime_kit::ErrorClass;
 use serde::Deserialize;
 
 use super::model::{Id, StateReason};
 use crate::Error;
+use crate::OutOfStock;
 use crate::http::{Response, shorten};
 
 /// The pause after a throttled call. EC2 does not say how long to wait, but it refills its buckets every second.

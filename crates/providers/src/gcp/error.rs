@@ -7,7 +7,6 @@
 
 use std::error::Error as _;
 
-use crawl_api::stock::OutOfStock;
 use google_cloud_compute::model::Operation;
 use google_cloud_compute::model::operation::error::Errors;
 use google_cloud_gax::error::rpc::StatusDetails;
@@ -16,6 +15,7 @@ use jiff::Timestamp;
 use runtime_kit::{Classify, ErrorClass};
 
 use crate::Error;
+use crate::OutOfStock;
 use crate::error::{class_of_gateway_response, parse_retry_after};
 
 /// The HTTP status with which Compute Engine refuses what an organisation policy forbids.
@@ -225,8 +225,7 @@ mod tests {
 
     #[test]
     fn a_lack_of_stock_is_told_from_a_quota_and_names_the_zones_that_have_the_type() {
-        let remedy =
-            |error: &Error| crawl_api::stock::find_remedy(&error.to_string()).map(str::to_owned);
+        let remedy = |error: &Error| error.is_out_of_stock().then(|| error.to_string());
         let refused = |status, reason| {
             let error = call_error("create", response(status, reason), Timestamp::UNIX_EPOCH);
             remedy(&insert_error(error, "us-central1-b"))
@@ -242,7 +241,7 @@ mod tests {
         let operation = serde_json::from_value(operation).unwrap();
         let text = remedy(&operation_error(&operation, "us-central1-b").unwrap()).unwrap();
         assert!(
-            text.starts_with("e2-micro is out of stock in us-central1-b"),
+            text.contains(": e2-micro is out of stock in us-central1-b"),
             "{text}"
         );
         assert!(text.ends_with("in us-central1-a, us-central1-f"), "{text}");

@@ -18,10 +18,11 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use crawl_api::proxy::WholeHours;
-use crawl_api::stock::OutOfStock;
 use jiff::SignedDuration;
 use runtime_kit::{Classify, Clock, ErrorClass};
 use serde::de::DeserializeOwned;
+
+use crate::OutOfStock;
 
 pub(super) use self::config::HetznerConfig;
 use self::server::{

@@ -1,12 +1,12 @@
 //! Finds out which server types can be ordered at Hetzner Cloud, and suggests others for one that cannot.
 
-use crawl_api::stock::OutOfStock;
 use jiff::Timestamp;
 use runtime_kit::ErrorClass;
 use serde::Deserialize;
 
 use super::config::HetznerConfig;
 use crate::Error;
+use crate::OutOfStock;
 
 #[derive(Debug, Deserialize)]
 pub(super) struct ServerType {
@@ -138,10 +138,7 @@ pub(super) fn check(
         .iter()
         .find(|location| !is_in_stock(location))
     {
-        Some(location) => Err(Error::new(
-            ErrorClass::Quota,
-            stock_in(location).to_string(),
-        )),
+        Some(location) => Err(stock_in(location).into()),
         None => Ok(()),
     }
 }
