@@ -28,7 +28,6 @@ optional shellcheck "Shell scripts" shellcheck .ci/run hack/*.sh hack/*/*.sh tes
 optional yamllint "YAML" yamllint --strict config
 optional ruff "Python client" ruff check clients/python
 optional ruff "Format of the Python client" ruff format --check clients/python
-optional ruff "Check of released names" ruff check --config clients/python/pyproject.toml tests/released
 optional mypy "Types of the Python client" env --chdir=clients/python mypy
 optional lint-imports "Layers of the Python client" env --chdir=clients/python PYTHONPATH=src lint-imports --no-cache
 optional ruff "Tests and benchmarks in Python" ruff check benches testing tests/e2e

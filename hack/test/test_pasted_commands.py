@@ -130,8 +130,7 @@ def test_all_forms_of_blocks_are_found() -> None:
 
 
 def test_the_commands_of_all_pages_can_be_pasted_on_a_mac() -> None:
-    """The pages of earlier releases stay as they were released."""
-    command = ["git", "ls-files", "--cached", "--others", "--exclude-standard", "*.md", ":!tests/released"]
+    command = ["git", "ls-files", "--cached", "--others", "--exclude-standard", "*.md"]
     pages = subprocess.check_output(command, cwd=REPOSITORY, text=True).splitlines()
     blocks = [(page, block) for page in pages for block in shell_blocks((REPOSITORY / page).read_text())]
     assert blocks

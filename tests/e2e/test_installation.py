@@ -1,4 +1,4 @@
-"""Installs the servers with kustomize, and upgrades them from the manifests of earlier releases."""
+"""Installs the servers with kustomize, and upgrades them from the manifest of the last release."""
 
 import json
 import shutil
@@ -20,10 +20,7 @@ pytestmark = [pytest.mark.group("install"), pytest.mark.needs("pinned-kubernetes
 
 MANIFEST = REPOSITORY / "manifests/install.yaml"
 NAMESPACE = "proxy-operator"
-#: The manifest of 0.6.0 has this binding and the present chart does not, so Helm's upgrade must remove it.
-OLD_BINDING = "rolebinding lease-apiserver-auth-reader -n kube-system"
-RELEASED_MANIFESTS = sorted(REPOSITORY.glob("tests/released/*/install.yaml"))
-from_each_release = pytest.mark.parametrize("released", RELEASED_MANIFESTS, ids=lambda file: file.parent.name)
+RELEASED_MANIFEST = REPOSITORY / "tests/released/last/install.yaml"
 
 
 @pytest.fixture
@@ -82,26 +79,27 @@ def test_the_kustomization_of_the_manual_moves_the_servers_and_sets_their_image(
     assert "crawl" not in cluster.run("kubectl get namespaces,apiservices,clusterroles,flowschemas -o name")
 
 
-@from_each_release
-def test_the_lease_api_answers_during_an_upgrade_with_kubectl(cluster: OwnCluster, released: Path) -> None:
-    (cluster.folder / "old.yaml").write_text(cluster.with_local_port(released.read_text()))
+def test_the_lease_api_answers_during_an_upgrade_with_kubectl(cluster: OwnCluster) -> None:
+    (cluster.folder / "old.yaml").write_text(cluster.with_local_port(RELEASED_MANIFEST.read_text()))
     (cluster.folder / "new.yaml").write_text(cluster.with_local_port(MANIFEST.read_text()))
     cluster.run(f"kubectl create namespace {NAMESPACE} --save-config && kubectl apply -f config/crd -f old.yaml")
     upgrade = block("operate/upgrade.md", "kubectl apply -f manifests/install.yaml")
     with cluster.lease_apiserver(NAMESPACE), no_failed_request(cluster):
         cluster.run(upgrade.replace("manifests/install.yaml", "new.yaml"))
 
+    # A cluster that was first installed before 0.7.0 still has this binding.
+    role = "--role=extension-apiserver-authentication-reader"
+    cluster.run(f"kubectl create rolebinding lease-apiserver-auth-reader -n kube-system {role}")
     cluster.run("hack/uninstall.sh")
     assert "lease-apiserver" not in cluster.run("kubectl get rolebindings --all-namespaces -o name")
 
 
-@from_each_release
-def test_the_lease_api_answers_during_an_upgrade_and_a_rollback_with_helm(cluster: OwnCluster, released: Path) -> None:
+def test_the_lease_api_answers_during_an_upgrade_and_a_rollback_with_helm(cluster: OwnCluster) -> None:
     """Helm compares only what two charts render, so the released manifest can stand in for the released chart."""
     old_chart = cluster.folder / "old"
     (old_chart / "templates").mkdir(parents=True)
     shutil.copy(CHART / "Chart.yaml", old_chart)
-    (old_chart / "templates/all.yaml").write_text(cluster.with_local_port(released.read_text()))
+    (old_chart / "templates/all.yaml").write_text(cluster.with_local_port(RELEASED_MANIFEST.read_text()))
     cluster.run(f"kubectl apply -f config/crd && helm install proxy-operator ./old -n {NAMESPACE} --create-namespace")
     cluster.use_chart_with_local_port()
     (cluster.folder / "my-values.yaml").write_text(block("start/install.md", "image: {repository"))
@@ -110,7 +108,6 @@ def test_the_lease_api_answers_during_an_upgrade_and_a_rollback_with_helm(cluste
         cluster.run(block("operate/upgrade.md", "helm upgrade"))
         cluster.run(f"helm rollback proxy-operator --namespace {NAMESPACE}")
         cluster.run(block("operate/upgrade.md", "helm upgrade"))
-    assert "NotFound" in cluster.refused(f"kubectl get {OLD_BINDING}")
     # A running server keeps what it has read. Only a new one shows that the new roles are enough.
     with cluster.lease_apiserver(NAMESPACE):
         assert cluster.get("proxyleases")["items"] == []

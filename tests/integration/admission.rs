@@ -200,9 +200,9 @@ impl Setup {
         self.kubectl(&args);
     }
 
-    /// Starts lease-apiserver with the roles of 0.1.0, which may not read policies. Applying
-    /// `ROLES` again gives it the present ones.
-    async fn serve_with_old_roles(&self, name: &str, flags: &[&str]) -> Process {
+    /// Starts lease-apiserver with a role that may not read policies. Applying `ROLES` again
+    /// restores that permission.
+    async fn serve_with_narrow_role(&self, name: &str, flags: &[&str]) -> Process {
         let role = self.kubectl(&["get", "clusterrole", "lease-apiserver-cluster", "-o=json"]);
         let mut role: Value = serde_json::from_str(&role).unwrap();
         let rules = role["rules"].as_array_mut().unwrap();
@@ -229,10 +229,10 @@ async fn the_example_policy_holds_when_it_is_enforced() {
     let other_site = json!({"target": "example.net"});
     let allowed = json!({"target": "https://Shop.Example.com/a", "ttlSeconds": 600});
 
-    // Without `--enforce-admission`, as after an upgrade, no lease is refused, with the old roles
-    // or with the new ones.
+    // Without `--enforce-admission`, no lease is refused, whether or not the server may read the
+    // policies.
     let server = setup
-        .serve_with_old_roles("reporting", &["--store=memory"])
+        .serve_with_narrow_role("reporting", &["--store=memory"])
         .await;
     setup.create_lease("?dryRun=All", &other_site).unwrap();
     setup
@@ -252,7 +252,7 @@ async fn the_example_policy_holds_when_it_is_enforced() {
 
     // Nothing is admitted before the policies are listed.
     let flags = ["--store=memory", "--enforce-admission"];
-    let server = setup.serve_with_old_roles("enforcing", &flags).await;
+    let server = setup.serve_with_narrow_role("enforcing", &flags).await;
     let refused = setup.create_lease("", &allowed).unwrap_err();
     assert!(refused.contains("policies are not listed yet"), "{refused}");
     setup

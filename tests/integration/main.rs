@@ -49,7 +49,6 @@ mod provider_contract;
 mod proxy_servers;
 mod reference;
 mod references;
-mod released;
 mod replay;
 mod reports;
 mod restore;

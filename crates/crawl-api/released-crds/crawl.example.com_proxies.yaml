@@ -614,6 +614,28 @@ spec:
                 - since
                 - wholeHours
                 type: object
+              boot:
+                description: >-
+                  Whether the latest instance has ever passed a probe. Instances that 0.7.0 or an
+                  earlier release has created have none, and count as having passed one.
+                properties:
+                  since:
+                    description: When the operator created the instance, or found it.
+                    format: date-time
+                    type: string
+                  state:
+                    description: >-
+                      Passed once the instance has passed a probe. Until then it is Pending, or
+                      Failed if its time is up.
+                    enum:
+                    - Pending
+                    - Passed
+                    - Failed
+                    type: string
+                required:
+                - since
+                - state
+                type: object
               conditions:
                 description: >-
                   Provisioned, Healthy and Ready. Drained, Withheld, Flapping, Open,

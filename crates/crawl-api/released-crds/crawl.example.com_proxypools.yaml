@@ -1156,6 +1156,53 @@ spec:
                 description: "Members that the pool should have: `spec.replicas`, or the number of endpoints in its list."
                 format: int32
                 type: integer
+              failedBoots:
+                description: >-
+                  The placements whose new machines have passed no probe. Present only while the
+                  pool remembers such machines.
+                properties:
+                  edited:
+                    description: >-
+                      When the pool was last edited or resumed. Older machines do not count against
+                      their placements.
+                    format: date-time
+                    type: string
+                  placements:
+                    description: The placements that have had such a machine.
+                    items:
+                      description: A placement in which a new machine has passed no probe in time.
+                      properties:
+                        index:
+                          description: Its position in `spec.placements`, from 0.
+                          format: int32
+                          type: integer
+                        repeated:
+                          description: >-
+                            Whether a machine has failed that was bought after an earlier one had failed
+                            here.
+                          type: boolean
+                        since:
+                          description: When the latest such machine was created.
+                          format: date-time
+                          type: string
+                      required:
+                      - index
+                      - since
+                      type: object
+                    type: array
+                  settingsHash:
+                    description: >-
+                      A hash of the annotation `crawl.example.com/resume`, and of the spec without
+                      `replicas`. If it changes, the pool tries all placements again.
+                    type: string
+                  stopped:
+                    description: >-
+                      Whether the pool has tried all its placements, and buys no machine until you
+                      resume or edit it.
+                    type: boolean
+                required:
+                - settingsHash
+                type: object
               growsForCooldowns:
                 description: >-
                   Whether an AutoScaler with `countCooldown` adds members when exits are in

@@ -1,7 +1,7 @@
 //! Tests the chart as other tools hand it to Helm: copied, as a dependency, and with the values of an older release.
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use serde_json::{Value, json};
 
@@ -37,18 +37,6 @@ fn a_copy_without_links_is_whole_and_one_without_crds_or_roles_fails() {
     }
 }
 
-/// The file of this name in the folder of each release.
-fn released(name: &str) -> Vec<PathBuf> {
-    let entries = fs::read_dir(repository().join("tests/released")).unwrap();
-    let folders = entries.map(|entry| entry.unwrap().path());
-    let files: Vec<_> = folders
-        .map(|folder| folder.join(name))
-        .filter(|file| file.exists())
-        .collect();
-    assert!(files.len() >= 3, "{files:?}");
-    files
-}
-
 /// `helm upgrade --reuse-values` puts the values of the installed release in the place of values.yaml.
 #[test]
 fn the_values_of_earlier_releases_get_the_defaults_of_today() {
@@ -65,22 +53,21 @@ fn the_values_of_earlier_releases_get_the_defaults_of_today() {
         r#"leaseApiserver.resources.limits.memory="768Mi""#,
     ];
     let installed = render(&values);
-    for defaults in released("default-values.yaml") {
-        fs::copy(&defaults, folder.path().join("values.yaml")).unwrap();
+    for release in ["0.1.0", "last"] {
+        let defaults = repository().join(format!("tests/released/{release}/default-values.yaml"));
+        fs::copy(defaults, folder.path().join("values.yaml")).unwrap();
         let upgraded = printed(&mut template(folder.path(), &values));
-        assert_eq!(upgraded, installed, "{}", defaults.display());
+        assert_eq!(upgraded, installed, "{release}");
     }
 }
 
-/// Each release's file has chart values, and for some rendered objects the texts that they must contain with these values.
 #[test]
-fn values_that_were_written_for_a_release_keep_their_effect() {
-    for file in released("values.yaml") {
-        let case: Value = serde_saphyr::from_str(&fs::read_to_string(&file).unwrap()).unwrap();
+fn values_reach_their_places_in_the_rendered_objects() {
+    let cases: Vec<Value> = serde_saphyr::from_str(include_str!("effects_of_values.yaml")).unwrap();
+    for case in cases {
         let values = tempfile::NamedTempFile::new().unwrap();
         fs::write(&values, case["values"].to_string()).unwrap();
         let all = printed(template(&chart(), &[]).arg("--values").arg(values.path()));
-        assert!(case["deployments"].is_object(), "{}", file.display());
         for (key, kind) in [
             ("deployments", "Deployment"),
             ("clusterRoles", "ClusterRole"),
@@ -92,7 +79,7 @@ fn values_that_were_written_for_a_release_keep_their_effect() {
                 let object = find(&all, kind, name).to_string();
                 for text in texts.as_array().unwrap() {
                     let is_there = object.contains(text.as_str().unwrap());
-                    assert!(is_there, "{}: {text} in {object}", file.display());
+                    assert!(is_there, "{text} in {object}");
                 }
             }
         }

@@ -1,6 +1,6 @@
 //! Tests that the server starts on stores that earlier releases wrote, and what it does with damaged ones.
 //!
-//! hack/store-fixtures.sh makes the stores in `tests/stores`. Each folder is named after the commit that wrote it, and
+//! hack/record-release.sh makes the stores in `tests/stores`. Each folder is named after the commit that wrote it, and
 //! has one store whose server was `closed` properly and one whose server was `killed`. A store has 20 leases on 25
 //! slots, and one or two that wait. Its *journal* is a file with the latest writes. A lease's *token* rises with each
 //! grant of its proxy, and must never repeat.

@@ -1,4 +1,3 @@
-# manifests/install.yaml of 0.6.0, without its Namespace and its CRDs.
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
@@ -13,6 +12,7 @@ spec:
   selector:
     matchLabels:
       app.kubernetes.io/name: proxy-operator
+
 ---
 apiVersion: v1
 kind: ServiceAccount
@@ -152,6 +152,11 @@ kind: ClusterRole
 metadata:
   name: lease-apiserver-cluster
 rules:
+# With this ConfigMap of kube-system, it verifies kube-apiserver, which forwards the names of callers.
+- apiGroups: [""]
+  resources: [configmaps]
+  resourceNames: [extension-apiserver-authentication]
+  verbs: [get, list, watch]
 # Pools select namespaces by label. A terminating namespace gets no new leases.
 - apiGroups: [""]
   resources: [namespaces]
@@ -389,6 +394,7 @@ rules:
 - apiGroups: [leases.crawl.example.com]
   resources: [proxycooldowns, proxysites]
   verbs: [get, list, watch, create, update, patch, delete, deletecollection]
+
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding
@@ -540,21 +546,6 @@ rules:
   resourceNames: [proxy-operator-abandoned-instances]
   verbs: [get, patch]
 ---
-# Lets it verify kube-apiserver, which forwards the names of callers.
-apiVersion: rbac.authorization.k8s.io/v1
-kind: RoleBinding
-metadata:
-  name: lease-apiserver-auth-reader
-  namespace: kube-system
-roleRef:
-  apiGroup: rbac.authorization.k8s.io
-  kind: Role
-  name: extension-apiserver-authentication-reader
-subjects:
-- kind: ServiceAccount
-  name: lease-apiserver
-  namespace: proxy-operator
----
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
 metadata:
@@ -624,6 +615,7 @@ spec:
     app.kubernetes.io/name: proxy-operator
   ports:
   - {name: metrics, port: 8443, targetPort: metrics}
+
 ---
 apiVersion: apps/v1
 kind: Deployment
@@ -674,7 +666,7 @@ spec:
       terminationGracePeriodSeconds: 45
       containers:
       - name: lease-apiserver
-        image: proxy-operator:0.6.0
+        image: proxy-operator:0.8.0
         imagePullPolicy: IfNotPresent
         command: [lease-apiserver]
         args:
@@ -708,7 +700,7 @@ spec:
           timeoutSeconds: 20
         resources:
           limits:
-            memory: 512Mi
+            memory: 768Mi
           requests:
             cpu: 100m
             memory: 128Mi
@@ -764,7 +756,7 @@ spec:
       terminationGracePeriodSeconds: 30
       containers:
       - name: proxy-operator
-        image: proxy-operator:0.6.0
+        image: proxy-operator:0.8.0
         imagePullPolicy: IfNotPresent
         command: [proxy-operator]
         args:
@@ -825,6 +817,7 @@ spec:
     namespace: proxy-operator
     port: 443
   # lease-apiserver sets caBundle.
+
 ---
 apiVersion: flowcontrol.apiserver.k8s.io/v1
 kind: FlowSchema
@@ -880,6 +873,7 @@ spec:
       group: {name: "system:authenticated"}
     resourceRules:
     - {apiGroups: [leases.crawl.example.com], resources: ["*"], verbs: ["*"], namespaces: ["*"], clusterScope: true}
+
 ---
 # API Priority and Fairness. Requests for leases get a bounded part of kube-apiserver's seats, so they hold up nobody else.
 apiVersion: flowcontrol.apiserver.k8s.io/v1
@@ -971,6 +965,69 @@ spec:
       spec.external.listFrom.secretRef.name: you may not read this Secret. Ask its owner to give it the label
       crawl.example.com/proxy-list=true, and give the pool the annotation crawl.example.com/require-list-label: "true"
 ---
+# Makes kubectl warn of an edit that can replace or delete machines, also in a dry run. It refuses nothing.
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: proxy-operator-replacements
+  labels:
+    app.kubernetes.io/name: replacement-warnings
+    app.kubernetes.io/part-of: proxy-operator
+spec:
+  failurePolicy: Ignore
+  matchConstraints:
+    # Without subresources, so neither `kubectl scale` nor an AutoScaler causes a warning.
+    resourceRules:
+    - {apiGroups: [crawl.example.com], apiVersions: [v1alpha1], operations: [UPDATE], resources: [proxies, proxypools]}
+  variables:
+  - name: isPool
+    expression: request.resource.resource == "proxypools"
+  # The spec of the Proxy, or that in the pool's template.
+  - name: before
+    expression: 'variables.isPool ? dyn(oldObject.spec).template.spec : dyn(oldObject.spec)'
+  - name: after
+    expression: 'variables.isPool ? dyn(object.spec).template.spec : dyn(object.spec)'
+  - name: hasMachines
+    expression: variables.before.mode == "Managed" || variables.after.mode == "Managed"
+  - name: isUpdating
+    expression: >-
+      variables.isPool && dyn(oldObject).?status.?updatedReplicas.orValue(0) < dyn(oldObject).?status.?replicas.orValue(0)
+  - name: changed
+    expression: >-
+      [
+      variables.before.?auth.?allowedCIDRs.orValue([]) == variables.after.?auth.?allowedCIDRs.orValue([]) ? "" : "auth.allowedCIDRs",
+      variables.before.?auth.?generate.orValue(false) == variables.after.?auth.?generate.orValue(false) ? "" : "auth.generate",
+      variables.before.?auth.?perLease.orValue(false) == variables.after.?auth.?perLease.orValue(false) ? "" : "auth.perLease",
+      variables.before.?auth.?secretRef.?name.orValue("") == variables.after.?auth.?secretRef.?name.orValue("") ? "" : "auth.secretRef.name",
+      variables.before.?cloudInit.?inline.orValue("") == variables.after.?cloudInit.?inline.orValue("") ? "" : "cloudInit.inline",
+      variables.before.?cloudInit.?secretRef.?key.orValue("") == variables.after.?cloudInit.?secretRef.?key.orValue("") ? "" : "cloudInit.secretRef.key",
+      variables.before.?cloudInit.?secretRef.?name.orValue("") == variables.after.?cloudInit.?secretRef.?name.orValue("") ? "" : "cloudInit.secretRef.name",
+      variables.before.?mode.orValue("") == variables.after.?mode.orValue("") ? "" : "mode",
+      variables.before.?placement.?image.orValue("") == variables.after.?placement.?image.orValue("") ? "" : "placement.image",
+      variables.before.?placement.?machineType.orValue("") == variables.after.?placement.?machineType.orValue("") ? "" : "placement.machineType",
+      variables.before.?placement.?network.orValue("") == variables.after.?placement.?network.orValue("") ? "" : "placement.network",
+      variables.before.?placement.?spot.orValue(false) == variables.after.?placement.?spot.orValue(false) ? "" : "placement.spot",
+      variables.before.?placement.?subnetwork.orValue("") == variables.after.?placement.?subnetwork.orValue("") ? "" : "placement.subnetwork",
+      variables.before.?placement.?zone.orValue("") == variables.after.?placement.?zone.orValue("") ? "" : "placement.zone",
+      variables.before.?port.orValue(0) == variables.after.?port.orValue(0) ? "" : "port",
+      variables.before.?provider.orValue("") == variables.after.?provider.orValue("") ? "" : "provider",
+      ].filter(field, field != "")
+  validations:
+  - expression: '!variables.hasMachines || variables.changed.size() == 0'
+    messageExpression: >-
+      "changing " + variables.changed.map(field, (variables.isPool ? "spec.template.spec." : "spec.") + field).join(", ") +
+      (variables.isPool
+      ? " can replace the machines of pool " + object.metadata.name + " and change their addresses."
+      : " can replace the machine of proxy " + object.metadata.name + " and change its address.") +
+      (variables.isUpdating ? " But if you are taking the last edit back, the machines that are not replaced yet stay." : "") +
+      " This is only a warning, and does not stop the edit."
+  - expression: >-
+      !variables.isPool || !variables.hasMachines || dyn(oldObject.spec).replicas < 3 || dyn(object.spec).replicas != 1
+    messageExpression: >-
+      "spec.replicas falls from " + string(dyn(oldObject.spec).replicas) + " to 1, which is its default when a manifest leaves it out." +
+      " Pool " + object.metadata.name + " then deletes all machines but one, and loses their addresses." +
+      " This is only a warning, and does not stop the edit."
+---
 # Refuses pods on which the label crawl.example.com/connect would not work. They would crawl from the address of their node.
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
@@ -1042,8 +1099,21 @@ spec:
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicyBinding
 metadata:
+  name: proxy-operator-replacements
+  labels:
+    app.kubernetes.io/name: replacement-warnings
+    app.kubernetes.io/part-of: proxy-operator
+spec:
+  policyName: proxy-operator-replacements
+  validationActions: [Warn]
+
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
   name: proxy-operator-sidecar
   labels: {app.kubernetes.io/part-of: proxy-operator}
 spec:
   policyName: proxy-operator-sidecar
   validationActions: [Deny]
+

@@ -1,4 +1,3 @@
-# The default values of chart 0.5.0.
 enabled: true
 openshift: auto
 image:
@@ -39,7 +38,7 @@ leaseApiserver:
   topologySpreadConstraints: []
   resources:
     requests: {cpu: 100m, memory: 128Mi}
-    limits: {memory: 512Mi}
+    limits: {memory: 768Mi}
   admission:
     enforce: false
     grantParams: false
@@ -59,6 +58,8 @@ sidecar:
 flowControl:
   enabled: true
   shares: 30
+replacementWarnings:
+  enabled: true
 networkPolicy:
   enabled: false
   egress: []

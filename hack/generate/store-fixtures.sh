@@ -1,13 +1,10 @@
 #!/usr/bin/env bash
-# Writes the fixtures of the upgrade tests into apiserver/tests/stores: store-fixtures.sh RELEASE PATH_OF_ITS_LEASE_APISERVER
+# Lets the lease-apiserver of this checkout fill a store with every feature, for the tests of stored data: store-fixtures.sh FOLDER
 #
-# It runs the server of that release, and fills its store with every feature that the release has. It saves the store twice: after
-# SIGKILL, and after a clean stop. Beside each copy go the objects that the server returned, and a backup if the release can make
-# one. The variable `resources` lists the resources that the release serves. Needs devcluster, from `cargo build`, and jq.
+# It saves the store twice: after SIGKILL, and after a clean stop. Beside each copy go the objects that the server returned, and a backup.
 set -Eeuo pipefail
-release=${1:?usage: store-fixtures.sh RELEASE PATH_OF_ITS_LEASE_APISERVER}
-program=$(realpath "${2:?the path of lease-apiserver is missing}")
-cd "$(dirname "$0")/.."
+folder=${1:?usage: store-fixtures.sh FOLDER}
+cd "$(dirname "$0")/../.."
 
 dir=$(mktemp -d)
 # shellcheck source=hack/lib/local-system.sh
@@ -15,10 +12,12 @@ source hack/lib/local-system.sh
 trap 'stop_all; rm -rf "$dir"' EXIT
 trap show_logs ERR
 mkdir "$dir/logs" "$dir/pids"
+program=$bin/lease-apiserver
+resources=proxyleases,proxyendpoints,proxycooldowns,proxysites,proxyusages
 api=/apis/$group/$api_version/namespaces/crawlers
 # The cooldowns must still apply when a later version opens the store.
 cooldowns_end=2100-01-01T00:00:00Z
-# The kubeconfig of a second holder. It exists only if the release stores holders.
+# The kubeconfig of a second holder.
 worker=$dir/worker.kubeconfig
 lease_key=the-key-of-the-proxy-p5-in-the-stored-data
 
@@ -48,25 +47,25 @@ create() {
         "$group/$api_version" "$@" | kubectl create --raw "$api/${1,,}s" -f - >/dev/null
 }
 
-# create_leases FIRST LAST: creates the leases with these numbers. If the release supports it, every fifth gets a
+# create_leases FIRST LAST: creates the leases with these numbers. Every fifth gets a
 # session and a cooldown, number 11 a ceiling, and number 12 a crawl. The worker holds the numbers 4 and 14.
 create_leases() {
     local n spec
     for n in $(seq "$1" "$2"); do
         spec='"target":"shop-'$n'.example","ttlSeconds":3600'
-        if ((n % 5 == 0)) && [[ $resources = *proxycooldowns* ]]; then
+        if ((n % 5 == 0)); then
             spec+=',"session":"account-'$n'"'
             create ProxyCooldown "cooldown-$n" \
                 "\"exitIP\":\"203.0.113.$((n / 5))\",\"target\":\"news.example\",\"until\":\"$cooldowns_end\""
         fi
-        if ((n == 11)) && [[ $resources = *proxysites* ]]; then
+        if ((n == 11)); then
             spec+=',"keepsPace":true'
             create ProxySite "shop-$n.example" '"maxRequestsPerSecond":5'
         fi
-        if ((n == 12)) && [[ $resources = *proxyusages* ]]; then
+        if ((n == 12)); then
             spec+=',"keepsPace":true,"crawl":{"id":"shop","neededLeases":4}'
         fi
-        if ((n % 10 == 4)) && [ -f "$worker" ]; then
+        if ((n % 10 == 4)); then
             KUBECONFIG=$worker create ProxyLease "lease-$n" "$spec"
         else
             create ProxyLease "lease-$n" "$spec"
@@ -108,14 +107,9 @@ YAML
     wait_until 120 "the pool $1" kubectl get -n fleet proxyendpoint "p$2"
 }
 
-# has_learned HOST: whether the server has learned this host's rate. From 0.4.0 on, each host has its own rate, which
-# the server learns when an exit works after its pause.
+# has_learned HOST: whether the server has learned this host's rate. It does so when an exit works after its pause.
 has_learned() {
     local name
-    if [[ $resources != *proxyusages* ]]; then
-        kubectl wait -n crawlers proxysite/learned.example --for='jsonpath={.status.refusals}=2'
-        return
-    fi
     for name in first second; do
         report "$name" '"result":"OK","pace":{"successes":1,"milliseconds":1000,"heldBack":true}'
     done
@@ -162,11 +156,6 @@ fall_back() {
     wait_until 120 "the stored usage" has_stored '"cost":"12"'
 }
 
-# Whether the release is 0.5.0 or later, which has batches of reports, running totals and remembered bans.
-has_batches() {
-    kubectl create --raw "$api/proxyleases/_batch/report" -f - <<<'{"items":[]}' >/dev/null 2>&1
-}
-
 # report_totals LEASE SENDER_FIELDS
 report_totals() {
     local uid token
@@ -194,12 +183,6 @@ count_totals() {
     kubectl delete --raw "$api/proxyleases/ended" >/dev/null
 }
 
-# Whether the release is 0.6.0 or later, which reads flat selectors, stores tenants' bans and names proxies in
-# cooldowns.
-has_tenant_bans() {
-    kubectl get --raw "/openapi/v3/apis/$group/$api_version" | grep -F tenantBan >/dev/null
-}
-
 # The pool fleet/trusting trusts the crawlers, who report a ban. Its proxy also gets a cooldown by its UID.
 ban_as_tenant() {
     local uid
@@ -216,12 +199,6 @@ YAML
     kubectl delete -n crawlers proxylease tenant --ignore-not-found
     kubectl delete -n fleet proxies,proxypools --all
     wait_until 120 "the end of the pool" has_no_endpoints
-}
-
-# Whether the release is 0.7.0 or later, which stores the identities of holders and has a login for each lease.
-# Earlier ones cannot select leases by their holder.
-has_logins() {
-    kubectl get --raw "$api/proxyleases?fieldSelector=status.holder.username=nobody" >/dev/null 2>&1
 }
 
 # The worker's token has a uid, groups and an extra attribute.
@@ -263,16 +240,12 @@ print_logins() {
 
 # save STATE SIGNAL: stops the server with this signal, and saves its store in the folder STATE.
 save() {
-    local out=apiserver/tests/stores/$release/$1 file
+    local out=$folder/$1 file
     mkdir -p "$out"
     kubectl get "$resources" --all-namespaces -o json | gzip -9n >"$out/served.json.gz"
-    if has_logins; then
-        print_logins | gzip -9n >"$out/logins.json.gz"
-        kubectl --kubeconfig "$worker" auth whoami -o 'jsonpath={.status.userInfo}' | gzip -9n >"$out/worker.json.gz"
-    fi
-    if "$program" backup --help >/dev/null 2>&1; then
-        "$program" backup --store "redb://$dir/leases.redb" | gzip -9n >"$out/leases.backup.gz"
-    fi
+    print_logins | gzip -9n >"$out/logins.json.gz"
+    kubectl --kubeconfig "$worker" auth whoami -o 'jsonpath={.status.userInfo}' | gzip -9n >"$out/worker.json.gz"
+    "$program" backup --store "redb://$dir/leases.redb" | gzip -9n >"$out/leases.backup.gz"
     stop "$2"
     for file in leases.redb leases.redb.journal; do
         [ ! -f "$dir/$file" ] || gzip -9n <"$dir/$file" >"$out/$file.gz"
@@ -291,53 +264,29 @@ done
 "$bin/devcluster" --dir "$dir/cluster" register "$group" "$api_version" "$port" >"$dir/registered"
 
 serve
-resources=proxyleases,proxyendpoints
-if kubectl get --raw "$api/proxycooldowns" >/dev/null 2>&1; then
-    resources+=,proxycooldowns
-fi
-if kubectl get --raw "$api/proxysites" >/dev/null 2>&1; then
-    resources+=,proxysites
-    create ProxySite ceiling.example '"maxRequestsPerSecond":20'
-    create ProxySite per-exit.example '"maxRequestsPerSecondPerExit":0.5'
-fi
-if kubectl get --raw "$api/proxyusages" >/dev/null 2>&1; then
-    resources+=,proxyusages
-    create ProxySite timeout.example '"maxRequestsPerSecond":20,"shareTimeoutSeconds":60'
-fi
-if has_logins; then
-    add_worker
-    add_lease_key
-fi
+create ProxySite ceiling.example '"maxRequestsPerSecond":20'
+create ProxySite per-exit.example '"maxRequestsPerSecondPerExit":0.5'
+create ProxySite timeout.example '"maxRequestsPerSecond":20,"shareTimeoutSeconds":60'
+add_worker
+add_lease_key
 create ProxyLease released ''
 create_leases 1 10
 stop TERM
 
 serve
-if [[ $resources = *proxycooldowns* ]]; then
-    report released '"result":"Banned","target":"banned.example"'
-fi
+report released '"result":"Banned","target":"banned.example"'
 kubectl delete --raw "$api/proxyleases/released" >/dev/null
-if [[ $resources = *proxysites* ]]; then
-    create ProxySite blocked.example '"blocked":true'
-    learn_rate learned.example 10
-fi
-if [[ $resources = *proxyusages* ]]; then
-    learn_rate api.learned.example 40
-    fall_back
-fi
+create ProxySite blocked.example '"blocked":true'
+learn_rate learned.example 10
+learn_rate api.learned.example 40
+fall_back
 create_leases 11 20
 create ProxyLease waiting '"waitSeconds":300,"selector":{"matchLabels":{"geo":"nowhere"}}'
-if has_tenant_bans; then
-    ban_as_tenant
-    create ProxyLease flat '"waitSeconds":300,"selector":{"geo":"far"}'
-fi
-if has_batches; then
-    ban_two_exits
-    count_totals
-fi
-if has_logins; then
-    end_a_login
-fi
+ban_as_tenant
+create ProxyLease flat '"waitSeconds":300,"selector":{"geo":"far"}'
+ban_two_exits
+count_totals
+end_a_login
 save killed KILL
 
 serve
