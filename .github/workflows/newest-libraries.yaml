@@ -28,6 +28,8 @@ jobs:
     - uses: actions/checkout@v7
       with:
         persist-credentials: false
+        # The test of skew builds the last release from the history.
+        fetch-depth: 0
     - uses: actions/setup-go@v6
       with:
         go-version: "1.26"

@@ -28,6 +28,8 @@ GROUPS = [
     "conformance",
     # The chart is installed, and the libraries compile as their users get them.
     "install",
+    # The clients of the last release crawl through today's servers. The first run compiles its forwarder.
+    "skew",
     # Servers are killed at many moments.
     "crashes",
     # Crawls of sites with unusual behaviour. They need much processor time.

@@ -108,6 +108,10 @@ def oldest_scrapy() -> str | None:
     return set_up("hack/setup/python.sh", "requirements-oldest-scrapy.txt")
 
 
+def last_release() -> str | None:
+    return set_up("hack/setup/last-release.sh")
+
+
 def ipv6() -> str | None:
     try:
         socket.create_server(("::1", 0), family=socket.AF_INET6).close()
@@ -142,6 +146,7 @@ NEEDS: dict[str, Need] = {
     "ipv6": ipv6,
     "java": debian("default-jdk-headless", program("javac")),
     "jq": debian("jq"),
+    "last-release": last_release,
     "lua": debian("lua5.1"),
     "micromamba": program("micromamba"),
     "microsocks": debian("microsocks"),
