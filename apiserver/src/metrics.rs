@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use aggregated_api::store::Store;
-use crawl_api::lease_report::{LeaseReportSpec, ReportResult, Traffic};
+use crawl_api::lease_report::{LeaseReportSpec, ReportResult, RequestCounts};
 use jiff::SignedDuration;
 use prometheus::core::{Collector, Desc};
 use prometheus::proto::MetricFamily;
@@ -98,8 +98,10 @@ impl Metrics {
     }
 
     /// Counts the sums of requests and bytes that a holder has sent.
-    pub fn count_traffic(&self, traffic: Traffic) {
-        let Traffic { ok, errors, bytes } = traffic;
+    pub fn count_traffic(&self, counts: RequestCounts) {
+        let RequestCounts {
+            ok, errors, bytes, ..
+        } = counts;
         for (outcome, count) in [(ReportResult::Ok, ok), (ReportResult::Error, errors)] {
             let count = u64::try_from(count).unwrap_or(0);
             let labels = [result(outcome), status_class(None)];

@@ -285,7 +285,11 @@ fn sum(periods: &[&Sites]) -> ReportedTraffic {
     let mut total = RequestTotals::default();
     for site in &mut sites {
         // A ban is reported at once, and the sums that contain it may come later.
-        site.requests.refusals = site.requests.refused();
+        let reported = site
+            .requests
+            .rate_limited
+            .saturating_add(site.requests.banned);
+        site.requests.refusals = site.requests.refusals.max(reported);
         total.add(site.requests);
     }
     ReportedTraffic { total, sites }

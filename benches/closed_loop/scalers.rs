@@ -72,7 +72,7 @@ pub(crate) async fn serve_demand(env: &Environment) -> Result<()> {
         let demands = demands.clone();
         async move {
             let demand = demands.get(&pool).await.ok()?.status?;
-            let scaling = demand.scaling();
+            let scaling = demand.for_scaling;
             u32::try_from(demand.active + scaling.waiting + scaling.denied).ok()
         }
     };

@@ -212,9 +212,11 @@ impl Collector {
     /// Searches for orphans of any age, and deletes nothing.
     pub(crate) async fn report(&self) -> OrphansView {
         let _reporting = self.reporting.lock().await;
-        let mut view = OrphansView::default();
-        view.min_age_seconds = self.args.min_age.as_secs();
-        view.interval_seconds = self.args.interval.as_secs();
+        let mut view = OrphansView {
+            min_age_seconds: self.args.min_age.as_secs(),
+            interval_seconds: self.args.interval.as_secs(),
+            ..OrphansView::default()
+        };
         let (instances, errors) = self.list_instances().await;
         view.errors = errors;
         let owned = match self.list_owners().await {

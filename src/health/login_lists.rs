@@ -53,14 +53,12 @@ struct Machine {
 impl Machine {
     /// Builds the list for this machine. `bindings` is `None` if they could not be read.
     fn list(&self, bindings: Option<Bindings>) -> LoginList {
-        let mut list = LoginList::default();
-        list.proxy_uid.clone_from(&self.proxy.uid);
-        list.allowed_targets
-            .clone_from(&self.settings.allowed_targets);
-        list.denied_targets
-            .clone_from(&self.settings.denied_targets);
-        list.bindings = bindings;
-        list
+        LoginList {
+            proxy_uid: self.proxy.uid.clone(),
+            allowed_targets: self.settings.allowed_targets.clone(),
+            denied_targets: self.settings.denied_targets.clone(),
+            bindings,
+        }
     }
 
     fn has_recently_accepted(&self, list: &LoginList, now: Duration) -> bool {

@@ -67,10 +67,12 @@ impl World {
     /// Adds a ban with ten minutes of cooldown left, which is enough for a replacement. It runs no pass, and the
     /// cooldown does not run down.
     fn ban(&mut self, member: &str, site: &str) -> &mut MemberBan {
-        let mut ban = MemberBan::default();
-        ban.member = member.into();
-        ban.site = Some(site.into());
-        ban.seconds_left = 600;
+        let ban = MemberBan {
+            member: member.into(),
+            site: Some(site.into()),
+            seconds_left: 600,
+            ..MemberBan::default()
+        };
         self.bans.push(ban);
         self.bans.last_mut().unwrap()
     }

@@ -58,8 +58,10 @@ fn first_progress(
     members: &[Arc<Proxy>],
     now: Timestamp,
 ) -> RequestProgress {
-    let mut progress = RequestProgress::default();
-    progress.token.clone_from(&request.token);
+    let mut progress = RequestProgress {
+        token: request.token.clone(),
+        ..RequestProgress::default()
+    };
     // Earlier releases kept no progress, so a request that they have finished must not look as if
     // it selected nobody. Such a request gets no `since`.
     let has_members_left = members.iter().any(|it| request.applies_to(it));

@@ -15,6 +15,7 @@ import re
 import shutil
 import subprocess
 import threading
+import uuid
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -50,6 +51,14 @@ def report(name, result, **spec):
     return administer("POST", f"proxyleases/{name}/report", body)
 
 
+def report_counts(name: str, counts: dict[str, int], **spec: object) -> dict:
+    """Reports the counts as the totals of a new sender, so that they add to all earlier ones."""
+    status = administer("GET", f"proxyleases/{name}")["status"]
+    binding = {"proxyUID": status["proxy"]["uid"], "token": status["lastToken"]}
+    sender = {"id": uuid.uuid4().hex, "sequence": 1, "totals": counts}
+    return report(name, "OK", inTraffic=True, binding=binding, sender=sender, **spec)
+
+
 def site(name, **spec):
     return {"apiVersion": LEASES, "kind": "ProxySite", "metadata": {"name": name}, "spec": spec}
 
@@ -66,7 +75,7 @@ def crawl(name):
         # `heldBack` says that requests had to wait for the pace, so the holder could use a higher one.
         last_second = {"successes": 2, "milliseconds": 1000, "heldBack": True}
         while not ended.wait(1):
-            answer = report(name, "OK", pace=confirmed_pace | last_second, inTraffic=True, traffic={"ok": 2})
+            answer = report_counts(name, {"ok": 2}, pace=confirmed_pace | last_second)
             pace = answer["status"]["pace"]
             confirmed_pace = {"serial": pace["serial"], "requestsPerSecond": pace["requestsPerSecond"]}
 
@@ -210,7 +219,7 @@ def test_only_the_printed_url_works_and_only_for_reading(url):
 @pytest.mark.alone
 def test_the_usage_from_before_the_start_of_the_dashboard_is_shown(page, cleanup):
     create(lease("counted", "eu", target="counted.example"))
-    report("counted", "OK", inTraffic=True, traffic={"ok": 1200, "refusals": 34, "bytes": 5_600_000})
+    report_counts("counted", {"ok": 1200, "refusals": 34, "bytes": 5_600_000})
     with dashboard("--kubeconfig", ADMIN) as served:
         page.goto(served.url)
         page.get_by_role("link", name="By day, site and pool").click()
@@ -338,7 +347,7 @@ def test_a_block_page_is_named(page, url, cleanup):
 @pytest.mark.alone
 def test_the_status_of_error_pages_is_named(page: Page, url: str, cleanup: None) -> None:
     create(lease("expired", "eu", target="expired.example"))
-    report("expired", "OK", inTraffic=True, traffic={"ok": 30, "errorPages": 24, "errorStatus": 401})
+    report_counts("expired", {"ok": 30, "errorPages": 24, "errorStatus": 401})
     page.goto(url)
     expect(problem(page, "expired.example: Mostly 4xx")).to_contain_text("(401)")
     page.goto(f"{url}#sites?q=expired.example")
@@ -350,7 +359,7 @@ def test_the_status_of_error_pages_is_named(page: Page, url: str, cleanup: None)
 @pytest.mark.alone
 def test_tunnels_are_not_shown_as_successes(page, url, cleanup):
     create(lease("blind", "eu", target="blind.example"))
-    report("blind", "OK", inTraffic=True, traffic={"ok": 30, "tunnels": 30})
+    report_counts("blind", {"ok": 30, "tunnels": 30})
     page.goto(f"{url}#sites?q=blind.example")
     expect(page.locator(".counts").first).to_have_text("responses not seen 30 tunnels")
 

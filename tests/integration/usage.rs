@@ -117,7 +117,7 @@ async fn report_usage(setup: &Setup) {
             is_granted.then_some(())
         })
         .await;
-        let renewal = json!({"spec": {"ok": pages, "bytes": bytes}, "refusals": 8});
+        let renewal = json!({"spec": {"ok": pages, "bytes": bytes, "refusals": 8}});
         let (is_renewed, answer) = setup.post(team, &format!("/{site}/renew"), &renewal);
         assert!(is_renewed, "{answer}");
     }

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use aggregated_api::auth::{AuthError, Authenticator, User};
+use aggregated_api::auth::{AuthError, Authenticator, Origin, User};
 use anyhow::Context;
 use async_trait::async_trait;
 use crawl_api::pool::ProxyPool;
@@ -65,16 +65,17 @@ pub(crate) struct Cluster;
 
 #[async_trait]
 impl Authenticator for Cluster {
-    async fn authenticate(&self, _: &request::Parts) -> Result<Option<User>, AuthError> {
+    async fn authenticate(&self, _: &request::Parts) -> Result<Option<(User, Origin)>, AuthError> {
         let extra = ["pod-name", "pod-uid"].map(|key| {
             let key = format!("authentication.kubernetes.io/{key}");
             (key, vec![CRAWLER.to_owned()])
         });
-        Ok(Some(User {
+        let user = User {
             name: format!("system:serviceaccount:{NAMESPACE}:{CRAWLER}"),
             extra: extra.into(),
             ..User::default()
-        }))
+        };
+        Ok(Some((user, Origin::Direct)))
     }
 }
 

@@ -65,12 +65,14 @@ pub fn state(object: &ProxySite, clock: &dyn Clock) -> SiteState {
     let mut hosts = status.hosts;
     // Version 0.3.0 has stored one rate for all hosts.
     if let Some(learning) = status.learning.filter(|_| hosts.is_empty()) {
-        let mut all = HostStatus::default();
-        all.name = String::from(OTHER_HOSTS);
-        all.learning = learning;
-        all.learned_requests_per_second = status.learned_requests_per_second;
-        all.learned_for = status.learned_for;
-        all.last_refusal_time = status.last_refusal_time;
+        let all = HostStatus {
+            name: String::from(OTHER_HOSTS),
+            learning,
+            learned_requests_per_second: status.learned_requests_per_second,
+            learned_for: status.learned_for,
+            last_refusal_time: status.last_refusal_time,
+            ..HostStatus::default()
+        };
         hosts.push(all);
     }
     let closed_pools = status
@@ -133,8 +135,10 @@ fn host_state(host: &HostStatus, clock: &dyn Clock) -> HostState {
 fn host_status(host: &HostState, clock: &dyn Clock) -> HostStatus {
     let time = |seconds| to_time(seconds, clock);
     let learned = host.learned;
-    let mut status = HostStatus::default();
-    status.name = String::from(&*host.name);
+    let mut status = HostStatus {
+        name: String::from(&*host.name),
+        ..HostStatus::default()
+    };
     status.learning.burst = rounded(learned.burst);
     status.learning.pause_seconds = rounded(learned.pause_seconds);
     status.learning.random_refusal_percent = rounded(learned.random_share * 100.0);
@@ -155,29 +159,32 @@ fn host_status(host: &HostState, clock: &dyn Clock) -> HostStatus {
 }
 
 pub(crate) fn reported_failure(last: &LastFailure, clock: &dyn Clock) -> ReportedFailure {
-    let mut shown = ReportedFailure::default();
-    shown.host.clone_from(&last.failure.host);
-    shown.answer.clone_from(&last.failure.answer);
-    shown.block.clone_from(&last.failure.block);
-    shown.time = to_time(last.at, clock);
-    shown
+    ReportedFailure {
+        host: last.failure.host.clone(),
+        answer: last.failure.answer.clone(),
+        block: last.failure.block.clone(),
+        time: to_time(last.at, clock),
+    }
 }
 
 /// The status that shows the state of a site.
 pub fn status(state: &SiteState, clock: &dyn Clock) -> ProxySiteStatus {
-    let mut status = ProxySiteStatus::default();
-    status.hosts = state
-        .hosts
-        .iter()
-        .map(|it| host_status(it, clock))
-        .collect();
+    let mut status = ProxySiteStatus {
+        hosts: state
+            .hosts
+            .iter()
+            .map(|it| host_status(it, clock))
+            .collect(),
+        ..ProxySiteStatus::default()
+    };
     for (pool, closure) in &state.closed_pools {
-        let mut closed = ClosedPool::default();
-        closed.namespace = pool.namespace.to_string();
-        closed.name = pool.name.to_string();
-        closed.cause = closure.cause;
-        closed.since = to_time(closure.since, clock);
-        closed.next_trial_time = to_time(closure.next_trial, clock);
+        let closed = ClosedPool {
+            namespace: pool.namespace.to_string(),
+            name: pool.name.to_string(),
+            cause: closure.cause,
+            since: to_time(closure.since, clock),
+            next_trial_time: to_time(closure.next_trial, clock),
+        };
         status.closed_pools.push(closed);
     }
     status.failing_hosts = state

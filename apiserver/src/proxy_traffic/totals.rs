@@ -35,9 +35,9 @@ pub(crate) fn totals_of_report(result: ReportResult, in_traffic: bool) -> Reques
 
 pub(crate) fn totals_of_traffic(counts: RequestCounts) -> RequestTotals {
     RequestTotals {
-        ok: counts.traffic.ok.into(),
-        errors: counts.traffic.errors.into(),
-        bytes: counts.traffic.bytes,
+        ok: counts.ok.into(),
+        errors: counts.errors.into(),
+        bytes: counts.bytes,
         refusals: counts.refusals.into(),
         ..RequestTotals::default()
     }

@@ -94,13 +94,13 @@ fn status(demand: &PoolDemand, pool: &ProxyPool) -> LeaseDemandStatus {
     };
     let all = demand.all;
     let scaling = demand.for_scaling;
-    let mut for_scaling = ScalingDemand::default();
-    for_scaling.waiting = number(scaling.waiting);
-    for_scaling.denied = number(scaling.denied);
-    for_scaling.denied_in_cooldown = number(scaling.denied_in_cooldown);
-    for_scaling.largest_target_wanted = number(scaling.largest_target_wanted);
-    for_scaling.largest_target_wanted_with_cooldown =
-        number(scaling.largest_target_wanted_with_cooldown);
+    let for_scaling = ScalingDemand {
+        waiting: number(scaling.waiting),
+        denied: number(scaling.denied),
+        denied_in_cooldown: number(scaling.denied_in_cooldown),
+        largest_target_wanted: number(scaling.largest_target_wanted),
+        largest_target_wanted_with_cooldown: number(scaling.largest_target_wanted_with_cooldown),
+    };
     LeaseDemandStatus {
         first_cooldown_seconds: None,
         as_of: None,
@@ -122,7 +122,7 @@ fn status(demand: &PoolDemand, pool: &ProxyPool) -> LeaseDemandStatus {
         at_site_limit: unless_zero(demand.at_site_limit),
         extra: unless_zero(demand.extra),
         spare: unless_zero(demand.spare),
-        for_scaling: Some(for_scaling),
+        for_scaling,
         bans: None,
         ignored_bans: None,
     }

@@ -120,10 +120,12 @@ mod tests {
     #[test]
     fn a_broad_crawl_stays_small_loses_no_cost_and_names_a_busy_site_that_begins_late() {
         let price: Money = "4".parse().unwrap();
-        let mut page = UsageTotals::default();
-        page.pages = 1;
-        page.bytes = 100_000;
-        page.cost = price.for_bytes(100_000);
+        let page = UsageTotals {
+            pages: 1,
+            bytes: 100_000,
+            cost: price.for_bytes(100_000),
+            ..UsageTotals::default()
+        };
         let mut sums = DaySums::default();
         for number in 0..20_000 {
             sums.add(

@@ -164,11 +164,13 @@ impl Usage {
         Account { pool, site, price }: Account,
         requests: RequestTotals,
     ) {
-        let mut more = UsageTotals::default();
-        more.pages = unsigned(requests.ok);
-        more.refusals = unsigned(requests.refusals);
-        more.errors = unsigned(requests.errors);
-        more.bytes = unsigned(requests.bytes);
+        let mut more = UsageTotals {
+            pages: unsigned(requests.ok),
+            refusals: unsigned(requests.refusals),
+            errors: unsigned(requests.errors),
+            bytes: unsigned(requests.bytes),
+            ..UsageTotals::default()
+        };
         if more == UsageTotals::default() {
             return;
         }

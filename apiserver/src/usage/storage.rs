@@ -26,11 +26,11 @@ use serde::de::DeserializeOwned;
 use super::ledger::Ledger;
 use super::{DayKey, Usage, until_midnight};
 
-/// The key of a day's sums is this prefix and `DAY/NAMESPACE`. Versions up to 0.3.0 do not read these keys.
+/// The key of a day's sums is this prefix and `DAY/NAMESPACE`.
 const KEY_PREFIX: &str = "/internal/usage/";
-/// The key of a ledger's snapshot is this prefix and `NAMESPACE`. Versions up to 0.4.0 do not read these keys.
+/// The key of a ledger's snapshot is this prefix and `NAMESPACE`.
 const SNAPSHOT_PREFIX: &str = "/internal/usage-totals/";
-/// The key of an end record is this prefix and `NAMESPACE/BINDING-SNAPSHOT`. Versions up to 0.4.0 do not read these keys.
+/// The key of an end record is this prefix and `NAMESPACE/BINDING-SNAPSHOT`.
 const END_PREFIX: &str = "/internal/usage-ends/";
 /// The time between two saves. It is less than a third of the shortest ttl, which is the time between two renewals. So if
 /// the process is killed, a client that sends no totals loses at most the counts of one renewal.

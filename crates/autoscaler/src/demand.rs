@@ -2,7 +2,7 @@
 //!
 //! The lease API counts the active, waiting and denied leases of each pool in a LeaseDemand object. An AutoScaler's metric of that
 //! type turns these counts into a load, of which each proxy serves `targetPerReplica`.
-//! In the names of the counts, a *target* is a site. `status.scaling()` has the counts without the leases that more proxies
+//! In the names of the counts, a *target* is a site. `forScaling` has the counts without the leases that more proxies
 //! would not help.
 //!
 //! The pool also grows to make up for a proxy that is out of service, but only if that one has worked before. A new instance fails
@@ -80,7 +80,7 @@ impl Demand {
 
     /// The proxies for the site with the most leases, of which each exit takes only `maxLeasesPerTarget`.
     fn proxies_for_busiest_site(&self) -> f64 {
-        let scaling = self.status.scaling();
+        let scaling = self.status.for_scaling;
         let leases = if self.count_cooldown {
             scaling.largest_target_wanted_with_cooldown
         } else {
@@ -106,7 +106,7 @@ impl Demand {
         let status = &self.status;
         let has_other_cause =
             status.duplicate_exits.is_some() || status.proxies_wanted_with_cooldown.is_some();
-        let needs_another = status.scaling().waiting > 0 && self.can_grow() && !has_other_cause;
+        let needs_another = status.for_scaling.waiting > 0 && self.can_grow() && !has_other_cause;
         if needs_another && status.leasable > 0 {
             status.leasable + 1
         } else {
@@ -134,7 +134,7 @@ impl Demand {
 
     /// Leases without a proxy for which the pool grows.
     fn unserved(&self) -> i32 {
-        let scaling = self.status.scaling();
+        let scaling = self.status.for_scaling;
         let in_cooldown = if self.count_cooldown {
             scaling.denied_in_cooldown
         } else {

@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 use super::*;
 
 /// The demand of a pool whose status has these fields. The AutoScaler aims at two leases for each proxy, which could hold five.
+/// Unless `forScaling` is given, more proxies would help all leases.
 fn demand(fields: &Value) -> Demand {
     let empty = LeaseDemandStatus {
         max_leases_per_target: 1,
@@ -15,7 +16,11 @@ fn demand(fields: &Value) -> Demand {
     };
     let mut status = serde_json::to_value(empty).unwrap();
     let fields = fields.as_object().unwrap().clone();
+    let has_own_numbers = fields.contains_key("forScaling");
     status.as_object_mut().unwrap().extend(fields);
+    if !has_own_numbers {
+        status["forScaling"] = status.clone();
+    }
     Demand {
         pool: "fleet/eu".to_owned(),
         status: serde_json::from_value(status).unwrap(),

@@ -9,7 +9,7 @@ use std::time::Duration;
 use controller_kit::unreadable::UnreadableObjects;
 use crawl_api::autoscale::auto_scaler::{AutoScaler, MetricType, ScalingMetric};
 use crawl_api::autoscale::metric_profile::MetricProfile;
-use crawl_api::lease_demand::LeaseDemand;
+use crawl_api::lease_demand::{LeaseDemand, LeaseDemandStatus};
 use futures::future::join_all;
 use k8s_openapi::api::core::v1::Namespace;
 use kube::core::PartialObjectMeta;
@@ -302,24 +302,31 @@ impl MetricReader {
         let pool = metric.spec.pool_ref.as_ref().map_or("", |pool| &pool.name);
         let namespace = metric.subject.scaler.namespace().unwrap_or_default();
         let demands: Api<LeaseDemand> = Api::namespaced(self.client.clone(), &namespace);
-        let demand = match timeout(LEASE_DEMAND_TIMEOUT, demands.get(pool)).await {
-            Ok(Ok(demand)) => demand.status.unwrap_or_default(),
-            Ok(Err(error)) => {
-                return Err(QueryError::unavailable(
-                    runtime_kit::chain(&error).to_string(),
-                ));
-            },
-            Err(_) => {
-                let message = "the lease API did not answer in time";
-                return Err(QueryError::new(MetricFailure::TimedOut, message));
-            },
-        };
-        let demand = Demand::new(demand, metric);
+        let demand = Demand::new(fetch_demand(&demands, pool).await?, metric);
         let sample = Measurement::Total(demand.load()).reading();
         Ok(MetricValue {
             demand: Some(demand),
             ..MetricValue::new(sample, None)
         })
+    }
+}
+
+/// Reads the demand of a pool. An answer that lacks numbers is a failure, because zero would shrink the pool.
+async fn fetch_demand(
+    demands: &Api<LeaseDemand>,
+    pool: &str,
+) -> Result<LeaseDemandStatus, QueryError> {
+    match timeout(LEASE_DEMAND_TIMEOUT, demands.get(pool)).await {
+        Ok(Ok(demand)) => demand.status.ok_or_else(|| {
+            QueryError::unavailable(format!("the LeaseDemand {pool} has no status"))
+        }),
+        Ok(Err(error)) => Err(QueryError::unavailable(
+            runtime_kit::chain(&error).to_string(),
+        )),
+        Err(_) => {
+            let message = "the lease API did not answer in time";
+            Err(QueryError::new(MetricFailure::TimedOut, message))
+        },
     }
 }
 

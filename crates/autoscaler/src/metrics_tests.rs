@@ -316,3 +316,24 @@ fn a_profile_limits_the_queries_of_each_namespace_within_a_minute() {
     assert!(take("a", 1, 59));
     assert!(take("a", 3, 60));
 }
+
+#[tokio::test]
+async fn a_demand_that_lacks_its_numbers_for_scaling_is_a_failure_and_not_zero() {
+    let whole = json!(LeaseDemandStatus::default());
+    let mut partial = whole.clone();
+    partial.as_object_mut().unwrap().remove("forScaling");
+    for (status, is_read) in [(whole, true), (partial, false), (json!(null), false)] {
+        let demand =
+            json!({"metadata": {"name": "eu"}, "spec": {"poolUID": "u"}, "status": status});
+        let service = tower::service_fn(move |_| {
+            let body = kube::client::Body::from(demand.to_string().into_bytes());
+            std::future::ready(http::Response::builder().body(body))
+        });
+        let demands = Api::namespaced(Client::new(service, "fleet"), "fleet");
+        assert_eq!(
+            fetch_demand(&demands, "eu").await.is_ok(),
+            is_read,
+            "{status}"
+        );
+    }
+}

@@ -13,7 +13,6 @@ use crate::pace::Rate;
 /// What the crawlers of one namespace are doing at one site.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
-#[non_exhaustive]
 pub struct SiteActivity {
     /// The registrable domain.
     pub site: String,
@@ -27,7 +26,7 @@ pub struct SiteActivity {
     pub pages_per_second: Rate,
     /// Those of them that are HTTPS tunnels whose responses nobody has seen.
     pub tunnels_per_second: Rate,
-    /// Those of the pages that had a status from 400 to 499. Clients before 0.6.0 do not report them.
+    /// Those of the pages that had a status from 400 to 499.
     pub error_pages_per_second: Rate,
     /// Up to three of their statuses.
     #[serde(skip_serializing_if = "Vec::is_empty")]

@@ -64,7 +64,6 @@ pub struct QuotaError {
 /// The response to `/orphans`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub struct OrphansView {
     /// The instances that no Proxy owns, whatever their age, by the name of their provider.
     pub orphans: BTreeMap<String, Vec<InstanceView>>,

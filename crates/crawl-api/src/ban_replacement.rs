@@ -13,7 +13,6 @@ use serde::{Deserialize, Serialize};
 /// When a member is replaced because a site has banned its address.
 #[derive(Serialize, Deserialize, KubeSchema, Clone, Debug, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub struct ReplaceBanned {
     /// A member is replaced if its cooldown will last longer than this, in seconds. By default, the first cooldown after a ban
     /// lasts 10 to 20 minutes. None lasts longer than a day.
@@ -48,7 +47,6 @@ impl Default for ReplaceBanned {
 /// What the operator remembers about the replacement of banned members.
 #[derive(Serialize, Deserialize, JsonSchema, Clone, Debug, Default, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub struct BanReplacementStatus {
     /// The names of the members that are being replaced.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -67,7 +65,6 @@ pub struct BanReplacementStatus {
 /// A site whose bans have caused replacements, and whether these have helped.
 #[derive(Serialize, Deserialize, JsonSchema, Clone, Debug, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub struct BanningSite {
     /// The registrable domain. Missing for bans that named no site.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -100,7 +97,6 @@ impl BanningSite {
 /// A ban of a member's address that was reported from the pool's own namespace, or from one that it trusts.
 #[derive(Serialize, Deserialize, JsonSchema, Clone, Debug, Default, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub struct MemberBan {
     /// The name of the Proxy.
     pub member: String,
@@ -135,7 +131,6 @@ pub enum KeptFor {
 /// The part of a cooldown that is due to a ban reported from the cooldown's own namespace.
 #[derive(Serialize, Deserialize, JsonSchema, Clone, Debug, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub struct OwnerBan {
     /// When the cooldown would end without rate limits and without the reports of other namespaces.
     pub until: Time,
@@ -161,7 +156,6 @@ impl OwnerBan {
 /// The part of a cooldown that is due to a ban reported from another namespace than the cooldown's own.
 #[derive(Serialize, Deserialize, JsonSchema, Clone, Debug, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub struct TenantBan {
     /// Namespace of the lease whose holder reported the ban.
     pub namespace: String,

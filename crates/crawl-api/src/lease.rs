@@ -16,7 +16,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::endpoint::Scheme;
-use crate::lease_report::{LeaseBinding, Traffic};
+use crate::lease_report::{LeaseBinding, RequestCounts};
 use crate::names::ANNOTATION_RANDOM_ID;
 use crate::pace::{Pace, Rate};
 use crate::rotation::Crawl;
@@ -449,14 +449,14 @@ pub struct LeaseRenewal {
     /// Name and namespace of the lease.
     #[serde(default)]
     pub metadata: ObjectMeta,
-    /// Traffic through the proxy since the last renewal, for clients that count it.
+    /// The requests through the proxy since the last renewal, for clients that send no running totals in reports.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub spec: Option<Traffic>,
-    /// Requests that the site has refused since the last renewal. They are only counted, and start no cooldown.
+    pub spec: Option<RequestCounts>,
+    /// Use `spec.refusals`. Clients of 0.8.0 send the number here, and the next release will ignore it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(max = 1_000_000_000))]
     pub refusals: Option<u32>,
-    /// How many of `spec.ok` are tunnels whose responses nobody has seen. They never open a closed pool.
+    /// Use `spec.tunnels`. Clients of 0.8.0 send the number here, and the next release will ignore it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(max = 1_000_000_000))]
     pub tunnels: Option<u32>,

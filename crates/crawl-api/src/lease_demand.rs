@@ -142,15 +142,14 @@ pub struct LeaseDemandStatus {
     /// Those of `forScaling.waiting` whose crawl has other exits, and would only get faster. Missing if there are none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub spare: Option<i32>,
-    /// The numbers from which an autoscaler should compute the size of the pool. Servers before version 0.3.0 do not send them.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub for_scaling: Option<ScalingDemand>,
+    /// The numbers from which an autoscaler should compute the size of the pool.
+    pub for_scaling: ScalingDemand,
     /// The bans of members that were reported from the pool's own namespace, or from one that it trusts. Missing unless the
     /// pool has `replaceBanned`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bans: Option<Vec<MemberBan>>,
     /// How many bans are not in `bans`, because their namespaces are not in `replaceBanned.trustedNamespaces`. Missing unless the
-    /// pool has `replaceBanned`. Servers before version 0.6.0 do not send it, and trust no namespace.
+    /// pool has `replaceBanned`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ignored_bans: Option<u32>,
     /// The shortest length of the first cooldown after a ban. Missing unless the pool has `replaceBanned`.
@@ -162,7 +161,6 @@ pub struct LeaseDemandStatus {
 /// and those of `needOwnExit`, `fitNoProxy` and `atSiteLimit` do not count. A crawl's extra leases are left out too.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub struct ScalingDemand {
     /// Leases that wait because the proxies are in use or unusable.
     pub waiting: i32,
@@ -175,19 +173,6 @@ pub struct ScalingDemand {
     pub largest_target_wanted: i32,
     /// The same if `deniedInCooldown` counts, too.
     pub largest_target_wanted_with_cooldown: i32,
-}
-
-impl LeaseDemandStatus {
-    /// Returns `forScaling`. If an older server has left it out, the numbers come from the fields with the same names.
-    pub fn scaling(&self) -> ScalingDemand {
-        self.for_scaling.unwrap_or(ScalingDemand {
-            waiting: self.waiting,
-            denied: self.denied,
-            denied_in_cooldown: self.denied_in_cooldown,
-            largest_target_wanted: self.largest_target_wanted,
-            largest_target_wanted_with_cooldown: self.largest_target_wanted_with_cooldown,
-        })
-    }
 }
 
 /// A key of `notLeasable`: members whose first probe has not succeeded yet.

@@ -1,5 +1,5 @@
-//! What lease holders report: [`Traffic`] in a renewal, and [`LeaseReport`] in the subresource
-//! `report`.
+//! What lease holders report: a [`LeaseReport`] in the subresource `report`, and [`RequestCounts`]
+//! in that or in a renewal.
 //!
 //! A *binding* is one grant of a proxy to a lease. A *tunnel* is an HTTPS connection whose
 //! responses the holder cannot see. A pool is *closed* for a site that refuses it, so that leases go to a
@@ -14,33 +14,19 @@ use crate::pace::{Pace, PaceReport};
 use crate::rotation::{Rotation, RotationRequest};
 use crate::text::single_line;
 
-/// Requests through the leased proxy since the last renewal.
+/// Counts of the requests through a leased proxy.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
-pub struct Traffic {
+#[serde(rename_all = "camelCase", default)]
+pub struct RequestCounts {
     /// Requests that got a response, whatever its status code, unless the holder counts them as refusals.
-    #[serde(default)]
     #[schemars(range(min = 0, max = 1_000_000_000))]
     pub ok: i32,
     /// Requests without a response: refused, reset or timed out.
-    #[serde(default)]
     #[schemars(range(min = 0, max = 1_000_000_000))]
     pub errors: i32,
     /// Bytes sent and received, at most 1 PiB.
-    #[serde(default)]
     #[schemars(range(min = 0, max = 1_125_899_906_842_624_i64))]
     pub bytes: i64,
-}
-
-/// [`Traffic`], together with the requests that the site has refused.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
-#[serde(rename_all = "camelCase", default)]
-#[schemars(description = "Requests through the leased proxy that the server has not been told of.")]
-#[non_exhaustive]
-pub struct RequestCounts {
-    /// The successes, the errors and the bytes.
-    #[serde(flatten)]
-    pub traffic: Traffic,
     /// Requests that the site has refused. They are only counted, and start neither a pause nor a cooldown.
     #[schemars(range(max = 1_000_000_000))]
     pub refusals: u32,
@@ -59,19 +45,10 @@ pub struct RequestCounts {
 }
 
 impl RequestCounts {
-    /// Combines the traffic and the refusals, which a renewal carries in separate fields.
-    pub fn new(traffic: Traffic, refusals: u32) -> Self {
-        Self {
-            traffic,
-            refusals,
-            ..Self::default()
-        }
-    }
-
     /// The number of successes whose response the holder has seen, which is `ok` without the tunnels.
     pub fn seen_successes(&self) -> i32 {
         let tunnels = self.tunnels.unwrap_or(0);
-        self.traffic.ok.saturating_sub_unsigned(tunnels).max(0)
+        self.ok.saturating_sub_unsigned(tunnels).max(0)
     }
 }
 
@@ -128,10 +105,7 @@ pub struct LeaseReportSpec {
     /// Offers the exit of a lease with `spec.crawl`. The result must be OK, and stands for no single request.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rotation: Option<RotationRequest>,
-    /// Requests that no renewal has carried. They count for the proxy of `binding`, even if the lease has left it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub traffic: Option<RequestCounts>,
-    /// If true, the holder counts its requests in renewals or in `traffic`, so this report adds no request of its own to
+    /// If true, the holder counts its requests in renewals or in `sender.totals`, so this report adds no request of its own to
     /// the usage. Default: false.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub in_traffic: Option<bool>,
@@ -164,7 +138,6 @@ pub const MAX_BATCH_ITEMS: usize = 256;
 /// The process that sends a report, and what it has sent about the same binding so far.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub struct Sender {
     /// A random text. A process that starts its totals for a binding from zero again must use another one.
     #[schemars(length(min = 1, max = 64))]
@@ -172,8 +145,7 @@ pub struct Sender {
     /// Rises with each new report. If the server has seen this number or a higher one, the report only gets an answer.
     #[schemars(range(min = 1))]
     pub sequence: i64,
-    /// All requests of this sender through the binding. The server counts their growth, and then disregards `traffic` and
-    /// `rotation.traffic`, which a client may add for servers before 0.5.0.
+    /// All requests of this sender through the binding. The server counts their growth, even if the lease has left that proxy.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub totals: Option<RequestCounts>,
     /// If true, these are the last totals before the lease is deleted.
@@ -199,7 +171,6 @@ pub const MAX_ANSWER_CHARS: usize = 200;
 /// Failures in a row that belong to the proxy or to the host.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub struct Failure {
     /// Who is at fault.
     pub owner: FailureOwner,
@@ -238,7 +209,6 @@ impl Failure {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 #[schemars(description = "The last failure that was reported.")]
-#[non_exhaustive]
 pub struct ReportedFailure {
     /// The host that the requests were for.
     pub host: String,
@@ -321,7 +291,7 @@ pub struct LeaseReportStatus {
     /// The answer to `spec.rotation`. Without `spec.sender`, it is missing if the lease no longer had the proxy of `spec.binding`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rotation: Option<Rotation>,
-    /// Repeats `spec.sender.sequence`. A server before 0.5.0 leaves it out, and has not read the totals.
+    /// Repeats `spec.sender.sequence`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sequence: Option<i64>,
     /// The proxy that the lease has after a report with `spec.sender`. It is missing if the lease has none.

@@ -48,7 +48,6 @@ pub struct SigningKey(String);
 /// The bindings of a proxy that have not ended. Each is known by its fencing token.
 #[derive(Serialize, Deserialize, JsonSchema, Clone, Debug, Default, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub struct Bindings {
     /// All later bindings have higher tokens than this.
     pub last_token: i64,
@@ -60,7 +59,6 @@ pub struct Bindings {
 /// What a machine must know to check logins.
 #[derive(Serialize, Clone, Debug, Default, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub struct LoginList {
     /// The uid of the Proxy whose logins the machine accepts.
     #[serde(rename = "proxyUID")]

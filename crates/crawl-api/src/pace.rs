@@ -56,7 +56,6 @@ impl Rate {
 /// How fast the holder of a lease may send requests to the site of the lease.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub struct Pace {
     /// Identifies this pace. The next report repeats it, to confirm that the holder keeps the rate.
     pub serial: i64,
@@ -91,7 +90,6 @@ pub struct Pace {
 /// How fast the holder of a lease may send requests to one host of its site.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub struct HostPace {
     /// The host name, or `*` for all hosts that are not listed, together.
     pub name: String,
@@ -147,7 +145,6 @@ impl RateLimit {
 /// then pauses instead of getting a cooldown.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub struct PaceReport {
     /// `serial` of the pace that the holder keeps. It is missing if the holder has no pace.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -194,7 +191,6 @@ pub struct PaceReport {
 /// What a holder has sent to one host since its last report.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub struct HostReport {
     /// The host name. Hosts that the holder does not tell apart can share another name, such as `*.*`.
     #[schemars(length(min = 1, max = 253))]
@@ -217,7 +213,6 @@ pub struct HostReport {
 /// What a holder has observed around a refusal that was not the fault of the page.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
-#[non_exhaustive]
 pub struct Evidence {
     /// The site did not say that there were too many requests: it answered 403 or 5xx, showed a captcha, or dropped the
     /// connection. If waiting does not cure such a refusal, it is a ban.

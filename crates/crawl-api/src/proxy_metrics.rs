@@ -148,15 +148,9 @@ impl RequestTotals {
         }
     }
 
-    /// The number of refused requests. Servers before 0.4.0 send no `refusals`, so it is at least `rate_limited` plus `banned`.
-    pub fn refused(self) -> i64 {
-        self.refusals
-            .max(self.rate_limited.saturating_add(self.banned))
-    }
-
     /// Number of requests, whatever their result.
     pub fn requests(self) -> i64 {
-        [self.refused(), self.errors]
+        [self.refusals, self.errors]
             .into_iter()
             .fold(self.ok, i64::saturating_add)
     }

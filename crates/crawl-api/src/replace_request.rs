@@ -32,7 +32,6 @@ pub const MAX_NAMES: usize = 256;
     validation = Rule::new("self == oldSelf")
         .message("a request cannot be changed: give it a new token")
 )]
-#[non_exhaustive]
 pub struct ReplaceRequest {
     /// Any text that this pool has not had as a token before, such as a date in quotes or the name of a ticket.
     #[schemars(length(min = 1, max = 63))]
@@ -57,7 +56,6 @@ pub struct ReplaceRequest {
 /// How far a pool has come with a request.
 #[derive(Serialize, Deserialize, KubeSchema, Clone, Debug, Default, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub struct RequestProgress {
     /// The token of the request.
     pub token: String,

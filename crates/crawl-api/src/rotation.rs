@@ -13,12 +13,10 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::lease::ProxyLeaseStatus;
-use crate::lease_report::RequestCounts;
 
 /// The crawl that a lease belongs to: the leases that one process has for one site.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub struct Crawl {
     /// A random text that is the same in all leases of the crawl. Crawls get equal shares of a full pool.
     #[schemars(length(min = 1, max = 64))]
@@ -33,14 +31,11 @@ pub struct Crawl {
 /// Offers the exit of a lease between two requests. A dry run shows what would happen, so requests may go on meanwhile.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
-#[non_exhaustive]
 pub struct RotationRequest {
     /// If true, the lease keeps its exit unless others wait for it or its proxy is surplus.
     pub only_if_needed: bool,
     /// The time since the start of the last request. The next holder of the exit waits only for the rest of its interval.
     pub idle_milliseconds: u32,
-    /// The requests since the last renewal. They count only if the lease leaves its exit.
-    pub traffic: RequestCounts,
     /// If true, pages have taken several times as long through this exit as through the others. If the lease leaves it, the
     /// exit comes last for the site.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
@@ -54,7 +49,6 @@ pub struct RotationRequest {
 /// What has happened at a rotation.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
-#[non_exhaustive]
 pub struct Rotation {
     /// Whether the lease has its exit, another one or none.
     pub outcome: RotationOutcome,

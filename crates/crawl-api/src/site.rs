@@ -103,7 +103,6 @@ use crate::pace::{Rate, RateLimit};
     )
 )]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub struct ProxySiteSpec {
     /// The ceiling for the whole fleet: how many requests all leases together may send to the site in a second, such as 20
     /// or 0.5. It binds only clients that keep pace. Default: no ceiling.
@@ -127,7 +126,6 @@ pub struct ProxySiteSpec {
 /// What the server has learned about the site, and how it is crawled now. It is written every few seconds.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub struct ProxySiteStatus {
     /// The rate that the site has accepted, as learned from the reports of this namespace. It is missing if the site has
     /// not refused them. If `hosts` has several entries, this field and the next two show the busiest one.
@@ -176,9 +174,8 @@ pub struct ProxySiteStatus {
 }
 
 /// A pool that a site refuses.
-#[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub struct ClosedPool {
     /// The namespace of the pool.
     pub namespace: String,
@@ -220,7 +217,6 @@ impl ClosingCause {
 /// What the server has learned about one host of a site.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub struct HostStatus {
     /// The host name, or `*` for all hosts that are not listed.
     pub name: String,
@@ -288,7 +284,6 @@ pub enum LearnedFor {
 /// What the server knows about the way in which a site limits requests.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub struct Learning {
     /// How many requests the site accepts from an idle exit beyond its rate.
     pub burst: f64,

@@ -52,7 +52,6 @@ pub fn first_day(days: u8, now: Timestamp) -> Date {
         description = "Estimated cost"
     )
 )]
-#[non_exhaustive]
 pub struct ProxyUsageSpec {
     /// The day in UTC, such as 2026-05-04. It is also the name of the object.
     pub day: String,
@@ -81,7 +80,6 @@ pub struct ProxyUsageSpec {
         description = "Estimated cost"
     )
 )]
-#[non_exhaustive]
 pub struct PoolUsageSpec {
     /// The day in UTC, such as 2026-05-04. It is also the name of the object.
     pub day: String,
@@ -89,7 +87,6 @@ pub struct PoolUsageSpec {
 
 /// What lease holders have reported on that day.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
-#[non_exhaustive]
 pub struct UsageStatus {
     /// The sum of all rows.
     pub total: UsageTotals,
@@ -104,7 +101,6 @@ pub struct UsageStatus {
 /// What one namespace has used of one pool for one site.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub struct UsageRow {
     /// The namespace of the leases.
     pub namespace: String,
@@ -122,7 +118,6 @@ pub struct UsageRow {
 
 /// Requests by result, their bytes and their cost.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
-#[non_exhaustive]
 pub struct UsageTotals {
     /// Responses that were no refusal, whatever their status code.
     #[schemars(with = "i64")]
@@ -176,13 +171,11 @@ impl UsageTotals {
 /// An amount of money with 15 decimal places. A price per GB has at most six, so even the cost of one byte is exact.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
 #[serde(try_from = "String", into = "String")]
-#[non_exhaustive]
 pub struct Money(u128);
 
 /// A text is not an amount of money.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0:?} is not a decimal number such as 4.00")]
-#[non_exhaustive]
 pub struct InvalidMoney(String);
 
 impl Money {

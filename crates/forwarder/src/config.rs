@@ -16,7 +16,6 @@ use rustls_pki_types::pem::PemObject;
 use crate::log::Sink;
 
 /// Settings of a forwarder. Begin with [`Config::new`].
-#[non_exhaustive]
 pub struct Config {
     /// What leases ask for. A user name overrides pool, selector, session and target. `wait_seconds` is how long a connection
     /// waits for a proxy, and for its lease's pace. `keeps_pace: Some(false)` turns pacing off.

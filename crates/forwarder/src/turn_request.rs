@@ -3,8 +3,7 @@
 //! A *turn* is the permission to send one request through one exit. A *control request* asks for a page that has worked
 //! before, to test an exit. A *hop* is a request that follows a redirect.
 //!
-//! Turns do not use the path `/report`, because an older forwarder takes a `/report` without a result for a ban. A client
-//! can poll for its turn, so that a thousand waiting pages do not need a thousand sockets.
+//! A client can poll for its turn, so that a thousand waiting pages do not need a thousand sockets.
 
 use std::time::Duration;
 

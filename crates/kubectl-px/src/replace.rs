@@ -174,8 +174,10 @@ impl Replace {
         }
         let token = format!("{TOKEN_PREFIX}{}", SystemClock::new().now());
         let build = |(pool, members): (String, Vec<Proxy>)| {
-            let mut request = ReplaceRequest::default();
-            request.token.clone_from(&token);
+            let mut request = ReplaceRequest {
+                token: token.clone(),
+                ..ReplaceRequest::default()
+            };
             // A request can select by zone and provider, and selects all members if it has neither.
             // It knows no labels or machine types, so any other selection becomes a list of names.
             if self.selection.is_by_place() {

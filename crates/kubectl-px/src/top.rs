@@ -180,7 +180,7 @@ mod tests {
 
     /// The metrics of a proxy. Each of `sites` has a name, a number of successes and one of bans.
     fn metrics(name: &str, sites: &[(Option<&str>, i64, i64)]) -> ProxyMetrics {
-        let requests = |ok: i64, banned: i64| json!({"ok": ok, "rateLimited": 0, "banned": banned, "errors": 0, "bytes": ok << 20});
+        let requests = |ok: i64, banned: i64| json!({"ok": ok, "rateLimited": 0, "banned": banned, "refusals": banned, "errors": 0, "bytes": ok << 20});
         let ok: i64 = sites.iter().map(|(_, ok, _)| ok).sum();
         let banned: i64 = sites.iter().map(|(_, _, banned)| banned).sum();
         let sites: Vec<_> = sites

@@ -2,8 +2,6 @@
 //!
 //! Each crawler has a client of its own, keeps the pace of its site and rotates, but only pretends to fetch pages. The program
 //! prints a line when all have their leases, and a JSON object with their requests after its input has ended.
-//!
-//! It uses only what 0.4.0 had, so that it also compiles in a checkout of that release.
 
 #![allow(clippy::print_stdout, reason = "the benchmark reads the output")]
 
@@ -11,11 +9,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crawl_api::rotation::{Crawl, RotationOutcome};
+use crawl_api::rotation::{Crawl, RotationOutcome, RotationRequest};
 use futures::future::{join_all, try_join_all};
 use kube::config::{KubeConfigOptions, Kubeconfig};
 use kube::{Client, Config};
-use lease_client::{Error, HeldLease, LeaseClient, PoolRef, ProxyLeaseSpec, Traffic};
+use lease_client::{Error, HeldLease, LeaseClient, PoolRef, ProxyLeaseSpec, RequestCounts};
 use parking_lot::Mutex;
 use runtime_kit::{Clock as _, SystemClock, chain};
 use serde_json::json;
@@ -26,12 +24,8 @@ use tokio_util::sync::CancellationToken;
 const LEASES: u32 = 16;
 /// The time that a page pretends to take.
 const PAGE_TIME: Duration = Duration::from_millis(500);
-/// The traffic that each page counts as.
-const PAGE: Traffic = Traffic {
-    ok: 1,
-    errors: 0,
-    bytes: 50_000,
-};
+/// The size that each page counts with.
+const PAGE_BYTES: i64 = 50_000;
 /// The interval at which all leases of a crawler offer their exits to the server for an exchange. After an exchange, a lease
 /// skips one offer. It then keeps the exit for ten pages, as real crawlers do, because the benchmark allows one page a second.
 const OFFER_INTERVAL: Duration = Duration::from_secs(5);
@@ -95,8 +89,10 @@ impl Crawler {
         let namespace = config.default_namespace.clone();
         let client = LeaseClient::new(Client::try_from(config)?, &namespace);
 
-        let mut crawl = Crawl::default();
-        crawl.id = LeaseClient::new_name();
+        let crawl = Crawl {
+            id: LeaseClient::new_name(),
+            ..Crawl::default()
+        };
         let spec = ProxyLeaseSpec {
             pool_ref: Some(pool.clone()),
             target: Some(site.to_owned()),
@@ -156,7 +152,11 @@ impl Crawler {
                 turn?;
                 self.starts.lock().push(clock.now().as_millisecond());
                 sleep(PAGE_TIME).await;
-                lease.count(PAGE);
+                lease.count(RequestCounts {
+                    ok: 1,
+                    bytes: PAGE_BYTES,
+                    ..RequestCounts::default()
+                });
             }
         }
         Ok(())
@@ -183,10 +183,11 @@ async fn rotate(
             continue;
         };
         // With `only_if_needed` off, the server may exchange the exit even if no other lease waits.
-        let preview = lease.preview_offer(&grant, false).await;
+        let request = RotationRequest::default();
+        let preview = lease.preview_offer(&grant, request).await;
         if preview.is_ok_and(|it| it.outcome != RotationOutcome::Kept) {
             let _exchange = in_use.lock().await;
-            let answer = lease.offer_exit(&grant, false).await;
+            let answer = lease.offer_exit(&grant, request).await;
             has_new_exit = answer.is_ok_and(|it| it.outcome == RotationOutcome::Exchanged);
         }
     }

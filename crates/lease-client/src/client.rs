@@ -16,7 +16,7 @@ use crawl_api::lease::{
 };
 use crawl_api::lease_credentials::{LeaseCredentials, LeaseCredentialsStatus};
 use crawl_api::lease_report::{
-    LeaseReport, LeaseReportSpec, LeaseReportStatus, ReportResult, RequestCounts, Traffic,
+    LeaseReport, LeaseReportSpec, LeaseReportStatus, ReportResult, RequestCounts,
 };
 use kube::api::{ApiResource, DynamicObject, PostParams};
 use kube::{Api, Client};
@@ -157,17 +157,8 @@ impl LeaseClient {
         Lease::new(self.once("get", self.api.get(name)).await?)
     }
 
-    /// Lets the time of a lease begin again, and reports the traffic since the last renewal.
+    /// Lets the time of a lease begin again, and reports the requests since the last renewal.
     pub async fn renew(
-        &self,
-        name: &str,
-        traffic: Option<Traffic>,
-    ) -> Result<LeaseRenewalStatus, Error> {
-        self.renew_with_counts(name, traffic.map(|it| RequestCounts::new(it, 0)))
-            .await
-    }
-
-    pub(crate) async fn renew_with_counts(
         &self,
         name: &str,
         counts: Option<RequestCounts>,
@@ -206,7 +197,7 @@ impl LeaseClient {
         Ok(answer.status.unwrap_or_default())
     }
 
-    /// Posts to a subresource. An older server drops the fields that it does not know, and must not warn of them.
+    /// Posts to a subresource. The server may be one release behind, and must not warn of fields that it does not know.
     pub(crate) async fn post<T: DeserializeOwned>(
         &self,
         name: &str,
@@ -256,9 +247,7 @@ pub(crate) fn renewal_body(counts: Option<RequestCounts>) -> LeaseRenewal {
     LeaseRenewal {
         api_version: format!("{LEASE_GROUP}/{LEASE_VERSION}"),
         kind: "LeaseRenewal".to_owned(),
-        spec: counts.map(|it| it.traffic),
-        refusals: counts.map(|it| it.refusals).filter(|it| *it > 0),
-        tunnels: counts.and_then(|it| it.tunnels),
+        spec: counts,
         ..LeaseRenewal::default()
     }
 }

@@ -18,7 +18,6 @@ use crate::{Error, Lease, LeaseClient, Pacer, Turn};
 
 /// One proxy, given to one lease. The debug format hides the password.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Grant {
     /// Name of the lease.
     pub lease: String,
@@ -34,8 +33,8 @@ pub struct Grant {
     pub exit_ip: Option<String>,
     /// Whether the lease can exchange its exit. That needs `spec.crawl`, and a proxy that is no gateway.
     pub can_rotate: bool,
-    /// The name of the proxy's pool. Servers before 0.4.0 do not tell it.
-    pub pool: Option<String>,
+    /// The name of the proxy's pool. It is empty if the proxy is in none.
+    pub pool: String,
     /// The fallback pools that follow `pool`, for the last attempts at a page. They are in the namespace of the proxy.
     pub fallback_pools: Vec<String>,
     /// The host and port of the proxy's health check. If a CONNECT to a site fails, a CONNECT to this target shows
@@ -89,7 +88,7 @@ impl Grant {
         }
         Ok(Self {
             pacing: Pacing {
-                tally: Arc::new(Tally::new(binding.clone(), status.pool.is_some())),
+                tally: Arc::new(Tally::new(binding.clone())),
                 pacer,
                 turn: Turn::default(),
             },
@@ -99,7 +98,7 @@ impl Grant {
             endpoint,
             credentials,
             fallback_pools: pools_after(status.pool.as_ref(), &status.fallback_pools),
-            pool: status.pool,
+            pool: status.pool.unwrap_or_default(),
             exit_ip: status.exit_ip,
             can_rotate: is_fixed && spec.crawl.is_some(),
             probe_target: status.probe_target,
@@ -125,8 +124,8 @@ impl Grant {
         target::is_allowed(Some(host), &self.allowed_targets, &self.denied_targets)
     }
 
-    /// Returns the pacer, which makes requests wait for the rate of the site. There is none without a target, with
-    /// `keeps_pace: Some(false)`, or if the server knows no pacing.
+    /// Returns the pacer, which makes requests wait for the rate of the site. There is none without a target, or with
+    /// `keeps_pace: Some(false)`.
     pub fn pacer(&self) -> Option<&Arc<Pacer>> {
         self.pacing.pacer.as_ref()
     }
@@ -169,8 +168,7 @@ impl Grant {
     }
 }
 
-/// Creates the pacer for the site of a lease, if the stored lease has `keepsPace`. A server that knows no pacing drops that
-/// field.
+/// Creates the pacer for the site of a lease, if the lease has `keepsPace`.
 fn new_pacer(client: &LeaseClient, lease: &Lease, can_pause: bool) -> Option<Arc<Pacer>> {
     let spec = &lease.typed.spec;
     if spec.keeps_pace != Some(true) {

@@ -12,7 +12,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use crawl_api::lease_report::{
-    AfterReport, LeaseReportSpec, LeaseReportStatus, ReportResult, RequestCounts, Traffic,
+    AfterReport, LeaseReportSpec, LeaseReportStatus, ReportResult, RequestCounts,
 };
 use crawl_api::target;
 use tokio::sync::watch;
@@ -59,7 +59,10 @@ pub struct HeldLease {
 }
 
 fn one_refusal() -> RequestCounts {
-    RequestCounts::new(Traffic::default(), 1)
+    RequestCounts {
+        refusals: 1,
+        ..RequestCounts::default()
+    }
 }
 
 /// Whether a report is about the site that this pacer is for.
@@ -170,35 +173,27 @@ impl HeldLease {
         keeper.in_contact.load(Ordering::Relaxed) && !keeper.client.shared_watch.is_failing()
     }
 
-    /// Adds to the traffic of the latest proxy. It sends nothing: the totals travel with the next reports.
-    pub fn count(&self, traffic: Traffic) {
-        self.keeper.count(RequestCounts::new(traffic, 0));
+    /// Adds to the counts of the latest proxy. It sends nothing: the totals travel with the next reports. Refusals in
+    /// the counts start no pause.
+    pub fn count(&self, counts: RequestCounts) {
+        self.keeper.count(counts);
         if !self.keeper.client.has_manual_turns
             && let Some(grant) = self.keeper.grant()
             && let Some(pacer) = grant.pacer()
         {
-            let count = |number: i32| number.try_into().unwrap_or(0);
-            self.record_results(pacer, count(traffic.ok), count(traffic.errors));
+            let count = |number: i32| u64::try_from(number).unwrap_or(0);
+            let refusals = u64::from(counts.refusals);
+            self.record_results(
+                pacer,
+                count(counts.ok) + refusals,
+                count(counts.errors) + refusals,
+            );
         }
     }
 
-    /// Adds to the traffic of the proxy of `grant`, even if the lease has left it. This tells the pace nothing.
+    /// Adds to the counts of the proxy of `grant`, even if the lease has left it. This tells the pace nothing.
     pub fn count_through(&self, grant: &Grant, counts: RequestCounts) {
         grant.tally().add(counts);
-    }
-
-    /// Counts a tunnel whose responses nobody sees. It is one success in the usage, but is no evidence that a site accepts
-    /// a pool again that it had refused.
-    pub fn count_tunnel(&self) {
-        let mut counts = RequestCounts::default();
-        counts.traffic.ok = 1;
-        counts.tunnels = Some(1);
-        self.keeper.count(counts);
-    }
-
-    /// Counts a request that the site has refused, and that you do not pass to [`Self::report`]. It starts no pause.
-    pub fn count_refusal(&self) {
-        self.keeper.count(one_refusal());
     }
 
     /// Reports the result of a request that went through `grant`. If the lease has another proxy by now, the report counts

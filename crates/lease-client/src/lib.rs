@@ -51,9 +51,7 @@ mod tally;
 mod tests;
 
 pub use crawl_api::lease::{PoolRef, ProxyLeaseSpec, denial};
-pub use crawl_api::lease_report::{
-    AfterReport, LeaseReportSpec, ReportResult, RequestCounts, Traffic,
-};
+pub use crawl_api::lease_report::{AfterReport, LeaseReportSpec, ReportResult, RequestCounts};
 
 pub use self::block_name::BlockName;
 pub use self::client::LeaseClient;

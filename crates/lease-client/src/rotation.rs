@@ -6,7 +6,7 @@
 use std::pin::pin;
 use std::time::Duration;
 
-use crawl_api::lease_report::{LeaseReportSpec, LeaseReportStatus, RequestCounts};
+use crawl_api::lease_report::{LeaseReportSpec, LeaseReportStatus};
 use crawl_api::rotation::{Rotation, RotationOutcome, RotationRequest};
 
 use crate::keeper::{Keeper, RETRY, state_of};
@@ -23,16 +23,6 @@ impl HeldLease {
     pub async fn preview_offer(
         &self,
         grant: &Grant,
-        only_if_needed: bool,
-    ) -> Result<Rotation, Error> {
-        self.preview_offer_with(grant, plain_request(only_if_needed))
-            .await
-    }
-
-    /// Shows what [`Self::offer_exit_with`] would do now.
-    pub async fn preview_offer_with(
-        &self,
-        grant: &Grant,
         request: RotationRequest,
     ) -> Result<Rotation, Error> {
         let report = build_report(grant, Purpose::DryRun, request);
@@ -45,27 +35,15 @@ impl HeldLease {
     ///
     /// This needs [`Grant::can_rotate`]. Send no request through the lease meanwhile, and do not drop the future. The offers of a
     /// client travel together, up to four times a second, so let its leases offer at the same time.
-    pub async fn offer_exit(&self, grant: &Grant, only_if_needed: bool) -> Result<Rotation, Error> {
-        self.offer_exit_with(grant, plain_request(only_if_needed))
-            .await
-    }
-
-    /// Like [`Self::offer_exit`], for a caller that also sets `slow` or `can_retry`. The lease fills in its traffic and its idle time.
-    pub async fn offer_exit_with(
+    ///
+    /// The lease fills in `idle_milliseconds`.
+    pub async fn offer_exit(
         &self,
         grant: &Grant,
-        mut request: RotationRequest,
+        request: RotationRequest,
     ) -> Result<Rotation, Error> {
-        request.traffic = RequestCounts::default();
-        request.idle_milliseconds = 0;
         Box::pin(self.keeper.offer_exit(grant, request)).await
     }
-}
-
-fn plain_request(only_if_needed: bool) -> RotationRequest {
-    let mut request = RotationRequest::default();
-    request.only_if_needed = only_if_needed;
-    request
 }
 
 fn build_report(grant: &Grant, purpose: Purpose, request: RotationRequest) -> Report {

@@ -2,9 +2,9 @@
 //! them the server has.
 //!
 //! Each report carries the totals in its *sender*, together with a sequence number. So a report that is repeated counts
-//! nothing twice. An old server reads no sender, and gets *increments* instead.
+//! nothing twice. If reports are denied, renewals carry the *increments* since the last delivery instead.
 
-use crawl_api::lease_report::{LeaseBinding, RequestCounts, Sender, Traffic};
+use crawl_api::lease_report::{LeaseBinding, RequestCounts, Sender};
 use parking_lot::Mutex;
 
 /// The limits of the API. Totals stop growing there, because the server would refuse every report with higher ones.
@@ -27,8 +27,8 @@ impl Sums {
         let tunnels = i64::from(counts.tunnels.unwrap_or(0));
         Self {
             successes: (i64::from(counts.seen_successes()) + tunnels).max(0),
-            errors: i64::from(counts.traffic.errors).max(0),
-            bytes: counts.traffic.bytes.max(0),
+            errors: i64::from(counts.errors).max(0),
+            bytes: counts.bytes.max(0),
             refusals: counts.refusals.into(),
             tunnels,
             error_pages: counts.error_pages.unwrap_or(0).into(),
@@ -39,15 +39,15 @@ impl Sums {
         // `MAX_REQUESTS` keeps the numbers of requests within these types.
         let signed = |sum: i64| i32::try_from(sum).unwrap_or_default();
         let unsigned = |sum: i64| signed(sum).unsigned_abs();
-        let traffic = Traffic {
+        RequestCounts {
             ok: signed(self.successes),
             errors: signed(self.errors),
             bytes: self.bytes,
-        };
-        let mut counts = RequestCounts::new(traffic, unsigned(self.refusals));
-        counts.tunnels = (self.tunnels > 0).then(|| unsigned(self.tunnels));
-        counts.error_pages = (self.error_pages > 0).then(|| unsigned(self.error_pages));
-        counts
+            refusals: unsigned(self.refusals),
+            tunnels: (self.tunnels > 0).then(|| unsigned(self.tunnels)),
+            error_pages: (self.error_pages > 0).then(|| unsigned(self.error_pages)),
+            error_status: None,
+        }
     }
 
     /// Applies a function to each pair of sums, and keeps the results within the limits of the API.
@@ -75,8 +75,6 @@ pub(crate) fn sum(parts: impl IntoIterator<Item = RequestCounts>) -> Option<Requ
 #[derive(Debug)]
 pub(crate) struct Tally {
     pub(crate) binding: LeaseBinding,
-    /// Whether the server has named the pool of the proxy. Such a server also reads the counts in a report.
-    pub(crate) has_pool: bool,
     sender_id: String,
     state: Mutex<State>,
 }
@@ -99,10 +97,9 @@ struct State {
 }
 
 impl Tally {
-    pub(crate) fn new(binding: LeaseBinding, has_pool: bool) -> Self {
+    pub(crate) fn new(binding: LeaseBinding) -> Self {
         Self {
             binding,
-            has_pool,
             sender_id: uuid::Uuid::new_v4().simple().to_string(),
             state: Mutex::default(),
         }
@@ -145,31 +142,35 @@ impl Tally {
 
     /// Builds the sender of a report. A repeated report keeps the sequence number of its `earlier` sender. But if the server
     /// has answered a later report meanwhile, it gets a new number, because the server would ignore the old one.
-    pub(crate) fn sender(&self, earlier: Option<&Sender>, has_totals: bool) -> Sender {
+    pub(crate) fn sender(&self, earlier: Option<&Sender>) -> Sender {
         let mut state = self.state.lock();
         let kept = earlier.filter(|it| it.sequence > state.answered);
         if kept.is_none() {
             state.sequence += 1;
         }
-        let mut sender = Sender::default();
-        sender.id.clone_from(&self.sender_id);
-        sender.sequence = kept.map_or(state.sequence, |it| it.sequence);
-        let mut totals = state.totals.counts();
-        totals.error_status = state.error_status;
-        sender.totals = has_totals.then_some(totals);
-        sender.last = has_totals && state.is_last;
-        sender
+        Sender {
+            id: self.sender_id.clone(),
+            sequence: kept.map_or(state.sequence, |it| it.sequence),
+            totals: Some(RequestCounts {
+                error_status: state.error_status,
+                ..state.totals.counts()
+            }),
+            last: state.is_last,
+        }
     }
 
-    /// Records the answer to a report. The totals count as delivered only if the server `has_read` the sender.
-    pub(crate) fn acknowledge(&self, sender: &Sender, has_read: bool) {
+    /// Records that the server has accepted a report with this sender.
+    pub(crate) fn acknowledge(&self, sender: &Sender) {
         let mut state = self.state.lock();
+        let totals = sender.totals.map(Sums::of).unwrap_or_default();
+        state.acknowledged = state.acknowledged.join(totals, i64::max);
+        state.answered = state.answered.max(sender.sequence);
         state.owes_last &= !sender.last;
-        if has_read {
-            let totals = sender.totals.map(Sums::of).unwrap_or_default();
-            state.acknowledged = state.acknowledged.join(totals, i64::max);
-            state.answered = state.answered.max(sender.sequence);
-        }
+    }
+
+    /// Gives up telling the server that the totals are the last ones, which only a report can do.
+    pub(crate) fn waive_last(&self) {
+        self.state.lock().owes_last = false;
     }
 
     /// Stops sending the unconfirmed counts, after the server has refused them for good.
@@ -179,15 +180,15 @@ impl Tally {
         state.owes_last = false;
     }
 
-    /// Returns the counts that have not been delivered yet. They are sent to an old server, which reads no totals.
+    /// Returns the counts that have not been delivered yet.
     pub(crate) fn increments(&self) -> Option<RequestCounts> {
         let state = self.state.lock();
         let growth = state.totals.join(state.acknowledged, i64::saturating_sub);
         (growth != Sums::default()).then(|| growth.counts())
     }
 
-    /// Subtracts the increments that an old server has counted from the totals, so that it does not count them again after
-    /// an upgrade.
+    /// Subtracts the increments that a renewal has delivered from the totals, so that a later report does not count them
+    /// again.
     pub(crate) fn subtract(&self, counted: RequestCounts) {
         let mut state = self.state.lock();
         state.totals = state.totals.join(Sums::of(counted), i64::saturating_sub);

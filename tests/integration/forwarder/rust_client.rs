@@ -9,7 +9,8 @@ use std::time::Duration;
 use futures::future::join_all;
 use kube::ResourceExt;
 use lease_client::{
-    Error, LeaseClient, LeaseReportSpec, LeaseState, Notice, ProxyLeaseSpec, ReportResult, Traffic,
+    Error, LeaseClient, LeaseReportSpec, LeaseState, Notice, ProxyLeaseSpec, ReportResult,
+    RequestCounts,
 };
 use parking_lot::Mutex;
 use runtime_kit::SystemClock;
@@ -143,9 +144,9 @@ async fn a_program_that_keeps_no_time_gets_a_cooldown_and_another_exit() {
     for spec in [turned_off, spec_for("b.example")] {
         let lease = client.hold(spec).await.unwrap();
         let first = lease.proxy().await.unwrap();
-        lease.count(Traffic {
+        lease.count(RequestCounts {
             ok: 100,
-            ..Traffic::default()
+            ..RequestCounts::default()
         });
         let status = lease.replace(&first, ReportResult::RateLimited).await;
         assert!(status.unwrap().rest_until.is_some());

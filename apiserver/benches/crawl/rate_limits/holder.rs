@@ -246,10 +246,12 @@ impl Holder {
 
     /// Returns the next report with its refusal, and starts counting anew.
     pub(super) fn take_report(&mut self, now: f64) -> (PaceReport, Option<Refusal>) {
-        let mut report = PaceReport::default();
-        report.serial = self.pace.as_ref().map(|pace| pace.serial);
-        report.requests_per_second = self.pace.as_ref().and_then(|pace| pace.requests_per_second);
-        report.successes = std::mem::take(&mut self.successes);
+        let mut report = PaceReport {
+            serial: self.pace.as_ref().map(|pace| pace.serial),
+            requests_per_second: self.pace.as_ref().and_then(|pace| pace.requests_per_second),
+            successes: std::mem::take(&mut self.successes),
+            ..PaceReport::default()
+        };
         let time = Duration::from_secs_f64(now - self.last_report);
         report.milliseconds = time.as_millis().max(1).try_into().unwrap_or(u64::MAX);
         let is_waiting = self.next_start().is_finite() && self.next_start() > now;

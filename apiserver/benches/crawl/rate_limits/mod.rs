@@ -84,8 +84,10 @@ fn earliest(leases: &mut [Lease]) -> Option<(usize, &mut Lease)> {
 
 /// What a holder learns from a refusal of a site that would accept a request after `wait` seconds.
 fn refusal_of(rules: &Rules, wait: f64) -> Refusal {
-    let mut evidence = Evidence::default();
-    evidence.unexplained = rules.says == Says::Nothing;
+    let evidence = Evidence {
+        unexplained: rules.says == Says::Nothing,
+        ..Evidence::default()
+    };
     Refusal {
         retry_after: (rules.says == Says::When).then(|| Duration::from_secs_f64(wait.ceil())),
         evidence: Some(evidence),

@@ -303,9 +303,11 @@ pub(crate) fn list(
     let mut all = Vec::new();
     for ((namespace, site), facts) in state.find_sites(namespace, denied) {
         state.pause();
-        let mut shown = SiteActivity::default();
-        shown.site = site.to_string();
-        shown.leases = number(facts.leases.values().sum());
+        let mut shown = SiteActivity {
+            site: site.to_string(),
+            leases: number(facts.leases.values().sum()),
+            ..SiteActivity::default()
+        };
         // A lease that waits or was denied matters only while the site has no lease with a proxy.
         let wanted = if shown.leases == 0 {
             facts.wanted

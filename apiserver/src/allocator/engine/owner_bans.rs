@@ -323,16 +323,18 @@ impl State {
                 ban,
                 time_left,
             } = counted;
-            let mut described = MemberBan::default();
-            described.member = name.to_string();
-            described.site = if *site == ALL_TARGETS {
-                None
-            } else {
-                Some((*site).to_owned())
+            let mut described = MemberBan {
+                member: name.to_string(),
+                site: if *site == ALL_TARGETS {
+                    None
+                } else {
+                    Some((*site).to_owned())
+                },
+                seconds_left: u32::try_from(time_left.as_secs()).unwrap_or(u32::MAX),
+                // The ban was reported for an earlier proxy with the same exit.
+                inherited: ban.proxy_uid != *proxy.uid(),
+                ..MemberBan::default()
             };
-            described.seconds_left = u32::try_from(time_left.as_secs()).unwrap_or(u32::MAX);
-            // The ban was reported for an earlier proxy with the same exit.
-            described.inherited = ban.proxy_uid != *proxy.uid();
             described.refused_at_once = ban.refused_at_once && !described.inherited;
             described.kept_for = if self.is_kept_away(proxy, site, blocks_any) {
                 Some(KeptFor::SiteBlocked)

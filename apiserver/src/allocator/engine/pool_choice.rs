@@ -107,8 +107,7 @@ impl State {
         let is_present = |pool: &PoolKey| matches!(&request.candidates, Candidates::Pool(present) if present == pool);
         // If the present pool is no longer among those of the lease, all of them count as cheaper.
         let mut cheaper = request.pools.iter().take_while(|pool| !is_present(pool));
-        let has_no_page =
-            counts.seen_successes() == 0 && (counts.traffic.ok > 0 || counts.refusals > 0);
+        let has_no_page = counts.seen_successes() == 0 && (counts.ok > 0 || counts.refusals > 0);
         // A session stays even in a closed pool, because it would lose its exit.
         let follows_closure = has_no_page && request.session.is_none();
         let Some(chosen) = self.choose_pool(request) else {

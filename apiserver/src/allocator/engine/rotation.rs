@@ -16,6 +16,7 @@
 
 use std::time::Duration;
 
+use crawl_api::lease_report::RequestCounts;
 use crawl_api::rotation::RotationRequest;
 
 use super::choice::{Choice, Ground};
@@ -68,18 +69,19 @@ pub(crate) type Exchange = Box<(Slot, [RecordWrite; 2])>;
 
 impl State {
     /// Decides what a lease gets for the exit that it offers, and carries that out in memory. A dry run changes
-    /// nothing, and has no [`Exchange`].
+    /// nothing, and has no [`Exchange`]. `recent` are the lease's requests since its last renewal.
     pub(crate) fn rotate(
         &mut self,
         uid: &str,
         request: &LeaseRequest,
         offer: RotationRequest,
+        recent: RequestCounts,
         is_dry_run: bool,
     ) -> Result<Move<Option<Exchange>>, WritePending> {
         let waiter = self.find_preferred_waiter(uid, request);
         let plan = if waiter.is_some() {
             Plan::GiveWay("a waiting lease has a better claim to the exit")
-        } else if self.should_change_pool(request, offer.traffic) {
+        } else if self.should_change_pool(request, recent) {
             Plan::GiveWay("another pool should serve the site now")
         } else {
             self.plan_exchange(uid, request, offer, is_dry_run)
@@ -99,7 +101,7 @@ impl State {
             self.waiting.move_to_front(&waiter);
         }
         // This concerns the present exit of the lease, so it must come before the exchange.
-        self.record_end_of_visit(uid, request, offer);
+        self.record_end_of_visit(uid, request, offer, recent);
         let Move::Exchange(next) = decision else {
             return Ok(Move::GiveWay);
         };
@@ -111,13 +113,19 @@ impl State {
     }
 
     /// Records when a lease has last used the exit that it is about to leave, and how well that exit has worked.
-    fn record_end_of_visit(&mut self, uid: &str, request: &LeaseRequest, offer: RotationRequest) {
+    fn record_end_of_visit(
+        &mut self,
+        uid: &str,
+        request: &LeaseRequest,
+        offer: RotationRequest,
+        recent: RequestCounts,
+    ) {
         let idle = Duration::from_millis(offer.idle_milliseconds.into());
         let domain = request.target.as_deref().unwrap_or_default();
         self.sites
             .set_last_request(domain, uid, self.now.saturating_sub(idle));
-        let pages = i64::from(offer.traffic.traffic.ok);
-        let refusals = i64::from(offer.traffic.refusals);
+        let pages = i64::from(recent.ok);
+        let refusals = i64::from(recent.refusals);
         if offer.slow {
             self.count_bad_result(uid, BadResult::Slow);
         } else if pages > refusals {

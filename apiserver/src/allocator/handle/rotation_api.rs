@@ -3,6 +3,7 @@
 //! gets it.
 
 use aggregated_api::registry::TxnExtras;
+use crawl_api::lease_report::RequestCounts;
 use crawl_api::rotation::RotationRequest;
 
 use super::Allocator;
@@ -16,17 +17,19 @@ use crate::allocator::model::request::LeaseRequest;
 
 impl Allocator {
     /// Decides whether a lease that offers its exit keeps it, exchanges it or ends. After an exchange, the write of the
-    /// lease must include the [`TxnExtras`]. A dry run changes nothing, and returns no slot.
+    /// lease must include the [`TxnExtras`]. A dry run changes nothing, and returns no slot. `recent` are the lease's
+    /// requests since its last renewal.
     pub async fn rotate(
         &self,
         uid: &str,
         constraints: &LeaseConstraints,
         offer: RotationRequest,
+        recent: RequestCounts,
         is_dry_run: bool,
     ) -> Result<Move<Option<Box<(Slot, TxnExtras)>>>, PendingWritesTimeout> {
         let request = LeaseRequest::of(constraints);
         self.0.update(State::catch_up);
-        let rotate = |state: &mut State| state.rotate(uid, &request, offer, is_dry_run);
+        let rotate = |state: &mut State| state.rotate(uid, &request, offer, recent, is_dry_run);
         let attempt = || self.0.update(rotate);
         let decision = self.0.retry_while_pending(attempt).await?;
         Ok(decision.map(|exchange| {

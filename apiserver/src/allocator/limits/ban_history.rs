@@ -50,9 +50,6 @@ pub enum BanKind {
     Banned,
 }
 
-/// Another name for [`BanKind`], kept for compatibility with released versions.
-pub use self::BanKind as Refusal;
-
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct HistoryKey {
     pub(crate) exit: Arc<str>,

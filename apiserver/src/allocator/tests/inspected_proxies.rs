@@ -255,10 +255,11 @@ struct Work {
 
 /// The pace report of a crawler that has got one page in a second.
 fn one_page() -> PaceReport {
-    let mut report = PaceReport::default();
-    report.successes = 1;
-    report.milliseconds = 1000;
-    report
+    PaceReport {
+        successes: 1,
+        milliseconds: 1000,
+        ..PaceReport::default()
+    }
 }
 
 /// A pool whose exits a crawl has all visited. Those before `first_good` have been refused or slow, in turns.

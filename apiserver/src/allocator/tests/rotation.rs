@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use crawl_api::lease_report::RequestCounts;
 use crawl_api::pace::PaceReport;
 use crawl_api::pool::LeasePolicy;
 use crawl_api::proxy::NotAccepting;
@@ -63,13 +64,19 @@ pub(super) fn take(simulation: &mut Simulation, constraints: &LeaseConstraints) 
 fn start_rotation(simulation: &mut Simulation, uid: &Arc<str>, offer: Offer) {
     let row = simulation.leases[uid].clone();
     let constraints = crawl(&row.key.namespace, &row.crawl.unwrap().id);
-    let mut request = RotationRequest::default();
-    request.only_if_needed = offer == Offer::OnlyIfNeeded;
+    let request = RotationRequest {
+        only_if_needed: offer == Offer::OnlyIfNeeded,
+        ..RotationRequest::default()
+    };
     simulation.clock.advance(Duration::from_millis(20));
     let is_dry_run = false;
-    let rotating = simulation
-        .allocator
-        .rotate(uid, &constraints, request, is_dry_run);
+    let rotating = simulation.allocator.rotate(
+        uid,
+        &constraints,
+        request,
+        RequestCounts::default(),
+        is_dry_run,
+    );
     match rotating.now_or_never().unwrap().unwrap() {
         Move::Exchange(exchange) => {
             let (slot, extras) = *exchange.unwrap();
@@ -308,8 +315,10 @@ fn short_crawls_return_to_a_refused_exit_only_if_its_pool_would_replace_it() {
         for refusal in [Some(Refusal::default()), None, None] {
             let uid = take(&mut simulation, &crawl(namespace, "a"));
             exits.push(Arc::clone(&simulation.leases[&uid].proxy));
-            let mut report = PaceReport::default();
-            report.successes = refusal.is_none().into();
+            let report = PaceReport {
+                successes: refusal.is_none().into(),
+                ..PaceReport::default()
+            };
             simulation.allocator.report_pace(&uid, &report, refusal);
             simulation.start_release(&uid);
             simulation.settle();

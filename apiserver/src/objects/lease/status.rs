@@ -113,7 +113,7 @@ pub fn is_draining(lease: &ProxyLease) -> bool {
 }
 
 /// The pool of its proxy, or else the pool that the lease asks for. `status.pool` is empty if the proxy is in no pool,
-/// and missing in waiting leases and in those of earlier releases.
+/// and missing in waiting leases and in stored ones of releases before 0.4.0.
 pub fn pool(lease: &ProxyLease) -> Option<&str> {
     lease
         .status

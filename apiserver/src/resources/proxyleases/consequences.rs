@@ -121,9 +121,8 @@ fn exit_fate(
         // gets its least used one.
         _ if is_crawl && report.has_fallen_back() => ExitFate::Unchanged,
         Event::Refusal { .. } if report.is_rate_limit() => ExitFate::Avoided,
-        // The host may refuse every exit, so it is enough that this one comes last. Clients before 0.5.0 name no sender,
-        // and rely on not getting the same exit again at once.
-        Event::Response if lease == LeaseKind::InSearchingCrawl && report.spec.sender.is_some() => {
+        // The host may refuse every exit, so it is enough that this one comes last.
+        Event::Response if lease == LeaseKind::InSearchingCrawl => {
             ExitFate::ComesLast(BadResult::Failed)
         },
         Event::Error => ExitFate::AvoidedAndComesLast(BadResult::Failed),

@@ -1,8 +1,8 @@
 //! Passes the requests that holders report to everything that counts them: the daily usage, the activity of each
 //! site, the metrics, the log of bindings, and the traffic of each proxy.
 //!
-//! A *binding* is one assignment of a proxy to a lease. A holder reports either the requests since its last report,
-//! or, if it names itself as a *sender*, its running totals for the binding.
+//! A *binding* is one assignment of a proxy to a lease. A renewal carries the requests since the last one. A report
+//! whose holder names itself as a *sender* carries its running totals for the binding.
 
 use std::sync::Arc;
 
@@ -17,8 +17,8 @@ use crate::objects::lease::binding::Binding;
 use crate::proxy_traffic::{counted_result, totals_of_report, totals_of_traffic};
 
 impl LeaseStrategy {
-    /// Counts the sums that a renewal or a report has carried. The binding may have ended.
-    pub(super) fn count_traffic(&self, binding: &Binding, counts: RequestCounts) {
+    /// Counts the sums that a renewal has carried.
+    fn count_traffic(&self, binding: &Binding, counts: RequestCounts) {
         let requests = totals_of_traffic(counts);
         self.usage.add(binding, &binding.target, requests);
         self.count_beside_usage(binding, counts);
@@ -53,7 +53,7 @@ impl LeaseStrategy {
             recent,
             counts.error_status,
         );
-        self.metrics.count_traffic(counts.traffic);
+        self.metrics.count_traffic(counts);
         self.past_bindings.log().count_requests(binding, requests);
         self.traffic
             .add(&binding.proxy_uid, &binding.target, requests);
@@ -78,15 +78,12 @@ impl LeaseStrategy {
     }
 }
 
-/// Counts requests if the renewal or the report that carries them succeeds. Otherwise the holder sends them again.
+/// Counts requests if the renewal that carries them succeeds. Otherwise the holder sends them again.
 pub(super) fn count_on_commit(
     strategy: &Arc<LeaseStrategy>,
-    binding: Option<&Binding>,
-    counts: Option<RequestCounts>,
+    binding: &Binding,
+    counts: RequestCounts,
 ) -> TxnExtras {
-    let (Some(binding), Some(counts)) = (binding, counts) else {
-        return TxnExtras::default();
-    };
     if counts == RequestCounts::default() {
         return TxnExtras::default();
     }

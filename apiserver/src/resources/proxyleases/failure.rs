@@ -118,7 +118,7 @@ fn success_in_counts(counts: RequestCounts) -> Option<HostNews> {
             HostNews::Page
         });
     }
-    outweighs(counts.traffic.ok).then_some(HostNews::Unconfirmed)
+    outweighs(counts.ok).then_some(HostNews::Unconfirmed)
 }
 
 impl LeaseStrategy {

@@ -22,8 +22,7 @@ use crate::resources::check_proxies_listed;
 /// What a holder's counts of requests show about its pool: good pages, or only working tunnels. Returns `None` if they
 /// include an error or a refusal, because the successes may have come before it.
 pub(super) fn of_counts(counts: RequestCounts) -> Option<Observation> {
-    let has_only_successes =
-        counts.traffic.ok > 0 && counts.traffic.errors == 0 && counts.refusals == 0;
+    let has_only_successes = counts.ok > 0 && counts.errors == 0 && counts.refusals == 0;
     if !has_only_successes {
         None
     } else if counts.seen_successes() > 0 {
@@ -178,7 +177,7 @@ impl LeaseStrategy {
         if mostly_pages && !self.is_pool_refused(binding, ClientKind::SeesResponses) {
             return Some(Observation::Success);
         }
-        let mostly_tunnels = i64::from(counts.traffic.ok) > to_exceed;
+        let mostly_tunnels = i64::from(counts.ok) > to_exceed;
         if mostly_tunnels && !self.is_pool_refused(binding, ClientKind::ReportsOnlyBans) {
             return Some(Observation::Tunnels);
         }

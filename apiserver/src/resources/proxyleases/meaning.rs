@@ -51,33 +51,26 @@ pub(super) struct ParsedReport {
     /// Whether the response itself says that it is a rate limit, whatever the report calls it. The forwarder's
     /// `/report` calls every refusal `Banned` by default.
     pub(super) says_rate_limit: bool,
-    /// The requests that are new to the server: the increments of `spec.traffic`, or the growth of the totals.
+    /// The requests that are new to the server: the growth of the totals, once they have been counted.
     pub(super) counts: Option<RequestCounts>,
 }
 
 impl ParsedReport {
     pub(super) fn new(spec: &LeaseReportSpec, target: Option<Arc<str>>) -> Self {
-        let mut spec = spec.clone();
-        // Running totals contain the increments, which must not be counted twice.
-        if has_totals(&spec) {
-            spec.traffic = None;
-            if let Some(offer) = &mut spec.rotation {
-                offer.traffic = RequestCounts::default();
-            }
-        }
         let is_busy = spec.http_status == Some(503) && spec.retry_after_seconds.is_some();
         let has_rate_limit_status = spec.http_status == Some(429) || is_busy;
         Self {
-            event: event_of(&spec),
+            event: event_of(spec),
             says_rate_limit: has_rate_limit_status && spec.block.is_none(),
-            counts: spec.traffic,
+            counts: None,
             target,
-            spec,
+            spec: spec.clone(),
         }
     }
 
     pub(super) fn has_totals(&self) -> bool {
-        has_totals(&self.spec)
+        let sender = self.spec.sender.as_ref();
+        sender.is_some_and(|it| it.totals.is_some())
     }
 
     /// Whether the report is about the result of one request, and not only about counts, a pace, an offer or a failure.
@@ -102,13 +95,7 @@ impl ParsedReport {
 
     /// The counts of a report that tells of no single request.
     pub(super) fn routine_counts(&self) -> Option<RequestCounts> {
-        if self.is_request() {
-            return None;
-        }
-        match self.spec.rotation {
-            Some(offer) if !self.has_totals() => Some(offer.traffic),
-            Some(_) | None => self.counts,
-        }
+        self.counts.filter(|_| !self.is_request())
     }
 
     /// Whether the holder has seen a good page. Successes in `spec.pace` do not show that if they are marked as
@@ -124,7 +111,7 @@ impl ParsedReport {
         match (self.event, &spec.pace) {
             (Event::Routine | Event::Failure, Some(pace)) => pace.successes > 0,
             (Event::Routine | Event::Failure, None) => {
-                self.routine_counts().is_some_and(|it| it.traffic.ok > 0)
+                self.routine_counts().is_some_and(|it| it.ok > 0)
             },
             (Event::Refusal { .. }, _) => {
                 !self.is_unexplained() || spec.http_status.is_some() || spec.block.is_some()
@@ -144,10 +131,6 @@ impl ParsedReport {
             };
         }
     }
-}
-
-fn has_totals(spec: &LeaseReportSpec) -> bool {
-    spec.sender.as_ref().is_some_and(|it| it.totals.is_some())
 }
 
 fn event_of(spec: &LeaseReportSpec) -> Event {

@@ -60,7 +60,7 @@ impl SubresourceStrategy<ProxyLease> for Renew {
         if !ctx.dry_run
             && let Some(binding) = Binding::of(&lease, &*ctx.clock)
         {
-            counting = count_on_commit(strategy, Some(&binding), Some(counts));
+            counting = count_on_commit(strategy, &binding, counts);
             // This comes before the decision, because successes in the counts may open a closed pool again.
             strategy.observe(&binding, fallback::of_counts(counts));
             let growth = strategy.usage.since_renewal(&binding);
@@ -88,7 +88,7 @@ impl SubresourceStrategy<ProxyLease> for Renew {
                 key: Some(key),
                 renewed_at: api_time(ctx.now).0,
                 expires_at: term.end_of_ttl,
-                has_response: counts.traffic.ok > 0 || counts.refusals > 0,
+                has_response: counts.ok > 0 || counts.refusals > 0,
             })
         };
         Ok(SubresourceWrite {
@@ -109,12 +109,15 @@ struct Term {
     end_of_ttl: Duration,
 }
 
-/// The counts of requests that a renewal carries.
+/// The counts of requests that a renewal carries. Clients of 0.8.0 send two of them beside `spec`.
 fn counts_in(renewal: &LeaseRenewal) -> RequestCounts {
-    let traffic = renewal.spec.unwrap_or_default();
-    let mut counts = RequestCounts::new(traffic, renewal.refusals.unwrap_or(0));
-    counts.tunnels = renewal.tunnels.filter(|tunnels| *tunnels > 0);
-    counts
+    let counts = renewal.spec.unwrap_or_default();
+    RequestCounts {
+        refusals: counts.refusals.max(renewal.refusals.unwrap_or(0)),
+        tunnels: counts.tunnels.max(renewal.tunnels).filter(|it| *it > 0),
+        error_pages: counts.error_pages.filter(|it| *it > 0),
+        ..counts
+    }
 }
 
 /// The answer to a renewal after which the lease still has its proxy.
@@ -185,7 +188,7 @@ impl LeaseStrategy {
         counts: RequestCounts,
         growth: Option<RequestCounts>,
     ) -> Option<&'static str> {
-        if self.usage.is_spent_with(binding, counts.traffic.bytes) {
+        if self.usage.is_spent_with(binding, counts.bytes) {
             return Some("because the namespace has spent the pool's budgetPerDay");
         }
         // A holder reports its requests either in the renewal or in running totals.
@@ -230,8 +233,8 @@ impl LeaseStrategy {
         self.allocator.should_change_pool(&constraints, recent)
     }
 
-    /// Takes the proxy from the lease. The answer looks like that at the deadline of a drain, because clients of earlier
-    /// releases understand this form too.
+    /// Takes the proxy from the lease. The answer looks like that at the deadline of a drain, so that every holder stops
+    /// using the proxy.
     async fn leave_at_renewal(
         &self,
         ctx: &RequestCtx,

@@ -33,12 +33,10 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
 use self::accepted::AcceptedReport;
 use self::validation::{validate, validate_for_lease};
-use super::counts::count_on_commit;
 use super::meaning::ParsedReport;
 use super::recent_reports::Stage;
 use super::reported_binding::ReportedBinding;
 use super::{LeaseStrategy, response_metadata};
-use crate::allocator::joined;
 use crate::objects::lease::status;
 
 pub(super) struct Report(pub(super) Arc<LeaseStrategy>);
@@ -91,7 +89,6 @@ impl SubresourceStrategy<ProxyLease> for Report {
         let is_present = reported.is_present();
         let mut extras = TxnExtras::default();
         if progress.stage < Stage::Answered {
-            let counting = count_on_commit(strategy, reported.known(), report.spec.traffic);
             // The lock on `progress` moves into the hook, so a repeat keeps waiting until the write has ended.
             let accepted = AcceptedReport {
                 strategy: Arc::clone(strategy),
@@ -101,14 +98,12 @@ impl SubresourceStrategy<ProxyLease> for Report {
                 progress,
                 final_stage: Stage::Answered,
             };
-            let change = if is_present {
+            extras = if is_present {
                 self.change_lease(ctx, &mut lease, accepted, suspension, &mut result)
                     .await?
             } else {
                 TxnExtras::with_hook(accepted)
             };
-            // The counts come first, so that the log line of a binding that ends here has them.
-            extras = joined(counting, change);
         }
 
         if spec.sender.is_some() {
@@ -157,9 +152,6 @@ impl SubresourceStrategy<ProxyLease> for Report {
         // There is no lease to write, so this does at once what `plan` leaves to its commit hooks.
         if !ctx.dry_run && progress.stage < Stage::Answered {
             progress.stage = Stage::Answered;
-            if let Some(counts) = report.spec.traffic {
-                strategy.count_traffic(&binding, counts);
-            }
             if report.is_request() {
                 strategy.metrics.count_report(spec);
             }

@@ -6,7 +6,7 @@ use aggregated_api::error::{ApiError, FieldError};
 use aggregated_api::registry::{RequestCtx, TxnExtras};
 use crawl_api::lease::{ProxyLease, ProxyLeaseSpec};
 use crawl_api::lease_report::{
-    AfterReport, LeaseBinding, LeaseReportSpec, LeaseReportStatus, ReportResult,
+    AfterReport, LeaseBinding, LeaseReportSpec, LeaseReportStatus, ReportResult, RequestCounts,
 };
 use crawl_api::rotation::{Rotation, RotationOutcome, RotationRequest};
 
@@ -47,12 +47,14 @@ pub(super) fn validate_report(lease: &ProxyLease, report: &LeaseReportSpec) -> O
 }
 
 impl LeaseStrategy {
-    /// Answers the offer of an exit. After an exchange, `lease` has its new proxy, and must be written with the returned extras.
+    /// Answers the offer of an exit, whose requests since the last renewal are `recent`. After an exchange, `lease` has
+    /// its new proxy, and must be written with the returned extras.
     pub(super) async fn rotate(
         &self,
         ctx: &RequestCtx,
         lease: &mut ProxyLease,
         offer: RotationRequest,
+        recent: RequestCounts,
     ) -> Result<(Rotation, Option<TxnExtras>), ApiError> {
         check_proxies_listed(&self.cluster)?;
         self.update_fallback_pools(ctx, lease).await;
@@ -65,7 +67,7 @@ impl LeaseStrategy {
         rotation.free_exits = free_exits.try_into().unwrap_or(u32::MAX);
         match self
             .allocator
-            .rotate(&key.uid, &constraints, offer, ctx.dry_run)
+            .rotate(&key.uid, &constraints, offer, recent, ctx.dry_run)
             .await?
         {
             Move::Stay(wait) => {

@@ -19,12 +19,13 @@ pub(super) struct Suspension(String);
 impl Suspension {
     /// The answer to a holder that offers its exit for rotation: the lease keeps it, which is the default outcome.
     pub(super) fn kept_exit() -> Rotation {
-        let mut rotation = Rotation::default();
-        rotation.retry_after_milliseconds = MAX_AGE_OF_DENIALS
-            .as_millis()
-            .try_into()
-            .unwrap_or(u32::MAX);
-        rotation
+        Rotation {
+            retry_after_milliseconds: MAX_AGE_OF_DENIALS
+                .as_millis()
+                .try_into()
+                .unwrap_or(u32::MAX),
+            ..Rotation::default()
+        }
     }
 
     fn describe(&self) -> String {

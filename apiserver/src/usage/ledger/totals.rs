@@ -1,7 +1,7 @@
 //! The running totals of requests that the *senders* of one binding have reported, and how much they grow with each
 //! report. A sender is one process that uses the binding's proxy.
 
-use crawl_api::lease_report::{RequestCounts, Traffic};
+use crawl_api::lease_report::RequestCounts;
 use serde::{Deserialize, Serialize};
 
 use super::Id;
@@ -53,9 +53,9 @@ impl From<Totals> for StoredTotals {
 impl Totals {
     pub(super) fn of(counts: RequestCounts) -> Self {
         Self {
-            ok: counts.traffic.ok.into(),
-            errors: counts.traffic.errors.into(),
-            bytes: counts.traffic.bytes,
+            ok: counts.ok.into(),
+            errors: counts.errors.into(),
+            bytes: counts.bytes,
             refusals: counts.refusals.into(),
             tunnels: counts.tunnels.unwrap_or(0).into(),
             error_pages: counts.error_pages.unwrap_or(0).into(),
@@ -65,15 +65,15 @@ impl Totals {
     pub(super) fn counts(self) -> RequestCounts {
         let capped = |count: i64| i32::try_from(count).unwrap_or(i32::MAX);
         let unless_zero = |count: i64| (count > 0).then_some(capped(count).unsigned_abs());
-        let traffic = Traffic {
+        RequestCounts {
             ok: capped(self.ok),
             errors: capped(self.errors),
             bytes: self.bytes,
-        };
-        let mut counts = RequestCounts::new(traffic, capped(self.refusals).unsigned_abs());
-        counts.tunnels = unless_zero(self.tunnels);
-        counts.error_pages = unless_zero(self.error_pages);
-        counts
+            refusals: capped(self.refusals).unsigned_abs(),
+            tunnels: unless_zero(self.tunnels),
+            error_pages: unless_zero(self.error_pages),
+            error_status: None,
+        }
     }
 
     /// Whether these totals change the daily sums. Tunnels and error pages are a part of the successes, so they add

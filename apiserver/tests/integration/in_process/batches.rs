@@ -223,7 +223,7 @@ async fn only_the_growth_of_each_senders_totals_counts_and_causes_no_write() {
     let version = async || server.get("a").await.unwrap()["metadata"]["resourceVersion"].clone();
     let before = version().await;
     // The reports are repeated and out of order. Only their highest total of 11 pages counts, and
-    // the increments beside the totals are ignored.
+    // the increments that clients of 0.8.0 send beside the totals are ignored.
     for (sequence, pages) in [(1, 3), (1, 3), (3, 10), (2, 7), (3, 11)] {
         let increments = json!({"traffic": {"ok": 99}, "pace": {"successes": 1}});
         server.send(bound.item(sequence, pages, &increments)).await;

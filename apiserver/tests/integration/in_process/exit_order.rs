@@ -37,11 +37,11 @@ fn proxy_failure() -> Value {
 
 /// The offer of an exit after ten pages. The flag `slow` marks the exit as bad, and `canRetry` accepts one on trial.
 fn offer(flags: &[&str]) -> Value {
-    let mut rotation = json!({"traffic": {"ok": 10}});
+    let mut rotation = json!({});
     for flag in flags {
         rotation[flag] = true.into();
     }
-    json!({"result": "OK", "rotation": rotation})
+    json!({"result": "OK", "rotation": rotation, "sender": {"totals": {"ok": 10}}})
 }
 
 fn exit_number(status: &Value) -> u32 {

@@ -320,8 +320,7 @@ async fn bans_close_a_large_pool_only_if_no_pages_come_between_them() {
     for (pages, pool) in [(1, "dear"), (5, "cheap")] {
         let server = with_pools(Server::start().await, 100);
         start_crawl(&server, "a").await;
-        let ban =
-            json!({"result": "Banned", "then": "Replace", "traffic": {"ok": pages, "refusals": 1}});
+        let ban = json!({"result": "Banned", "then": "Replace", "sender": {"totals": {"ok": pages, "refusals": 1}}});
         for _ in 0..REFUSALS_TO_CLOSE {
             assert_eq!(pool_of(&server, "a").await, "cheap");
             server.report_status("a", &ban).await;
@@ -332,7 +331,7 @@ async fn bans_close_a_large_pool_only_if_no_pages_come_between_them() {
 
 /// Renews a lease with the counts of a forwarder that has carried only tunnels, and returns its pool.
 async fn renew_with_tunnels(server: &Server, name: &str) -> String {
-    let counts = json!({"spec": {"ok": 9}, "tunnels": 9});
+    let counts = json!({"spec": {"ok": 9, "tunnels": 9}});
     let (code, answer) = server.renew_with(&CRAWLER, name, &counts).await;
     assert!((200..300).contains(&code), "{answer}");
     pool_of(server, name).await
@@ -340,17 +339,17 @@ async fn renew_with_tunnels(server: &Server, name: &str) -> String {
 
 /// The ban of a client that reports nothing else, with the number of tunnels before it.
 fn plain_ban(tunnels: u32) -> Value {
-    let traffic = json!({"ok": tunnels, "tunnels": tunnels, "refusals": 1});
-    json!({"result": "Banned", "then": "Replace", "onlyBans": true, "traffic": traffic})
+    let totals = json!({"ok": tunnels, "tunnels": tunnels, "refusals": 1});
+    json!({"result": "Banned", "then": "Replace", "onlyBans": true, "sender": {"totals": totals}})
 }
 
 /// Reports successful tunnels in three kinds of report, and in a renewal.
 async fn send_tunnels(server: &Server, name: &str) {
-    let traffic = json!({"ok": 9, "tunnels": 9});
+    let totals = json!({"ok": 9, "tunnels": 9});
     for report in [
-        json!({"result": "OK", "inTraffic": true, "traffic": traffic}),
+        json!({"result": "OK", "inTraffic": true, "sender": {"totals": totals}}),
         json!({"result": "OK", "pace": {"successes": 1, "unconfirmed": true}}),
-        json!({"result": "Error", "traffic": traffic}),
+        json!({"result": "Error", "sender": {"totals": totals}}),
     ] {
         server.report_status(name, &report).await;
     }
@@ -363,8 +362,8 @@ async fn tunnels_neither_outweigh_reported_refusals_nor_open_a_pool_and_they_fol
     start_crawl(&server, "a").await;
     start_crawl(&server, "curl").await;
     start_crawl(&server, "rotates").await;
-    let rotation = json!({"onlyIfNeeded": true, "traffic": {"ok": 9, "tunnels": 9}});
-    let offer = json!({"result": "OK", "rotation": rotation});
+    let sender = json!({"totals": {"ok": 9, "tunnels": 9}});
+    let offer = json!({"result": "OK", "rotation": {"onlyIfNeeded": true}, "sender": sender});
     let rotate =
         async || server.report_status("rotates", &offer).await["rotation"]["outcome"].clone();
     for _ in 0..REFUSALS_TO_CLOSE {
@@ -395,7 +394,7 @@ async fn a_seen_success_among_tunnels_opens_a_pool() {
     assert_eq!(renew(&server, "a").await, "cheap");
     // One of the nine successes was no tunnel. It opens the pool, so one refusal does not close it
     // again.
-    let counts = json!({"spec": {"ok": 9}, "tunnels": 8});
+    let counts = json!({"spec": {"ok": 9, "tunnels": 8}});
     server.renew_with(&CRAWLER, "a", &counts).await;
     assert_eq!(fall_back(&server, "a", 1).await, "cheap");
 }

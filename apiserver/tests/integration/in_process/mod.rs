@@ -41,7 +41,7 @@ use std::time::Duration;
 
 use aggregated_api::admission::StaticNamespaces;
 use aggregated_api::auth::testing::{ListAuthorizer, Pattern};
-use aggregated_api::auth::{AuthError, Authenticator, User};
+use aggregated_api::auth::{AuthError, Authenticator, Origin, User};
 use aggregated_api::http::ApiService;
 use aggregated_api::registry::StoreCache;
 use aggregated_api::store::redb::{Options, RedbStore};
@@ -126,7 +126,10 @@ struct HeaderAuthenticator;
 
 #[async_trait]
 impl Authenticator for HeaderAuthenticator {
-    async fn authenticate(&self, req: &request::Parts) -> Result<Option<User>, AuthError> {
+    async fn authenticate(
+        &self,
+        req: &request::Parts,
+    ) -> Result<Option<(User, Origin)>, AuthError> {
         let header = |name| req.headers.get(name).and_then(|value| value.to_str().ok());
         let mut extra = BTreeMap::new();
         for (header_name, key) in [("x-pod", "pod-name"), ("x-pod-uid", "pod-uid")] {
@@ -135,12 +138,13 @@ impl Authenticator for HeaderAuthenticator {
                 extra.insert(key, vec![value.to_owned()]);
             }
         }
-        Ok(header("x-user").map(|name| User {
+        let user = header("x-user").map(|name| User {
             name: name.to_owned(),
             uid: "uid-of-user".to_owned(),
             groups: header("x-group").map(str::to_owned).into_iter().collect(),
             extra,
-        }))
+        });
+        Ok(user.map(|user| (user, Origin::Direct)))
     }
 }
 
@@ -462,9 +466,19 @@ impl Server {
     }
 
     /// Sends a report about a lease. A query such as `?dryRun=All` may follow the `name`.
+    ///
+    /// A sender that has only `totals` becomes a new one of the lease's present binding, so that all its totals count.
     pub async fn report(&self, caller: &Caller, name: &str, spec: &Value) -> (u16, Value) {
         let (name, query) = name.split_once('?').unwrap_or((name, ""));
         let path = format!("{LEASES}/{name}/report?{query}");
+        let mut spec = spec.clone();
+        if spec["sender"]["totals"].is_object() && spec["sender"]["id"].is_null() {
+            let status = &self.get(name).await.unwrap()["status"];
+            spec["binding"] =
+                json!({"proxyUID": status["proxy"]["uid"], "token": status["lastToken"]});
+            spec["sender"]["id"] = json!(rand::random::<u64>().to_string());
+            spec["sender"]["sequence"] = json!(1);
+        }
         let body = json!({"spec": spec});
         self.call(caller, "POST", &path, "application/json", Some(&body))
             .await

@@ -177,17 +177,21 @@ async fn each_request_counts_once_in_the_usage_the_metrics_and_the_log() {
         .log()
         .redirect(move |text| *logged.lock() = text.parse().unwrap());
     assert!(fleet.lease("a", "shop").await);
+    let status = &fleet.read("a/proxyleases/shop").await["status"];
+    let binding = json!({"proxyUID": status["proxy"]["uid"], "token": status["lastToken"]});
     let sums = json!({"ok": 2, "errors": 1, "bytes": 500, "refusals": 3});
+    let sender = |id: &str| json!({"id": id, "sequence": 1, "totals": sums});
     for (subresource, body) in [
         (
             "renew",
-            json!({"spec": {"ok": 10, "bytes": 1000}, "refusals": 8}),
+            json!({"spec": {"ok": 10, "bytes": 1000, "refusals": 8}}),
         ),
+        // Clients of 0.8.0 send the refusals beside `spec`.
         ("renew", json!({"refusals": 1})),
         ("renew?dryRun=All", json!({"spec": {"ok": 100}})),
         (
             "report?dryRun=All",
-            json!({"spec": {"result": "OK", "traffic": sums}}),
+            json!({"spec": {"result": "OK", "binding": binding, "sender": sender("dry")}}),
         ),
         ("report", json!({"spec": {"result": "OK"}})),
         ("report", json!({"spec": {"result": "RateLimited"}})),
@@ -197,12 +201,12 @@ async fn each_request_counts_once_in_the_usage_the_metrics_and_the_log() {
         ),
         (
             "report",
-            json!({"spec": {"result": "Banned", "inTraffic": true, "traffic": sums, "then": "Release"}}),
+            json!({"spec": {"result": "Banned", "inTraffic": true, "binding": binding, "sender": sender("first"), "then": "Release"}}),
         ),
     ] {
         fleet.send("a", &format!("shop/{subresource}"), body).await;
     }
-    // Dry runs add nothing, and a report with `inTraffic` adds only its `traffic`. So there are 10 + 1 + 2
+    // Dry runs add nothing, and a report with `inTraffic` adds only its totals. So there are 10 + 1 + 2
     // pages, 8 + 1 + 1 + 3 refusals, and 1,000 + 500 bytes.
     let total =
         json!({"pages": 13, "refusals": 13, "errors": 1, "bytes": 1500, "cost": "0.000006"});
@@ -244,7 +248,7 @@ async fn each_request_counts_once_in_the_usage_the_metrics_and_the_log() {
         .send(
             "a",
             "shop/report",
-            json!({"spec": {"result": "OK", "inTraffic": true, "traffic": sums}}),
+            json!({"spec": {"result": "OK", "inTraffic": true, "binding": binding, "sender": sender("late")}}),
         )
         .await;
     assert_eq!(

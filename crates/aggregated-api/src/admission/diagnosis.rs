@@ -39,7 +39,6 @@ const MAX_NAMED_NAMESPACES: usize = 5;
 
 /// A policy or webhook with its current problem, and what that problem means for writes.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Diagnosis {
     /// Its `problem` also covers unreadable parameters and a webhook that cannot be reached.
     pub check: CheckReport,

@@ -58,18 +58,13 @@ impl DelegatedAuthenticator {
 
 #[async_trait]
 impl Authenticator for DelegatedAuthenticator {
-    async fn authenticate(&self, req: &request::Parts) -> Result<Option<User>, AuthError> {
-        let found = self.authenticate_with_origin(req).await?;
-        Ok(found.map(|(user, _)| user))
-    }
-
-    async fn authenticate_with_origin(
+    async fn authenticate(
         &self,
         req: &request::Parts,
     ) -> Result<Option<(User, Origin)>, AuthError> {
         let mut failed: Option<AuthError> = None;
         for authenticator in &self.authenticators {
-            match authenticator.authenticate_with_origin(req).await {
+            match authenticator.authenticate(req).await {
                 Ok(Some((user, origin))) => {
                     return Ok(Some((with_authenticated_group(user), origin)));
                 },

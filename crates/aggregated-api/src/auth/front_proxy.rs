@@ -25,7 +25,10 @@ impl FrontProxy {
 
 #[async_trait]
 impl Authenticator for FrontProxy {
-    async fn authenticate(&self, req: &request::Parts) -> Result<Option<User>, AuthError> {
+    async fn authenticate(
+        &self,
+        req: &request::Parts,
+    ) -> Result<Option<(User, Origin)>, AuthError> {
         let Some(peer) = req.extensions.get::<PeerCertificates>() else {
             return Ok(None);
         };
@@ -41,14 +44,7 @@ impl Authenticator for FrontProxy {
                  (requestheader-allowed-names)"
             )));
         }
-        config.headers.read_user(&req.headers)
-    }
-
-    async fn authenticate_with_origin(
-        &self,
-        req: &request::Parts,
-    ) -> Result<Option<(User, Origin)>, AuthError> {
-        let user = self.authenticate(req).await?;
+        let user = config.headers.read_user(&req.headers)?;
         Ok(user.map(|user| (user, Origin::FrontProxy)))
     }
 

@@ -157,7 +157,7 @@ impl AuthError {
 /// Authenticates requests.
 #[async_trait]
 pub trait Authenticator: Send + Sync {
-    /// The user; `None` when the request has no credentials for this authenticator.
+    /// The user, and the way by which the request has come; `None` when it has no credentials for this authenticator.
     ///
     /// The extensions of `req` contain the certificates of the TLS peer as [`PeerCertificates`], not yet
     /// verified.
@@ -165,20 +165,8 @@ pub trait Authenticator: Send + Sync {
     /// # Errors
     /// [`AuthError::Unauthenticated`] for credentials that are wrong,
     /// [`AuthError::Unavailable`] when they cannot be checked.
-    async fn authenticate(&self, req: &request::Parts) -> Result<Option<User>, AuthError>;
-
-    /// Authenticates like [`Self::authenticate`], and also says where the request comes from. By default, that is
-    /// [`Origin::Direct`].
-    ///
-    /// # Errors
-    /// The same as those of [`Self::authenticate`].
-    async fn authenticate_with_origin(
-        &self,
-        req: &request::Parts,
-    ) -> Result<Option<(User, Origin)>, AuthError> {
-        let user = self.authenticate(req).await?;
-        Ok(user.map(|user| (user, Origin::Direct)))
-    }
+    async fn authenticate(&self, req: &request::Parts)
+    -> Result<Option<(User, Origin)>, AuthError>;
 
     /// Removes credentials from the headers, so that no handler can read or log them.
     fn strip_credentials(&self, headers: &mut HeaderMap) {

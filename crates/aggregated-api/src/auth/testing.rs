@@ -4,7 +4,7 @@ use async_trait::async_trait;
 use http::{HeaderMap, request};
 use parking_lot::Mutex;
 
-use super::{Attributes, AuthError, Authenticator, Authorizer, Decision, User};
+use super::{Attributes, AuthError, Authenticator, Authorizer, Decision, Origin, User};
 
 /// Header that names the user for [`HeaderIdentity`].
 pub const USER_HEADER: &str = "x-test-user";
@@ -17,18 +17,22 @@ pub struct HeaderIdentity;
 
 #[async_trait]
 impl Authenticator for HeaderIdentity {
-    async fn authenticate(&self, req: &request::Parts) -> Result<Option<User>, AuthError> {
+    async fn authenticate(
+        &self,
+        req: &request::Parts,
+    ) -> Result<Option<(User, Origin)>, AuthError> {
         let values = |name| {
             req.headers
                 .get_all(name)
                 .iter()
                 .filter_map(|value| value.to_str().ok())
         };
-        Ok(values(USER_HEADER).next().map(|name| User {
+        let user = values(USER_HEADER).next().map(|name| User {
             name: name.to_owned(),
             groups: values(GROUP_HEADER).map(str::to_owned).collect(),
             ..User::default()
-        }))
+        });
+        Ok(user.map(|user| (user, Origin::Direct)))
     }
 
     fn strip_credentials(&self, headers: &mut HeaderMap) {

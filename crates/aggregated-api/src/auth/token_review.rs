@@ -12,7 +12,7 @@ use kube::Client;
 use runtime_kit::Clock;
 use sha2::{Digest, Sha256};
 
-use super::{AuthError, Authenticator, User, cache::ReviewCache, delegated_call};
+use super::{AuthError, Authenticator, Origin, User, cache::ReviewCache, delegated_call};
 
 /// How long a result is cached.
 const CACHE_TTL: Duration = Duration::from_secs(10);
@@ -42,7 +42,10 @@ impl TokenReviewAuthenticator {
 
 #[async_trait]
 impl Authenticator for TokenReviewAuthenticator {
-    async fn authenticate(&self, req: &request::Parts) -> Result<Option<User>, AuthError> {
+    async fn authenticate(
+        &self,
+        req: &request::Parts,
+    ) -> Result<Option<(User, Origin)>, AuthError> {
         let Some(token) = bearer_token(&req.headers) else {
             return Ok(None);
         };
@@ -56,7 +59,8 @@ impl Authenticator for TokenReviewAuthenticator {
                 |_| review(self.client.clone(), token, self.audiences.clone()),
             )
             .await?;
-        result.map(Some).map_err(AuthError::Unauthenticated)
+        let user = result.map_err(AuthError::Unauthenticated)?;
+        Ok(Some((user, Origin::Direct)))
     }
 }
 

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use async_trait::async_trait;
 use http::request;
 
-use super::{AuthError, Authenticator, DelegatedConfig, PeerCertificates, User};
+use super::{AuthError, Authenticator, DelegatedConfig, Origin, PeerCertificates, User};
 
 /// Extra attribute that names the credential, for audit.
 const CREDENTIAL_ID: &str = "authentication.kubernetes.io/credential-id";
@@ -24,7 +24,10 @@ impl ClientCertificate {
 
 #[async_trait]
 impl Authenticator for ClientCertificate {
-    async fn authenticate(&self, req: &request::Parts) -> Result<Option<User>, AuthError> {
+    async fn authenticate(
+        &self,
+        req: &request::Parts,
+    ) -> Result<Option<(User, Origin)>, AuthError> {
         let Some(peer) = req.extensions.get::<PeerCertificates>() else {
             return Ok(None);
         };
@@ -36,7 +39,7 @@ impl Authenticator for ClientCertificate {
         if subject.common_name.is_empty() {
             return Ok(None);
         }
-        Ok(Some(User {
+        let user = User {
             name: subject.common_name.clone(),
             uid: subject.uid.clone(),
             groups: subject.organizations.clone(),
@@ -44,7 +47,8 @@ impl Authenticator for ClientCertificate {
                 CREDENTIAL_ID.to_owned(),
                 vec![format!("X509SHA256={}", subject.sha256)],
             )]),
-        }))
+        };
+        Ok(Some((user, Origin::Direct)))
     }
 }
 

@@ -102,7 +102,6 @@ fn quoted_json(value: &impl Serialize) -> String {
 /// are, as for the items of a list. The count survives the conversion to a `Vec`, and
 /// [`ApiError::invalid`](super::ApiError::invalid) reports it.
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct FieldErrors(Vec<FieldError>);
 
 impl FieldErrors {

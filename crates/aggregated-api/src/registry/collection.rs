@@ -112,14 +112,6 @@ impl<T: Object> Collection<T> {
             .transpose()
     }
 
-    /// All objects from the cache.
-    ///
-    /// # Errors
-    /// An object cannot be decoded. The error has its key.
-    pub fn try_list(&self) -> Result<Vec<T>, ApiError> {
-        self.try_iter().collect()
-    }
-
     /// Iterates over all objects, and decodes one at a time. A decoded object takes several times the memory of a
     /// cached one, so use this for large collections.
     pub fn try_iter(&self) -> impl Iterator<Item = Result<T, ApiError>> {
@@ -129,7 +121,7 @@ impl<T: Object> Collection<T> {
             .map(|entry| self.versions.decode(&entry))
     }
 
-    /// All objects from the cache. Unlike [`Self::try_list`], it logs and leaves out those that cannot be decoded.
+    /// All objects from the cache. Unlike [`Self::try_iter`], it logs and leaves out those that cannot be decoded.
     pub fn list(&self) -> Vec<T> {
         self.kind
             .snapshot()

@@ -14,7 +14,7 @@ use crate::auth::{AuthError, Authenticator, IdentityHeaders, Origin, PeerCertifi
 
 /// The header with the name of the user. It marks a request as forwarded.
 const USER: HeaderName = HeaderName::from_static("x-replica-user");
-/// A replica adds this header if the request has come to it through the front proxy. Replicas before 0.7.0 never do.
+/// A replica adds this header if the request has come to it through the front proxy.
 const FROM_FRONT_PROXY: HeaderName = HeaderName::from_static("x-replica-from-front-proxy");
 
 /// The headers in which a replica describes the user. They differ from those of the front proxy, so that a request of
@@ -56,17 +56,12 @@ pub(crate) struct ForwardedIdentity {
 
 #[async_trait]
 impl Authenticator for ForwardedIdentity {
-    async fn authenticate(&self, request: &request::Parts) -> Result<Option<User>, AuthError> {
-        let found = self.authenticate_with_origin(request).await?;
-        Ok(found.map(|(user, _)| user))
-    }
-
-    async fn authenticate_with_origin(
+    async fn authenticate(
         &self,
         request: &request::Parts,
     ) -> Result<Option<(User, Origin)>, AuthError> {
         if !is_forwarded(&request.headers) {
-            return self.users.authenticate_with_origin(request).await;
+            return self.users.authenticate(request).await;
         }
         let Some(peer) = request.extensions.get::<PeerCertificates>() else {
             let why = format!("a request with the header {USER} has no client certificate");

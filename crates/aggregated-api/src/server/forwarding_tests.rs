@@ -79,18 +79,13 @@ struct Users;
 
 #[async_trait]
 impl Authenticator for Users {
-    async fn authenticate(&self, req: &http::request::Parts) -> Result<Option<User>, AuthError> {
-        HeaderIdentity.authenticate(req).await
-    }
-
-    async fn authenticate_with_origin(
+    async fn authenticate(
         &self,
         req: &http::request::Parts,
     ) -> Result<Option<(User, Origin)>, AuthError> {
-        Ok(match self.authenticate(req).await? {
-            Some(user) if user.name == "proxied" => Some((user, Origin::FrontProxy)),
-            Some(user) => Some((user, Origin::Direct)),
-            None => None,
+        Ok(match HeaderIdentity.authenticate(req).await? {
+            Some((user, _)) if user.name == "proxied" => Some((user, Origin::FrontProxy)),
+            found => found,
         })
     }
 }

@@ -47,7 +47,7 @@ async fn whoami(State(guard): State<Arc<Guard>>, request: Request) -> Response {
     let path = request.uri().path().to_owned();
     let (mut parts, _) = request.into_parts();
     let user = match guard.authenticator.authenticate(&parts).await {
-        Ok(Some(user)) => user,
+        Ok(Some((user, _))) => user,
         Ok(None) | Err(AuthError::Unauthenticated(_)) => {
             return StatusCode::UNAUTHORIZED.into_response();
         },

@@ -50,7 +50,7 @@ impl Demand {
     /// The leases for which the pool grows come first, because the owner can do most about them.
     pub(super) fn find_cause<'a>(&self, growth: Growth<'a>) -> Option<(&'a str, String)> {
         let status = &self.status;
-        let in_cooldown = status.scaling().denied_in_cooldown;
+        let in_cooldown = status.for_scaling.denied_in_cooldown;
         let (leases, reason, cause) = if self.unserved() > 0 {
             let (reason, cause) = self.explain_unserved(growth);
             (self.unserved(), reason, cause)
@@ -130,7 +130,7 @@ impl Demand {
             );
             (c::REASON_DUPLICATE_EXITS, cause)
         } else if status.proxies_wanted_with_cooldown.is_some()
-            || status.scaling().denied_in_cooldown > 0
+            || status.for_scaling.denied_in_cooldown > 0
         {
             self.explain_cooldown()
         } else {

@@ -188,7 +188,6 @@ pub struct Coverage {
 /// How many of the ready replicas must be in a value before it may remove replicas.
 #[derive(Serialize, Deserialize, KubeSchema, Clone, Debug, PartialEq)]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub struct ReplicaCoverage {
     /// A query of the number of pods that are in the value, such as
     /// `count(sum by (instance) (rate(http_requests_total{job="shop"}[2m])))`. Use the same series and range as for the load.

@@ -24,7 +24,6 @@ const METRIC_DELAY_SECONDS: u32 = 30;
 /// further ahead than `readyAfterSeconds`. Fields that you write yourself win.
 #[derive(Serialize, Deserialize, KubeSchema, Clone, Copy, Debug, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub struct ScalingPreset {
     /// How long a new replica needs until it is ready, in seconds.
     #[schemars(range(min = 0, max = ScalingPreset::MAX_READY_AFTER_SECONDS))]

@@ -187,13 +187,8 @@ impl From<NotAccepting> for Reason {
     }
 }
 
-/// Servers before 0.3.0 send no cause for an exceeded quota. Only these words in the message distinguish it from their
-/// other responses with status 403.
-pub const QUOTA_WORDS_OF_OLD_SERVERS: &str = "exceeded quota";
-
 /// A create that was refused because no proxy is free or a quota is used up, as a client sees it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct LeaseDenial {
     /// The reasons that exclude the candidates. There is none if the pool has no proxy yet.
     pub reasons: Vec<Reason>,
@@ -228,9 +223,6 @@ impl LeaseDenial {
         match status.code {
             409 if status.reason == REASON_NO_PROXY_AVAILABLE => Some(denial),
             403 if denial.has(Reason::QuotaExceeded) => Some(denial),
-            403 if causes.is_empty() && status.message.contains(QUOTA_WORDS_OF_OLD_SERVERS) => {
-                Some(Self::new([Reason::QuotaExceeded], retry_after))
-            },
             _ => None,
         }
     }

@@ -70,7 +70,6 @@ pub struct ProxyPoolStatus {
 /// What a pool remembers about new machines that have passed no probe in time.
 #[derive(Serialize, Deserialize, KubeSchema, Clone, Debug, Default, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub struct FailedBoots {
     /// The placements that have had such a machine.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -89,7 +88,6 @@ pub struct FailedBoots {
 /// A placement in which a new machine has passed no probe in time.
 #[derive(Serialize, Deserialize, KubeSchema, Clone, Debug, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub struct FailedPlacement {
     /// Its position in `spec.placements`, from 0.
     #[schemars(with = "i32")]

@@ -24,7 +24,6 @@ pub enum WholeHours {
 /// The billing of an instance whose cloud charges for whole hours.
 #[derive(Serialize, Deserialize, KubeSchema, Clone, Debug, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub struct Billing {
     /// When the cloud created the instance. Its hours count from this time.
     pub since: Time,

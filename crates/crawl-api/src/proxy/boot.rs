@@ -21,7 +21,6 @@ pub enum BootState {
 /// The start of an instance.
 #[derive(Serialize, Deserialize, KubeSchema, Clone, Debug, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub struct Boot {
     /// When the operator created the instance, or found it.
     pub since: Time,

@@ -144,7 +144,6 @@ pub struct InstanceFailure {
 /// A request for an instance. The operator stores it before it calls the provider.
 #[derive(Serialize, Deserialize, KubeSchema, Clone, Debug, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub struct CreateAttempt {
     /// Counts the requests of this Proxy, from 1. A request that is repeated because it had no response keeps
     /// its number.

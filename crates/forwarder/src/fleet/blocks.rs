@@ -66,8 +66,7 @@ impl Fleet {
         let mut last_reported = exit.named_refusals.lock();
         last_reported.retain(|_, time| now < *time + NOTICE_INTERVAL);
         let key = (host.to_owned(), name);
-        // Servers before 0.4.0 name no pool in a lease, and would count this report as a success.
-        if grant.pool.is_none() || last_reported.contains_key(&key) {
+        if last_reported.contains_key(&key) {
             return;
         }
         last_reported.insert(key, now);

@@ -14,7 +14,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use crawl_api::target;
-use lease_client::{Grant, HeldLease, Pacer, ProxyLeaseSpec, RequestCounts, Traffic};
+use lease_client::{Grant, HeldLease, Pacer, ProxyLeaseSpec, RequestCounts};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
@@ -140,22 +140,31 @@ impl Exit {
         self.lease.count_through(&self.view.borrow().grant, counts);
     }
 
-    pub(super) fn count_traffic(&self, traffic: Traffic) {
-        self.count(RequestCounts::new(traffic, 0));
+    /// Counts a request that has got no response.
+    pub(super) fn count_error(&self) {
+        self.count(RequestCounts {
+            errors: 1,
+            ..RequestCounts::default()
+        });
     }
 
     /// Counts a response that is no refusal. One with a 4xx status also counts as an error page.
     pub(super) fn count_page(&self, status: Option<u16>) {
-        let mut counts = RequestCounts::default();
-        counts.error_status = status.filter(|it| (400..500).contains(it));
-        counts.error_pages = counts.error_status.map(|_| 1);
-        counts.traffic.ok = 1;
-        self.count(counts);
+        let error_status = status.filter(|it| (400..500).contains(it));
+        self.count(RequestCounts {
+            ok: 1,
+            error_pages: error_status.map(|_| 1),
+            error_status,
+            ..RequestCounts::default()
+        });
     }
 
     pub(super) fn count_refusal(&self) {
         self.sees_refusals.store(true, Ordering::Relaxed);
-        self.count(RequestCounts::new(Traffic::default(), 1));
+        self.count(RequestCounts {
+            refusals: 1,
+            ..RequestCounts::default()
+        });
     }
 
     /// The pacer of the lease, if this registrable domain is its site.

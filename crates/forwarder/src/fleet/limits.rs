@@ -49,20 +49,16 @@ async fn fetch_limits(fleet: &Fleet, pool: Option<&PoolRef>) {
     let params = PostParams::default();
     let review = LeaseReview::new("limits", spec);
     let answer = tokio::time::timeout(TIMEOUT, api.create(&params, &review)).await;
-    // The sites are hidden if the server is too old to name them, or if we may not ask.
+    // The sites are hidden if we may not ask.
     let (sites, are_hidden) = match answer {
-        Ok(Ok(review)) => {
-            let sites = review.status.and_then(|status| status.limited_sites);
-            let is_old_server = sites.is_none();
-            (sites, is_old_server)
-        },
+        Ok(Ok(review)) => (review.status.and_then(|status| status.limited_sites), false),
         Ok(Err(kube::Error::Api(status))) => (None, status.code == 403),
         Ok(Err(_)) | Err(_) => (None, false),
     };
     if are_hidden && fleet.table.lock().state.held_leases() > 0 {
         fleet.log.warn_once(
             "cannot see which sites have a ceiling or a block, so these bind only leases that were taken for the site: \
-             that needs the role crawl-leaser, access to the pool, and lease-apiserver 0.4.0",
+             that needs the role crawl-leaser and access to the pool",
         );
     }
     fleet.update(|table, _| {

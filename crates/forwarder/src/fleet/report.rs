@@ -9,9 +9,7 @@ use std::sync::atomic::Ordering;
 use crawl_api::lease_report::LeaseReportStatus;
 use crawl_api::pace::{MAX_PAUSE, PaceReport};
 use crawl_api::target;
-use lease_client::{
-    AfterReport, LeaseReportSpec, Pacer, RateRefusal, ReportResult, RequestCounts, Traffic,
-};
+use lease_client::{AfterReport, LeaseReportSpec, Pacer, RateRefusal, ReportResult, RequestCounts};
 use serde_json::{Value, json};
 
 use super::admission::choose_exit;
@@ -165,8 +163,10 @@ async fn report_present_exit(
     ) {
         spec.in_traffic = Some(true);
         if !exit.sees_refusals.load(Ordering::Relaxed) {
-            let refusals = 1;
-            exit.count(RequestCounts::new(Traffic::default(), refusals));
+            exit.count(RequestCounts {
+                refusals: 1,
+                ..RequestCounts::default()
+            });
         }
     }
     if let Some(pacer) = domain.and_then(|domain| exit.pacer_for(domain))

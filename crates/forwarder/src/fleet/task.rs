@@ -115,9 +115,9 @@ async fn send_offer(fleet: Arc<Fleet>, exit: Arc<Exit>, offer: Offer) {
     let lease = &exit.lease;
     let grant = exit.grant();
     let answer = if offer.is_dry_run {
-        lease.preview_offer_with(&grant, offer.request).await
+        lease.preview_offer(&grant, offer.request).await
     } else {
-        lease.offer_exit_with(&grant, offer.request).await
+        lease.offer_exit(&grant, offer.request).await
     };
     // After an error the lease keeps its exit. Its renewals warn of an outage.
     let answer = answer.as_ref().ok();

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use lease_client::{BlockName, ReportResult, RequestCounts, Traffic, Turn};
+use lease_client::{BlockName, ReportResult, RequestCounts, Turn};
 use parking_lot::Mutex;
 
 use super::downloads::Arrival;
@@ -216,10 +216,12 @@ impl Usage {
             is_first = !self.has_response.swap(true, Ordering::Relaxed);
         }
         self.watch_for_download(sent, received);
-        let mut counts = RequestCounts::default();
-        counts.traffic.bytes = (sent + received).try_into().unwrap_or_default();
+        let mut counts = RequestCounts {
+            bytes: (sent + received).try_into().unwrap_or_default(),
+            ..RequestCounts::default()
+        };
         if is_first && !self.is_reported() {
-            counts.traffic.ok = 1;
+            counts.ok = 1;
             counts.tunnels = Some(1);
         }
         self.exit.count(counts);
@@ -303,29 +305,8 @@ impl Usage {
 
     /// Counts a failed connection, unless the report of its turn will.
     pub(super) fn count_error(&self) {
-        let is_counted_here = !self.is_reported();
-        self.exit.count_traffic(Traffic {
-            errors: is_counted_here.into(),
-            ..Traffic::default()
-        });
-    }
-}
-
-impl Drop for Usage {
-    fn drop(&mut self) {
-        let fleet = &self.fleet;
-        let visit = &self.visit;
-        let now = fleet.clock.elapsed();
-        self.exit.downloads.lock().end(self.arrival.get_mut());
-        if !self.is_pinned {
-            let needs_plan = fleet.table.lock().state.end_connection(visit, now);
-            if needs_plan {
-                fleet.wake.notify_one();
-            }
-        }
-        if let Some(record) = &self.record {
-            let selection = &visit.key.selection;
-            fleet.monitor.end_connection(record, selection, &visit.exit);
+        if !self.is_reported() {
+            self.exit.count_error();
         }
     }
 }

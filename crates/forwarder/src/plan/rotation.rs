@@ -116,11 +116,12 @@ fn build_request(
     only_if_needed: bool,
 ) -> RotationRequest {
     let mut leases = state.leases_in(&route.leases);
-    let mut request = RotationRequest::default();
-    request.only_if_needed = only_if_needed;
-    request.slow = lease.times.is_slow;
-    request.can_retry = lease.has_worked && leases.all(|(_, it)| !it.had_single_attempt);
-    request
+    RotationRequest {
+        only_if_needed,
+        slow: lease.times.is_slow,
+        can_retry: lease.has_worked && leases.all(|(_, it)| !it.had_single_attempt),
+        ..RotationRequest::default()
+    }
 }
 
 /// Sends the offer of a lease that has become idle after its dry run, or ends the offer if that takes too long.

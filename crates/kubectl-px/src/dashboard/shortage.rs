@@ -50,7 +50,7 @@ pub(super) fn problems(pool: &PoolRow, sites: &[SiteRow], scaler_access: &Access
         return Vec::new();
     };
     let mut found = Vec::new();
-    let mut held_by_cooldowns = demand.scaling().denied_in_cooldown;
+    let mut held_by_cooldowns = demand.for_scaling.denied_in_cooldown;
     match find_shortage(pool, demand) {
         Some(Shortage::TooFewUsable(limit)) => found.push(too_few_usable(pool, demand, limit)),
         Some(Shortage::TooSmall(limit)) => {
@@ -108,7 +108,7 @@ fn describe_limit(limit: Limit, demand: &LeaseDemandStatus) -> String {
             format!("Crawlers want {wanted}, and the pool has {slots} on {proxies}.")
         },
         Limit::LeasesPerSite => {
-            let wanted = count(demand.scaling().largest_target_wanted, "lease");
+            let wanted = count(demand.for_scaling.largest_target_wanted, "lease");
             let exits = count(distinct_exits(demand), "exit IP");
             let per_exit = demand.max_leases_per_target;
             format!(

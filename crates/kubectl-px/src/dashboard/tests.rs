@@ -111,6 +111,10 @@ fn demand(changes: &Value) -> Value {
         "largestTargetWantedWithCooldown": 0, "maxLeasesPerTarget": 1, "leasable": 4, "capacity": 8});
     let changes = changes.as_object().unwrap().clone();
     status.as_object_mut().unwrap().extend(changes);
+    if status["forScaling"].is_null() {
+        // More proxies would help all leases.
+        status["forScaling"] = status.clone();
+    }
     object("eu", &json!({"poolUID": "eu"}), &status)
 }
 
@@ -151,7 +155,8 @@ fn problems(snapshot: &Snapshot) -> Vec<String> {
 #[test]
 fn a_block_is_named_for_its_exits_and_is_a_problem_if_every_exit_gets_it() {
     let mut snapshot = fleet();
-    let requests = json!({"ok": 0, "rateLimited": 0, "banned": 1, "errors": 0, "bytes": 0});
+    let requests =
+        json!({"ok": 0, "rateLimited": 0, "banned": 1, "refusals": 1, "errors": 0, "bytes": 0});
     let site = json!({"target": "shop.example", "requests": requests, "block": "aws-waf"});
     let status = json!({"total": requests, "sites": [site]});
     snapshot.metrics =

@@ -169,11 +169,12 @@ impl<'a> Sources<'a> {
 fn estimate(status: &ProxySiteStatus) -> SiteActivity {
     let rate = status.requests_per_second.0;
     let refused_share = status.refused_percent / 100.0;
-    let mut activity = SiteActivity::default();
-    activity.pages_per_second = Rate(rate * (1.0 - refused_share));
-    activity.refusals_per_second = Rate(rate * refused_share);
-    activity.seconds_since_page = (status.successes > 0).then_some(UNKNOWN_SECONDS);
-    activity.host_failure = status.failing_hosts.first().cloned();
-    activity.leases = status.leases;
-    activity
+    SiteActivity {
+        pages_per_second: Rate(rate * (1.0 - refused_share)),
+        refusals_per_second: Rate(rate * refused_share),
+        seconds_since_page: (status.successes > 0).then_some(UNKNOWN_SECONDS),
+        host_failure: status.failing_hosts.first().cloned(),
+        leases: status.leases,
+        ..SiteActivity::default()
+    }
 }

@@ -231,14 +231,14 @@ fn cells(key: Vec<String>, reported: Reported) -> Vec<Cell> {
     let list = |names: BTreeSet<String>| Vec::from_iter(names).join(",");
     let results: [Cell; RESULTS.len()] = [
         Cell::plain(total.ok),
-        Cell::plain(total.refused()),
+        Cell::plain(total.refusals),
         Cell::plain(total.rate_limited),
         Cell::plain(total.banned),
         Cell::plain(total.errors),
         Cell::plain(decimal_bytes(total.bytes.unsigned_abs())),
         success_cell,
         Cell::plain(total.bytes),
-        Cell::plain(total.refused()),
+        Cell::plain(total.refusals),
         Cell::plain(list(blocks)),
         Cell::plain(list(answers)),
     ];

@@ -93,10 +93,7 @@ impl Keeper {
         {
             pacer.adopt(status.pace);
         }
-        // An answer without a binding means that the lease has left its proxy. The exception is an old server, which
-        // names neither bindings nor pools.
-        let is_old_server = grant.is_some_and(|it| it.pool.is_none());
-        let has_left_proxy = status.binding.is_none() && !is_old_server;
+        let has_left_proxy = status.binding.is_none();
         if has_left_proxy || *drain_announced {
             return;
         }
@@ -138,7 +135,7 @@ impl Keeper {
     /// with them.
     async fn renew_alone(&self) -> Renewed {
         let sent = self.client.clock.elapsed();
-        let request = Box::pin(self.client.renew_with_counts(&self.name, None));
+        let request = Box::pin(self.client.renew(&self.name, None));
         (sent, request.await)
     }
 

@@ -113,8 +113,8 @@ fn read_answers(
             tell(&item);
         }
         let answer = item.into_status(&keeper.name);
-        if let Ok(status) = &answer {
-            report.acknowledge(status);
+        if answer.is_ok() {
+            report.acknowledge();
         }
         answers.reports.push(answer);
     }

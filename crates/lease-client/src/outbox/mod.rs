@@ -10,7 +10,7 @@
 //! | [`mail`] | what one lease has to send |
 //! | [`parcel`] | takes a lease's parcel from its mail, and acts on the answers |
 //! | [`batch`] | sends the parcels of all leases in one request |
-//! | [`single`] | sends them as single requests, if the server or the role allows no batch |
+//! | [`single`] | sends them as single requests, if the role allows no batch |
 
 mod batch;
 mod mail;
@@ -195,14 +195,14 @@ impl Courier {
         if let Some(all_answers) = batch_answers {
             let retry_at = (self.failures > 0).then_some(self.retry_at);
             for (parcel, answers) in parcels.into_iter().zip(all_answers) {
-                parcel.settle(answers, now, retry_at, self.singles.are_repeats_safe());
+                parcel.settle(answers, now, retry_at);
             }
         } else {
             // Batches are refused, since this round or an earlier one.
             let singles = &self.singles;
             let send = |mut parcel: Parcel| async move {
                 let answers = singles.send(&mut parcel).await;
-                parcel.settle(answers, now, None, singles.are_repeats_safe());
+                parcel.settle(answers, now, None);
             };
             futures::stream::iter(parcels)
                 .for_each_concurrent(MAX_SINGLES, send)
@@ -236,7 +236,7 @@ impl Courier {
         parcels
     }
 
-    /// Sends the parcels in one batch, and returns their answers. Returns `None` if the server or the role allows no batch.
+    /// Sends the parcels in one batch, and returns their answers. Returns `None` if the role allows no batch.
     async fn send_batch(
         &mut self,
         client: &LeaseClient,
@@ -251,7 +251,7 @@ impl Courier {
         let error = match sent {
             Ok(mut answers) => {
                 self.failures = 0;
-                self.singles.record_accepted_batch();
+                self.singles.forget_denial();
                 for (parcel, parcel_answers) in parcels.iter().zip(&mut answers) {
                     self.reroute_denied_totals(client, parcel, parcel_answers);
                 }
@@ -259,13 +259,10 @@ impl Courier {
             },
             Err(error) => error,
         };
-        // These codes mean that the server or the role allows no batch. After any other error, the batch is tried again.
-        if let Some(code @ (400 | 403 | 404 | 405 | 422)) = error.code() {
+        // These codes mean that a role, a policy or a gateway allows no batch. After any other error, the batch is tried again.
+        if matches!(error.code(), Some(400 | 403 | 404 | 405 | 422)) {
             self.failures = 0;
             self.pause_batches(client, &error);
-            if !client.may_be_starting(&error) {
-                self.singles.record_refused_batch(code);
-            }
             return None;
         }
         self.failures += 1;

@@ -137,7 +137,7 @@ impl Parcel {
         if !self.deliveries.is_empty() {
             return false;
         }
-        let has_these_totals = |it: &Report| it.has_totals() && Arc::ptr_eq(&it.tally, tally);
+        let has_these_totals = |it: &Report| !it.is_dry_run() && Arc::ptr_eq(&it.tally, tally);
         // If the latest report was denied, the next one may be denied too.
         let may_pass = |it: &Report| it.is_repeat() || tally.is_answered();
         self.reports
@@ -155,13 +155,12 @@ impl Parcel {
     }
 
     /// Acts on the answers, and puts the reports that must be repeated back into the mail. If the whole batch has failed,
-    /// all leases share the time of the `next_batch`. `is_safe` says that the server recognises a repeated report.
+    /// all leases share the time of the `next_batch`.
     pub(super) fn settle(
         mut self,
         answers: ParcelAnswers,
         sent: Duration,
         next_batch: Option<Duration>,
-        is_safe: bool,
     ) {
         let keeper = &self.keeper;
         let now = keeper.client.clock.elapsed();
@@ -185,7 +184,6 @@ impl Parcel {
         let facts = RepeatFacts {
             now,
             pace_delay: next_batch.map_or(own_delay, |it| it.saturating_sub(now)),
-            is_safe,
         };
         let mut follow_ups = Vec::new();
         for (report, answer) in self.reports.into_iter().zip(answers.reports) {

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crawl_api::lease::LeasePhase;
-use crawl_api::lease_report::{AfterReport, LeaseReportSpec, LeaseReportStatus, RequestCounts};
+use crawl_api::lease_report::{AfterReport, LeaseReportSpec, LeaseReportStatus};
 use crawl_api::rotation::RotationOutcome;
 use tokio::sync::oneshot;
 
@@ -70,8 +70,6 @@ pub(super) struct RepeatFacts {
     pub(super) now: Duration,
     /// How long the pacer waits before its next report.
     pub(super) pace_delay: Duration,
-    /// Whether the server recognises a repeat.
-    pub(super) is_safe: bool,
 }
 
 impl Report {
@@ -198,13 +196,6 @@ impl Report {
         self.is_awaited() || !matches!(self.purpose, Purpose::Offer | Purpose::DryRun)
     }
 
-    /// Whether the report carries the running totals. It does not if the program has put counts of its own into it, because
-    /// the server disregards those beside totals.
-    pub(super) fn has_totals(&self) -> bool {
-        let offered = self.spec.rotation.map(|it| it.traffic).unwrap_or_default();
-        !self.is_dry_run() && self.spec.traffic.is_none() && offered == RequestCounts::default()
-    }
-
     /// Returns when a batch has to leave for this report.
     pub(super) fn due(&self, gaps: Gaps) -> Duration {
         match self.purpose {
@@ -218,34 +209,26 @@ impl Report {
     pub(super) fn seal(&mut self) -> LeaseReportSpec {
         if !self.is_dry_run() {
             let earlier = self.spec.sender.as_ref();
-            self.spec.sender = Some(self.tally.sender(earlier, self.has_totals()));
+            self.spec.sender = Some(self.tally.sender(earlier));
         }
         self.spec.clone()
     }
 
     /// Records that the server has accepted this report.
-    pub(super) fn acknowledge(&self, status: &LeaseReportStatus) {
+    pub(super) fn acknowledge(&self) {
         if let Some(sender) = &self.spec.sender {
-            self.tally.acknowledge(sender, status.sequence.is_some());
+            self.tally.acknowledge(sender);
         }
     }
 
     /// Whether an answer shows that the lease does not have the proxy of this report any more.
     fn has_left(&self, status: &LeaseReportStatus) -> bool {
-        let is_bound = status.phase == Some(LeasePhase::Bound);
-        // A server that returns the sequence number also names the lease's binding. An older one has only the phase.
-        if status.sequence.is_some() {
-            let is_other = |binding| binding != &self.tally.binding;
-            return !is_bound || status.binding.as_ref().is_some_and(is_other);
+        // A dry run has no sender, and totals that were not sent have an empty answer.
+        if status.sequence.is_none() {
+            return false;
         }
-        match self.purpose {
-            Purpose::DryRun => false,
-            Purpose::Offer => outcome(status) != Some(RotationOutcome::Kept),
-            Purpose::Pace | Purpose::Leave => !is_bound,
-            Purpose::Awaited | Purpose::Background | Purpose::Totals => {
-                !is_bound && status.phase.is_some()
-            },
-        }
+        let is_other = |binding| binding != &self.tally.binding;
+        status.phase != Some(LeasePhase::Bound) || status.binding.as_ref().is_some_and(is_other)
     }
 
     /// Acts on the answer. Returns the report that has to follow, if any.
@@ -265,7 +248,7 @@ impl Report {
             Some(pending) => pending.status = status.clone(),
             None => {},
         }
-        if !self.is_dry_run() && self.has_left(&status) {
+        if self.has_left(&status) {
             if !self.caller_publishes(&status) {
                 keeper.give_up(&self.tally.binding);
             }
@@ -361,16 +344,14 @@ impl Report {
 
     /// Whether the report is sent again after this error.
     fn should_repeat(&self, error: &Error, retry: RepeatFacts) -> bool {
-        // Most reports are repeated only after an outage, and only if the server would not count them twice.
-        let may_repeat = retry.is_safe && error.is_outage();
         match self.purpose {
             // Lost totals are part of the next ones, and a dry run changes nothing.
             Purpose::Totals | Purpose::DryRun => false,
-            // An offer is always safe to repeat: it names its binding, so even an old server exchanges the exit only once.
+            // The lease has to learn whether its offer was carried out.
             Purpose::Offer => {
                 self.is_repeat() || (error.is_retryable() && error.code() != Some(429))
             },
-            _ if !may_repeat => false,
+            _ if !error.is_outage() => false,
             Purpose::Pace => {
                 let is_paused = self.pacer.as_ref().is_some_and(|it| it.is_paused());
                 self.has_refusal() && (is_paused || !self.is_repeat())

@@ -1,18 +1,13 @@
-//! Sends the reports and renewals of a lease as single requests, if the server is older than 0.5.0 or the role allows no
-//! batch.
+//! Sends the reports and renewals of a lease as single requests, if the role allows no batch.
 //!
-//! A *parcel* is what one lease has to send. Each report has a *sender*, with a sequence number and the *totals*, which are
-//! the running counts of the requests through one proxy. An old server reads no sender. For it, the counts travel as
-//! *increments* since the last delivery, in renewals and in the reports after which the lease may lose its proxy.
+//! A *parcel* is what one lease has to send. Each report carries the *totals*, which are the running counts of the requests
+//! through one proxy. If a role or a policy denies reports, renewals carry the *increments* since the last delivery.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use crawl_api::lease::LeaseRenewalStatus;
-use crawl_api::lease_report::{
-    LeaseReport, LeaseReportSpec, LeaseReportStatus, ReportResult, RequestCounts,
-};
-use crawl_api::rotation::RotationOutcome;
-use parking_lot::Mutex;
+use crawl_api::lease_report::{LeaseReport, LeaseReportStatus};
 
 use super::parcel::{Parcel, ParcelAnswers};
 use super::report::{Purpose, Report};
@@ -22,57 +17,21 @@ use crate::client::report_body;
 use crate::keeper::Keeper;
 use crate::tally::{Tally, sum};
 
-/// Sends single requests, and remembers what the server supports.
+/// Sends single requests.
 #[derive(Default)]
 pub(super) struct Singles {
-    server: Mutex<ServerKind>,
-}
-
-/// What is known about the server that gets the reports.
-#[derive(Clone, Copy, Default, PartialEq, Eq)]
-enum ServerKind {
-    #[default]
-    Unknown,
-    /// It reads the sender of a report.
-    ReadsSender,
-    /// It is old, or the reports with totals are denied.
-    NeedsIncrements,
+    /// Whether a report of totals was denied, and no report or batch has been accepted since.
+    totals_denied: AtomicBool,
 }
 
 impl Singles {
-    /// Learns from a batch that has succeeded. A server that accepts batches also reads the sender.
-    pub(super) fn record_accepted_batch(&self) {
-        *self.server.lock() = ServerKind::ReadsSender;
+    /// Lets the totals travel in reports again, after the server has accepted a report or a batch.
+    pub(super) fn forget_denial(&self) {
+        self.totals_denied.store(false, Ordering::Relaxed);
     }
 
-    /// Learns from a batch that was refused with this status code, unless the server is known to read the sender.
-    pub(super) fn record_refused_batch(&self, code: u16) {
-        let mut server = self.server.lock();
-        if *server == ServerKind::ReadsSender {
-            return;
-        }
-        // A role that forbids batches says nothing about the server's version. Any other refusal comes from an old server.
-        *server = if code == 403 {
-            ServerKind::Unknown
-        } else {
-            ServerKind::NeedsIncrements
-        };
-    }
-
-    /// Whether a repeated report counts only once, which needs a server that reads the sender.
-    pub(super) fn are_repeats_safe(&self) -> bool {
-        *self.server.lock() != ServerKind::NeedsIncrements
-    }
-
-    /// Whether the server takes totals. While that is unknown, we try it if the server has named the proxy's pool. A
-    /// server before 0.4.0 names none, and would count a report with only totals as a page.
-    fn takes_totals(&self, tally: &Tally) -> bool {
-        let server = *self.server.lock();
-        match server {
-            ServerKind::Unknown => tally.has_pool,
-            ServerKind::ReadsSender => true,
-            ServerKind::NeedsIncrements => false,
-        }
+    fn are_totals_denied(&self) -> bool {
+        self.totals_denied.load(Ordering::Relaxed)
     }
 
     /// Sends the reports of a parcel one after the other, and then its renewal.
@@ -89,19 +48,19 @@ impl Singles {
             answers.reports.push(answer);
         }
         if is_renewed {
-            // This comes after the reports, whose answers may have shown what the server takes.
-            let mut tallies = keeper.tallies.lock().clone();
-            tallies.retain(|it| !self.takes_totals(it));
+            // This comes after the reports, whose answers may have shown that totals are denied.
+            let tallies = if self.are_totals_denied() {
+                keeper.tallies.lock().clone()
+            } else {
+                Vec::new()
+            };
             answers.renewal = Some(renew(keeper, &tallies).await);
         }
         answers
     }
 
-    /// Delivers the totals in a report if the server takes them from there, and otherwise in a renewal. `is_renewed` says
-    /// that the parcel has a renewal anyway.
-    ///
-    /// A report is tried first if the server may read it. If it is denied, or was not tried, the counts travel as
-    /// increments: in the renewal of the parcel, or for an ended lease in an extra one.
+    /// Delivers the totals in a report. If that is denied, the counts travel as increments: in the renewal of the parcel,
+    /// or for an ended lease in an extra one. `is_renewed` says that the parcel has a renewal.
     async fn send_totals(
         &self,
         keeper: &Keeper,
@@ -116,30 +75,30 @@ impl Singles {
             return Ok(status);
         }
         // An ended lease has no renewal left to carry its increments, so a report is tried first.
-        let has_last_increments = !is_renewed && tally.has_pool && tally.increments().is_some();
-        if has_last_increments || (self.takes_totals(&tally) && tally.has_news()) {
+        let has_last_increments = !is_renewed && tally.increments().is_some();
+        if has_last_increments || (!self.are_totals_denied() && tally.has_news()) {
             match self.send_report(keeper, report).await {
                 Err(error) if error.is_denied() => {
                     // A request whose answer was lost in the outage may have counted these totals already.
-                    if self.are_repeats_safe() && keeper.client.may_be_starting(&error) {
+                    if !self.are_totals_denied() && keeper.client.may_be_starting(&error) {
                         return Err(Error::NO_ANSWER);
                     }
-                    *self.server.lock() = ServerKind::NeedsIncrements;
+                    self.totals_denied.store(true, Ordering::Relaxed);
                 },
                 answer => return answer,
             }
         }
-        // No report has delivered the totals, so a renewal carries them. Sealing and acknowledging the unsent report
-        // records that no last totals are owed any more.
-        report.seal();
+        // The lease may end during the renewal, and then still has its last counts to deliver.
+        let are_last = tally.owes_last();
         if !is_renewed && tally.increments().is_some() {
-            renew(keeper, &[tally]).await?;
+            renew(keeper, std::slice::from_ref(&tally)).await?;
         }
-        report.acknowledge(&status);
+        if are_last {
+            tally.waive_last();
+        }
         Ok(status)
     }
 
-    /// Sends one report. If the server may read no totals, it also carries the increments.
     async fn send_report(
         &self,
         keeper: &Keeper,
@@ -148,63 +107,16 @@ impl Singles {
         if !report.is_wanted() {
             return Err(Error::NO_ANSWER);
         }
-        let mut spec = report.seal();
-        let increments = add_increments(&mut spec, report);
         let client = &keeper.client;
-        let is_offer = spec.rotation.is_some();
-        let request = client.post(
-            &keeper.name,
-            "report",
-            report_body(spec),
-            report.is_dry_run(),
-        );
+        let body = report_body(report.seal());
+        let request = client.post(&keeper.name, "report", body, report.is_dry_run());
         let answer: LeaseReport = client.within(TIMEOUT, request).await?;
-        let status = answer.status.unwrap_or_default();
-        let has_read_sender = status.sequence.is_some();
         if !report.is_dry_run() {
-            *self.server.lock() = if has_read_sender {
-                ServerKind::ReadsSender
-            } else {
-                ServerKind::NeedsIncrements
-            };
+            self.forget_denial();
         }
-        // The server takes the counts in an offer only if that offer ends the binding. If a repeated offer finds the binding
-        // ended, its first attempt has ended it, and was counted.
-        let have_counted = match &status.rotation {
-            Some(rotation) => rotation.outcome != RotationOutcome::Kept,
-            None => !is_offer || report.is_repeat(),
-        };
-        // A server that has read the sender has used the totals, and disregarded the increments.
-        if let Some(counts) = increments
-            && have_counted
-            && !has_read_sender
-        {
-            report.tally.subtract(counts);
-        }
-        report.acknowledge(&status);
-        Ok(status)
+        report.acknowledge();
+        Ok(answer.status.unwrap_or_default())
     }
-}
-
-/// Writes the increments into the `spec` of a report that has to carry them, and returns them.
-fn add_increments(spec: &mut LeaseReportSpec, report: &Report) -> Option<RequestCounts> {
-    let has_totals = spec.sender.as_ref().is_some_and(|it| it.totals.is_some());
-    if !has_totals {
-        return None;
-    }
-    let increments = report.tally.increments()?;
-    if let Some(offer) = &mut spec.rotation {
-        offer.traffic = increments;
-        return Some(increments);
-    }
-    let may_lose_proxy = spec.then.is_some() || spec.result != ReportResult::Ok;
-    let needs_counts = may_lose_proxy || report.purpose == Purpose::Totals;
-    // Only servers since 0.4.0, which name the pool, read the counts in a report.
-    if report.tally.has_pool && needs_counts {
-        spec.traffic = Some(increments);
-        return Some(increments);
-    }
-    None
 }
 
 /// Sends a renewal with the increments of these tallies.
@@ -212,7 +124,7 @@ async fn renew(keeper: &Keeper, tallies: &[Arc<Tally>]) -> Result<LeaseRenewalSt
     let parts: Vec<_> = tallies.iter().map(|it| it.increments()).collect();
     let client = &keeper.client;
     let counts = sum(parts.iter().flatten().copied());
-    let request = client.renew_with_counts(&keeper.name, counts);
+    let request = client.renew(&keeper.name, counts);
     let status = client.within(TIMEOUT_AFTER_FAILURE, request).await?;
     for (tally, part) in tallies.iter().zip(parts) {
         tally.subtract(part.unwrap_or_default());

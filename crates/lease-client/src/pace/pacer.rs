@@ -366,11 +366,12 @@ mod tests {
     use super::*;
 
     fn share_of_ceiling(rate: f64) -> Pace {
-        let mut pace = Pace::default();
-        pace.requests_per_second = Some(Rate(rate));
-        pace.under_ceiling = true;
-        pace.report_after_milliseconds = 60_000;
-        pace
+        Pace {
+            requests_per_second: Some(Rate(rate)),
+            under_ceiling: true,
+            report_after_milliseconds: 60_000,
+            ..Pace::default()
+        }
     }
 
     /// Returns a simulated clock, and one pacer for each domain. They all belong to the same client.
@@ -416,8 +417,10 @@ mod tests {
     #[test]
     fn a_new_exit_waits_for_the_rest_of_its_last_holders_interval() {
         let (clock, [pacer]) = pacers(["a.example"]);
-        let mut pace = Pace::default();
-        pace.wait_milliseconds = Some(700);
+        let pace = Pace {
+            wait_milliseconds: Some(700),
+            ..Pace::default()
+        };
         pacer.adopt(Some(pace));
         pacer.adopt(Some(Pace::default()));
         clock.advance(Duration::from_millis(699));

@@ -30,17 +30,9 @@ pub struct Turn {
     earlier_pauses: u32,
 }
 
-impl Turn {
-    /// Whether the site had refused a request through this exit before.
-    pub fn follows_pause(self) -> bool {
-        self.earlier_pauses > 0
-    }
-}
-
 /// When the next requests can start through an exit, for a program that chooses between exits. The times are those of
 /// [`Clock::elapsed`](runtime_kit::Clock::elapsed).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Outlook {
     /// No request starts before this time, because of a pause or a rate of 0.
     pub stopped_until: Duration,

@@ -1,4 +1,4 @@
-//! Tests what held leases send, also if the API is slow, loses answers, is old or allows little. Time is simulated.
+//! Tests what held leases send, also if the API is slow, loses answers or allows little. Time is simulated.
 //!
 //! A *batch* is one request with the reports and renewals of all leases. *Totals* are a lease's running counts of its
 //! traffic, and the server logs the final ones as `last`. An *offer* asks the server to exchange the exit. A *token* is the
@@ -10,15 +10,13 @@ use std::time::Duration;
 
 use crawl_api::lease::ProxyLeaseSpec;
 use crawl_api::lease_report::LeaseReportSpec;
-use crawl_api::rotation::RotationOutcome;
+use crawl_api::rotation::{RotationOutcome, RotationRequest};
 use futures::future::join_all;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use self::server::Server;
-use crate::{
-    HeldLease, LeaseClient, LeaseState, RateRefusal, ReportResult, RequestCounts, Traffic,
-};
+use crate::{HeldLease, LeaseClient, LeaseState, RateRefusal, ReportResult, RequestCounts};
 
 /// Holds a lease that keeps pace, because it has a target, and can offer its exit, because it has a crawl. Its first
 /// renewal comes after about two minutes.
@@ -28,10 +26,10 @@ async fn hold(client: &LeaseClient) -> HeldLease {
     client.hold(spec).await.unwrap()
 }
 
-fn bytes(bytes: i64) -> Traffic {
-    Traffic {
+fn bytes(bytes: i64) -> RequestCounts {
+    RequestCounts {
         bytes,
-        ..Traffic::default()
+        ..RequestCounts::default()
     }
 }
 
@@ -83,8 +81,15 @@ async fn paced_leases_report_together_and_offer_together() {
         while pacer.outlook().is_none() {
             pacer.changes().changed().await.unwrap();
         }
-        lease.preview_offer(&grant, false).await.unwrap();
-        lease.offer_exit(&grant, false).await.unwrap().outcome
+        lease
+            .preview_offer(&grant, RotationRequest::default())
+            .await
+            .unwrap();
+        lease
+            .offer_exit(&grant, RotationRequest::default())
+            .await
+            .unwrap()
+            .outcome
     };
     let outcomes = join_all(leases.iter().map(offer)).await;
     assert_eq!(outcomes, [RotationOutcome::Exchanged; 100]);
@@ -92,19 +97,18 @@ async fn paced_leases_report_together_and_offer_together() {
 }
 
 /// A lease counts bytes before and after an exchange. However often the offer is repeated, there is one exchange, and each
-/// byte counts once. An old server does not tell a repeated offer its outcome, so that is checked only for a new one.
+/// byte counts once.
 #[tokio::test(start_paused = true)]
 async fn bytes_count_once_and_for_their_exit_although_answers_are_slow_or_lost() {
-    // The cases are a new server, a role with resourceNames, and a server of 0.4.0.
-    for (is_old, forbidden) in [(false, "none"), (false, "batch"), (true, "none")] {
+    // A role with resourceNames allows no batch.
+    for forbidden in ["none", "batch"] {
         // Each answer takes `seconds`, and the first `lost_answers` never arrive.
         for (seconds, lost_answers) in [(6, 0), (0, 2), (6, 1)] {
             let server = Server::default();
             let client = server.client();
-            let case = (is_old, forbidden, seconds);
+            let case = (forbidden, seconds);
             {
                 let mut state = server.state();
-                state.is_old = is_old;
                 state.forbidden = vec![forbidden];
                 state.delay = Duration::from_secs(seconds);
                 state.lost_answers = lost_answers;
@@ -112,17 +116,17 @@ async fn bytes_count_once_and_for_their_exit_although_answers_are_slow_or_lost()
             let lease = hold(&client).await;
             let first = lease.proxy().await.unwrap();
             lease.count(bytes(100));
-            let offered = lease.offer_exit(&first, false).await.unwrap();
-            assert!(
-                is_old || offered.outcome == RotationOutcome::Exchanged,
-                "{case:?}"
-            );
+            let offered = lease
+                .offer_exit(&first, RotationRequest::default())
+                .await
+                .unwrap();
+            assert_eq!(offered.outcome, RotationOutcome::Exchanged, "{case:?}");
             let second = lease.proxy().await.unwrap();
             assert_eq!(second.binding.token, 2, "{case:?}");
             assert_eq!(server.state().tokens, 2, "{case:?}");
-            lease.count_through(&first, RequestCounts::new(bytes(20), 0));
+            lease.count_through(&first, bytes(20));
             lease.count(bytes(3));
-            let loses_last_answer = !is_old && seconds == 0;
+            let loses_last_answer = seconds == 0;
             server.state().lost_answers = usize::from(loses_last_answer);
             lease.release().await;
             // The first exit has 100 bytes and the 20 that were counted after the exchange.
@@ -134,9 +138,9 @@ async fn bytes_count_once_and_for_their_exit_although_answers_are_slow_or_lost()
 /// The last byte is counted while the answer to the renewal is still on its way. The release has to send it afterwards.
 #[tokio::test(start_paused = true)]
 async fn a_release_during_a_slow_renewal_loses_no_bytes() {
-    for is_old in [false, true] {
+    for forbidden in [vec![], vec!["batch", "report"]] {
         let server = Server::default();
-        server.state().is_old = is_old;
+        server.state().forbidden = forbidden;
         server.state().delay = Duration::from_secs(6);
         let lease = hold(&server.client()).await;
         lease.count(bytes(100));
@@ -187,7 +191,10 @@ async fn a_lease_follows_an_exchange_that_the_server_has_forgotten() {
     let first = lease.proxy().await.unwrap();
     server.state().forgets_offers = true;
     server.state().lost_answers = 1;
-    let offered = lease.offer_exit(&first, false).await.unwrap();
+    let offered = lease
+        .offer_exit(&first, RotationRequest::default())
+        .await
+        .unwrap();
     assert_eq!(offered.outcome, RotationOutcome::Exchanged);
     assert_eq!(lease.proxy().await.unwrap().binding.token, 2);
     assert_eq!(server.state().count("credentials"), 1);
@@ -202,10 +209,17 @@ async fn an_offer_is_not_repeated_once_its_lease_uses_the_old_exit_again() {
     let first = lease.proxy().await.unwrap();
     server.state().busy_until = Some(Instant::now() + Duration::from_secs(1));
     assert_eq!(
-        lease.offer_exit(&first, false).await.unwrap_err().code(),
+        lease
+            .offer_exit(&first, RotationRequest::default())
+            .await
+            .unwrap_err()
+            .code(),
         Some(429)
     );
-    let waiting = lease.offer_exit(&first, false).await.unwrap();
+    let waiting = lease
+        .offer_exit(&first, RotationRequest::default())
+        .await
+        .unwrap();
     assert_eq!(waiting.outcome, RotationOutcome::Kept);
     server.wait_until(|it| it.renewals > 0).await;
     assert_eq!(server.state().tokens, 1);
@@ -232,18 +246,17 @@ async fn no_request_is_repeated_before_its_retry_after() {
     assert_eq!(state.count("create"), 4);
 }
 
-/// The old server refuses the first batch, and gets 100 bytes in a renewal. When the client tries a batch again, its totals
-/// leave those bytes out.
+/// While reports are forbidden, a renewal carries 100 bytes. When the client tries a batch again, its totals leave those
+/// bytes out.
 #[tokio::test(start_paused = true)]
-async fn an_upgraded_server_does_not_count_again_what_the_old_one_has_counted() {
+async fn totals_do_not_count_again_what_a_renewal_has_carried() {
     let server = Server::default();
-    server.state().is_old = true;
+    server.state().forbidden = vec!["batch", "report"];
     let lease = hold(&server.client()).await;
     lease.count(bytes(100));
     server.wait_until(|it| it.renewals == 1).await;
     assert_eq!(counted(&server), [100]);
-    assert_eq!(server.state().count("report"), 0);
-    server.state().is_old = false;
+    server.state().forbidden.clear();
     server.wait_until(|it| it.count("batch") == 2).await;
     lease.count(bytes(1));
     lease.release().await;
@@ -256,12 +269,17 @@ async fn a_role_without_reports_gets_its_counts_through_in_renewals() {
     let server = Server::default();
     server.state().forbidden = vec!["batch", "report"];
     let lease = hold(&server.client()).await;
-    lease.count(bytes(100));
+    let counts = json!({"ok": 5, "errors": 1, "bytes": 100, "refusals": 2, "tunnels": 3});
+    lease.count(serde_json::from_value(counts.clone()).unwrap());
     server.wait_until(|it| it.renewals == 1).await;
-    assert_eq!(counted(&server), [100]);
+    assert_eq!(server.state().last_renewal["spec"], counts);
+    // The client remembers the denial, and tries no further report before the next renewal.
+    lease.count(bytes(1));
+    server.wait_until(|it| it.renewals == 2).await;
+    assert_eq!(server.state().count("report"), 1);
     lease.count(bytes(1));
     lease.release().await;
-    assert_eq!(counted(&server), [101]);
+    assert_eq!(counted(&server), [102]);
 }
 
 /// The release gives up waiting while the server is busy. The totals and the delete are then repeated in the background, in
@@ -437,7 +455,7 @@ async fn the_refusals_of_a_starting_api_make_nothing_count_twice() {
 #[tokio::test(start_paused = true)]
 async fn only_some_single_requests_are_on_their_way_at_a_time() {
     let server = Server::default();
-    server.state().is_old = true;
+    server.state().forbidden = vec!["batch"];
     server.state().delay = Duration::from_secs(1);
     let client = server.client();
     let leases = join_all((0..100).map(|_| hold(&client))).await;
@@ -460,7 +478,7 @@ async fn the_exchanges_of_a_full_batch_hold_although_the_next_one_is_refused() {
     let leases = join_all((0..300).map(|_| hold(&client))).await;
     let offer = async |lease: &HeldLease| {
         let grant = lease.proxy().await.unwrap();
-        lease.offer_exit(&grant, false).await
+        lease.offer_exit(&grant, RotationRequest::default()).await
     };
     let offers = leases
         .iter()
@@ -509,7 +527,10 @@ async fn after_a_failed_offer_a_lease_waits_until_its_share_is_confirmed() {
     server.wait_until(|_| interval().is_some()).await;
     let share = interval();
     server.state().busy_until = Some(Instant::now() + Duration::from_secs(1));
-    lease.offer_exit(&grant, false).await.unwrap_err();
+    lease
+        .offer_exit(&grant, RotationRequest::default())
+        .await
+        .unwrap_err();
     assert!(interval() > share);
     server.wait_until(|_| interval() == share).await;
 }

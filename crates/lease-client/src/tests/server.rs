@@ -57,8 +57,6 @@ impl Clock for TokioClock {
 
 #[derive(Default)]
 pub(super) struct State {
-    /// Like 0.4.0, it knows no batch and drops `sender`.
-    pub(super) is_old: bool,
     /// As after a restart, the answer to a repeated offer does not have the new exit.
     pub(super) forgets_offers: bool,
     /// The kinds of requests that get a 403.
@@ -83,6 +81,8 @@ pub(super) struct State {
     pub(super) bytes: BTreeMap<i64, i64>,
     pub(super) refusals: usize,
     pub(super) renewals: usize,
+    /// The body of the latest renewal.
+    pub(super) last_renewal: Value,
     /// The number of tokens that have been given out.
     pub(super) tokens: i64,
     leases: BTreeMap<String, Value>,
@@ -168,6 +168,7 @@ impl State {
         }
         let binding = self.binding(name);
         self.renewals += 1;
+        self.last_renewal = body.clone();
         self.add_bytes(&binding, number(&body["spec"]["bytes"]));
         let status = json!({"expiresAt": "2030-01-01T00:00:00Z", "remainingSeconds": 300, "binding": binding});
         (201, json!({ "status": status }))
@@ -197,11 +198,7 @@ impl State {
         }
         let binding = &spec["binding"];
         let sender = &spec["sender"];
-        let sender_id = if self.is_old {
-            None
-        } else {
-            sender["id"].as_str()
-        };
+        let sender_id = sender["id"].as_str();
         let Addition { is_new, bytes } = match sender_id {
             Some(id) => {
                 status["sequence"] = sender["sequence"].clone();
@@ -209,7 +206,7 @@ impl State {
             },
             None => Addition {
                 is_new: !dry_run,
-                bytes: number(&spec["traffic"]["bytes"]),
+                bytes: 0,
             },
         };
         self.add_bytes(binding, bytes);
@@ -225,10 +222,6 @@ impl State {
             if spec["rotation"].is_object() && (is_present || remembers_offer) {
                 if is_present && is_new {
                     self.bind(name);
-                    // The totals of a sender already include the traffic of the offer.
-                    if sender_id.is_none() {
-                        self.add_bytes(binding, number(&spec["rotation"]["traffic"]["bytes"]));
-                    }
                 }
                 let lease = &self.leases[name]["status"];
                 status["rotation"] = json!({"outcome": "Exchanged", "lease": lease});
@@ -244,7 +237,7 @@ impl State {
 
     fn batch(&mut self, body: &Value) -> ApiAnswer {
         let items = body["items"].as_array().unwrap();
-        if self.is_old || items.len() > MAX_BATCH_ITEMS {
+        if items.len() > MAX_BATCH_ITEMS {
             return refuse(400, "");
         }
         let answer = |item: &Value| {

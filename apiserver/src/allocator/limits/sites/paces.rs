@@ -84,11 +84,13 @@ impl Site {
         let rate = strictest.map(|(rate, _)| rate);
         let until_first_turn = self.first_turn(holder, self.ceiling_of_exit(holder)) - now;
 
-        let mut pace = Pace::default();
-        pace.serial = serial;
-        pace.requests_per_second = rate.map(rounded_down);
-        pace.limited_by = strictest.map(|(_, limit)| limit);
-        pace.under_ceiling = scopes().any(|(_, scope)| scope.limits.ceiling.is_some());
+        let mut pace = Pace {
+            serial,
+            requests_per_second: rate.map(rounded_down),
+            limited_by: strictest.map(|(_, limit)| limit),
+            under_ceiling: scopes().any(|(_, scope)| scope.limits.ceiling.is_some()),
+            ..Pace::default()
+        };
         let wait = own_host
             .wait_milliseconds
             .unwrap_or(0)

@@ -43,11 +43,13 @@ impl Site {
             return observed;
         };
         // A report that does not tell hosts apart counts for the host of the lease.
-        let mut whole = HostReport::default();
-        whole.name = (*scope.host_of_lease(&lease.host, lease.is_whole_domain)).into();
-        whole.successes = report.successes;
-        whole.milliseconds = report.milliseconds;
-        whole.held_back = report.held_back;
+        let whole = HostReport {
+            name: (*scope.host_of_lease(&lease.host, lease.is_whole_domain)).into(),
+            successes: report.successes,
+            milliseconds: report.milliseconds,
+            held_back: report.held_back,
+            ..HostReport::default()
+        };
         let reports: Vec<&HostReport> = if report.hosts.is_empty() {
             vec![&whole]
         } else {

@@ -51,9 +51,11 @@ enum Seen {
     reason = "a report takes an optional refusal"
 )]
 fn observed(seen: Seen) -> Option<Refusal> {
-    let mut evidence = Evidence::default();
-    evidence.unexplained = seen != Seen::RateLimit;
-    evidence.other_exit_worked = seen == Seen::Witnessed;
+    let evidence = Evidence {
+        unexplained: seen != Seen::RateLimit,
+        other_exit_worked: seen == Seen::Witnessed,
+        ..Evidence::default()
+    };
     Some(Refusal {
         evidence: Some(evidence),
         ..Refusal::default()
@@ -140,18 +142,19 @@ impl Crawl {
         refusal: Option<Refusal>,
     ) -> Verdict {
         let (pace, reported_at) = &self.leases[name];
-        let mut report = PaceReport::default();
-        report.serial = pace.as_ref().map(|pace| pace.serial);
-        report.successes = successes;
-        report.held_back = true;
-        report.milliseconds = (1000 * self.now.saturating_sub(*reported_at).as_secs()).max(1);
-        report.hosts.extend(host.map(|name| {
-            let mut host = HostReport::default();
-            host.name = name.to_owned();
-            host.refused = refusal.is_some();
-            host.successes = successes;
-            host.milliseconds = report.milliseconds;
-            host
+        let mut report = PaceReport {
+            serial: pace.as_ref().map(|pace| pace.serial),
+            successes,
+            held_back: true,
+            milliseconds: (1000 * self.now.saturating_sub(*reported_at).as_secs()).max(1),
+            ..PaceReport::default()
+        };
+        report.hosts.extend(host.map(|name| HostReport {
+            name: name.to_owned(),
+            refused: refusal.is_some(),
+            successes,
+            milliseconds: report.milliseconds,
+            ..HostReport::default()
         }));
         let outcome = self
             .sites

@@ -72,12 +72,14 @@ impl Crawl {
     fn report(&mut self, busy: usize) {
         let mut sum: f64 = self.paces.iter().map(rate).sum();
         for holder in (0..self.paces.len()).cycle().take(3 * self.paces.len()) {
-            let mut report = PaceReport::default();
-            report.serial = Some(self.paces[holder].serial);
-            report.requests_per_second = self.paces[holder].requests_per_second;
-            report.milliseconds = 20_000;
-            report.held_back = holder < busy;
-            report.successes = if holder < busy { 20_000 } else { 0 };
+            let report = PaceReport {
+                serial: Some(self.paces[holder].serial),
+                requests_per_second: self.paces[holder].requests_per_second,
+                milliseconds: 20_000,
+                held_back: holder < busy,
+                successes: if holder < busy { 20_000 } else { 0 },
+                ..PaceReport::default()
+            };
             self.site
                 .observe(&holder.to_string().into(), &report, None, NOW, PATIENCE);
             let pace = self.tell(holder);

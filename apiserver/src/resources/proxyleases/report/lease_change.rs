@@ -26,7 +26,6 @@ use crate::resources::proxyleases::LeaseStrategy;
 use crate::resources::proxyleases::consequences::{
     self, Consequences, Departure, ExitFate, LeaseKind, ProxyKind, SessionFate,
 };
-use crate::resources::proxyleases::counts::count_on_commit;
 use crate::resources::proxyleases::recent_reports::Stage;
 use crate::resources::proxyleases::suspension::Suspension;
 
@@ -71,22 +70,21 @@ impl Report {
         &self,
         ctx: &RequestCtx,
         lease: &mut ProxyLease,
-        mut offer: RotationRequest,
+        offer: RotationRequest,
         mut accepted: AcceptedReport,
         result: &mut LeaseReportStatus,
     ) -> Result<TxnExtras, ApiError> {
         let Self(strategy) = self;
         // The line for the log is prepared first, because an exchange overwrites the proxy in `lease`.
         let ended = EndedBinding::of(lease, ROTATED, Some(&ctx.user.name), ctx.now);
-        let binding = accepted.binding.as_ref();
-        let counting = count_on_commit(strategy, binding, Some(offer.traffic));
         // Running totals are counted already. The allocator still needs their growth to decide on the offer.
-        if let Some(binding) = binding
-            && accepted.report.has_totals()
-        {
-            offer.traffic = strategy.usage.since_renewal(binding).unwrap_or_default();
-        }
-        let (rotation, exchange) = strategy.rotate(ctx, lease, offer).await?;
+        let recent = match &accepted.binding {
+            Some(binding) if accepted.report.has_totals() => strategy.usage.since_renewal(binding),
+            Some(_) | None => None,
+        };
+        let (rotation, exchange) = strategy
+            .rotate(ctx, lease, offer, recent.unwrap_or_default())
+            .await?;
         let outcome = rotation.outcome;
         result.rotation = Some(rotation);
 
@@ -98,16 +96,13 @@ impl Report {
                 TxnExtras::with_hook(accepted),
                 joined(exchange, last_counts),
             );
-            let logged = strategy.past_bindings.log().log_on_commit(ended, writes);
-            return Ok(joined(counting, logged));
+            return Ok(strategy.past_bindings.log().log_on_commit(ended, writes));
         }
         if outcome == RotationOutcome::GaveWay {
-            let release = strategy
+            return strategy
                 .give_up_proxy(ctx, lease, Departure::GaveWay, accepted)
-                .await?;
-            return Ok(joined(counting, release));
+                .await;
         }
-        // The lease keeps its exit. `counting` is dropped, so the counts in the offer are not added.
         Ok(TxnExtras::with_hook(accepted))
     }
 }

@@ -35,7 +35,7 @@ async fn a_steady_crawl_has_a_steady_speed_however_seldom_it_is_counted() {
             for (name, delay) in [("a", 0), ("b", interval / 2)] {
                 if second % interval == delay {
                     let seconds = interval.min(second);
-                    let counts = json!({"spec": {"ok": 4 * seconds}, "refusals": seconds});
+                    let counts = json!({"spec": {"ok": 4 * seconds, "refusals": seconds}});
                     assert_eq!(server.renew_with(&CRAWLER, name, &counts).await.0, 201);
                 }
             }

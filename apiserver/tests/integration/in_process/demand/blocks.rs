@@ -114,7 +114,8 @@ async fn a_host_that_blocks_every_exit_causes_no_cooldown_and_no_demand() {
 async fn the_last_counts_of_a_crawl_do_not_hide_that_every_exit_is_blocked() {
     let server = crawled_pool().await;
     server.report_status("a", &every_exit_is_blocked()).await;
-    let counts = json!({"result": "OK", "inTraffic": true, "traffic": {"ok": 60, "refusals": 9}});
+    let counts =
+        json!({"result": "OK", "inTraffic": true, "sender": {"totals": {"ok": 60, "refusals": 9}}});
     // Successes that are reported right after the failure do not end it. A minute later they do.
     for shown in [json!("aws-waf"), Value::Null] {
         server.report_status("b", &counts).await;

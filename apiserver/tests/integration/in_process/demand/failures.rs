@@ -127,6 +127,7 @@ async fn tunnels_count_for_scaling_but_do_not_show_that_the_host_has_worked() {
     let server = crawled_pool().await;
     // A forwarder cannot see the responses inside a tunnel, so it does not know whether they were
     // pages.
+    // Clients of 0.8.0 send the tunnels beside `spec`.
     let tunnels = json!({"spec": {"ok": 2}, "tunnels": 2});
     assert_eq!(server.renew_with(&CRAWLER, "a", &tunnels).await.0, 201);
     assert_eq!(leases_for_scaling(&server).await, 3);

@@ -50,6 +50,7 @@ impl Server {
             .await
             .unwrap()
             .unwrap()
+            .0
     }
 
     async fn is_refused(&self, parts: &request::Parts) -> bool {
@@ -167,7 +168,7 @@ async fn only_a_user_whom_the_front_proxy_has_named_comes_from_the_front_proxy()
         (request(None, &[name, token]), Origin::Direct),
         (request(None, &[name]), Origin::Direct),
     ] {
-        let found = server.authenticator.authenticate_with_origin(&parts).await;
+        let found = server.authenticator.authenticate(&parts).await;
         let (user, origin) = found.unwrap().unwrap();
         assert_eq!(origin, expected, "{user:?}");
     }
@@ -252,9 +253,9 @@ async fn before_the_authorities_are_known_tokens_and_probes_work() {
     let (_, authenticator) = not_synced();
     let by_token = request(None, &[("Authorization", "Bearer good")]);
     let user = authenticator.authenticate(&by_token).await.unwrap();
-    assert_eq!(user.unwrap().name, "by-token");
+    assert_eq!(user.unwrap().0.name, "by-token");
     let mut probe = request(None, &[]);
     probe.uri = "/livez".parse().unwrap();
     let user = authenticator.authenticate(&probe).await.unwrap();
-    assert_eq!(user.unwrap().name, "system:anonymous");
+    assert_eq!(user.unwrap().0.name, "system:anonymous");
 }

@@ -17,9 +17,10 @@ async fn authenticate(
     config: &Arc<DelegatedConfig>,
     parts: &request::Parts,
 ) -> Result<Option<User>, AuthError> {
-    FrontProxy::new(Arc::clone(config))
+    let found = FrontProxy::new(Arc::clone(config))
         .authenticate(parts)
-        .await
+        .await?;
+    Ok(found.map(|(user, _)| user))
 }
 
 #[tokio::test]

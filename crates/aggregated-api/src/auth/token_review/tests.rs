@@ -42,7 +42,7 @@ async fn the_review_carries_token_and_audience_and_names_the_user() {
             },
         }),
     );
-    let user = reviewer
+    let (user, _) = reviewer
         .authenticate(&request(None, &BEARER))
         .await
         .unwrap()

@@ -23,7 +23,7 @@ async fn the_subject_of_a_client_certificate_is_the_user() {
     );
     let certificate = ca.issue(&params);
     let authenticator = ClientCertificate::new(trusting(Some(&ca), None));
-    let user = authenticator
+    let (user, _) = authenticator
         .authenticate(&request(Some(&certificate), &[]))
         .await
         .unwrap()

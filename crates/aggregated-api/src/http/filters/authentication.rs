@@ -55,7 +55,7 @@ async fn find_user(
         ));
     }
     let path = request.uri.path();
-    match authenticator.authenticate_with_origin(request).await {
+    match authenticator.authenticate(request).await {
         Ok(found) => Ok(found),
         Err(AuthError::Unauthenticated(why)) => {
             tracing::debug!(%why, path, "unauthenticated");

@@ -19,8 +19,6 @@ use super::restore_detection::LOST_REVISION;
 use super::wire::RangeRequest;
 use crate::store::{Error, Revision};
 
-/// The target of this module's log lines. It is that of earlier releases, because filters may name it.
-const LOG_TARGET: &str = "aggregated_api::store::etcd::compaction";
 /// The name of a key that nobody needs. It is only written because each write raises etcd's revision by one.
 const FILLER: &str = "counted";
 /// The largest number of steps by which the revision is raised after a restore. Each step takes a transaction.
@@ -41,7 +39,6 @@ impl Shared {
         let ending = tokio::spawn(async move {
             if let Err(error) = record_lost_revision(&client, &key, highest_seen).await {
                 tracing::error!(
-                    target: LOG_TARGET,
                     error = %runtime_kit::chain(&error),
                     revision = highest_seen,
                     "the revision that etcd had reached could not be recorded in it; restore it \
@@ -79,7 +76,6 @@ impl Shared {
                 )));
             }
             tracing::warn!(
-                target: LOG_TARGET,
                 current = current,
                 highest_seen = highest_seen,
                 "etcd was restored; raising its revision"

@@ -1,7 +1,7 @@
 //! Generates copies of the table in `lease/denial.rs`, which lists the reasons for which a lease is denied. The Python
 //! client gets what ends each reason, and the dashboard's page gets the remedies.
 
-use crawl_api::lease::denial::{EndedBy, QUOTA_EXCEEDED, QUOTA_WORDS_OF_OLD_SERVERS, Reason};
+use crawl_api::lease::denial::{EndedBy, QUOTA_EXCEEDED, Reason};
 use serde_json::json;
 
 const ORIGIN: &str =
@@ -49,8 +49,6 @@ ENDED_BY = {{
 {rows}}}
 
 QUOTA_EXCEEDED = "{QUOTA_EXCEEDED}"
-#: Servers before 0.3.0 send no cause for an exceeded quota, but their message has these words.
-QUOTA_WORDS_OF_OLD_SERVERS = "{QUOTA_WORDS_OF_OLD_SERVERS}"
 "#
     )
 }

@@ -6,23 +6,20 @@ use serde_json::json;
 use super::*;
 
 /// Reads a response with these causes, which asks the client to retry after 60 seconds.
-fn read(code: u16, reason: &str, message: &str, causes: &[&str]) -> Option<LeaseDenial> {
+fn read(code: u16, reason: &str, causes: &[&str]) -> Option<LeaseDenial> {
     let causes: Vec<_> = causes.iter().map(|name| json!({"reason": name})).collect();
     let details = json!({"causes": causes, "retryAfterSeconds": 60});
-    let status = json!({"code": code, "reason": reason, "message": message, "details": details});
+    let status = json!({"code": code, "reason": reason, "details": details});
     LeaseDenial::from_status(&serde_json::from_value(status).unwrap())
 }
 
 #[test]
-fn a_quota_is_recognised_by_its_cause_and_for_old_servers_by_their_words() {
-    let is_quota = |message, causes| {
-        read(403, "Forbidden", message, causes).map(|denial| denial.has(Reason::QuotaExceeded))
-    };
-    assert_eq!(is_quota("any words", &["QuotaExceeded"]), Some(true));
-    let old_message = "proxyleases.leases.crawl.example.com \"a\" is forbidden: exceeded quota: leases, requested: …";
-    assert_eq!(is_quota(old_message, &[]), Some(true));
-    assert_eq!(is_quota(old_message, &["NamespaceTerminating"]), None);
-    assert_eq!(is_quota("the user cannot create proxyleases", &[]), None);
+fn a_quota_is_recognised_by_its_cause() {
+    let is_quota =
+        |causes| read(403, "Forbidden", causes).map(|denial| denial.has(Reason::QuotaExceeded));
+    assert_eq!(is_quota(&["QuotaExceeded"]), Some(true));
+    assert_eq!(is_quota(&["NamespaceTerminating"]), None);
+    assert_eq!(is_quota(&[]), None);
 }
 
 #[test]
@@ -47,14 +44,14 @@ fn waiting_is_useless_only_if_no_candidate_can_become_free_in_time() {
         (&["TargetNotAllowed", "FromTheFuture"], Wait::PerhapsBriefly),
     ];
     for (causes, wait) in cases {
-        let denial = read(409, "NoProxyAvailable", "", causes).unwrap();
+        let denial = read(409, "NoProxyAvailable", causes).unwrap();
         let within = |seconds| denial.may_end_within(Duration::from_secs(seconds));
         assert_eq!(denial.is_permanent(), wait == Wait::Forever, "{causes:?}");
         // 20 seconds are less than the `retryAfterSeconds` of 60, and 90 are more.
         assert_eq!(within(20), wait == Wait::PerhapsBriefly, "{causes:?}");
         assert_eq!(within(90), wait != Wait::Forever, "{causes:?}");
     }
-    assert_eq!(read(409, "AlreadyExists", "", &[]), None);
+    assert_eq!(read(409, "AlreadyExists", &[]), None);
 }
 
 #[test]

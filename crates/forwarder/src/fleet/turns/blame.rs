@@ -149,10 +149,12 @@ impl Attempts {
     pub(super) async fn blame(&self, culprit: &Reported, refusal: &Reported, has_page_come: bool) {
         let response = refusal.report.response;
         let kind = refusal.attempt.kind;
-        let mut evidence = Evidence::default();
-        evidence.unexplained = kind != Kind::RateLimited;
-        // The refusal is over if a request that began after it has worked through the same exit.
-        evidence.has_passed = culprit.exit.turns.lock().worked_from >= Some(culprit.at);
+        let mut evidence = Evidence {
+            unexplained: kind != Kind::RateLimited,
+            // The refusal is over if a request that began after it has worked through the same exit.
+            has_passed: culprit.exit.turns.lock().worked_from >= Some(culprit.at),
+            ..Evidence::default()
+        };
         evidence.other_exit_worked = has_page_come && !evidence.has_passed;
         if let Some(pacer) = culprit.pacer() {
             let rate_refusal = RateRefusal::new(response.status, response.retry_after)

@@ -5,8 +5,6 @@
 //! `Attempts` is the state of one page, and `Reported` is one of its requests with the response. A *turn* is the
 //! permission to send one request through one exit.
 
-use lease_client::Traffic;
-
 use super::{Attempts, Reported};
 use crate::retry::Kind;
 
@@ -44,10 +42,7 @@ impl Attempts {
         let exit = &reported.exit;
         match reported.attempt.kind {
             Kind::Ok => exit.count_page(reported.attempt.status),
-            Kind::ProxyError | Kind::NoTunnel | Kind::NoResponse => exit.count_traffic(Traffic {
-                errors: 1,
-                ..Traffic::default()
-            }),
+            Kind::ProxyError | Kind::NoTunnel | Kind::NoResponse => exit.count_error(),
             Kind::ServerError | Kind::Forbidden | Kind::RateLimited | Kind::Busy => {
                 exit.count_refusal();
             },

@@ -58,6 +58,7 @@ impl Attempts {
             "limit": limit,
             "bottleneck": self.describe_bottleneck(usage),
             "hop": matches!(purpose, TurnPurpose::Follow).then_some(true),
+            // Clients of 0.8.0 send `anonymousControl` only after they have seen it here.
             "anonymousControl": (!is_control).then_some(true),
             "anonymous": matches!(purpose, TurnPurpose::AnonymousControl(_)).then_some(true),
             "frontPage": matches!(purpose, TurnPurpose::AnonymousControl(TestPage::Front)).then_some(true),

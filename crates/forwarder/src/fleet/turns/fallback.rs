@@ -35,9 +35,7 @@ pub(super) enum FallbackEnd {
 impl Fleet {
     /// Remembers that a page of the host has come through the pool of this grant.
     pub(super) fn record_page_of_pool(&self, grant: &Grant, to: &Destination, now: Duration) {
-        let Some(pool) = grant.pool.clone() else {
-            return;
-        };
+        let pool = grant.pool.clone();
         let pages = &mut self.table.lock().last_pages;
         let is_new = pages.insert((pool, to.target.clone()), now).is_none();
         if is_new {
@@ -81,10 +79,7 @@ impl Attempts {
             return Some(end);
         }
         self.last_answer = None;
-        let is_own_pool_failing = grant
-            .pool
-            .as_deref()
-            .is_some_and(|pool| !self.has_recent_page(pool));
+        let is_own_pool_failing = !self.has_recent_page(&grant.pool);
         // The fallback pool must have worked before this page too, because a single page may only show that an outage of
         // the site has ended.
         if has_fallback_worked && is_own_pool_failing && cause.attempt.kind != Kind::RateLimited {

@@ -49,9 +49,7 @@ use crate::retry::{self, DEFAULT_RETRIES, Decision, Retries};
 use crate::turn_request::TurnRequest;
 use crate::user::Selection;
 
-/// The version of the protocol, which is part of each answer. It tells clients that they may send the fields `wait`,
-/// `redirect`, `idempotent`, `robotsTxt`, `block` and `challenge`. Version 3 has added `frontPage`, and version 4
-/// `stream`.
+/// The version of the protocol, which is part of each answer. Raise it when clients may send a new field.
 const PROTOCOL: u32 = 4;
 /// The number of redirects after which the next request counts as a new page.
 const MAX_REDIRECTS: usize = 32;

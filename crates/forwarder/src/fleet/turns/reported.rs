@@ -263,7 +263,7 @@ impl Attempts {
             has_rate,
             host_has_worked: is_known_host && !may_be_closed,
             has_control_page: response.has_control_page,
-            has_fallback: grant.pool.is_some() && !grant.fallback_pools.is_empty(),
+            has_fallback: !grant.fallback_pools.is_empty(),
             may_repeat: !response.is_last_attempt,
             dead_hosts: self.fleet.hosts.lock().count_dead(ended_at.as_secs_f64()),
             jitter: draw_jitter(ended_at),

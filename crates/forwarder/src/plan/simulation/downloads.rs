@@ -69,7 +69,7 @@ fn a_download_gives_way_to_our_own_connection_only_if_no_other_lease_does() {
 fn a_crawl_rotates_around_the_exit_of_a_download() {
     for seed in seeds() {
         let (mut world, id) = start_download(seed, 8, shop_crawler());
-        world.server.knows_rotation = true;
+        world.server.exchanges_exits = true;
         let crawler = world.add_client(0, shop_crawler());
         world.add_client(0, shop_crawler());
         world.run(40);

@@ -325,7 +325,7 @@ fn a_burst_and_a_sequence_of_connections_spread_over_all_exits() {
                 keep_alive(shop_crawler())
             } else {
                 // With rotation, a sequence has one exit at a time. So this turns it off for the odd seeds, too.
-                world.server.knows_rotation = false;
+                world.server.exchanges_exits = false;
                 shop_crawler()
             };
             for _ in 0..clients {
@@ -496,9 +496,11 @@ enum RateFor {
 /// Twenty clients crawl a site whose leases get one turn a second, in a pool of ten exits.
 fn paced_crawl(rate_for: RateFor) -> World {
     let mut world = World::new(0, Server::new(10, 2), &[settings()]);
-    let mut pace = Outlook::default();
-    pace.interval = Duration::from_secs(1);
-    pace.is_shared_by_exits = rate_for == RateFor::AllExits;
+    let pace = Outlook {
+        interval: Duration::from_secs(1),
+        is_shared_by_exits: rate_for == RateFor::AllExits,
+        ..Outlook::default()
+    };
     world.pace = Some(pace);
     for _ in 0..20 {
         world.add_client(0, shop_crawler());
@@ -522,8 +524,10 @@ fn connections_avoid_an_exit_that_pauses() {
     let mut world = World::new(0, sample_pool(), &[settings()]);
     world.add_client(0, shop_crawler());
     world.run(5);
-    let mut pause = Outlook::default();
-    pause.next_turn = world.now + Duration::from_secs(10);
+    let pause = Outlook {
+        next_turn: world.now + Duration::from_secs(10),
+        ..Outlook::default()
+    };
     let state = &mut world.forwarders[0].state;
     let paused = *state.leases.keys().next().unwrap();
     state.update_pace(paused, Some(pause));
@@ -544,8 +548,10 @@ fn a_retry_takes_the_turn_that_follows_the_refusal_of_another_page() {
     let state = &mut world.forwarders[0].state;
     let now = world.now;
     let leases: Vec<_> = state.leases.keys().copied().collect();
-    let mut pace = Outlook::default();
-    pace.interval = Duration::from_secs(1);
+    let mut pace = Outlook {
+        interval: Duration::from_secs(1),
+        ..Outlook::default()
+    };
     for id in &leases {
         state.update_pace(*id, Some(pace));
     }

@@ -20,7 +20,7 @@ use crate::plan::Settings;
 /// Returns a world with one forwarder, `exits` proxies of two slots each, and `clients` crawlers of the shop.
 fn crawl(seed: u64, exits: usize, clients: usize, settings: Settings) -> World {
     let mut world = World::new(seed, Server::new(exits, 2), &[settings]);
-    world.server.knows_rotation = true;
+    world.server.exchanges_exits = true;
     for _ in 0..clients {
         world.add_client(0, shop_crawler());
     }
@@ -140,8 +140,10 @@ fn the_last_lease_gives_way_to_a_crawl_unless_a_tunnel_stays_open_or_nobody_may_
 fn a_crawl_that_waits_for_a_rate_takes_free_exits_unless_the_user_has_set_a_limit() {
     for (settings, leases) in [(settings(), 40), (with_leases_per_site(6), 6)] {
         let mut world = crawl(0, 40, 20, settings);
-        let mut pace = Outlook::default();
-        pace.interval = Duration::from_secs(5);
+        let pace = Outlook {
+            interval: Duration::from_secs(5),
+            ..Outlook::default()
+        };
         world.pace = Some(pace);
         world.run(30);
         assert_eq!(world.server.leases.len(), leases);
@@ -181,8 +183,10 @@ fn a_crawl_with_few_leases_gets_the_rate_of_a_long_list_although_offers_wait_for
     let mut world = crawl(0, 110, 0, with_leases_per_site(32));
     world.takes_turns = true;
     world.latency = Duration::ZERO;
-    let mut pace = Outlook::default();
-    pace.interval = Duration::from_secs(5);
+    let pace = Outlook {
+        interval: Duration::from_secs(5),
+        ..Outlook::default()
+    };
     world.pace = Some(pace);
     for _ in 0..8 {
         let habit = Habit {

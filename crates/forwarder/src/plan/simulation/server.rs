@@ -53,8 +53,8 @@ pub(super) struct Server {
     pub(super) max_leases: usize,
     /// The most leases that may exist, including those that wait.
     pub(super) quota: usize,
-    /// Whether it supports rotation. An older server drops `spec.crawl`.
-    pub(super) knows_rotation: bool,
+    /// Whether leases can exchange their exits. Otherwise each keeps its proxy, as it does at a gateway.
+    pub(super) exchanges_exits: bool,
     /// By their number, so the oldest comes first.
     pub(super) leases: BTreeMap<u64, Lease>,
     /// The proxies of each session that has had a lease, by its name.
@@ -74,7 +74,7 @@ impl Server {
             proxies: vec![Proxy::default(); proxies],
             max_leases,
             quota: usize::MAX,
-            knows_rotation: false,
+            exchanges_exits: false,
             leases: BTreeMap::new(),
             sessions: BTreeMap::new(),
             last_number: 0,
@@ -165,7 +165,7 @@ impl Server {
 
     /// Creates a lease, which waits if it may, and returns its number.
     pub(super) fn create(&mut self, mut lease: Lease) -> Result<u64, LeaseDenial> {
-        if !self.knows_rotation {
+        if !self.exchanges_exits {
             lease.spec.crawl = None;
         }
         match self.dry_run(&lease.spec) {

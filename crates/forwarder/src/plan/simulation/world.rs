@@ -168,10 +168,10 @@ pub(super) struct World {
 }
 
 impl World {
-    /// Creates a world without clients. With an odd seed, the server knows rotation in any case, so a test with several
-    /// seeds covers both kinds of server. A test that needs one kind sets `server.knows_rotation` afterwards.
+    /// Creates a world without clients. With an odd seed, leases can exchange their exits in any case, so a test with several
+    /// seeds covers both kinds of pool. A test that needs one kind sets `server.exchanges_exits` afterwards.
     pub(super) fn new(seed: u64, mut server: Server, forwarders: &[Settings]) -> Self {
-        server.knows_rotation |= seed % 2 == 1;
+        server.exchanges_exits |= seed % 2 == 1;
         let mut rng = StdRng::seed_from_u64(seed);
         let forwarders = forwarders
             .iter()

@@ -28,7 +28,7 @@ pub(super) fn wanted_leases(demand: &LeaseDemandStatus) -> i32 {
 
 /// The number of leases without a proxy that a larger pool would help.
 pub(super) fn unserved(demand: &LeaseDemandStatus) -> i32 {
-    let scaling = demand.scaling();
+    let scaling = demand.for_scaling;
     scaling.waiting + scaling.denied
 }
 
@@ -53,7 +53,8 @@ fn exceeded_limit_with(demand: &LeaseDemandStatus, more_proxies: i32) -> Option<
         return Some(Limit::Slots);
     }
     let exits = distinct_exits(demand) + more_proxies;
-    if demand.scaling().largest_target_wanted > exits.saturating_mul(demand.max_leases_per_target) {
+    if demand.for_scaling.largest_target_wanted > exits.saturating_mul(demand.max_leases_per_target)
+    {
         return Some(Limit::LeasesPerSite);
     }
     None
@@ -95,7 +96,7 @@ pub(in crate::dashboard) fn reserved_slots(
 /// have all that it can get.
 fn is_busiest_site_full(demand: &LeaseDemandStatus) -> bool {
     let slots_for_one_site = distinct_exits(demand).saturating_mul(demand.max_leases_per_target);
-    demand.scaling().largest_target_wanted > slots_for_one_site
+    demand.for_scaling.largest_target_wanted > slots_for_one_site
         && demand.active >= slots_for_one_site
 }
 
@@ -108,7 +109,7 @@ pub(super) fn needed_replicas(members: &Members, demand: &LeaseDemandStatus) -> 
     }
     // The busiest site needs enough different exit IPs. Proxies that share an exit IP come on top.
     let needed_exits = div_ceil(
-        demand.scaling().largest_target_wanted,
+        demand.for_scaling.largest_target_wanted,
         demand.max_leases_per_target,
     );
     let proxies_for_exits = needed_exits + demand.duplicate_exits.unwrap_or_default();

@@ -15,7 +15,6 @@ const MAX_RETRY_AFTER_SECONDS: u32 = 86_400;
 
 /// A site has refused a request, for its rate or perhaps for its address.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct RateRefusal {
     /// The status code of the response.
     pub http_status: Option<u16>,
@@ -47,8 +46,10 @@ impl RateRefusal {
     /// A refusal that may be a rate limit, a ban or an outage, such as a 403, a 5xx or a dropped connection. The server
     /// finds out which by waiting. Use it only if the page is not the cause.
     pub fn observed(http_status: Option<u16>, retry_after_seconds: Option<u32>) -> Self {
-        let mut evidence = Evidence::default();
-        evidence.unexplained = http_status != Some(429);
+        let evidence = Evidence {
+            unexplained: http_status != Some(429),
+            ..Evidence::default()
+        };
         Self {
             evidence: Some(evidence),
             ..Self::new(http_status, retry_after_seconds)
