@@ -9,8 +9,8 @@
 //! field also has no default, because a default could contradict `endpoint.scheme` of an External
 //! proxy.
 
-use crawl_api::logins::LoginKind;
 use crawl_api::proxy::{Placement, ProxySpec};
+use crawl_api::proxy_secret::ProxySecret;
 use providers::InstanceRequest;
 use serde::Serialize;
 use sha2::{Digest, Sha256};
@@ -38,17 +38,7 @@ pub(crate) fn compare(stored: Option<&str>, wanted: &str) -> Drift {
 
 /// The hash of the fields of a pool's template that need another instance when they change.
 pub(crate) fn of_template(spec: &ProxySpec) -> String {
-    versioned("v2", &instance_fields(spec))
-}
-
-/// The fields that need another instance when they change, in the shape of a spec.
-pub(crate) fn instance_fields(spec: &ProxySpec) -> serde_json::Value {
-    let mut fields = serde_json::json!(spec.instance_fields());
-    // `perLease` is hashed only if it is set, so that the hashes of earlier releases stay the same.
-    if spec.is_managed() && spec.login_kind() == LoginKind::PerLease {
-        fields["auth"]["perLease"] = true.into();
-    }
-    fields
+    versioned("v2", &spec.instance_fields())
 }
 
 /// The hash of a create request, including the cloud-init with its values.
@@ -94,7 +84,7 @@ pub(crate) fn of_request(request: &InstanceRequest) -> String {
         cloud_init: cloud_init.as_deref(),
         port: *port,
         auth: auth.is_some(),
-        per_lease: request.lease_key().is_some(),
+        per_lease: matches!(auth, Some(ProxySecret::Key(_))),
     };
     versioned("v1", &hashed)
 }
@@ -143,11 +133,11 @@ mod tests {
         }
     }
 
-    fn auth(password: &str) -> Credentials {
-        Credentials {
+    fn auth(password: &str) -> ProxySecret {
+        ProxySecret::Password(Credentials {
             username: "u".into(),
             password: password.into(),
-        }
+        })
     }
 
     #[test]

@@ -55,7 +55,7 @@ fn without(map: &BTreeMap<String, String>, keys: &[&str]) -> BTreeMap<String, St
 /// The fields of a spec that can change without another instance.
 fn mutable_spec(spec: &ProxySpec) -> Value {
     let mut fields = to_json(spec);
-    remove(&mut fields, &crate::spec_hash::instance_fields(spec));
+    remove(&mut fields, &to_json(&spec.instance_fields()));
     fields
 }
 

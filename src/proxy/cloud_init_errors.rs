@@ -3,7 +3,7 @@
 //!
 //! Returns only the line with the error, because scripts may have printed secrets in other lines.
 
-use crawl_api::proxy_credentials::Credentials;
+use crawl_api::proxy_secret::ProxySecret;
 
 /// The number of characters to which a line is cut.
 const MAX_LENGTH: usize = 200;
@@ -13,7 +13,7 @@ const MASK: &str = "***";
 const SEPARATOR: &str = "; cloud-init reports on the console: ";
 
 /// Finds the line in which cloud-init reports an error. Masks the credentials in it.
-pub(super) fn find_error(console: &str, credentials: Option<&Credentials>) -> Option<String> {
+pub(super) fn find_error(console: &str, credentials: Option<&ProxySecret>) -> Option<String> {
     let lines: Vec<_> = console.split(['\n', '\r']).map(printable).collect();
     let first = |matches: fn(&str) -> bool| lines.iter().find(|line| matches(line));
     // Lines of systemd have only the stage that failed, so lines of cloud-init are preferred.
@@ -84,14 +84,16 @@ fn printable(line: &str) -> String {
 }
 
 /// Masks the password, in plain text and in the encodings of templates and URLs.
-fn mask(line: &str, credentials: Option<&Credentials>) -> String {
-    let Some(Credentials { username, password }) = credentials else {
+fn mask(line: &str, credentials: Option<&ProxySecret>) -> String {
+    let Some(secret) = credentials else {
         return line.to_owned();
     };
+    let username = secret.password().map_or("", |login| &login.username);
+    let password = secret.reveal();
     let base64 = |text: &str| data_encoding::BASE64.encode(text.as_bytes());
     let in_url: String = url::form_urlencoded::byte_serialize(password.as_bytes()).collect();
     let forms = [
-        password.clone(),
+        password.to_owned(),
         base64(password),
         base64(&format!("{username}:{password}")),
         in_url,
@@ -111,13 +113,15 @@ fn shorten(line: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    use crawl_api::proxy_credentials::Credentials;
+
     use super::*;
 
-    fn credentials(password: &str) -> Credentials {
-        Credentials {
+    fn credentials(password: &str) -> ProxySecret {
+        ProxySecret::Password(Credentials {
             username: "user".into(),
             password: password.into(),
-        }
+        })
     }
 
     const RUNCMD: &str = "2026-11-30 10:00:00,000 - util.py[WARNING]: Failed running \

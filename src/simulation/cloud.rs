@@ -16,6 +16,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use crawl_api::names;
 use crawl_api::proxy::WholeHours;
+use crawl_api::proxy_secret::ProxySecret;
 use futures::FutureExt;
 use mock_cloud::client::Client;
 use mock_cloud::faults::{FailWith, Fault};
@@ -70,7 +71,7 @@ impl Machine {
     }
 
     pub(super) fn password(&self) -> &str {
-        &self.request.auth.as_ref().unwrap().password
+        self.request.auth.as_ref().unwrap().reveal()
     }
 
     pub(super) fn exists(&self, now: Duration) -> bool {
@@ -267,8 +268,9 @@ impl Cloud {
                 && it.address.as_ref() == Some(&proxy.endpoint.host)
                 && it.request.port == proxy.endpoint.port
         };
+        let login = proxy.credentials.clone().map(ProxySecret::Password);
         match self.machines.iter().find(listens) {
-            Some(machine) if machine.request.auth == proxy.credentials => Reaction::Serves,
+            Some(machine) if machine.request.auth == login => Reaction::Serves,
             Some(_) => Reaction::RefusesLogin,
             None => Reaction::IsDown,
         }

@@ -5,7 +5,6 @@
 //! and injects faults. The macros below create one test for each pair of function and fixture.
 
 mod digitalocean;
-mod earlier_trait;
 mod ec2;
 pub(crate) mod ec2_moto;
 mod gcp;

@@ -12,8 +12,8 @@ use crate::proxy_credentials::Credentials;
 
 const USERNAME: &str = "username";
 const PASSWORD: &str = "password";
-/// The name of the Secret's entry that has the signing key. It differs from `password`, so that a lease-apiserver
-/// before 0.7.0 cannot hand the signing key out as a password.
+/// The name of the Secret's entry that has the signing key. It differs from `password`, so that the key is never
+/// handed out as a password.
 const LEASE_KEY: &str = "leaseKey";
 
 /// The password or the signing key of a proxy. The debug format does not show it.
@@ -121,6 +121,14 @@ impl ProxySecret {
         match self {
             Self::Password(credentials) => Some(credentials),
             Self::Key(_) => None,
+        }
+    }
+
+    /// The password or the key itself, which no message may contain.
+    pub fn reveal(&self) -> &str {
+        match self {
+            Self::Password(credentials) => &credentials.password,
+            Self::Key(key) => key.reveal(),
         }
     }
 

@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use crawl_api::conditions;
+use crawl_api::proxy_secret::ProxySecret;
 use data_encoding::BASE64;
 use jiff::Timestamp;
 use jiff::fmt::rfc2822::DateTimeParser;
@@ -156,12 +157,8 @@ fn secrets(request: &InstanceRequest) -> impl Iterator<Item = String> {
     let passwords = request
         .auth
         .iter()
-        .flat_map(|auth| {
-            [
-                BASE64.encode(auth.password.as_bytes()),
-                auth.password.clone(),
-            ]
-        })
+        .map(ProxySecret::reveal)
+        .flat_map(|secret| [BASE64.encode(secret.as_bytes()), secret.to_owned()])
         .filter(|secret| secret.len() >= MIN_SECRET_LENGTH);
     let cloud_init = request.cloud_init.as_deref().unwrap_or_default();
     // EC2 gets the cloud-init in base64. A message that quotes it may be cut off, so this is only its start.
@@ -219,10 +216,10 @@ mod tests {
             placement: Placement::default(),
             cloud_init: Some("#cloud-config\nruncmd: [sh -c 'echo hunter2-and-more']\n".into()),
             port: 3128,
-            auth: Some(Credentials {
+            auth: Some(ProxySecret::Password(Credentials {
                 username: "u".into(),
                 password: "correct horse".into(),
-            }),
+            })),
             tags: Tags::new(),
         };
         let shown = |cause: &str| {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use crawl_api::proxy_credentials::Credentials;
+use crawl_api::proxy_secret::ProxySecret;
 use mock_cloud::client::{self, Client};
 use mock_cloud::model::{
     self, CreateInstance, ErrorBody, ErrorCode, LeaseKey, ListInstances, ProxyAuth,
@@ -101,14 +102,8 @@ impl Provider for Mock {
             ("subnetwork", placement.subnetwork.clone()),
             ("spot", placement.spot.then(|| "true".to_owned())),
         ];
-        let lease_key = request.lease_key().map(|key| LeaseKey(key.into()));
-        // If the proxy checks a login for each lease, `auth` holds the signing key and not a
-        // password.
-        let password_login = if lease_key.is_none() {
-            auth.as_ref()
-        } else {
-            None
-        };
+        let key = auth.as_ref().and_then(ProxySecret::key);
+        let password_login = auth.as_ref().and_then(ProxySecret::password);
         let body = CreateInstance {
             name: name.clone(),
             labels: tags.clone(),
@@ -122,7 +117,7 @@ impl Provider for Mock {
                 username: username.clone(),
                 password: password.clone(),
             }),
-            lease_key,
+            lease_key: key.map(|key| LeaseKey(key.reveal().into())),
         };
         match self.client.create(zone, &body).await {
             Ok(model::Created {

@@ -8,15 +8,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use crawl_api::logins::SigningKey;
 use crawl_api::names;
 use crawl_api::proxy::{Placement, WholeHours};
-use crawl_api::proxy_credentials::Credentials;
 use crawl_api::proxy_secret::ProxySecret;
 use jiff::Timestamp;
 use runtime_kit::{Clock, ErrorClass};
 
-use super::{Error, Limits, Lookup, RateLimiter};
+use super::{Error, Limits, RateLimiter};
 
 /// The configuration of a provider: the block in the providers file that has the name of its type.
 /// The struct derives `Deserialize` with `deny_unknown_fields`.
@@ -165,36 +163,6 @@ pub trait Provider: Send + Sync {
     async fn list(&self, tags: &Tags) -> Result<Vec<Instance>, Error> {
         self.list_all_zones(tags).await?.into_instances()
     }
-
-    #[deprecated = "the operator calls this method of `Middleware` instead"]
-    async fn get_cached(&self, id: &str, _: &Tags, _: Duration) -> Result<Lookup, Error> {
-        self.get(id).await.map(Lookup::Fresh)
-    }
-
-    #[deprecated = "the operator calls this method of `Middleware` instead"]
-    async fn get_starting(&self, id: &str, _: &Tags, _: Duration) -> Result<Lookup, Error> {
-        self.get(id).await.map(Lookup::Fresh)
-    }
-
-    #[deprecated = "the operator calls this method of `Middleware` instead"]
-    async fn shared_list_lacks(&self, _: &str, _: bool, _: &Tags, _: Duration) -> bool {
-        false
-    }
-
-    #[deprecated = "the operator calls this method of `Middleware` instead"]
-    fn time_to_next_list(&self) -> Duration {
-        Duration::ZERO
-    }
-
-    #[deprecated = "the operator calls this method of `Middleware` instead"]
-    fn check_appointment_to_create(&self, _: &str, _: bool) -> Result<(), Error> {
-        Ok(())
-    }
-
-    #[deprecated = "the operator calls this method of `Middleware` instead"]
-    fn account(&self) -> AccountState {
-        AccountState::default()
-    }
 }
 
 /// What the operator knows about an account's rate limit and quota, without a call.
@@ -226,33 +194,13 @@ pub struct InstanceRequest {
     pub cloud_init: Option<String>,
     /// The TCP port on which the proxy listens.
     pub port: u16,
-    /// The credentials that clients of the proxy need, or else its [signing key](Self::lease_key). Both are secret, and the
-    /// cloud-init already has them.
-    pub auth: Option<Credentials>,
+    /// The password that clients of the proxy need, or the key with which it checks their logins.
+    /// The cloud-init already has it.
+    pub auth: Option<ProxySecret>,
     pub tags: Tags,
 }
 
-/// The user name that marks the password in [`InstanceRequest::auth`] as a signing key. It cannot
-/// be a real user name, because those have no colon. A separate field for the key would break
-/// providers that were written for earlier releases, because they name all fields of a request.
-const USERNAME_OF_KEYS: &str = ":leaseKey";
-
 impl InstanceRequest {
-    /// The value of [`Self::auth`] for the content of a proxy's Secret.
-    pub fn auth_for(secret: &ProxySecret) -> Credentials {
-        let of_key = || Credentials {
-            username: USERNAME_OF_KEYS.into(),
-            password: secret.key().map_or("", SigningKey::reveal).into(),
-        };
-        secret.password().cloned().unwrap_or_else(of_key)
-    }
-
-    /// The key with which the instance checks logins, if its Proxy has `auth.perLease`.
-    pub fn lease_key(&self) -> Option<&str> {
-        let auth = self.auth.as_ref()?;
-        (auth.username == USERNAME_OF_KEYS).then_some(&auth.password)
-    }
-
     /// The number of this create among those of its Proxy, counted from 1. A provider can build an
     /// idempotency token from it, because it stays the same when a create without a response is
     /// repeated. It is read from the tags, and is 0 at providers with [unique

@@ -3,9 +3,9 @@
 
 use crawl_api::conditions;
 use crawl_api::proxy::Proxy;
-use crawl_api::proxy_credentials::Credentials;
+use crawl_api::proxy_secret::ProxySecret;
 use jiff::Timestamp;
-use providers::{InstanceRequest, Middleware, Provider};
+use providers::{Middleware, Provider};
 use runtime_kit::{Classify, ErrorClass};
 
 use super::LOG_TARGET;
@@ -40,9 +40,8 @@ pub(super) async fn read_cloud_init_error(
             .instance_credentials
             .as_ref()
             .map(|kept| &kept.credentials)
-            .or_else(|| observed.auth.credentials())
-            .map(InstanceRequest::auth_for);
-        let result = read_console(provider, id, credentials.as_ref()).await?;
+            .or_else(|| observed.auth.credentials());
+        let result = read_console(provider, id, credentials).await?;
         ctx.in_memory.record_console(proxy, id, result.clone());
         result
     };
@@ -56,7 +55,7 @@ pub(super) async fn read_cloud_init_error(
 async fn read_console(
     provider: &Middleware,
     id: &str,
-    credentials: Option<&Credentials>,
+    credentials: Option<&ProxySecret>,
 ) -> Option<ConsoleResult> {
     match provider.console(id).await {
         Ok(console) => {

@@ -125,7 +125,7 @@ pub(super) fn build_request(
         placement,
         cloud_init,
         port,
-        auth: auth.credentials().map(InstanceRequest::auth_for),
+        auth: auth.credentials().cloned(),
         tags,
     };
     let hash = spec_hash::to_tag(&spec_hash::of_request(&request));

@@ -149,8 +149,7 @@ fn costs_machines(plural: &str, before: &Value, after: &Value) -> bool {
     };
     let old = proxy_spec(before);
     let new = proxy_spec(after);
-    let needs_other_instance =
-        old.instance_fields() != new.instance_fields() || old.login_kind() != new.login_kind();
+    let needs_other_instance = old.instance_fields() != new.instance_fields();
     let falls_to_default = before["replicas"].as_i64() >= Some(3) && after["replicas"] == 1;
     (old.is_managed() || new.is_managed()) && (needs_other_instance || falls_to_default)
 }

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use crawl_api::proxy_credentials::Credentials;
+use crawl_api::proxy_secret::ProxySecret;
 use data_encoding::BASE64;
 use fake_clouds::ec2::{ACCESS_KEY, CLOSED_GROUP, FOREIGN_GROUP, GROUP, OPEN_GROUP, subnet};
 use http::Method;
@@ -372,9 +373,11 @@ async fn a_closed_port_and_an_open_relay_get_a_warning() {
         let provider = fixture.provider_with(keys).await;
         let mut request = request("a");
         request.port = port;
-        request.auth = has_password.then(|| Credentials {
-            username: "u".into(),
-            password: "p".into(),
+        request.auth = has_password.then(|| {
+            ProxySecret::Password(Credentials {
+                username: "u".into(),
+                password: "p".into(),
+            })
         });
         provider.create(&request).await.unwrap();
         match (provider.warning(&request), wanted) {

@@ -46,10 +46,13 @@ pub struct AuthFields {
     /// `spec.auth.allowedCIDRs`.
     #[serde(rename = "allowedCIDRs")]
     pub allowed_cidrs: Vec<String>,
+    /// `spec.auth.perLease`. It is left out when false, as in the hashes of running machines.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub per_lease: bool,
 }
 
 impl ProxySpec {
-    /// The fields that need another instance when they change, apart from [`Self::login_kind`].
+    /// The fields that need another instance when they change.
     pub fn instance_fields(&self) -> InstanceFields {
         // Without `..`, so that a new field does not compile before somebody decides whether it belongs here.
         let Self {
@@ -78,7 +81,7 @@ impl ProxySpec {
             secret_ref,
             generate,
             rotate_seconds: _,
-            per_lease: _, // The released `AuthFields` cannot get a field, so the hashing code adds `login_kind` itself.
+            per_lease,
             allowed_cidrs,
         } = auth.clone().unwrap_or_default();
         let managed = ManagedFields {
@@ -89,6 +92,7 @@ impl ProxySpec {
                 secret_ref,
                 generate,
                 allowed_cidrs,
+                per_lease,
             },
         };
         InstanceFields {
