@@ -73,6 +73,8 @@ kubectl delete rolebindings,clusterrolebindings --all-namespaces -l app.kubernet
 kubectl delete clusterrole lease-apiserver-admission-params --ignore-not-found
 # Releases before 0.7.0 had this binding, and `kubectl apply` leaves it behind.
 kubectl delete rolebinding lease-apiserver-auth-reader -n kube-system --ignore-not-found
+# It also leaves this policy of the releases before 0.9.0 behind.
+kubectl delete validatingadmissionpolicybindings,validatingadmissionpolicies proxy-operator-list-secrets --ignore-not-found
 
 if [ "${1:-}" = --purge ]; then
     kubectl delete -f config/crd --ignore-not-found

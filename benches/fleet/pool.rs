@@ -4,7 +4,7 @@
 use std::fmt::Write as _;
 
 use anyhow::{Context as _, Result};
-use crawl_api::names::LABEL_CLOUD_INIT;
+use crawl_api::names::{LABEL_CLOUD_INIT, LABEL_PROXY_LIST};
 use crawl_api::pool::{ProxyPool, ProxyPoolStatus};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use k8s_openapi::api::core::v1::Secret;
@@ -45,7 +45,7 @@ pub(crate) async fn create_secret(env: &Environment, plan: &Plan<'_>) -> Result<
             "stringData": {"cloud-init": CLOUD_INIT},
         }),
         Pool::List => json!({
-            "metadata": {"name": LIST_SECRET},
+            "metadata": {"name": LIST_SECRET, "labels": {LABEL_PROXY_LIST: "true"}},
             "stringData": {"proxies": start_list(env, plan.proxies()).await?},
         }),
     };

@@ -7,7 +7,6 @@ pub(super) mod downloads;
 pub(super) mod kept_members;
 pub(super) mod member_secrets;
 pub(super) mod members;
-mod permission;
 pub(super) mod secrets;
 mod source;
 

@@ -26,6 +26,7 @@ TIMEOUT = 90
 #: The group and version of the operator's own kinds. GROUP_VERSION is that of the lease API.
 API_VERSION = "crawl.example.com/v1alpha1"
 POOL_LABEL = "crawl.example.com/pool"
+LIST_LABEL = {"crawl.example.com/proxy-list": "true"}
 #: Whether other tests may be using the servers now.
 is_shared = False
 _reservations = []
@@ -225,7 +226,7 @@ def _wait_for_accepting(names, count):
 
 def _listed_pool(name, keys, proxy, spec):
     source = {"listFrom": {"secretRef": {"name": name, "key": "proxies"}}}
-    secret = {"metadata": {"name": name}, "stringData": keys}
+    secret = {"metadata": {"name": name, "labels": LIST_LABEL}, "stringData": keys}
     return _pool_with_secret(secret, {"external": source, "template": {"spec": {"mode": "External", **proxy}}} | spec)
 
 

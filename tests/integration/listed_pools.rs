@@ -26,7 +26,8 @@ async fn create_pool(env: &Environment, list: &str) -> Api<Secret> {
 
 async fn create_pool_with_keys(env: &Environment, keys: Value) -> Api<Secret> {
     let secrets: Api<Secret> = Api::namespaced(env.client.clone(), env.namespace);
-    let secret = json!({"metadata": {"name": "vendor"}, "stringData": keys});
+    let labels = json!({"crawl.example.com/proxy-list": "true"});
+    let secret = json!({"metadata": {"name": "vendor", "labels": labels}, "stringData": keys});
     create(&secrets, &serde_json::from_value(secret).unwrap()).await;
     let pool = json!({
         "apiVersion": "crawl.example.com/v1alpha1",

@@ -20,6 +20,8 @@ async fn an_invalid_reference_is_named_and_its_text_begins_no_line() {
     env.allow_secrets();
     let secret = "create secret generic list -n references --from-literal=a=b";
     kubectl(env.cluster, &secret.split(' ').collect::<Vec<_>>());
+    let label = "label secret list -n references crawl.example.com/proxy-list=true";
+    kubectl(env.cluster, &label.split(' ').collect::<Vec<_>>());
     let _operator = env.operator();
     let create_pool = async |name: &str, reference| {
         let spec = json!({

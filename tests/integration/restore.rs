@@ -63,6 +63,15 @@ async fn start_fleet_and_kill_operator(env: &Environment) {
     let lines =
         format!("--from-literal=proxies=http://a:x@127.0.0.1:{port}\nhttp://b:y@127.0.0.1:{port}");
     run(env, &["create", "secret", "generic", "vendor", &lines]);
+    run(
+        env,
+        &[
+            "label",
+            "secret",
+            "vendor",
+            "crawl.example.com/proxy-list=true",
+        ],
+    );
     let spec = json!({
         "external": {"listFrom": {"secretRef": {"name": "vendor"}}},
         "template": {"spec": {"mode": "External"}},

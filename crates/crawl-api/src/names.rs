@@ -75,9 +75,6 @@ pub const ANNOTATION_ALLOWED_HOSTS: &str = "crawl.example.com/allowed-hosts";
 pub const ANNOTATION_ISSUED_FOR: &str = "crawl.example.com/issued-for";
 /// Label of a Secret: `true` if every pool of the namespace may use it as its list of proxies.
 pub const LABEL_PROXY_LIST: &str = "crawl.example.com/proxy-list";
-/// Annotation of a ProxyPool: `true` if its list must have [`LABEL_PROXY_LIST`]. Users who may not read the Secret can
-/// name it only in such a pool.
-pub const ANNOTATION_REQUIRE_LIST_LABEL: &str = "crawl.example.com/require-list-label";
 /// Label of a Secret: `true` if Proxies may use it as cloud-init.
 pub const LABEL_CLOUD_INIT: &str = "crawl.example.com/cloud-init";
 

@@ -25,7 +25,6 @@ use runtime_kit::shell;
 
 use super::kept_members::Download;
 use super::member_secrets::CredentialsBySecret;
-use super::permission;
 use super::source::{self, Source};
 use crate::pool::context::Context;
 use crate::{references, secret_access};
@@ -64,7 +63,7 @@ impl ListData {
     }
 
     /// Refuses a list with more than `limit` proxies, unless the pool is above the limit already.
-    /// Earlier releases had no limit, and the pools that they created have to keep working.
+    /// Such a pool is older than its limit, and has to keep following its list.
     pub(in crate::pool) fn within_limit(
         self,
         limit: usize,
@@ -165,17 +164,25 @@ pub(in crate::pool) async fn read(
         .ok_or_else(|| {
             let message = format!(
                 "Secret {name} does not exist: create it with: kubectl create secret generic {} -n \
-             {namespace} --from-file={}=FILE",
+             {namespace} --from-file={}=FILE && {}",
                 shell::word(name),
-                shell::word(key)
+                shell::word(key),
+                label_command(name, &namespace)
             );
             Unreadable::missing(key, message)
         })?;
     let uid = pool.uid().unwrap_or_default();
-    let permission = Box::pin(permission::check(&ctx.client, pool, &secret)).await;
-    if let Err(denial) = permission {
+    // A pool reveals its list, and its author need not be allowed to read the Secret.
+    let label = secret.labels().get(names::LABEL_PROXY_LIST);
+    if label.is_none_or(|value| value != "true") {
         ctx.forget_list(&uid);
-        return Err(denial);
+        return Err(Unreadable {
+            reason: c::REASON_SECRET_REF_NOT_PERMITTED,
+            message: format!(
+                "Secret {name} does not have the label of a list of proxies. If it is one: {}",
+                label_command(name, &namespace)
+            ),
+        });
     }
     let parsed = match source::parse(list, &secret.data.unwrap_or_default())? {
         Source::File(file, scheme) => {
@@ -195,6 +202,14 @@ pub(in crate::pool) async fn read(
     Ok(Some(ListData { stored, ..parsed }))
 }
 
+fn label_command(secret: &str, namespace: &str) -> String {
+    format!(
+        "kubectl label secret {} -n {namespace} --overwrite {}=true",
+        shell::word(secret),
+        names::LABEL_PROXY_LIST
+    )
+}
+
 /// Writes the Secret with the credentials of a member.
 pub(in crate::pool) async fn write(
     ctx: &Context,
@@ -209,21 +224,16 @@ pub(in crate::pool) async fn write(
     let name = generated_secret_name(member);
     let data = [("username", username), ("password", password)]
         .map(|(key, value)| (key.to_owned(), ByteString(value.clone().into_bytes())));
-    let annotations = [
-        (names::ANNOTATION_ISSUED_FOR, listed.endpoint.to_string()),
-        // Releases up to 0.2.0 read only this annotation.
-        (
-            names::ANNOTATION_ALLOWED_HOSTS,
-            listed.endpoint.host.clone(),
-        ),
-    ]
-    .map(|(key, value)| (key.to_owned(), value));
+    let issued_for = (
+        names::ANNOTATION_ISSUED_FOR.to_owned(),
+        listed.endpoint.to_string(),
+    );
     let pool_label = (names::LABEL_POOL.to_owned(), pool.name_any());
     let secret = Secret {
         metadata: ObjectMeta {
             name: Some(name.clone()),
             labels: Some([pool_label].into()),
-            annotations: Some(annotations.into()),
+            annotations: Some([issued_for].into()),
             owner_references: Some(vec![owner]),
             ..ObjectMeta::default()
         },

@@ -23,7 +23,7 @@ from crawl_leases._kube.api import GROUP_VERSION
 
 from .. import CLIENT_SOURCE, TESTING
 from ..node import write_program
-from ..system import TIMEOUT, administer, pod, reserve_port, wait_for
+from ..system import LIST_LABEL, TIMEOUT, administer, pod, reserve_port, wait_for
 from .cases import Case
 from .network import Network
 from .site import Entry, text_of
@@ -164,7 +164,8 @@ def _pool(case: Case, network: Network) -> Iterator[str]:
     gateway = {"maxLeases": 100, "exit": GATEWAY_EXITS[case.pool]} if case.is_gateway else {}
     source = {"listFrom": {"secretRef": {"name": name, "key": "proxies"}}}
     spec = {"external": source, "template": {"spec": {"mode": "External", **gateway}}}
-    secret = {"kind": "Secret", "stringData": {"proxies": "\n".join(network.proxy_urls)}}
+    metadata = {"name": name, "labels": LIST_LABEL}
+    secret = {"kind": "Secret", "metadata": metadata, "stringData": {"proxies": "\n".join(network.proxy_urls)}}
 
     def create_until_end(resource: str, version: str, fields: dict[str, Any]) -> None:
         administer("POST", resource, {"apiVersion": version, "metadata": {"name": name}, **fields}, version)

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use clap::ValueHint;
 use crawl_api::endpoint::Scheme;
-use crawl_api::names::{ANNOTATION_REQUIRE_LIST_LABEL, LABEL_PROXY_LIST};
+use crawl_api::names::LABEL_PROXY_LIST;
 use crawl_api::pool::ProxyPool;
 use crawl_api::proxy::{Exit, Proxy};
 use k8s_openapi::ByteString;
@@ -243,11 +243,7 @@ impl CreatePool {
         if let Some(url) = &self.probe_url {
             spec["template"]["spec"]["healthCheck"]["probeUrl"] = json!(url);
         }
-        // The annotation lets the pool use only a Secret that is labelled as a list. So a printed
-        // manifest cannot reveal an unrelated Secret that has the same name.
-        let annotations = json!({ANNOTATION_REQUIRE_LIST_LABEL: "true"});
-        let metadata = json!({"name": self.name, "annotations": annotations});
-        Object::new::<ProxyPool>(json!({"metadata": metadata, "spec": spec}))
+        Object::new::<ProxyPool>(json!({"metadata": {"name": self.name}, "spec": spec}))
     }
 
     /// Says that the objects are valid, or with `-o yaml` prints their manifests.
