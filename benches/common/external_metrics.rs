@@ -30,7 +30,7 @@ where
     let port = cluster.free_port()?;
     let Registered { files, .. } = cluster.register_apiservice(GROUP, VERSION, port).await?;
     let certificates = CertificateDer::pem_file_iter(&files.cert)?.collect::<Result<_, _>>()?;
-    let config = rustls::ServerConfig::builder()
+    let config = runtime_kit::tls::server_builder()
         .with_no_client_auth()
         .with_single_cert(certificates, PrivateKeyDer::from_pem_file(&files.key)?)?;
     let tls = TlsAcceptor::from(Arc::new(config));

@@ -65,7 +65,7 @@ impl EchoServer {
         let key = EchoKey::read(&key_file)?;
         let certificate = ReloadingCertificate::load(serving).await?;
         let resolver: Arc<ReloadingCertificate> = Arc::clone(&certificate);
-        let mut tls = rustls::ServerConfig::builder()
+        let mut tls = runtime_kit::tls::server_builder()
             .with_no_client_auth()
             .with_cert_resolver(resolver);
         tls.alpn_protocols = vec![b"http/1.1".to_vec()];

@@ -65,7 +65,7 @@ pub(crate) async fn serve(flags: InstantFlags) -> Result<()> {
     let InstantFlags { port, cert, key } = flags;
     let chain = CertificateDer::from_pem_file(cert).context("cannot read --cert")?;
     let key = PrivateKeyDer::from_pem_file(key).context("cannot read --key")?;
-    let mut tls = rustls::ServerConfig::builder()
+    let mut tls = runtime_kit::tls::server_builder()
         .with_no_client_auth()
         .with_single_cert(vec![chain], key)?;
     tls.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];

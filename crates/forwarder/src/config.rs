@@ -9,7 +9,7 @@ use std::time::Duration;
 use crawl_api::endpoint::Scheme;
 use crawl_api::lease::ProxyLeaseSpec;
 use proxy_dial::Dialer;
-use rustls::{ClientConfig, RootCertStore};
+use rustls::RootCertStore;
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
 
@@ -110,7 +110,7 @@ fn dialer(ca_file: Option<&Path>) -> Result<Dialer, Error> {
             return Err(unusable("it has no certificate in PEM format".to_owned()));
         }
     }
-    let tls = ClientConfig::builder().with_root_certificates(roots);
+    let tls = runtime_kit::tls::client_builder().with_root_certificates(roots);
     Ok(Dialer::new(Arc::new(tls.with_no_client_auth()).into()))
 }
 

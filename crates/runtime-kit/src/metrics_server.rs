@@ -62,7 +62,7 @@ impl MetricsServer {
     pub async fn bind(address: SocketAddr, registry: Registry) -> Result<Self, Error> {
         let created = rcgen::generate_simple_self_signed(["localhost".to_owned()])?;
         let key = PrivateKeyDer::Pkcs8(created.signing_key.serialize_der().into());
-        let tls = rustls::ServerConfig::builder()
+        let tls = crate::tls::server_builder()
             .with_no_client_auth()
             .with_single_cert(vec![created.cert.der().clone()], key)?;
         let listener = crate::listen::bind(address).await;

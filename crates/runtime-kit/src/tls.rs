@@ -9,8 +9,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use rustls::crypto::aws_lc_rs::default_provider;
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
+use rustls::{ClientConfig, ConfigBuilder, ServerConfig, WantsVerifier};
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use tokio_util::sync::CancellationToken;
@@ -22,10 +24,26 @@ use crate::reloading_file::ReloadingFile;
 /// Makes aws-lc the default cryptography provider of this process. Every binary calls this first. A
 /// second call changes nothing.
 pub fn install_default_provider() {
-    let installed = rustls::crypto::aws_lc_rs::default_provider().install_default();
+    let installed = default_provider().install_default();
     if installed.is_err() {
         tracing::debug!("a cryptography provider is installed already");
     }
+}
+
+/// Begins the configuration of a TLS server, with aws-lc and the default versions of TLS.
+#[expect(clippy::expect_used, reason = "aws-lc supports the default versions")]
+pub fn server_builder() -> ConfigBuilder<ServerConfig, WantsVerifier> {
+    ServerConfig::builder_with_provider(default_provider().into())
+        .with_safe_default_protocol_versions()
+        .expect("aws-lc supports the default versions")
+}
+
+/// Begins the configuration of a TLS client, with aws-lc and the default versions of TLS.
+#[expect(clippy::expect_used, reason = "aws-lc supports the default versions")]
+pub fn client_builder() -> ConfigBuilder<ClientConfig, WantsVerifier> {
+    ClientConfig::builder_with_provider(default_provider().into())
+        .with_safe_default_protocol_versions()
+        .expect("aws-lc supports the default versions")
 }
 
 /// The error message for a certificate of X.509 version 1 or 2. Go programs such as kubectl accept those, but rustls does not.
@@ -126,7 +144,7 @@ impl KeyPairFiles {
                 path: self.key.clone(),
                 source,
             })?;
-        let provider = rustls::crypto::aws_lc_rs::default_provider();
+        let provider = default_provider();
         CertifiedKey::from_der(certificates, key, &provider).map_err(|source| Error::Mismatch {
             certificate: self.certificate.clone(),
             key: self.key.clone(),

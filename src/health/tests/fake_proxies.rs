@@ -67,7 +67,7 @@ async fn acceptor(files: &Path) -> TlsAcceptor {
     let names = ["localhost".into(), "127.0.0.1".into()];
     let created = self_signed::create_files(files, &names).unwrap();
     let certificate = ReloadingCertificate::load(created.serving).await.unwrap();
-    let tls = rustls::ServerConfig::builder()
+    let tls = runtime_kit::tls::server_builder()
         .with_no_client_auth()
         .with_cert_resolver(certificate);
     TlsAcceptor::from(Arc::new(tls))

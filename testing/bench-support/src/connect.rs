@@ -36,7 +36,7 @@ impl Server {
     pub fn new(port: u16, ca: &str, client: Option<&CertPair>) -> Result<Self> {
         let mut roots = RootCertStore::empty();
         roots.add(CertificateDer::from_pem_slice(ca.as_bytes()).context("cannot read a CA")?)?;
-        let builder = ClientConfig::builder().with_root_certificates(roots);
+        let builder = runtime_kit::tls::client_builder().with_root_certificates(roots);
         let mut tls = match client {
             None => builder.with_no_client_auth(),
             Some(pair) => {

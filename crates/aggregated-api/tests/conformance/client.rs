@@ -52,7 +52,7 @@ impl Connections {
         for certificate in CertificateDer::pem_slice_iter(authority.as_bytes()) {
             roots.add(certificate?)?;
         }
-        let builder = ClientConfig::builder().with_root_certificates(roots);
+        let builder = runtime_kit::tls::client_builder().with_root_certificates(roots);
         let tls = match identity {
             None => builder.with_no_client_auth(),
             Some(pair) => builder.with_client_auth_cert(

@@ -182,7 +182,7 @@ fn acceptor(ca_file: &str) -> TlsAcceptor {
     let pair = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
     std::fs::write(ca_file, pair.cert.pem()).unwrap();
     let key = PrivateKeyDer::Pkcs8(pair.signing_key.serialize_der().into());
-    let config = rustls::ServerConfig::builder().with_no_client_auth();
+    let config = runtime_kit::tls::server_builder().with_no_client_auth();
     Arc::new(
         config
             .with_single_cert(vec![pair.cert.der().clone()], key)

@@ -24,7 +24,10 @@ pub(crate) async fn serve_stub(
 ) {
     let certificate = CertificateDer::from_pem_slice(serving.cert.as_bytes()).unwrap();
     let key = PrivateKeyDer::from_pem_slice(serving.key.as_bytes()).unwrap();
-    let config = rustls::ServerConfig::builder()
+    let provider = rustls::crypto::aws_lc_rs::default_provider();
+    let config = rustls::ServerConfig::builder_with_provider(provider.into())
+        .with_safe_default_protocol_versions()
+        .unwrap()
         .with_no_client_auth()
         .with_single_cert(vec![certificate], key)
         .unwrap();

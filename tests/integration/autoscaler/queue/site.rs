@@ -35,7 +35,7 @@ impl Site {
         runtime_kit::tls::install_default_provider();
         let pair = rcgen::generate_simple_self_signed([Ipv4Addr::LOCALHOST.to_string()]).unwrap();
         let key = PrivateKeyDer::Pkcs8(pair.signing_key.serialize_der().into());
-        let config = rustls::ServerConfig::builder()
+        let config = runtime_kit::tls::server_builder()
             .with_no_client_auth()
             .with_single_cert(vec![pair.cert.der().clone()], key);
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();

@@ -73,7 +73,7 @@ fn marked_as_ca() -> (CertPair, String) {
 async fn serve(listener: TcpListener, pair: CertPair, router: Router) {
     let certificate = CertificateDer::from_pem_slice(pair.cert.as_bytes()).unwrap();
     let key = PrivateKeyDer::from_pem_slice(pair.key.as_bytes()).unwrap();
-    let tls = rustls::ServerConfig::builder()
+    let tls = runtime_kit::tls::server_builder()
         .with_no_client_auth()
         .with_single_cert(vec![certificate], key)
         .unwrap();
