@@ -9,6 +9,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use crawl_api::ban_replacement::MemberBan;
 use crawl_api::lease_demand::LeaseDemand;
+use crawl_api::logins::Bindings;
 use crawl_api::names;
 use crawl_api::proxy::Proxy;
 use crawl_api::proxy_endpoint::{ProxyEndpoint, ProxyEndpointStatus};
@@ -21,8 +22,6 @@ use kube::{Api, Client, ResourceExt};
 use parking_lot::Mutex;
 use runtime_kit::{Classify, ErrorClass};
 use tokio::time::timeout;
-
-use crate::health::{BindingsByProxy, ClientReports};
 
 /// The time limit of each read, so that a lease API that hangs does not block deletions.
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
@@ -208,6 +207,29 @@ impl LeaseApi {
             Err(error) if error.class() == ErrorClass::NotFound => Ok(None),
             Err(error) => Err(error),
         }
+    }
+}
+
+/// The bindings of each proxy, by the proxy's UID. A binding is one lease's use of one proxy, and has a login of its own.
+pub type BindingsByProxy = HashMap<String, Bindings>;
+
+/// Where the health engine reads client reports, and which logins are live.
+#[async_trait]
+pub trait ClientReports: Send + Sync {
+    /// When a client last reported successful traffic through the proxy with this UID. `None` if there
+    /// is no report or it cannot be read. Returns within seconds.
+    async fn last_success(&self, proxy: &ObjectRef<Proxy>, uid: &str) -> Option<Timestamp>;
+
+    /// How many requests have recently got no response through each proxy of a namespace, by its UID. It is empty if that
+    /// cannot be read. Returns within seconds.
+    async fn errors(&self, _namespace: &str) -> HashMap<String, i64> {
+        HashMap::new()
+    }
+
+    /// The bindings of those proxies of a namespace that have a login for each lease. An error says why they cannot be read.
+    /// Returns within seconds.
+    async fn bindings(&self, _namespace: &str) -> Result<BindingsByProxy, String> {
+        Err("there is no lease API".into())
     }
 }
 

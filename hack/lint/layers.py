@@ -80,8 +80,44 @@ class NoCircle:
         yield from circles(imports, self.exempt)
 
 
+@dataclass(frozen=True)
+class Order:
+    """Each module at the top of the crate is in one of these parts, and uses only its own part and those before it."""
+
+    parts: list[list[str]]
+
+    def errors(self, modules: Modules) -> Iterator[str]:
+        height = {name: index for index, part in enumerate(self.parts) for name in part}
+        yield from unknown_names(list(height), modules)
+        for module, code in modules.items():
+            name = "::".join(module)
+            if module[0] not in height:
+                yield f"{name} is in no part; add it to the rule in hack/lint/layers.py"
+                continue
+            for path in used_paths(module, code):
+                if height.get(path[0], 0) > height[module[0]]:
+                    yield f"{name} must not use {'::'.join(path)}; move that into a module below both"
+
+
 #: The folder of a crate's sources, and a rule for that crate.
-RULES: list[tuple[str, Layers | Below | NoCircle]] = [
+RULES: list[tuple[str, Layers | Below | NoCircle | Order]] = [
+    (
+        "src",
+        Order(
+            [
+                ["instance_facts", "placement", "references", "spec_hash"],
+                ["abandoned_instances", "lease_api_client", "secret_access", "secret_cache", "secret_watch"],
+                ["brakes", "echo", "metrics"],
+                ["health"],
+                ["proxy"],
+                ["pool"],
+                ["controllers", "gc", "provider_credentials_watch"],
+                ["admin_api", "args"],
+                ["app"],
+                ["simulation"],
+            ]
+        ),
+    ),
     (
         "apiserver/src",
         Layers(

@@ -5,41 +5,13 @@
 //! healthy for a limited time. They never outweigh failures that clients may not notice, such as a
 //! wrong exit IP.
 
-use std::collections::HashMap;
 use std::time::Duration;
 
-use async_trait::async_trait;
-use crawl_api::logins::Bindings;
-use crawl_api::proxy::Proxy;
 use crawl_api::proxy_endpoint::REPORT_STEP;
 use jiff::{SignedDuration, Timestamp};
-use kube::runtime::reflector::ObjectRef;
 use url::Url;
 
 use super::probe_outcome::{ProbeFailure, ProbeOutcome};
-
-/// The bindings of each proxy, by the proxy's UID. A binding is one lease's use of one proxy, and has a login of its own.
-pub type BindingsByProxy = HashMap<String, Bindings>;
-
-/// Where the health engine reads client reports, and which logins are live.
-#[async_trait]
-pub trait ClientReports: Send + Sync {
-    /// When a client last reported successful traffic through the proxy with this UID. `None` if there
-    /// is no report or it cannot be read. Returns within seconds.
-    async fn last_success(&self, proxy: &ObjectRef<Proxy>, uid: &str) -> Option<Timestamp>;
-
-    /// How many requests have recently got no response through each proxy of a namespace, by its UID. It is empty if that
-    /// cannot be read. Returns within seconds.
-    async fn errors(&self, _namespace: &str) -> HashMap<String, i64> {
-        HashMap::new()
-    }
-
-    /// The bindings of those proxies of a namespace that have a login for each lease. An error says why they cannot be read.
-    /// Returns within seconds.
-    async fn bindings(&self, _namespace: &str) -> Result<BindingsByProxy, String> {
-        Err("there is no lease API".into())
-    }
-}
 
 /// Tracks the failed probes of one proxy since its last success, to tell whether reports can outweigh them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

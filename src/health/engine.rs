@@ -15,7 +15,6 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use super::args::{Args, Error, Settings};
-use super::client_reports::ClientReports;
 use super::connection_limits::ConnectionLimits;
 use super::direct_probe::DirectProber;
 use super::download::Downloader;
@@ -28,6 +27,7 @@ use super::probe_loop::ProbeLoops;
 use super::probe_slots::ProbeSlots;
 use super::rare_probes::ReportedErrors;
 use super::types::{HealthVerdict, MonitoredProxy};
+use crate::lease_api_client::ClientReports;
 
 /// Capacity of the channel of [`VerdictChanges`]. A change that finds it full is published later.
 const VERDICT_CHANGES_CAPACITY: usize = 1024;

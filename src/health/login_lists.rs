@@ -16,10 +16,10 @@ use crawl_api::conditions::{REASON_LEASE_API_UNAVAILABLE, REASON_LIST_NOT_ACCEPT
 use crawl_api::logins::{Bindings, LoginList};
 use tokio_util::sync::CancellationToken;
 
-use super::client_reports::BindingsByProxy;
 use super::probe_loop::ProbeLoops;
 use super::shared_reads::SharedReads;
 use super::types::{LoginSettings, MonitoredProxy, OutdatedLogins};
+use crate::lease_api_client::BindingsByProxy;
 
 /// The time between two reads of the bindings. What one round has read is sent in the next, so that requests which a crawler
 /// began just before its lease moved are not refused.

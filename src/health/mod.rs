@@ -45,7 +45,6 @@ mod thresholds;
 mod types;
 
 pub use self::args::{Args, Error};
-pub use self::client_reports::{BindingsByProxy, ClientReports};
 pub(crate) use self::download::{DownloadError, Downloader, File};
 pub use self::engine::Engine;
 pub use self::geo::{ExitLocation, GeoIpError};
@@ -55,3 +54,4 @@ pub(crate) use self::probe::imitation;
 pub use self::types::{
     CorrelatedFailure, HealthVerdict, LoginSettings, MonitoredProxy, OutdatedLogins,
 };
+pub use crate::lease_api_client::{BindingsByProxy, ClientReports};

@@ -16,7 +16,7 @@ use runtime_kit::Clock;
 use tokio::sync::Notify;
 use url::Url;
 
-use super::client_reports::{self, ClientReports};
+use super::client_reports;
 use super::connection_limits::ConnectionLimits;
 use super::direct_probe::{DirectProber, FailureOrigin};
 use super::geo::ExitLocation;
@@ -29,6 +29,7 @@ use super::rare_probes::ReportedErrors;
 use super::schedule::next_due;
 use super::thresholds::ProbeTime;
 use super::types::{CorrelatedFailure, MonitoredProxy};
+use crate::lease_api_client::ClientReports;
 
 /// The longest time until a proxy without a verdict is probed.
 const MAX_DELAY_WITHOUT_VERDICT: Duration = Duration::from_secs(1);

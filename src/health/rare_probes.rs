@@ -7,8 +7,8 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use super::client_reports::ClientReports;
 use super::shared_reads::SharedReads;
+use crate::lease_api_client::ClientReports;
 
 /// The shortest time between two reads of the reported errors of a namespace.
 const ERRORS_MAX_AGE: Duration = Duration::from_secs(10);
