@@ -90,10 +90,10 @@ pub(crate) enum BanView {
         bans: Vec<MemberBan>,
         /// The seconds of the first cooldown after a ban, if the lease API names them.
         first_cooldown: Option<u32>,
-        /// How many bans come from untrusted namespaces. `None` if the lease API is too old to trust any.
-        ignored: Option<u32>,
+        /// How many bans come from untrusted namespaces.
+        ignored: u32,
     },
-    /// The lease API has not seen `replaceBanned` yet, is too old for it, or is not installed.
+    /// The lease API has not seen `replaceBanned` yet, or is not installed.
     NotListed,
     /// The lease API did not answer. The text is the error.
     Unavailable(String),
@@ -151,7 +151,7 @@ impl LeaseApi {
                 let known = |bans| BanView::Known {
                     bans,
                     first_cooldown: status.first_cooldown_seconds,
-                    ignored: status.ignored_bans,
+                    ignored: status.ignored_bans.unwrap_or_default(),
                 };
                 status.bans.map_or(BanView::NotListed, known)
             },

@@ -1,5 +1,5 @@
 //! Validates the fields of a spec that refer to something else: the names and keys of Secrets,
-//! allowed namespaces, and the placeholders of a gateway. The released CRDs accept any text in
+//! allowed namespaces, and the placeholders of a gateway. Stored objects may have any text in
 //! these fields, so the controllers report an invalid value in a condition.
 
 use crawl_api::conditions::{self as c, ConditionUpdate};
@@ -51,8 +51,7 @@ fn describe(field: &str, text: &str, why: &str) -> String {
 }
 
 /// The condition `PlaceholdersValid`, if a template in a gateway's `exit.session` has an unknown
-/// placeholder. The proxy stays in use, because released versions accept such a template, and the
-/// vendor may accept it too.
+/// placeholder. The proxy stays in use, because the vendor may accept such a template.
 pub(crate) fn unknown_placeholder(spec: &ProxySpec) -> Option<ConditionUpdate> {
     let problem = spec.exit.session.as_ref()?.describe_unknown_placeholder()?;
     let message = format!("in exit.session, {problem}");

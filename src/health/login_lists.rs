@@ -6,7 +6,7 @@
 //! because an unhealthy machine would be replaced and lose its address.
 //!
 //! The task polls the bindings instead of watching them. Each answer then proves that they are current, and the operator
-//! needs no RBAC permission beyond those of earlier releases. If the read fails, the list leaves the bindings out, because
+//! needs no permission to watch them. If the read fails, the list leaves the bindings out, because
 //! an empty set of bindings would end every lease.
 
 use std::sync::Arc;

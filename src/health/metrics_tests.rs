@@ -83,7 +83,7 @@ impl Harness {
     }
 }
 
-/// Earlier releases exported these series with the vectors of the `prometheus` crate, so those give the expected text.
+/// The vectors of the `prometheus` crate give the expected text.
 #[test]
 fn the_series_of_a_proxy_are_those_that_the_library_would_export() {
     let options = |name: &str| Opts::new(format!("proxy_operator_{name}"), "Any.");

@@ -33,7 +33,7 @@ struct World {
     /// The seconds that the cooldown after a first ban lasts.
     first_cooldown: Option<u32>,
     /// How many bans of other namespaces the lease API ignores. An older one does not report that.
-    ignored: Option<u32>,
+    ignored: u32,
     api_is_down: bool,
     /// The present time, in seconds. Each pass advances it by one second.
     second: i64,
@@ -54,7 +54,7 @@ impl World {
             proxies: BTreeMap::new(),
             bans: Vec::new(),
             first_cooldown: Some(600),
-            ignored: Some(0),
+            ignored: 0,
             api_is_down: false,
             second: 0,
             created: 0,
@@ -207,28 +207,12 @@ fn a_pool_says_how_many_bans_it_ignores_and_replaces_nothing_for_them() {
         (1, ". 1 ban from another namespace is ignored"),
         (2, ". 2 bans from other namespaces are ignored"),
     ] {
-        world.ignored = Some(ignored);
+        world.ignored = ignored;
         world.settle();
         world.assert_says(c::REASON_NO_BANNED_MEMBERS, text);
         world.assert_says(c::REASON_NO_BANNED_MEMBERS, "trustedNamespaces");
     }
     assert_eq!(world.names(), ["m0", "m1"]);
-}
-
-/// An older lease API does not report `ignored`. That is mentioned only once the pool sets `trustedNamespaces`, and
-/// a ban from its own namespace still replaces m0.
-#[test]
-fn with_an_older_lease_api_own_bans_count_and_trusted_namespaces_get_a_warning() {
-    let mut world = World::new(1);
-    world.ignored = None;
-    world.settle();
-    let condition = world.pool.condition(c::BAN_REPLACEMENT).unwrap();
-    assert!(!condition.message.contains("trusted"), "{condition:?}");
-    let settings = world.pool.spec.replace_banned.as_mut().unwrap();
-    settings.trusted_namespaces = vec!["shop-team".into()];
-    world.ban_newest();
-    assert_eq!(world.names(), ["m1"]);
-    world.assert_says(c::REASON_NO_BANNED_MEMBERS, "upgrade lease-apiserver");
 }
 
 /// The first pass only stores the choice of m0, and a later one creates m2. A replacement that has begun goes on,

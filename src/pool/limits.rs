@@ -9,7 +9,7 @@ use crawl_api::pool::PoolLimits;
 use crate::placement::prices::{Price, format_price, price_limit, sum};
 use crate::placement::{self, PlacementState};
 
-/// The size up to which pools are tested. More `replicas` are not refused, because released versions have accepted them.
+/// The size up to which pools are tested. More `replicas` are not refused, because stored pools may have them.
 pub(crate) const SUPPORTED_MEMBERS: usize = proxy_list::DEFAULT_MAX_PROXIES;
 
 /// How many more members a pool may have.

@@ -29,7 +29,6 @@ async fn the_default_image_runs_cloud_init_and_other_defaults_replace_no_instanc
         });
         if let Some(image) = image {
             config["image"] = image.into();
-            // Version 0.5.0 sent this type by default.
             config["disk"] = json!({"type": "pd-standard"});
         }
         let text = json!({"providers": [{"name": "gcp", "type": "gcp", "gcp": config}]});

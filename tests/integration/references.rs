@@ -1,4 +1,4 @@
-//! Tests Proxies and pools that refer to another object by an invalid name. The released CRDs accept such names, so a condition
+//! Tests Proxies and pools that refer to another object by an invalid name. The CRDs accept such names, so a condition
 //! has to explain the mistake. A line break in a name must not begin a new line in any output.
 
 use std::process::Command;

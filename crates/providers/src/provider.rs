@@ -303,7 +303,6 @@ pub enum InstanceState {
 
 /// Why an instance is [`InstanceState::Gone`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-#[non_exhaustive]
 pub enum GoneCause {
     /// The cloud took it back, as it does with spot instances.
     Reclaimed,
@@ -313,7 +312,6 @@ pub enum GoneCause {
 
 /// An object in the cloud that holds the tags of one instance, and that no instance has.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct UnusedTag {
     pub name: String,
     /// The tags of the instance that it was created for.

@@ -17,7 +17,7 @@ const MAX_NAMES: usize = 3;
 
 /// The condition while the lease API has no list of bans for the pool.
 pub(super) fn describe_missing_list() -> ConditionUpdate {
-    let message = "the lease API does not list the bans of this pool yet; that needs lease-apiserver 0.3.0 or later";
+    let message = "the lease API does not list the bans of this pool yet";
     ConditionUpdate::new(c::BAN_REPLACEMENT, None, c::REASON_PENDING, message)
 }
 
@@ -82,28 +82,21 @@ pub(super) fn describe_members(status: &BanReplacementStatus, due: &[Ban<'_>]) -
 /// of its sites.
 ///
 /// `first_cooldown` is the seconds of the first cooldown after a ban. `ignored` is the number of bans from
-/// untrusted namespaces, or `None` if the lease API is too old to trust any.
+/// untrusted namespaces.
 pub(super) fn describe_settings(
     settings: &ReplaceBanned,
     first_cooldown: Option<u32>,
-    ignored: Option<u32>,
+    ignored: u32,
 ) -> Vec<String> {
     let mut sentences = Vec::new();
-    if let Some(count) = ignored.filter(|count| *count > 0) {
+    if ignored > 0 {
         sentences.push(format!(
             "{} ignored. To let the bans of another namespace replace members, add it to replaceBanned.trustedNamespaces",
-            plural::count_with(count, "ban from another namespace is", "bans from other namespaces are")
+            plural::count_with(ignored, "ban from another namespace is", "bans from other namespaces are")
         ));
     }
     if !settings.trusted_namespaces.is_empty() {
-        let sentence = match ignored {
-            Some(_) => {
-                "The bans of each trusted namespace count for at most 20 % of the members within an hour, but at least for one"
-            },
-            None => {
-                "replaceBanned.trustedNamespaces has no effect until you upgrade lease-apiserver to 0.6.0 or later"
-            },
-        };
+        let sentence = "The bans of each trusted namespace count for at most 20 % of the members within an hour, but at least for one";
         sentences.push(sentence.to_owned());
     }
     if let Some(seconds) = first_cooldown.filter(|it| *it <= settings.min_cooldown_seconds) {

@@ -389,9 +389,9 @@ async fn every_machine_series_gets_a_disk_unless_the_settings_name_one_that_does
     fixture.finish().await;
 }
 
-/// Version 0.5.0 always sent `pd-standard`. Without it the request has another ID, so only the name shows the repetition.
+/// With another disk in the providers file, the request has another ID, so only the name shows the repetition.
 #[tokio::test]
-async fn a_create_that_is_repeated_after_an_upgrade_finds_the_instance_with_the_old_disk() {
+async fn a_create_that_is_repeated_with_other_settings_finds_the_instance_with_the_old_disk() {
     let fixture = GcpFixture::start().await;
     let old = fixture.with_disk_type("pd-standard").await;
     let first = old.create(&request("a")).await.unwrap();

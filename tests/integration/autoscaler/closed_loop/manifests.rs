@@ -26,7 +26,7 @@ impl Manifests {
         Self::parse(&applied.collect::<Vec<_>>().join("\n---\n"))
     }
 
-    /// The first example with the profile that the docs of 0.2.0 show.
+    /// The first example with a profile that is still stored in clusters: its coverage misses pods that are not scraped.
     pub(super) fn old_example() -> Self {
         let labels = r#"{namespace="{{namespace}}", app="{{name}}"}"#;
         let mut example = Self::first_example();

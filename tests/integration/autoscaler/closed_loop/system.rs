@@ -59,7 +59,7 @@ pub(super) enum Timing {
 pub(super) enum Scaler {
     /// The first example of docs/scale/autoscaler.md.
     FirstExample,
-    /// The first example as users of 0.2.0 have it.
+    /// The first example with an older profile, which is still stored in clusters.
     OldExample,
     /// The AutoScaler of config/samples.
     Sample,
