@@ -74,7 +74,8 @@ class _Crawlee(Library[Hop, HttpResponse, _Transport]):
             username=unquote(url.username or ""),
             password=Secret(unquote(url.password or "")),
         )
-        return _Transport(ImpitHttpClient(**self._arguments | {"follow_redirects": False}), proxy)
+        arguments: dict[str, Any] = self._arguments | {"follow_redirects": False}
+        return _Transport(ImpitHttpClient(**arguments), proxy)
 
     async def close(self, transport: _Transport) -> None:
         await transport.client.cleanup()

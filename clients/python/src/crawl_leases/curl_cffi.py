@@ -31,7 +31,8 @@ class _Leases:
         check_arguments(arguments)
         self._library = library
         self._is_closed = False
-        self._adapter = Adapter(library, pool, **{"raise_refused": True} | options)
+        options.setdefault("raise_refused", True)
+        self._adapter = Adapter(library, pool, **options)
 
     async def close(self) -> None:
         self._is_closed = True

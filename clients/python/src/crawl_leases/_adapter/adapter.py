@@ -16,7 +16,7 @@ import os
 from collections.abc import Callable, Collection, Coroutine, Iterator, Mapping
 from contextlib import contextmanager
 from time import monotonic
-from typing import Any, NamedTuple, TypedDict, TypeVar
+from typing import Any, NamedTuple, TypedDict, TypeVar, cast
 from urllib.parse import urlsplit
 from weakref import finalize
 
@@ -225,7 +225,7 @@ class Adapter(Attempts[Request, Response, Transport]):
         if chain and answers_other_request:
             chain.forget(own_call)
             self._library.replace_request(request, call.request, response)
-        return response
+        return cast(Response, response)
 
     @contextmanager
     def _raising_url_errors(self, url: str, on_give_up: Callable[[], None]) -> Iterator[None]:

@@ -78,7 +78,7 @@ def _shortened(timeout: Any) -> Any:
     shorten = running_deadline.get().shorten
     if not isinstance(timeout, tuple):
         return shorten(timeout or None)
-    total = shorten(sum(timeout) or None)
+    total = shorten(sum(timeout) or None) or 0
     connect = min(timeout[0], total)  # The pair has the timeouts for connecting and for reading.
     return connect, total - connect
 
