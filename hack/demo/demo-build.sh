@@ -91,10 +91,10 @@ build_programs() {
 
 # Builds the programs and a Python environment side by side. Sets python_bin to that environment's bin folder.
 build_demo() {
-    hack/setup/python.sh requests >"$dir/python-bin" 2>"$dir/logs/pip.log" &
+    hack/setup/python.sh pyyaml requests >"$dir/python-bin" 2>"$dir/logs/pip.log" &
     local python_job=$!
     build_programs
-    wait "$python_job" || fail "cannot install the Python package requests; the demo needs Python 3.11 with venv and pip"
+    wait "$python_job" || fail "cannot install the Python packages PyYAML and requests; the demo needs Python 3.11 with venv and pip"
     # shellcheck disable=SC2034
     python_bin=$(cat "$dir/python-bin")
 }

@@ -43,13 +43,15 @@ start_system() {
 }
 
 # Writes the file that the user sources. It adds no Python to the PATH, because the user's own has the spider's
-# packages.
+# packages. That Python may lack PyYAML, which crawl_leases needs, so it gets this one package from the demo's.
 write_env_file() {
+    mkdir -p "$dir/python"
+    ln -sfn "$("${python_bin:?}/python" -c 'import yaml; print(yaml.__path__[0])')" "$dir/python/yaml"
     cat >"$dir/env" <<END
 # Source this file to use your proxies: it sets up kubectl, its plugins and the Python package crawl_leases.
 export KUBECONFIG=$(printf %q "$KUBECONFIG")
 export PATH=$(printf %q "$PWD/$bin"):\$PATH
-export PYTHONPATH=$(printf %q "$PWD/clients/python/src")\${PYTHONPATH:+:\$PYTHONPATH}
+export PYTHONPATH=$(printf %q "$PWD/clients/python/src")\${PYTHONPATH:+:\$PYTHONPATH}:$(printf %q "$PWD/$dir/python")
 END
     mkdir -p .demo
     cp "$dir/env" .demo/env
@@ -83,7 +85,7 @@ if [ -n "$ca_file" ] && ! python3 -c 'import ssl, sys; ssl.create_default_contex
 fi
 mkdir -p "$dir/logs" "$dir/pids"
 chmod 700 "$dir"
-build_programs
+build_demo
 problems=$(create_pool --dry-run=client 2>&1) || fail "${problems#error: }"
 
 has_new_ca=false

@@ -331,8 +331,8 @@ def main() -> None:
         "KUBEBUILDER_ASSETS": os.environ.get("KUBEBUILDER_ASSETS", ""),
         "DEMO_PROGRAMS": str((TARGET / "debug").resolve()),
     }
-    # The plain demo could not download this in the namespace.
-    run(f"{REPOSITORY}/hack/setup/python.sh requests")
+    # The demos could not download this in the namespace.
+    run(f"{REPOSITORY}/hack/setup/python.sh pyyaml requests")
     user = ["--map-user=0", "--map-group=0"] if os.geteuid() else []
     command = ["unshare", *user, "--net", "--mount", sys.executable, __file__, "--isolated"]
     with tempfile.TemporaryDirectory(prefix="own-list-") as home:

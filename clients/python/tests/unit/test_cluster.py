@@ -2,8 +2,8 @@
 
 import json
 import os
-import sys
 import tempfile
+import traceback
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -35,18 +35,33 @@ def test_of_several_kubeconfigs_the_first_with_a_name_counts(tmp_path: Path, mon
     assert cluster.credentials.file == tmp_path / "token"
 
 
-def test_without_pyyaml_kubectl_reads_the_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+def test_a_kubeconfig_may_have_a_byte_order_mark_and_several_documents(tmp_path: Path, encoding: str) -> None:
     config = tmp_path / "config"
-    config.write_text("current-context: x\n")
-    monkeypatch.setitem(sys.modules, "yaml", None)
-    monkeypatch.setenv("PATH", str(tmp_path))
-    with pytest.raises(ConfigurationError, match="PyYAML or kubectl: install one"):
+    config.write_text("current-context: zürich\n---\n", encoding, newline="\r\n")
+    with pytest.raises(ConfigurationError, match="no context 'zürich'"):
         find(config)
-    kubectl = tmp_path / "kubectl"
-    kubectl.write_text("""#!/bin/sh\necho '{"current-context": "from-kubectl"}'\n""")
-    kubectl.chmod(0o700)
-    with pytest.raises(ConfigurationError, match="no context 'from-kubectl'"):
+
+
+@pytest.mark.parametrize(
+    ("content", "problem"),
+    [
+        (b"users:\n- user:\n    token: hunter2: x\n", "invalid YAML in line 3"),
+        (b"users:\n- user:\n    token: *hunter2\n", "invalid YAML in line 3"),
+        (b'{\n\t"token": "hunter2"\n}', "invalid YAML in line 2.*indent with spaces"),
+        ("users:\n- user:\n    password: hunter2ü\n".encode("cp1252"), "line 3 .* save the file as UTF-8"),
+        ("token: hunter2\n".encode("utf-16-le"), "line 1 .* save the file as UTF-8"),
+        (b"token: hunter2\nname: 2026-13-01\n", "put it in quotes"),
+        (b"token: !!int hunter2\n", "put it in quotes"),
+    ],
+)
+def test_bad_yaml_is_refused_with_its_place_and_without_its_text(tmp_path: Path, content: bytes, problem: str) -> None:
+    config = tmp_path / "config"
+    config.write_bytes(content)
+    with pytest.raises(ConfigurationError, match=problem) as refused:
         find(config)
+    assert str(config) in str(refused.value)
+    assert "hunter2" not in "".join(traceback.format_exception(refused.value))
 
 
 def test_without_any_configuration_the_error_lists_the_places(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -80,13 +95,6 @@ def test_the_pod_fills_in_what_the_kubeconfig_leaves_open(tmp_path: Path, monkey
     assert find(context="x").namespace == "crawlers"
     monkeypatch.setenv("POD_NAMESPACE", "other")
     assert find().namespace == "other"
-
-
-def test_invalid_yaml_is_not_quoted(tmp_path: Path) -> None:
-    (tmp_path / "config").write_text("users:\n- user:\n    token: hunter2: x\n")
-    with pytest.raises(ConfigurationError, match="invalid YAML in line 3$") as refused:
-        find(tmp_path / "config")
-    assert "hunter2" not in str(refused.value)
 
 
 @pytest.fixture

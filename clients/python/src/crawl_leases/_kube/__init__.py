@@ -1,1 +1,1 @@
-"""A small client for the Kubernetes API, so that the package needs no dependency."""
+"""A small client for the Kubernetes API."""

@@ -1,4 +1,4 @@
-"""HTTP/1.1 for asyncio: as much as an API server needs, so that this package has no dependencies."""
+"""HTTP/1.1 for asyncio: as much as an API server needs, without a library that could clash with the crawler's."""
 
 import asyncio
 import math

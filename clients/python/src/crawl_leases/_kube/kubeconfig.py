@@ -5,11 +5,11 @@ rights than kubectl has with the same file.
 """
 
 import base64
-import json
-import subprocess
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, TypeVar
+
+import yaml
 
 from ..errors import ConfigurationError
 
@@ -100,10 +100,7 @@ def _read(path: Path) -> Section:
         content = path.read_bytes()
     except OSError as error:
         raise ConfigurationError(f"kubeconfig {path} cannot be read: {error.strerror}") from None
-    try:
-        config = json.loads(content.strip() or b"{}")
-    except ValueError:
-        config = _read_yaml(path, content)
+    config = _parse(path, content)
     if not isinstance(config, dict | None):
         raise ConfigurationError(f"{path} is not a kubeconfig")
     file = Section(path, "", config or {})
@@ -113,21 +110,17 @@ def _read(path: Path) -> Section:
     return file
 
 
-def _read_yaml(path: Path, content: bytes) -> Any:
-    """Parses YAML with PyYAML, or with kubectl if that is not installed."""
-    try:
-        import yaml
-    except ImportError:
-        command = ["kubectl", "config", "view", "--raw", "--output=json", f"--kubeconfig={path}"]
-        try:
-            return json.loads(subprocess.run(command, capture_output=True, check=True, timeout=60).stdout)
-        except OSError:
-            raise ConfigurationError(f"{path} can be read with PyYAML or kubectl: install one of them") from None
-        except (subprocess.SubprocessError, ValueError):
-            raise ConfigurationError(f"{path} is not a kubeconfig: `kubectl config view` says why") from None
+def _parse(path: Path, content: bytes) -> Any:
+    """Returns the first document, as kubectl does. PyYAML's own errors would quote the file."""
     try:
         return next(yaml.safe_load_all(content), None)
-    except (yaml.YAMLError, ValueError) as error:
-        mark = getattr(error, "problem_mark", None)
-        place = f" in line {mark.line + 1}" if mark else ""
-        raise ConfigurationError(f"{path} is not a kubeconfig: invalid YAML{place}") from None
+    except yaml.reader.ReaderError as error:
+        line = content.count(b"\n", 0, error.position) + 1
+        problem = f"line {line} has a byte that is not text: remove it, or save the file as UTF-8"
+    except yaml.MarkedYAMLError as error:
+        place = f" in line {error.problem_mark.line + 1}" if error.problem_mark else ""
+        problem = f"invalid YAML{place}: check the quotes, and indent with spaces"
+    except Exception:
+        # PyYAML passes on the error of a conversion, such as that of a date, which has no line.
+        problem = "a value is not the date or the number that it looks like: put it in quotes"
+    raise ConfigurationError(f"{path} is not a kubeconfig: {problem}")
