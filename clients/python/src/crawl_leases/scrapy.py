@@ -56,6 +56,7 @@ from ._scrapy.refused import OWN_BANS_SETTING, SETTING, RefusedPages
 from ._scrapy.repeats import Repeats
 from ._scrapy.retry_middleware import BuiltInRetries
 from ._scrapy.robots import hide_own_robots_txt
+from ._scrapy.scheduling import ATTEMPTS
 from ._scrapy.settings import warn_of_unknown
 from ._scrapy.stop import Stop
 from ._scrapy.targets import Targets, UnusableProxies
@@ -65,10 +66,8 @@ from .errors import ApiError, ConfigurationError, LeaseError, NoProxyAvailable, 
 
 log = logging.getLogger("crawl_leases")
 
-#: Keys in `meta`: the number of retries, the ID of the earlier attempts, and the priority before them.
+#: Key in `meta`: the number of retries.
 RETRIES = "lease_retries"
-ATTEMPTS = scheduling.ATTEMPTS
-PRIORITY = scheduling.PRIORITY
 #: Key in `meta`: the name of the known block that the response shows.
 BLOCK = "lease_block"
 #: The seconds that a request waits for a proxy before it goes back to the scheduler, so that other sites get a turn.
@@ -499,9 +498,6 @@ class LeaseMiddleware:
         again = request.copy()
         scheduling.skip_filter(again)
         again.headers.pop("Proxy-Authorization", None)
-        # Only a subclass might await the copy by mistake.
-        if type(self) is not LeaseMiddleware:
-            scheduling.hide_await(again)
         again.meta[ATTEMPTS] = uuid.uuid4().hex
         self._scheduled[again.meta[ATTEMPTS]] = page
         if len(self._scheduled) > MAX_SCHEDULED:

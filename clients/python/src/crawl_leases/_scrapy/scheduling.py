@@ -6,7 +6,6 @@ We never read a request from Scrapy's queues, because even a look into its disk 
 """
 
 from collections.abc import Iterable
-from functools import cache
 
 from scrapy import Request, signals
 from scrapy.crawler import Crawler
@@ -23,7 +22,6 @@ ALLOWED_REDIRECTS = "lease_allowed_redirects"
 
 
 def connect(crawler: Crawler) -> None:
-    crawler.signals.connect(_restore_class, signal=signals.request_scheduled)
     crawler.signals.connect(_admit_redirect, signal=signals.request_scheduled)
     crawler.signals.connect(_forget_redirects, signal=signals.response_received)
 
@@ -38,33 +36,11 @@ def set_priority(request: Request, priority: int) -> None:
     request.priority = priority
 
 
-def hide_await(request: Request) -> None:
-    """Makes the request not awaitable until it is scheduled.
-
-    From Scrapy 2.20, awaiting a request downloads it. A subclass of our middleware that awaits whatever is awaitable
-    would do that with our retry.
-    """
-    if getattr(request, "__await__", None):
-        kind: type = type(request)
-        request.__class__ = _without_await(kind)
-
-
-@cache
-def _without_await(kind: type) -> type:
-    return type(kind.__name__, (kind,), {"__slots__": (), "__await__": None, "awaitable_class": kind})
-
-
-def _restore_class(request: Request) -> None:
-    if kind := getattr(request, "awaitable_class", None):
-        request.__class__ = kind
-
-
 def restore(request: Request) -> None:
     """Gives a request that has left the scheduler the spider's values back.
 
     Its redirects would otherwise inherit our `dont_filter`, and so escape `allowed_domains`.
     """
-    _restore_class(request)
     request.dont_filter = request.meta.pop(DONT_FILTER, request.dont_filter)
     request.priority = request.meta.pop(PRIORITY, request.priority)
 
