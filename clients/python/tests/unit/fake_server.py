@@ -49,6 +49,14 @@ class ReceivedRequest(NamedTuple):
     body: Any
 
 
+def _accept(spec: dict[str, Any]) -> dict[str, Any]:
+    """Answers a report or a renewal in a batch. The lease keeps the exit that a report names."""
+    status = {"phase": "Bound", "remainingSeconds": 300}
+    if "binding" in spec:
+        status["binding"] = spec["binding"]
+    return {"code": 201, "body": {"status": status}}
+
+
 class FakeServer:
     """The state of the HTTP server: its remaining answers, each as a status and a body, and the requests so far."""
 
@@ -68,8 +76,7 @@ class FakeServer:
             return 200, {}
         if self.batch_answers:
             return self.batch_answers.pop(0)
-        accepted = {"code": 201, "body": {"status": {"phase": "Bound", "remainingSeconds": 300}}}
-        return 201, {"items": [accepted] * len(body["items"])}
+        return 201, {"items": [_accept(item["body"]["spec"]) for item in body["items"]]}
 
     def methods(self) -> list[str]:
         """Returns the HTTP method of each request, without the batches."""

@@ -1,4 +1,4 @@
-"""Tests how leases send their reports and renewals, also if answers are lost, the server is old or a role forbids it.
+"""Tests how leases send their reports and renewals, also if answers are lost or a role forbids it.
 
 A batch is one request with the reports and renewals of all leases. A `Holding` keeps one lease, and its `check_lease`
 causes a renewal. An offer is a report that lets the server exchange the lease's exit. Each report names its sender,
@@ -32,16 +32,16 @@ _exits = itertools.count()
 class Server(Api):
     """A model of apiserver/src/resources/proxyleases that exchanges every exit that is offered.
 
-    Its `kind` is "new" for today's server, "old" for 0.4.0, "narrow" for a role that may not send batches, and "no
-    reports" for a role that may not report at all. `limit` is the `limitedBy` of its pace, if it sets one.
+    Its `role` is "full" if the client may do everything, "narrow" if it may not send batches, and "no reports" if it
+    may not report at all. `limit` is the `limitedBy` of its pace, if it sets one.
     """
 
-    def __init__(self, kind="new", limit=None):
+    def __init__(self, role="full", limit=None):
         super().__init__(Cluster("http://unused", "crawlers", Credentials()))
         pace = {"serial": 1, "reportAfterMilliseconds": 3_600_000, "requestsPerSecond": 100, "limitedBy": limit}
         pace["underCeiling"] = limit == "Ceiling"
         self.pace = pace if limit else None
-        self.kind = kind
+        self.role = role
         #: The exit of each lease.
         self.exits = {}
         #: The highest sequence number and the totals of each sender of reports.
@@ -67,10 +67,10 @@ class Server(Api):
         name, _, subresource = path[1:].partition("/")
         is_batch = name == "_batch"
         is_report_or_batch = subresource == "report"
-        if is_batch and self.kind != "new":
-            raise ApiError(400 if self.kind == "old" else 403, "", "no batches")
+        if is_batch and self.role != "full":
+            raise ApiError(403, "Forbidden", "no batches")
         if is_report_or_batch:
-            if self.kind == "no reports":
+            if self.role == "no reports":
                 raise ApiError(403, "Forbidden", "no reports")
             await self.answers_reports.wait()
         # In a batch, the policy sees each item by itself.
@@ -101,7 +101,7 @@ class Server(Api):
         if subresource == "report":
             return {"status": self._report(name, body["spec"])}
         if subresource == "renew":
-            self.usage.update(body["spec"], refusals=body.get("refusals", 0))
+            self.usage.update(body["spec"])
             self.effects.append("renew")
             return {"status": {"remainingSeconds": 300, "binding": self._binding(name)}}
         if method == "DELETE":
@@ -123,35 +123,26 @@ class Server(Api):
 
     def _report(self, name, spec):
         """Adds the report's counts to the usage, acts on it unless it is a repeat, and returns the answer's status."""
-        # An old server ignores the sender, so it cannot recognise a repeat.
-        sender = spec.get("sender") if self.kind != "old" else None
         is_about_present_exit = spec["binding"] == self._binding(name)
         is_offer = "rotation" in spec
-        if sender:
-            is_repeat = sender["sequence"] <= self.seen.get(sender["id"], 0)
-            self._record_totals(sender)
-        else:
-            is_repeat = False
-            traffic_of_offer = spec.get("rotation", {}).get("traffic") if is_about_present_exit else None
-            self.usage.update(spec.get("traffic") or traffic_of_offer or {})
+        sender = spec["sender"]
+        is_repeat = sender["sequence"] <= self.seen.get(sender["id"], 0)
+        self._record_totals(sender)
 
         if not is_repeat:
             if spec["result"] != "OK":
                 self.effects.append(spec["result"])
-            if sender and sender.get("last"):
+            if sender.get("last"):
                 self.effects.append("last")
             wants_other_exit = is_offer or spec.get("then") == "Replace"
             if wants_other_exit and is_about_present_exit:
                 self.exits[name] = next(_exits)
                 self.effects.append("exchange")
 
-        status = {"phase": "Bound", "pace": self.pace}
-        if is_offer and (is_about_present_exit or sender):
+        status = {"phase": "Bound", "pace": self.pace, "sequence": sender["sequence"], "binding": self._binding(name)}
+        if is_offer:
             rotation = {"outcome": "Exchanged", "retryAfterMilliseconds": 0, "freeExits": 0}
             status["rotation"] = rotation | {"lease": self._status(name)}
-        if sender:
-            status["sequence"] = sender["sequence"]
-            status["binding"] = self._binding(name)
         return status
 
     def _record_totals(self, sender):
@@ -169,7 +160,7 @@ class Server(Api):
 def hold(server, steps, leases=1):
     """Acquires the leases, runs `steps` with them in the background loop, and releases them.
 
-    A release sends the last totals, which a new server notes as the effect "last", and then deletes the lease.
+    A release sends the last totals, which the server notes as the effect "last", and then deletes the lease.
     """
 
     async def main():
@@ -218,8 +209,8 @@ def test_the_pages_and_renewals_of_many_leases_share_batches_of_at_most_256_item
     assert server.effects[150:] == ["last"] * 150 + ["delete"] * 150
 
 
-@pytest.mark.parametrize("kind", ["new", "narrow"])
-def test_lost_answers_count_no_page_twice_and_repeat_no_effect(kind):
+@pytest.mark.parametrize("role", ["full", "narrow"])
+def test_lost_answers_count_no_page_twice_and_repeat_no_effect(role):
     """The answers to a ban, to a rate limit and to the last totals are lost, so the client repeats each report.
 
     The server recognises the repeats by their sequence numbers, and acts on each report once.
@@ -236,14 +227,14 @@ def test_lost_answers_count_no_page_twice_and_repeat_no_effect(kind):
         await holding.pacer.wait_for_report()
         server.faults = ["lost"]
 
-    server = Server(kind)
+    server = Server(role)
     hold(server, steps)
     assert server.usage == Counter(ok=2, bytes=2 * PAGE_BYTES, refusals=1)
     assert server.effects == ["Banned", "exchange", "RateLimited", "last", "delete"]
 
 
-@pytest.mark.parametrize("kind", ["new", "narrow", "old"])
-def test_after_a_lost_answer_to_an_offer_the_lease_continues_on_its_new_exit(kind):
+@pytest.mark.parametrize("role", ["full", "narrow"])
+def test_after_a_lost_answer_to_an_offer_the_lease_continues_on_its_new_exit(role):
     """The server exchanges the exit, but its answer is lost. The client finds the new exit without a second exchange.
 
     The one byte that is counted afterwards for the old exit still reaches the server.
@@ -259,7 +250,7 @@ def test_after_a_lost_answer_to_an_offer_the_lease_continues_on_its_new_exit(kin
         assert (await holding.next_exit()).proxy_uid == str(server.exits[first.lease_name])
         await holding.add_counts(first, {"bytes": 1})
 
-    server = Server(kind)
+    server = Server(role)
     hold(server, steps)
     assert server.effects.count("exchange") == 1
     assert server.usage == Counter(ok=2, bytes=2 * PAGE_BYTES + 1)
@@ -338,10 +329,10 @@ def test_an_item_that_fails_is_repeated_alone_and_acts_although_a_later_one_has_
     assert server.effects[:2] == ["Banned", "exchange"]
 
 
-def test_an_old_server_gets_each_count_once_also_if_it_is_upgraded():
-    """The old server refuses the first batch, so a report and a renewal carry the first two pages singly.
+def test_each_count_arrives_once_also_if_the_role_is_widened():
+    """The role forbids the first batch, so two single reports carry the first two pages.
 
-    After the upgrade, the release tries a second batch, whose totals must add only the third page.
+    Once batches are allowed, the release tries a second one, whose totals must add only the third page.
     """
 
     async def steps(holding):
@@ -350,12 +341,13 @@ def test_an_old_server_gets_each_count_once_also_if_it_is_upgraded():
         holding.check_lease(holding.exit)
         await until(lambda: "renew" in server.effects)
         assert server.usage == Counter(ok=2, bytes=2 * PAGE_BYTES)
-        assert [path.rpartition("/")[2] for _, path, _ in server.requests] == ["", "report", "report", "renew"]
+        paths = [path.rpartition("/")[2] for _, path, _ in server.requests]
+        assert paths == ["", "report", "report", "report", "renew"]
         count_page(holding)
-        server.kind = "new"
+        server.role = "full"
         server._no_batches_until = 0
 
-    server = Server("old")
+    server = Server("narrow")
     hold(server, steps)
     assert server.usage == Counter(ok=3, bytes=3 * PAGE_BYTES)
     assert len(server.batches()) == 2
@@ -364,16 +356,17 @@ def test_an_old_server_gets_each_count_once_also_if_it_is_upgraded():
 def test_a_role_without_reports_sends_its_counts_in_renewals():
     async def steps(holding):
         count_page(holding)
-        await until(lambda: "renew" in server.effects)
+        await until(lambda: server.usage["ok"])
         count_page(holding)
+        holding.add_counts(holding.exit, {"refusals": 1})
 
     server = Server("no reports")
     hold(server, steps)
-    assert server.usage == Counter(ok=2, bytes=2 * PAGE_BYTES)
+    assert server.usage == Counter(ok=2, bytes=2 * PAGE_BYTES, refusals=1)
 
 
-@pytest.mark.parametrize("kind", ["new", "old"])
-def test_a_report_without_an_answer_does_not_hold_up_the_renewals(kind, monkeypatch):
+@pytest.mark.parametrize("role", ["full", "narrow"])
+def test_a_report_without_an_answer_does_not_hold_up_the_renewals(role, monkeypatch):
     """Reports and batches hang, and a renewal is due at once. It must still extend the lease, which keeps its state."""
 
     async def steps(holding):
@@ -388,13 +381,13 @@ def test_a_report_without_an_answer_does_not_hold_up_the_renewals(kind, monkeypa
 
     monkeypatch.setattr("crawl_leases._lease.holding.RENEW_AFTER", 0.001)
     monkeypatch.setattr("crawl_leases._lease.holding.LATE_RENEWAL_SECONDS", 0.1)
-    server = Server(kind)
+    server = Server(role)
     hold(server, steps)
     assert server.usage == Counter(ok=1, bytes=PAGE_BYTES)
 
 
-@pytest.mark.parametrize(("kind", "code"), [("new", 400), ("new", 403), ("new", 422), ("narrow", 422)])
-def test_renewals_carry_the_counts_while_a_policy_denies_reports(kind, code):
+@pytest.mark.parametrize(("role", "code"), [("full", 400), ("full", 403), ("full", 422), ("narrow", 422)])
+def test_renewals_carry_the_counts_while_a_policy_denies_reports(role, code):
     """The policy denies reports for the second and the fourth page, but not for the others. Each page counts once."""
 
     async def steps(holding):
@@ -413,14 +406,14 @@ def test_renewals_carry_the_counts_while_a_policy_denies_reports(kind, code):
         server.policy = policy
         count_page(holding)
 
-    server = Server(kind)
+    server = Server(role)
     hold(server, steps)
     assert server.usage == Counter(ok=4, bytes=4 * PAGE_BYTES)
 
 
-@pytest.mark.parametrize("kind", ["new", "narrow"])
+@pytest.mark.parametrize("role", ["full", "narrow"])
 @pytest.mark.parametrize("waits", [True, False])
-def test_the_counts_come_before_the_delete_if_a_policy_denies_renewals_and_replacements(kind, waits):
+def test_the_counts_come_before_the_delete_if_a_policy_denies_renewals_and_replacements(role, waits):
     """The replacement is denied, so the client deletes the lease. It first sends its totals, which no renewal can.
 
     `waits` says whether the program waits for its next exit, or releases the lease at once.
@@ -433,7 +426,7 @@ def test_the_counts_come_before_the_delete_if_a_policy_denies_renewals_and_repla
         if waits:
             await holding.next_exit()
 
-    server = Server(kind)
+    server = Server(role)
     server.policy = lambda subresource, spec: 403 if subresource == "renew" or spec.get("then") == "Replace" else None
     hold(server, steps)
     assert server.usage == Counter(ok=2, bytes=2 * PAGE_BYTES)

@@ -20,7 +20,7 @@ from crawl_leases._pool import HANDOVER_SECONDS, Pool, Tried, slots
 from crawl_leases._pool.ticket import use_of
 
 WANTED = Wanted(pool=None, target="shop.example.com", selector=None, schemes=("http",), ttl=300, wait=60, name=None)
-QUOTA = ApiError(403, "Forbidden", "exceeded quota")
+QUOTA = ApiError(403, "Forbidden", "exceeded quota", causes={"QuotaExceeded": ""})
 
 
 class FakeApi(SingleRequests):
@@ -39,8 +39,8 @@ class FakeApi(SingleRequests):
     async def wait_while_pending(self, lease):
         return lease
 
-    async def report(self, name, spec):
-        return {"phase": "Bound"}
+    async def report(self, name, spec, dry_run):
+        return {"phase": "Bound", "binding": spec["binding"]}
 
     async def delete(self, name, patience):
         self.free.append(name)

@@ -38,12 +38,11 @@ def pace(rate=None, limit="SitePerExit"):
 
 
 class Server(SingleRequests):
-    """A fake that takes the place of both `Client` and `Api`. An old one sets no pace."""
+    """A fake that takes the place of both `Client` and `Api`."""
 
-    def __init__(self, pace=None, proxies=3, *, is_old=False, has_exit_ips=True, fixed_exit=False):
+    def __init__(self, pace=None, proxies=3, *, has_exit_ips=True, fixed_exit=False):
         self.site = f"site-{next(_numbers)}.test"
         self.pace = pace
-        self.is_old = is_old
         self.has_exit_ips = has_exit_ips
         self.free = [f"192.0.2.{number}" for number in range(proxies)]
         self.fixed_exit = fixed_exit
@@ -51,13 +50,17 @@ class Server(SingleRequests):
         self.leases = {}
         self.creates = []
         self.reports = []
-        self.renewals = []
 
     def api(self):
         return self
 
     def refusals(self):
         return [spec for spec in self.reports if spec["result"] == "RateLimited"]
+
+    def counted(self, name):
+        """Adds up one count over the latest totals of all senders."""
+        totals = {spec["sender"]["id"]: spec["sender"]["totals"] for spec in self.reports}
+        return sum(it.get(name, 0) for it in totals.values())
 
     def _grant(self, name, keeps_pace):
         exit = self.free.pop(0)
@@ -71,7 +74,7 @@ class Server(SingleRequests):
         self.creates.append(spec)
         if self.is_blocked or not self.free:
             raise NoProxyAvailable("no", {"SiteBlocked" if self.is_blocked else "AtCapacity": ""}, retry_after=1)
-        return self._grant(f"lease-{next(_numbers)}", spec.get("keepsPace", False) and not self.is_old)
+        return self._grant(f"lease-{next(_numbers)}", spec.get("keepsPace", False))
 
     async def get(self, name):
         if self.is_blocked:
@@ -85,16 +88,17 @@ class Server(SingleRequests):
         return self.leases[name].status["proxyURL"]
 
     async def renew(self, name, counts):
-        self.renewals.append(dict(counts))
         return {"remainingSeconds": 300, "pace": self.pace}
 
-    async def report(self, name, spec):
+    async def report(self, name, spec, dry_run):
         self.reports.append(spec)
         if spec.get("then") == "Replace":
             self._grant(name, self.leases[name].keeps_pace)
+        binding = {"proxyUID": self.leases[name].status["proxy"]["uid"], "token": 0}
         if "pace" in spec and spec.get("retryAfterSeconds", 0) > 120:
-            return {"phase": "Bound", "restUntil": "2100-01-01T00:00:00Z"}
-        return {"phase": "Revoked" if self.is_blocked else "Bound", "pace": self.pace if "pace" in spec else None}
+            return {"phase": "Bound", "binding": binding, "restUntil": "2100-01-01T00:00:00Z"}
+        phase = "Revoked" if self.is_blocked else "Bound"
+        return {"phase": phase, "binding": binding, "pace": self.pace if "pace" in spec else None}
 
     async def delete(self, name, patience):
         self.free.append(self.leases.pop(name).status["proxy"]["uid"])
@@ -144,8 +148,7 @@ def test_one_request_takes_one_turn_however_it_reads_the_proxy(turns, monkeypatc
     assert len(turns) == 5
     assert shortest_gap(turns) >= GAP_AT_100
     assert sum(spec["pace"]["successes"] for spec in server.reports if "pace" in spec) == 3
-    # The first success has had a report of its own, so the renewal has only the other two.
-    assert server.renewals == [{"ok": 2, "bytes": 30}]
+    assert (server.counted("ok"), server.counted("bytes")) == (3, 30)
 
 
 def test_a_program_that_reads_the_proxy_once_waits_in_its_reports(turns):
@@ -190,9 +193,8 @@ def test_the_successes_before_a_refusal_reach_the_server_with_it():
         for _ in range(4):
             proxy.ok()
         proxy.rate_limited(status=429)
-        # The first success has had a report of its own.
-        wait_for("a renewal", lambda: server.renewals)
-        assert server.renewals[0]["ok"] == 3
+        (refusal,) = wait_for("the report of the refusal", server.refusals)
+        assert refusal["sender"]["totals"] == {"ok": 4, "refusals": 1}
 
 
 def test_a_refusal_that_outlasts_the_pauses_changes_the_exit():
@@ -211,17 +213,19 @@ def test_a_refusal_that_outlasts_the_pauses_changes_the_exit():
 
 @pytest.mark.parametrize(
     ("server", "options"),
-    [({"is_old": True}, {}), ({"has_exit_ips": False}, {}), ({}, {"pace": False}), ({}, {"target": None})],
-    ids=["old server", "gateway", "turned off", "no target"],
+    [({"has_exit_ips": False}, {}), ({}, {"pace": False}), ({}, {"target": None})],
+    ids=["gateway", "turned off", "no target"],
 )
-def test_without_a_pause_a_refusal_changes_the_exit_as_before(server, options):
+def test_without_a_pause_a_refusal_changes_the_exit(server, options):
     server = Server(**server)
     with lease(**{"target": server.site, "client": server, **options}) as proxy:
         first = proxy.exit
         proxy.rate_limited("7", status=429)
         assert proxy.exit != first
-    old_report = {"result": "RateLimited", "httpStatus": 429, "retryAfterSeconds": 7, "then": "Replace"}
-    assert server.reports == [{**old_report, "binding": first.binding}]
+    (refusal,) = server.refusals()
+    assert refusal.pop("sender")["totals"] == {"refusals": 1}
+    report = {"result": "RateLimited", "httpStatus": 429, "retryAfterSeconds": 7, "then": "Replace"}
+    assert refusal == {**report, "inTraffic": True, "binding": first.binding}
     # Each of the options keeps the client from asking for a pace.
     assert ("keepsPace" in server.creates[0]) == (not options)
 
@@ -324,12 +328,11 @@ def crawler_of(server, max_leases=16, requests_per_lease=None):
 
 
 @pytest.mark.parametrize(
-    ("server", "max_leases", "requests_per_lease", "places"),
-    [({}, 5, None, 5), ({}, 16, None, 12), ({}, 3, None, 3), ({}, 16, 1, 3), ({"is_old": True}, 16, None, 3)],
+    ("max_leases", "requests_per_lease", "places"), [(5, None, 5), (16, None, 12), (3, None, 3), (16, 1, 3)]
 )
-def test_leases_are_shared_when_the_pool_has_no_more(server, max_leases, requests_per_lease, places):
-    """The server has three proxies. By default, up to four requests share a lease, but only one with an old server."""
-    server = Server(**server)
+def test_leases_are_shared_when_the_pool_has_no_more(max_leases, requests_per_lease, places):
+    """The server has three proxies. By default, up to four requests share a lease."""
+    server = Server()
     with crawler_of(server, max_leases, requests_per_lease) as crawler:
         tickets = crawler.take_all()
         assert len(tickets) == places
@@ -367,7 +370,7 @@ def test_threads_that_take_leases_themselves_keep_the_limit_and_lose_no_count():
                 list(threads.map(fetch, range(200)))
         wait_for("a lease without a wait", is_served_at_once)
     # Three rounds of 200 requests have counted one byte each.
-    assert sum(counts["bytes"] for counts in server.renewals) == 600
+    assert server.counted("bytes") == 600
 
 
 def test_a_slow_response_does_not_waste_the_turns_of_its_exit(turns):

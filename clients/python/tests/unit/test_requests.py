@@ -98,12 +98,11 @@ def test_the_request_id_of_a_denial_is_repeated_until_a_lease_has_it(tmp_path):
     ("message", "causes", "is_quota"),
     [
         ("any words", ["QuotaExceeded"], True),
-        ("forbidden: exceeded quota: leases", [], True),
         ("a policy says: exceeded quota", ["FieldValueInvalid"], False),
         ("the user cannot create proxyleases", [], False),
     ],
 )
-def test_a_quota_is_recognised_by_its_cause_and_for_old_servers_by_their_words(tmp_path, message, causes, is_quota):
+def test_a_quota_is_recognised_by_its_cause_and_not_by_its_words(tmp_path, message, causes, is_quota):
     status, body = refusal(403, "Forbidden", causes=[{"reason": cause} for cause in causes])
     with fake_server((status, {**body, "message": message})) as server:
         client = Client(server.write_kubeconfig(tmp_path / "config", {"token": "t"}))

@@ -23,7 +23,7 @@ from weakref import WeakValueDictionary
 from ..errors import ApiError, ApiUnreachable, ConfigurationError, LeaseError, NoProxyAvailable
 from .cluster import Cluster
 from .http import Http, Response, WatchRefused
-from .reasons import QUOTA_EXCEEDED, QUOTA_WORDS_OF_OLD_SERVERS
+from .reasons import QUOTA_EXCEEDED
 
 log = logging.getLogger("crawl_leases")
 
@@ -35,9 +35,7 @@ REQUEST_TIMEOUT = 30
 #: A batch gets less time, because the next one waits for it.
 BATCH_TIMEOUT = 12
 MAX_BATCH_ITEMS = 256
-#: An old server or a narrow role refuses a batch with these status codes.
-NO_BATCHES = frozenset({400, 403, 404, 405, 422})
-#: The seconds after such a refusal before a batch is tried again.
+#: The seconds before a batch is tried again, after a role has forbidden one.
 NO_BATCHES_SECONDS = 300
 #: The seconds for which a failing request is repeated. All requests of this module are safe to repeat.
 PATIENCE = 30
@@ -66,9 +64,9 @@ class Lease:
     resource_version: str
     phase: str
     status: Mapping[str, Any] = field(repr=False)
-    #: Whether the server sets a pace for it. That needs a client that has asked for one, and a server that knows paces.
+    #: Whether the server sets a pace for it.
     keeps_pace: bool = False
-    #: Whether the server may exchange its exit while it is in use. That too needs both the client and the server.
+    #: Whether the server may exchange its exit while it is in use.
     rotates: bool = False
 
     @classmethod
@@ -150,12 +148,7 @@ class Api:
 
     async def renew(self, name: str, counts: Mapping[str, int]) -> Mapping[str, Any]:
         """Makes one attempt, and returns the status of the renewal."""
-        body: dict[str, Any] = {"kind": "LeaseRenewal", "spec": dict(counts)}
-        body["spec"].pop("errorPages", None)  # Only reports have this field.
-        refusals = body["spec"].pop("refusals", 0)
-        if refusals:
-            body["refusals"] = refusals
-        answer = await self._call("POST", f"/{name}/renew", body, NO_PATIENCE)
+        answer = await self._call("POST", f"/{name}/renew", {"kind": "LeaseRenewal", "spec": counts}, NO_PATIENCE)
         return dict(answer["status"])
 
     async def report(self, name: str, spec: Mapping[str, Any], *, dry_run: bool = False) -> Mapping[str, Any]:
@@ -165,14 +158,14 @@ class Api:
         return answer.get("status") or {}
 
     async def batch(self, items: list[Item]) -> list[Mapping[str, Any] | LeaseError] | None:
-        """Makes one attempt. Returns the status or the error of each item, or None if batches are not accepted."""
+        """Makes one attempt. Returns the status or the error of each item, or None if batches are forbidden."""
         if monotonic() < self._no_batches_until:
             return None
         try:
             body = {"items": [_encode(item) for item in items]}
             answer = await self._call("POST", "/_batch/report", body, NO_PATIENCE, BATCH_TIMEOUT)
         except ApiError as error:
-            if error.status not in NO_BATCHES:
+            if error.status != 403:
                 raise
             log.debug("reports are sent one by one, because a batch was refused: %s", error)
             # A kube-apiserver that is starting refuses everything.
@@ -352,11 +345,7 @@ def is_outage(error: BaseException) -> bool:
 
 
 def exceeds_quota(error: BaseException | None) -> bool:
-    if not isinstance(error, ApiError) or error.status != 403:
-        return False
-    if error.causes:
-        return QUOTA_EXCEEDED in error.causes
-    return QUOTA_WORDS_OF_OLD_SERVERS in str(error)
+    return isinstance(error, ApiError) and error.status == 403 and QUOTA_EXCEEDED in error.causes
 
 
 def _may_be_starting(error: LeaseError) -> bool:

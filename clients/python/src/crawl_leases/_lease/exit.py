@@ -34,7 +34,7 @@ class Exit:
     denied_targets: tuple[str, ...] = field(default=(), repr=False, compare=False)
     #: Whether the proxy always has the same address, although that is not known.
     has_unknown_ip: bool = field(default=False, repr=False, compare=False)
-    #: The pool of the proxy, and the fallback pools of the lease. Servers before 0.4.0 name neither.
+    #: The pool of the proxy, and the fallback pools of the lease.
     pool: str | None = field(default=None, repr=False, compare=False)
     fallback_pools: tuple[str, ...] = field(default=(), repr=False, compare=False)
     #: The "host:port" to which we open a tunnel in order to test whether the proxy works at all.
@@ -75,11 +75,6 @@ class Exit:
         """The fallback pools that follow the pool of this exit."""
         pools = self.fallback_pools
         return pools[pools.index(self.pool) + 1 :] if self.pool in pools else pools
-
-    @property
-    def has_full_counts(self) -> bool:
-        """Whether its server counts refusals, and takes counts in a report. An older one would see a success there."""
-        return self.pool is not None
 
     @property
     def is_fixed(self) -> bool:

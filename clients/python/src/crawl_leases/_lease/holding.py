@@ -257,11 +257,6 @@ class Holding:
         if bound := self._bound_to(used):
             bound.downloads.add(download)
 
-    def add_reported(self, used: Exit, counts: Mapping[str, int]) -> None:
-        """Counts the request for which the exit is about to be replaced. An older server counts the report."""
-        if used.has_full_counts:
-            self.add_counts(used, counts)
-
     def start_report(self, used: Exit, report: Spec) -> Message:
         """Sends a report that counts as no request, and keeps the exit."""
         return self._delivery.send_routine(self._sender_of(used), {**report, "inTraffic": True})
@@ -271,7 +266,7 @@ class Holding:
     def start_replace(self, used: Exit, report: Spec) -> Message | None:
         """Reports on `used`, and replaces it unless that has happened. Returns None if it has sent this before."""
         sender = self._sender_of(used)
-        spec = verdict_spec(used, report)
+        spec = verdict_spec(report)
         if not self.has_exit(used):
             if self._delivery.repeats_last_verdict(used, spec):
                 return None

@@ -325,7 +325,7 @@ class _Lease:
         caller.end_request(monotonic())
         self._close_turn()
         if result == "OK":
-            _background.call(self._held().add_reported, self._used(), {"ok": 1})
+            _background.call(self._held().add_counts, self._used(), {"ok": 1})
         given = {key: value for key, value in details.items() if value is not None}
         return _background.submit(self._held().replace(self._used(), {"result": result, **given}))
 

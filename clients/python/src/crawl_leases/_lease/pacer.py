@@ -288,7 +288,7 @@ class Pacer:
         self._has_news = False
         if self._unanswered is None:
             self._reported_refusal = self.turns.reported
-        if spec["result"] != "OK" and self._exit.has_full_counts:
+        if spec["result"] != "OK":
             return spec | {"inTraffic": True}
         return spec
 

@@ -3,9 +3,7 @@
 A result is "OK" or "Error". Most results only add to the counts, which leave with the next batch. One that differs
 from the result before it also gets a report, and MAX_ERRORS errors in a row make the lease leave its exit.
 
-Each request must be counted once. An older server (not `Exit.has_full_counts`) counts a report as a request, so the
-counts leave out a request that gets a report. For a newer server the counts have all requests, and `inTraffic` in a
-report says so.
+Each request must be counted once. The counts have all requests, so a report says with `inTraffic` that it is none.
 
 `used` is the exit that a request went through.
 """
@@ -40,26 +38,20 @@ class Results:
         """Counts a request through the present exit. If that causes a report, returns the task that sees to it."""
         previous_result = bound.last_result
         bound.note_result(result)
-        needs_report = has_too_many_errors or result != previous_result
-        if used.has_full_counts or not needs_report:
-            bound.sender.add({COUNTED_AS[result]: 1})
+        bound.sender.add({COUNTED_AS[result]: 1})
 
         # A session keeps its exit, unless a site bans it. It only reports, because its password may have changed.
         if has_too_many_errors and self._lease.wanted.session is None:
             bound.forget_result()
             return _background.keep_running(self._leave_after_errors(holding, used))
-        if needs_report:
-            return self._report_result(holding, bound, used, result, is_first=previous_result is None)
+        if has_too_many_errors or result != previous_result:
+            return self._report_result(holding, bound, result, is_first=previous_result is None)
         return None
 
-    def _report_result(
-        self, holding: StateMachine, bound: Bound, used: Exit, result: str, *, is_first: bool
-    ) -> asyncio.Task[None]:
+    def _report_result(self, holding: StateMachine, bound: Bound, result: str, *, is_first: bool) -> asyncio.Task[None]:
         """Tells the server that the exit works or fails. Returns the task that waits for the answer."""
-        spec: dict[str, Any] = {"result": result}
-        if used.has_full_counts:
-            # Without `then`, the server would take a success for a report that only has counts.
-            spec |= {"inTraffic": True, "then": "Keep"}
+        # Without `then`, the server would take a success for a report that only has counts.
+        spec = {"result": result, "inTraffic": True, "then": "Keep"}
         can_wait = result == "OK" and is_first and bound.has_rotated
         due = monotonic() + COUNTS_SECONDS if can_wait else 0
         gap = ROUTINE if result == "OK" else SOON
@@ -76,9 +68,6 @@ class Results:
                 bound.update_exit(replace(bound.exit, url=await self._lease.api.credentials(self._lease.name)))
         except LeaseError as error:
             log.debug("a result was not reported: %s", error)
-            if not bound.exit.has_full_counts:
-                # `count` has left this request to the report.
-                bound.sender.add({COUNTED_AS[message.spec["result"]]: 1})
             holding.check_lease(bound.exit)
 
     async def _leave_after_errors(self, holding: StateMachine, used: Exit) -> None:
@@ -93,11 +82,9 @@ class Results:
             holding.start_replace(used, {"result": "Error"})
 
 
-def verdict_spec(used: Exit, report: Spec) -> dict[str, Any]:
+def verdict_spec(report: Spec) -> dict[str, Any]:
     """Returns a caller's report on a bad exit in the form that the server accepts."""
-    spec = dict(report)
+    spec = {**report, "inTraffic": True}
     if "httpStatus" in spec and spec["httpStatus"] not in HTTP_STATUS:
         del spec["httpStatus"]
-    if used.has_full_counts:
-        spec["inTraffic"] = True
     return spec

@@ -92,14 +92,11 @@ class Sender:
     def __init__(self, exit: Exit, on_change: Callable[["Sender"], None]) -> None:
         self.lease_name = exit.lease_name
         self.binding = exit.binding
-        self.has_full_counts = exit.has_full_counts
         self.totals: Counter[str] = Counter()
         #: The status of the last error page. It is sent with the totals, although it is no sum.
         self._latest: dict[str, int] = {}
         #: The totals that the server has confirmed.
         self.confirmed: Counter[str] = Counter()
-        #: Whether the server reads totals. It is None before the first answer.
-        self.is_understood: bool | None = None
         #: The batches in a row in which its messages have failed, and when the next attempt may follow.
         self.failures = 0
         self.not_before = -math.inf
@@ -120,9 +117,7 @@ class Sender:
             if name == "errorStatus":
                 self._latest[name] = count
                 continue
-            # A server without full counts takes each refusal from its report.
-            is_counted_by_server = name == "refusals" and not self.has_full_counts
-            if not count or is_counted_by_server:
+            if not count:
                 continue
             self.totals[name] += count
             if self._changed_at == math.inf:
@@ -157,7 +152,7 @@ class Sender:
 
     def has_left(self, status: Mapping[str, Any]) -> bool:
         """Whether this answer to a report shows that the lease no longer has the exit."""
-        return status.get("phase") != "Bound" or ("sequence" in status and status.get("binding") != self.binding)
+        return status.get("phase") != "Bound" or status.get("binding") != self.binding
 
     # --- For the outbox ------------------------------------------------------------------------
 
@@ -221,11 +216,8 @@ class Sender:
         self.not_before = -math.inf
 
     def subtract(self, counts: Counter[str]) -> None:
-        """Takes counts out of the totals, because the server has got them as increments."""
+        """Takes counts out of the totals, because the server has got them with a renewal."""
         self.totals -= counts
-
-    def note_understood(self) -> None:
-        self.is_understood = True
 
     def is_needless(self, message: Message) -> bool:
         """Whether it is a report on counts that the server has already."""
@@ -244,10 +236,8 @@ class Sender:
             message.set_result(answer)
 
     def _confirm(self, report: Message, status: Mapping[str, Any]) -> None:
-        """Records that the server has got this report, and its totals if it reads those."""
+        """Records that the server has got this report and its totals."""
         self._answered = report.sequence
-        self.is_understood = "sequence" in status
-        if self.is_understood:
-            self.confirmed = report.totals
+        self.confirmed = report.totals
         if report is self.routine_counts and self.has_left(status):
             self.renew_soon()  # Nobody waits for this answer, so a renewal has to tell the lease.

@@ -45,9 +45,9 @@ class ServerLease:
         self._patience = patience
         #: The name of the last lease that had a proxy.
         self.name = ""
-        #: Whether that lease has announced a pace to a server that knows it.
+        #: Whether that lease has announced that it keeps a pace.
         self.keeps_pace = False
-        #: Whether that lease belongs to a crawl, and its server can rotate it.
+        #: Whether that lease belongs to a crawl, so that the server can rotate it.
         self.rotates = False
         #: The registrable domain of its target, once the server has accepted a create.
         self.domain: str | None = None

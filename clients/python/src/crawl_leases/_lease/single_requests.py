@@ -1,23 +1,22 @@
-"""Sends the messages of a batch one by one, for servers before 0.5.0 and for roles that may not send a batch. It also
-sends the renewals that make up for a slow batch or a denied report.
+"""Sends the messages of a batch one by one, for roles that may not send a batch. It also sends the renewals that make
+up for a slow batch or a denied report.
 
-A sender counts its lease's requests as running totals, which an old server ignores. So the counts that such a server
-lacks go with the messages as increments. They are then taken out of the totals, or the server would count them again
-after its upgrade.
+A sender counts its lease's requests as running totals, which travel in reports. If those are denied, a renewal carries
+the counts that the server lacks. They are then taken out of the totals, or a later report would count them again.
 
 The outbox calls `send` and `send_denied_counts`. A `Message` is one report or renewal, and its `Sender` has all
 messages about one exit of one lease. A report is denied if RBAC does not allow it.
 """
 
 import asyncio
+from collections import Counter
 from collections.abc import Mapping
-from contextlib import suppress
 from time import monotonic
 from typing import Any
 
 from .._kube.api import Api, as_lease_error, is_denial, is_outage
 from ..errors import ApiUnreachable, LeaseError
-from .sender import AT_ONCE, ONLY_COUNTS, Message, MessageAnswer, Sender
+from .sender import AT_ONCE, Message, MessageAnswer, Sender
 
 #: The most requests that are on their way at a time. Each needs a connection.
 MAX_REQUESTS = 8
@@ -26,7 +25,7 @@ MAX_REQUESTS = 8
 async def send(api: Api, batch: list[tuple[Sender, Message]], *, with_counts: bool = False) -> list[MessageAnswer]:
     """Returns the answer to each message. Those of one sender keep their order, and stop at an outage.
 
-    With `with_counts`, renewals carry increments even if the server reads totals.
+    With `with_counts`, each renewal carries the counts that the server lacks.
     """
     messages_of: dict[Sender, list[Message]] = {}
     for sender, message in batch:
@@ -69,13 +68,14 @@ class _Run:
     async def _send_one(self, sender: Sender, message: Message, *, precedes_renewal: bool) -> Mapping[str, Any]:
         """Returns the status in the server's answer. It is empty if the message was not worth a request."""
         if message.is_renewal:
-            if sender.is_understood and not self._with_counts:
-                return await self._api.renew(sender.lease_name, {})
-            return await _renew_with_counts(self._api, sender)
-        # Routine counts are worth a request only before a renewal that does not carry them itself.
-        if message is sender.routine_counts and not (sender.is_understood and precedes_renewal):
+            counts = sender.totals - sender.confirmed if self._with_counts else Counter()
+            status = await self._api.renew(sender.lease_name, counts)
+            sender.subtract(counts)
+            return status
+        # Routine counts are worth a request only before a renewal, at which the server checks the budget.
+        if message is sender.routine_counts and not precedes_renewal:
             return {}
-        return await _report(self._api, sender, message)
+        return await self._api.report(sender.lease_name, sender.report_of(message), dry_run=message.dry_run)
 
 
 async def send_denied_counts(api: Api, batch: list[tuple[Sender, Message]], answers: list[MessageAnswer]) -> None:
@@ -131,64 +131,3 @@ async def renew_if_late(api: Api, lease_name: str, renewal: Message, due: float,
             await asyncio.sleep(max(seconds, getattr(answer, "retry_after", 0.0)))
         elif not renewal.done():
             renewal.set_result(answer)
-
-
-async def _renew_with_counts(api: Api, sender: Sender) -> Mapping[str, Any]:
-    counts = sender.totals - sender.confirmed
-    status = await api.renew(sender.lease_name, counts)
-    sender.subtract(counts)
-    return status
-
-
-async def _report(api: Api, sender: Sender, message: Message) -> Mapping[str, Any]:
-    """Sends one report, with the counts in the form that this server's version reads."""
-    spec = sender.report_of(message)
-    if message.dry_run:
-        return await api.report(sender.lease_name, spec, dry_run=True)
-    if sender.has_full_counts:
-        return await _report_with_increments(api, sender, message, spec)
-    return await _report_without_counts(api, sender, message, spec)
-
-
-async def _report_without_counts(api: Api, sender: Sender, message: Message, spec: dict[str, Any]) -> Mapping[str, Any]:
-    """Reports to a server before 0.4.0, which takes counts only in renewals."""
-    del spec["sender"]
-    has_only_counts = message.spec == ONLY_COUNTS
-    counts = sender.totals - sender.confirmed
-    is_paced_refusal = "pace" in spec and spec["result"] != "OK"
-    if counts and (message.is_end or is_paced_refusal):
-        with suppress(LeaseError):
-            await _renew_with_counts(api, sender)
-    if has_only_counts:
-        return {}  # This server would see a success in such a report.
-    return await api.report(sender.lease_name, spec)
-
-
-async def _report_with_increments(
-    api: Api, sender: Sender, message: Message, spec: dict[str, Any]
-) -> Mapping[str, Any]:
-    """Reports both the totals and the increments. The answer shows which of them the server has read."""
-    counts = sender.totals - sender.confirmed
-    has_only_counts = message.spec == ONLY_COUNTS
-    if has_only_counts and not counts and sender.is_understood is False:
-        return {}
-    is_about_exit = message.is_end or "then" in spec or spec["result"] != "OK"
-    if message.is_offer:
-        spec["rotation"] = {**spec["rotation"], "traffic": dict(counts)}
-    elif counts and (has_only_counts or is_about_exit):
-        spec["traffic"] = dict(counts)
-    status = await api.report(sender.lease_name, spec)
-    has_read_totals = "sequence" in status
-    if has_read_totals:
-        sender.note_understood()
-    elif "traffic" in spec or (message.is_offer and _has_counted_offer(message, status)):
-        sender.subtract(counts)
-    return status
-
-
-def _has_counted_offer(message: Message, status: Mapping[str, Any]) -> bool:
-    """Whether the server has taken the counts in an offer to exchange the exit.
-
-    It does so only if the lease leaves the exit. If the lease has left already, an earlier attempt has delivered them.
-    """
-    return status["rotation"]["outcome"] != "Kept" if "rotation" in status else message.attempts > 1

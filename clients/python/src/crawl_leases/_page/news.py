@@ -154,8 +154,7 @@ def note_working_pool(case: Case) -> None:
 def report_block(case: Case, name: str) -> None:
     """Tells the server the name of a block page, for `kubectl px why`. That starts neither a pause nor a cooldown."""
     exit = case.ticket.exit
-    is_due = case.memory.blocks.claim_report(exit.name, name)
-    if is_due and exit.has_full_counts:
+    if case.memory.blocks.claim_report(exit.name, name):
         case.crawl.pool.reports.send(case.ticket, {"result": "OK", "block": name})
 
 

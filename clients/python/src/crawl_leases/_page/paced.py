@@ -213,4 +213,4 @@ def _claim_failure_report(case: Case, decision: Decision, *, returns_challenge: 
     else:
         keeps_failing = memory.host.has_tripped_breaker and memory.host.streak.failures >= REPORTED_FAILURES
         is_due = keeps_failing and memory.may_tell("failing host", REPORT_SECONDS)
-    return failure if is_due and case.ticket.exit.has_full_counts else None
+    return failure if is_due else None

@@ -1,4 +1,4 @@
-"""The judge for a crawl whose exits cannot pause, because pacing is off or the server is older than 0.3.0.
+"""The judge for a crawl whose exits cannot pause, because pacing is off.
 
 The server cannot find a ban by waiting then, so the client has to prove it with several witnesses: pages that one exit
 was refused and another one got. A `Case` is one attempt at a page, and the `Ruling` says what follows from it. A

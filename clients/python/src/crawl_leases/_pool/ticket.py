@@ -92,7 +92,7 @@ class Ticket:
 
     @property
     def is_paced(self) -> bool:
-        """Whether the server may set its rate. It does not with `pace=False`, or if it is older than 0.3.0."""
+        """Whether the server may set its rate. It does not with `pace=False`."""
         return self._use.pacer is not None
 
     @property
