@@ -139,10 +139,14 @@ def slow_file(web):
 
 READ_FILE = "assert.match(await (await fetch(url, { stream: true })).text(), /end$/);"
 FORWARDER = 'import { Forwarder } from "../node_modules/crawl-leases/dist/forwarder.js";'
-#: Makes the package behave like that of 0.7.0, which did not tell the forwarder of a download.
-KEEP_SILENT = FORWARDER + 'Object.defineProperty(Forwarder.prototype, "knowsStreams", { value: false });'
+#: Makes the package behave like a client that does not tell the forwarder of a download.
+KEEP_SILENT = """
+    const { turn } = Forwarder.prototype;
+    Forwarder.prototype.turn = function ({ stream, ...fields }, signal) {
+        return turn.call(this, fields, signal);
+    };"""
 DOWNLOADS = [
-    FETCH + KEEP_SILENT + "const fetch = leaseFetch({ tls, session: `old-${session}` });" + READ_FILE,
+    FETCH + FORWARDER + KEEP_SILENT + "const fetch = leaseFetch({ tls, session: `silent-${session}` });" + READ_FILE,
     FETCH + "const fetch = leaseFetch({ tls });" + READ_FILE,
     FETCH + "const fetch = leaseFetch({ tls, session });" + READ_FILE,
     CRAWLEE

@@ -138,9 +138,8 @@ def test_the_package_has_types_and_the_version_of_the_workspace_and_can_be_requi
 
 
 def test_mistakes_are_named_with_a_remedy(shop):
-    # The site stands in for a forwarder of an old release, which does not know turns.
-    old = "InvalidRequest: px.invalid has only POST /report and POST /rotate"
-    shop.policy = lambda _: (400, {"Proxy-Status": f'kubectl-px; error=http_request_error; details="{old}"'}, old)
+    # The site stands in for a forwarder whose version of the protocol is too low.
+    shop.policy = lambda _: (200, {}, json.dumps({"action": "Fetch", "id": "1", "user": "exit=a", "protocol": 3}))
     text = """
         assert.throws(() => leaseFetch("eu"), /must be an object/);
         assert.throws(() => leaseFetch({ pools: "eu" }), /no option pools/);
@@ -275,19 +274,21 @@ def test_fetch_limits_its_requests_and_gives_back_the_turns_of_aborted_ones(shop
                 return;
             }
             posts.push(await json(request));
-            response.end(JSON.stringify({ action: "Fetch", id: `${posts.length}`, user: "exit=a" }));
+            response.end(JSON.stringify({ action: "Fetch", id: `${posts.length}`, user: "exit=a", protocol: 4 }));
         });
         await new Promise((resolve) => server.listen(0, "127.0.0.1", resolve).unref());
         const fetch = leaseFetch({ forwarder: `http://127.0.0.1:${server.address().port}` });
         await Promise.all(urls.map((url) => assert.rejects(fetch(url, { signal: abort.signal }), /enough/)));
-        assert.deepEqual(posts.flatMap(Object.keys), [...Array(16).fill("target"), ...Array(16).fill("id")]);
+        // 16 pages have asked for a turn, and have given it back without a report.
+        assert.equal(posts.slice(0, 16).filter(({ id, target }) => target && !id).length, 16);
+        assert.deepEqual(posts.slice(16).flatMap(Object.keys), Array(16).fill("id"));
         server.closeAllConnections();"""
     run("", FETCH + text, urls=pages(shop.http, 40))
 
 
 def test_a_page_starts_anew_when_its_turn_is_forgotten_but_not_for_ever(shop):
     """The site also stands in for the forwarder. It grants each turn, but forgets it before the report."""
-    turn = (200, {}, json.dumps({"action": "Fetch", "id": "1", "user": "exit=a"}))
+    turn = (200, {}, json.dumps({"action": "Fetch", "id": "1", "user": "exit=a", "proxy": "a", "protocol": 4}))
     unknown = (404, {"Proxy-Status": 'kubectl-px; error=http_request_error; details="UnknownTurn: ask again"'}, "")
 
     def policy(visit):

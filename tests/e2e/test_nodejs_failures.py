@@ -76,7 +76,7 @@ def test_a_page_counts_as_failed_although_the_forwarder_has_gone(capfd):
         const turns = new Turns({ forwarder: "http://127.0.0.1:1" });
         turns.forwarder.turn = async ({ id }) => {
             if (id === "1") throw new LeaseError("NoForwarder", "the forwarder has gone");
-            return { action: "Fetch", id: "1", exit: "a" };
+            return { action: "Fetch", id: "1", exit: "a", proxy: "a" };
         };
         const send = async ({ url }) => ({ url, status: 500, headers: {} });
         await turns.load({ url: "https://shop.example/", method: "POST" }, { send });"""

@@ -60,8 +60,6 @@ STAND_IN = """
     const stop = { action: "Stop" };
     const anonymous = { action: "Control", anonymous: true };
     const frontPage = { ...anonymous, frontPage: true };
-    // The version of the protocol that the forwarder claims to speak.
-    let protocol = 3;
     // A test replaces this function. It gets a visit, and returns the site's status and headers, or HANG_UP.
     let answer = () => [200, {}];
     const HANG_UP = [];
@@ -78,7 +76,7 @@ STAND_IN = """
             reports.push(fields);
             if (script.length > 0) next = script.shift();
         }
-        response.end(JSON.stringify({ ...next, id: "1", user: "exit=a", protocol }));
+        response.end(JSON.stringify({ ...next, id: "1", user: "exit=a", proxy: "a", protocol: 4 }));
     }
 
     function serveAsSite(visit, response) {
@@ -369,13 +367,6 @@ AFTER_GOOD_PAGES = """
         assert(!firstControl.headers.cookie);
         assert(!firstControl.headers["x-hook"]);
     }"""
-#: A forwarder of an earlier release refuses a field that it does not know.
-WITH_AN_OLD_FORWARDER = """
-    protocol = 2;
-    script.push(stop);
-    await send(`${site}/bad`);
-    assert.equal(reports.at(-1).httpStatus, 500);
-    assert.equal(reports.at(-1).frontPage, undefined);"""
 
 
 @pytest.mark.parametrize("library", SENDERS)
@@ -385,7 +376,7 @@ def test_anonymous_requests_show_no_login_and_repeat_no_post(library):
     The steps share one sender, which remembers the pages that have worked. So their order matters: the first good page
     comes only in AFTER_GOOD_PAGES.
     """
-    text = POST_WITH_LOGIN + AFTER_A_HANG_UP + BEFORE_ANY_GOOD_PAGE + AFTER_GOOD_PAGES + WITH_AN_OLD_FORWARDER
+    text = POST_WITH_LOGIN + AFTER_A_HANG_UP + BEFORE_ANY_GOOD_PAGE + AFTER_GOOD_PAGES
     run("", STAND_IN + SENDERS[library] + text)
 
 

@@ -7,7 +7,7 @@
 // - An HTTP client of our own would lose Crawlee's browser headers.
 //
 // Crawlee's client is first tried on loopback, because a client that ignores its proxy raises no error.
-// A POST becomes a GET after a 301 or a 302. Otherwise programs of earlier releases would submit their forms twice.
+// A POST becomes a GET after a 301 or a 302, as in a browser. Otherwise a form could be submitted twice.
 
 import { type EventEmitter, setMaxListeners } from "node:events";
 import { type BrowserPage, type Navigation, takeTurns } from "./browser.js";

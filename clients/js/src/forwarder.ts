@@ -17,6 +17,8 @@ const LOOPBACK = /^http:\/\/([^/]*@)?(localhost|127[.\d]+|\[::1\]):\d+\/?$/;
 /** Requests to this host are for the forwarder itself. */
 export const CONTROL_HOST = "px.invalid";
 const TURN = { method: "POST", path: `http://${CONTROL_HOST}/turn` };
+/** The oldest version of the protocol that has all fields that this package sends. */
+const PROTOCOL = 4;
 /** The time after which an idle connection to the forwarder is closed. */
 const IDLE_MS = 4000;
 /** These errors would fail every request, so they end a crawl. */
@@ -38,7 +40,7 @@ export class LeaseError extends Error {
     super(`${[reason, ...causes].join(" ")}: ${details}`);
   }
 
-  /** Makes a `BadUrlError` count as a `LeaseError` too, because programs of earlier releases catch it as one. */
+  /** Makes a `BadUrlError` count as a `LeaseError` too, so that one check catches every error of this package. */
   static override [Symbol.hasInstance](value: unknown): boolean {
     // biome-ignore lint/complexity/noThisInStatic: A subclass inherits this method, and has its own instances.
     const { prototype } = this;
@@ -84,7 +86,7 @@ export interface Turn {
   exit: string;
   exitIP: string | null;
   /** The name of the proxy, whether its address may change with each connection, and its pace. They are for the log. */
-  proxy?: string;
+  proxy: string;
   gateway?: boolean;
   limit?: Limit;
   /** The limit of the forwarder or the pool for which this turn has waited. */
@@ -109,11 +111,6 @@ export interface Turn {
   error?: string;
 }
 
-/** Returns the best name that a turn has for its proxy. */
-export function proxyOf({ proxy, exitIP, exit }: Turn): string {
-  return proxy ?? exitIP ?? exit;
-}
-
 /** Returns `HTTPS_PROXY` if that looks like a forwarder's port with authentication, and otherwise the default. */
 function defaultUrl(): string {
   const url = process.env.HTTPS_PROXY || process.env.https_proxy || "";
@@ -133,10 +130,6 @@ export class Forwarder {
   readonly hasSession: boolean;
   /** Whether the forwarder has ever answered. */
   hasAnswered = false;
-  /** Whether we know its version of the protocol. An error is an answer too, but only a turn names that. */
-  knowsProtocol = false;
-  /** The forwarder's version of the protocol. One before 0.5.0 names none, and refuses newer fields such as `wait`. */
-  #protocol = 1;
   readonly #agent = new Agent({ keepAlive: true, timeout: IDLE_MS });
 
   constructor({ forwarder = defaultUrl(), pool, selector = {}, session, site }: LeaseOptions) {
@@ -156,18 +149,6 @@ export class Forwarder {
     this.password = decodeURIComponent(url.password) || "x";
   }
 
-  get knowsNewFields(): boolean {
-    return this.#protocol >= 2;
-  }
-
-  get knowsFrontPage(): boolean {
-    return this.#protocol >= 3;
-  }
-
-  get knowsStreams(): boolean {
-    return this.#protocol >= 4;
-  }
-
   proxyUrl(user: string): string {
     return this.origin.replace("//", `//${encodeURIComponent(user)}:${encodeURIComponent(this.password)}@`);
   }
@@ -176,27 +157,18 @@ export class Forwarder {
     return { "proxy-authorization": `Basic ${Buffer.from(`${user}:${this.password}`).toString("base64")}` };
   }
 
-  /**
-   * Posts to `/turn`, and returns the answer. `newFields` are left out until the forwarder has shown that it knows
-   * them.
-   */
-  async turn(oldFields: object, signal?: AbortSignal, newFields: object = {}): Promise<Turn> {
-    const fields = this.knowsNewFields ? { ...oldFields, ...newFields } : oldFields;
+  /** Posts to `/turn`, and returns the answer. */
+  async turn(fields: object, signal?: AbortSignal): Promise<Turn> {
     const headers = { ...this.authorization(this.user), host: CONTROL_HOST, "content-type": "application/json" };
     const [response] = await this.#send("response", { ...TURN, headers, signal }, JSON.stringify(fields));
     const body = await text(response).catch(() => "");
     const error = forwarderError(response.headers);
     if (!error && !/^\{.*"action":/.test(body)) throw this.#missing();
     this.hasAnswered = true;
-    // A forwarder before 0.4.0 has no reason of its own for an unknown path, but it lists the paths that it knows.
-    if (error?.reason === "InvalidRequest" && body.includes("/rotate") && !body.includes("/turn")) {
-      throw new LeaseError("ForwarderTooOld", "update kubectl-px or the sidecar's image to 0.4.0 or newer");
-    }
     if (error) throw error;
     const turn = JSON.parse(body);
-    this.#protocol = turn.protocol ?? 1;
-    this.knowsProtocol = true;
-    return turn;
+    if (turn.protocol >= PROTOCOL) return turn;
+    throw new LeaseError("ForwarderTooOld", "update kubectl-px or the sidecar's image to the version of this package");
   }
 
   /** Opens a tunnel to `address` through the exit of this user name. */

@@ -7,7 +7,7 @@
 import { type Attempt, askedCookies, type Reply } from "./attempt.js";
 import { HostCookies, newCookies, withNewValues } from "./cookies.js";
 import { frontPageOf, isSigned, type PageRequest, withoutLogin } from "./credentials.js";
-import { proxyOf, type Turn } from "./forwarder.js";
+import type { Turn } from "./forwarder.js";
 import type { Exchange, PageState, Sender } from "./page-state.js";
 import { Recent } from "./recent.js";
 import { IDEMPOTENT_METHODS, isRobotsTxt, SAFE_METHODS } from "./request-kinds.js";
@@ -59,7 +59,7 @@ export class HostMemory<R extends PageRequest> {
     this.#unknownBlocks.set(host, site);
     // A browser leaves the body empty unless we need it, and many sites answer every POST alike.
     const isComparable = request.method === "GET" && (reply.body || !isBrowser);
-    site.add(turn.exitIP ?? turn.exit, proxyOf(turn), request.url, reply, isComparable ? reply.body : undefined);
+    site.add(turn.exitIP ?? turn.exit, turn.proxy, request.url, reply, isComparable ? reply.body : undefined);
   }
 
   /** Returns the next control request for the origin of a failed request, renewed if that is possible. */
@@ -114,7 +114,7 @@ export class HostMemory<R extends PageRequest> {
     if (!cookies.length) return false;
     const host = hostOf(request.url);
     const page = { pageBeganAt: asking.beganAt, attempts, hasHostServed: this.hasControl(request) };
-    return this.#cookiesOf(host).offer({ cookies, exit: proxyOf(turn), ...page });
+    return this.#cookiesOf(host).offer({ cookies, exit: turn.proxy, ...page });
   }
 
   /**
@@ -125,7 +125,7 @@ export class HostMemory<R extends PageRequest> {
     const { url, headers } = request;
     const host = hostOf(url);
     const cookies = newCookies(headers, reply.setCookies);
-    this.#cookiesOf(host).noteSuccess(headers, proxyOf(turn), cookies);
+    this.#cookiesOf(host).noteSuccess(headers, turn.proxy, cookies);
     const controls = this.#controls.get(originOf(request));
     if (!controls || !cookies.length) return;
     const update = (control: R) => ({ ...control, headers: withNewValues(control.headers ?? {}, headers, cookies) });

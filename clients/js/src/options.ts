@@ -15,7 +15,7 @@ export interface SiteResponse {
 export interface LeaseOptions {
   /** `NAME` or `NAMESPACE/NAME`. The default is the pool of the forwarder. */
   pool?: string;
-  /** The labels of the proxies, such as `{ geo: "eu" }`, instead of a pool. It needs a forwarder of version 0.6.0. */
+  /** The labels of the proxies, such as `{ geo: "eu" }`, instead of a pool. */
   selector?: Record<string, string>;
   /** The name of a sticky session, such as an account. All its requests use the same exit. */
   session?: string;

@@ -77,18 +77,15 @@ export class TurnAsker {
   }
 
   /**
-   * Sends fields to the forwarder, and waits for as long as it says. The result is never `Wait`. An older forwarder
-   * does not get `newFields`. `onAnswer` gets the first answer, before any wait.
+   * Sends fields to the forwarder, and waits for as long as it says. The result is never `Wait`. `onAnswer` gets
+   * the first answer, before any wait.
    */
-  async ask(asking: Asking, fields: object, newFields: object = {}, onAnswer?: (turn: Turn) => void): Promise<Turn> {
+  async ask(asking: Asking, fields: object, onAnswer?: (turn: Turn) => void): Promise<Turn> {
     const { target, signal } = asking;
     const started = seconds();
-    // Only an answer shows whether the forwarder knows the field `idempotent`. So before a first POST, we get an answer
-    // by ending a turn that does not exist.
-    if (!asking.idempotent && !this.forwarder.knowsProtocol) await this.forwarder.turn({ id: "none" }, signal);
-    let turn = await this.forwarder.turn(fields, signal, { idempotent: asking.idempotent, ...newFields, wait: true });
+    let turn = await this.forwarder.turn({ idempotent: asking.idempotent, ...fields, wait: true }, signal);
     onAnswer?.(turn);
-    const askAgain = () => this.forwarder.turn({ id: turn.id, target: asking.origin }, signal, { wait: true });
+    const askAgain = () => this.forwarder.turn({ id: turn.id, target: asking.origin, wait: true }, signal);
     const wait = async () => {
       while (turn.seconds) {
         asking.obstacle = turn.message;

@@ -7,7 +7,7 @@ import { describeFailure, isRefusal } from "./attempt.js";
 import { warnOfBlock, warnOfRetriedChallenge } from "./block-warnings.js";
 import { crawlLog } from "./crawl-log.js";
 import type { PageRequest } from "./credentials.js";
-import { proxyOf, type Turn } from "./forwarder.js";
+import type { Turn } from "./forwarder.js";
 import type { HostMemory } from "./host-memory.js";
 import type { Asking, Exchange, PageState } from "./page-state.js";
 import { isRobotsTxt } from "./request-kinds.js";
@@ -27,7 +27,7 @@ export function countSuccess(
   { turn, address, host, request, started, attempt, isControl }: Exchange<PageRequest, unknown>,
   isPage: boolean,
 ): void {
-  crawlLog.succeed(host, started, address, turn.limit, isPage, attempt.reply?.status, proxyOf(turn));
+  crawlLog.succeed(host, started, address, turn.limit, isPage, attempt.reply?.status, turn.proxy);
   if (!isControl) crawlLog.noteOrigin(host, originOf(request));
 }
 
@@ -84,7 +84,7 @@ function failureCounter<R extends PageRequest, T>(
     const isNeverLost = page.behind || isForProgram || isRobotsTxt(request);
     const isLost = answer.action === "Stop" && !isNeverLost;
     const isRetry = (exchange.followsFailure && !page.hasControlFailed) || isRobotsTxt(request);
-    const facts = { proxy: proxyOf(exchange.turn), isLost, isRetry, lacksControl: !hosts.hasControl(request) };
+    const facts = { proxy: exchange.turn.proxy, isLost, isRetry, lacksControl: !hosts.hasControl(request) };
     const failure = { ...describeFailure(attempt, answer, browser), ...facts, origin: originOf(request) };
     page.asking.lastFailure = failure.answer;
     crawlLog.fail(host, exchange.started, exchange.address, failure);

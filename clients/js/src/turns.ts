@@ -15,7 +15,6 @@ import {
   type Attempt,
   isBadCertificate,
   isOddStatus,
-  isRefusal,
   isRejectedReplay,
   type Loaded,
   marked,
@@ -28,7 +27,7 @@ import { crawlLog, LONG_WAIT, seconds } from "./crawl-log.js";
 import type { PageRequest } from "./credentials.js";
 import { anySignal, Deadline } from "./deadline.js";
 import { Download } from "./download.js";
-import { Forwarder, LeaseError, proxyOf, type Turn } from "./forwarder.js";
+import { Forwarder, LeaseError, type Turn } from "./forwarder.js";
 import { HostMemory } from "./host-memory.js";
 import { Judge, type Judgement } from "./judge.js";
 import { checkOptions, type LeaseOptions } from "./options.js";
@@ -259,13 +258,13 @@ export class Turns<R extends PageRequest> {
       return undefined;
     }
     asking.deadline.clear();
-    if (reply.discard && this.forwarder.knowsStreams) {
+    if (reply.discard) {
       const download = new Download();
       const answer = await this.#finish(page, { ...report, stream: true });
       void download.keepLease(this.forwarder, answer?.id);
       return { ...marked(reply, chain), download };
     }
-    const mayCompare = isOddStatus(reply.status) && this.forwarder.knowsFrontPage && !sender.browser;
+    const mayCompare = isOddStatus(reply.status) && !sender.browser;
     if (sender.defer) sender.defer(() => this.#finish(page, report));
     else if (mayCompare) await this.#reportErrorPage(request, turn, report, sender, asking);
     else await this.#finish(page, report);
@@ -280,11 +279,9 @@ export class Turns<R extends PageRequest> {
     asking.idempotent = IDEMPOTENT_METHODS.includes(hop.method);
     await sender.place?.enter(asking.target, sender.signal);
     const retry = SAFE_METHODS.includes(exchange.request.method);
-    const fields = { id: page.turn.id, ...exchange.attempt.report, retry, target: asking.origin };
     const redirect = asking.target + new URL(hop.url).pathname.slice(0, MAX_PATH_LENGTH);
-    page.turn = await this.#asker
-      .ask(asking, fields, { redirect })
-      .catch((error) => this.#asker.takeTurn(asking, error));
+    const fields = { id: page.turn.id, ...exchange.attempt.report, retry, target: asking.origin, redirect };
+    page.turn = await this.#asker.ask(asking, fields).catch((error) => this.#asker.takeTurn(asking, error));
   }
 
   /** Discards the response to a control request or a failed one, and lets the forwarder say how the page goes on. */
@@ -296,22 +293,13 @@ export class Turns<R extends PageRequest> {
       page.isRefusalStale = false;
     }
     if (attempt.block && !isControl) page.blockPages++;
-    const isOwnChallenge = exchange.isForProgram && !isControl;
-    const needsNoRetry = page.sender.browser || !isRefusal(attempt.reply?.status ?? 0);
-    if (isOwnChallenge && needsNoRetry && !this.forwarder.knowsNewFields) {
-      // An older forwarder would retry the challenge and might move the session, so it gets the turn back unused.
-      page.countFailure?.({});
-      await this.#giveBackTurn(page);
-    } else {
-      await this.#reportAndAskAgain(page, exchange, page.refused);
-    }
+    await this.#reportAndAskAgain(page, exchange, page.refused);
   }
 
   /** Reports a control request or a failed one, and takes the page's next turn. */
   async #reportAndAskAgain<T>(page: PageState<R, T>, exchange: Exchange<R, T>, refused: Attempt<T>): Promise<void> {
     const { sender, asking, turn } = page;
-    const { browser } = sender;
-    const { request, attempt } = exchange;
+    const { request } = exchange;
     page.next = page.start;
     aimAt(asking, page.start.at(-1) as R);
     await sender.place?.enter(asking.target, sender.signal);
@@ -319,17 +307,17 @@ export class Turns<R extends PageRequest> {
     const hadNoEffect = refused.hadNoEffect && !sender.followsRedirects;
     const retry = !page.behind && (idempotent || hadNoEffect);
     const control = retry && this.#hosts.hasControl(request);
-    const fields = { id: turn.id, ...attempt.report, retry, browser, control };
+    const fields = { id: turn.id, ...this.#reportOfFailure(sender, exchange), idempotent, retry, control };
     const mayBeOutage = !refused.reply && performance.now() < page.outageEnd;
-    const newFields = this.#newFieldsOfFailure(sender, exchange);
     const restart = (error: unknown) => this.#restart(page, error, { retry, mayBeOutage });
-    page.turn = await this.#asker.ask(asking, fields, newFields, page.countFailure).catch(restart);
+    page.turn = await this.#asker.ask(asking, fields, page.countFailure).catch(restart);
   }
 
-  /** Returns the fields of a failure's report that not every forwarder knows. An older one would refuse them. */
-  #newFieldsOfFailure<T>(sender: Sender<R, T>, { turn, request, attempt, challenge }: Exchange<R, T>): object {
+  /** Returns what the forwarder hears about a control request or a failed one, and about the ways to test it. */
+  #reportOfFailure<T>(sender: Sender<R, T>, { turn, request, attempt, challenge }: Exchange<R, T>): object {
     const fields: Record<string, unknown> = {
-      idempotent: IDEMPOTENT_METHODS.includes(request.method),
+      ...attempt.report,
+      browser: sender.browser,
       robotsTxt: isRobotsTxt(request),
       block: attempt.block?.name,
       challenge,
@@ -340,7 +328,7 @@ export class Turns<R extends PageRequest> {
       fields.impatient = !sender.isOfCrawler && this.options.wait === undefined;
       fields.badCertificate = isBadCertificate(attempt.error);
     }
-    if (this.forwarder.knowsFrontPage && !sender.browser) fields.frontPage = true;
+    if (!sender.browser) fields.frontPage = true;
     return fields;
   }
 
@@ -374,7 +362,7 @@ export class Turns<R extends PageRequest> {
       if (hasHadTime) {
         const failure = {
           kind: "NoResponse",
-          proxy: proxyOf(turn),
+          proxy: turn.proxy,
           origin: asking.origin,
           answer: "no response within the deadline",
         } as const;
@@ -423,7 +411,7 @@ export class Turns<R extends PageRequest> {
     const requests = new Map<string, R>();
     let latestTurn = turn;
     try {
-      latestTurn = await this.#asker.ask(comparing, { id: latestTurn.id, ...report, control }, offered);
+      latestTurn = await this.#asker.ask(comparing, { id: latestTurn.id, ...report, control, ...offered });
       while (latestTurn.action === "Control") {
         const test = this.#hosts.anonymousRequest(request, latestTurn, sender, requests);
         const attempt = await this.#judge.attempt(test, latestTurn, sender, deadline);

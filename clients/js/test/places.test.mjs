@@ -28,7 +28,7 @@ function fakeTurn(host) {
       begunPages++;
     }
     if (!target) return { action: "Stop" };
-    if (id === "ready" || !host.isDown) return { action: "Fetch", id, exit: "a" };
+    if (id === "ready" || !host.isDown) return { action: "Fetch", id, exit: "a", proxy: "a" };
     polls++;
     assert(begunPages <= MAX_WAITING_PAGES + CONCURRENCY, "new pages keep starting");
     assert(polls < TOO_MANY_POLLS, "the pages wait for ever");
