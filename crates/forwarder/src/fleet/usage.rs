@@ -310,3 +310,22 @@ impl Usage {
         }
     }
 }
+
+impl Drop for Usage {
+    fn drop(&mut self) {
+        let fleet = &self.fleet;
+        let visit = &self.visit;
+        let now = fleet.clock.elapsed();
+        self.exit.downloads.lock().end(self.arrival.get_mut());
+        if !self.is_pinned {
+            let needs_plan = fleet.table.lock().state.end_connection(visit, now);
+            if needs_plan {
+                fleet.wake.notify_one();
+            }
+        }
+        if let Some(record) = &self.record {
+            let selection = &visit.key.selection;
+            fleet.monitor.end_connection(record, selection, &visit.exit);
+        }
+    }
+}
