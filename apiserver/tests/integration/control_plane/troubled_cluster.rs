@@ -1,5 +1,5 @@
-//! Tests lease-apiserver in a cluster with trouble: kube-apiserver does not answer for a while, the server's role comes
-//! from an earlier release, or a pool has a value that the server cannot read.
+//! Tests lease-apiserver in a cluster with trouble: kube-apiserver does not answer for a while, the server's role lacks
+//! a rule, or a pool has a value that the server cannot read.
 
 use std::time::Duration;
 
@@ -60,7 +60,7 @@ async fn a_pool_with_an_unreadable_template_is_leased_and_a_missing_permission_i
     let policies = format!("{template}/properties/spec/properties/deletionPolicy/enum/-");
     let newer = json!({"op": "add", "path": policies, "value": "Keep"});
     patch("crd/proxypools.crawl.example.com", newer);
-    // The role loses its rule for admission policies, which the role of release 0.1.0 did not have.
+    // The role loses its rule for admission policies.
     let role = cluster.kubectl(&["get", "clusterrole/lease-apiserver-cluster", "-o=json"]);
     let role: Value = serde_json::from_str(&role).unwrap();
     let rule = role["rules"]

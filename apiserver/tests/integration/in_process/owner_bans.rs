@@ -381,7 +381,7 @@ async fn the_ban_of_a_tenant_counts_while_the_pool_trusts_it_and_is_otherwise_on
         !demand.contains(SHOP) && !demand.contains(TENANT),
         "{demand}"
     );
-    // After a rollback, an older server would take `ownerBan` for a ban of the owner.
+    // The ban of a tenant is not stored as one of the owner.
     assert!(pool.cooldowns().await[0]["status"]["ownerBan"].is_null());
 
     pool.set_spec(trusting_tenant());
