@@ -34,8 +34,8 @@ use tokio::sync::mpsc;
 use self::fleet::Fleet;
 use crate::admin_api::{AdminApi, Cluster};
 use crate::args::{Args, Command, Controller, EchoCommand, OperatorArgs};
+use crate::echo;
 use crate::proxy::{PollIntervals, Settings};
-use crate::{echo, metrics};
 
 /// The name of the Lease for leader election.
 const LEASE_NAME: &str = "proxy-operator";

@@ -70,7 +70,7 @@ impl Context {
             client,
             proxies,
             scalers: OnceLock::new(),
-            unreadable: UnreadableObjects::new(),
+            unreadable: UnreadableObjects::default(),
             events,
             clock,
             lease_api: leases.clone(),

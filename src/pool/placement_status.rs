@@ -14,6 +14,7 @@ use super::member::{Member, Readiness};
 use super::obstacles::first_few;
 use super::rollout::Rollout;
 use super::state::PoolState;
+use crate::brakes::exhaustion::EXHAUSTED_FOR;
 use crate::placement;
 use crate::placement::prices::{self, Price};
 
@@ -150,7 +151,7 @@ fn describe_surcharge(price: Price, intended_price: Price) -> Option<String> {
 }
 
 fn advice_after_a_recent_refusal() -> String {
-    let minutes = placement::EXHAUSTED_FOR.as_secs() / 60;
+    let minutes = EXHAUSTED_FOR.as_secs() / 60;
     format!(
         "Replace no member yet, unless you know that the cloud has room again: it has refused a machine within the last {minutes} minutes"
     )

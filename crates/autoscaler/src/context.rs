@@ -15,7 +15,7 @@ use super::ownership::Owners;
 use super::target::Targets;
 use super::waiting_leases::WaitingLeases;
 
-pub struct Context {
+pub(crate) struct Context {
     pub(super) client: Client,
     pub(super) clock: Arc<dyn Clock>,
     /// Identifies the monotonic clock of this process.
@@ -38,7 +38,7 @@ pub struct Context {
 
 impl Context {
     /// Forgets an AutoScaler that was deleted.
-    pub fn forget(&self, scaler: &AutoScaler) {
+    pub(crate) fn forget(&self, scaler: &AutoScaler) {
         let uid = scaler.uid().unwrap_or_default();
         self.states.forget(&uid);
         self.in_memory.forget(&uid);

@@ -37,7 +37,7 @@ const HAND_OVER_CONCURRENCY: usize = 32;
 ///
 /// # Errors
 /// A request to the API server failed; the pass is repeated.
-pub async fn reconcile(scaler: Arc<AutoScaler>, ctx: Arc<Context>) -> Result<Next, Error> {
+pub(crate) async fn reconcile(scaler: Arc<AutoScaler>, ctx: Arc<Context>) -> Result<Next, Error> {
     let span = tracing::info_span!(
         "autoscaler",
         namespace = scaler.namespace(),
@@ -63,7 +63,7 @@ pub async fn reconcile(scaler: Arc<AutoScaler>, ctx: Arc<Context>) -> Result<Nex
     clippy::needless_pass_by_value,
     reason = "the signature that kube-runtime asks for"
 )]
-pub fn error_policy(scaler: Arc<AutoScaler>, error: &Error, ctx: Arc<Context>) -> Next {
+pub(crate) fn error_policy(scaler: Arc<AutoScaler>, error: &Error, ctx: Arc<Context>) -> Next {
     let namespace = scaler.namespace();
     let name = scaler.name_any();
     let text = runtime_kit::chain(error).to_string();

@@ -9,7 +9,7 @@ const MAX_MESSAGE_BYTES: usize = 900;
 
 /// A request failed. The controller repeats the pass.
 #[derive(Debug, thiserror::Error)]
-pub enum Error {
+pub(crate) enum Error {
     #[error("cannot read the workload")]
     ReadTarget(#[source] kube::Error),
     #[error("cannot create the ScaleBinding")]

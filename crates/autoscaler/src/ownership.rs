@@ -78,7 +78,7 @@ impl Owners {
 }
 
 /// The AutoScalers whose ownership may change with a ScaleBinding.
-pub fn scalers_of_binding(
+pub(crate) fn scalers_of_binding(
     scalers: &Store<AutoScaler>,
     binding: &ScaleBinding,
 ) -> Vec<ObjectRef<AutoScaler>> {
@@ -90,7 +90,7 @@ pub fn scalers_of_binding(
 }
 
 /// The AutoScalers that a HorizontalPodAutoscaler may conflict with.
-pub fn scalers_of_hpa(
+pub(crate) fn scalers_of_hpa(
     scalers: &Store<AutoScaler>,
     hpa: &HorizontalPodAutoscaler,
 ) -> Vec<ObjectRef<AutoScaler>> {

@@ -24,11 +24,13 @@ type ByName<K> = HashMap<ObjectRef<K>, Arc<Unreadable<K>>>;
 #[derive(Clone)]
 pub struct UnreadableObjects<K: Resource<DynamicType = ()>>(watch::Sender<ByName<K>>);
 
-impl<K: Resource<DynamicType = ()>> UnreadableObjects<K> {
-    pub(crate) fn new() -> Self {
+impl<K: Resource<DynamicType = ()>> Default for UnreadableObjects<K> {
+    fn default() -> Self {
         Self(watch::Sender::default())
     }
+}
 
+impl<K: Resource<DynamicType = ()>> UnreadableObjects<K> {
     pub fn get(&self, reference: &ObjectRef<K>) -> Option<Arc<Unreadable<K>>> {
         self.0.borrow().get(reference).cloned()
     }

@@ -66,7 +66,6 @@ impl ProviderConfig for MockConfig {
 }
 
 /// Builds a provider for tests, which calls a mock cloud through this client.
-#[cfg(test)]
 pub fn with_client(client: Client) -> Arc<dyn Provider> {
     Arc::new(Mock {
         client,

@@ -7,10 +7,10 @@ use crawl_api::proxy::{Proxy, TerminationCause};
 use crate::brakes::allowance::Withheld;
 use crate::instance_facts;
 use crate::proxy::context::Context;
+use crate::proxy::dry_run;
 use crate::proxy::observed::Observed;
 use crate::proxy::plan::{self, Action};
 use crate::proxy::state::ProxyState;
-use crate::proxy::{dry_run, object};
 
 /// Reserves the allowance that an action needs, if it needs one.
 ///

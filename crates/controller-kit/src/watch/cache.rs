@@ -46,7 +46,7 @@ impl<K: Resource<DynamicType = ()> + Clone + 'static> Cache<K> {
             shared: SharedWatch {
                 store,
                 subscribers: Arc::default(),
-                unreadable: UnreadableObjects::new(),
+                unreadable: UnreadableObjects::default(),
             },
             writer,
             lists: Lists::new(scopes),
