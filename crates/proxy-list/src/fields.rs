@@ -23,8 +23,17 @@ pub(super) fn trim_login<'a>(username: &'a str, password: &'a str) -> (&'a str, 
     }
 }
 
+/// Refuses a value in which the file had bytes that are not UTF-8.
+fn check_encoding(value: &str) -> Result<(), Unused> {
+    if value.contains(char::REPLACEMENT_CHARACTER) {
+        return Err(Unused::Encoding);
+    }
+    Ok(())
+}
+
 /// Parses the name of a proxy protocol, in upper or lower case.
 pub fn parse_scheme(scheme: &str) -> Result<Scheme, Unused> {
+    check_encoding(scheme)?;
     match scheme.to_ascii_lowercase().as_str() {
         "http" => Ok(Scheme::Http),
         "https" => Ok(Scheme::Https),
@@ -49,6 +58,7 @@ pub(super) fn endpoint(scheme: Scheme, host: &str, port: &str) -> Result<Endpoin
 
 /// Checks a host, and returns it in lower case and without brackets.
 fn parse_host(host: &str) -> Result<String, Unused> {
+    check_encoding(host)?;
     let address = host
         .strip_prefix('[')
         .and_then(|host| host.strip_suffix(']'));
@@ -64,6 +74,7 @@ fn parse_host(host: &str) -> Result<String, Unused> {
 }
 
 pub(super) fn parse_port(port: &str) -> Result<u16, Unused> {
+    check_encoding(port)?;
     let is_number = port.bytes().all(|byte| byte.is_ascii_digit());
     port.parse()
         .ok()
@@ -72,8 +83,9 @@ pub(super) fn parse_port(port: &str) -> Result<u16, Unused> {
 }
 
 pub(super) fn credentials(username: &str, password: &str) -> Result<Credentials, Unused> {
-    let is_invalid = |c: char| c.is_control() || c == char::REPLACEMENT_CHARACTER;
-    if username.contains(is_invalid) || password.contains(is_invalid) {
+    check_encoding(username)?;
+    check_encoding(password)?;
+    if username.contains(char::is_control) || password.contains(char::is_control) {
         return Err(Unused::Characters);
     }
     // A colon ends the user name in HTTP.

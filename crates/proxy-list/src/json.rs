@@ -5,7 +5,7 @@ use serde_json::{Deserializer, Map, Value};
 
 use super::pages::{Pages, is_set};
 use super::record::{self, Record};
-use super::{Parsed, Position, Unused, fields, line};
+use super::{Mention, Parsed, Position, Unused, fields, line, mention};
 
 /// The names of the fields in which API responses have the list.
 const ENVELOPES: [&str; 6] = ["proxies", "list", "results", "result", "items", "data"];
@@ -26,7 +26,11 @@ pub(super) fn extract(text: &str) -> Option<String> {
 }
 
 /// Parses the entries of all JSON documents in the text. A problem of the whole file is returned as a single error.
-pub(super) fn parse(text: &str, scheme: Scheme) -> Vec<(Position, Parsed)> {
+pub(super) fn parse(
+    text: &str,
+    scheme: Scheme,
+    mentions: &mut Vec<Mention>,
+) -> Vec<(Position, Parsed)> {
     let mut entries = Vec::new();
     let mut pages = Pages::default();
     for document in Deserializer::from_str(text).into_iter::<Value>() {
@@ -38,7 +42,10 @@ pub(super) fn parse(text: &str, scheme: Scheme) -> Vec<(Position, Parsed)> {
             Ok(list) => list,
             Err(reason) => return vec![(Position::Line(1), Err(reason))],
         };
-        entries.extend(list.iter().map(|entry| parse_entry(entry, scheme)));
+        entries.extend(
+            list.iter()
+                .map(|entry| parse_entry(entry, scheme, mentions)),
+        );
         pages.end_response();
     }
     if let Err(reason) = pages.check(entries.len()) {
@@ -125,9 +132,10 @@ fn has_host(entry: &Value) -> bool {
 }
 
 /// Parses one entry, which is a string with a whole proxy or an object with its parts.
-fn parse_entry(entry: &Value, scheme: Scheme) -> Parsed {
+fn parse_entry(entry: &Value, scheme: Scheme, mentions: &mut Vec<Mention>) -> Parsed {
     if let Some(text) = entry.as_str() {
-        return line::parse_proxy(fields::trim(text), scheme);
+        let parsed = line::parse_proxy(fields::trim(text), scheme);
+        return parsed.inspect_err(|_| mentions.extend(mention::find(text)));
     }
     let fields: Vec<_> = flatten(entry.as_object().ok_or(Unused::Format)?)
         .into_iter()
@@ -151,7 +159,10 @@ fn parse_entry(entry: &Value, scheme: Scheme) -> Parsed {
         .filter_map(|(name, value)| Some((name.as_str(), text_of(value)?)))
         .collect();
     let pairs = texts.iter().map(|(name, text)| (*name, text.as_str()));
-    Record(pairs.collect()).parse(scheme)
+    let record = Record(pairs.collect());
+    record
+        .parse(scheme)
+        .inspect_err(|_| mentions.extend(record.mentions(scheme)))
 }
 
 /// The fields of an entry, with those of the inner objects that usually have a part of the proxy.

@@ -6,6 +6,7 @@
 mod fields;
 mod json;
 mod line;
+mod mention;
 mod pages;
 mod record;
 mod table;
@@ -17,13 +18,24 @@ use std::fmt;
 
 use crawl_api::endpoint::{Endpoint, Scheme};
 use crawl_api::proxy_credentials::Credentials;
-use runtime_kit::text_file::{decode, other_file_type};
+use runtime_kit::text_file;
 
 pub use self::fields::parse_scheme;
+pub use self::mention::Mention;
 use self::table::Header;
 
 /// How many proxies a list may have, unless the operator's `--max-list-proxies` allows more.
 pub const DEFAULT_MAX_PROXIES: usize = 10_000;
+
+/// What a file has.
+#[derive(Debug, Default)]
+pub struct List {
+    /// The proxies, without duplicates.
+    pub proxies: Vec<(Position, ListedEndpoint)>,
+    pub unused: Vec<UnusedLine>,
+    /// The proxies that the refused lines seem to be about.
+    pub mentions: Vec<Mention>,
+}
 
 /// The address and the login of a proxy in the list.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -66,6 +78,8 @@ pub enum Unused {
     Username,
     #[error("its user name or password contains control characters, or is not UTF-8")]
     Characters,
+    #[error("it is not UTF-8: save the file as UTF-8")]
+    Encoding,
     #[error("either end of it could be the host: write scheme://user:password@host:port")]
     AmbiguousHost,
     #[error("it is unclear where its password ends: write scheme://user:password@host:port")]
@@ -85,7 +99,10 @@ pub enum Unused {
     PageUrl,
     #[error("its quotes are not closed")]
     Quotes,
-    #[error("its columns need a CSV header, such as host,port,username,password")]
+    #[error(
+        "it seems to have columns: add a CSV header, such as host,port,username,password, or write \
+         scheme://user:password@host:port"
+    )]
     NoHeader,
     #[error("it has {found} columns, and the header has {expected}")]
     ColumnCount { found: usize, expected: usize },
@@ -108,8 +125,10 @@ pub enum Unused {
     Nested,
     #[error("it is an error message of the vendor")]
     ErrorMessage,
-    #[error("the file is {0}: export the list as text, CSV or JSON")]
-    FileType(&'static str),
+    #[error("the file is HTML or XML: export the list as text, CSV or JSON")]
+    Html,
+    #[error(transparent)]
+    File(text_file::Error),
     #[error("it repeats {0}")]
     Repeats(Position),
 }
@@ -132,17 +151,17 @@ impl fmt::Display for UnusedLine {
 /// The result of parsing one proxy.
 type Parsed = Result<ListedEndpoint, Unused>;
 
-/// Returns the proxies of a file without duplicates, and the lines that cannot be used. `scheme` is for proxies that name none.
-pub fn parse(file: &[u8], scheme: Scheme) -> (Vec<ListedEndpoint>, Vec<UnusedLine>) {
-    let text = decode(file);
-    let entries = if let Some(kind) = other_file_type(file, &text) {
-        vec![(Position::Line(1), Err(Unused::FileType(kind)))]
-    } else if let Some(json) = json::extract(&text) {
-        json::parse(&json, scheme)
-    } else {
-        parse_lines(&text, scheme)
+/// Parses a file. `scheme` is for proxies that name none.
+pub fn parse(file: &[u8], scheme: Scheme) -> List {
+    let mut mentions = Vec::new();
+    let entries = match read_text(file) {
+        Ok(text) => match json::extract(&text) {
+            Some(json) => json::parse(&json, scheme, &mut mentions),
+            None => parse_lines(&text, scheme, &mut mentions),
+        },
+        Err(reason) => vec![(Position::Line(1), Err(reason))],
     };
-    let mut endpoints = Vec::new();
+    let mut proxies = Vec::new();
     let mut unused = Vec::new();
     let mut first_positions: HashMap<ListedEndpoint, Position> = HashMap::new();
     for (position, parsed) in entries {
@@ -155,11 +174,25 @@ pub fn parse(file: &[u8], scheme: Scheme) -> (Vec<ListedEndpoint>, Vec<UnusedLin
                     continue;
                 }
                 first_positions.insert(listed.clone(), position);
-                endpoints.push(listed);
+                proxies.push((position, listed));
             },
         }
     }
-    (endpoints, unused)
+    List {
+        proxies,
+        unused,
+        mentions,
+    }
+}
+
+/// Returns the text of a file, with `\n` as the end of each line. Invalid bytes become U+FFFD, which
+/// [`fields`] refuses in a value.
+fn read_text(file: &[u8]) -> Result<String, Unused> {
+    let text = text_file::decode(file).map_err(Unused::File)?;
+    if text.trim_start().starts_with('<') && text.contains("</") {
+        return Err(Unused::Html);
+    }
+    Ok(text.replace("\r\n", "\n").replace('\r', "\n"))
 }
 
 /// The ignored columns or JSON fields, which may hide the login under a name that we do not know. The result is empty if the
@@ -180,7 +213,7 @@ pub fn ignored_columns(file: &[u8]) -> Vec<String> {
 }
 
 fn column_names(file: &[u8]) -> Vec<String> {
-    let text = decode(file);
+    let text = read_text(file).unwrap_or_default();
     match json::extract(&text) {
         Some(json) => json::field_names(&json),
         None => text
@@ -192,7 +225,7 @@ fn column_names(file: &[u8]) -> Vec<String> {
 }
 
 /// Parses a file that is not JSON. The lines after a header are read as its rows if they can be.
-fn parse_lines(text: &str, scheme: Scheme) -> Vec<(Position, Parsed)> {
+fn parse_lines(text: &str, scheme: Scheme, mentions: &mut Vec<Mention>) -> Vec<(Position, Parsed)> {
     let mut entries: Vec<(Position, Parsed)> = Vec::new();
     let mut header = None;
     // Whether all lines so far may be a title above a table. If a header follows, their errors are dropped.
@@ -216,6 +249,12 @@ fn parse_lines(text: &str, scheme: Scheme) -> Vec<(Position, Parsed)> {
         };
         if results.iter().any(Result::is_ok) || line::mentions_proxy(content) {
             may_be_title = false;
+        }
+        if results.iter().any(Result::is_err) {
+            let in_columns = header
+                .as_ref()
+                .and_then(|header| header.mentions(row, scheme));
+            mentions.extend(in_columns.unwrap_or_else(|| mention::find(content)));
         }
         entries.extend(results.into_iter().map(|parsed| (position, parsed)));
     }

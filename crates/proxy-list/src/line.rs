@@ -12,6 +12,7 @@ use std::net::Ipv6Addr;
 use std::sync::LazyLock;
 
 use crawl_api::endpoint::{Endpoint, Scheme};
+use crawl_api::proxy_credentials::Credentials;
 use regex::Regex;
 
 use self::reading::{Login, Reading, readings};
@@ -25,18 +26,18 @@ pub(super) fn parse(line: &str, scheme: Scheme) -> Vec<Parsed> {
     let parts: Vec<_> = line
         .split(is_separator)
         .filter(|part| !part.is_empty())
-        .map(|part| parse_proxy(part, scheme))
+        .map(|part| parse_unquoted(part, scheme))
         .collect();
     let proxies = parts.iter().filter(|part| is_certain(part)).count();
     let has_only_proxies = proxies > 0 && proxies == parts.len();
-    if has_only_proxies && !ends_in_password(line, &parts) {
+    if has_only_proxies && !may_end_in_password(line, &parts) {
         return parts;
     }
     if proxies > 1 {
         return vec![Err(Unused::Several)];
     }
     // The separators are part of a single proxy, or else they divide it into columns.
-    let as_one_proxy = parse_proxy(line, scheme);
+    let as_one_proxy = parse_unquoted(line, scheme);
     if as_one_proxy.is_err()
         && let Some(as_columns) = table::read_without_header(line, scheme)
     {
@@ -45,12 +46,38 @@ pub(super) fn parse(line: &str, scheme: Scheme) -> Vec<Parsed> {
     vec![as_one_proxy]
 }
 
-fn is_separator(c: char) -> bool {
+/// Parses a text that the file does not mark as one value, so that it may include other cells.
+pub(super) fn parse_unquoted(text: &str, scheme: Scheme) -> Parsed {
+    let listed = parse_proxy(text, scheme)?;
+    if let Some(Credentials { username, password }) = &listed.credentials {
+        // `US;me:secret@host:port` may begin with a cell, and so may `10:30;me:secret@host:port`.
+        let login = format!("{username}:{password}");
+        let before_last_colon = login.rsplit_once(':').map_or("", |(before, _)| before);
+        if text.starts_with(&login) && before_last_colon.contains(table::DELIMITERS) {
+            return Err(Unused::NoHeader);
+        }
+    }
+    check_password_end(without_link(text).unwrap_or(text), listed)
+}
+
+/// Refuses a proxy whose password ends the text, if a part of that password may be another cell or
+/// the quote around one. Real passwords such as `wifi;us;;` look the same, so nothing is cut off.
+pub(super) fn check_password_end(text: &str, listed: ListedEndpoint) -> Parsed {
+    if let Some(Credentials { password, .. }) = &listed.credentials
+        && fields::trim(text).ends_with(password)
+        && (password.contains(is_separator) || password.ends_with(['"', '\'', '”']))
+    {
+        return Err(Unused::AmbiguousPassword);
+    }
+    Ok(listed)
+}
+
+pub(super) fn is_separator(c: char) -> bool {
     c.is_whitespace() || table::DELIMITERS.contains(&c)
 }
 
-/// Whether separators after the only proxy of a line belong to its password.
-fn ends_in_password(line: &str, parts: &[Parsed]) -> bool {
+/// Whether separators after the only proxy of a line may belong to its password.
+fn may_end_in_password(line: &str, parts: &[Parsed]) -> bool {
     parts.len() == 1 && line.ends_with(is_separator) && parse_proxy(line, Scheme::Http).is_ok()
 }
 

@@ -6,7 +6,7 @@ use std::net::Ipv6Addr;
 use crawl_api::endpoint::{Endpoint, Scheme};
 
 use super::fields::{self, HostKind};
-use super::{ListedEndpoint, Parsed, Unused, line};
+use super::{ListedEndpoint, Mention, Parsed, Unused, line, mention};
 
 /// The names that one column may have, as [`normalize`] writes them. If a record has several, the earliest in this list counts.
 type Names = &'static [&'static str];
@@ -66,6 +66,16 @@ pub(super) fn is_login(name: &str) -> bool {
     is_one_of(&[USERNAME, PASSWORD, LOGIN], name)
 }
 
+/// Whether the title of a column spells a notation of whole proxies, as `ip:port:user:pass` does.
+pub(super) fn is_notation(title: &str) -> bool {
+    let names: Vec<_> = title.split(':').map(normalize).collect();
+    let has_order = |columns: [Names; 4]| {
+        let mut pairs = columns.iter().zip(&names);
+        names.len() == columns.len() && pairs.all(|(column, name)| column.contains(&name.as_str()))
+    };
+    has_order([HOST, PORT, USERNAME, PASSWORD]) || has_order([USERNAME, PASSWORD, HOST, PORT])
+}
+
 /// Whether a column has a name, and none that we know.
 pub(super) fn is_ignored(name: &str) -> bool {
     !(name.is_empty() || is_port(name) || is_login(name) || is_one_of(&[HOST, SCHEME, TYPE], name))
@@ -117,6 +127,15 @@ impl Record<'_> {
             listed.credentials = Some(credentials);
         }
         Ok(listed)
+    }
+
+    /// The proxies that a refused record seems to be about.
+    pub(super) fn mentions(&self, default: Scheme) -> Vec<Mention> {
+        let value = |names| self.get(names).ok().flatten().unwrap_or_default();
+        let scheme = self.scheme(default).unwrap_or(default);
+        let port = self.port(scheme).ok().and_then(|(_, port)| port);
+        let parts = [value(HOST), port.unwrap_or_default(), value(USERNAME)];
+        mention::find(&parts.join(" "))
     }
 
     /// Builds the endpoint from a column that has only the host, and the column of the port.

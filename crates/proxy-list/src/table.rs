@@ -6,7 +6,7 @@ use crawl_api::endpoint::Scheme;
 
 use super::fields::{self, HostKind};
 use super::record::{self, Record};
-use super::{Parsed, Unused, line};
+use super::{ListedEndpoint, Mention, Parsed, Unused, line};
 
 pub(super) const DELIMITERS: [char; 4] = ['\t', ',', ';', '|'];
 
@@ -18,6 +18,9 @@ pub(super) struct Header {
     names: Vec<String>,
     /// The names as they are written in the file.
     titles: Vec<String>,
+    /// Whether the header shows that the last cell of a row is a single value. One with colons or
+    /// spaces does not, because it may describe only the first cell of a table.
+    shows_last_cell: bool,
 }
 
 impl Header {
@@ -43,6 +46,7 @@ impl Header {
             delimiter: None,
             names: Vec::new(),
             titles: Vec::new(),
+            shows_last_cell: false,
         })
     }
 
@@ -54,7 +58,14 @@ impl Header {
         let titles = split(row, delimiter).ok()?;
         let names: Vec<_> = titles
             .iter()
-            .map(|title| record::normalize(title))
+            .map(|title| {
+                if record::is_notation(title) {
+                    "proxy"
+                } else {
+                    title
+                }
+            })
+            .map(record::normalize)
             .collect();
         if !names.iter().any(|name| record::is_host(name)) {
             return None;
@@ -68,14 +79,18 @@ impl Header {
         if may_be_sentence && !names.iter().any(|name| record::is_port(name)) {
             return None;
         }
+        let has_other_delimiter = titles.last()?.contains(DELIMITERS);
         Some(Self {
             delimiter: Some(delimiter),
             names,
             titles,
+            shows_last_cell: DELIMITERS.contains(&delimiter) && !has_other_delimiter,
         })
     }
 
-    pub(super) fn into_titles(self) -> Vec<String> {
+    /// The titles, without those that stand for a whole proxy.
+    pub(super) fn into_titles(mut self) -> Vec<String> {
+        self.titles.retain(|title| !record::is_notation(title));
         self.titles
     }
 
@@ -103,7 +118,22 @@ impl Header {
         if has_extra_cell || has_extra_name {
             return Err(Unused::ColumnCount { found, expected });
         }
-        read_cells(self.names.iter().map(String::as_str), &cells, scheme)
+        let listed = self.record(&cells).parse(scheme)?;
+        if self.shows_last_cell {
+            return Ok(listed);
+        }
+        line::check_password_end(row, listed)
+    }
+
+    /// The proxies that a refused row seems to be about, or `None` if its columns show none.
+    pub(super) fn mentions(&self, row: &str, scheme: Scheme) -> Option<Vec<Mention>> {
+        let cells = split(row, self.delimiter?).ok()?;
+        let mentions = self.record(&cells).mentions(scheme);
+        (!mentions.is_empty()).then_some(mentions)
+    }
+
+    fn record<'a>(&'a self, cells: &'a [String]) -> Record<'a> {
+        record_of(self.names.iter().map(String::as_str), cells)
     }
 }
 
@@ -114,10 +144,21 @@ fn is_proxy_by_itself(row: &str, scheme: Scheme) -> bool {
     is_url_or_ipv6 && line::parse_proxy(fields::trim(row), scheme).is_ok()
 }
 
-/// Reads a row of a table without a header. Its columns must be host and port, or host, port, user and password. Returns `None`
-/// if no cell has a host, so that the line is probably not a row at all.
+/// Reads a row of a table without a header. Returns `None` if the line is probably not a row at all.
 pub(super) fn read_without_header(row: &str, scheme: Scheme) -> Option<Parsed> {
-    let cells = split_without_header(row, scheme)?;
+    read_whole_proxy(row, scheme).or_else(|| read_usual_columns(row, scheme))
+}
+
+/// Reads a row whose columns must be host and port, or host, port, user and password. Returns `None`
+/// if no cell has a host.
+fn read_usual_columns(row: &str, scheme: Scheme) -> Option<Parsed> {
+    let mut cells = split_without_header(row, scheme)?;
+    // Empty cells at the end do not count, unless their delimiters may belong to the password.
+    let filled = cells.iter().rposition(|cell| !cell.is_empty())? + 1;
+    let ends_with_quote = row.trim_end_matches(line::is_separator).ends_with('"');
+    if filled == 2 || (filled == 4 && ends_with_quote) {
+        cells.truncate(filled);
+    }
     // A protocol or an IP address after the host shows that the columns mean something else.
     let has_other_columns = cells[1..]
         .iter()
@@ -126,11 +167,64 @@ pub(super) fn read_without_header(row: &str, scheme: Scheme) -> Option<Parsed> {
     if has_other_columns || !has_usual_columns {
         return Some(Err(Unused::NoHeader));
     }
-    Some(read_cells(
-        ["host", "port", "username", "password"],
-        &cells,
-        scheme,
-    ))
+    let parsed = record_of(["host", "port", "username", "password"], &cells).parse(scheme);
+    Some(parsed.and_then(|listed| line::check_password_end(row, listed)))
+}
+
+/// Reads a row in which one cell has a whole proxy with its login, and ignores the other cells.
+/// Quotes or the notation must show where that login begins and ends.
+fn read_whole_proxy(row: &str, scheme: Scheme) -> Option<Parsed> {
+    let (cells, index, listed) = DELIMITERS.into_iter().chain([' ']).find_map(|delimiter| {
+        let cells = split(row, delimiter).ok().filter(|cells| cells.len() > 1)?;
+        let (index, listed) = find_proxy(row, &cells, scheme)?;
+        Some((cells, index, listed))
+    })?;
+    let before = &cells[..index];
+    let cell = &cells[index];
+    let after = &cells[index + 1..];
+    let mut others = before.iter().chain(after);
+    if others.clone().any(|other| line::mentions_proxy(other)) {
+        return None;
+    }
+    let login = listed.credentials.as_ref()?;
+    if !is_quoted(row, cell) {
+        let has_open_start = !before.is_empty() && cell.starts_with(&login.username);
+        let has_open_end = cell.ends_with(&login.password);
+        let has_further_port = after
+            .first()
+            .is_some_and(|next| fields::parse_port(next).is_ok());
+        if has_open_end && before.is_empty() {
+            return Some(Err(Unused::AmbiguousPassword));
+        }
+        if has_open_start || has_open_end || has_further_port {
+            return Some(Err(Unused::NoHeader));
+        }
+    }
+    let is_boundary = |c: char| !c.is_alphanumeric();
+    let is_other_protocol = |word: &str| {
+        fields::is_protocol(word) && fields::parse_scheme(word) != Ok(listed.endpoint.scheme)
+    };
+    if others.any(|other| other.split(is_boundary).any(is_other_protocol)) {
+        return Some(Err(Unused::NoHeader));
+    }
+    Some(Ok(listed))
+}
+
+/// Returns the first cell that has a whole proxy, by its index.
+fn find_proxy(row: &str, cells: &[String], scheme: Scheme) -> Option<(usize, ListedEndpoint)> {
+    let is_proxy = |cell: &String| line::parse_proxy(cell, scheme).is_ok();
+    let index = cells.iter().position(is_proxy)?;
+    let cell = &cells[index];
+    let parsed = if is_quoted(row, cell) {
+        line::parse_proxy(cell, scheme)
+    } else {
+        line::parse_unquoted(cell, scheme)
+    };
+    Some((index, parsed.ok()?))
+}
+
+fn is_quoted(row: &str, cell: &str) -> bool {
+    row.contains(&format!("\"{}\"", cell.replace('"', "\"\"")))
 }
 
 /// Splits a row at the first delimiter that gives several cells, of which one has a host.
@@ -162,13 +256,9 @@ fn is_host_with_port(cell: &str, scheme: Scheme) -> bool {
     line::parse_proxy(cell, scheme).is_ok_and(|listed| listed.credentials.is_none())
 }
 
-fn read_cells<'a>(
-    names: impl IntoIterator<Item = &'a str>,
-    cells: &'a [String],
-    scheme: Scheme,
-) -> Parsed {
+fn record_of<'a>(names: impl IntoIterator<Item = &'a str>, cells: &'a [String]) -> Record<'a> {
     let values = cells.iter().map(String::as_str);
-    Record(names.into_iter().zip(values).collect()).parse(scheme)
+    Record(names.into_iter().zip(values).collect())
 }
 
 /// Splits a row into its cells, with the quotes of RFC 4180. Spaces around a cell are removed.

@@ -11,8 +11,10 @@ use super::*;
 
 /// Parses a file, and returns its proxies as `URL user password`, followed by its errors.
 fn read_as(file: impl AsRef<[u8]>, scheme: Scheme) -> Vec<String> {
-    let (endpoints, unused) = parse(file.as_ref(), scheme);
-    let proxies = endpoints.iter().map(|listed| match &listed.credentials {
+    let List {
+        proxies, unused, ..
+    } = parse(file.as_ref(), scheme);
+    let proxies = proxies.iter().map(|(_, listed)| match &listed.credentials {
         Some(login) => format!("{} {} {}", listed.endpoint, login.username, login.password),
         None => listed.endpoint.to_string(),
     });
@@ -119,10 +121,7 @@ fn unusual_logins_and_hosts_are_kept() {
             "http://j.doe:1234@squid:3128",
             "http://squid:3128 j.doe 1234",
         ),
-        (
-            "a.example:80:me:wifi;us;;",
-            "http://a.example:80 me wifi;us;;",
-        ),
+        ("a.example:80:me;us:it's", "http://a.example:80 me;us it's"),
         (
             "a.example:80:me@b.example:p#:@/",
             "http://a.example:80 me@b.example p#:@/",
@@ -189,6 +188,9 @@ fn an_invalid_or_ambiguous_line_is_refused_with_its_number_and_cause() {
         ("a.example,80,socks5,US", Unused::NoHeader),
         ("a.example:80 US elite", Unused::NoHeader),
         ("1. me:pw@a.example:80", Unused::NoHeader),
+        ("US;me:pw@a.example:80", Unused::NoHeader),
+        ("me:pw@a.example:80,81", Unused::NoHeader),
+        ("\"a.example:80:me:pw\",SOCKS5", Unused::NoHeader),
         (
             "host,port,user,pass\nh,1,me,p,w",
             Unused::ColumnCount {
@@ -216,7 +218,6 @@ fn an_invalid_or_ambiguous_line_is_refused_with_its_number_and_cause() {
             r#"{"error": "invalid key", "data": []}"#,
             Unused::ErrorMessage,
         ),
-        ("<p>a.example:80</p>", Unused::FileType("HTML or XML")),
     ] {
         let number = file.lines().count();
         assert_eq!(read(file), [format!("line {number}: {reason}")], "{file}");
@@ -226,7 +227,7 @@ fn an_invalid_or_ambiguous_line_is_refused_with_its_number_and_cause() {
 #[test]
 fn the_other_lines_are_used() {
     assert_eq!(
-        read(b"a.example:1:me:M\xe4rz\n\na.example:1\nHTTP://A.example:1"),
+        read("a.example:1:me:a\u{7}b\n\na.example:1\nHTTP://A.example:1"),
         [
             "http://a.example:1",
             &format!("line 1: {}", Unused::Characters),
@@ -242,6 +243,183 @@ fn the_other_lines_are_used() {
     );
 }
 
+const CLEAN: [&str; 1] = ["http://203.0.113.7:80 me secret"];
+
+#[test]
+fn cells_beside_a_proxy_never_become_part_of_its_login() {
+    let proxies = [
+        "203.0.113.7:80:me:secret",
+        "203.0.113.7:80@me:secret",
+        "http://203.0.113.7:80:me:secret",
+        "me:secret:203.0.113.7:80",
+        "me:secret@203.0.113.7:80",
+        "http://me:secret@203.0.113.7:80",
+        "203.0.113.7,80,me,secret",
+        "203.0.113.7;80;me;secret",
+        "203.0.113.7\t80\tme\tsecret",
+        "203.0.113.7 80 me secret",
+        "ip:port:user:pass\n203.0.113.7:80:me:secret",
+        "ip port user pass\n203.0.113.7 80 me secret",
+        "ip;port;user;pass,,\n203.0.113.7;80;me;secret",
+    ];
+    let rows = [
+        "§,",
+        "§,,",
+        "§,US,Dallas",
+        "§,,New York",
+        "§,\"US\"",
+        "§,[https://vendor.example/rotate]",
+        "US,§",
+        "1,§,US",
+        "2026-01-01T10:30,§",
+    ];
+    for proxy in proxies {
+        let (header, proxy) = proxy.split_once('\n').unwrap_or(("", proxy));
+        for row in rows {
+            for delimiter in [",", ";", "|", "\t", " ", ", "] {
+                let row = row.replace(',', delimiter).replace('§', proxy);
+                let result = read(format!("{header}\n{row}"));
+                let is_refused = result.len() == 1 && result[0].starts_with("line 2: ");
+                assert!(is_refused || result == CLEAN, "{row}: {result:?}");
+            }
+        }
+    }
+}
+
+#[test]
+fn a_password_whose_end_nothing_marks_is_unclear() {
+    for line in [
+        "203.0.113.7:80:me:secret,",
+        "203.0.113.7:80:me:secret,,",
+        "203.0.113.7:80:me:secret,US,Dallas",
+        "203.0.113.7:80:me:wifi;us;;",
+        "203.0.113.7:80@me:secret|US",
+        "203.0.113.7:80:me:\"secret\"",
+        "203.0.113.7:80:me:secret\"",
+        "203.0.113.7;80;me;secret,,",
+    ] {
+        let expected = format!("line 1: {}", Unused::AmbiguousPassword);
+        assert_eq!(read(line), [expected], "{line}");
+    }
+}
+
+#[test]
+fn cells_are_ignored_where_the_file_shows_the_end_of_the_password() {
+    for file in [
+        "Proxy,Country,City\n203.0.113.7:80:me:secret,US,Dallas",
+        "Proxy,,\n203.0.113.7:80:me:secret,,",
+        "ip:port:user:pass,,\n203.0.113.7:80:me:secret,,",
+        "Host:Port:Login:Password,Country\n203.0.113.7:80:me:secret,US",
+        "\"203.0.113.7:80:me:secret\",US,75001",
+        "\"1\",\"203.0.113.7:80:me:secret\",\"Paris, TX\"",
+        "\"203.0.113.7:80:me:secret\",198.51.100.1,St.Louis,HTTP",
+        "'203.0.113.7:80:me:secret','US'",
+        "\"203.0.113.7\",\"80\",\"me\",\"secret\",,",
+        "http://me:secret@203.0.113.7:80,US,New York",
+        "US,http://me:secret@203.0.113.7:80",
+        "me:secret@203.0.113.7:80,US",
+        "me:secret:203.0.113.7:80,,",
+    ] {
+        for delimiter in [",", ";", "|", "\t"] {
+            let file = file.replace(',', delimiter);
+            assert_eq!(read(&file), CLEAN, "{file}");
+        }
+    }
+}
+
+#[test]
+fn a_password_whose_end_is_marked_may_have_delimiters() {
+    for file in [
+        "http://me:a%2Cb%3B%7C@203.0.113.7:80",
+        "http://me:a,b;|@203.0.113.7:80",
+        "me:a,b;|@203.0.113.7:80",
+        "me:a,b;|:203.0.113.7:80",
+        "\"203.0.113.7:80:me:a,b;|\"",
+        "\"203.0.113.7:80:me:a,b;|\",US",
+        "203.0.113.7,80,me,\"a,b;|\"",
+        "ip\tport\tuser\tpass\n203.0.113.7\t80\tme\ta,b;|",
+        r#"["203.0.113.7:80:me:a,b;|"]"#,
+    ] {
+        assert_eq!(read(file), ["http://203.0.113.7:80 me a,b;|"], "{file}");
+    }
+}
+
+#[test]
+fn bytes_that_are_not_utf_8_are_refused_only_in_a_value() {
+    let windows_1252 = |text: &str| -> Vec<u8> {
+        let bytes = text.chars().map(|c| u8::try_from(c).unwrap());
+        bytes.collect()
+    };
+    for file in [
+        "# März\n203.0.113.7:80:me:secret # Köln",
+        "ip;port;user;pass;Gültig bis\n203.0.113.7;80;me;secret;März",
+    ] {
+        assert_eq!(read(windows_1252(file)), CLEAN, "{file}");
+    }
+    for (file, position) in [
+        ("203.0.113.7:80:me:März", "line 1"),
+        ("203.0.113.7:80:Jörg:secret", "line 1"),
+        ("203.0.113.7:80:me:secret\u{a0}", "line 1"),
+        ("\u{a0}203.0.113.7:80:me:secret", "line 1"),
+        ("203.0.113.7:80\u{a0}", "line 1"),
+        ("http://me:März@203.0.113.7:80", "line 1"),
+        ("203.0.113.7,80,me,März", "line 1"),
+        ("ip,port,user,pass\n203.0.113.7,80,me,März", "line 2"),
+        (r#"["203.0.113.7:80:me:März"]"#, "entry 1"),
+    ] {
+        let expected = format!("{position}: it is not UTF-8: save the file as UTF-8");
+        assert_eq!(read(windows_1252(file)), [expected], "{file}");
+    }
+}
+
+#[test]
+fn a_refused_line_still_names_its_host_port_and_user() {
+    for (written, host) in [
+        ("203.0.113.7", "203.0.113.7"),
+        ("Gate.example", "gate.example"),
+        ("[2001:db8::7]", "2001:db8::7"),
+    ] {
+        for file in [
+            "§:80:me:secret,US,Dallas",
+            "socks5://§:80@me:secret;;",
+            "§:80:me:secret|https://vendor.example/rotate",
+            "§,80,me,secret,US",
+            "\"§:80:me:secret",
+            "http://me:M\u{fffd}rz@§:80",
+            "port;pass;user;ip\n80;M\u{fffd}rz;me;§",
+            "ip,user,port,pass\n§,me,80,se,cret",
+            r#"["§:80:me:secret US"]"#,
+            "[{\"port\": 80, \"user\": \"me\", \"pass\": \"\u{fffd}\", \"ip\": \"§\"}]",
+        ] {
+            let file = file.replace('§', written);
+            let expected = Mention {
+                host: host.to_owned(),
+                port: 80,
+                username: "me".to_owned(),
+            };
+            let mentions = parse(file.as_bytes(), Scheme::Http).mentions;
+            assert_eq!(mentions, [expected], "{file}");
+        }
+    }
+}
+
+#[test]
+fn a_file_that_is_no_text_or_a_web_page_is_refused_as_a_whole() {
+    let line = "203.0.113.7:80:me:secret\n";
+    let little_endian: Vec<u8> = line.encode_utf16().flat_map(u16::to_le_bytes).collect();
+    let big_endian: Vec<u8> = line.encode_utf16().flat_map(u16::to_be_bytes).collect();
+    assert_eq!(read([b"\xff\xfe", &little_endian[..]].concat()), CLEAN);
+    assert_eq!(read([b"\xfe\xff", &big_endian[..]].concat()), CLEAN);
+    let workbook = b"PK\x03\x04\x14\0\0\0".to_vec();
+    for file in [little_endian, big_endian, workbook] {
+        assert_eq!(read(file), ["line 1: it is not text: save it as UTF-8"]);
+    }
+    assert_eq!(
+        read("<p>\na.example:80\n</p>"),
+        ["line 1: the file is HTML or XML: export the list as text, CSV or JSON"]
+    );
+}
+
 proptest! {
     #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
 
@@ -251,21 +429,32 @@ proptest! {
         prop_assume!(!password.starts_with("//"));
         for file in [
             format!("http://me:{}@203.0.113.7:80", password.replace('%', "%25")),
-            format!("203.0.113.7:80:me:{password}"),
-            format!("me:{password}:203.0.113.7:80"),
+            format!("http://me:{password}:203.0.113.7:80"),
             format!("ip,port,user,pass\n203.0.113.7,80,me,\"{}\"", password.replace('"', "\"\"")),
         ] {
             prop_assert_eq!(read(&file), [format!("http://203.0.113.7:80 me {password}")], "{}", file);
         }
     }
 
+    #[test]
+    fn a_password_at_the_end_of_a_line_is_read_whole_or_refused(password in "[!-~]{1,16}") {
+        let is_unclear = password.contains([',', ';', '|']) || password.ends_with(['"', '\'']);
+        let expected = if is_unclear {
+            format!("line 1: {}", Unused::AmbiguousPassword)
+        } else {
+            format!("http://203.0.113.7:80 me {password}")
+        };
+        prop_assert_eq!(read(format!("203.0.113.7:80:me:{password}")), [expected]);
+    }
+
     /// Whatever is in a line, neither an error nor the debug format shows it.
     #[test]
     fn no_message_quotes_a_line(text in "(http://)?[a-zä:/@.%,\"\\[ ]{0,12}hunter2[a-z0-9:/@.%,\"\\] #]{0,12}") {
-        let (endpoints, unused) = parse(text.as_bytes(), Scheme::Http);
+        let List { proxies, unused, mentions } = parse(text.as_bytes(), Scheme::Http);
+        prop_assert!(!format!("{mentions:?}").contains("hunter2"), "{mentions:?}");
         let unused: String = unused.iter().map(ToString::to_string).collect();
         prop_assert!(!unused.contains("hunter2"), "{unused}");
-        let logins: Vec<_> = endpoints.iter().map(|listed| &listed.credentials).collect();
+        let logins: Vec<_> = proxies.iter().map(|(_, listed)| &listed.credentials).collect();
         prop_assert!(!format!("{logins:?}").contains("hunter2"), "{logins:?}");
     }
 }

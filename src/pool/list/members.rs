@@ -5,7 +5,7 @@
 //!
 //! 1. [`pairing`] finds the line of each member.
 //! 2. A member with a line may need other credentials. One without a line is marked as *unlisted*,
-//!    which drains it, and is deleted when its leases have ended.
+//!    which drains it, and is deleted when its leases have ended. One whose line is refused stays.
 //! 3. Each line without a member gets a name for a new one.
 //! 4. If the list was downloaded, changes that would cost working members are held back until they
 //!    are confirmed. [`super::kept_members`] has the rules for that.
@@ -40,7 +40,7 @@ pub(in crate::pool) struct ListState {
     /// How many members the pool should have: one for each valid line, and those that stay without
     /// a line. If the list cannot be read, it is the number of members that stay.
     pub endpoints: usize,
-    /// How many valid lines the list has.
+    /// How many valid lines the list has, plus the refused ones whose members stay.
     pub lines: usize,
     /// A sentence about the columns that may have the login, if the list seems to have none.
     pub ignored_columns: Option<String>,
@@ -89,17 +89,22 @@ impl ListState {
                 return Self::unchanged(reason, message, members);
             },
         };
-        let mut state = Self {
-            problem: problem(list),
-            ignored_columns: describe_ignored(&list.ignored_columns),
-            endpoints: list.endpoints.len(),
-            lines: list.endpoints.len(),
-            ..Self::default()
-        };
         let batch = batch_size(members.len());
         let pairing = Pairing::of(pool, list, members);
+        let mentioned = pairing.mentioned_members.len();
+        let lines = list.endpoints.len() + mentioned;
+        let mut state = Self {
+            problem: problem(list, mentioned),
+            ignored_columns: describe_ignored(&list.ignored_columns),
+            endpoints: lines,
+            lines,
+            ..Self::default()
+        };
 
-        let mut staying = Vec::with_capacity(pairing.pairs.len());
+        let mut staying = Vec::with_capacity(lines);
+        for candidate in pairing.mentioned_members {
+            staying.push(candidate.member);
+        }
         for (line, candidate) in pairing.pairs {
             state.add_member_with_line(list, &candidate, line);
             staying.push(candidate.member);

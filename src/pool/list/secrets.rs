@@ -20,7 +20,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kube::api::{ObjectMeta, Patch, PatchParams};
 use kube::{Api, Resource, ResourceExt};
 use parking_lot::Mutex;
-use proxy_list::{ListedEndpoint, UnusedLine};
+use proxy_list::{List, ListedEndpoint, Mention, UnusedLine};
 use runtime_kit::shell;
 
 use super::kept_members::Download;
@@ -36,6 +36,8 @@ pub(in crate::pool) struct ListData {
     pub endpoints: Arc<[ListedEndpoint]>,
     /// The lines that are invalid or repeat another one.
     pub unused: Arc<[UnusedLine]>,
+    /// The proxies that the invalid lines seem to be about.
+    pub mentions: Arc<[Mention]>,
     /// The columns that are ignored, if no proxy of the list has a login.
     pub ignored_columns: Vec<String>,
     /// The download that the list came from, or `None` if the list is in the Secret itself.
@@ -47,7 +49,12 @@ pub(in crate::pool) struct ListData {
 impl ListData {
     /// Parses a file. `scheme` is for proxies that have none.
     pub(in crate::pool) fn parse(file: &[u8], scheme: Scheme) -> Self {
-        let (endpoints, unused) = proxy_list::parse(file, scheme);
+        let List {
+            proxies,
+            unused,
+            mentions,
+        } = proxy_list::parse(file, scheme);
+        let endpoints: Arc<[_]> = proxies.into_iter().map(|(_, listed)| listed).collect();
         let has_login = endpoints.iter().any(|line| line.credentials.is_some());
         let ignored_columns = if has_login {
             Vec::new()
@@ -55,8 +62,9 @@ impl ListData {
             proxy_list::columns_that_may_have_login(file)
         };
         Self {
-            endpoints: endpoints.into(),
+            endpoints,
             unused: unused.into(),
+            mentions: mentions.into(),
             ignored_columns,
             ..Self::default()
         }

@@ -387,6 +387,79 @@ fn nothing_is_removed_while_the_list_is_empty_or_unreadable() {
 }
 
 #[test]
+fn the_member_of_a_refused_line_stays_with_its_password() {
+    let mut cluster = Cluster::default();
+    let other = "203.0.113.8:80:me:hunter2";
+    cluster.run(&format!("203.0.113.7:80:me:hunter2\n{other}"));
+    let before = cluster.members();
+    for (line, remedy) in [
+        ("203.0.113.7:80:me:hunter2,US", "scheme://user:password@"),
+        ("203.0.113.7:80:me:hunter3;;", "scheme://user:password@"),
+        ("203.0.113.7,80,me,hunter2,US", "scheme://user:password@"),
+        ("203.0.113.7:80:m\u{fffd}:hunter2", "save the file as UTF-8"),
+    ] {
+        for (list, expected) in [
+            (format!("{line}\n{other}"), "InvalidLines"),
+            (format!("{line}\n{other},"), "ListEmpty"),
+        ] {
+            let state = cluster.run(&list);
+            assert_eq!(cluster.members(), before, "{list}");
+            assert_eq!((state.replicas, state.members.len()), (2, 2), "{list}");
+            let ListValid { reason, message } = list_valid(&state);
+            assert_eq!(reason, expected);
+            assert!(message.contains("line 1: "), "{message}");
+            assert!(message.contains(remedy), "{message}");
+            assert!(!message.contains("hunter"), "{message}");
+        }
+    }
+    cluster.run(&format!("http://me:hunter3;;@203.0.113.7:80\n{other}"));
+    assert!(
+        cluster
+            .members()
+            .contains_key("http://me:hunter3;;@203.0.113.7:80")
+    );
+    assert_eq!(cluster.created, 2);
+}
+
+/// Each row has the logins of a gateway's lines, those of its next list, and those of its members then.
+#[test]
+fn a_refused_line_of_a_gateway_does_not_hold_up_its_other_logins() {
+    let list = |logins: &str| {
+        let lines = logins
+            .split(' ')
+            .map(|login| format!("gate.example:80:{login}\n"));
+        lines.collect::<String>()
+    };
+    for (first, next, expected) in [
+        ("a:x b:x c:x", "a:y b:x,US", "a:y b:x"),
+        // The session is in the password.
+        ("a:x a:y a:z", "a:x a:y,US a:z;;", "a:x a:y a:z"),
+        ("a:x", "a:y a:x,US", "a:x a:y"),
+        // The line may be that of b or of c.
+        ("a:x b:x c:x", "a:y \u{fffd}:x", "a:y b:x c:x"),
+        ("a:x b:x b;1:x", "a:x b:x, b;1:x,", "a:x b:x b;1:x"),
+    ] {
+        let mut cluster = Cluster::default();
+        cluster.run(&list(first));
+        cluster.run(&list(next));
+        let members: Vec<_> = cluster.members().into_keys().collect();
+        let logins = members.join(" ").replace("http://", "");
+        assert_eq!(logins.replace("@gate.example:80", ""), expected, "{next}");
+    }
+}
+
+/// Such a Secret may be stored, and have members.
+#[test]
+fn a_list_in_utf_16_without_a_byte_order_mark_keeps_its_members() {
+    let list = "http://a:1@h:1\nhttp://b:1@h:1";
+    let mut cluster = Cluster::default();
+    cluster.run(list);
+    let state = cluster.run(&list.chars().flat_map(|c| [c, '\0']).collect::<String>());
+    assert_eq!(cluster.members().len(), 2);
+    assert!(list_valid(&state).message.ends_with("save it as UTF-8"));
+}
+
+#[test]
 fn a_list_that_is_used_above_the_tested_size_says_so() {
     let lines = (1..=10_001).map(|port| format!("203.0.113.7:{port}:me:secret"));
     let state = Cluster::default().state(Ok(&lines.collect::<Vec<_>>().join("\n")));

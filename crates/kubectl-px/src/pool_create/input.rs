@@ -6,7 +6,7 @@ use std::io::Read;
 use std::path::Path;
 
 use crawl_api::endpoint::Scheme;
-use proxy_list::{DEFAULT_MAX_PROXIES, ListedEndpoint, Unused};
+use proxy_list::{DEFAULT_MAX_PROXIES, List, ListedEndpoint, Position, Unused};
 use runtime_kit::names::subdomain_errors;
 use runtime_kit::plural::count;
 use runtime_kit::shortened;
@@ -14,6 +14,7 @@ use url::Url;
 
 use crate::error::Error;
 use crate::existing::enumerate;
+use crate::table::render_table;
 use crate::terminal::print_warning;
 
 /// The length of the longest name that a pool can have.
@@ -28,12 +29,57 @@ const MAX_BYTES: usize = 1 << 20;
 const MAX_LINES: usize = 10;
 /// The most bytes of a column's name that a message repeats.
 const MAX_COLUMN_BYTES: usize = 40;
+/// The most bytes of a user name that a dry run shows.
+const MAX_USERNAME_BYTES: usize = 255;
 
-/// Returns the content of the file, and its proxies.
-pub(super) fn read_list(
-    path: &Path,
-    scheme: Scheme,
-) -> Result<(Vec<u8>, Vec<ListedEndpoint>), Error> {
+/// A file with a valid list.
+pub(super) struct ListFile {
+    /// The bytes of the file, which the Secret gets unchanged.
+    pub content: Vec<u8>,
+    pub listed: Vec<ListedEndpoint>,
+    /// Where each of `listed` is in the file.
+    positions: Vec<Position>,
+}
+
+impl ListFile {
+    /// A table of what was read, with each password's length in place of the password, and the
+    /// number of proxies below it.
+    pub(super) fn describe(&self) -> String {
+        let place = match self.positions.first() {
+            Some(Position::Entry(_)) => "ENTRY",
+            Some(Position::Line(_)) | None => "LINE",
+        };
+        let header = [place, "SCHEME", "HOST", "PORT", "USER", "PASSWORD"];
+        let proxies = self.positions.iter().zip(&self.listed);
+        let rows: Vec<_> = proxies
+            .map(|(position, listed)| row(*position, listed))
+            .collect();
+        let table = render_table(&header, &rows);
+        format!("{table}The list has {}.", count(rows.len(), "proxy"))
+    }
+}
+
+fn row(position: Position, listed: &ListedEndpoint) -> Vec<String> {
+    let (Position::Line(number) | Position::Entry(number)) = position;
+    let (username, password) = match &listed.credentials {
+        Some(login) => (
+            shortened(&login.username, MAX_USERNAME_BYTES),
+            count(login.password.chars().count(), "character"),
+        ),
+        None => ("<none>".to_owned(), "<none>".to_owned()),
+    };
+    vec![
+        number.to_string(),
+        listed.endpoint.scheme.to_string(),
+        listed.endpoint.host.clone(),
+        listed.endpoint.port.to_string(),
+        username,
+        password,
+    ]
+}
+
+/// Reads the file, and refuses it if one of its lines is invalid.
+pub(super) fn read_list(path: &Path, scheme: Scheme) -> Result<ListFile, Error> {
     let refuse = |cause: &str| Error::Usage(format!("--from-file {} {cause}", path.display()));
     let mut content = Vec::new();
     // One byte more than the limit shows whether the file is too large.
@@ -48,7 +94,10 @@ pub(super) fn read_list(
             "is larger than the 1 MiB that a Secret can hold: split it among several pools",
         ));
     }
-    let (listed, unused) = proxy_list::parse(&content, scheme);
+    let List {
+        proxies, unused, ..
+    } = proxy_list::parse(&content, scheme);
+    let (positions, listed): (Vec<_>, Vec<_>) = proxies.into_iter().unzip();
     let (repeated, invalid): (Vec<_>, Vec<_>) = unused
         .into_iter()
         .partition(|line| matches!(line.reason, Unused::Repeats(_)));
@@ -88,7 +137,11 @@ pub(super) fn read_list(
             listed.len()
         ));
     }
-    Ok((content, listed))
+    Ok(ListFile {
+        content,
+        listed,
+        positions,
+    })
 }
 
 pub(super) fn parse_name(text: &str) -> Result<String, &'static str> {

@@ -22,9 +22,9 @@ use crawl_api::proxy::{Exit, Proxy};
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
 use proxy_list::ListedEndpoint;
-use runtime_kit::plural::count;
 use serde_json::json;
 
+use self::input::ListFile;
 use self::objects::{Change, Object};
 use self::permissions::Bindings;
 use crate::duration::parse_timeout;
@@ -48,6 +48,9 @@ Examples:
 
   # The list has one line, which is a vendor's gateway
   kubectl px pool create vendor --from-file proxies.txt --gateway rotating
+
+  # See how each line is read
+  kubectl px pool create vendor --from-file proxies.txt --dry-run=client
 
   # Print manifests without passwords, for GitOps
   kubectl px pool create vendor --from-file proxies.txt --dry-run=client -o yaml";
@@ -88,7 +91,7 @@ pub(crate) struct CreatePool {
     #[arg(long, value_name = "DURATION", default_value = "2m", allow_hyphen_values = true, value_parser = parse_timeout)]
     timeout: u32,
 
-    /// Change nothing.
+    /// Change nothing, and show how the list is read, with each password's length in place of the password.
     #[arg(long, value_enum, value_name = "MODE")]
     dry_run: Option<DryRun>,
 
@@ -122,18 +125,19 @@ impl CreatePool {
 
     async fn create(&self) -> Result<(), Error> {
         let default_scheme = self.default_scheme.map_or(Scheme::Http, scheme);
-        let (file, listed) = input::read_list(&self.from_file, default_scheme)?;
+        let file = input::read_list(&self.from_file, default_scheme)?;
+        let listed = &file.listed;
         let exit = self
             .gateway
             .as_deref()
-            .map(|text| gateway::parse(text, &listed))
+            .map(|text| gateway::parse(text, listed))
             .transpose()?;
-        let mut secret = self.secret(file);
+        let mut secret = self.secret(file.content.clone());
         if self.dry_run == Some(DryRun::Client) {
             let pool = self.pool(exit.as_ref(), None);
-            self.print_advice(&pool.parse()?, &listed, &[]);
+            self.print_advice(&pool.parse()?, listed, &[]);
             let home = self.operator_namespace.without_cluster();
-            return self.print_dry_run(secret, pool, listed.len(), home).await;
+            return self.print_dry_run(secret, pool, &file, home).await;
         }
         let session = self.kube.session().await?;
         session.require_namespace().await?;
@@ -149,8 +153,8 @@ impl CreatePool {
         let home = self.operator_namespace.find(&session).await;
         let bindings = Box::pin(permissions::check(&session, &home)).await?;
         if self.dry_run == Some(DryRun::Server) {
-            self.print_advice(&planned, &listed, &[]);
-            return self.print_dry_run(secret, pool, listed.len(), &home).await;
+            self.print_advice(&planned, listed, &[]);
+            return self.print_dry_run(secret, pool, &file, &home).await;
         }
 
         // The pool comes last, so that the operator can read its list as soon as it sees the pool.
@@ -167,11 +171,11 @@ impl CreatePool {
         }
 
         if self.timeout == 0 {
-            self.print_advice(&planned, &listed, &[]);
+            self.print_advice(&planned, listed, &[]);
             return Ok(());
         }
         let is_reconfigured = changes.contains(&Change::Configured);
-        self.report_probes(&session, &planned, &listed, is_reconfigured)
+        self.report_probes(&session, &planned, listed, is_reconfigured)
             .await
     }
 
@@ -246,21 +250,22 @@ impl CreatePool {
         Object::new::<ProxyPool>(json!({"metadata": {"name": self.name}, "spec": spec}))
     }
 
-    /// Says that the objects are valid, or with `-o yaml` prints their manifests.
+    /// Shows the list and says that the objects are valid. With `-o yaml`, standard output has only
+    /// their manifests.
     async fn print_dry_run(
         &self,
         secret: Object,
         pool: Object,
-        proxies: usize,
+        file: &ListFile,
         home: &str,
     ) -> Result<(), Error> {
-        let size = format!("The list has {}.", count(proxies, "proxy"));
+        let list = file.describe();
         if self.output.is_none() {
             return print(&format!(
-                "{secret} and {pool} are valid (dry run)\n{size}\n"
+                "{list}\n{secret} and {pool} are valid (dry run)\n"
             ));
         }
-        print_to_stderr(&size);
+        print_to_stderr(&list);
         let namespace = self.kube.read_namespace().await?;
         let mut objects = Vec::from(SERVERS.map(|server| permissions::binding(server, home)));
         if self.with_secret {

@@ -71,3 +71,53 @@ async fn a_dry_run_checks_the_gateway_and_names_what_the_pool_would_not_use() {
         assert!(!text.contains("null"), "{text}");
     }
 }
+
+#[tokio::test]
+async fn a_dry_run_shows_what_it_has_read_and_keeps_that_out_of_the_manifests() {
+    const TABLE: &str = "\
+LINE   SCHEME   HOST           PORT   USER         PASSWORD
+2      http     192.0.2.1      3128   me           7 characters
+3      socks5   gate.example   1080   a\\u{2028}b   9 characters
+5      http     2001:db8::7    80     <none>       <none>
+The list has 3 proxies.
+";
+    let fake = FakeLeaseApi::start(Behaviour::default()).await;
+    let file = fake.path("proxies.txt");
+    let list = "# May\n192.0.2.1:3128:me:hunter2\nsocks5://a%E2%80%A8b:hunter2%2Cä@gate.example:1080\n\n[2001:db8::7]:80";
+    std::fs::write(&file, list).unwrap();
+    let command = [
+        "pool",
+        "create",
+        "vendor",
+        "--dry-run=client",
+        "--from-file",
+        &file,
+    ];
+    let plain = fake.px(&command).await;
+    assert!(plain.stdout.starts_with(TABLE), "{plain:?}");
+    let yaml = fake.px(&[&command[..], &["-o=yaml"]].concat()).await;
+    assert!(yaml.stderr.contains(TABLE), "{yaml:?}");
+    assert!(yaml.stdout.starts_with("---\n"), "{yaml:?}");
+    assert!(!yaml.stdout.contains("gate.example"), "{yaml:?}");
+    assert!(!format!("{plain:?}{yaml:?}").contains("hunter2"));
+}
+
+#[tokio::test]
+async fn no_secret_is_made_from_a_list_whose_password_would_change() {
+    let fake = FakeLeaseApi::start(Behaviour::default()).await;
+    let file = fake.path("proxies.txt");
+    for (password, remedy) in [
+        (&b"hunter2,US"[..], "write scheme://user:password@host:port"),
+        (&b"hunter2\xe4"[..], "save the file as UTF-8"),
+    ] {
+        std::fs::write(&file, [b"192.0.2.1:1\n192.0.2.2:1:me:", password].concat()).unwrap();
+        let command = ["pool", "create", "vendor", "--from-file", &file];
+        let flags = ["--dry-run=client", "-o=yaml", "--with-secret"];
+        let done = fake.px(&[&command[..], &flags].concat()).await;
+        assert_eq!(done.code, Some(1), "{done:?}");
+        assert_eq!(done.stdout, "");
+        assert!(done.stderr.contains("line 2: "), "{done:?}");
+        assert!(done.stderr.contains(remedy), "{done:?}");
+        assert!(!done.stderr.contains("hunter2"), "{done:?}");
+    }
+}

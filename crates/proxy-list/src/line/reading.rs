@@ -99,12 +99,15 @@ impl Login<'_> {
         if mentions_proxy(password) {
             return Err(Unused::Several);
         }
-        let decode = |text| percent_decode_str(text).decode_utf8_lossy();
+        let decode = |text| {
+            let decoded = percent_decode_str(text).decode_utf8();
+            decoded.map_err(|_| Unused::Characters)
+        };
         // With a scheme this is a URL, whose login is percent-encoded. Without one, we cannot know whether it is.
         if matches!(self, Self::BeforeAt(_)) {
             if has_scheme {
-                return fields::credentials(&decode(username), &decode(password)).map(Some);
-            } else if decode(login) != login {
+                return fields::credentials(&decode(username)?, &decode(password)?).map(Some);
+            } else if decode(login).as_deref() != Ok(login) {
                 return Err(Unused::AmbiguousPercent);
             }
         }

@@ -2,6 +2,7 @@
 
 use crawl_api::conditions as c;
 use proxy_list::UnusedLine;
+use runtime_kit::plural::count_with;
 
 use crate::pool::list::secrets::ListData;
 
@@ -10,8 +11,9 @@ const MAX_LINES: usize = 10;
 /// The length to which a message shortens the name of a column.
 const MAX_NAME_BYTES: usize = 40;
 
-/// The reason and the message of the condition `ListValid`, if some lines are not used.
-pub(super) fn problem(list: &ListData) -> Option<(&'static str, String)> {
+/// The reason and the message of the condition `ListValid`, if some lines are not used. `mentioned`
+/// is the number of members that stay because of them.
+pub(super) fn problem(list: &ListData, mentioned: usize) -> Option<(&'static str, String)> {
     let ListData {
         endpoints, unused, ..
     } = list;
@@ -21,8 +23,18 @@ pub(super) fn problem(list: &ListData) -> Option<(&'static str, String)> {
     let lines = endpoints.len() + unused.len();
     let unused_lines = describe(unused);
     let verb = if unused.len() == 1 { "is" } else { "are" };
+    let members_stay = if mentioned == 0 {
+        String::new()
+    } else {
+        let members = count_with(
+            mentioned,
+            "member stays as it is until its line is corrected",
+            "members stay as they are until their lines are corrected",
+        );
+        format!(". {members}")
+    };
     let message = format!(
-        "{} of {lines} lines {verb} not used{unused_lines}",
+        "{} of {lines} lines {verb} not used{unused_lines}{members_stay}",
         unused.len()
     );
     Some((c::REASON_INVALID_LINES, message))

@@ -4,6 +4,8 @@
 //! name. Some vendors put the session into the password, so that several lines share the endpoint
 //! and the user name. Each password is then another exit, and a changed one is another member.
 //!
+//! A refused line keeps the members that it may be about, so that a mistake in a line costs no proxy.
+//!
 //! A member is *unlisted* if the pool has begun to drain it, because its line was removed.
 
 use std::collections::{HashMap, HashSet, VecDeque};
@@ -13,7 +15,7 @@ use std::sync::Arc;
 use crawl_api::endpoint::Endpoint;
 use crawl_api::pool::ProxyPool;
 use crawl_api::proxy::{Proxy, generated_secret_name};
-use proxy_list::ListedEndpoint;
+use proxy_list::{ListedEndpoint, Mention};
 
 use super::{member_name, works};
 use crate::pool::list::secrets::ListData;
@@ -40,6 +42,8 @@ pub(super) struct Pairing<'a> {
     pub pairs: Vec<(&'a ListedEndpoint, BoxedCandidate)>,
     pub unpaired_lines: Vec<&'a ListedEndpoint>,
     pub unpaired_members: Vec<BoxedCandidate>,
+    /// The members that a refused line may be about. They stay as they are.
+    pub mentioned_members: Vec<BoxedCandidate>,
 }
 
 impl Candidate {
@@ -67,6 +71,26 @@ impl Candidate {
         }
     }
 
+    /// How a refused line would name this member. No such line ends a drain, so an unlisted member
+    /// has `None`.
+    fn as_mention(&self) -> Option<Mention> {
+        if self.proxy.is_unlisted() {
+            return None;
+        }
+        let endpoint = self.proxy.spec.endpoint.as_ref()?;
+        let login = self
+            .as_line
+            .as_ref()
+            .and_then(|line| line.credentials.as_ref());
+        Some(Mention {
+            host: endpoint.host.clone(),
+            port: endpoint.port,
+            username: login
+                .map(|login| login.username.clone())
+                .unwrap_or_default(),
+        })
+    }
+
     /// Whether the member works, and its line now has other credentials.
     pub(super) fn works_with_other_password(&self, line: &ListedEndpoint) -> bool {
         works(&self.member) && self.as_line.as_ref().is_some_and(|own| own != line)
@@ -92,8 +116,10 @@ impl<'a> Pairing<'a> {
     ) -> Self {
         let mut pairing = Self::new(list, members);
         pairing.pair_unchanged();
+        let unmatched = pairing.keep_mentioned_logins(&list.mentions);
         pairing.pair_changed_passwords(list);
         pairing.pair_lost_secrets(pool);
+        pairing.keep_mentioned_addresses(&unmatched);
         pairing
     }
 
@@ -112,6 +138,7 @@ impl<'a> Pairing<'a> {
             pairs: Vec::new(),
             unpaired_lines: list.endpoints.iter().collect(),
             unpaired_members: candidates,
+            mentioned_members: Vec::new(),
         }
     }
 
@@ -121,6 +148,43 @@ impl<'a> Pairing<'a> {
             |line| Some(line.clone()),
             |candidate| candidate.as_line.clone(),
         );
+    }
+
+    /// Keeps the members whose host, port and user name a refused line has. Returns the mentions that
+    /// are left without a member.
+    fn keep_mentioned_logins<'list>(&mut self, mentions: &'list [Mention]) -> Vec<&'list Mention> {
+        let mut lacking_members: HashMap<&Mention, usize> = HashMap::new();
+        for mention in mentions {
+            *lacking_members.entry(mention).or_default() += 1;
+        }
+        self.keep(|member| {
+            let Some(lacking) = lacking_members.get_mut(member) else {
+                return false;
+            };
+            *lacking = lacking.saturating_sub(1);
+            true
+        });
+        lacking_members.retain(|_, lacking| *lacking > 0);
+        lacking_members.into_keys().collect()
+    }
+
+    /// Keeps all members with the host and the port of a line whose user name was unreadable, or
+    /// fits nobody.
+    fn keep_mentioned_addresses(&mut self, mentions: &[&Mention]) {
+        let addresses: HashSet<_> = mentions
+            .iter()
+            .map(|mention| (mention.host.clone(), mention.port))
+            .collect();
+        self.keep(|member| addresses.contains(&(member.host.clone(), member.port)));
+    }
+
+    fn keep(&mut self, mut is_mentioned: impl FnMut(&Mention) -> bool) {
+        let kept = self.unpaired_members.extract_if(.., |candidate| {
+            candidate
+                .as_mention()
+                .is_some_and(|member| is_mentioned(&member))
+        });
+        self.mentioned_members.extend(kept);
     }
 
     /// Pairs the lines and members that differ only in the password. It skips logins that occur

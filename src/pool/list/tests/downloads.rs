@@ -120,6 +120,21 @@ fn a_shorter_list_is_followed_after_three_downloads() {
     assert_eq!(cluster.ports(), [1, 2]);
 }
 
+#[test]
+fn a_refused_line_does_not_make_the_list_shorter() {
+    let mut cluster = working_pool();
+    let list = format!(
+        "{}\n{}\n{}\nhttp://h:4:me:secret,US",
+        line(1),
+        line(2),
+        line(3)
+    );
+    for _ in 0..5 {
+        assert_eq!(cluster.download_text(&list), "InvalidLines");
+        assert_eq!(cluster.working_members(), 4);
+    }
+}
+
 /// A shorter list needs three confirmations. Responses that may be cut off count only once a
 /// minute, so these are the downloads at the seconds 0, 60 and 120.
 #[test]
