@@ -23,8 +23,6 @@ use tokio_rustls::TlsConnector;
 
 pub use self::answer::quote_answer;
 pub use self::connection::{Connection, Transport};
-/// Another name for [`TunnelRefusal`], which is kept because it has been released.
-pub use self::error::TunnelRefusal as Refusal;
 pub use self::error::{Error, Fault, TunnelRefusal};
 pub use self::http_connect::{MAX_HEAD_BYTES, basic_auth};
 pub use self::target::{Host, InvalidHost, Target};
