@@ -65,7 +65,7 @@ start_operator --no-leader-elect --controllers proxies --allow-proxy-cidrs 127.0
 create_list
 create_secrets
 kubectl create -n fleet -f hack/generate/fleet-fixture.yaml
-kubectl wait -n fleet --timeout=5m --for=condition=Ready proxypools gce generated listed shared
-kubectl wait -n fleet --timeout=5m --for='jsonpath={.status.conditions[?(@.type=="Withheld")].reason}=BootsFailing' proxypool failing
+kubectl wait -n fleet --timeout=150s --for=condition=Ready proxypools gce generated listed shared
+kubectl wait -n fleet --timeout=150s --for='jsonpath={.status.conditions[?(@.type=="Withheld")].reason}=BootsFailing' proxypool failing
 stop_process "$dir/pids/proxy-operator"
 printf '{\n%s,\n%s,\n%s\n}\n' "$(print_objects proxypools)" "$(print_objects proxies)" "$(print_objects secrets)" >"$out"

@@ -43,6 +43,7 @@ spec:
       cloudInit: {secretRef: {name: squid}}
       healthCheck: {intervalSeconds: 1, timeoutSeconds: 1, failureThreshold: 100}
 ---
+# The test expects as many members as `replicas`, which is 1 by default, so the list has one proxy.
 apiVersion: crawl.example.com/v1alpha1
 kind: ProxyPool
 metadata: {name: listed}
@@ -53,7 +54,7 @@ spec:
       mode: External
       healthCheck: {intervalSeconds: 1, timeoutSeconds: 1, failureThreshold: 100}
 ---
-# No probe gets the expected status, so this pool tries both placements, and then stops buying machines.
+# The mock's proxies speak no TLS, so no probe passes. This pool tries both placements, and then stops buying machines.
 apiVersion: crawl.example.com/v1alpha1
 kind: ProxyPool
 metadata: {name: failing}
@@ -64,5 +65,6 @@ spec:
     spec:
       provider: local
       auth: {generate: true}
+      scheme: https
       provisioningTimeoutSeconds: 15
-      healthCheck: {intervalSeconds: 1, timeoutSeconds: 1, expectedStatusCodes: [418]}
+      healthCheck: {intervalSeconds: 1, timeoutSeconds: 1}

@@ -1,10 +1,10 @@
 //! Tests that an upgrade replaces no instance and changes no address.
 //!
 //! The file `fleet.json` of a release in `tests/released` has the objects that its operator left behind. A test creates them
-//! again, each Proxy with an instance, and then starts today's operator.
+//! again, each Proxy with an instance or a vendor's proxy, and then starts today's operator.
 
 use crawl_api::pool::ProxyPool;
-use crawl_api::proxy::Proxy;
+use crawl_api::proxy::{BootState, Proxy};
 use crawl_api::{conditions as c, names};
 use http::Method;
 use k8s_openapi::api::core::v1::{Namespace, Secret};
@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 
 use crate::support::fake_gce::FakeGce;
 use crate::support::{
-    Environment, Operator, create, deleted, patch, repository, wait_for, wait_until,
+    Cloud, Environment, Operator, create, deleted, patch, repository, wait_for, wait_until,
 };
 
 const ZONE: &str = "europe-west1-b";
@@ -49,15 +49,33 @@ fn update_owner_uids(metadata: &mut ObjectMeta, owners: &[impl ResourceExt]) {
     }
 }
 
-/// Creates the recorded objects and their instances. Returns the Proxies.
-async fn restore_fleet(env: &Environment, gce: &FakeGce, release: &str) -> Vec<Proxy> {
+/// Creates a pool again. It keeps its status only if that remembers failed boots, and then without conditions, so that each
+/// status or condition that a test waits for comes from today's operator.
+async fn restore_pool(env: &Environment, recorded: &ProxyPool) -> ProxyPool {
+    let mut pool = create(&env.pools(), recorded).await;
+    pool.status = recorded
+        .status
+        .clone()
+        .filter(|it| it.failed_boots.is_some());
+    let Some(status) = &mut pool.status else {
+        return pool;
+    };
+    status.conditions.clear();
+    env.pools()
+        .replace_status(&pool.name_any(), &PostParams::default(), &pool)
+        .await
+        .unwrap()
+}
+
+/// Creates the recorded objects and their instances. Also returns the processes that serve the listed proxies.
+async fn restore_fleet(env: &Environment, gce: &FakeGce, release: &str) -> (Fleet, Vec<Cloud>) {
     let file = repository().join(format!("tests/released/{release}/fleet.json"));
     let recorded = std::fs::read(file).unwrap();
     let mut fleet: Fleet = serde_json::from_slice(&recorded).unwrap();
     let secrets: Api<Secret> = Api::namespaced(env.client.clone(), env.namespace);
     // Owners come first, because the objects that they own need their new UIDs.
     for pool in &mut fleet.pools {
-        *pool = create(&env.pools(), pool).await;
+        *pool = restore_pool(env, pool).await;
     }
     for proxy in &mut fleet.proxies {
         update_owner_uids(&mut proxy.metadata, &fleet.pools);
@@ -70,16 +88,24 @@ async fn restore_fleet(env: &Environment, gce: &FakeGce, release: &str) -> Vec<P
     }
     let namespaces: Api<Namespace> = Api::all(env.client.clone());
     let cluster_id = namespaces.get("kube-system").await.unwrap().uid().unwrap();
+    let mut vendors = Vec::new();
     for proxy in &mut fleet.proxies {
-        let labels = instance_labels(proxy, &cluster_id);
         let secret_name = proxy.credentials_secret().unwrap();
         let login = secrets.get(&secret_name).await.unwrap();
-        let instance = if proxy.spec.provider.as_deref() == Some("gcp") {
-            create_at_gce(gce, &proxy.name_any(), labels, &login).await
+        if proxy.is_managed() {
+            let labels = instance_labels(proxy, &cluster_id);
+            let instance = if proxy.spec.provider.as_deref() == Some("gcp") {
+                create_at_gce(gce, &proxy.name_any(), labels, &login).await
+            } else {
+                create_at_mock(&env.cloud, proxy, labels, &login).await
+            };
+            point_status_at(proxy, instance);
         } else {
-            create_at_mock(env, proxy, labels, &login).await
-        };
-        point_status_at(proxy, instance, &login);
+            vendors.push(start_vendor(env, proxy, &login).await);
+        }
+        let status = proxy.status.as_mut().unwrap();
+        let accepted = status.credentials_secret.as_mut().unwrap();
+        accepted.resource_version = login.resource_version().unwrap();
         let proxies = env.proxies();
         let name = proxy.name_any();
         let written = proxies
@@ -87,7 +113,16 @@ async fn restore_fleet(env: &Environment, gce: &FakeGce, release: &str) -> Vec<P
             .await;
         *proxy = written.unwrap();
     }
-    fleet.proxies
+    (fleet, vendors)
+}
+
+/// Serves a listed proxy at its recorded address, as the first instance of another mock cloud.
+async fn start_vendor(env: &Environment, proxy: &Proxy, login: &Secret) -> Cloud {
+    let endpoint = proxy.status.as_ref().unwrap().endpoint.as_ref().unwrap();
+    let name = format!("{}-{}", env.namespace, proxy.name_any());
+    let vendor = Cloud::start(env.cluster, &name, &["--first-address", &endpoint.host]).await;
+    create_at_mock(&vendor, proxy, Labels::new(), login).await;
+    vendor
 }
 
 /// The labels that the released operator gave a Proxy's instance.
@@ -100,16 +135,14 @@ fn instance_labels(proxy: &Proxy, cluster_id: &str) -> Labels {
     ])
 }
 
-/// Changes a Proxy's recorded status so that it names the new instance, and the new version of its Secret.
-fn point_status_at(proxy: &mut Proxy, instance: Instance, login: &Secret) {
+/// Changes a Proxy's recorded status so that it names the new instance.
+fn point_status_at(proxy: &mut Proxy, instance: Instance) {
     let Instance { provider_id, ip } = instance;
     let status = proxy.status.as_mut().unwrap();
     status.provider_id = Some(provider_id);
     status.endpoint.as_mut().unwrap().host.clone_from(&ip);
     status.ip = Some(ip.clone());
-    status.exit_ip = Some(ip);
-    let accepted = status.credentials_secret.as_mut().unwrap();
-    accepted.resource_version = login.resource_version().unwrap();
+    status.exit_ip = status.exit_ip.is_some().then_some(ip);
 }
 
 fn text_of(secret: &Secret, key: &str) -> Option<String> {
@@ -117,27 +150,23 @@ fn text_of(secret: &Secret, key: &str) -> Option<String> {
     Some(String::from_utf8(value.0.clone()).unwrap())
 }
 
-/// Creates the instance of a recorded Proxy in the mock cloud.
-async fn create_at_mock(
-    env: &Environment,
-    proxy: &Proxy,
-    labels: Labels,
-    login: &Secret,
-) -> Instance {
+/// Creates the instance of a recorded Proxy in a mock cloud.
+async fn create_at_mock(cloud: &Cloud, proxy: &Proxy, labels: Labels, login: &Secret) -> Instance {
+    let status = proxy.status.as_ref().unwrap();
     let text = |key| text_of(login, key);
     let request = CreateInstance {
         name: proxy.name_any(),
         labels,
         metadata: Labels::new(),
         cloud_init: None,
-        port: proxy.spec.port,
+        port: status.endpoint.as_ref().unwrap().port,
         auth: text("username")
             .zip(text("password"))
             .map(|(username, password)| ProxyAuth { username, password }),
         lease_key: text("leaseKey").map(LeaseKey),
     };
-    let zone = proxy.status.as_ref().unwrap().zone.as_ref().unwrap();
-    let client = &env.cloud.client;
+    let zone = status.zone.as_deref().unwrap_or("local-a");
+    let client = &cloud.client;
     let id = client.create(zone, &request).await.unwrap().instance.id;
     let ip = wait_for("an address", async || {
         client.get(zone, &id).await.unwrap().ip
@@ -217,6 +246,34 @@ fn is_up_to_date(pool: Option<&ProxyPool>) -> Option<()> {
     is_complete.then_some(())
 }
 
+/// Waits until today's operator has found a pool as it was recorded: stopped by its failed boots, or else up to date.
+async fn wait_for_pool(env: &Environment, recorded: &ProxyPool) {
+    let name = recorded.name_any();
+    let Some(status) = &recorded.status else {
+        wait_until(
+            &env.pools(),
+            &name,
+            "a pool that is up to date",
+            is_up_to_date,
+        )
+        .await;
+        return;
+    };
+    let stopped = |pool: Option<&ProxyPool>| {
+        let pool = pool?;
+        let is_stopped = pool.condition(c::WITHHELD)?.reason == c::REASON_BOOTS_FAILING;
+        pool.status.clone().filter(|_| is_stopped)
+    };
+    let present = wait_until(&env.pools(), &name, "a pool that has stopped", stopped).await;
+    assert_eq!(present.failed_boots, status.failed_boots);
+}
+
+fn has_failed_boot(proxy: &Proxy) -> bool {
+    proxy
+        .boot()
+        .is_some_and(|boot| boot.state == BootState::Failed)
+}
+
 /// What an upgrade must not change.
 fn identity(proxy: &Proxy) -> Value {
     let status = proxy.status.as_ref().unwrap();
@@ -227,7 +284,8 @@ fn identity(proxy: &Proxy) -> Value {
         "endpoint": status.endpoint,
         "credentials": status.credentials_secret,
         "login": proxy.present_login_kind(),
-        "hashes": hashes.map(|key| &proxy.annotations()[key]),
+        "hashes": hashes.map(|key| proxy.annotations().get(key)),
+        "boot": proxy.boot(),
         "acceptsLeases": proxy.accepts_leases().is_ok(),
         "drifted": proxy.condition(c::DRIFTED),
         "withheld": proxy.condition(c::WITHHELD),
@@ -236,7 +294,13 @@ fn identity(proxy: &Proxy) -> Value {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn pools_of_the_last_release_keep_their_instances_until_a_secret_changes() {
-    upgrade_from("0.7.0", "upgrade").await;
+    upgrade_from("0.8.0", "upgrade").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: slow"]
+async fn released_pools_without_records_of_boots_keep_their_instances() {
+    upgrade_from("0.7.0", "upgrade-without-boots").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -255,35 +319,36 @@ async fn upgrade_from(release: &str, namespace: &'static str) {
     let mut env = Environment::new(namespace).await;
     env.allow_secrets();
     let gce = FakeGce::start(&["--proxy-port", "3128"]).await;
-    let before = restore_fleet(&env, &gce, release).await;
+    let (fleet, _vendors) = restore_fleet(&env, &gce, release).await;
+    let before = fleet.proxies;
     let operator = start_operator(&mut env, &gce);
 
     let secrets: Api<Secret> = Api::namespaced(env.client.clone(), env.namespace);
-    for proxy in &before {
-        let name = proxy.name_any();
+    for proxy in before.iter().filter(|proxy| proxy.is_managed()) {
         // Today's operator keeps a copy of the password that each instance was started with.
-        let copy = format!("{name}-instance-auth");
+        let copy = format!("{}-instance-auth", proxy.name_any());
         wait_until(&secrets, &copy, "the copy", |copy| copy.map(drop)).await;
+    }
+    for proxy in before.iter().filter(|proxy| !has_failed_boot(proxy)) {
+        let name = proxy.name_any();
         let probes = format!(
             r#"proxy_operator_probes_total{{name="{name}",namespace="{namespace}",result="ProbeSucceeded"}}"#
         );
         operator.wait_for_increase(&probes, 1.0).await;
     }
-    for name in ["gce", "generated", "shared"] {
-        wait_until(
-            &env.pools(),
-            name,
-            "a pool that is up to date",
-            is_up_to_date,
-        )
-        .await;
+    for pool in &fleet.pools {
+        wait_for_pool(&env, pool).await;
     }
     let after = env.proxies().list(&ListParams::default()).await.unwrap();
     let identities = |proxies: &[Proxy]| proxies.iter().map(identity).collect::<Vec<_>>();
     assert_eq!(identities(&after.items), identities(&before));
-    // The mock cloud has only the three instances that the test has created.
+    // The mock cloud has only the instances that the test has created.
     let at_mock = env.cloud.client.created_instances(&Labels::new()).await;
-    assert_eq!(at_mock.unwrap().len(), 3);
+    let is_local = |proxy: &&Proxy| proxy.spec.provider.as_deref() == Some("local");
+    assert_eq!(
+        at_mock.unwrap().len(),
+        before.iter().filter(is_local).count()
+    );
 
     // A changed Secret replaces the members from before the upgrade too, even after the pool has changed their spec in place.
     let change = json!({"spec": {"template": {"spec": {"maxLeases": 7}}}});

@@ -32,14 +32,14 @@ pub(crate) struct Cloud {
 }
 
 impl Cloud {
-    async fn start(cluster: &Cluster, name: &str) -> Self {
+    pub(crate) async fn start(cluster: &Cluster, name: &str, flags: &[&str]) -> Self {
         let port = cluster.free_port().unwrap();
         let address = SocketAddr::from(([127, 0, 0, 1], port));
         let state = cluster.dir().join(format!("{name}-cloud"));
         let mut command = Command::new(program("mock-cloud").await);
         command.args(["serve", "--listen", &address.to_string()]);
         command.args(["--provision-delay", "300ms", "--delete-delay", "300ms"]);
-        command.arg("--state").arg(state);
+        command.arg("--state").arg(state).args(flags);
         let process = cluster.spawn(&format!("{name}-cloud"), command).unwrap();
         process.wait_for_log("listening on", TIMEOUT).await.unwrap();
         Self {
@@ -113,7 +113,7 @@ impl Environment {
     pub(crate) async fn on(cluster: &'static Cluster, namespace: &'static str) -> Self {
         let client = cluster.client().await.unwrap();
         super::namespace(&client, namespace).await;
-        let cloud = Cloud::start(cluster, namespace).await;
+        let cloud = Cloud::start(cluster, namespace, &[]).await;
         let echo = echo(cluster).await;
         let providers = cluster.dir().join(format!("{namespace}-providers.yaml"));
         let text = format!(

@@ -45,7 +45,7 @@ use tokio::sync::OnceCell;
 use tokio::time::timeout;
 
 pub(crate) use self::bans::ban_member;
-pub(crate) use self::environment::{Environment, Operator, echo};
+pub(crate) use self::environment::{Cloud, Environment, Operator, echo};
 pub(crate) use self::objects::{
     deleted, pool_spec, provider_id, proxy, ready, reason, replaced, uid_label, zone_and_id,
 };

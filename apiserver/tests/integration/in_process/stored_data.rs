@@ -35,7 +35,7 @@ const JOURNAL: &str = "leases.redb.journal";
 const CRAWLER: Caller = Caller::named("crawler");
 const USAGES: &str = "/apis/leases.crawl.example.com/v1alpha1/namespaces/crawlers/proxyusages";
 /// Stores with sessions and cooldowns, from the oldest to the newest.
-const STORES_BY_AGE: [&str; 13] = [
+const STORES_BY_AGE: [&str; 15] = [
     "dc3ed24/killed",
     "dbb9e31/killed",
     "dbb9e31/closed",
@@ -49,6 +49,8 @@ const STORES_BY_AGE: [&str; 13] = [
     "353ed95c/closed",
     "96a04aba/killed",
     "96a04aba/closed",
+    "059ba183/killed",
+    "059ba183/closed",
 ];
 
 /// The stores that `commit` and later ones wrote. A test begins with the first release that stored what it checks.
@@ -243,7 +245,7 @@ fn assert_contains(new: &Value, old: &Value, path: &str) {
 #[tokio::test]
 async fn the_stores_of_earlier_releases_open_whole() {
     let stores: Vec<_> = paths_in(STORES).flat_map(paths_in).collect();
-    assert!(stores.len() >= 16);
+    assert!(stores.len() >= 18);
     for path in stores {
         println!("{}", path.display());
         let fixture = Fixture::unpack(&path);

@@ -86,7 +86,7 @@ async fn the_backups_that_earlier_releases_made_are_restored_whole() {
         .flat_map(paths_in)
         .filter(|path| path.join("leases.backup.gz").exists())
         .collect();
-    assert!(stores.len() >= 12);
+    assert!(stores.len() >= 14);
     for path in stores {
         let fixture = Fixture::unpack(&path);
         let store = fixture.restore_released_backup();
