@@ -22,17 +22,21 @@ PAGES = 10
 BODY = "x" * 10_000
 CRAWLER = """
 import os, sys
-import crawl_leases
+import crawl_leases, requests
 from crawl_leases.requests import LeaseSession
 
 assert crawl_leases.__file__.startswith(os.environ["PYTHONPATH"]), crawl_leases.__file__
+host, *urls = sys.argv[1:]
+with crawl_leases.lease("six", target=host) as proxy:
+    assert requests.get(urls[0], proxies=proxy.requests).status_code == 403
+    proxy.banned()
 with LeaseSession("six") as session:
-    for url in sys.argv[1:]:
+    for url in urls:
         session.get(url).raise_for_status()
 """
 
-#: Fetches the URLs with a client from the folder of the last release, and with a kubeconfig.
-Crawl = Callable[[Path, str, list[str]], None]
+#: Reports the ban of its first exit, and fetches PAGES pages. It gets the folder of the last release, and a kubeconfig.
+Crawl = Callable[[Path, str, Site], None]
 
 
 @pytest.fixture(scope="module")
@@ -40,17 +44,23 @@ def last_release() -> Path:
     return Path(subprocess.check_output(REPOSITORY / "hack/setup/last-release.sh", text=True).strip())
 
 
-def crawl_with_python(release: Path, kubeconfig: str, urls: list[str]) -> None:
+def crawl_with_python(release: Path, kubeconfig: str, site: Site) -> None:
     environment = {**os.environ, "KUBECONFIG": kubeconfig, "PYTHONPATH": str(release / "python")}
-    subprocess.run([sys.executable, "-c", CRAWLER, *urls], env=environment, check=True, timeout=300)
+    command = [sys.executable, "-c", CRAWLER, site.host, *pages(site.http, PAGES)]
+    subprocess.run(command, env=environment, check=True, timeout=300)
 
 
-def crawl_with_forwarder(release: Path, kubeconfig: str, urls: list[str]) -> None:
+def crawl_with_forwarder(release: Path, kubeconfig: str, site: Site) -> None:
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("PATH", str(release / "bin"))
-        with connect("six", kubeconfig=kubeconfig) as forwarder:
-            for url in urls:
-                requests.get(url, proxies={"http": forwarder}, timeout=300).raise_for_status()
+        with connect("six", f"--site={site.host}", kubeconfig=kubeconfig) as forwarder:
+            # Each user name gets its own exit, whether or not the server accepts the report.
+            first = {"http": forwarder.replace("//", "//first:x@")}
+            second = {"http": forwarder.replace("//", "//second:x@")}
+            assert requests.get(site.http, proxies=first, timeout=300).status_code == 403
+            requests.post("http://px.invalid/report", {"target": site.host}, proxies=first, timeout=300)
+            for url in pages(site.http, PAGES):
+                requests.get(url, proxies=second, timeout=300).raise_for_status()
 
 
 def create_account_without_reports(folder: Path) -> str:
@@ -87,7 +97,7 @@ each_client = pytest.mark.parametrize("crawl", [crawl_with_python, crawl_with_fo
 def test_a_ban_is_reported_and_all_requests_count(last_release: Path, shop: Site, crawl: Crawl) -> None:
     shop.page = (200, {}, BODY)
     shop.ban_first()
-    crawl(last_release, os.environ["KUBECONFIG"], pages(shop.http, PAGES))
+    crawl(last_release, os.environ["KUBECONFIG"], shop)
     assert cooldowns(shop) == {shop.addresses()[0]}
     assert_counts_are_whole(shop)
 
@@ -98,6 +108,6 @@ def test_renewals_carry_the_counts_if_the_role_may_not_report(
 ) -> None:
     shop.page = (200, {}, BODY)
     shop.ban_first()
-    crawl(last_release, create_account_without_reports(tmp_path), pages(shop.http, PAGES))
+    crawl(last_release, create_account_without_reports(tmp_path), shop)
     assert not cooldowns(shop)
     assert_counts_are_whole(shop)
