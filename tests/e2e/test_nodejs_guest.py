@@ -35,7 +35,8 @@ STAND_IN = """
         // A message with a target asks whether a page may be fetched. One without ends the turn.
         if (!target) {
             reports.push(report);
-            return { ...turn, action: "Stop", seconds: 0 };
+            // Only a download that goes on gets an ID for its next report.
+            return { ...turn, id: report.stream ? id : undefined, action: "Stop", seconds: 0 };
         }
         polls++;
         return mustWait() ? { ...turn, action: "Wait", seconds: 0.01 } : { ...turn, action: "Fetch", seconds: 0 };

@@ -76,7 +76,9 @@ STAND_IN = """
             reports.push(fields);
             if (script.length > 0) next = script.shift();
         }
-        response.end(JSON.stringify({ ...next, id: "1", user: "exit=a", proxy: "a", protocol: 4 }));
+        // The answer to the end of a download has no ID.
+        const id = fields.stream === false ? undefined : "1";
+        response.end(JSON.stringify({ ...next, id, user: "exit=a", proxy: "a", protocol: 4 }));
     }
 
     function serveAsSite(visit, response) {
