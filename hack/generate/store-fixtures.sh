@@ -149,7 +149,7 @@ fall_back() {
     report cheap '"result":"Banned","then":"Release"'
     wait_until 120 "the closed pool" kubectl wait -n crawlers proxysite/closed.example --for='jsonpath={.status.closedPools[0].name}=cheap'
     create ProxyLease dear "$spec"
-    report dear '"result":"OK","inTraffic":true,"traffic":{"ok":7,"refusals":3,"errors":2,"bytes":3000000000}'
+    report_totals dear '"totals":{"ok":7,"refusals":3,"errors":2,"bytes":3000000000}'
     kubectl delete -n crawlers proxyleases cheap dear --ignore-not-found
     kubectl delete -n fleet proxies,proxypools --all
     wait_until 120 "the end of the pools" has_no_endpoints
