@@ -97,8 +97,6 @@ export interface Turn {
   fallback?: boolean;
   /** Whether the request follows a redirect, and the forwarder can retry it without the requests before it. */
   hop?: boolean;
-  /** The forwarder asks whether the client can carry out an anonymous control request. */
-  anonymousControl?: boolean;
   /** The control request goes through an exit that is not the session's, so it must not show the login. */
   anonymous?: boolean;
   /** The anonymous control request is for the front page of the failed request's origin. */

@@ -323,7 +323,7 @@ export class Turns<R extends PageRequest> {
       challenge,
       hop: turn.hop,
     };
-    if (turn.anonymousControl) {
+    if (turn.action !== "Control") {
       fields.anonymousControl = true;
       fields.impatient = !sender.isOfCrawler && this.options.wait === undefined;
       fields.badCertificate = isBadCertificate(attempt.error);
@@ -358,7 +358,7 @@ export class Turns<R extends PageRequest> {
       // The proxy may hang, so the forwarder hears of a request that the deadline has cut off. The request counts as
       // failed only if it has had more than half of the page's time.
       const hasHadTime = seconds() > sendsSince + (this.options.deadline ?? 0) / 2;
-      report = { result: "Error", retry: false, cutOff: turn.anonymousControl && hasHadTime };
+      report = { result: "Error", retry: false, cutOff: turn.action !== "Control" && hasHadTime };
       if (hasHadTime) {
         const failure = {
           kind: "NoResponse",
