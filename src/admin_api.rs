@@ -111,7 +111,7 @@ async fn get_proxy(
         return (StatusCode::NOT_FOUND, message).into_response();
     };
     let (instance, error) = match find_instance(&api.providers, &cluster.id, &proxy).await {
-        Ok(instance) => (instance.map(instance_view), None),
+        Ok(instance) => (instance.map(InstanceView::from), None),
         Err(error) => (None, Some(error_view(&error))),
     };
     let uid = proxy.uid().unwrap_or_default();
@@ -148,33 +148,6 @@ fn error_view(error: &providers::Error) -> ProviderError {
     ProviderError {
         reason: error.reason().to_owned(),
         message: runtime_kit::chain(error).to_string(),
-    }
-}
-
-fn instance_view(instance: Instance) -> InstanceView {
-    let Instance {
-        id,
-        name,
-        tags: _,
-        created,
-        state,
-        ip,
-        port: _,
-        zone,
-    } = instance;
-    let state = match state {
-        InstanceState::Provisioning => "Provisioning",
-        InstanceState::Running => "Running",
-        InstanceState::Stopping => "Stopping",
-        InstanceState::Stopped | InstanceState::Gone(_) => "Stopped",
-    };
-    InstanceView {
-        id,
-        name,
-        state: state.into(),
-        ip,
-        zone,
-        created,
     }
 }
 

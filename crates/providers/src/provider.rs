@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use crawl_api::admin_api::InstanceView;
 use crawl_api::names;
 use crawl_api::proxy::{Placement, WholeHours};
 use crawl_api::proxy_secret::ProxySecret;
@@ -285,6 +286,35 @@ impl Instance {
     pub(super) fn has_tags(&self, tags: &Tags) -> bool {
         tags.iter()
             .all(|(key, value)| self.tags.get(key) == Some(value))
+    }
+}
+
+impl From<Instance> for InstanceView {
+    fn from(instance: Instance) -> Self {
+        let Instance {
+            id,
+            name,
+            tags: _,
+            created,
+            state,
+            ip,
+            port: _,
+            zone,
+        } = instance;
+        let state = match state {
+            InstanceState::Provisioning => "Provisioning",
+            InstanceState::Running => "Running",
+            InstanceState::Stopping => "Stopping",
+            InstanceState::Stopped | InstanceState::Gone(_) => "Stopped",
+        };
+        Self {
+            id,
+            name,
+            state: state.into(),
+            ip,
+            zone,
+            created,
+        }
     }
 }
 
