@@ -1,4 +1,4 @@
-# Looks for security advisories about what we ship. The Python package has no dependencies. This file is linted, but has not run yet.
+# Looks for security advisories about what we ship. The Python package pins nothing. This file is linted, but has not run yet.
 name: advisories
 
 on:

@@ -2,7 +2,7 @@
 
 From Scrapy 2.20, RobotsTxtMiddleware takes its rules from that request, and all other requests wait for the response.
 That includes the request's own retry, so they would wait forever. We hide the request from the middleware, which then
-fetches the rules itself, as in earlier versions.
+fetches the rules itself.
 """
 
 from collections.abc import Callable
