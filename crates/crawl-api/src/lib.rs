@@ -1,8 +1,4 @@
 //! The API types of proxy-operator. This crate has no client and does no I/O.
-//!
-//! The types get new fields and variants when the API grows. So end each struct expression with `..Default::default()` or with a
-//! constructor, such as `..ProxySpec::managed("gcp")`, each struct pattern with `..`, and each `match` with a `_` arm.
-//! docs/contributing/architecture.md#rust-libraries has the details.
 
 #![warn(missing_docs)]
 #![expect(

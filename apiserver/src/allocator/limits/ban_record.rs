@@ -11,8 +11,7 @@ use super::report_limit::ReportedExit;
 use crate::allocator::model::record_op::RecordOp;
 
 const KEY_PREFIX: &str = "/internal/bans/";
-/// The prefix of the records of bad exits. It differs from [`KEY_PREFIX`], where releases before 0.5.0 would find
-/// these records and refuse to start.
+/// The prefix of the records of bad exits.
 const BAD_EXIT_PREFIX: &str = "/internal/bad-exits/";
 pub(crate) const KEY_PREFIXES: [&str; 2] = [KEY_PREFIX, BAD_EXIT_PREFIX];
 

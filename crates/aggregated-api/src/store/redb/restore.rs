@@ -12,8 +12,8 @@ use super::RedbStore;
 use super::disk_reserve::{Disk, FileDisk, JOURNAL, RESERVE, remove_file};
 use super::opening::make_tables;
 use super::tables::{
-    CLOSED_FORMAT, CURRENT, Header, META, META_COMPACTED, META_FORMAT, META_REVISION,
-    encode_record, failure, io_failure, unavailable,
+    CURRENT, Header, META, META_COMPACTED, META_REVISION, encode_record, failure, io_failure,
+    unavailable,
 };
 use crate::store::snapshot::{RestoreError, Snapshot, unused_revision};
 use crate::store::{Error, Revision};
@@ -107,11 +107,7 @@ fn write_database(path: &Path, snapshot: &Snapshot, mut revision: Revision) -> R
         current.insert(&**key, &*record).map_err(failure)?;
     }
     let mut meta = write.open_table(META).map_err(failure)?;
-    for (name, number) in [
-        (META_REVISION, revision),
-        (META_COMPACTED, revision),
-        (META_FORMAT, CLOSED_FORMAT),
-    ] {
+    for (name, number) in [(META_REVISION, revision), (META_COMPACTED, revision)] {
         meta.insert(name, number).map_err(failure)?;
     }
     drop((current, meta));

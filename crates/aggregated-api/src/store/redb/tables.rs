@@ -34,13 +34,11 @@ pub(super) const META_COMPACTED: &str = "compacted";
 /// In `meta`: the ID of the journal that may have later transactions.
 pub(super) const META_JOURNAL: &str = "journal";
 
-/// The format of an open database and its journal. Raise it with every change that the last release would misread.
+/// The format of the database and its journal. Raise it with every change that the last release would misread.
 ///
 /// 1. The tables above. A journal has no format number, and the database does not name it.
 /// 2. The database names its journal, in which each block has a checksum.
 pub(super) const FORMAT: u64 = 2;
-/// The format of a closed database. It has no journal, so versions that know only format 1 can open it.
-pub(super) const CLOSED_FORMAT: u64 = 1;
 
 /// The length of an encoded [`Header`], which is three numbers of 8 bytes.
 const HEADER_BYTES: usize = 24;

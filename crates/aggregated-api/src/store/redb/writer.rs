@@ -42,7 +42,7 @@ use self::full_disk::ShrinkSchedule;
 use self::transaction::Buffers;
 use super::Shared;
 use super::journal::{Entry, Journal};
-use super::tables::{CLOSED_FORMAT, META, META_FORMAT, META_JOURNAL, failure, io_failure};
+use super::tables::{META, META_JOURNAL, failure, io_failure};
 use crate::store::{Compare, Error, Op, Outcome, Revision, RevisionTime};
 
 /// The target of the log lines of this module, which its children use too, so that log filters need only one name.
@@ -219,7 +219,6 @@ impl Writer {
         let write = self.begin()?.write;
         let mut meta = write.open_table(META).map_err(failure)?;
         meta.remove(META_JOURNAL).map_err(failure)?;
-        meta.insert(META_FORMAT, CLOSED_FORMAT).map_err(failure)?;
         drop(meta);
         write.commit().map_err(failure)?;
         self.shared.space.remove_journal().map_err(io_failure)

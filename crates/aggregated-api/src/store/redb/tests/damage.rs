@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use ::redb::{Database, ReadableDatabase, ReadableTable, TableDefinition};
+use ::redb::{Database, ReadableDatabase, TableDefinition};
 use bytes::Bytes;
 use futures::{FutureExt, StreamExt};
 
@@ -147,21 +147,6 @@ fn a_file_of_a_newer_version_is_refused_and_not_changed() {
         "{err}"
     );
     assert!(std::fs::read(&path).unwrap() == bytes);
-}
-
-/// Version 0.1.0 opens format 1 and refuses higher ones. It cannot read the journal.
-#[tokio::test]
-async fn only_a_closed_file_has_format_1() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("db");
-    drop(open(&path).unwrap());
-    let FileContents { unclosed, closed } = filled(&path).await;
-    for (bytes, format) in [(unclosed, 2), (closed, 1)] {
-        std::fs::write(&path, bytes).unwrap();
-        let database = Database::open(&path).unwrap();
-        let meta = database.begin_read().unwrap().open_table(META).unwrap();
-        assert_eq!(meta.get(META_FORMAT).unwrap().unwrap().value(), format);
-    }
 }
 
 #[test]
