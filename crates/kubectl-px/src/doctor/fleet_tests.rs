@@ -40,9 +40,8 @@ fn find(findings: &[Finding], text: &str) -> Finding {
 #[test]
 fn a_lack_of_stock_has_another_remedy_than_a_quota() {
     let refused = &[(c::PROVISIONED, false, c::REASON_QUOTA_EXCEEDED)];
-    let mut sold_out = proxy("a", Phase::Pending, refused);
-    let stock = crawl_api::stock::OutOfStock::new("fsn1", Some("cx23"));
-    sold_out.status.as_mut().unwrap().conditions[0].message = format!("cannot create a: {stock}");
+    let no_stock = &[(c::PROVISIONED, false, c::REASON_OUT_OF_STOCK)];
+    let sold_out = proxy("a", Phase::Pending, no_stock);
     let findings = check_providers(&[sold_out, proxy("b", Phase::Pending, refused)]);
     let advice = |text| find(&findings, text).remedy.unwrap().advice;
     assert!(advice("crawlers/a").contains("another zone or machineType"));
