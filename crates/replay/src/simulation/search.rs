@@ -1,7 +1,7 @@
 //! Searches for the settings of an autoscaler that miss the least capacity for a given cost.
 //!
 //! More replicas always miss less, so settings can be compared only at the same cost. A *contender* is an autoscaler with
-//! certain settings. The *baseline* is the contender whose cost, the *budget*, the others must match. Each contender is
+//! certain settings. The cost of the present AutoScaler is the *budget*, which the others must match. Each contender is
 //! therefore *fitted*: its *margin*, a percentage of additional replicas, is changed until it costs as much.
 //!
 //! This file chooses the contenders and compares them. `fitting` finds the margin of one, and `replay` simulates one. The
@@ -142,7 +142,7 @@ impl<'a> Search<'a> {
         fits
     }
 
-    /// Finds the margin with which a contender costs as much as the baseline. The search begins at `guess`.
+    /// Finds the margin with which a contender costs as much as the budget. The search begins at `guess`.
     pub(super) fn fit(
         &mut self,
         contender: Contender,

@@ -46,6 +46,8 @@ fn clean(cell: &str) -> &str {
 struct Table<'a> {
     /// Empty without a header.
     names: Vec<&'a str>,
+    /// The row of units below the header.
+    units: Option<&'a Row>,
     /// There is at least one, and none is shorter than `width`.
     rows: &'a [&'a Row],
     /// The number of columns: up to the last name of the header, or those of the first row if there is no header.
@@ -79,6 +81,7 @@ impl TimeColumns {
 /// decimal point, as in JSON and where commas are between the columns.
 pub(super) fn read(
     header: Option<&Row>,
+    units: Option<&Row>,
     rows: &[&Row],
     uses_points: bool,
 ) -> anyhow::Result<Export> {
@@ -88,6 +91,7 @@ pub(super) fn read(
     let last_used = |row: &Row| (0..row.record.len()).rfind(|column| !row.get(*column).is_empty());
     let table = Table {
         names: header.into_iter().flat_map(Row::cells).collect(),
+        units,
         rows,
         uses_points,
         width: match header {
@@ -249,6 +253,8 @@ impl Table<'_> {
             .zip(&texts)
             .map(|(row, text)| (row.position, text.as_str()))
             .collect();
-        times::parse(&cells, &self.name(columns.main), self.uses_points)
+        let unit = self.units.map_or("", |units| units.get(columns.main));
+        let name = self.names.get(columns.main).copied().unwrap_or_default();
+        times::parse(&cells, format!("{name} {unit}").trim(), self.uses_points)
     }
 }

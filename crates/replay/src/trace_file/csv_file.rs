@@ -31,7 +31,10 @@ pub(super) fn parse(text: &str) -> anyhow::Result<Export> {
     let header = header_index.map(|index| &rows[index]);
 
     let mut warnings = check_statuses(&rows[..data_start])?;
-    let mut data = without_headers_and_units(&rows[data_start..], header);
+    let mut data = without_headers(&rows[data_start..], header);
+    // A first row without any digit has the units.
+    let has_units = |row: &&Row| !row.cells().any(|cell| cell.contains(char::is_numeric));
+    let units = data.first().is_some_and(has_units).then(|| data.remove(0));
     // Spreadsheets may end with rows of totals.
     while let Some(row) = data.pop_if(|row| is_total(row, &rows[first_complete])) {
         let position = row.position;
@@ -50,7 +53,7 @@ pub(super) fn parse(text: &str) -> anyhow::Result<Export> {
     }
     // Programs that write a decimal comma put something else between the columns.
     let uses_points = delimiter == b',';
-    let mut export = columns::read(header, &data, uses_points)?;
+    let mut export = columns::read(header, units, &data, uses_points)?;
     export.warnings.extend(warnings);
     Ok(export)
 }
@@ -81,15 +84,11 @@ fn check_statuses(above_data: &[Row]) -> anyhow::Result<Vec<String>> {
     Ok(warnings)
 }
 
-/// Leaves out the repeated headers of files that were concatenated, and a first row without any digit, which has the units.
-fn without_headers_and_units<'a>(rows: &'a [Row], header: Option<&Row>) -> Vec<&'a Row> {
+/// Leaves out the repeated headers of files that were concatenated.
+fn without_headers<'a>(rows: &'a [Row], header: Option<&Row>) -> Vec<&'a Row> {
     let mut data: Vec<_> = rows.iter().collect();
     if let Some(header) = header {
         data.retain(|row| !row.cells().eq(header.cells()));
-    }
-    let has_units = |row: &&Row| !row.cells().any(|cell| cell.contains(char::is_numeric));
-    if data.first().is_some_and(has_units) {
-        data.remove(0);
     }
     data
 }

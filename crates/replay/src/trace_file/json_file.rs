@@ -327,6 +327,7 @@ fn read_rows(entries: &[&Value]) -> anyhow::Result<Export> {
     });
     columns::read(
         header.as_ref(),
+        None,
         &rows.iter().collect::<Vec<_>>(),
         USES_POINTS,
     )

@@ -20,7 +20,7 @@ mod times;
 
 use std::fmt;
 
-use anyhow::bail;
+use anyhow::{anyhow, bail};
 use runtime_kit::text_file;
 use scaling::MetricFailure;
 
@@ -78,7 +78,8 @@ type Cell<'a> = (Position, &'a str);
 
 /// Reads the series of a file. Its content decides whether it is JSON or CSV.
 pub(crate) fn parse(file: &[u8]) -> anyhow::Result<Export> {
-    let text = text_file::decode(file)?;
+    let text =
+        text_file::decode(file).map_err(|error| anyhow!("{error}, in the format CSV or JSON"))?;
     let text = text.replace("\r\n", "\n").replace('\r', "\n");
     if text.lines().count() > MAX_LINES {
         bail!("it has more than {MAX_LINES} lines: export a shorter time, or with a larger step");
@@ -88,12 +89,17 @@ pub(crate) fn parse(file: &[u8]) -> anyhow::Result<Export> {
     let is_decoration = |line: &str| line.starts_with("```") || line.starts_with("//");
     let text: String = text
         .lines()
+        // Each of several files that were concatenated may have a byte order mark.
+        .map(|line| line.trim_start_matches('\u{feff}'))
         .map(|line| if is_decoration(line) { "" } else { line })
         .flat_map(|line| [line, "\n"])
         .collect();
     let export = match text.trim_start().chars().next() {
         None => bail!("it is empty: export the load again"),
         Some('{' | '[') => json_file::parse(&text)?,
+        Some('<') if text.contains("</") => {
+            bail!("it is HTML or XML, not CSV or JSON: save the values as CSV")
+        },
         Some(_) => csv_file::parse(&text)?,
     };
     if export.series.iter().all(|series| series.samples.is_empty()) {
@@ -102,6 +108,17 @@ pub(crate) fn parse(file: &[u8]) -> anyhow::Result<Export> {
         );
     }
     Ok(export)
+}
+
+/// Refuses a time or a value with bytes that were not UTF-8. In other cells they do no harm.
+fn check_encoding((position, text): &Cell<'_>) -> anyhow::Result<()> {
+    if text.contains(char::REPLACEMENT_CHARACTER) {
+        bail!(
+            "{position}: {} has bytes that are not UTF-8: save the file as UTF-8, in Excel as \"CSV UTF-8\"",
+            quoted(text)
+        );
+    }
+    Ok(())
 }
 
 /// Quotes a text of the file for a message.

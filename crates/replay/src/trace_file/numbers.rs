@@ -3,10 +3,10 @@
 //! A *mark* is a point or a comma. Either can stand before the decimals or between thousands, so the decimal mark is found for
 //! the whole column before any number is read.
 
-use anyhow::{Context as _, bail};
+use anyhow::bail;
 use scaling::MetricFailure;
 
-use super::{Cell, Position, quoted};
+use super::{Cell, Position, check_encoding, quoted};
 
 /// The characters that may stand between thousands, and never before decimals.
 const SPACES: [char; 6] = [' ', '\u{a0}', '\u{202f}', '\u{2009}', '\'', '’'];
@@ -238,21 +238,39 @@ fn infer_mark(cells: &[Cell<'_>], uses_points: bool) -> anyhow::Result<char> {
     };
     // If the column also has a number like 1200, it writes thousands without a mark.
     let has_unmarked_thousands = unmarked().any(|cell| cell.written.digits.len() > 3);
-    if (uses_points && mark == '.') || has_unmarked_thousands {
-        return Ok(mark);
-    }
+    let suggests_decimals = (uses_points && mark == '.') || has_unmarked_thousands;
     // A format that writes 900 without decimals drops trailing zeros. So in 1,200 the comma must separate thousands.
     let ends_with_zero = marked().any(|cell| cell.written.digits.ends_with('0'));
     let omits_zero_decimals =
         unmarked().any(|cell| cell.written.digits != "0" && cell.written.suffix == doubtful.suffix);
-    if ends_with_zero && omits_zero_decimals {
-        return Ok(other_mark(mark));
-    }
-    bail!(
-        "{position}: in {}, the {mark:?} may stand before decimals or between thousands: save the numbers without \
+    let suggests_thousands = ends_with_zero && omits_zero_decimals;
+    match (suggests_decimals, suggests_thousands) {
+        (true, false) => Ok(mark),
+        (false, true) => Ok(other_mark(mark)),
+        (true, true) | (false, false) => bail!(
+            "{position}: in {}, the {mark:?} may stand before decimals or between thousands: save the numbers without \
          thousands separators, and with more or fewer than three decimals",
-        quoted(text)
-    )
+            quoted(text)
+        ),
+    }
+}
+
+/// Refuses the suffix `m` where it may stand for millions: after decimals, or beside a larger prefix. Kubernetes writes it
+/// for thousandths, and only after whole numbers.
+fn check_thousandths(cells: &[Cell<'_>]) -> anyhow::Result<()> {
+    let with_m =
+        || number_cells(cells).filter(|cell| cell.written.suffix.split(' ').next() == Some("m"));
+    let Some(NumberCell { position, text, .. }) = with_m().next() else {
+        return Ok(());
+    };
+    let has_decimals = with_m().any(|cell| cell.written.has_mark());
+    if has_decimals || number_cells(cells).any(|cell| cell.written.scale().0 > 1.0) {
+        bail!(
+            "{position}: in {}, the m may mean thousandths or millions: write plain numbers, or M for millions",
+            quoted(text)
+        );
+    }
+    Ok(())
 }
 
 /// Reads the values of a column, and the unit that they all have.
@@ -264,19 +282,22 @@ pub(super) fn parse_values(
     // The unit of the first number that is not 0, with its position and text for the error.
     let mut first_unit = None;
     let mut values = Vec::with_capacity(cells.len());
-    for (position, text) in cells {
+    let mut has_thousandths = false;
+    for cell @ (position, text) in cells {
         if let Some(failure) = parse_failure(text) {
             values.push(Err(failure));
             continue;
         }
         let parsed = WrittenNumber::split(text)
             .and_then(|written| Some((written.number(mark)?, written.scale())));
-        let (number, (factor, unit)) = parsed.with_context(|| {
-            format!(
+        let Some((number, (factor, unit))) = parsed else {
+            check_encoding(cell)?;
+            bail!(
                 "{position}: {} is neither a number nor one of empty, nan, error:timeout and error:REASON",
                 quoted(text)
-            )
-        })?;
+            );
+        };
+        has_thousandths |= factor < 1.0;
         // 0 is the same in all units.
         if number.is_normal() {
             let (expected, first, first_text) = *first_unit.get_or_insert((unit, position, text));
@@ -290,6 +311,9 @@ pub(super) fn parse_values(
             }
         }
         values.push(Ok(number * factor));
+    }
+    if has_thousandths {
+        check_thousandths(cells)?;
     }
     let unit = first_unit.map_or("", |(unit, ..)| unit);
     Ok((values, unit.to_owned()))

@@ -1,15 +1,17 @@
 //! Reads a column of times: seconds, Unix times in any unit, or dates.
+//!
+//! The column has to show its unit and the order of year, month and day. If it leaves two readings, it is refused.
 
 use std::ops::Range;
 use std::sync::LazyLock;
 
 use anyhow::{Context as _, anyhow, bail};
 use jiff::Timestamp;
-use jiff::civil::{Date, Time};
+use jiff::civil::{Date, DateTime, Time};
 use jiff::tz::Offset;
 use regex::{Captures, Regex};
 
-use super::{Cell, numbers, quoted};
+use super::{Cell, check_encoding, numbers, quoted};
 
 /// The highest time that is read as seconds: about 3000 years. A higher one is a mistake, or has a smaller unit.
 const MAX_SECONDS: f64 = 1e11;
@@ -20,6 +22,21 @@ const OUR_CENTURY: Range<f64> = 946_684_800.0..4_102_444_800.0;
 /// The lowest number of seconds that is shown as a date. It is in 1973.
 const LOWEST_UNIX_TIME: f64 = 1e8;
 const DAY_SECONDS: f64 = 86_400.0;
+
+/// The longest distance between the values before and after a midnight at which the recording counts as running through it.
+const LONGEST_NIGHT_SECONDS: f64 = DAY_SECONDS / 2.0;
+
+/// The words that may stand beside a unit in the name of a column, as in `elapsed time in minutes`.
+const WORDS_BESIDE_UNIT: [&str; 8] = [
+    "t",
+    "ts",
+    "time",
+    "timestamp",
+    "zeit",
+    "elapsed",
+    "offset",
+    "in",
+];
 
 const MONTHS: [&str; 12] = [
     "january",
@@ -86,40 +103,27 @@ impl<'a> Groups<'a> {
         self.text(name).parse().ok()
     }
 
-    /// The digits of the year, and the other two parts of the date.
-    fn year_and_day(&self) -> Option<(&'a str, MonthAndDay)> {
-        let known = |month, day| MonthAndDay::Known { month, day };
-        if let Some(month) = month_named(self.text("a")) {
-            // Sep 21, 2026
-            Some((self.text("c"), known(month, self.number("b")?)))
-        } else if self.text("a").len() == 4 {
-            // 2026-09-21 or 2026-Sep-21
-            let month = month_named(self.text("b")).or_else(|| self.number("b"))?;
-            Some((self.text("a"), known(month, self.number("c")?)))
-        } else if let Some(month) = month_named(self.text("b")) {
-            // 21 Sep 2026
-            Some((self.text("c"), known(month, self.number("a")?)))
-        } else if self.text("mark") == "." {
-            // 21.9.2026. With dots, nobody writes the month first.
-            Some((self.text("c"), known(self.number("b")?, self.number("a")?)))
-        } else {
-            // 9/21/2026 or 21/9/2026
-            let first = self.number("a")?;
-            let second = self.number("b")?;
-            Some((self.text("c"), MonthAndDay::Ambiguous { first, second }))
+    /// The day in each of the [`ORDERS`], if it exists in that order. Returns `None` if the parts are no date at all.
+    fn days(&self) -> Option<[Option<Date>; 3]> {
+        let [a, b, c] = ["a", "b", "c"].map(|name| self.text(name));
+        let is_word = |part: &str| part.starts_with(char::is_alphabetic);
+        let has_other_word = [a, b]
+            .iter()
+            .any(|part| is_word(part) && month_named(part).is_none());
+        let has_year = a.len() == 4 && !is_word(a) || matches!(c.len(), 2 | 4);
+        if has_other_word || !has_year {
+            return None;
         }
-    }
-
-    /// Reads a year of four or two digits.
-    fn year(&self, digits: &str) -> Option<i16> {
-        let year: i16 = digits.parse().ok()?;
-        // Two digits are not enough in 26-09-21, which may begin with the year.
-        let may_have_two_digits = self.text("mark") != "-" || month_named(self.text("b")).is_some();
-        match digits.len() {
-            4 => Some(year),
-            2 if may_have_two_digits => Some(2000 + year),
-            _ => None,
-        }
+        // With dots, nobody writes the month first.
+        let has_dots = self.text("mark") == "." && !is_word(a);
+        Some(ORDERS.map(|order| match order {
+            // A date that shows its order is the same in all of them.
+            _ if is_word(a) => to_day(c, a, b),
+            _ if a.len() == 4 => to_day(a, b, c),
+            Order::MonthFirst if !has_dots && !is_word(b) => to_day(c, a, b),
+            Order::MonthFirst | Order::DayFirst => to_day(c, b, a),
+            Order::YearFirst => to_day(a, b, c),
+        }))
     }
 
     /// The time of day with this written hour. None if there is no such time.
@@ -158,30 +162,24 @@ impl<'a> Groups<'a> {
     }
 }
 
+/// A way to read a date such as `03/02/26`.
 #[derive(Clone, Copy)]
-enum MonthAndDay {
-    Known {
-        month: i8,
-        day: i8,
-    },
-    /// The text does not show which number is the month, as in `3/4/2026`.
-    Ambiguous {
-        first: i8,
-        second: i8,
-    },
-}
-
-/// A way to read an ambiguous date.
-#[derive(Clone, Copy)]
+#[expect(
+    clippy::enum_variant_names,
+    reason = "`Order::Month` would not say what it means"
+)]
 enum Order {
     MonthFirst,
     DayFirst,
+    YearFirst,
 }
 
-/// A date whose order of day and month may be unknown.
+const ORDERS: [Order; 3] = [Order::MonthFirst, Order::DayFirst, Order::YearFirst];
+
+/// A date whose order of year, month and day may be unknown.
 struct WrittenDate {
-    year: i16,
-    month_and_day: MonthAndDay,
+    /// The day in each of the [`ORDERS`], if it exists in that order.
+    days: [Option<Date>; 3],
     time: Option<Time>,
     /// None if the zone is unknown.
     offset: Option<Offset>,
@@ -193,31 +191,35 @@ impl WrittenDate {
         // Browsers write a narrow space before AM and PM.
         let text = text.replace(['\u{a0}', '\u{202f}'], " ");
         let groups = Groups(DATE.captures(&text)?);
-        let (year_digits, month_and_day) = groups.year_and_day()?;
         let time = match groups.number("hour") {
             Some(hour) => Some(groups.time(hour)?),
             None => None,
         };
         Some(Self {
-            year: groups.year(year_digits)?,
-            month_and_day,
+            days: groups.days()?,
             time,
             offset: groups.offset(),
         })
     }
 
-    /// The Unix time, or `None` if there is no such date. `order` applies only to an ambiguous date.
-    fn seconds(&self, order: Order) -> Option<f64> {
-        let (month, day) = match (self.month_and_day, order) {
-            (MonthAndDay::Known { month, day }, _) => (month, day),
-            (MonthAndDay::Ambiguous { first, second }, Order::MonthFirst) => (first, second),
-            (MonthAndDay::Ambiguous { first, second }, Order::DayFirst) => (second, first),
-        };
-        let date = Date::new(self.year, month, day).ok()?;
-        let local_time = date.to_datetime(self.time.unwrap_or_default());
+    /// The Unix time in the order with this index, or `None` if there is no such date.
+    fn seconds(&self, order: usize) -> Option<f64> {
+        let local_time = self.days[order]?.to_datetime(self.time.unwrap_or_default());
         let timestamp = self.offset?.to_timestamp(local_time).ok()?;
         Some(timestamp.as_duration().as_secs_f64())
     }
+}
+
+/// The day with these parts, or `None` if there is none. A year of two digits is in our century.
+fn to_day(year: &str, month: &str, day: &str) -> Option<Date> {
+    let century = match year.len() {
+        4 => 0,
+        2 => 2000,
+        _ => return None,
+    };
+    let year = century + year.parse::<i16>().ok()?;
+    let month = month.parse().ok().or_else(|| month_named(month))?;
+    Date::new(year, month, day.parse().ok()?).ok()
 }
 
 /// The number of the month whose English name begins with `name`.
@@ -250,6 +252,13 @@ pub(super) fn is_time_of_day(text: &str) -> bool {
     is_date(&format!("2000-01-01 {text}"))
 }
 
+/// Whether ten digits, as a Unix time has them, are also a date from 2020 on, such as `2026092114` or `2609211414`.
+fn is_compact_date(text: &str) -> bool {
+    let is_in_format =
+        |format: &&str| DateTime::strptime(format, text).is_ok_and(|date| date.year() >= 2020);
+    text.len() == 10 && text.starts_with('2') && ["%Y%m%d%H", "%y%m%d%H%M"].iter().any(is_in_format)
+}
+
 /// The date of a time, unless it is so low that it counts from the start of a recording.
 pub(super) fn to_date(seconds: f64) -> Option<Timestamp> {
     if seconds < LOWEST_UNIX_TIME {
@@ -270,39 +279,81 @@ fn to_seconds(number: f64) -> Option<f64> {
         .find(|seconds| OUR_CENTURY.contains(seconds))
 }
 
-/// The length in seconds of the unit that a column's name mentions, such as 0.001 for `time (ms)`. Without a unit it is 1.
-fn named_unit(name: &str) -> f64 {
+/// The length in seconds of the unit that a word names.
+fn unit_named(word: &str) -> Option<f64> {
+    Some(match word {
+        "ns" | "nanos" | "nanoseconds" => 1e-9,
+        "us" | "µs" | "μs" | "micros" | "microseconds" => 1e-6,
+        "ms" | "msec" | "millis" | "milliseconds" => 1e-3,
+        "m" | "min" | "mins" | "minute" | "minutes" | "minuten" => 60.0,
+        "h" | "hr" | "hrs" | "hour" | "hours" | "std" | "stunde" | "stunden" => 3600.0,
+        "d" | "day" | "days" | "tage" => DAY_SECONDS,
+        "week" | "weeks" => 7.0 * DAY_SECONDS,
+        _ => return None,
+    })
+}
+
+/// The length in seconds of the unit of the column `name`, such as 0.001 for `time (ms)`, or 1 if it mentions none. Returns
+/// `None` if the unit stands among other words or numbers, as in `time (last 24 h)`, where it may mean something else.
+fn unit_of_column(name: &str) -> Option<f64> {
     let name = name.to_lowercase();
-    let unit = name
+    let Some(unit) = name
         .split(|c: char| !c.is_alphabetic())
-        .find_map(|word| match word {
-            "ms" | "millis" | "milliseconds" => Some(1e-3),
-            "min" | "minute" | "minutes" => Some(60.0),
-            "h" | "hour" | "hours" => Some(3600.0),
-            "day" | "days" => Some(DAY_SECONDS),
-            _ => None,
-        });
-    unit.unwrap_or(1.0)
+        .find_map(unit_named)
+    else {
+        return Some(1.0);
+    };
+    let is_plain = |word: &str| {
+        word.is_empty() || WORDS_BESIDE_UNIT.contains(&word) || unit_named(word) == Some(unit)
+    };
+    name.split(|c: char| !c.is_alphanumeric())
+        .all(is_plain)
+        .then_some(unit)
 }
 
 /// Reads the times of the column `name` as seconds. A date without a zone is in UTC.
 /// `uses_points` says that the decimal mark is a point unless a number shows otherwise.
 pub(super) fn parse(cells: &[Cell<'_>], name: &str, uses_points: bool) -> anyhow::Result<Vec<f64>> {
-    if cells.first().is_some_and(|(_, text)| is_date(text)) {
+    let Some(first @ (first_position, first_text)) = cells.first() else {
+        return Ok(Vec::new());
+    };
+    if is_date(first_text) {
         return parse_dates(cells);
     }
+    if cells.iter().all(|(_, text)| is_compact_date(text)) {
+        bail!(
+            "{first_position}: {} may be a Unix time or a date without separators: write dates such as 2026-09-21 14:14:00",
+            quoted(first_text)
+        );
+    }
     let mark = numbers::find_decimal_mark(cells, uses_points)?;
-    let unit = named_unit(name);
+    let read_number =
+        |cell: &Cell<'_>| numbers::parse_plain(cell.1, mark).ok_or_else(|| not_a_time(cell));
+    // Unix times show their unit by their size, whatever the column is called.
+    let is_unix =
+        to_seconds(read_number(first)?).is_some_and(|seconds| OUR_CENTURY.contains(&seconds));
+    let unit = if is_unix {
+        Some(1.0)
+    } else {
+        unit_of_column(name)
+    };
+    let unit = unit.with_context(|| {
+        format!(
+            "{first_position}: the unit of the time {} is unclear, because its column is called {}: call it \
+             \"t (s)\", \"t (min)\" or \"t (h)\"",
+            quoted(first_text),
+            quoted(name)
+        )
+    })?;
     let parse = |cell: &Cell<'_>| {
         let (position, text) = cell;
-        let number = numbers::parse_plain(text, mark).ok_or_else(|| not_a_time(cell))?;
-        // A Unix time shows its unit by its size.
-        let number = if number < OUR_CENTURY.start {
-            number * unit
+        let number = read_number(cell)? * unit;
+        let seconds = if is_unix {
+            to_seconds(number)
         } else {
-            number
+            (number.abs() < MAX_SECONDS).then_some(number)
         };
-        to_seconds(number).with_context(|| {
+        seconds.with_context(|| {
             format!(
                 "{position}: the time {} is out of range: write seconds, a Unix time, or a date such as \
                  2026-09-21 14:14:00",
@@ -313,15 +364,18 @@ pub(super) fn parse(cells: &[Cell<'_>], name: &str, uses_points: bool) -> anyhow
     cells.iter().map(parse).collect()
 }
 
-fn not_a_time((position, text): &Cell<'_>) -> anyhow::Error {
+fn not_a_time(cell @ (position, text): &Cell<'_>) -> anyhow::Error {
+    if let Err(error) = check_encoding(cell) {
+        return error;
+    }
     anyhow!(
-        "{position}: {} is not a time: write all times as seconds, or all as dates such as 2026-09-21 14:14:00",
+        "{position}: {} is not a time: write all times as seconds, or all as dates with a year, such as \
+         2026-09-21 14:14:00",
         quoted(text)
     )
 }
 
-/// Reads a column of dates. If day and month could be swapped, it takes the order in which all
-/// dates exist, or else the one without jumps.
+/// Reads a column of dates in the only order in which they all exist, or else in the only one that runs through a midnight.
 fn parse_dates(cells: &[Cell<'_>]) -> anyhow::Result<Vec<f64>> {
     let mut dates = Vec::with_capacity(cells.len());
     for cell @ (position, text) in cells {
@@ -335,43 +389,68 @@ fn parse_dates(cells: &[Cell<'_>]) -> anyhow::Result<Vec<f64>> {
         }
         dates.push(date);
     }
-    // The error is the index of the first date that does not exist.
-    let read = |order: Order| -> Result<Vec<f64>, usize> {
-        dates
+    let mut readings: Vec<Reading> = Vec::new();
+    // The order that has worked for longest is probably the right one, so its error is reported.
+    let mut latest_mistake = 0;
+    for order in 0..ORDERS.len() {
+        let is_repeated = |other: &Reading| {
+            dates
+                .iter()
+                .all(|date| date.days[order] == date.days[other.order])
+        };
+        if readings.iter().any(is_repeated) {
+            continue;
+        }
+        let times: Vec<_> = dates.iter().map_while(|date| date.seconds(order)).collect();
+        if times.len() == dates.len() {
+            readings.push(Reading { order, times });
+        } else {
+            latest_mistake = latest_mistake.max(times.len());
+        }
+    }
+    if readings.len() > 1
+        && readings
             .iter()
-            .enumerate()
-            .map(|(index, date)| date.seconds(order).ok_or(index))
-            .collect()
-    };
-    let (month_first, day_first) = match (read(Order::MonthFirst), read(Order::DayFirst)) {
-        (Ok(month_first), Ok(day_first)) => (month_first, day_first),
-        (Ok(times), Err(_)) | (Err(_), Ok(times)) => return Ok(times),
-        // The order that has worked for longer is probably the right one, so its error is reported.
-        (Err(one), Err(other)) => return Err(not_a_time(&cells[one.max(other)])),
-    };
-    // All dates exist in both orders. This finds the first one for which the order matters.
-    let Some(index) = month_first
-        .iter()
-        .zip(&day_first)
-        .position(|(a, b)| a.total_cmp(b).is_ne())
-    else {
-        return Ok(month_first);
-    };
-    // In the wrong order, a month passes at each midnight.
-    let is_continuous = |times: &[f64]| {
-        let mut times = times.to_vec();
-        times.sort_by(f64::total_cmp);
-        times
-            .windows(2)
-            .all(|pair| pair[1] - pair[0] < 2.0 * DAY_SECONDS)
-    };
-    let (position, text) = cells[index];
-    match (is_continuous(&month_first), is_continuous(&day_first)) {
-        (true, false) => Ok(month_first),
-        (false, true) => Ok(day_first),
-        _ => bail!(
-            "{position}: {} may begin with the day or with the month: write the year first, as in 2026-09-21 14:14:00",
-            quoted(text)
-        ),
+            .any(|reading| reading.runs_through_midnight(&dates))
+    {
+        readings.retain(|reading| reading.runs_through_midnight(&dates));
+    }
+    if let [one, other, ..] = &readings[..] {
+        for (date, (position, text)) in dates.iter().zip(cells) {
+            if let (Some(one), Some(other)) = (date.days[one.order], date.days[other.order])
+                && one != other
+            {
+                bail!(
+                    "{position}: {} may be {one} or {other}: write the year first and with four digits, as in \
+                     2026-09-21 14:14:00",
+                    quoted(text)
+                );
+            }
+        }
+    }
+    let reading = readings
+        .pop()
+        .ok_or_else(|| not_a_time(&cells[latest_mistake]))?;
+    Ok(reading.times)
+}
+
+/// The Unix times of a column of dates in one order.
+struct Reading {
+    /// An index of [`ORDERS`].
+    order: usize,
+    times: Vec<f64>,
+}
+
+impl Reading {
+    /// Whether one day follows closely on another. In a wrong order, a month or a year passes at each midnight.
+    fn runs_through_midnight(&self, dates: &[WrittenDate]) -> bool {
+        let days = dates.iter().map(|date| date.days[self.order]);
+        let mut moments: Vec<_> = self.times.iter().copied().zip(days).collect();
+        moments.sort_by(|(a, _), (b, _)| a.total_cmp(b));
+        moments
+            .array_windows()
+            .any(|[(before, day_before), (after, day_after)]| {
+                day_before != day_after && after - before <= LONGEST_NIGHT_SECONDS
+            })
     }
 }

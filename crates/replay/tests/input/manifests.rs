@@ -39,6 +39,12 @@ fn documents_and_lists_are_read_as_kubectl_reads_them() {
         assert_eq!(replay_with(&manifest), reference(), "{manifest}");
     }
     assert_eq!(replay_with(utf16(AUTOSCALER)), reference());
+    let with_latin_1 = |line: &[u8]| replay_with([line, AUTOSCALER.as_bytes()].concat());
+    assert_eq!(with_latin_1(b"# J\xfcrgen\n"), reference());
+    assert_refused(
+        with_latin_1(b"a: J\xfcrgen\n"),
+        "line 1 has bytes that are not UTF-8",
+    );
 }
 
 /// The preset stands for `behavior` below, and for a forecast that looks 30 s further ahead than a replica needs to be ready.

@@ -108,6 +108,7 @@ fn tables_may_have_titles_other_delimiters_and_more_columns() {
         (",timestamp,value\n", "{m},{t}000000000,{v}.0"),
         // Of two series, the one with the name of the metric counts.
         ("Time,errors,r\n", "{t},1,{v}"),
+        ("t,r,errors\n", "{t},{v} req/s,1"),
         // No column has the name of a time, so the first is taken. Its name gives the unit.
         ("minute,load,note\n", "{m},{v},no. {m}"),
         // InfluxDB: the time is `_time`, although `_start` has dates too.
@@ -139,7 +140,7 @@ fn dates_are_read_in_the_forms_and_zones_that_programs_write() {
         "9/21/2026 2:{m}:00 PM",
         "9/21/26, 2:{m}\u{202f}pm",
         "21/09/2026 14:{m}",
-        "21-Sep-26 14:{m}",
+        "21-Sep-2026 14:{m}",
         "Sep 21, 2026 @ 14:{m}:00.000",
         "Mon, 21 September 2026 14:{m}:00 GMT",
         "Mon Sep 21 2026 16:{m}:00 GMT+0200 (Central European Summer Time)",
@@ -148,14 +149,112 @@ fn dates_are_read_in_the_forms_and_zones_that_programs_write() {
         let expected = "Read 6 values of r over 5 min from 2026-09-21 14:14:00 UTC: step 60 s, peak 1200, 0 failures.\n";
         assert!(text.starts_with(expected), "{date}: {text}");
     }
-    // `3/4/2026` may be March 4 or April 3. The date of the next minute shows which.
-    for (midnight, day) in [("3/5/2026", "2026-03-04"), ("4/4/2026", "2026-04-03")] {
-        let text = summary(&format!("3/4/2026 23:59,1\n{midnight} 0:00,1\n"), "Failure");
-        assert!(
-            text.contains(&format!("over 1 min from {day} 23:59")),
-            "{text}"
+}
+
+#[test]
+fn the_order_of_year_month_and_day_is_read_from_a_midnight_or_refused() {
+    for (evening, morning, day) in [
+        ("3/4/2026", "3/5/2026", "2026-03-04"),
+        ("3/4/2026", "4/4/2026", "2026-04-03"),
+        ("26/03/02", "26/03/03", "2026-03-02"),
+        ("26/03/02", "27/03/02", "2002-03-26"),
+        ("03/02/26", "03/03/26", "2026-03-02"),
+        ("21.09.26", "22.09.26", "2026-09-21"),
+        ("21-Sep-26", "22-Sep-26", "2026-09-21"),
+        ("26-09-21", "26-09-22", "2026-09-21"),
+    ] {
+        let text = summary(&format!("{evening} 23:59,1\n{morning} 0:00,1\n"), "Failure");
+        let expected = format!("over 1 min from {day} 23:59");
+        assert!(text.contains(&expected), "{evening}: {text}");
+    }
+    for (first, second, days) in [
+        (
+            "3/4/2026 10:00",
+            "3/4/2026 10:01",
+            "2026-03-04 or 2026-04-03",
+        ),
+        (
+            "26/03/02 10:00",
+            "26/03/02 10:01",
+            "2002-03-26 or 2026-03-02",
+        ),
+        (
+            "21.09.26 10:00",
+            "21.09.26 10:01",
+            "2026-09-21 or 2021-09-26",
+        ),
+        // These may be a day or a month apart.
+        ("1/2/2026", "1/3/2026", "2026-01-02 or 2026-02-01"),
+    ] {
+        assert_refused(
+            replay_load(format!("t,value\n{first},1\n{second},1\n")),
+            &format!("line 2: \"{first}\" may be {days}: write the year first"),
         );
     }
+    assert_refused(
+        replay_load(table("t,value\n", "Sep 21 14:{m}:00,{v}")),
+        "line 2: \"Sep 21 14:14:00\" is not a time: write all times as seconds, or all as dates with a year",
+    );
+}
+
+#[test]
+fn a_header_gives_the_unit_of_the_times_only_if_it_says_nothing_else() {
+    for name in [
+        "Time (last 24 h)",
+        "Time (5m)",
+        "time of day",
+        "Time (last hour)",
+    ] {
+        assert_refused(
+            replay_load(format!("{name},value\n0,1\n60,1\n")),
+            &format!(
+                "line 2: the unit of the time \"0\" is unclear, because its column is called \"{name}\""
+            ),
+        );
+        // A Unix time has only one meaning.
+        assert_eq!(
+            replay_load(table(&format!("{name},r\n"), "{t},{v}")),
+            reference()
+        );
+    }
+    for (header, times, span) in [
+        ("seconds since start,r", [0, 120], "2 min"),
+        ("Time (mins),r", [0, 2], "2 min"),
+        ("time in minutes,r", [0, 2], "2 min"),
+        ("Time,r\nmin,req/s", [0, 2], "2 min"),
+        ("elapsed_us,r", [0, 120_000_000], "2 min"),
+        ("minute,r", [START, START + 120], "2 min"),
+        // The second time is as large as a Unix time.
+        ("t [ms],r", [0, 1_209_600_000], "14 d 0 h"),
+    ] {
+        let [first, last] = times;
+        let text = summary(&format!("{header}\n{first},1\n{last},1\n"), "Failure");
+        assert!(text.contains(&format!("over {span}")), "{header}: {text}");
+    }
+    assert_refused(replay_load("day,r\n20260921,1\n20260922,1"), "out of range");
+}
+
+#[test]
+fn bytes_that_are_not_utf_8_are_refused_only_in_a_time_or_a_value() {
+    let latin_1 =
+        |text: &str| -> Vec<u8> { text.chars().map(|c| u8::try_from(c).unwrap()).collect() };
+    let text = table("# für Jürgen\nZeit;Größe;Notiz\n", "{t};{v};schön");
+    assert_eq!(replay_load(latin_1(&text)), reference());
+    for text in [
+        "t;r\n0;1\u{a0}200\n60;900",
+        "t;r\n9/21/2026 2:14\u{a0}PM;1\n9/21/2026 2:15\u{a0}PM;1",
+        // The column of errors must not be taken for the load.
+        "t;load;errors\n0;1\u{a0}200;1\n60;1\u{a0}300;2",
+    ] {
+        let error = replay_load(latin_1(text)).unwrap_err();
+        assert!(error.contains("line 2: "), "{error}");
+        assert!(error.contains("save the file as UTF-8"), "{error}");
+    }
+    let without_mark = &utf16(&text)[2..];
+    assert_refused(
+        replay_load(without_mark),
+        "it is not text: save it as UTF-8",
+    );
 }
 
 #[test]
@@ -174,6 +273,8 @@ fn values_may_have_units_and_thousands_separators() {
         ("", "1,200"),
         ("", "1.200"),
         ("", "1'200"),
+        ("", "1\u{a0}200"),
+        ("", "1200000m"),
         ("", "1.2E+03"),
         ("", "1.20 K"),
         ("", "0.0012 Mil"),
@@ -187,10 +288,6 @@ fn values_may_have_units_and_thousands_separators() {
             .replace(&format!(";1200{unit}"), &format!(";{peak}"));
         assert_eq!(replay_load(&text), reference, "{text}");
     }
-    // A file in Windows-1252, with a non-breaking space between the thousands.
-    let text = table("Zeit;Größe\n", "{t};{v}").replace(";1200", ";1\u{a0}200");
-    let windows_1252: Vec<_> = text.chars().map(|c| u8::try_from(c).unwrap()).collect();
-    assert_eq!(replay_load(windows_1252), reference);
     // With commas between the columns, a point is a decimal point.
     assert!(summary("0,r,1.234\n60,r,1.100\n", "Failure").contains("peak 1.234,"));
 }
@@ -249,6 +346,8 @@ fn parts_of_a_recording_are_joined_unless_they_disagree() {
         reference()
     );
     assert_eq!(join(&[&[&first[..], &second].concat()]), reference());
+    let with_marks = [&first[..], &second].join("\u{feff}".as_bytes());
+    assert_eq!(join(&[&with_marks]), reference());
     // The same times with other values.
     let other = table("", "{t},1{v}");
     assert_refused(
@@ -366,7 +465,7 @@ fn what_cannot_be_read_for_sure_is_refused_with_line_and_remedy() {
     for (text, message) in [
         // Files that are no table. A ZIP file begins with `PK`.
         ("", "it is empty"),
-        ("PK\u{3}\u{4}", "a spreadsheet or an archive"),
+        ("PK\u{3}\u{4}\u{14}\0", "it is not text"),
         ("<html>Log in</html>", "HTML"),
         ("t,value\n", "no line has a time and a value"),
         // Cells and rows that cannot be read.
@@ -398,8 +497,20 @@ fn what_cannot_be_read_for_sure_is_refused_with_line_and_remedy() {
             "line 3: \"1.2 s\" has another unit",
         ),
         (
-            "3/4/2026 10:00,1\n3/4/2026 10:01,1",
-            "line 1: \"3/4/2026 10:00\" may begin with the day",
+            "t,value\n0,900\n60,1.200",
+            "line 3: in \"1.200\", the '.' may stand",
+        ),
+        (
+            "t;value\n0;1100\n60;1,200",
+            "line 3: in \"1,200\", the ',' may stand",
+        ),
+        (
+            "t,value\n0,900k\n60,2m",
+            "line 3: in \"2m\", the m may mean",
+        ),
+        (
+            "t,value\n0,1.1m\n60,1.2m",
+            "line 2: in \"1.1m\", the m may mean",
         ),
         (
             "2026-09-21 10:00 CST,1\n2026-09-21 10:01 CST,1",
@@ -409,6 +520,8 @@ fn what_cannot_be_read_for_sure_is_refused_with_line_and_remedy() {
             "2026-02-28 10:00,1\n2026-02-30 10:00,1",
             "line 2: \"2026-02-30 10:00\" is not a time",
         ),
+        ("2026092114,1\n2026092214,1", "a date without separators"),
+        ("2609211414,1\n2609211514,1", "a date without separators"),
         ("20260921141400,1\n20260921141500,1", "out of range"),
         (
             "46286.0,1\n46286.5,1\n46287.0,1\n46387.0,1",

@@ -64,6 +64,12 @@ pub(in crate::trace_file) fn is_time_name(name: &str) -> bool {
     TIME_NAMES.contains(&simplify(name).as_str())
 }
 
+/// Whether a cell is a value, or would be one without its bytes that are not UTF-8. A column of such cells is read and
+/// refused, so that no other column takes its place.
+fn looks_like_value(cell: &str) -> bool {
+    numbers::is_value(cell.replace(char::REPLACEMENT_CHARACTER, " ").trim())
+}
+
 impl Table<'_> {
     /// Whether a column only numbers the rows. pandas writes such a first column, without a name.
     pub(super) fn is_row_number(&self, column: usize) -> bool {
@@ -137,11 +143,14 @@ impl Table<'_> {
     /// Whether a column tells series apart. One with numbers does so only if its name says so, and
     /// another column is called `value`.
     pub(super) fn is_label(&self, column: usize) -> bool {
-        // Our own format, t,metric,value, needs no header.
-        let is_metric_of_own_format =
-            self.width == 3 && column == 1 && self.names.first().is_none_or(|name| *name == "t");
         let is_named = LABEL_NAMES.contains(&simplify(&self.name(column)).as_str());
         let has_value = || (0..self.width).any(|column| simplify(&self.name(column)) == "value");
+        // Our own format, t,metric,value, needs no header. With one, the second column may also hold values such as `1.2K`.
+        let may_be_own_format = |first_name: &&str| {
+            *first_name == "t" && (has_value() || !self.mostly(column, looks_like_value))
+        };
+        let is_metric_of_own_format =
+            self.width == 3 && column == 1 && self.names.first().is_none_or(may_be_own_format);
         if self.mostly(column, numbers::is_plain_number) {
             is_named && has_value()
         } else {
@@ -161,7 +170,7 @@ impl Table<'_> {
             })
             .collect();
         if values.is_empty() {
-            values.extend(columns().filter(|column| self.mostly(*column, numbers::is_value)));
+            values.extend(columns().filter(|column| self.mostly(*column, looks_like_value)));
         }
         if values.is_empty() {
             // No column has numbers. The last one is taken, so that reading it gives an error with the line.
