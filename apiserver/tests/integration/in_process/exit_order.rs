@@ -378,21 +378,19 @@ async fn after_three_bad_exits_in_a_row_a_crawl_returns_to_one_that_has_worked()
 }
 
 #[tokio::test]
-async fn only_a_crawl_that_names_its_sender_gets_a_replaced_exit_again_at_once() {
+async fn a_crawl_gets_a_replaced_exit_again_at_once_only_until_its_host_has_worked() {
     let server = Server::start().await;
     server.add_numbered_exits(1);
     server.take_exit("a", &of_crawl()).await;
-    let status = server.get("a").await.unwrap()["status"].take();
-    // A report's `sender` names the process that sends it, which makes the report safe to repeat.
-    let without_sender = json!({"result": "OK", "inTraffic": true, "then": "Replace"});
-    let mut with_sender = without_sender.clone();
-    with_sender["binding"] =
-        json!({"proxyUID": status["proxy"]["uid"], "token": status["lastToken"]});
-    with_sender["sender"] = json!({"id": "me", "sequence": 1});
-    assert_eq!(server.exits_after(&[with_sender]).await, [0]);
+    let replace = json!({"result": "OK", "inTraffic": true, "then": "Replace"});
+    assert_eq!(
+        server.exits_after(std::slice::from_ref(&replace)).await,
+        [0]
+    );
 
-    // Without a sender, the only exit is unavailable for a short time.
-    server.report_status("a", &without_sender).await;
+    // After a page, the only exit is unavailable for a short time.
+    server.report_status("a", &json!({"result": "OK"})).await;
+    server.report_status("a", &replace).await;
     assert_eq!(server.delete(&CRAWLER, "a").await.0, 200);
     let next = lease("b", &json!({"target": SITE}));
     assert_ne!(server.create(&CRAWLER, &next).await.0, 201);

@@ -529,7 +529,7 @@ async fn traffic_in_renewals_is_counted_and_updates_the_time_of_the_last_success
     let failed = json!({"spec": {"errors": 3, "bytes": 100}});
     assert_eq!(server.renew_with(&CRAWLER, "x", &failed).await.0, 201);
     server.clock.advance(Duration::from_secs(20));
-    let mixed = json!({"spec": {"ok": 40, "errors": 1, "bytes": 900}});
+    let mixed = json!({"spec": {"ok": 40, "errors": 1, "bytes": 900, "refusals": 2}});
     let (code, renewed) = server.renew_with(&CRAWLER, "x", &mixed).await;
     assert_eq!(code, 201, "{renewed}");
     assert_eq!(renewed["spec"], mixed["spec"]);

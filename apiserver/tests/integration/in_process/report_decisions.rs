@@ -185,7 +185,7 @@ async fn send_report(server: &Server, case: Case<'_>, granted: &Value) -> (u16, 
         "suspended" => server.deny("lease"),
         // In these four states, the binding that the report names has ended.
         "exchanged" => send_before(report_named("offer")).await,
-        "waiting" => send_before(json!({"result": "OK", "then": "Replace"})).await,
+        "waiting" => send_before(json!({"result": "Error", "then": "Replace"})).await,
         "ended" => send_before(json!({"result": "OK", "then": "Release"})).await,
         "deleted" => assert_eq!(server.delete(&CRAWLER, case.name).await.0, 200),
         // The same report has been sent and answered before.

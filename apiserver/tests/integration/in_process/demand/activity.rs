@@ -137,7 +137,8 @@ async fn a_refusal_has_its_status_and_a_replacement_is_no_ban() {
     assert_eq!(site["requests"]["refusals"], 1);
     assert_eq!(site["refusalStatus"], 403);
 
-    // `b` reports a ban, and `c` only asks for another exit. So only `a` and `b` count as banned.
+    // `b` reports a ban, and `c` only asks for another exit after a page. So only `a` and `b` count as banned.
+    server.report_status("c", &json!({"result": "OK"})).await;
     server
         .report_status("b", &json!({"result": "Banned", "then": "Release"}))
         .await;
