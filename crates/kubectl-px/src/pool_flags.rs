@@ -27,7 +27,7 @@ impl PoolFlags {
     /// each other.
     pub(crate) fn resolve_with(&self, argument: Option<&str>) -> Result<Option<PoolRef>, Error> {
         let (Some(argument), Some(flag)) = (argument, self.text()) else {
-            return argument.or(self.text()).map(parse_pool).transpose();
+            return argument.or_else(|| self.text()).map(parse_pool).transpose();
         };
         let first = parse_pool(argument)?;
         let second = parse_pool(flag)?;
