@@ -3693,11 +3693,6 @@ rules:
   resources: [namespaces]
   resourceNames: [kube-system]
   verbs: [get]
-# Since when Kubernetes checks who names a Secret in a pool.
-- apiGroups: [admissionregistration.k8s.io]
-  resources: [validatingadmissionpolicies, validatingadmissionpolicybindings]
-  resourceNames: [proxy-operator-list-secrets]
-  verbs: [get]
 ---
 # Bind this with a RoleBinding in each namespace whose proxies or pools refer to Secrets (auth, cloudInit,
 # external.listFrom):
@@ -4037,7 +4032,7 @@ spec:
       terminationGracePeriodSeconds: 45
       containers:
       - name: lease-apiserver
-        image: proxy-operator:0.8.0
+        image: proxy-operator:0.9.0
         imagePullPolicy: IfNotPresent
         command: [lease-apiserver]
         args:
@@ -4127,7 +4122,7 @@ spec:
       terminationGracePeriodSeconds: 30
       containers:
       - name: proxy-operator
-        image: proxy-operator:0.8.0
+        image: proxy-operator:0.9.0
         imagePullPolicy: IfNotPresent
         command: [proxy-operator]
         args:
@@ -4308,34 +4303,6 @@ spec:
       'the AutoScaler ' + params.spec.holder.name + ' scales this workload: delete it first, or set its dryRun. If it is
       gone, delete the ScaleBinding ' + params.metadata.name
 ---
-# A pool shows the content of its Secret in its members. So whoever names a Secret in a pool must be allowed to read it, or
-# let the operator check its label. Without this policy, the operator requires the label for all pools.
-apiVersion: admissionregistration.k8s.io/v1
-kind: ValidatingAdmissionPolicy
-metadata:
-  name: proxy-operator-list-secrets
-spec:
-  failurePolicy: Fail
-  matchConstraints:
-    resourceRules:
-    - {apiGroups: [crawl.example.com], apiVersions: [v1alpha1], operations: [CREATE, UPDATE], resources: [proxypools]}
-  variables:
-  # The Secret that the operator reads without a label: for the new object, and then for the old one.
-  - name: secrets
-    expression: >-
-      [object, oldObject].map(pool, pool == null ||
-      pool.metadata.?annotations[?"crawl.example.com/require-list-label"].orValue("") == "true"
-      ? optional.none() : pool.?spec.?external.?listFrom.?secretRef)
-  validations:
-  - expression: >-
-      !variables.secrets[0].hasValue() || variables.secrets[0] == variables.secrets[1] ||
-      authorizer.group("").resource("secrets").namespace(request.namespace)
-      .name(object.spec.external.listFrom.secretRef.name).check("get").allowed()
-    reason: Forbidden
-    message: >-
-      spec.external.listFrom.secretRef.name: you may not read this Secret. Ask its owner to give it the label
-      crawl.example.com/proxy-list=true, and give the pool the annotation crawl.example.com/require-list-label: "true"
----
 # Makes kubectl warn of an edit that can replace or delete machines, also in a dry run. It refuses nothing.
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
@@ -4458,14 +4425,6 @@ spec:
   paramRef:
     selector: {}
     parameterNotFoundAction: Allow
----
-apiVersion: admissionregistration.k8s.io/v1
-kind: ValidatingAdmissionPolicyBinding
-metadata:
-  name: proxy-operator-list-secrets
-spec:
-  policyName: proxy-operator-list-secrets
-  validationActions: [Deny]
 ---
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicyBinding

@@ -58,7 +58,7 @@ spec:
       {
         "args": dyn(["--listen-without-auth=127.0.0.1:3129"]),
         "command": dyn(["kubectl-px","connect"]),
-        "image": dyn("proxy-operator:0.8.0"),
+        "image": dyn("proxy-operator:0.9.0"),
         "imagePullPolicy": dyn("IfNotPresent"),
         "name": dyn("px-forwarder"),
         "resources": dyn({

@@ -40,5 +40,3 @@ ENDED_BY = {
 }
 
 QUOTA_EXCEEDED = "QuotaExceeded"
-#: Servers before 0.3.0 send no cause for an exceeded quota, but their message has these words.
-QUOTA_WORDS_OF_OLD_SERVERS = "exceeded quota"
