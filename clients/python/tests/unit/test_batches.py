@@ -42,6 +42,8 @@ class Server(Api):
         pace["underCeiling"] = limit == "Ceiling"
         self.pace = pace if limit else None
         self.role = role
+        #: The status code with which a batch is refused.
+        self.batch_refusal = 403
         #: The exit of each lease.
         self.exits = {}
         #: The highest sequence number and the totals of each sender of reports.
@@ -68,7 +70,7 @@ class Server(Api):
         is_batch = name == "_batch"
         is_report_or_batch = subresource == "report"
         if is_batch and self.role != "full":
-            raise ApiError(403, "Forbidden", "no batches")
+            raise ApiError(self.batch_refusal, "", "no batches")
         if is_report_or_batch:
             if self.role == "no reports":
                 raise ApiError(403, "Forbidden", "no reports")
@@ -327,6 +329,14 @@ def test_an_item_that_fails_is_repeated_alone_and_acts_although_a_later_one_has_
     server = Server()
     hold(server, steps, leases=2)
     assert server.effects[:2] == ["Banned", "exchange"]
+
+
+@pytest.mark.parametrize("code", [400, 404, 405, 422])
+def test_requests_go_singly_if_a_policy_or_a_gateway_refuses_batches(code):
+    server = Server("narrow")
+    server.batch_refusal = code
+    hold(server, count_page)
+    assert server.usage == Counter(ok=1, bytes=PAGE_BYTES)
 
 
 def test_each_count_arrives_once_also_if_the_role_is_widened():

@@ -35,7 +35,9 @@ REQUEST_TIMEOUT = 30
 #: A batch gets less time, because the next one waits for it.
 BATCH_TIMEOUT = 12
 MAX_BATCH_ITEMS = 256
-#: The seconds before a batch is tried again, after a role has forbidden one.
+#: A role, a policy or a gateway that allows no batch answers with one of these status codes.
+NO_BATCHES = frozenset({400, 403, 404, 405, 422})
+#: The seconds after such a refusal before a batch is tried again.
 NO_BATCHES_SECONDS = 300
 #: The seconds for which a failing request is repeated. All requests of this module are safe to repeat.
 PATIENCE = 30
@@ -165,7 +167,7 @@ class Api:
             body = {"items": [_encode(item) for item in items]}
             answer = await self._call("POST", "/_batch/report", body, NO_PATIENCE, BATCH_TIMEOUT)
         except ApiError as error:
-            if error.status != 403:
+            if error.status not in NO_BATCHES:
                 raise
             log.debug("reports are sent one by one, because a batch was refused: %s", error)
             # A kube-apiserver that is starting refuses everything.
