@@ -4,7 +4,6 @@
 #   kubectl create secret generic vendor --from-literal=list-url=URL
 # Then label it as a list:
 #   kubectl label secret vendor crawl.example.com/proxy-list=true
-# If you may not read the Secret, see "Who may use a Secret as a list" in docs/fleet/vendors.md.
 apiVersion: crawl.example.com/v1alpha1
 kind: ProxyPool
 metadata:
