@@ -25,8 +25,8 @@ pub(super) fn parse(floor: &ScheduledFloor) -> Result<Crontab, Error> {
     let [minutes, hours, days, months, weekdays] = *fields.as_slice() else {
         return Err(invalid());
     };
-    let minutes = without_long_step(minutes, 60);
-    let hours = without_long_step(hours, 24);
+    let minutes = without_long_steps(minutes, 60);
+    let hours = without_long_steps(hours, 24);
     cronexpr::parse_crontab(&format!(
         "{minutes} {hours} {days} {months} {weekdays} {zone}"
     ))
@@ -35,17 +35,15 @@ pub(super) fn parse(floor: &ScheduledFloor) -> Result<Crontab, Error> {
 
 /// A CronJob reads a step as long as its field, such as `*/24` hours, as the first value alone.
 /// cronexpr refuses such a step.
-fn without_long_step(field: &str, length: u32) -> &str {
-    match field.split_once('/') {
-        Some((first, step)) if step.parse().is_ok_and(|step: u32| step >= length) => {
-            if first == "*" {
-                "0"
-            } else {
-                first.split('-').next().unwrap_or(first)
-            }
+fn without_long_steps(field: &str, length: u32) -> String {
+    let items = field.split(',').map(|item| match item.split_once('/') {
+        Some((range, step)) if step.parse().is_ok_and(|step: u32| step >= length) => {
+            let first = range.split_once('-').map_or(range, |(first, _)| first);
+            first.replace('*', "0")
         },
-        _ => field,
-    }
+        _ => item.to_owned(),
+    });
+    items.collect::<Vec<_>>().join(",")
 }
 
 /// Whether a floor applies at `now`, which it does if a scheduled start lies within its duration.
@@ -109,6 +107,7 @@ mod tests {
             ("15/30 * * * *", 1, None, "2026-12-24T12:50:00Z", true),
             ("*/60 */24 * * *", 1, None, "2026-12-24T00:59:00Z", true),
             ("*/60 */24 * * *", 1, None, "2026-12-24T01:00:00Z", false),
+            ("0 1-5,10/24 * * *", 1, None, "2026-12-24T10:30:00Z", true),
             ("0 0 30 2 *", 168, None, "2027-03-02T12:00:00Z", false),
             ("59 23 17 * *", 168, None, "2026-12-24T23:58:00Z", true),
             ("59 23 17 * *", 168, None, "2026-12-24T23:59:00Z", false),
