@@ -124,7 +124,7 @@ pub(super) struct Member {
     pub outside: Option<String>,
     /// It has no instance, because the provider lacks quota or stock.
     pub lacks_capacity: bool,
-    /// What the owner can do, if its machine type is out of stock.
+    /// The provider's refusal with its remedy, if its machine type is out of stock.
     pub stock_remedy: Option<String>,
     /// Another placement may be better: it gets no instance in this one, or its instance was preempted.
     pub relocatable: bool,

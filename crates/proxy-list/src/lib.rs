@@ -76,7 +76,9 @@ pub enum Unused {
     Port,
     #[error("its user name is empty, or contains a colon")]
     Username,
-    #[error("its user name or password contains control characters, or is not UTF-8")]
+    #[error(
+        "its user name or password contains control characters, or a percent escape that is not UTF-8"
+    )]
     Characters,
     #[error("it is not UTF-8: save the file as UTF-8")]
     Encoding,

@@ -185,8 +185,8 @@ pub(super) fn describe_awaited(members: &[Proxy]) -> Option<String> {
     (!parts.is_empty()).then(|| parts.join(", "))
 }
 
-/// Says what a member waits for: the remedy if its machine type is out of stock, or else the reason
-/// of the condition that holds it up.
+/// Says what a member waits for: the cloud's refusal if its machine type is out of stock, or else the
+/// reason of the condition that holds it up.
 fn describe_delay(member: &Proxy, with_message: bool) -> String {
     if let Some(provisioned) = member.condition(c::PROVISIONED)
         && provisioned.reason == c::REASON_OUT_OF_STOCK
