@@ -99,7 +99,9 @@ pub enum Unused {
         "it is the URL of a page: to download the list, put it into the key list-url of the Secret"
     )]
     PageUrl,
-    #[error("its quotes are not closed")]
+    #[error(
+        "its quotes do not enclose one clear value in one line: write scheme://user:password@host:port"
+    )]
     Quotes,
     #[error(
         "it seems to have columns: add a CSV header, such as host,port,username,password, or write \

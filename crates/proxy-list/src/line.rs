@@ -78,7 +78,8 @@ pub(super) fn is_separator(c: char) -> bool {
 
 /// Whether separators after the only proxy of a line may belong to its password.
 fn may_end_in_password(line: &str, parts: &[Parsed]) -> bool {
-    parts.len() == 1 && line.ends_with(is_separator) && parse_proxy(line, Scheme::Http).is_ok()
+    let text = line.trim_start_matches(is_separator);
+    parts.len() == 1 && text.ends_with(is_separator) && parse_proxy(text, Scheme::Http).is_ok()
 }
 
 /// Whether this is certainly a proxy, because its host is more than a mere word.
@@ -99,9 +100,22 @@ fn without_comment(line: &str, scheme: Scheme) -> &str {
     });
     let Some((start, _)) = start else { return line };
     let before = line[..start].trim_end();
-    let is_in_password =
-        parse_proxy(line, scheme).is_ok() && !is_certain(&parse_proxy(before, scheme));
-    if is_in_password { line } else { before }
+    let proxy = parse_proxy(before, scheme);
+    if parse_proxy(line, scheme).is_ok() && !is_certain(&proxy) {
+        return line;
+    }
+    // After a password, only a mark that stands alone begins a comment, unlike that in `my #1 pass`.
+    let mark = line[start..].split_whitespace().next().unwrap_or_default();
+    let stands_alone = mark.trim_matches(['#', '/']).is_empty();
+    let has_clear_end = proxy.is_ok_and(|listed| {
+        let login = listed.credentials;
+        login.is_none_or(|login| !before.ends_with(&login.password))
+    });
+    if stands_alone || has_clear_end {
+        before
+    } else {
+        line
+    }
 }
 
 /// Whether the text contains the start of a proxy's URL, or a host with a port.
@@ -252,7 +266,8 @@ fn without_link(text: &str) -> Result<&str, Unused> {
         .strip_suffix(']')
         .and_then(|text| text.rsplit_once("[http"))
     {
-        Some((proxy, link)) if is_link(link) => proxy.trim_end(),
+        // A colon before the link may or may not belong to the password.
+        Some((proxy, link)) if is_link(link) && !proxy.ends_with(':') => proxy.trim_end(),
         Some(_) | None => text,
     };
     let mut urls = proxy

@@ -328,6 +328,27 @@ fn cells_are_ignored_where_the_file_shows_the_end_of_the_password() {
 }
 
 #[test]
+fn no_part_of_a_password_is_taken_for_a_comment_a_link_or_an_empty_cell() {
+    for file in [
+        "203.0.113.7:80:me:my #1 pass",
+        "203.0.113.7:80:me:my\t//pass",
+        "203.0.113.7,80,me,my #1 pass",
+        ";203.0.113.7:80:me:pass,",
+        "203.0.113.7:80:me:pass:[https://vendor.example/rotate]",
+    ] {
+        let list = parse(file.as_bytes(), Scheme::Http);
+        assert_eq!((list.proxies.len(), list.unused.len()), (0, 1), "{file}");
+    }
+    for file in [
+        "203.0.113.7:80:me:secret # Berlin",
+        "203.0.113.7:80:me:secret ## Berlin",
+        "me:secret@203.0.113.7:80 #Berlin",
+    ] {
+        assert_eq!(read(file), CLEAN, "{file}");
+    }
+}
+
+#[test]
 fn a_password_whose_end_is_marked_may_have_delimiters() {
     for file in [
         "http://me:a%2Cb%3B%7C@203.0.113.7:80",
