@@ -18,7 +18,7 @@ use std::sync::Arc;
 
 use crawl_api::conditions as c;
 use crawl_api::pool::ProxyPool;
-use crawl_api::proxy::Proxy;
+use crawl_api::proxy::{Proxy, generated_secret_name};
 use proxy_list::ListedEndpoint;
 use runtime_kit::plural::count_with;
 use sha2::{Digest, Sha256};
@@ -89,13 +89,27 @@ impl ListState {
                 return Self::unchanged(reason, message, members);
             },
         };
+        // Members without a login would replace all that have one. A download has probes against that.
+        let has_login = |(_, member): &(Arc<Proxy>, Member)| {
+            list.stored
+                .contains_key(&generated_secret_name(&member.name))
+        };
+        let ignored_columns = describe_ignored(&list.ignored_columns);
+        if let Some(ignored) = &ignored_columns
+            && list.download.is_none()
+            && members.iter().any(has_login)
+        {
+            let message =
+                format!("{ignored}, and otherwise remove them. Until then nothing changes");
+            return Self::unchanged(c::REASON_LOGIN_NOT_FOUND, message, members);
+        }
         let batch = batch_size(members.len());
         let pairing = Pairing::of(pool, list, members);
         let mentioned = pairing.mentioned_members.len();
         let lines = list.endpoints.len() + mentioned;
         let mut state = Self {
             problem: problem(list, mentioned),
-            ignored_columns: describe_ignored(&list.ignored_columns),
+            ignored_columns,
             endpoints: lines,
             lines,
             ..Self::default()

@@ -171,8 +171,8 @@ pub(in crate::pool) async fn read(
         .map_err(describe_error)?
         .ok_or_else(|| {
             let message = format!(
-                "Secret {name} does not exist: create it with: kubectl create secret generic {} -n \
-             {namespace} --from-file={}=FILE && {}",
+                "Secret {name} does not exist: create it with `kubectl create secret generic {} -n \
+             {namespace} --from-file={}=FILE && {}`",
                 shell::word(name),
                 shell::word(key),
                 label_command(name, &namespace)
@@ -187,7 +187,7 @@ pub(in crate::pool) async fn read(
         return Err(Unreadable {
             reason: c::REASON_SECRET_REF_NOT_PERMITTED,
             message: format!(
-                "Secret {name} does not have the label of a list of proxies. If it is one: {}",
+                "Secret {name} does not have the label of a list of proxies. If it is one, run `{}`",
                 label_command(name, &namespace)
             ),
         });

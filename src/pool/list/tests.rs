@@ -529,6 +529,18 @@ fn ignored_columns_are_named_if_the_list_has_no_login() {
 }
 
 #[test]
+fn members_with_a_login_stay_while_the_columns_of_the_login_are_unknown() {
+    let mut cluster = Cluster::default();
+    cluster.run("203.0.113.7:3128:me:hunter2");
+    let before = cluster.members();
+    let state = cluster.run("Host;Port;Benutzer;Passwort\n203.0.113.7;3128;me;hunter2");
+    assert_eq!(cluster.members(), before);
+    assert_eq!(list_valid(&state).reason, "LoginNotFound");
+    cluster.run("Host;Port\n203.0.113.7;3128");
+    assert_ne!(cluster.members(), before);
+}
+
+#[test]
 fn a_deleted_secret_of_a_member_is_written_again() {
     let mut cluster = Cluster::default();
     let list = "http://a:1@h:1\nhttp://b:1@h:1";

@@ -33,7 +33,8 @@ async fn a_pool_whose_secret_lacks_the_label_keeps_its_members_and_names_the_com
     assert_eq!(kept.accepts_leases(), Ok(()));
     assert!(member_at(&env, added).await.is_none());
 
-    let (_, command) = message.split_once("kubectl ").unwrap();
+    let (_, rest) = message.split_once("`kubectl ").unwrap();
+    let (command, _) = rest.split_once('`').unwrap();
     kubectl(env.cluster, &command.split(' ').collect::<Vec<_>>());
     wait_for("the new member", async || member_at(&env, added).await).await;
 }

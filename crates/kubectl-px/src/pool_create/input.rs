@@ -124,10 +124,14 @@ pub(super) fn read_list(path: &Path, scheme: Scheme) -> Result<ListFile, Error> 
         .map(|name| format!("{:?}", shortened(&name, MAX_COLUMN_BYTES)))
         .collect();
     if !ignored.is_empty() {
+        let advice = if listed.iter().any(|proxy| proxy.credentials.is_some()) {
+            "To choose proxies by one of them, create a pool for each value, as docs/start/your-list.md shows for countries"
+        } else {
+            "No proxy has a login. If the login is among them, rename its columns to username and password"
+        };
+        let columns = enumerate(&ignored);
         print_warning(&format!(
-            "the pool ignores these columns: {}. To choose proxies by one of them, create a pool for each value, as \
-             docs/start/your-list.md shows for countries",
-            enumerate(&ignored)
+            "the pool ignores these columns: {columns}. {advice}"
         ));
     }
     if listed.len() > DEFAULT_MAX_PROXIES {
