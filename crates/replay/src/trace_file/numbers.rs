@@ -11,13 +11,16 @@ use super::{Cell, Position, check_encoding, quoted};
 /// The characters that may stand between thousands, and never before decimals.
 const SPACES: [char; 6] = [' ', '\u{a0}', '\u{202f}', '\u{2009}', '\'', '’'];
 
-/// The prefixes of SI, of IEC and of Kubernetes, and the words of Grafana's unit "short".
-const FACTORS: [(&str, f64); 13] = [
+/// The prefixes of SI, of IEC and of Kubernetes, the words of Grafana's unit "short", and their German forms.
+const FACTORS: [(&str, f64); 16] = [
     ("Ki", 1024.0),
     ("Mil", 1e6),
     ("Mi", 1_048_576.0),
     ("Gi", 1_073_741_824.0),
     ("Ti", 1_099_511_627_776.0),
+    ("Tsd", 1e3),
+    ("Mio", 1e6),
+    ("Mrd", 1e9),
     ("Bil", 1e9),
     ("Tri", 1e12),
     ("k", 1e3),

@@ -311,14 +311,45 @@ fn unit_of_column(name: &str) -> Option<f64> {
         .then_some(unit)
 }
 
-/// Reads the times of the column `name` as seconds. A date without a zone is in UTC.
+/// The zone in the name of a column, such as `time (UTC+2)`.
+fn zone_of_column(name: &str) -> Option<&str> {
+    let zone = name.split(['(', ')']).nth(1)?;
+    let offset = WrittenDate::split(&format!("2000-01-01 00:00 {zone}"))?.offset?;
+    (offset != Offset::UTC).then_some(zone)
+}
+
+/// Appends a zone to a date that has a time of day and no zone of its own.
+fn in_zone(date: &str, zone: &str) -> String {
+    let has_own_zone = DATE.captures(date).is_some_and(|groups| {
+        groups
+            .name("zone")
+            .or_else(|| groups.name("sign"))
+            .is_some()
+    });
+    if has_own_zone || is_day(date) {
+        date.to_owned()
+    } else {
+        format!("{date} {zone}")
+    }
+}
+
+/// Reads the times of the column `name` as seconds. A date without a zone is in that of the name, or else in UTC.
 /// `uses_points` says that the decimal mark is a point unless a number shows otherwise.
 pub(super) fn parse(cells: &[Cell<'_>], name: &str, uses_points: bool) -> anyhow::Result<Vec<f64>> {
     let Some(first @ (first_position, first_text)) = cells.first() else {
         return Ok(Vec::new());
     };
     if is_date(first_text) {
-        return parse_dates(cells);
+        let Some(zone) = zone_of_column(name) else {
+            return parse_dates(cells);
+        };
+        let texts: Vec<_> = cells.iter().map(|(_, text)| in_zone(text, zone)).collect();
+        let positions = cells.iter().map(|(position, _)| *position);
+        return parse_dates(
+            &positions
+                .zip(texts.iter().map(String::as_str))
+                .collect::<Vec<_>>(),
+        );
     }
     if cells.iter().all(|(_, text)| is_compact_date(text)) {
         bail!(

@@ -131,6 +131,23 @@ fn tables_may_have_titles_other_delimiters_and_more_columns() {
 }
 
 #[test]
+fn a_zone_in_the_header_applies_to_dates_without_one() {
+    for (header, date) in [
+        ("Time (UTC+2)", "2026-09-21 16:{m}"),
+        ("Time (CEST)", "9/21/2026 4:{m} PM"),
+        ("Time (CEST)", "2026-09-21T14:{m}:00Z"),
+        ("Time (local)", "2026-09-21 14:{m}"),
+    ] {
+        let trace = table(&format!("{header};r\n"), &format!("{date};{{v}}"));
+        let text = summary(&trace, "Failure");
+        assert!(
+            text.contains("from 2026-09-21 14:14:00 UTC"),
+            "{header}: {text}"
+        );
+    }
+}
+
+#[test]
 fn dates_are_read_in_the_forms_and_zones_that_programs_write() {
     for date in [
         "2026-09-21T16:{m}:00+02:00",
@@ -278,6 +295,7 @@ fn values_may_have_units_and_thousands_separators() {
         ("", "1.2E+03"),
         ("", "1.20 K"),
         ("", "0.0012 Mil"),
+        ("", "0,0012 Mio"),
         (",0", "1.200,0"),
         (" req/s", "1.20K req/s"),
         (" B/s", "1,2 kB/s"),
