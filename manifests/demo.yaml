@@ -211,7 +211,7 @@ spec:
                       minimum: 1.0
                       type: integer
                     schedule:
-                      description: "When the time begins, as in a CronJob: minute, hour, day of month, month, day of week. \"0 8 * * 1-5\" is 8:00 on working days."
+                      description: "When the time begins, as in a crontab: minute, hour, day of month, month, day of week. \"0 8 * * 1-5\" is 8:00 on working days."
                       maxLength: 100
                       pattern: ^\S+( \S+){4}$
                       type: string

@@ -33,7 +33,7 @@ pub(super) fn parse(floor: &ScheduledFloor) -> Result<Crontab, Error> {
     .map_err(|_| invalid())
 }
 
-/// A CronJob reads a step as long as its field, such as `*/24` hours, as the first value alone.
+/// cron reads a step as long as its field, such as `*/24` hours, as the first value alone.
 /// cronexpr refuses such a step.
 fn without_long_steps(field: &str, length: u32) -> String {
     let items = field.split(',').map(|item| match item.split_once('/') {

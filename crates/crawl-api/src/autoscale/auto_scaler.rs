@@ -198,7 +198,7 @@ pub struct ScheduledFloor {
     /// The lowest number of replicas during this time.
     #[schemars(range(min = 1, max = 100_000))]
     pub min_replicas: u32,
-    /// When the time begins, as in a CronJob: minute, hour, day of month, month, day of week. "0 8 * * 1-5" is 8:00 on
+    /// When the time begins, as in a crontab: minute, hour, day of month, month, day of week. "0 8 * * 1-5" is 8:00 on
     /// working days.
     #[schemars(length(max = 100), regex(pattern = r"^\S+( \S+){4}$"))]
     pub schedule: String,
