@@ -64,7 +64,7 @@ impl TryFrom<BTreeMap<String, String>> for Headers {
             if name == CONTENT_TYPE || name == CONTENT_LENGTH {
                 return Err(format!("headers: the operator sets {text}: remove it"));
             }
-            let mut value = HeaderValue::try_from(value).map_err(|_| {
+            let mut value = HeaderValue::from_bytes(value.as_bytes()).map_err(|_| {
                 format!("headers: the value of {text} must be one line of printable characters")
             })?;
             value.set_sensitive(true);

@@ -108,7 +108,7 @@ fn parse_url(text: &str) -> Result<Url, &'static str> {
 
 /// Parses the header `Authorization` for this URL. The error says what is wrong with it.
 fn parse_authorization(text: String, url: &Url) -> Result<HeaderValue, &'static str> {
-    let Ok(mut value) = HeaderValue::try_from(text) else {
+    let Ok(mut value) = HeaderValue::try_from(text.into_bytes()) else {
         return Err("must be one line, such as: Bearer TOKEN");
     };
     if !url.username().is_empty() {

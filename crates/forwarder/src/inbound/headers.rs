@@ -68,7 +68,7 @@ pub(super) fn add(
     own: impl IntoIterator<Item = (&'static str, impl AsRef<str>)>,
 ) {
     for (name, value) in own {
-        let value = HeaderValue::try_from(value.as_ref());
+        let value = HeaderValue::from_bytes(value.as_ref().as_bytes());
         if let (Ok(name), Ok(value)) = (HeaderName::try_from(name), value) {
             headers.insert(name, value);
         }

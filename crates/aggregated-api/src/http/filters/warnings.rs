@@ -23,7 +23,9 @@ pub(in crate::http) async fn add_warnings(mut request: Request, next: Next) -> R
     for text in limit(warnings.take(), MAX_TOTAL_CHARS) {
         let escaped = text.replace('\\', "\\\\").replace('"', "\\\"");
         // 299 is HTTP's code for a general warning, and the dash stands for an unnamed sender.
-        if let Ok(line) = HeaderValue::from_str(&format!("299 - \"{escaped}\"")) {
+        let line = format!("299 - \"{escaped}\"");
+        // `from_str` would refuse all but ASCII.
+        if let Ok(line) = HeaderValue::from_bytes(line.as_bytes()) {
             response.headers_mut().append(WARNING, line);
         }
     }
