@@ -11,6 +11,8 @@ updates:
   # k8s-openapi uses its types, so the two have to move together.
   - dependency-name: jiff
     update-types: [version-update:semver-minor, version-update:semver-major]
+  # kube uses version 2, and version 3 refuses a quoted number in an existing providers file.
+  - {dependency-name: serde-saphyr, update-types: [version-update:semver-major]}
 
 - package-ecosystem: pip
   directory: /hack/setup

@@ -46,7 +46,7 @@ pub fn decode_value(file: &[u8]) -> Result<Cow<'_, str>, Error> {
 pub fn decode_yaml(file: &[u8]) -> Result<Cow<'_, str>, Error> {
     let text = decode(file)?;
     for (event, span) in Parser::new_from_str(&text).map_while(Result::ok) {
-        if let Event::Scalar { value, .. } = event {
+        if let Event::Scalar(value, ..) = event {
             check_value(&value, span.start.line())?;
         }
     }
