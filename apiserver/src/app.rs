@@ -63,6 +63,9 @@ pub async fn run(args: Args) -> anyhow::Result<()> {
         .with_context(|| format!("cannot listen on {address}: choose another --secure-port"))?;
 
     let health = Health::new();
+    // Without any check, `/readyz` would pass.
+    let store_opened = health.ready_flag("store", "the store is being opened");
+    let started = health.ready_flag("start", "starting");
     let metrics = Registry::new();
     let admin = AdminServer::bind(args.admin_address, health.clone(), metrics.clone()).await?;
     tracing::info!(address = %admin.address(), "serving /healthz, /readyz and /metrics");
@@ -71,8 +74,8 @@ pub async fn run(args: Args) -> anyhow::Result<()> {
 
     let grace = args.shutdown_grace + args.shutdown_delay_duration + SHUTDOWN_MARGIN;
     let startup = Startup {
-        store_opened: health.ready_flag("store", "the store is being opened"),
-        started: health.ready_flag("start", "starting"),
+        store_opened,
+        started,
         args,
         clock: SystemClock::shared(),
         health,
