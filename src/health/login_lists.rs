@@ -58,6 +58,7 @@ impl Machine {
             allowed_targets: self.settings.allowed_targets.clone(),
             denied_targets: self.settings.denied_targets.clone(),
             bindings,
+            proxy_deleted: false,
         }
     }
 

@@ -54,6 +54,9 @@ pub struct Bindings {
     /// The tokens of the bindings that have not ended, in ascending order.
     #[serde(default)]
     pub live_tokens: Vec<i64>,
+    /// The tokens of the latest bindings whose leases were revoked. The machine closes their tunnels at once.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub revoked_tokens: Vec<i64>,
 }
 
 /// What a machine must know to check logins.
@@ -70,6 +73,9 @@ pub struct LoginList {
     /// The bindings whose logins are valid, or `None` if they are unknown. The machine then keeps the bindings that it has.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub bindings: Option<Bindings>,
+    /// Whether the Proxy was deleted, which revokes all its bindings.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub proxy_deleted: bool,
 }
 
 impl Bindings {
@@ -80,6 +86,7 @@ impl Bindings {
         Self {
             last_token,
             live_tokens,
+            revoked_tokens: Vec::new(),
         }
     }
 

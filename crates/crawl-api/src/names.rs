@@ -18,6 +18,8 @@ pub const LABEL_CLIENT: &str = "crawl.example.com/client";
 
 /// Finalizer of a managed Proxy. Removed after its instance was deleted.
 pub const FINALIZER_INSTANCE: &str = "crawl.example.com/instance";
+/// Finalizer of an External Proxy with `auth.perLease`. Removed after its machine was told that all logins have ended.
+pub const FINALIZER_LOGINS: &str = "crawl.example.com/logins";
 
 /// Annotation of a Proxy: versioned hash (`v1:…`) of the request that created its instance.
 pub const ANNOTATION_SPEC_HASH: &str = "crawl.example.com/spec-hash";

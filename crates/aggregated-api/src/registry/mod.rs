@@ -26,7 +26,7 @@ pub use self::kind_cache::{HistoryLimits, ObjectCounts};
 pub use self::resource::Resource;
 pub use self::strategy::{
     CommitHook, CreatePlan, CreateStrategy, DefaultStrategy, DeleteStrategy, Object,
-    SubresourceStrategy, SubresourceWrite, TxnExtras, UpdateStrategy,
+    SubresourceStrategy, SubresourceWrite, TxnExtras, UnstoredChanges, UpdateStrategy,
 };
 pub use self::version::{Convert, Versions};
 pub use crate::schema::resource_info::InvalidResource;

@@ -13,12 +13,13 @@ use super::entry::Entry;
 use super::kind_cache::KindCache;
 use super::read::Page;
 use super::strategy::{
-    CreateStrategy, DefaultStrategy, DeleteStrategy, Object, SubresourceStrategy, UpdateStrategy,
+    CreateStrategy, DefaultStrategy, DeleteStrategy, Object, SubresourceStrategy, UnstoredChanges,
+    UpdateStrategy,
 };
 use super::version::Version;
 use super::write::{
     AnySubresource, Change, Create, Delete, Part, Subresource, Update, Write, WriteRequest,
-    WriteResponse, run, run_apply,
+    WriteResponse, encode_for_store, run, run_apply, stored_entry,
 };
 use crate::admission::NamespaceLifecycle;
 use crate::error::ApiError;
@@ -41,6 +42,7 @@ pub struct Resource<T: Object> {
     status: Option<Arc<dyn UpdateStrategy<T>>>,
     subresources: Vec<Arc<dyn AnySubresource<T>>>,
     batched: &'static [&'static str],
+    unstored: Option<Arc<dyn UnstoredChanges<T>>>,
 }
 
 impl<T: Object> Resource<T> {
@@ -71,6 +73,7 @@ impl<T: Object> Resource<T> {
             status: None,
             subresources: Vec::new(),
             batched: &[],
+            unstored: None,
         }
     }
 
@@ -135,6 +138,13 @@ impl<T: Object> Resource<T> {
     #[must_use]
     pub fn batches(mut self, subresources: &'static [&'static str]) -> Self {
         self.batched = subresources;
+        self
+    }
+
+    /// Lets lists show changes that are not stored yet.
+    #[must_use]
+    pub fn unstored_changes(mut self, changes: Arc<dyn UnstoredChanges<T>>) -> Self {
+        self.unstored = Some(changes);
         self
     }
 
@@ -295,7 +305,19 @@ impl<T: Object> AnyResource for ServedVersion<T> {
 
     async fn list(&self, ctx: &RequestCtx, options: &ListOptions) -> Result<Page, ApiError> {
         let stored: &dyn StoredResource = self;
-        stored.read_page(&ctx.namespace, options).await
+        let mut page = stored.read_page(&ctx.namespace, options).await?;
+        if let Some(changes) = &self.resource.unstored
+            && changes.may_exist()
+        {
+            for entry in &mut page.entries {
+                let mut object = self.resource.collection.versions.decode(entry)?;
+                changes.apply(&mut object);
+                let value = encode_for_store(&mut object)?;
+                let meta = std::mem::take(object.meta_mut());
+                *entry = self.convert(&stored_entry(&entry.key, value, entry.revision, meta)?)?;
+            }
+        }
+        Ok(page)
     }
 
     async fn write(
@@ -339,7 +361,7 @@ impl<T: Object> AnyResource for ServedVersion<T> {
             },
             WriteRequest::Delete(options) => {
                 let strategy = resource.delete.as_deref().ok_or_else(not_allowed)?;
-                run(&write, Delete { strategy, options }).await?
+                run(&write, Delete::new(strategy, options)).await?
             },
             WriteRequest::CreateSubresource(name, body) => {
                 let subresource = resource

@@ -219,6 +219,22 @@ pub trait DeleteStrategy<T: Object>: Send + Sync + 'static {
     fn prepare_finalizing(&self, ctx: &RequestCtx, object: &mut T) {
         let _ = (ctx, object);
     }
+
+    /// Whether an object is removed in spite of its finalizers if the store is too full for its deletionTimestamp.
+    /// Otherwise such a delete fails with 507.
+    fn skips_finalizers_in_full_store(&self) -> bool {
+        false
+    }
+}
+
+/// Lets lists show changes that the server cannot store for now, as in a full store. The objects keep their
+/// resourceVersion, selectors apply to their stored state, and `get` and `watch` return that state.
+pub trait UnstoredChanges<T: Object>: Send + Sync + 'static {
+    /// Whether there may be such changes. Only then does a list decode its objects for [`Self::apply`].
+    fn may_exist(&self) -> bool;
+
+    /// Brings a stored object up to date.
+    fn apply(&self, object: &mut T);
 }
 
 /// The default behaviour of every operation, as for CustomResourceDefinitions.

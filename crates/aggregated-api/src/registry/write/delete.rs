@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use http::StatusCode;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
 use super::super::collection::set_deletion_timestamp;
@@ -20,8 +21,10 @@ const FOREGROUND: &str = "foregroundDeletion";
 const ORPHAN: &str = "orphan";
 
 pub(crate) struct Delete<'a, T> {
-    pub(crate) strategy: &'a dyn DeleteStrategy<T>,
-    pub(crate) options: DeleteOptions,
+    strategy: &'a dyn DeleteStrategy<T>,
+    options: DeleteOptions,
+    /// Set after a full store has refused the `deletionTimestamp`, if the strategy allows it.
+    skips_finalizers: bool,
 }
 
 impl<T: Object> Operation<T> for Delete<'_, T> {
@@ -56,7 +59,7 @@ impl<T: Object> Operation<T> for Delete<'_, T> {
         let key = Arc::clone(&old.key);
         let read_at = old.revision;
         let finalizers = finalizers_after(object.meta(), self.options.propagation);
-        if finalizers.is_empty() {
+        if finalizers.is_empty() || self.skips_finalizers {
             let transaction = Transaction::delete(key, read_at, extras);
             let response = WriteResponse::Deleted(old);
             return Ok(Plan::Commit(transaction.respond_with(response)));
@@ -74,9 +77,26 @@ impl<T: Object> Operation<T> for Delete<'_, T> {
         self.strategy.prepare_finalizing(write.ctx, &mut object);
         Transaction::put(key, read_at, object, extras).map(Plan::Commit)
     }
+
+    fn recover(&mut self, error: ApiError) -> Result<(), ApiError> {
+        let is_full = error.code() == StatusCode::INSUFFICIENT_STORAGE;
+        if !is_full || self.skips_finalizers || !self.strategy.skips_finalizers_in_full_store() {
+            return Err(error);
+        }
+        self.skips_finalizers = true;
+        Ok(())
+    }
 }
 
-impl<T: Object> Delete<'_, T> {
+impl<'a, T: Object> Delete<'a, T> {
+    pub(crate) fn new(strategy: &'a dyn DeleteStrategy<T>, options: DeleteOptions) -> Self {
+        Self {
+            strategy,
+            options,
+            skips_finalizers: false,
+        }
+    }
+
     /// Fails if the request requires another uid or resourceVersion than the object has.
     fn check_preconditions(
         &self,

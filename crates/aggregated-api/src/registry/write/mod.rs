@@ -8,7 +8,7 @@ use std::sync::Arc;
 use serde_json::Value;
 
 use self::admission::Subject;
-use self::transaction::{Transaction, encode_for_store, stored_entry};
+use self::transaction::Transaction;
 use super::collection::Collection;
 use super::context::RequestCtx;
 use super::entry::Entry;
@@ -36,6 +36,7 @@ pub(super) use body::BodyChecks;
 pub(super) use create::Create;
 pub(super) use delete::Delete;
 pub(super) use subresource::{AnySubresource, Subresource};
+pub(super) use transaction::{encode_for_store, stored_entry};
 pub(super) use update::Update;
 
 /// Maximum number of attempts of a write that conflicts each time.
@@ -175,6 +176,11 @@ pub(super) trait Operation<T: Object>: Send + Sync {
     fn take_prepared(&mut self) -> Option<T> {
         None
     }
+
+    /// Handles a commit that has failed. Unless this returns the error, the request is planned again.
+    fn recover(&mut self, error: ApiError) -> Result<(), ApiError> {
+        Err(error)
+    }
 }
 
 /// Result of [`Operation::mutate`].
@@ -225,10 +231,10 @@ pub(super) async fn run<T: Object, O: Operation<T>>(
         match operation.plan(write, new, old).await? {
             Plan::Respond(response) => return Ok(response),
             Plan::Again => {},
-            Plan::Commit(transaction) => {
-                if let Some(response) = write.commit(transaction).await? {
-                    return Ok(response);
-                }
+            Plan::Commit(transaction) => match write.commit(transaction).await {
+                Ok(Some(response)) => return Ok(response),
+                Ok(None) => {},
+                Err(error) => operation.recover(error)?,
             },
         }
     }

@@ -135,12 +135,12 @@ impl Transaction {
 }
 
 /// Removes the resourceVersion from the object, because only the commit determines it, and returns the object as JSON.
-pub(super) fn encode_for_store<T: Object>(object: &mut T) -> Result<Bytes, ApiError> {
+pub(crate) fn encode_for_store<T: Object>(object: &mut T) -> Result<Bytes, ApiError> {
     encode(object).map_err(|e| ApiError::internal("the object has no JSON form", e))
 }
 
 /// The cache entry of an encoded object.
-pub(super) fn stored_entry(
+pub(crate) fn stored_entry(
     key: &Arc<str>,
     value: Bytes,
     revision: Revision,
